@@ -20,32 +20,32 @@ pub(crate) fn main() -> ExitCode {
 
 /// One append configuration to measure.
 #[derive(Clone, Copy)]
-struct Case {
+struct AppendScenario {
     label: &'static str,
-    on_shard: bool,
-    messages: u32,
-    payload: usize,
+    runs_on_shard: bool,
+    messages_per_batch: u32,
+    payload_bytes: usize,
     ack: Ack,
     topic: u32,
 }
 
 /// Topic 1 has `enforce_fsync`; topic 0 does not.
-const CASES: [Case; 6] = [
-    case("on the shard, 1 x 100 B, appended", true, 1, Ack::Appended, 0),
-    case("on the shard, 1 x 100 B, written", true, 1, Ack::Written, 0),
-    case("on the shard, 1 x 100 B, durable", true, 1, Ack::Durable, 1),
-    case("on the shard, 1,000 x 100 B, written", true, 1000, Ack::Written, 0),
-    case("from another thread, 1 x 100 B, written", false, 1, Ack::Written, 0),
-    case("from another thread, 1,000 x 100 B, written", false, 1000, Ack::Written, 0),
+const SCENARIOS: [AppendScenario; 6] = [
+    append_scenario("on the shard, 1 x 100 B, appended", true, 1, Ack::Appended, 0),
+    append_scenario("on the shard, 1 x 100 B, written", true, 1, Ack::Written, 0),
+    append_scenario("on the shard, 1 x 100 B, durable", true, 1, Ack::Durable, 1),
+    append_scenario("on the shard, 1,000 x 100 B, written", true, 1000, Ack::Written, 0),
+    append_scenario("from another thread, 1 x 100 B, written", false, 1, Ack::Written, 0),
+    append_scenario("from another thread, 1,000 x 100 B, written", false, 1000, Ack::Written, 0),
 ];
 
-const fn case(label: &'static str, on_shard: bool, messages: u32, ack: Ack, topic: u32) -> Case {
-    Case { label, on_shard, messages, payload: 100, ack, topic }
+const fn append_scenario(label: &'static str, on_shard: bool, messages: u32, ack: Ack, topic: u32) -> AppendScenario {
+    AppendScenario { label, runs_on_shard: on_shard, messages_per_batch: messages, payload_bytes: 100, ack, topic }
 }
 
 /// Call sites with fewer allocations per append than this are not reported, because their
 /// allocations come from unrelated work.
-const REPORT_THRESHOLD: f64 = 0.1;
+const REPORTED_ALLOCATIONS_PER_APPEND_MIN: f64 = 0.1;
 
 /// The number of allocations per call site.
 type AllocationsBySite = BTreeMap<Blamed, u64>;
@@ -57,9 +57,9 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     }
     let (warm_up, steady, traced_appends) = run.pick((2000, 1000, 100), (20, 20, 5));
     let mut table = Table::new("allocations an append, after a warm-up");
-    for case in CASES {
-        let batch = micro::batches(case.messages, case.payload)?.remove(0);
-        let appends = AppendLoad { run, engine: &engine, case, batch };
+    for case in SCENARIOS {
+        let batch = micro::batches(case.messages_per_batch, case.payload_bytes)?.remove(0);
+        let appends = AppendLoad { run, engine: &engine, scenario: case, batch };
         appends.count_allocations(warm_up, false)?;
         let mut add = |label: &str, each: f64| {
             let label = format!("{}: {label}", case.label);
@@ -71,7 +71,7 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
         for _ in run.rounds() {
             let (shard, caller) = appends.count_allocations(steady, false)?;
             add("shard's thread", shard as f64 / f64::from(steady));
-            if !case.on_shard {
+            if !case.runs_on_shard {
                 add("caller's thread", caller as f64 / f64::from(steady));
             }
         }
@@ -80,7 +80,7 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
         let ours = sites.iter().filter(|(site, _)| site.is_ours()).map(|(_, n)| n).sum();
         add("shard's thread, ours", each(ours));
         let mut frequent: Vec<_> =
-            sites.into_iter().filter(|(_, n)| each(*n) >= REPORT_THRESHOLD).collect();
+            sites.into_iter().filter(|(_, n)| each(*n) >= REPORTED_ALLOCATIONS_PER_APPEND_MIN).collect();
         frequent.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         for (Blamed { owner, place }, count) in frequent {
             table.note(format!("{}: {:.2} by {owner}, {place}", case.label, each(count)));
@@ -93,7 +93,7 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
 struct AppendLoad<'a> {
     run: &'a Run<'a>,
     engine: &'a OneShard,
-    case: Case,
+    scenario: AppendScenario,
     batch: Bytes,
 }
 
@@ -101,7 +101,7 @@ impl AppendLoad<'_> {
     /// Makes `count` appends, one at a time. Returns the number of allocations on the shard's
     /// thread and on the caller's. The shard's count includes allocations for unrelated work.
     fn count_allocations(&self, count: u32, trace: bool) -> Result<(u64, u64), Failed> {
-        let Case { on_shard, ack, topic, .. } = self.case;
+        let AppendScenario { runs_on_shard: on_shard, ack, topic, .. } = self.scenario;
         let (to, batch) = (partition(topic, 0), self.batch.clone());
         if on_shard {
             let allocations = self.engine.on_shard(move |shard| async move {

@@ -16,7 +16,7 @@ use corelog_bench::latency::Latency;
 use corelog_bench::micro::{self, Failed, Options, Row, Run, Sample, Table, Unit, partition};
 
 /// The number of producers on each busy shard. Each has one append in flight.
-const PRODUCERS: usize = 8;
+const PRODUCERS_PER_SHARD: usize = 8;
 
 pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("hop", env!("CARGO_TARGET_TMPDIR"), measure)
@@ -26,31 +26,31 @@ pub(crate) fn main() -> ExitCode {
 #[derive(Clone, Copy)]
 struct Scenario {
     label: &'static str,
-    goal: &'static str,
+    latency_goal: &'static str,
     /// The acknowledgement level of each shard's background appends, or `None` for idle shards.
-    background_ack: Option<Ack>,
-    spin: Duration,
+    background_append_ack: Option<Ack>,
+    shard_spin_time: Duration,
 }
 
 const SCENARIOS: [Scenario; 4] = [
-    Scenario { label: "both asleep", goal: "", background_ack: None, spin: Duration::ZERO },
+    Scenario { label: "both asleep", latency_goal: "", background_append_ack: None, shard_spin_time: Duration::ZERO },
     Scenario {
         label: "both asleep, spinning for 200 us before",
-        goal: "",
-        background_ack: None,
-        spin: Duration::from_micros(200),
+        latency_goal: "",
+        background_append_ack: None,
+        shard_spin_time: Duration::from_micros(200),
     },
     Scenario {
         label: "both busy, appends answered when written",
-        goal: "20 us; 10 us",
-        background_ack: Some(Ack::Written),
-        spin: Duration::ZERO,
+        latency_goal: "20 us; 10 us",
+        background_append_ack: Some(Ack::Written),
+        shard_spin_time: Duration::ZERO,
     },
     Scenario {
         label: "both busy, appends answered at once",
-        goal: "20 us; 10 us",
-        background_ack: Some(Ack::Appended),
-        spin: Duration::ZERO,
+        latency_goal: "20 us; 10 us",
+        background_append_ack: Some(Ack::Appended),
+        shard_spin_time: Duration::ZERO,
     },
 ];
 
@@ -58,13 +58,13 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     let mut table = Table::new("a request to another shard and its answer");
     for _ in run.rounds() {
         for scenario in SCENARIOS {
-            let RoundTripStats { p50, p99, appends_per_s } = measure_scenario(run, scenario)?;
-            let new = |row: Row| row.unit(Unit::Us).reach(scenario.goal);
+            let RoundTripStats { p50_us: p50, p99_us: p99, background_appends_per_s: appends_per_s } = measure_scenario(run, scenario)?;
+            let new = |row: Row| row.unit(Unit::Us).reach(scenario.latency_goal);
             let sample = |engine| Sample { engine, beside: None, cpu: None };
             table.row(&format!("{}, p50", scenario.label), new).add(sample(p50));
             let new = |row: Row| row.unit(Unit::Us);
             table.row(&format!("{}, p99", scenario.label), new).add(sample(p99));
-            if scenario.background_ack.is_some() {
+            if scenario.background_append_ack.is_some() {
                 let new = |row: Row| row.unit(Unit::PerS);
                 let label = format!("{}: appends of both beside it", scenario.label);
                 table.row(&label, new).add(sample(appends_per_s));
@@ -75,21 +75,21 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
 }
 
 struct RoundTripStats {
-    p50: f64,
-    p99: f64,
-    appends_per_s: f64,
+    p50_us: f64,
+    p99_us: f64,
+    background_appends_per_s: f64,
 }
 
 /// Sends requests from shard 0 to shard 1 for a fixed time, in a new engine.
 fn measure_scenario(run: &Run<'_>, scenario: Scenario) -> Result<RoundTripStats, Failed> {
-    let engine = micro::engine(&run.fresh_dir(0)?).shards(2).spin(scenario.spin).open()?;
+    let engine = micro::engine(&run.fresh_dir(0)?).shards(2).spin(scenario.shard_spin_time).open()?;
     let catalog = engine.client().catalog();
     catalog.create_stream("bench").wait()?;
     // Partitions are assigned to shards round-robin, so each shard gets the same number.
-    let config = TopicConfig { partitions: 2 * PRODUCERS as u32, ..TopicConfig::default() };
+    let config = TopicConfig { partitions: 2 * PRODUCERS_PER_SHARD as u32, ..TopicConfig::default() };
     catalog.create_topic(0, "busy", config).wait()?;
     let (stop, appends) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-    if let Some(ack) = scenario.background_ack {
+    if let Some(ack) = scenario.background_append_ack {
         let batch = micro::batches(1, 1000)?.remove(0);
         for shard in 0..2 {
             let (stop, appends, batch) = (Arc::clone(&stop), Arc::clone(&appends), batch.clone());
@@ -107,15 +107,15 @@ fn measure_scenario(run: &Run<'_>, scenario: Scenario) -> Result<RoundTripStats,
     engine.close_blocking()?;
     let appends = appends.load(Ordering::Relaxed) as f64 / took.as_secs_f64();
     Ok(RoundTripStats {
-        p50: latency.percentile_us(50.0),
-        p99: latency.percentile_us(99.0),
-        appends_per_s: appends,
+        p50_us: latency.percentile_us(50.0),
+        p99_us: latency.percentile_us(99.0),
+        background_appends_per_s: appends,
     })
 }
 
 /// Returns the partitions that `shard` owns if `own` is true, and the other partitions otherwise.
 fn partitions_by_ownership(shard: &ShardContext, own: bool) -> impl Iterator<Item = PartitionId> {
-    let all = (0..2 * PRODUCERS as u32).map(|number| partition(0, number));
+    let all = (0..2 * PRODUCERS_PER_SHARD as u32).map(|number| partition(0, number));
     all.filter(move |id| shard.owns(*id) == own)
 }
 

@@ -23,12 +23,12 @@ const SPIN_TIME: Duration = Duration::from_micros(100);
 
 /// The topic with `enforce_fsync`, whose writes use O_DSYNC. A single producer uses partition 0,
 /// and concurrent producers share partition 1.
-const SYNCED_TOPIC: u32 = 0;
+const DSYNC_TOPIC: u32 = 0;
 /// The topic without `enforce_fsync`, where `Ack::Durable` costs a write and then an fdatasync. Its
-/// partitions are used like those of `SYNCED_TOPIC`.
-const PLAIN_TOPIC: u32 = 1;
-/// Like `SYNCED_TOPIC`, but with one partition per producer.
-const SPREAD_TOPIC: u32 = 2;
+/// partitions are used like those of `DSYNC_TOPIC`.
+const FDATASYNC_TOPIC: u32 = 1;
+/// Like `DSYNC_TOPIC`, but with one partition per producer.
+const PARTITION_PER_PRODUCER_TOPIC: u32 = 2;
 
 pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("durable", env!("CARGO_TARGET_TMPDIR"), measure)
@@ -40,14 +40,14 @@ const PHASE_TIME_MIN: Duration = Duration::from_millis(20);
 fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     let engine = OneShard::open(&run.fresh_dir(0)?, Limits::default(), &run.interrupt)?;
     for (topic, partitions, enforce_fsync) in
-        [(SYNCED_TOPIC, 2, true), (PLAIN_TOPIC, 2, false), (SPREAD_TOPIC, PRODUCERS, true)]
+        [(DSYNC_TOPIC, 2, true), (FDATASYNC_TOPIC, 2, false), (PARTITION_PER_PRODUCER_TOPIC, PRODUCERS, true)]
     {
         engine.topic(topic, TopicConfig { partitions, enforce_fsync, ..TopicConfig::default() })?;
     }
     let batch = micro::batches(1, PAYLOAD_BYTES)?.remove(0);
     let warm_up = DurableBench { run, engine: &engine, batch, phase_time: PHASE_TIME_MIN };
     // The first appends open files and write the first blocks.
-    for topic in [SYNCED_TOPIC, PLAIN_TOPIC, SPREAD_TOPIC] {
+    for topic in [DSYNC_TOPIC, FDATASYNC_TOPIC, PARTITION_PER_PRODUCER_TOPIC] {
         warm_up.produce_on_shard(topic, 1)?;
         warm_up.produce_on_shard(topic, PRODUCERS)?;
     }
@@ -90,7 +90,7 @@ impl DurableBench<'_> {
     fn measure_one_producer(&self, round: u32, table: &mut Table) -> Result<PhaseResult, Failed> {
         let ring = || Ok(self.run.ceiling.synced_once(u32::MAX, self.phase_time)?);
         let (synced, single) =
-            self.run.pair(round, ring, || self.produce_on_shard(SYNCED_TOPIC, 1))?;
+            self.run.pair(round, ring, || self.produce_on_shard(DSYNC_TOPIC, 1))?;
         let (_, best) = synced.best();
         let new = |row: Row| row.unit(Unit::Us).beside("ring's best synced write", Ratio::Times);
         let mut add = |label, percent: f64, goal, phase: &PhaseResult, best: &Latency| {
@@ -103,7 +103,7 @@ impl DurableBench<'_> {
         add("1 producer on the shard, p50", 50.0, "1.35 x", &single, best);
         add("1 producer on the shard, p99", 99.0, "", &single, best);
         let (synced, client) =
-            self.run.pair(round, ring, || self.produce_on_this_thread(SYNCED_TOPIC))?;
+            self.run.pair(round, ring, || self.produce_on_this_thread(DSYNC_TOPIC))?;
         let (_, best) = synced.best();
         add("1 producer on another thread, p50", 50.0, "", &client, best);
         Ok(single)
@@ -115,18 +115,18 @@ impl DurableBench<'_> {
         let interrupt = &self.run.interrupt;
         let engine = OneShard::open_spinning(&dir, Limits::default(), SPIN_TIME, interrupt)?;
         let config = TopicConfig { enforce_fsync: true, ..TopicConfig::default() };
-        engine.topic(SYNCED_TOPIC, config)?;
+        engine.topic(DSYNC_TOPIC, config)?;
         let warm_up = DurableBench {
             engine: &engine,
             batch: self.batch.clone(),
             phase_time: PHASE_TIME_MIN,
             ..*self
         };
-        warm_up.produce_on_shard(SYNCED_TOPIC, 1)?;
+        warm_up.produce_on_shard(DSYNC_TOPIC, 1)?;
         let bench = DurableBench { phase_time: self.phase_time, ..warm_up };
         let ring = || Ok(self.run.ceiling.synced_once(u32::MAX, self.phase_time)?);
         let (synced, single) =
-            self.run.pair(round, ring, || bench.produce_on_shard(SYNCED_TOPIC, 1))?;
+            self.run.pair(round, ring, || bench.produce_on_shard(DSYNC_TOPIC, 1))?;
         let (_, best) = synced.best();
         let new = |row: Row| row.unit(Unit::Us).beside("ring's best synced write", Ratio::Times);
         table.row("1 producer on the shard, which spins for 100 us, p50", new).add(Sample {
@@ -146,7 +146,7 @@ impl DurableBench<'_> {
         table: &mut Table,
     ) -> Result<PhaseResult, Failed> {
         self.run.place.settle()?;
-        let concurrent = self.produce_on_shard(SYNCED_TOPIC, PRODUCERS)?;
+        let concurrent = self.produce_on_shard(DSYNC_TOPIC, PRODUCERS)?;
         let new = |row: Row| row.unit(Unit::PerS).beside("1 producer", Ratio::Times).reach("20 x");
         table.row("64 producers on the shard, 1 partition", new).add(Sample {
             engine: concurrent.appends_per_s,
@@ -161,7 +161,7 @@ impl DurableBench<'_> {
         let (best, spread) = self.run.pair(
             round,
             || Ok(many(Layout::Files)?.max(many(Layout::Regions)?)),
-            || self.produce_on_shard(SPREAD_TOPIC, PRODUCERS),
+            || self.produce_on_shard(PARTITION_PER_PRODUCER_TOPIC, PRODUCERS),
         )?;
         let beside = "ring, 64 synced writes in flight, the better of one file and 64";
         let new = |row: Row| row.unit(Unit::PerS).beside(beside, Ratio::Percent).reach("60 %");
@@ -181,9 +181,9 @@ impl DurableBench<'_> {
         table: &mut Table,
     ) -> Result<(), Failed> {
         self.run.place.settle()?;
-        let plain_single = self.produce_on_shard(PLAIN_TOPIC, 1)?;
+        let plain_single = self.produce_on_shard(FDATASYNC_TOPIC, 1)?;
         self.run.place.settle()?;
-        let plain_concurrent = self.produce_on_shard(PLAIN_TOPIC, PRODUCERS)?;
+        let plain_concurrent = self.produce_on_shard(FDATASYNC_TOPIC, PRODUCERS)?;
         let mut add = |label, unit, engine, beside| {
             let new = |row: Row| row.unit(unit).beside("write + fdatasync", Ratio::Times);
             table.row(label, new).add(Sample { engine, beside: Some(beside), cpu: None });
@@ -217,14 +217,14 @@ impl DurableBench<'_> {
         Ok(())
     }
 
-    /// Runs producers on the shard, each with one append in flight. On `SPREAD_TOPIC` each has its
+    /// Runs producers on the shard, each with one append in flight. On `PARTITION_PER_PRODUCER_TOPIC` each has its
     /// own partition.
     fn produce_on_shard(&self, topic: u32, producers: u32) -> Result<PhaseResult, Failed> {
-        let first = partition(topic, u32::from(topic != SPREAD_TOPIC && producers > 1));
+        let first = partition(topic, u32::from(topic != PARTITION_PER_PRODUCER_TOPIC && producers > 1));
         self.measure_phase(first, |window| {
             let batch = self.batch.clone();
             self.engine.on_shard_each(producers, move |shard, number| {
-                let to = if topic == SPREAD_TOPIC { partition(topic, number) } else { first };
+                let to = if topic == PARTITION_PER_PRODUCER_TOPIC { partition(topic, number) } else { first };
                 produce(shard, to, batch.clone(), window)
             })
         })
@@ -235,10 +235,10 @@ impl DurableBench<'_> {
         let to = partition(topic, 0);
         self.measure_phase(to, |window| {
             let mut latencies = Latency::default();
-            while let Some(since) = window.next_start() {
+            while let Some(since) = window.now_unless_ended() {
                 let call = self.engine.client().append(to, self.batch.clone(), Ack::Durable);
                 self.run.interrupt.awaited(call)??;
-                window.record(since, &mut latencies);
+                window.record_latency_if_within(since, &mut latencies);
             }
             Ok(vec![latencies])
         })
@@ -281,13 +281,13 @@ impl MeasurementWindow {
     }
 
     /// Returns the start time of the next append, or `None` once the window has ended.
-    fn next_start(&self) -> Option<Instant> {
+    fn now_unless_ended(&self) -> Option<Instant> {
         let now = Instant::now();
         (now < self.end).then_some(now)
     }
 
     /// Records the latency of an append that began at `since`, if it completed within the window.
-    fn record(&self, since: Instant, latencies: &mut Latency) {
+    fn record_latency_if_within(&self, since: Instant, latencies: &mut Latency) {
         let now = Instant::now();
         if (self.start..self.end).contains(&now) {
             latencies.record(now - since);
@@ -303,9 +303,9 @@ async fn produce(
     window: MeasurementWindow,
 ) -> Result<Latency, Failed> {
     let mut latencies = Latency::default();
-    while let Some(since) = window.next_start() {
+    while let Some(since) = window.now_unless_ended() {
         shard.append(to, batch.clone(), Ack::Durable).await?;
-        window.record(since, &mut latencies);
+        window.record_latency_if_within(since, &mut latencies);
     }
     Ok(latencies)
 }

@@ -29,12 +29,12 @@ const PRODUCERS: u32 = 64;
 const BATCHES_PER_PARTITION: u32 = 10;
 /// The number of partitions in the measurement of 1 MB batches. With this many partitions the
 /// journal is in use, so the batches bypass it only because of their size.
-const LARGE_PARTITIONS: u32 = 16;
+const PARTITIONS_FOR_LARGE_BATCHES: u32 = 16;
 /// Disk space that a partition takes beyond its batches.
 const PARTITION_OVERHEAD_BYTES: u64 = 128 << 10;
 /// A load that still mostly bypasses the journal after this time fails, because it would never fill
 /// the journal often enough to finish.
-const BYPASS_TIMEOUT: Duration = Duration::from_secs(10);
+const JOURNAL_UNUSED_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait for the background recovery.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 /// The label of the baseline that most rows are compared with.
@@ -47,7 +47,7 @@ struct Args {
 
     /// Run only these rows [default: all]
     #[arg(long, value_name = "ROW", value_delimiter = ',')]
-    rows: Vec<RowGroup>,
+    rows: Vec<MeasurementGroup>,
 
     /// Size of each shard's journal [default: the engine's]
     #[arg(long, value_name = "SIZE", value_parser = micro::journal_bytes)]
@@ -67,8 +67,8 @@ struct Args {
     open: Option<PathBuf>,
 
     /// What the measured process does
-    #[arg(long, hide = true, value_enum, default_value_t = ChildStep::Prepare)]
-    step: ChildStep,
+    #[arg(long, hide = true, value_enum, default_value_t = ChildProcessStep::Prepare)]
+    step: ChildProcessStep,
 
     /// Batches that each partition is known to have
     #[arg(long, hide = true, default_value_t = BATCHES_PER_PARTITION)]
@@ -77,7 +77,7 @@ struct Args {
 
 /// A group of rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum RowGroup {
+enum MeasurementGroup {
     /// Durable 100 B appends from 64 producers over 64 and 1,000 partitions, against one partition
     Durable,
     /// 1 KB batches, one to each partition in turn
@@ -94,7 +94,7 @@ enum RowGroup {
 
 /// The work of one measured child process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum ChildStep {
+enum ChildProcessStep {
     /// Without the journal: creates and fills the partitions.
     Prepare,
     /// Without the journal: opens them and polls.
@@ -157,19 +157,19 @@ fn measure(run: &Run<'_>, args: &Args, has_failed: &Cell<bool>) -> Result<Vec<Ta
     let size = args.journal_bytes.map(|bytes| format!("{} MiB", mib(bytes as u64)));
     let size = size.unwrap_or_else(|| "the default size".to_owned());
     let mut table = Table::new(format!("journals of {size}, at most {OPEN_FILES_MAX} open files"));
-    let is_wanted = |case: &&RowGroup| args.rows.is_empty() || args.rows.contains(case);
+    let is_wanted = |case: &&MeasurementGroup| args.rows.is_empty() || args.rows.contains(case);
     for round in run.rounds() {
-        for case in RowGroup::value_variants().iter().filter(is_wanted) {
+        for case in MeasurementGroup::value_variants().iter().filter(is_wanted) {
             let mut bench = JournalBench { run, args: &args, round, table: &mut table };
             let measured = match case {
-                RowGroup::Durable => bench
-                    .measure_durable(64)
-                    .and_then(|()| bench.measure_durable(run.pick(1000, 20))),
-                RowGroup::Scattered => bench.measure_scattered(),
-                RowGroup::Large => bench.measure_large_batches(),
-                RowGroup::Lone => bench.measure_single_producer(),
-                RowGroup::Restart => bench.measure_restart(),
-                RowGroup::Scale => bench.measure_scaling(),
+                MeasurementGroup::Durable => bench
+                    .measure_durable_appends(64)
+                    .and_then(|()| bench.measure_durable_appends(run.pick(1000, 20))),
+                MeasurementGroup::Scattered => bench.measure_round_robin_appends(),
+                MeasurementGroup::Large => bench.measure_large_batches(),
+                MeasurementGroup::Lone => bench.measure_single_producer(),
+                MeasurementGroup::Restart => bench.measure_restart(),
+                MeasurementGroup::Scale => bench.measure_partition_scaling(),
             };
             run.interrupt.check()?;
             if let Err(error) = measured {
@@ -196,7 +196,7 @@ struct JournalBench<'a> {
 #[derive(Clone, Copy)]
 enum StopAfter {
     Time(Duration),
-    JournalLaps,
+    JournalWraparounds,
 }
 
 /// The measurements of one load.
@@ -214,22 +214,22 @@ impl LoadResult {
 }
 
 impl JournalBench<'_> {
-    fn measure_durable(&mut self, partitions: u32) -> Result<(), Failed> {
+    fn measure_durable_appends(&mut self, partitions: u32) -> Result<(), Failed> {
         let one =
             || Ok(self.produce(true, PRODUCERS, 1, self.stop_after_millis(2000))?.batches_per_s());
         let (one, spread) = with_baseline_around(one, || {
-            self.produce(true, PRODUCERS, partitions, StopAfter::JournalLaps)
+            self.produce(true, PRODUCERS, partitions, StopAfter::JournalWraparounds)
         })?;
         let label = format!("durable 100 B, {PRODUCERS} producers, {partitions} partitions");
         let new =
             |row: Row| row.unit(Unit::PerS).beside("1 partition", Ratio::Percent).reach("80 %");
         self.add_sample(&label, new, spread.batches_per_s(), one);
-        self.note_laps(&label, &spread);
+        self.add_journal_usage_note(&label, &spread);
         Ok(())
     }
 
     fn measure_single_producer(&mut self) -> Result<(), Failed> {
-        self.measure_bypassing_load(
+        self.measure_load_that_bypasses_journal(
             "durable 100 B, 1 producer",
             Unit::PerS,
             |bench, has_journal| {
@@ -274,11 +274,11 @@ impl JournalBench<'_> {
 
     fn measure_large_batches(&mut self) -> Result<(), Failed> {
         let batch = micro::batches(1000, 1000)?.remove(0);
-        let count = self.run.pick(32, 1) * LARGE_PARTITIONS;
-        let label = format!("1 MB batches, {LARGE_PARTITIONS} partitions in turn");
-        self.measure_bypassing_load(&label, Unit::MbPerS, |bench, has_journal| {
-            let engine = bench.open_one_shard(has_journal, LARGE_PARTITIONS, false)?;
-            let many = Many { client: engine.client(), topic: 0, partitions: LARGE_PARTITIONS };
+        let count = self.run.pick(32, 1) * PARTITIONS_FOR_LARGE_BATCHES;
+        let label = format!("1 MB batches, {PARTITIONS_FOR_LARGE_BATCHES} partitions in turn");
+        self.measure_load_that_bypasses_journal(&label, Unit::MbPerS, |bench, has_journal| {
+            let engine = bench.open_one_shard(has_journal, PARTITIONS_FOR_LARGE_BATCHES, false)?;
+            let many = Many { client: engine.client(), topic: 0, partitions: PARTITIONS_FOR_LARGE_BATCHES };
             many.append(0..count / 8, 1, &batch)?;
             let per_s = many.append(0..count, 1, &batch)?;
             engine.close()?;
@@ -288,7 +288,7 @@ impl JournalBench<'_> {
 
     /// Measures 1 KB batches that go round-robin to many partitions. The measurement and its
     /// baseline share one directory, which is reopened with and without the journal.
-    fn measure_scattered(&mut self) -> Result<(), Failed> {
+    fn measure_round_robin_appends(&mut self) -> Result<(), Failed> {
         let (dir, partitions) = (self.run.fresh_dir(0)?, self.args.partitions);
         let batch = micro::batches(1, 1000)?.remove(0);
         let side = |has_journal, until| -> Result<LoadResult, Failed> {
@@ -307,7 +307,7 @@ impl JournalBench<'_> {
             Ok(sustained)
         };
         let without = || Ok(side(false, self.stop_after_millis(2000))?.batches_per_s());
-        let (without, with) = with_baseline_around(without, || side(true, StopAfter::JournalLaps))?;
+        let (without, with) = with_baseline_around(without, || side(true, StopAfter::JournalWraparounds))?;
         let label = format!("1 KB batches, {partitions} partitions in turn");
         let new =
             |row: Row| row.unit(Unit::MbPerS).beside(NO_JOURNAL_LABEL, Ratio::Times).reach("5 x");
@@ -317,22 +317,22 @@ impl JournalBench<'_> {
             mb_per_s(with.batches_per_s(), &batch),
             mb_per_s(without, &batch),
         );
-        self.note_laps(&label, &with);
+        self.add_journal_usage_note(&label, &with);
         Ok(())
     }
 
     fn measure_restart(&mut self) -> Result<(), Failed> {
         let (dir, partitions) = (self.run.fresh_dir(0)?, self.args.partitions);
         let observe = |step, batches| self.run_child(&dir, step, partitions, batches);
-        observe(ChildStep::Prepare, BATCHES_PER_PARTITION)?;
-        let clean = || reported_value(&observe(ChildStep::Clean, BATCHES_PER_PARTITION)?, "served");
+        observe(ChildProcessStep::Prepare, BATCHES_PER_PARTITION)?;
+        let clean = || reported_value(&observe(ChildProcessStep::Clean, BATCHES_PER_PARTITION)?, "served");
         let (clean, (killed, recovered)) = with_baseline_around(clean, || {
-            let killed = observe(ChildStep::Kill, BATCHES_PER_PARTITION)?;
+            let killed = observe(ChildProcessStep::Kill, BATCHES_PER_PARTITION)?;
             let recovered =
-                observe(ChildStep::Recover, reported_value(&killed, "batches")? as u32)?;
+                observe(ChildProcessStep::Recover, reported_value(&killed, "batches")? as u32)?;
             // An open with the journal disabled removes the journal files. Do one here, so that the
             // following baseline measurement does not include that work.
-            observe(ChildStep::Clean, BATCHES_PER_PARTITION)?;
+            observe(ChildProcessStep::Clean, BATCHES_PER_PARTITION)?;
             Ok((killed, recovered))
         })?;
         for (name, label, goal) in
@@ -352,7 +352,7 @@ impl JournalBench<'_> {
         Ok(())
     }
 
-    fn measure_scaling(&mut self) -> Result<(), Failed> {
+    fn measure_partition_scaling(&mut self) -> Result<(), Failed> {
         let few = self.run.pick(self.args.partitions, 10);
         let all = 10 * few;
         self.run.fresh_dir(0)?;
@@ -362,10 +362,10 @@ impl JournalBench<'_> {
         let side = |partitions| -> Result<child::Told, Failed> {
             let dir = self.run.fresh_dir(0)?;
             let mut reported =
-                self.run_child(&dir, ChildStep::Write, partitions, BATCHES_PER_PARTITION)?;
+                self.run_child(&dir, ChildProcessStep::Write, partitions, BATCHES_PER_PARTITION)?;
             reported.extend(self.run_child(
                 &dir,
-                ChildStep::Reopen,
+                ChildProcessStep::Reopen,
                 partitions,
                 BATCHES_PER_PARTITION,
             )?);
@@ -399,7 +399,7 @@ impl JournalBench<'_> {
 
     /// Measures a load that the journal must not slow down. Each pair of runs, with and without the
     /// journal, is a sample, so a single round yields a confidence interval.
-    fn measure_bypassing_load(
+    fn measure_load_that_bypasses_journal(
         &mut self,
         label: &str,
         unit: Unit,
@@ -438,8 +438,8 @@ impl JournalBench<'_> {
         until: StopAfter,
         load: impl Fn() -> Result<u64, Failed>,
     ) -> Result<LoadResult, Failed> {
-        let laps = matches!(until, StopAfter::JournalLaps)
-            .then(|| JournalLaps::start(client))
+        let laps = matches!(until, StopAfter::JournalWraparounds)
+            .then(|| JournalUsageMeter::start(client))
             .transpose()?;
         let (start, mut batches) = (Instant::now(), 0);
         loop {
@@ -449,7 +449,7 @@ impl JournalBench<'_> {
             let journal = laps.as_ref().map(|laps| laps.usage_since_start(batches)).transpose()?;
             let is_over = match until {
                 StopAfter::Time(time) => elapsed >= time,
-                StopAfter::JournalLaps => {
+                StopAfter::JournalWraparounds => {
                     journal.is_some_and(|journal| journal.laps >= STEADY_LAPS)
                 }
             };
@@ -467,7 +467,7 @@ impl JournalBench<'_> {
     fn run_child(
         &self,
         dir: &Path,
-        step: ChildStep,
+        step: ChildProcessStep,
         partitions: u32,
         batches: u32,
     ) -> Result<child::Told, Failed> {
@@ -483,12 +483,12 @@ impl JournalBench<'_> {
     }
 
     /// Adds a sample, and prints it at once because the table is printed only at the end.
-    fn add_sample(&mut self, label: &str, new: impl FnOnce(Row) -> Row, engine: f64, beside: f64) {
-        eprintln!("{label}: {engine:.0} against {beside:.0}");
-        self.table.row(label, new).add(Sample { engine, beside: Some(beside), cpu: None });
+    fn add_sample(&mut self, label: &str, new: impl FnOnce(Row) -> Row, engine: f64, baseline: f64) {
+        eprintln!("{label}: {engine:.0} against {baseline:.0}");
+        self.table.row(label, new).add(Sample { engine, beside: Some(baseline), cpu: None });
     }
 
-    fn note_laps(&mut self, label: &str, sustained: &LoadResult) {
+    fn add_journal_usage_note(&mut self, label: &str, sustained: &LoadResult) {
         let LoadResult { batches, elapsed, journal: Some(journal) } = sustained else { return };
         self.table.note(format!(
             "round {}, {label}: {:.1} laps of {:.0} MiB in {elapsed:.1?}, {} of {batches} batches \
@@ -524,17 +524,17 @@ fn reported_value(reported: &child::Told, name: &str) -> Result<f64, Failed> {
 }
 
 /// Counts the journals' activity from a starting point.
-struct JournalLaps<'a> {
+struct JournalUsageMeter<'a> {
     client: &'a Client,
-    began: Instant,
+    started_at: Instant,
     usage_at_start: JournalUse,
 }
 
-impl<'a> JournalLaps<'a> {
-    fn start(client: &'a Client) -> Result<JournalLaps<'a>, Failed> {
-        Ok(JournalLaps {
+impl<'a> JournalUsageMeter<'a> {
+    fn start(client: &'a Client) -> Result<JournalUsageMeter<'a>, Failed> {
+        Ok(JournalUsageMeter {
             client,
-            began: Instant::now(),
+            started_at: Instant::now(),
             usage_at_start: Self::total_usage(client)?,
         })
     }
@@ -545,10 +545,10 @@ impl<'a> JournalLaps<'a> {
     }
 
     /// Returns the journals' activity since the start. `batches` is the number appended in that
-    /// time. Fails if, after `BYPASS_TIMEOUT`, fewer than a tenth of them were journaled.
+    /// time. Fails if, after `JOURNAL_UNUSED_TIMEOUT`, fewer than a tenth of them were journaled.
     fn usage_since_start(&self, batches: u64) -> Result<JournalUse, Failed> {
         let journal = Self::total_usage(self.client)?.since(self.usage_at_start);
-        if self.began.elapsed() > BYPASS_TIMEOUT && journal.batches < batches / 10 {
+        if self.started_at.elapsed() > JOURNAL_UNUSED_TIMEOUT && journal.batches < batches / 10 {
             let journaled = journal.batches;
             return Err(format!(
                 "only {journaled} of {batches} batches were journaled; raise --partitions or lower \
@@ -569,12 +569,12 @@ fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
     let (step, partitions) = (args.step, args.partitions);
     process::limit_descriptors(OPEN_FILES_MAX)?;
     let batch = micro::batches(1, 1000)?.remove(0);
-    let builder = args.engine_builder(dir, !matches!(step, ChildStep::Prepare | ChildStep::Clean));
+    let builder = args.engine_builder(dir, !matches!(step, ChildProcessStep::Prepare | ChildProcessStep::Clean));
     let start = Instant::now();
-    let engine = builder.open_lazily(step == ChildStep::Recover).open()?;
+    let engine = builder.open_lazily(step == ChildProcessStep::Recover).open()?;
     let many = Many { client: &engine.client(), topic: 0, partitions };
     match step {
-        ChildStep::Prepare | ChildStep::Write => {
+        ChildProcessStep::Prepare | ChildProcessStep::Write => {
             many.create(&TopicConfig::default())?;
             child::say("create", ms(start.elapsed()));
             let start = Instant::now();
@@ -586,8 +586,8 @@ fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
             child::say("peak_written", mib(process::peak_resident_bytes()?));
             return Ok(());
         }
-        ChildStep::Kill => return fill_journals(many, &batch),
-        ChildStep::Clean | ChildStep::Recover | ChildStep::Reopen => {}
+        ChildProcessStep::Kill => return fill_journals(many, &batch),
+        ChildProcessStep::Clean | ChildProcessStep::Recover | ChildProcessStep::Reopen => {}
     }
     let (last, offset) = (partition(0, partitions - 1), u64::from(args.batches) - 1);
     let records = many.client.poll_blocking(last, Poll::offset(offset).max_bytes(batch.len()))?;
@@ -596,7 +596,7 @@ fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
         return Err(format!("{last} lacks the acknowledged message at offset {offset}").into());
     }
     drop(records);
-    while step == ChildStep::Recover
+    while step == ChildProcessStep::Recover
         && !journal_stats(many.client)?.iter().all(|journal| journal.is_active)
     {
         if start.elapsed() > RECOVERY_TIMEOUT {
@@ -615,7 +615,7 @@ fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
 
 /// Appends to the partitions in turn until the journals are nearly full, and waits to be killed.
 fn fill_journals(many: Many<'_>, batch: &Bytes) -> Result<(), Failed> {
-    let (laps, mut turns) = (JournalLaps::start(many.client)?, 0);
+    let (laps, mut turns) = (JournalUsageMeter::start(many.client)?, 0);
     loop {
         many.send(0..many.partitions, 1, batch, Ack::Written)?;
         turns += 1;

@@ -14,7 +14,7 @@ use corelog_bench::micro::{
 };
 
 /// The number of waiting polls.
-const POLLS: u32 = 1000;
+const WAITING_POLLS: u32 = 1000;
 /// The polls' timeout, which is longer than the benchmark takes.
 const MAX_WAIT: Duration = Duration::from_secs(3600);
 
@@ -23,7 +23,7 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
-    let polls = run.pick(POLLS, 20);
+    let polls = run.pick(WAITING_POLLS, 20);
     let window = run.pick(Duration::from_secs(2), Duration::from_millis(20));
     let batch = micro::batches(1, 1000)?.remove(0);
     let mut table = Table::new(format!("{polls} polls that wait"));
@@ -48,7 +48,7 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
             let name = format!("{label}: CPU while nothing comes, % of one core");
             let sample = Sample { engine: with, beside: Some(without), cpu: None };
             table.row(&name, new).add(sample);
-            let (took, cpu) = wake_all(&client, topic, partitions, calls, &batch)?;
+            let (took, cpu) = measure_waking_all_polls(&client, topic, partitions, calls, &batch)?;
             end[topic as usize] += 1;
             let sample = |engine| Sample { engine, beside: None, cpu: None };
             let name = format!("{label}: from the first append to the last answer");
@@ -71,16 +71,16 @@ fn idle_cpu_percent(window: Duration) -> f64 {
 
 type WaitingPolls = Vec<Call<Records, PollError>>;
 
-/// Starts `polls` polls that wait at offset `end`, spread round-robin over the partitions.
+/// Starts `polls` polls that wait at offset `end_offset`, spread round-robin over the partitions.
 fn start_waiting_polls(
     client: &Client,
     topic: u32,
     partitions: u32,
     polls: u32,
-    end: u64,
+    end_offset: u64,
 ) -> Result<WaitingPolls, Failed> {
     let start_poll = |number| {
-        let poll = Poll::offset(end).max_wait(MAX_WAIT);
+        let poll = Poll::offset(end_offset).max_wait(MAX_WAIT);
         client.poll(partition(topic, number % partitions), poll)
     };
     let calls: WaitingPolls = (0..polls).map(start_poll).collect();
@@ -92,7 +92,7 @@ fn start_waiting_polls(
 
 /// Appends one batch to each partition and waits for all polls. Returns the elapsed milliseconds
 /// and the microseconds of CPU time.
-fn wake_all(
+fn measure_waking_all_polls(
     client: &Client,
     topic: u32,
     partitions: u32,

@@ -32,10 +32,10 @@ const BENCHMARKS: [(&str, EntryPoint); 7] = [
 ];
 
 /// The environment variable that selects the benchmark in a child process and in its descendants.
-const CHILD_ENV_VAR: &str = "CORELOG_MICRO";
+const BENCHMARK_NAME_ENV_VAR: &str = "CORELOG_MICRO";
 
 fn main() -> ExitCode {
-    let child = env::var(CHILD_ENV_VAR).unwrap_or_default();
+    let child = env::var(BENCHMARK_NAME_ENV_VAR).unwrap_or_default();
     if let Some((_, main)) = BENCHMARKS.iter().find(|(name, _)| *name == child) {
         return main();
     }
@@ -52,22 +52,22 @@ fn main() -> ExitCode {
         let filters: Vec<_> = args.iter().filter(|arg| !arg.starts_with('-')).collect();
         let matches =
             |name: &&str| filters.is_empty() || filters.iter().any(|it| name.contains(*it));
-        return run(all.into_iter().filter(matches), &["--quick"]);
+        return run_in_child_processes(all.into_iter().filter(matches), &["--quick"]);
     }
     let (names, flags) = args.split_at(args.iter().take_while(|arg| !arg.starts_with('-')).count());
     if let Some(unknown) = names.iter().find(|name| !all.contains(name)) {
         eprintln!("there is no benchmark {unknown:?}; choose from: {}", all.join(", "));
         return ExitCode::from(2);
     }
-    run(all.into_iter().filter(|name| names.is_empty() || names.contains(name)), flags)
+    run_in_child_processes(all.into_iter().filter(|name| names.is_empty() || names.contains(name)), flags)
 }
 
-fn run(names: impl Iterator<Item = &'static str>, flags: &[&str]) -> ExitCode {
+fn run_in_child_processes(names: impl Iterator<Item = &'static str>, flags: &[&str]) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for name in names {
         let mut command = Command::new(env::current_exe().expect("the executable has a path"));
         let status =
-            command.env(CHILD_ENV_VAR, name).args(flags).status().expect("the executable starts");
+            command.env(BENCHMARK_NAME_ENV_VAR, name).args(flags).status().expect("the executable starts");
         if !status.success() {
             eprintln!("{name} failed: {status}");
             code = ExitCode::FAILURE;

@@ -22,7 +22,7 @@ use corelog_bench::micro::{
 /// The open file limit of the measured process.
 const OPEN_FILES_MAX: u64 = 4096;
 /// The number of partitions in the small topic that the large topic is compared with.
-const FEW_PARTITIONS: u32 = 8;
+const BASELINE_PARTITIONS: u32 = 8;
 /// The number of batches, each with one 1 KB message, that a partition is filled with.
 const BATCHES_PER_PARTITION: u32 = 10;
 /// The number of 1 KB messages in a large batch.
@@ -34,7 +34,7 @@ const STANDARD_BATCH_MESSAGES: u32 = 1000;
 const STANDARD_BATCHES_MAX: u32 = 2000;
 /// The number of files that the raw I/O baseline writes to. It fits the usual limit of 1,024
 /// descriptors.
-const RAW_FILES: usize = 800;
+const RAW_IO_BASELINE_FILES: usize = 800;
 
 #[derive(Debug, Parser)]
 struct Args {
@@ -60,13 +60,13 @@ struct Args {
     open: Option<PathBuf>,
 
     /// What the measured process does
-    #[arg(long, hide = true, value_enum, default_value_t = ChildStep::Create)]
-    step: ChildStep,
+    #[arg(long, hide = true, value_enum, default_value_t = ChildProcessStep::Create)]
+    step: ChildProcessStep,
 }
 
 /// The work of one measured child process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum ChildStep {
+enum ChildProcessStep {
     /// Creates the partitions and appends to all of them; closes.
     Create,
     /// Opens them, idles, appends; closes.
@@ -103,7 +103,7 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
     ));
     for _ in run.rounds() {
         let dir = run.fresh_dir(0)?;
-        let steps = [ChildStep::Create, ChildStep::Append, ChildStep::Kill, ChildStep::Recover];
+        let steps = [ChildProcessStep::Create, ChildProcessStep::Append, ChildProcessStep::Kill, ChildProcessStep::Recover];
         for step in &steps[..if args.no_kill { 2 } else { 4 }] {
             run.place.settle()?;
             let mut reported = run_child(run, args, &dir, *step, partitions)?;
@@ -123,7 +123,7 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
 fn raw_writes_per_s(run: &Run<'_>) -> Result<f64, Failed> {
     let rings = thread::available_parallelism()?.get();
     run.place.settle()?;
-    let files = run.pick(RAW_FILES, 8).div_ceil(rings);
+    let files = run.pick(RAW_IO_BASELINE_FILES, 8).div_ceil(rings);
     Ok(run.ceiling.scattered(files, Shape { block: 12 << 10, depth: 128, rings })?)
 }
 
@@ -132,7 +132,7 @@ fn raw_writes_per_s(run: &Run<'_>) -> Result<f64, Failed> {
 /// baseline.
 fn add_rows(table: &mut Table, reported: &child::Told) {
     let find = |name: &str| child::find(reported, name);
-    for (name, unit, label, goal) in ROWS {
+    for (name, unit, label, goal) in RESULT_ROW_SPECS {
         let Some(engine) = find(name) else { continue };
         let beside = find(&format!("{name}_of_few"));
         let new = |row: Row| {
@@ -144,7 +144,7 @@ fn add_rows(table: &mut Table, reported: &child::Told) {
 }
 
 /// For each row: the key that the measured process reports, the unit, the label and the goal.
-const ROWS: [(&str, Unit, &str, &str); 18] = [
+const RESULT_ROW_SPECS: [(&str, Unit, &str, &str); 18] = [
     ("create", Unit::Ms, "created, by requests of 1,000", ""),
     ("create_longest", Unit::Ms, "the longest of those requests", ""),
     ("close", Unit::Ms, "closed, appended to a moment ago", ""),
@@ -180,19 +180,19 @@ fn child_main(args: &Args) -> Result<(), Failed> {
     let opened = start.elapsed();
     let batch = micro::batches(1, 1000)?.remove(0);
     match step {
-        ChildStep::Create => {
+        ChildProcessStep::Create => {
             measure_idle_cpu()?;
             child::say("empty", mib(process::resident_bytes()?));
             create_topics(&engine.client(), partitions)?;
             let (client, count) = (engine.client(), partitions * BATCHES_PER_PARTITION);
-            append(&client, FEW_PARTITIONS, 0..count, 1, &batch)?;
+            measure_append_rate(&client, BASELINE_PARTITIONS, 0..count, 1, &batch)?;
             child::say(
                 "first",
-                append(&client, partitions, 0..count, BATCHES_PER_PARTITION, &batch)?,
+                measure_append_rate(&client, partitions, 0..count, BATCHES_PER_PARTITION, &batch)?,
             );
         }
-        ChildStep::Kill => {
-            append(
+        ChildProcessStep::Kill => {
+            measure_append_rate(
                 &engine.client(),
                 partitions,
                 0..partitions * BATCHES_PER_PARTITION,
@@ -201,20 +201,20 @@ fn child_main(args: &Args) -> Result<(), Failed> {
             )?;
             return child::await_kill();
         }
-        ChildStep::Append | ChildStep::Recover => {
-            let after = if step == ChildStep::Append { "clean" } else { "killed" };
+        ChildProcessStep::Append | ChildProcessStep::Recover => {
+            let after = if step == ChildProcessStep::Append { "clean" } else { "killed" };
             let served = engine.opened().partitions;
-            if served != (partitions + FEW_PARTITIONS) as usize {
+            if served != (partitions + BASELINE_PARTITIONS) as usize {
                 let not = &engine.opened().not_clean;
                 let why = not.iter().find(|(_, result)| result.is_err());
                 return Err(
-                    format!("{served} of {partitions} + {FEW_PARTITIONS} opened: {why:?}").into()
+                    format!("{served} of {partitions} + {BASELINE_PARTITIONS} opened: {why:?}").into()
                 );
             }
             child::say(&format!("open_{after}"), ms(opened));
             let busy = measure_idle_cpu()?;
             child::say(&format!("resident_{after}"), mib(process::resident_bytes()?));
-            if step == ChildStep::Append {
+            if step == ChildProcessStep::Append {
                 child::say("idle_cpu", busy * 100.0);
                 child::say("descriptors", process::open_descriptors()? as f64);
                 compare_append_rates(&engine.client(), partitions, &args.rows)?;
@@ -224,7 +224,7 @@ fn child_main(args: &Args) -> Result<(), Failed> {
     }
     let start = Instant::now();
     engine.close_blocking()?;
-    if step == ChildStep::Create {
+    if step == ChildProcessStep::Create {
         child::say("close", ms(start.elapsed()));
     }
     Ok(())
@@ -241,13 +241,13 @@ fn measure_idle_cpu() -> Result<f64, Failed> {
 }
 
 /// Creates topic 0 with `partitions` partitions, 1,000 per request, and topic 1 with
-/// `FEW_PARTITIONS`.
+/// `BASELINE_PARTITIONS`.
 fn create_topics(client: &Client, partitions: u32) -> Result<(), Failed> {
     let start = Instant::now();
     let longest = Many { client, topic: 0, partitions }.create(&TopicConfig::default())?;
     child::say("create", ms(start.elapsed()));
     child::say("create_longest", ms(longest));
-    Many { client, topic: 1, partitions: FEW_PARTITIONS }.create(&TopicConfig::default())?;
+    Many { client, topic: 1, partitions: BASELINE_PARTITIONS }.create(&TopicConfig::default())?;
     Ok(())
 }
 
@@ -266,8 +266,8 @@ fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Re
     // The first append after startup allocates a partition's segment. Keep that out of the
     // measurements.
     let first = micro::batches(1, 1000)?.remove(0);
-    for partition_count in [partitions, FEW_PARTITIONS] {
-        append(client, partition_count, 0..partition_count, 1, &first)?;
+    for partition_count in [partitions, BASELINE_PARTITIONS] {
+        measure_append_rate(client, partition_count, 0..partition_count, 1, &first)?;
     }
     let is_wanted = |name: &str| rows.is_empty() || rows.iter().any(|row| row == name);
     for (name, messages, consecutive, count) in cases.into_iter().filter(|case| is_wanted(case.0)) {
@@ -278,9 +278,9 @@ fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Re
             // one stopped.
             let batch_numbers = pair as u32 * count..(pair as u32 + 1) * count;
             for side in [pair, 1 - pair] {
-                let partition_count = if side == 0 { partitions } else { FEW_PARTITIONS };
+                let partition_count = if side == 0 { partitions } else { BASELINE_PARTITIONS };
                 rates[side] +=
-                    append(client, partition_count, batch_numbers.clone(), consecutive, &batch)?
+                    measure_append_rate(client, partition_count, batch_numbers.clone(), consecutive, &batch)?
                         / 2.0;
             }
         }
@@ -292,7 +292,7 @@ fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Re
 
 /// Appends the batches `numbers` round-robin to `partition_count` partitions, with `consecutive`
 /// batches in a row to each, and waits until all are written. Returns batches per second.
-fn append(
+fn measure_append_rate(
     client: &Client,
     partition_count: u32,
     numbers: Range<u32>,
@@ -301,7 +301,7 @@ fn append(
 ) -> Result<f64, Failed> {
     Many {
         client,
-        topic: u32::from(partition_count == FEW_PARTITIONS),
+        topic: u32::from(partition_count == BASELINE_PARTITIONS),
         partitions: partition_count,
     }
     .append(numbers, consecutive, batch)
@@ -312,7 +312,7 @@ fn run_child(
     run: &Run<'_>,
     args: &Args,
     dir: &Path,
-    step: ChildStep,
+    step: ChildProcessStep,
     partitions: u32,
 ) -> Result<child::Told, Failed> {
     let value = step.to_possible_value().expect("no step is hidden");
@@ -323,7 +323,7 @@ fn run_child(
         program.arg("--rows").arg(args.rows.join(","));
     }
     let reported = child::observe(program)?;
-    if reported.is_empty() && step != ChildStep::Kill {
+    if reported.is_empty() && step != ChildProcessStep::Kill {
         return Err("the measured process printed no result".into());
     }
     Ok(reported)

@@ -39,15 +39,15 @@ pub(crate) enum MismatchKind {
     /// The batch header is invalid, or is not the one expected for this batch.
     WrongHeader { expected: String, found: String },
     /// The id in the first frame is not that of any batch sent to this partition in this round.
-    UnknownBatch { found: u128 },
+    UnknownBatch { message_id: u128 },
     /// A producer's batch was duplicated, reordered or skipped.
-    OutOfOrder { producer: u16, expected: u32, found: u32 },
+    OutOfOrder { producer: u16, expected_sequence: u32, found_sequence: u32 },
     /// A byte of a frame differs. `position` counts from the start of the batch's first frame.
     WrongFrameByte { position: usize, expected: u8, found: u8 },
     /// The log has fewer messages than were appended.
-    MissingMessages { appended: u64 },
+    MissingMessages { appended_messages: u64 },
     /// The log ends before one of a producer's acknowledged batches.
-    LostBatch { producer: u16, acked: u32, found: u32 },
+    LostBatch { producer: u16, acked_batches: u32, found_batches: u32 },
     /// The batch fails its checksum or another self-contained validity check.
     InvalidBatch { error: String },
     /// The reply ends in the middle of a batch.
@@ -68,10 +68,10 @@ impl fmt::Display for Mismatch {
             MismatchKind::WrongHeader { expected, found } => {
                 write!(f, "batch header: expected {expected}, found {found}")
             }
-            MismatchKind::UnknownBatch { found } => {
+            MismatchKind::UnknownBatch { message_id: found } => {
                 write!(f, "message id {found:#034x} was not sent in this run to this partition")
             }
-            MismatchKind::OutOfOrder { producer, expected, found } => {
+            MismatchKind::OutOfOrder { producer, expected_sequence: expected, found_sequence: found } => {
                 write!(f, "expected batch {expected} of producer {producer}, found batch {found}")
             }
             MismatchKind::WrongFrameByte { position, expected, found } => write!(
@@ -79,10 +79,10 @@ impl fmt::Display for Mismatch {
                 "byte {position} of the batch's frames: expected {expected:#04x}, found \
                  {found:#04x}"
             ),
-            MismatchKind::MissingMessages { appended } => {
+            MismatchKind::MissingMessages { appended_messages: appended } => {
                 write!(f, "the log ends early: {appended} messages were appended")
             }
-            MismatchKind::LostBatch { producer, acked, found } => write!(
+            MismatchKind::LostBatch { producer, acked_batches: acked, found_batches: found } => write!(
                 f,
                 "producer {producer} had {acked} batches acknowledged, but {found} were found"
             ),
@@ -97,8 +97,8 @@ impl fmt::Display for Mismatch {
 
 /// Verifies the data of one partition, in order.
 #[derive(Debug)]
-pub(crate) struct Checker<'a> {
-    content: &'a Content,
+pub(crate) struct PartitionChecker<'a> {
+    expected_content: &'a Content,
     round: u32,
     partition: u32,
     /// The offset of the next expected message.
@@ -107,17 +107,17 @@ pub(crate) struct Checker<'a> {
     messages_checked: u64,
     /// Whether the log's first offset is known. If retention may have deleted the start of the log,
     /// this is false until the first batch is read.
-    knows_start: bool,
+    is_start_offset_known: bool,
     /// Whether retention may delete messages while the log is read, so that the next batch may
     /// start at a later offset.
     allows_gaps: bool,
     /// The sequence number of each producer's next batch. `None` if it is unknown until a batch of
     /// that producer arrives.
-    next_sequence: Vec<Option<u32>>,
+    next_sequence_by_producer: Vec<Option<u32>>,
     /// The batch that contains `next_offset`, once its first frame has been read.
     current_batch: Option<BatchId>,
     /// The number of messages of the current batch that have been verified.
-    checked_in_batch: u32,
+    messages_checked_in_batch: u32,
     state: ParseState,
     /// The fully verified batches, if the caller has enabled recording them.
     completed_batches: Option<Vec<BatchId>>,
@@ -130,13 +130,13 @@ enum ParseState {
     Header { bytes: Vec<u8> },
     /// Comparing bytes `position..end_position` of the batch's frames. `message_count` is the
     /// number of messages in this slice of the batch.
-    Frames { at: usize, end: usize, count: u32 },
+    Frames { position: usize, end_position: usize, message_count: u32 },
 }
 
-impl<'a> Checker<'a> {
+impl<'a> PartitionChecker<'a> {
     /// Creates a checker that starts at the first message of `partition` in `round`.
     pub(crate) fn new(content: &'a Content, round: u32, partition: u32, producers: u16) -> Self {
-        Checker::starting_at(content, round, partition, 0, &vec![0; usize::from(producers)])
+        PartitionChecker::starting_at(content, round, partition, 0, &vec![0; usize::from(producers)])
     }
 
     /// Creates a checker that starts at `offset`, which must be a batch boundary. `sequences` holds
@@ -148,17 +148,17 @@ impl<'a> Checker<'a> {
         offset: u64,
         sequences: &[u32],
     ) -> Self {
-        Checker {
-            content,
+        PartitionChecker {
+            expected_content: content,
             round,
             partition,
             next_offset: offset,
             messages_checked: 0,
-            knows_start: true,
+            is_start_offset_known: true,
             allows_gaps: false,
-            next_sequence: sequences.iter().copied().map(Some).collect(),
+            next_sequence_by_producer: sequences.iter().copied().map(Some).collect(),
             current_batch: None,
-            checked_in_batch: 0,
+            messages_checked_in_batch: 0,
             state: ParseState::Header { bytes: Vec::new() },
             completed_batches: None,
         }
@@ -172,9 +172,9 @@ impl<'a> Checker<'a> {
         partition: u32,
         producers: u16,
     ) -> Self {
-        let mut checker = Checker::new(content, round, partition, producers);
-        checker.knows_start = false;
-        checker.next_sequence.fill(None);
+        let mut checker = PartitionChecker::new(content, round, partition, producers);
+        checker.is_start_offset_known = false;
+        checker.next_sequence_by_producer.fill(None);
         checker
     }
 
@@ -186,7 +186,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Makes the checker record the fully verified batches, for
-    /// [`Checker::take_completed_batches`].
+    /// [`PartitionChecker::take_completed_batches`].
     pub(crate) fn recording_batches(mut self) -> Self {
         self.completed_batches = Some(Vec::new());
         self
@@ -202,8 +202,8 @@ impl<'a> Checker<'a> {
     }
 
     /// Returns the sequence number of each producer's next batch, or 0 where it is unknown.
-    pub(crate) fn sequences(&self) -> Vec<u32> {
-        self.next_sequence.iter().map(|next| next.unwrap_or(0)).collect()
+    pub(crate) fn next_sequence_by_producer(&self) -> Vec<u32> {
+        self.next_sequence_by_producer.iter().map(|next| next.unwrap_or(0)).collect()
     }
 
     /// Returns the offset of the next expected message.
@@ -216,7 +216,7 @@ impl<'a> Checker<'a> {
         while !bytes.is_empty() {
             bytes = match self.state {
                 ParseState::Header { .. } => self.feed_header(bytes)?,
-                ParseState::Frames { at, end, count } => self.feed_frames(bytes, at, end, count)?,
+                ParseState::Frames { position: at, end_position: end, message_count: count } => self.feed_frames(bytes, at, end, count)?,
             };
         }
         Ok(())
@@ -227,11 +227,11 @@ impl<'a> Checker<'a> {
     pub(crate) fn check_reply_end(&self, reported: u64) -> Result<(), Mismatch> {
         match &self.state {
             ParseState::Header { bytes } if !bytes.is_empty() => {
-                Err(self.mismatch(MismatchKind::TruncatedReply))
+                Err(self.mismatch_at_next_offset(MismatchKind::TruncatedReply))
             }
-            ParseState::Frames { .. } => Err(self.mismatch(MismatchKind::TruncatedReply)),
+            ParseState::Frames { .. } => Err(self.mismatch_at_next_offset(MismatchKind::TruncatedReply)),
             ParseState::Header { .. } if reported != self.next_offset => {
-                Err(self.mismatch(MismatchKind::WrongNextOffset { reported }))
+                Err(self.mismatch_at_next_offset(MismatchKind::WrongNextOffset { reported }))
             }
             ParseState::Header { .. } => Ok(()),
         }
@@ -240,13 +240,13 @@ impl<'a> Checker<'a> {
     /// Checks at the end of the log that no batch is missing. `appended` holds each producer's
     /// number of batches.
     pub(crate) fn check_log_end(&self, appended: &[u32]) -> Result<(), Mismatch> {
-        let all = self.next_sequence.iter().zip(appended);
+        let all = self.next_sequence_by_producer.iter().zip(appended);
         let is_there = |next: &Option<u32>, appended: &u32| match next {
             Some(next) => next == appended,
             // No batch of this producer was read. That is fine if it appended none, or if retention
             // may have deleted them all. The latter is accepted only if the log returned some
             // batch, which is what makes the start offset known.
-            None => *appended == 0 || self.knows_start,
+            None => *appended == 0 || self.is_start_offset_known,
         };
         if all.clone().all(|(next, appended)| is_there(next, appended)) {
             return Ok(());
@@ -254,19 +254,19 @@ impl<'a> Checker<'a> {
         let appended = (0..).zip(appended).map(|(producer, batches)| {
             let (round, partition) = (self.round, self.partition);
             let first = BatchId { round, producer, partition, sequence: 0 };
-            self.content.messages_of(first, *batches)
+            self.expected_content.messages_of(first, *batches)
         });
-        Err(self.mismatch(MismatchKind::MissingMessages { appended: appended.sum() }))
+        Err(self.mismatch_at_next_offset(MismatchKind::MissingMessages { appended_messages: appended.sum() }))
     }
 
     /// Checks at the end of a log that survived a crash that every acknowledged batch is present.
     pub(crate) fn check_log_end_after_crash(&self, acked: &[u32]) -> Result<(), Mismatch> {
-        for (producer, (found, acked)) in (0..).zip(self.sequences().into_iter().zip(acked)) {
+        for (producer, (found, acked)) in (0..).zip(self.next_sequence_by_producer().into_iter().zip(acked)) {
             if found < *acked {
-                return Err(self.mismatch(MismatchKind::LostBatch {
+                return Err(self.mismatch_at_next_offset(MismatchKind::LostBatch {
                     producer,
-                    acked: *acked,
-                    found,
+                    acked_batches: *acked,
+                    found_batches: found,
                 }));
             }
         }
@@ -274,7 +274,7 @@ impl<'a> Checker<'a> {
     }
 
     fn feed_header<'b>(&mut self, bytes: &'b [u8]) -> Result<&'b [u8], Mismatch> {
-        let first = self.checked_in_batch;
+        let first = self.messages_checked_in_batch;
         // The first frame identifies the batch, which determines the expected header.
         let needed = BATCH_HEADER_LEN + if first == 0 { FRAME_HEADER_LEN } else { 0 };
         let ParseState::Header { bytes: head } = &mut self.state else {
@@ -288,13 +288,13 @@ impl<'a> Checker<'a> {
         let head = std::mem::take(head);
         let (header, frame) = head.split_at(BATCH_HEADER_LEN);
         if first == 0 {
-            self.skip_gap(header);
+            self.skip_offset_gap_if_allowed(header);
             self.identify_batch(frame)?;
         }
         let (id, count) = self.check_header(header, first)?;
-        let start = self.content.frame_start(id, first);
-        let end = self.content.frame_start(id, first + count);
-        self.state = ParseState::Frames { at: start, end, count };
+        let start = self.expected_content.frame_start(id, first);
+        let end = self.expected_content.frame_start(id, first + count);
+        self.state = ParseState::Frames { position: start, end_position: end, message_count: count };
         if first == 0 {
             self.feed_frames(frame, 0, end, count)?;
         }
@@ -303,11 +303,11 @@ impl<'a> Checker<'a> {
 
     /// Advances to the batch with this header, if gaps are allowed and the batch starts after the
     /// expected offset.
-    fn skip_gap(&mut self, header: &[u8]) {
+    fn skip_offset_gap_if_allowed(&mut self, header: &[u8]) {
         let Ok(BatchHeader { base_offset, .. }) = BatchHeader::parse(header) else { return };
         if self.allows_gaps && base_offset > self.next_offset {
             self.next_offset = base_offset;
-            self.next_sequence.fill(None);
+            self.next_sequence_by_producer.fill(None);
         }
     }
 
@@ -315,18 +315,18 @@ impl<'a> Checker<'a> {
     fn identify_batch(&mut self, frame: &[u8]) -> Result<(), Mismatch> {
         let id = frame[frame_header::ID.at..frame_header::ID.end()].try_into();
         let id = u128::from_le_bytes(id.expect("an id has 16 bytes"));
-        let unknown_batch = || self.mismatch(MismatchKind::UnknownBatch { found: id });
+        let unknown_batch = || self.mismatch_at_next_offset(MismatchKind::UnknownBatch { message_id: id });
         let batch = BatchId::decode(id).ok_or_else(unknown_batch)?;
         let sequence =
-            self.next_sequence.get(usize::from(batch.producer)).ok_or_else(unknown_batch)?;
+            self.next_sequence_by_producer.get(usize::from(batch.producer)).ok_or_else(unknown_batch)?;
         if batch.round != self.round || batch.partition != self.partition {
             return Err(unknown_batch());
         }
         if let Some(expected) = sequence.filter(|sequence| *sequence != batch.sequence) {
             let (producer, found) = (batch.producer, batch.sequence);
-            return Err(self.mismatch(MismatchKind::OutOfOrder { producer, expected, found }));
+            return Err(self.mismatch_at_next_offset(MismatchKind::OutOfOrder { producer, expected_sequence: expected, found_sequence: found }));
         }
-        self.next_sequence[usize::from(batch.producer)] = Some(batch.sequence + 1);
+        self.next_sequence_by_producer[usize::from(batch.producer)] = Some(batch.sequence + 1);
         self.current_batch = Some(batch);
         Ok(())
     }
@@ -336,17 +336,17 @@ impl<'a> Checker<'a> {
     fn check_header(&mut self, header: &[u8], first: u32) -> Result<(BatchId, u32), Mismatch> {
         let found = BatchHeader::parse(header).map_err(|error| {
             let expected = "a valid one".to_owned();
-            self.mismatch(MismatchKind::WrongHeader { expected, found: error.to_string() })
+            self.mismatch_at_next_offset(MismatchKind::WrongHeader { expected, found: error.to_string() })
         })?;
-        if !self.knows_start {
+        if !self.is_start_offset_known {
             self.next_offset = found.base_offset;
-            self.knows_start = true;
+            self.is_start_offset_known = true;
         }
         let wrong = |expected: String, found: String| {
-            self.mismatch(MismatchKind::WrongHeader { expected, found })
+            self.mismatch_at_next_offset(MismatchKind::WrongHeader { expected, found })
         };
         let id = self.current_batch.expect("the first frame of this batch was met");
-        let left = self.content.message_count(id) - first;
+        let left = self.expected_content.message_count(id) - first;
         if found.message_count > left {
             let expected = format!("at most {left} messages");
             return Err(wrong(expected, format!("{} messages", found.message_count)));
@@ -356,7 +356,7 @@ impl<'a> Checker<'a> {
             base_offset: self.next_offset - u64::from(first),
             ..found
         };
-        let expected = self.content.stored_header(id, first, found.message_count, &stamped);
+        let expected = self.expected_content.stored_header(id, first, found.message_count, &stamped);
         if found != expected {
             return Err(wrong(format!("{expected:?}"), format!("{found:?}")));
         }
@@ -373,11 +373,11 @@ impl<'a> Checker<'a> {
         let (chunk, rest) = bytes.split_at(bytes.len().min(end - at));
         self.compare_frames(chunk, at)?;
         let at = at + chunk.len();
-        self.state = ParseState::Frames { at, end, count };
+        self.state = ParseState::Frames { position: at, end_position: end, message_count: count };
         if at == end {
             self.next_offset += u64::from(count);
             self.messages_checked += u64::from(count);
-            self.checked_in_batch += count;
+            self.messages_checked_in_batch += count;
             self.finish_batch_if_complete();
             self.state = ParseState::Header {
                 bytes: Vec::with_capacity(BATCH_HEADER_LEN + FRAME_HEADER_LEN),
@@ -389,8 +389,8 @@ impl<'a> Checker<'a> {
     /// Resets the per-batch state once all messages of the current batch have been verified.
     fn finish_batch_if_complete(&mut self) {
         let id = self.current_batch.expect("the first frame of this batch was met");
-        if self.checked_in_batch == self.content.message_count(id) {
-            self.checked_in_batch = 0;
+        if self.messages_checked_in_batch == self.expected_content.message_count(id) {
+            self.messages_checked_in_batch = 0;
             self.current_batch = None;
             if let Some(completed) = &mut self.completed_batches {
                 completed.push(id);
@@ -401,18 +401,18 @@ impl<'a> Checker<'a> {
     /// Compares `bytes` with the current batch's expected frames, starting at byte `at`.
     fn compare_frames(&self, bytes: &[u8], at: usize) -> Result<(), Mismatch> {
         let id = self.current_batch.expect("the first frame of this batch was met");
-        let frame_len = self.content.first_frame(id).len();
+        let frame_len = self.expected_content.first_frame(id).len();
         let mut rest = bytes;
         let mut position = at;
         while !rest.is_empty() {
             let first_frame_header;
             let expected = if position < FRAME_HEADER_LEN {
-                first_frame_header = self.content.first_frame_header(id);
+                first_frame_header = self.expected_content.first_frame_header(id);
                 &first_frame_header[position..]
             } else if position < frame_len {
-                &self.content.first_frame(id)[position..]
+                &self.expected_content.first_frame(id)[position..]
             } else {
-                &self.content.shared_frames(id)[position - frame_len..]
+                &self.expected_content.shared_frames(id)[position - frame_len..]
             };
             let len = rest.len().min(expected.len());
             if rest[..len] != expected[..len] {
@@ -428,7 +428,7 @@ impl<'a> Checker<'a> {
         let mut pairs = found.iter().zip(expected).enumerate();
         let (at, (found, expected)) =
             pairs.find(|(_, (found, expected))| found != expected).expect("the slices differ");
-        self.mismatch(MismatchKind::WrongFrameByte {
+        self.mismatch_at_next_offset(MismatchKind::WrongFrameByte {
             position: position + at,
             expected: *expected,
             found: *found,
@@ -436,7 +436,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Returns a mismatch at the checker's current offset.
-    pub(crate) fn mismatch(&self, kind: MismatchKind) -> Mismatch {
+    pub(crate) fn mismatch_at_next_offset(&self, kind: MismatchKind) -> Mismatch {
         Mismatch { partition: self.partition, offset: self.next_offset, kind, location: None }
     }
 }

@@ -11,7 +11,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 
 /// If stopping takes longer than this, the user gets a message.
-const SLOW_STOP_THRESHOLD: Duration = Duration::from_secs(2);
+const SLOW_SHUTDOWN_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// How often the watcher thread checks the interrupt flag.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -40,7 +40,7 @@ impl Interrupt {
     /// Calls `notify` once if stopping takes long, unless the returned guard is dropped first. Some
     /// engine work, such as opening a thousand partitions, cannot be cancelled, but the user can
     /// end the process with a second signal.
-    pub(crate) fn on_slow_stop(&self, notify: impl FnOnce() + Send + 'static) -> SlowStopGuard {
+    pub(crate) fn notify_if_shutdown_is_slow(&self, notify: impl FnOnce() + Send + 'static) -> ShutdownWatchdogGuard {
         let cancelled = Arc::new(AtomicBool::new(false));
         let (raised, is_cancelled) = (self.clone(), Arc::clone(&cancelled));
         thread::spawn(move || {
@@ -48,14 +48,14 @@ impl Interrupt {
             while !is_cancelled.load(Ordering::Relaxed) {
                 if raised.is_raised() {
                     let since = *since.get_or_insert_with(Instant::now);
-                    if since.elapsed() > SLOW_STOP_THRESHOLD {
+                    if since.elapsed() > SLOW_SHUTDOWN_THRESHOLD {
                         return notify();
                     }
                 }
                 thread::sleep(STOP_CHECK_INTERVAL);
             }
         });
-        SlowStopGuard(cancelled)
+        ShutdownWatchdogGuard(cancelled)
     }
 
     /// Whether the user has requested a stop.
@@ -85,9 +85,9 @@ fn ignores_hangup() -> bool {
 
 /// Dropping this guard ends the thread that watches for a slow stop.
 #[derive(Debug)]
-pub(crate) struct SlowStopGuard(Arc<AtomicBool>);
+pub(crate) struct ShutdownWatchdogGuard(Arc<AtomicBool>);
 
-impl Drop for SlowStopGuard {
+impl Drop for ShutdownWatchdogGuard {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -105,19 +105,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_stop_is_reported_once_unless_the_guard_was_dropped() {
+    fn a_slow_shutdown_after_an_interrupt_is_reported_once_unless_the_watchdog_is_dropped() {
         let interrupt = Interrupt::default();
         let (notify, notifications) = mpsc::channel();
         let ended = {
             let notify = notify.clone();
-            interrupt.on_slow_stop(move || notify.send("ended").unwrap())
+            interrupt.notify_if_shutdown_is_slow(move || notify.send("ended").unwrap())
         };
         drop(ended);
-        let _slow = interrupt.on_slow_stop(move || notify.send("slow").unwrap());
+        let _slow = interrupt.notify_if_shutdown_is_slow(move || notify.send("slow").unwrap());
         let raised = Instant::now();
         interrupt.raise();
         // The iterator ends when both watcher threads have exited and dropped their senders.
         assert_eq!(notifications.iter().collect::<Vec<_>>(), ["slow"]);
-        assert!(raised.elapsed() > SLOW_STOP_THRESHOLD, "it was not slow yet");
+        assert!(raised.elapsed() > SLOW_SHUTDOWN_THRESHOLD, "it was not slow yet");
     }
 }

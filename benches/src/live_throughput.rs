@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The period over which the current throughput is averaged.
-const WINDOW: Duration = Duration::from_secs(1);
+const AVERAGING_WINDOW: Duration = Duration::from_secs(1);
 
 /// Running totals of bytes and messages, shared by all clones. An update costs two relaxed atomic
 /// additions per batch.
@@ -31,7 +31,7 @@ impl LiveCounters {
     }
 
     /// Returns the total bytes and messages so far.
-    pub(crate) fn total(&self) -> (u64, u64) {
+    pub(crate) fn total_bytes_and_messages(&self) -> (u64, u64) {
         (self.0.bytes.load(Ordering::Relaxed), self.0.messages.load(Ordering::Relaxed))
     }
 }
@@ -42,22 +42,22 @@ impl LiveCounters {
 pub(crate) struct RecentThroughput {
     /// Samples of time, total bytes and total messages. Only the oldest can be a second or more
     /// older than the newest.
-    samples: VecDeque<(Instant, u64, u64)>,
+    byte_and_message_samples: VecDeque<(Instant, u64, u64)>,
 }
 
 impl RecentThroughput {
     /// Records the totals at time `now`.
     pub(crate) fn add_sample(&mut self, now: Instant, (bytes, messages): (u64, u64)) {
-        self.samples.push_back((now, bytes, messages));
-        while self.samples.get(1).is_some_and(|second| now.duration_since(second.0) >= WINDOW) {
-            self.samples.pop_front();
+        self.byte_and_message_samples.push_back((now, bytes, messages));
+        while self.byte_and_message_samples.get(1).is_some_and(|second| now.duration_since(second.0) >= AVERAGING_WINDOW) {
+            self.byte_and_message_samples.pop_front();
         }
     }
 
     /// Returns bytes and messages per second, or `None` if no bytes were transferred or there are
     /// fewer than two samples.
-    fn per_s(&self) -> Option<(f64, f64)> {
-        let (first, last) = (self.samples.front()?, self.samples.back()?);
+    fn bytes_and_messages_per_s(&self) -> Option<(f64, f64)> {
+        let (first, last) = (self.byte_and_message_samples.front()?, self.byte_and_message_samples.back()?);
         let seconds = last.0.duration_since(first.0).as_secs_f64();
         let (bytes, messages) = (last.1 - first.1, last.2 - first.2);
         let moved = seconds > 0.0 && bytes > 0;
@@ -68,7 +68,7 @@ impl RecentThroughput {
 /// Writes text such as `, 812 MB/s, 790 k messages/s`, or nothing if there is no throughput.
 impl fmt::Display for RecentThroughput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some((bytes, messages)) = self.per_s() else { return Ok(()) };
+        let Some((bytes, messages)) = self.bytes_and_messages_per_s() else { return Ok(()) };
         let digits = if bytes < 10e6 { 1 } else { 0 };
         write!(f, ", {:.digits$} MB/s", bytes / 1e6)?;
         match messages {
@@ -91,7 +91,7 @@ mod tests {
         let mut speed = RecentThroughput::default();
         let mut sample = |ms, bytes, messages| {
             live.clone().add(bytes, messages);
-            speed.add_sample(start + Duration::from_millis(ms), live.total());
+            speed.add_sample(start + Duration::from_millis(ms), live.total_bytes_and_messages());
             speed.to_string()
         };
         assert_eq!(sample(0, 0, 0), "");

@@ -26,33 +26,33 @@ const DATA_FILE_NAMES: &str = "catalog.redb users root-password clock control.so
 const RESULT_EXTENSIONS: [&str; 5] = ["json", "html", "csv", "hlog", "hdr"];
 
 /// The kernel's limit on symbolic links in a path.
-const LINKS_MAX: usize = 40;
+const SYMLINK_DEPTH_MAX: usize = 40;
 
 /// Identifies a file regardless of the path that refers to it.
 #[derive(Debug, PartialEq, Eq)]
 enum FileIdentity {
     /// The device and inode of a regular file.
-    File(u64, u64),
+    DeviceAndInode(u64, u64),
     /// The resolved path of a file that does not exist yet.
-    New(PathBuf),
+    NotYetCreated(PathBuf),
     /// The path of a non-regular file, such as a terminal or a pipe, whose contents a write does
     /// not replace.
-    Stream(PathBuf),
+    NonRegular(PathBuf),
 }
 
 impl FileIdentity {
     fn of(path: &Path) -> FileIdentity {
         match fs::metadata(path) {
-            Ok(file) if file.is_file() => FileIdentity::File(file.dev(), file.ino()),
-            Ok(_) => FileIdentity::Stream(path.to_owned()),
-            Err(_) => FileIdentity::New(resolve(path)),
+            Ok(file) if file.is_file() => FileIdentity::DeviceAndInode(file.dev(), file.ino()),
+            Ok(_) => FileIdentity::NonRegular(path.to_owned()),
+            Err(_) => FileIdentity::NotYetCreated(resolve_symlinks(path)),
         }
     }
 }
 
 /// Checks that `outputs` are writable and would not overwrite an input, each other or stored data.
 /// `working_dir` need not exist yet.
-pub(crate) fn check(
+pub(crate) fn check_output_paths(
     outputs: &[&Path],
     inputs: &[&Path],
     working_dir: Option<&Path>,
@@ -60,11 +60,11 @@ pub(crate) fn check(
     if let Some(input) = inputs.iter().find(|input| is_stdout(input)) {
         return Err(format!("standard output is the input {}; use another file", input.display()));
     }
-    let working_dir = working_dir.map(resolve);
+    let working_dir = working_dir.map(resolve_symlinks);
     for (number, output) in outputs.iter().enumerate() {
         let (name, identity) = (output.display(), FileIdentity::of(output));
         let is_same = |other: &&&Path| FileIdentity::of(other) == identity;
-        let is_stream = matches!(identity, FileIdentity::Stream(_));
+        let is_stream = matches!(identity, FileIdentity::NonRegular(_));
         if let Some(input) = inputs.iter().find(is_same).filter(|_| !is_stream) {
             let input = input.display();
             return Err(format!("{name} would overwrite the input {input}; use another file"));
@@ -73,11 +73,11 @@ pub(crate) fn check(
             let other = other.display();
             return Err(format!("two outputs cannot both go to {other}; use different files"));
         }
-        if !is_stream && let Some(owner) = protected_owner(&resolve(output), working_dir.as_deref())
+        if !is_stream && let Some(owner) = describe_enclosing_protected_dir(&resolve_symlinks(output), working_dir.as_deref())
         {
             return Err(format!("{name} belongs to {owner}; write the result elsewhere"));
         }
-        check_writable(output).map_err(|error| cannot_write(output, &error))?;
+        check_writable(output).map_err(|error| write_error_message(output, &error))?;
     }
     Ok(())
 }
@@ -85,11 +85,11 @@ pub(crate) fn check(
 /// Whether standard output is redirected to this regular file.
 pub(crate) fn is_stdout(path: &Path) -> bool {
     let stdout = FileIdentity::of(Path::new("/proc/self/fd/1"));
-    matches!(stdout, FileIdentity::File(..)) && stdout == FileIdentity::of(path)
+    matches!(stdout, FileIdentity::DeviceAndInode(..)) && stdout == FileIdentity::of(path)
 }
 
 /// Describes the benchmark, data or log directory that the resolved path `file` belongs to, if any.
-fn protected_owner(file: &Path, working_dir: Option<&Path>) -> Option<String> {
+fn describe_enclosing_protected_dir(file: &Path, working_dir: Option<&Path>) -> Option<String> {
     if working_dir.is_some_and(|dir| dir.starts_with(file)) {
         return Some("the path of --dir".to_owned());
     }
@@ -99,7 +99,7 @@ fn protected_owner(file: &Path, working_dir: Option<&Path>) -> Option<String> {
     for dir in file.ancestors().skip(1) {
         let entry = file.strip_prefix(dir).ok()?.iter().next()?;
         let kind =
-            if place::is_reserved(entry) && (working_dir == Some(dir) || place::is_marked(dir)) {
+            if place::is_name_used_by_benchmark(entry) && (working_dir == Some(dir) || place::has_marker_file(dir)) {
                 "benchmark"
             } else if (replaces_data || is_among(entry, &ENGINE_DIRS)) && is_data_dir(dir) {
                 "data"
@@ -132,9 +132,9 @@ fn has_segments(dir: &Path) -> bool {
 }
 
 /// The absolute path without symbolic links, also if its last components do not exist.
-fn resolve(path: &Path) -> PathBuf {
+fn resolve_symlinks(path: &Path) -> PathBuf {
     let mut path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    for _ in 0..LINKS_MAX {
+    for _ in 0..SYMLINK_DEPTH_MAX {
         let Ok(target) = fs::read_link(&path) else { break };
         path.pop();
         path.push(target);
@@ -151,7 +151,7 @@ fn resolve(path: &Path) -> PathBuf {
 fn check_writable(path: &Path) -> io::Result<()> {
     let existed = path.exists();
     File::options().append(true).create(true).open(path)?;
-    if existed { Ok(()) } else { fs::remove_file(resolve(path)) }
+    if existed { Ok(()) } else { fs::remove_file(resolve_symlinks(path)) }
 }
 
 /// Creates or replaces the file at `path` with the output of `render`.
@@ -164,18 +164,18 @@ pub(crate) fn write(
         render(&mut out)?;
         out.flush()
     });
-    written.map_err(|error| cannot_write(path, &error))
+    written.map_err(|error| write_error_message(path, &error))
 }
 
 /// Creates or truncates a file. A file with several hard links is unlinked first, because one of
 /// its other names, which cannot be looked up, may be in a data directory.
 fn create(path: &Path) -> io::Result<File> {
     if fs::metadata(path).is_ok_and(|file| file.is_file() && file.nlink() > 1) && !is_stdout(path) {
-        fs::remove_file(resolve(path))?;
+        fs::remove_file(resolve_symlinks(path))?;
     }
     File::create(path)
 }
 
-fn cannot_write(path: &Path, error: &io::Error) -> String {
+fn write_error_message(path: &Path, error: &io::Error) -> String {
     format!("cannot write {}: {error}", path.display())
 }

@@ -60,7 +60,7 @@ impl<F: Future> Outstanding<F> {
         interrupt: &Interrupt,
     ) -> Result<Option<(F::Output, Duration)>, Interrupted> {
         while !self.futures.is_empty() {
-            if let Some(ended) = self.poll_all() {
+            if let Some(ended) = self.take_first_ready() {
                 return Ok(Some(ended));
             }
             // A wake-up since the last poll leaves an unpark token, which makes this return at
@@ -74,7 +74,7 @@ impl<F: Future> Outstanding<F> {
     /// Waits until a future completes. Returns `None` at `deadline`, or if no future is in flight.
     pub fn wait_until(&mut self, deadline: Instant) -> Option<(F::Output, Duration)> {
         loop {
-            if let Some(ended) = self.poll_all() {
+            if let Some(ended) = self.take_first_ready() {
                 return Some(ended);
             }
             let left = deadline.saturating_duration_since(Instant::now());
@@ -85,7 +85,7 @@ impl<F: Future> Outstanding<F> {
         }
     }
 
-    fn poll_all(&mut self) -> Option<(F::Output, Duration)> {
+    fn take_first_ready(&mut self) -> Option<(F::Output, Duration)> {
         let mut context = Context::from_waker(&self.waker);
         for at in 0..self.futures.len() {
             let (since, future) = &mut self.futures[at];

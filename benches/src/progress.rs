@@ -10,7 +10,7 @@ use indicatif::{HumanDuration, ProgressBar, ProgressDrawTarget, ProgressState, P
 use crate::live_throughput::{LiveCounters, RecentThroughput};
 
 /// How often the line and its elapsed time are redrawn.
-const TICK: Duration = Duration::from_millis(250);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 
 const TEMPLATE: &str = "{wide_bar} {msg}{speed}, {elapsed} elapsed{left}";
 
@@ -53,7 +53,7 @@ impl Progress {
     }
 
     /// Shows that item `number` has begun. Items are numbered from 0.
-    pub(crate) fn begin(&self, number: u32) {
+    pub(crate) fn begin_item(&self, number: u32) {
         let (item_name, count) = (self.item_name, self.item_count);
         self.update(number, 0, format!("{item_name} {} of {count}", u64::from(number) + 1));
     }
@@ -72,7 +72,7 @@ impl Progress {
         self.bar.set_message(message);
         self.bar.set_position(u64::from(number) * self.steps_per_item + step as u64);
         if !self.bar.is_hidden() {
-            self.bar.enable_steady_tick(TICK);
+            self.bar.enable_steady_tick(REDRAW_INTERVAL);
         }
     }
 
@@ -85,7 +85,7 @@ impl Progress {
 fn style(live: LiveCounters) -> ProgressStyle {
     let style = ProgressStyle::with_template(TEMPLATE).expect("the template is ours");
     let style = style.progress_chars("#>-").with_key("left", write_time_left);
-    style.with_key("speed", ThroughputTracker { live, speed: RecentThroughput::default() })
+    style.with_key("speed", ThroughputTracker { counters: live, speed: RecentThroughput::default() })
 }
 
 /// Writes the estimated time remaining. There is no estimate until the first step has finished.
@@ -98,7 +98,7 @@ fn write_time_left(state: &ProgressState, to: &mut dyn fmt::Write) {
 /// Shows the throughput on the progress line, and samples it on every tick.
 #[derive(Debug, Clone)]
 struct ThroughputTracker {
-    live: LiveCounters,
+    counters: LiveCounters,
     speed: RecentThroughput,
 }
 
@@ -108,7 +108,7 @@ impl ProgressTracker for ThroughputTracker {
     }
 
     fn tick(&mut self, _: &ProgressState, now: Instant) {
-        self.speed.add_sample(now, self.live.total());
+        self.speed.add_sample(now, self.counters.total_bytes_and_messages());
     }
 
     fn reset(&mut self, _: &ProgressState, _: Instant) {
@@ -136,7 +136,7 @@ mod tests {
         // Tests have no terminal, so the line is hidden in both cases.
         for quiet in [true, false] {
             let progress = Progress::new("round", 3, quiet);
-            progress.begin(1);
+            progress.begin_item(1);
             assert_eq!(progress.bar.position(), 1);
             assert_eq!(progress.bar.message(), "round 2 of 3");
             let progress = progress.with_steps(4);

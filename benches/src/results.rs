@@ -13,10 +13,10 @@ use crate::stats::{median, median_interval};
 use crate::usage::{JournalUse, ResourceUsage};
 
 /// The length of one interval of a [`ThroughputSeries`].
-pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const THROUGHPUT_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A phase that is shorter than this in a round measures only startup and noise.
-pub(crate) const PHASE_MIN: Duration = Duration::from_millis(50);
+pub(crate) const MEANINGFUL_PHASE_DURATION_MIN: Duration = Duration::from_millis(50);
 
 /// One phase of the workload, over all rounds.
 #[derive(Debug, Clone)]
@@ -25,7 +25,7 @@ pub(crate) struct Phase {
     pub(crate) name: &'static str,
     /// A human-readable description of one operation and its guarantee, such as "batch,
     /// acknowledged when written".
-    pub(crate) operation: &'static str,
+    pub(crate) operation_description: &'static str,
     /// The acknowledgement level for scripts, such as "written". Empty for reads.
     pub(crate) ack_level: &'static str,
     /// Whether operations are sent in a closed loop or on a schedule.
@@ -74,9 +74,9 @@ pub(crate) enum PhaseMetric {
     /// Operations per second.
     OperationsPerS,
     /// Median service time in microseconds; lower is better.
-    P50Us,
+    MedianLatencyUs,
     /// Time of the whole phase in milliseconds; lower is better.
-    Ms,
+    ElapsedMs,
 }
 
 impl PhaseMetric {
@@ -85,14 +85,14 @@ impl PhaseMetric {
         match self {
             PhaseMetric::MbPerS => "MB/s",
             PhaseMetric::OperationsPerS => "/s",
-            PhaseMetric::P50Us => "us",
-            PhaseMetric::Ms => "ms",
+            PhaseMetric::MedianLatencyUs => "us",
+            PhaseMetric::ElapsedMs => "ms",
         }
     }
 
     /// Whether a smaller value is better.
     pub(crate) fn lower_is_better(self) -> bool {
-        matches!(self, PhaseMetric::P50Us | PhaseMetric::Ms)
+        matches!(self, PhaseMetric::MedianLatencyUs | PhaseMetric::ElapsedMs)
     }
 }
 
@@ -100,7 +100,7 @@ impl PhaseMetric {
 #[derive(Debug, Clone)]
 pub(crate) struct PhaseRound {
     /// The time from the start of the run to the start of this phase.
-    pub(crate) started_after: Duration,
+    pub(crate) start_time_in_run: Duration,
     /// Measured time, never 0.
     pub(crate) elapsed: Duration,
     /// The bytes of the batches that were appended or read.
@@ -120,22 +120,22 @@ pub(crate) struct PhaseRound {
     /// The CPU and other resources that the whole process used during the phase.
     pub(crate) usage: ResourceUsage,
     /// The engine's value of the phase's metric.
-    pub(crate) engine_value: f64,
+    pub(crate) engine_metric_value: f64,
     /// The raw I/O baseline's value in the same round. `None` if the user stopped the run before it
     /// was measured.
-    pub(crate) baseline_value: Option<f64>,
+    pub(crate) baseline_metric_value: Option<f64>,
     /// The throughput of the workload-matched baseline (raw I/O plus copying and checksums), if the
     /// phase has one.
-    pub(crate) matched_mb_per_s: Option<f64>,
+    pub(crate) workload_matched_baseline_mb_per_s: Option<f64>,
     /// MB/s of the engine and of the raw baseline, each including its final sync.
-    pub(crate) synced_mb_per_s: Option<(f64, f64)>,
-    pub(crate) equal_syncs: Option<EqualSyncBaseline>,
+    pub(crate) synced_engine_and_baseline_mb_per_s: Option<(f64, f64)>,
+    pub(crate) same_sync_rate_baseline: Option<SameSyncRateBaseline>,
 }
 
 /// The result of a raw I/O baseline that syncs as often per byte as the engine did. The sync counts
 /// exclude the final sync. The `ceiling_` fields describe the baseline.
 #[derive(Debug, Clone, Copy, serde::Serialize)]
-pub(crate) struct EqualSyncBaseline {
+pub(crate) struct SameSyncRateBaseline {
     /// The baseline's throughput, including the final sync.
     pub(crate) ceiling_mb_per_s: f64,
     pub(crate) ceiling_syncs: u64,
@@ -150,7 +150,7 @@ pub(crate) struct EqualSyncBaseline {
 
 /// Append throughput including the final sync, as medians over the rounds.
 #[derive(Debug, serde::Serialize)]
-pub(crate) struct SyncedThroughput {
+pub(crate) struct ThroughputWithFinalSync {
     pub(crate) mb_per_s: f64,
     pub(crate) ceiling_mb_per_s: f64,
     pub(crate) ratio: f64,
@@ -160,7 +160,7 @@ pub(crate) struct SyncedThroughput {
 /// A phase compared with the workload-matched baseline (raw I/O plus copying and checksums), as
 /// medians over the rounds.
 #[derive(Debug, serde::Serialize)]
-pub(crate) struct MatchedComparison {
+pub(crate) struct WorkloadMatchedBaselineComparison {
     /// The baseline's throughput.
     pub(crate) mb_per_s: f64,
     pub(crate) ratio: f64,
@@ -170,23 +170,23 @@ pub(crate) struct MatchedComparison {
 impl Phase {
     /// Compares the engine with the workload-matched baseline (raw I/O plus copying and checksums).
     /// `None` if no round measured that baseline.
-    pub(crate) fn matched_comparison(&self) -> Option<MatchedComparison> {
+    pub(crate) fn compare_with_workload_matched_baseline(&self) -> Option<WorkloadMatchedBaselineComparison> {
         let pair = |round: &PhaseRound| {
-            round.matched_mb_per_s.map(|rate| (rate, round.engine_value / rate))
+            round.workload_matched_baseline_mb_per_s.map(|rate| (rate, round.engine_metric_value / rate))
         };
         let (rates, ratios): (Vec<_>, Vec<_>) = self.rounds.iter().filter_map(pair).unzip();
-        Some(MatchedComparison {
+        Some(WorkloadMatchedBaselineComparison {
             mb_per_s: median(&rates)?,
             ratio: median(&ratios)?,
             ratio_interval_95: median_interval(&ratios),
         })
     }
 
-    pub(crate) fn synced_throughput(&self) -> Option<SyncedThroughput> {
-        let pairs = self.rounds.iter().filter_map(|round| round.synced_mb_per_s);
+    pub(crate) fn throughput_with_final_sync(&self) -> Option<ThroughputWithFinalSync> {
+        let pairs = self.rounds.iter().filter_map(|round| round.synced_engine_and_baseline_mb_per_s);
         let (own, raw, ratios): (Vec<_>, Vec<_>, Vec<_>) =
             pairs.map(|(own, raw)| (own, raw, own / raw)).collect();
-        Some(SyncedThroughput {
+        Some(ThroughputWithFinalSync {
             mb_per_s: median(&own)?,
             ceiling_mb_per_s: median(&raw)?,
             ratio: median(&ratios)?,
@@ -194,11 +194,11 @@ impl Phase {
         })
     }
 
-    /// Combines the rounds' `EqualSyncBaseline` results into their median rate and total counts.
-    pub(crate) fn equal_syncs(&self) -> Option<EqualSyncBaseline> {
-        let rounds = || self.rounds.iter().filter_map(|round| round.equal_syncs);
+    /// Combines the rounds' `SameSyncRateBaseline` results into their median rate and total counts.
+    pub(crate) fn same_sync_rate_baseline(&self) -> Option<SameSyncRateBaseline> {
+        let rounds = || self.rounds.iter().filter_map(|round| round.same_sync_rate_baseline);
         let rates: Vec<_> = rounds().map(|round| round.ceiling_mb_per_s).collect();
-        Some(EqualSyncBaseline {
+        Some(SameSyncRateBaseline {
             ceiling_mb_per_s: median(&rates)?,
             ceiling_syncs: rounds().map(|round| round.ceiling_syncs).sum(),
             ceiling_bytes: rounds().map(|round| round.ceiling_bytes).sum(),
@@ -210,56 +210,56 @@ impl Phase {
 
     /// Returns the 95 % confidence interval for the ratio of the engine's rate to the rate of the
     /// baseline that syncs equally often.
-    pub(crate) fn equal_syncs_interval(&self) -> Option<(f64, f64)> {
+    pub(crate) fn same_sync_rate_ratio_confidence_interval(&self) -> Option<(f64, f64)> {
         let ratio = |round: &PhaseRound| {
-            Some(round.synced_mb_per_s?.0 / round.equal_syncs?.ceiling_mb_per_s)
+            Some(round.synced_engine_and_baseline_mb_per_s?.0 / round.same_sync_rate_baseline?.ceiling_mb_per_s)
         };
         median_interval(&self.rounds.iter().filter_map(ratio).collect::<Vec<_>>())
     }
 
     /// Whether the average round is long enough to identify its bottleneck.
-    pub(crate) fn is_long_enough(&self) -> bool {
-        self.elapsed() > PHASE_MIN * self.rounds.len() as u32
+    pub(crate) fn is_long_enough_to_analyse(&self) -> bool {
+        self.elapsed() > MEANINGFUL_PHASE_DURATION_MIN * self.rounds.len() as u32
     }
 
     /// Returns the engine and baseline values of each round that has both.
-    pub(crate) fn value_pairs(&self) -> Vec<(f64, f64)> {
+    pub(crate) fn engine_and_baseline_values(&self) -> Vec<(f64, f64)> {
         self.rounds
             .iter()
-            .filter_map(|round| Some((round.engine_value, round.baseline_value?)))
+            .filter_map(|round| Some((round.engine_metric_value, round.baseline_metric_value?)))
             .collect()
     }
 
     /// Returns the median of the engine's values, or `None` if nothing was measured.
     pub(crate) fn engine_median(&self) -> Option<f64> {
-        median(&self.rounds.iter().map(|round| round.engine_value).collect::<Vec<_>>())
+        median(&self.rounds.iter().map(|round| round.engine_metric_value).collect::<Vec<_>>())
     }
 
     /// Returns the median of the raw I/O baseline's values.
     pub(crate) fn baseline_median(&self) -> Option<f64> {
-        median(&self.value_pairs().iter().map(|pair| pair.1).collect::<Vec<_>>())
+        median(&self.engine_and_baseline_values().iter().map(|pair| pair.1).collect::<Vec<_>>())
     }
 
     /// Returns the median of the per-round ratios of engine to baseline.
-    pub(crate) fn ratio(&self) -> Option<f64> {
-        median(&self.ratios())
+    pub(crate) fn median_ratio_to_baseline(&self) -> Option<f64> {
+        median(&self.round_ratios_to_baseline())
     }
 
     /// Returns a confidence interval of at least 95 % for the ratio, or `None` with fewer than 6
     /// rounds.
-    pub(crate) fn ratio_interval(&self) -> Option<(f64, f64)> {
-        median_interval(&self.ratios())
+    pub(crate) fn ratio_confidence_interval(&self) -> Option<(f64, f64)> {
+        median_interval(&self.round_ratios_to_baseline())
     }
 
     /// Returns the fraction of the baseline's performance that the engine reaches, where 1 means
     /// equal. The ratio is inverted if lower values are better.
     pub(crate) fn fraction_of_baseline(&self) -> Option<f64> {
-        let ratio = self.ratio()?;
+        let ratio = self.median_ratio_to_baseline()?;
         Some(if self.metric.lower_is_better() { ratio.recip() } else { ratio })
     }
 
-    fn ratios(&self) -> Vec<f64> {
-        self.value_pairs().iter().map(|(engine, baseline)| engine / baseline).collect()
+    fn round_ratios_to_baseline(&self) -> Vec<f64> {
+        self.engine_and_baseline_values().iter().map(|(engine, baseline)| engine / baseline).collect()
     }
 
     /// Bytes over all rounds.
@@ -309,7 +309,7 @@ fn merge_latencies<'a>(all: impl Iterator<Item = &'a Latency>) -> Latency {
     })
 }
 
-/// Bytes, messages and operations by completion time, in intervals of [`INTERVAL`] from `start`.
+/// Bytes, messages and operations by completion time, in intervals of [`THROUGHPUT_SAMPLE_INTERVAL`] from `start`.
 #[derive(Debug, Clone)]
 pub(crate) struct ThroughputSeries {
     start: Instant,
@@ -334,7 +334,7 @@ impl ThroughputSeries {
     /// interval.
     pub(crate) fn record(&mut self, at: Instant, bytes: u64, messages: u64) {
         let since = at.saturating_duration_since(self.start);
-        let index = usize::try_from(since.as_millis() / INTERVAL.as_millis()).unwrap_or(0);
+        let index = usize::try_from(since.as_millis() / THROUGHPUT_SAMPLE_INTERVAL.as_millis()).unwrap_or(0);
         if self.buckets.len() <= index {
             self.buckets.resize(index + 1, IntervalTotals::default());
         }
@@ -347,7 +347,7 @@ impl ThroughputSeries {
     /// Adds empty intervals up to `end`.
     pub(crate) fn extend_to(&mut self, end: Instant) {
         let elapsed = end.saturating_duration_since(self.start);
-        let len = elapsed.as_nanos().div_ceil(INTERVAL.as_nanos()) as usize;
+        let len = elapsed.as_nanos().div_ceil(THROUGHPUT_SAMPLE_INTERVAL.as_nanos()) as usize;
         self.buckets.resize(len.max(self.buckets.len()), IntervalTotals::default());
     }
 
@@ -372,8 +372,8 @@ impl ThroughputSeries {
     ) -> impl Iterator<Item = (Duration, Duration, IntervalTotals)> + '_ {
         let all = self.buckets.iter().zip(0_u32..);
         all.map(move |(totals, number)| {
-            let begin = INTERVAL * number;
-            let len = elapsed.saturating_sub(begin).clamp(Duration::from_nanos(1), INTERVAL);
+            let begin = THROUGHPUT_SAMPLE_INTERVAL * number;
+            let len = elapsed.saturating_sub(begin).clamp(Duration::from_nanos(1), THROUGHPUT_SAMPLE_INTERVAL);
             (begin, len, *totals)
         })
     }
@@ -384,7 +384,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_series_groups_by_completion_time_and_ends_with_the_phase() {
+    fn throughput_is_bucketed_by_completion_time_and_the_last_bucket_is_shortened() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut series = ThroughputSeries::new(start);
@@ -408,7 +408,7 @@ mod tests {
     #[test]
     fn fraction_of_baseline_inverts_the_ratio_when_lower_is_better() {
         let round = |engine_value, baseline_value| PhaseRound {
-            started_after: Duration::ZERO,
+            start_time_in_run: Duration::ZERO,
             elapsed: Duration::from_secs(1),
             bytes: 0,
             messages: 0,
@@ -417,22 +417,22 @@ mod tests {
             series: ThroughputSeries::new(Instant::now()),
             latency_by_second: PerSecondLatencies::new(Instant::now()),
             usage: ResourceUsage::default(),
-            engine_value,
-            baseline_value,
-            matched_mb_per_s: None,
-            synced_mb_per_s: None,
-            equal_syncs: None,
+            engine_metric_value: engine_value,
+            baseline_metric_value: baseline_value,
+            workload_matched_baseline_mb_per_s: None,
+            synced_engine_and_baseline_mb_per_s: None,
+            same_sync_rate_baseline: None,
         };
         let mut phase = Phase {
             name: "durable",
-            operation: "",
+            operation_description: "",
             ack_level: "durable",
             pacing: Pacing::ClosedLoop { outstanding: 1 },
-            metric: PhaseMetric::P50Us,
+            metric: PhaseMetric::MedianLatencyUs,
             baseline_name: "",
             rounds: vec![round(200.0, Some(100.0)), round(999.0, None)],
         };
-        assert_eq!((phase.ratio(), phase.fraction_of_baseline()), (Some(2.0), Some(0.5)));
+        assert_eq!((phase.median_ratio_to_baseline(), phase.fraction_of_baseline()), (Some(2.0), Some(0.5)));
         phase.metric = PhaseMetric::MbPerS;
         assert_eq!(phase.fraction_of_baseline(), Some(2.0));
         phase.rounds.clear();

@@ -12,32 +12,32 @@ use crate::check::Mismatch;
 use crate::engine_adapter::EngineError;
 use crate::interrupt::Interrupted;
 use crate::place::PlaceError;
-use crate::stats::format_significant;
+use crate::stats::format_three_significant_digits;
 
 /// The reason why a run could not be finished.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
     /// The messages cannot be made into batches.
     #[error("building batches: {0}")]
-    Content(BuildError),
+    BatchBuild(BuildError),
     /// At the requested rate, the interval between appends is longer than the whole phase.
     #[error(
         "at this --rate, appends are {} s apart, which is longer than --duration; raise one of \
-         them, or lower {lower}",
-        format_significant(*.interval_s)
+         them, or lower {flags_to_lower}",
+        format_three_significant_digits(*.interval_s)
     )]
-    RateTooLow { interval_s: f64, lower: &'static str },
+    RateTooLow { interval_s: f64, flags_to_lower: &'static str },
     /// The working directory could not be used.
     #[error("{0}")]
     WorkDir(PlaceError),
     /// The raw I/O baseline failed or was interrupted.
-    #[error("raw I/O baseline: {0}{advice}", advice = limit_advice(.0))]
+    #[error("raw I/O baseline: {0}{advice}", advice = resource_limit_advice(.0))]
     Baseline(CeilingError),
     /// An engine operation was rejected or failed.
     // thiserror returns a field named `source` from `Error::source`, unless it is spelled
     // `r#source`. The message already includes the cause, so it must not be reported twice.
-    #[error("{doing}: {}{}", user_message(.source.as_ref()), limit_advice(.source.as_ref()))]
-    Engine { doing: String, r#source: EngineError },
+    #[error("{operation}: {}{}", user_message(.source.as_ref()), resource_limit_advice(.source.as_ref()))]
+    Engine { operation: String, r#source: EngineError },
     /// The data read back differs from the data sent.
     #[error("data mismatch: {0}")]
     Mismatch(Mismatch),
@@ -52,7 +52,7 @@ impl RunError {
         if source.is::<Interrupted>() {
             return RunError::Interrupted;
         }
-        RunError::Engine { doing: format!("opening the engine in {}", dir.display()), source }
+        RunError::Engine { operation: format!("opening the engine in {}", dir.display()), source }
     }
 
     /// Whether the user stopped the run, which is not a failure.
@@ -74,7 +74,7 @@ pub(crate) fn user_message(error: &dyn Error) -> String {
 
 /// Returns advice if the cause is the open file limit or a full disk, which any file operation can
 /// hit.
-fn limit_advice(error: &(dyn Error + 'static)) -> &'static str {
+fn resource_limit_advice(error: &(dyn Error + 'static)) -> &'static str {
     let mut cause = Some(error);
     let mut errno = None;
     while let Some(error) = cause.filter(|_| errno.is_none()) {
@@ -90,7 +90,7 @@ fn limit_advice(error: &(dyn Error + 'static)) -> &'static str {
 
 impl From<BuildError> for RunError {
     fn from(error: BuildError) -> RunError {
-        RunError::Content(error)
+        RunError::BatchBuild(error)
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
             [(Errno::MFILE, "`ulimit -n`"), (Errno::NOSPC, "another --dir"), (Errno::IO, "")]
         {
             let source: EngineError = io::Error::from(errno).into();
-            let error = RunError::Engine { doing: "appending".to_owned(), source }.to_string();
+            let error = RunError::Engine { operation: "appending".to_owned(), source }.to_string();
             assert!(error.starts_with("appending: ") && error.contains(words), "{error}");
             assert_eq!(error.contains("; "), !words.is_empty(), "{error}");
         }

@@ -16,7 +16,7 @@ impl FromStr for Size {
     fn from_str(text: &str) -> Result<Size, String> {
         let is_number = text.starts_with(|c: char| c.is_ascii_digit());
         let Some(ByteSize(bytes)) = text.parse().ok().filter(|_| is_number) else {
-            return Err(format!("`{text}` is not a size; {EXAMPLES}"));
+            return Err(format!("`{text}` is not a size; {SIZE_SYNTAX_HINT}"));
         };
         // `ByteSize` saturates on overflow.
         if bytes == u64::MAX && text.trim_end_matches(['b', 'B']).parse() != Ok(u64::MAX) {
@@ -43,7 +43,7 @@ pub fn journal_bytes(text: &str) -> Result<usize, String> {
     size.map(|size| size.0 as usize).ok_or_else(|| "expected a size from 256KiB to 4GiB".to_owned())
 }
 
-const EXAMPLES: &str = "use a value such as 4096, 64KiB (powers of 1024) or 2G (powers of 1000)";
+const SIZE_SYNTAX_HINT: &str = "use a value such as 4096, 64KiB (powers of 1024) or 2G (powers of 1000)";
 
 /// Formats a size in the largest decimal unit that does not exceed it, such as `1.05 MB`.
 pub(crate) fn format_bytes(bytes: u64) -> String {

@@ -15,16 +15,16 @@ use corelog_bench::micro::{self, BenchAlloc, Blamed, Failed, OneShard, blame, pa
 static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 /// The number of appends in one measurement window, during which allocations are traced.
-const APPENDS_PER_WINDOW: u32 = 100;
+const APPENDS_PER_TRACE_WINDOW: u32 = 100;
 
 /// The maximum number of windows that are traced in search of one without allocations. A list whose
 /// length depends on the device's latency may occasionally grow even after the warm-up, whereas a
 /// per-append allocation appears in every window.
-const WINDOWS_MAX: u32 = 12;
+const TRACE_WINDOWS_MAX: u32 = 12;
 
 /// The source files of timer-driven tasks. On a slow machine these tasks run in every window, so
 /// their allocations count only if there is at least one per append.
-const PERIODIC_TASK_FILES: [&str; 4] = [
+const PERIODIC_TASK_SOURCE_FILES: [&str; 4] = [
     "src/partition/checkpoint.rs:",
     "src/partition/timed_sync.rs:",
     "src/resources/scheduler/sync_timer.rs:",
@@ -36,8 +36,8 @@ struct AppendCase {
     description: &'static str,
     enforce_fsync: bool,
     ack: Ack,
-    messages: u32,
-    on_shard: bool,
+    messages_per_batch: u32,
+    appends_on_shard_thread: bool,
     /// The number of appends after which the engine's lists and pools have stopped growing. The
     /// slowest to fill is the cache that keeps tail buffers after they are submitted for writing:
     /// it holds 4,096 single-block buffers.
@@ -47,22 +47,22 @@ struct AppendCase {
 /// All cases share one engine. A case with `Ack::Written` comes first, because its warm-up fills
 /// the engine's cache of tail buffers for the other cases too.
 const CASES: [AppendCase; 5] = [
-    case("one message, written", Ack::Written, 1, 10_000),
-    case("one message, appended", Ack::Appended, 1, 10_000),
-    AppendCase { enforce_fsync: true, ..case("one message, durable", Ack::Durable, 1, 10_000) },
+    append_case("one message, written", Ack::Written, 1, 10_000),
+    append_case("one message, appended", Ack::Appended, 1, 10_000),
+    AppendCase { enforce_fsync: true, ..append_case("one message, durable", Ack::Durable, 1, 10_000) },
     // Each of these batches adds an index entry, and the list of entries reallocates at 1,024. The
     // 1,100 warm-up appends get past that reallocation.
-    case("a thousand messages, written", Ack::Written, 1_000, 1_100),
-    AppendCase { on_shard: false, ..case("from another thread, written", Ack::Written, 1, 10_000) },
+    append_case("a thousand messages, written", Ack::Written, 1_000, 1_100),
+    AppendCase { appends_on_shard_thread: false, ..append_case("from another thread, written", Ack::Written, 1, 10_000) },
 ];
 
-const fn case(
+const fn append_case(
     description: &'static str,
     ack: Ack,
     messages: u32,
     warm_up_appends: u32,
 ) -> AppendCase {
-    AppendCase { description, enforce_fsync: false, ack, messages, on_shard: true, warm_up_appends }
+    AppendCase { description, enforce_fsync: false, ack, messages_per_batch: messages, appends_on_shard_thread: true, warm_up_appends }
 }
 
 /// A directory that is removed on drop.
@@ -84,8 +84,8 @@ fn append(
     trace: bool,
 ) -> Result<(), Failed> {
     let (to, ack) = (partition(topic, 0), case.ack);
-    let batch = micro::batches(case.messages, 100)?.remove(0);
-    if case.on_shard {
+    let batch = micro::batches(case.messages_per_batch, 100)?.remove(0);
+    if case.appends_on_shard_thread {
         return engine.on_shard(move |shard| async move {
             traced(trace);
             for _ in 0..count {
@@ -116,7 +116,7 @@ fn count_corelog_allocations(
     let traces = engine.on_shard(|_| async { Ok(traced(false)) })?;
     let (periodic, rest): (Vec<_>, Vec<_>) = traces.iter().partition(|trace| {
         let frames = trace.to_string();
-        PERIODIC_TASK_FILES.iter().any(|file| frames.contains(*file))
+        PERIODIC_TASK_SOURCE_FILES.iter().any(|file| frames.contains(*file))
     });
     let mut ours = count_by_call_site(&periodic);
     ours.retain(|_, allocations| *allocations >= count);
@@ -154,8 +154,8 @@ fn appends_in_steady_state_do_not_allocate_in_corelog_code() -> Result<(), Faile
         let overhead = count_corelog_allocations(&engine, &interrupt, case, 0)?;
         assert!(!overhead.is_empty(), "{description}: nobody is blamed");
         let mut found = BTreeMap::new();
-        for _ in 0..WINDOWS_MAX {
-            found = count_corelog_allocations(&engine, &interrupt, case, APPENDS_PER_WINDOW)?;
+        for _ in 0..TRACE_WINDOWS_MAX {
+            found = count_corelog_allocations(&engine, &interrupt, case, APPENDS_PER_TRACE_WINDOW)?;
             found.retain(|call_site, count| *count > overhead.get(call_site).copied().unwrap_or(0));
             if found.is_empty() {
                 break;
@@ -163,7 +163,7 @@ fn appends_in_steady_state_do_not_allocate_in_corelog_code() -> Result<(), Faile
         }
         for (Blamed { owner, place }, count) in found {
             wrong.push(format!(
-                "{description}: {count} in {APPENDS_PER_WINDOW} by {owner}, {place}"
+                "{description}: {count} in {APPENDS_PER_TRACE_WINDOW} by {owner}, {place}"
             ));
         }
     }

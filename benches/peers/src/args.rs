@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 use crate::logs::LogKind;
-use crate::workload::{Class, WorkloadSize};
+use crate::workload::{WorkloadClass, WorkloadSize};
 
 /// Compare Corelog with other embedded logs, using the same data and durability guarantee
 #[derive(Debug, Parser)]
@@ -32,7 +32,7 @@ pub(crate) struct RunArgs {
 
     /// Classes to run [default: durable-spread with --partitions, else all the others]
     #[arg(long = "class", value_name = "CLASS", value_delimiter = ',')]
-    pub(crate) classes: Vec<Class>,
+    pub(crate) classes: Vec<WorkloadClass>,
 
     /// Logs to measure [default: all]
     #[arg(long = "log", value_name = "LOG", value_delimiter = ',')]
@@ -55,7 +55,7 @@ pub(crate) struct ChildArgs {
     #[arg(long)]
     pub(crate) log: LogKind,
     #[arg(long)]
-    pub(crate) class: Class,
+    pub(crate) class: WorkloadClass,
     #[arg(long)]
     pub(crate) dir: PathBuf,
     #[command(flatten)]

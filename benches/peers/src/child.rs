@@ -13,11 +13,11 @@ use crate::BoxError;
 use crate::args::ChildArgs;
 use crate::logs::{self, Log};
 use crate::producer::{self, Timings, histogram};
-use crate::resource_usage::{UsageSnapshot, allocated_bytes, peak_memory};
-use crate::workload::{Checker, Workload};
+use crate::resource_usage::{UsageSnapshot, allocated_bytes, peak_resident_bytes};
+use crate::workload::{ReadBackChecker, Workload};
 
 /// Runs the measurement and prints its results as JSON.
-pub(crate) fn run(args: &ChildArgs) -> Result<(), BoxError> {
+pub(crate) fn measure_log_once(args: &ChildArgs) -> Result<(), BoxError> {
     // Do not outlive the parent process.
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
     let workload = args.class.workload(args.size);
@@ -31,15 +31,15 @@ pub(crate) fn run(args: &ChildArgs) -> Result<(), BoxError> {
         before_open.map_or_else(|| UsageSnapshot::now(&args.dir), |(counters, _)| counters);
     let producers = run_producers(log.as_ref(), workload)?;
     let used = before.usage_until(UsageSnapshot::now(&args.dir));
-    let begun = producers.iter().map(|one| one.begun).min().expect("at least one producer");
-    let ended = producers.iter().map(|one| one.ended).max().expect("at least one producer");
+    let begun = producers.iter().map(|one| one.started_at).min().expect("at least one producer");
+    let ended = producers.iter().map(|one| one.ended_at).max().expect("at least one producer");
     let elapsed = ended - before_open.map_or(begun, |(_, at)| at);
     let synced = Instant::now();
-    let has_sync = log.sync()?;
+    let has_sync = log.sync_if_supported()?;
     let until_durable = has_sync.then(|| elapsed + synced.elapsed());
-    let device = before.usage_until(UsageSnapshot::now(&args.dir)).device_written;
-    let peak = peak_memory();
-    let journal_laps = log.journal_laps()?;
+    let device = before.usage_until(UsageSnapshot::now(&args.dir)).device_bytes_written;
+    let peak = peak_resident_bytes();
+    let journal_laps = log.journal_wraparounds()?;
     log.close()?;
     let on_disk = allocated_bytes(&args.dir);
     let compared = match args.append_only {
@@ -49,7 +49,7 @@ pub(crate) fn run(args: &ChildArgs) -> Result<(), BoxError> {
             args.class,
             workload,
             &args.dir,
-            Checker::new(workload),
+            ReadBackChecker::new(workload),
         )?,
     };
     let mut nanos = histogram();
@@ -58,7 +58,7 @@ pub(crate) fn run(args: &ChildArgs) -> Result<(), BoxError> {
     }
     let us = |percent| nanos.value_at_quantile(percent) as f64 / 1e3;
     let payload = workload.payload_bytes() as f64;
-    let rate = |time: Duration| workload.timed_bytes() as f64 / 1e6 / time.as_secs_f64();
+    let rate = |time: Duration| workload.payload_bytes_after_warm_up() as f64 / 1e6 / time.as_secs_f64();
     println!(
         "{}",
         json!({
@@ -83,7 +83,7 @@ pub(crate) fn run(args: &ChildArgs) -> Result<(), BoxError> {
 
 /// Runs all producers at once, each on its own thread.
 fn run_producers(log: &dyn Log, workload: Workload) -> Result<Vec<Timings>, BoxError> {
-    if let Some(timings) = log.produce_internally(workload)? {
+    if let Some(timings) = log.run_producer_on_log_thread(workload)? {
         return Ok(vec![timings]);
     }
     let warm = Barrier::new(workload.producers as usize);
@@ -108,8 +108,8 @@ fn run_producer(
         warm.wait();
         log.wait_for_in_flight()
     };
-    let append = async |lane, first, records: &[&[u8]]| log.append(lane, first, records);
-    let timings = block_on(producer::run(workload, producer, warmed_up, append))?;
+    let append = async |sequence_id, first, records: &[&[u8]]| log.append(sequence_id, first, records);
+    let timings = block_on(producer::run_timed_appends(workload, producer, warmed_up, append))?;
     log.wait_for_in_flight()?;
-    Ok(Timings { ended: Instant::now(), ..timings })
+    Ok(Timings { ended_at: Instant::now(), ..timings })
 }

@@ -26,8 +26,8 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
     let done = match args::Cli::parse().command {
-        args::Command::Run(args) => rounds::run(&args),
-        args::Command::Child(args) => child::run(&args),
+        args::Command::Run(args) => rounds::run_comparison(&args),
+        args::Command::Child(args) => child::measure_log_once(&args),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -9,8 +9,8 @@ use crate::workload::{Workload, fill_record};
 
 /// The timings of one producer.
 pub(crate) struct Timings {
-    pub(crate) begun: Instant,
-    pub(crate) ended: Instant,
+    pub(crate) started_at: Instant,
+    pub(crate) ended_at: Instant,
     pub(crate) latency_nanos: Histogram<u64>,
 }
 
@@ -21,7 +21,7 @@ pub(crate) fn histogram() -> Histogram<u64> {
 /// Passes the batches of `producer` to `append`, each with the id of its record sequence and the
 /// number of its first record. The first batch is a warm-up and is not timed. `warmed_up` is called
 /// after that batch, even if it failed.
-pub(crate) async fn run(
+pub(crate) async fn run_timed_appends(
     workload: Workload,
     producer: u32,
     warmed_up: impl Fn() -> Result<(), BoxError>,
@@ -30,13 +30,13 @@ pub(crate) async fn run(
     let mut bytes = vec![0; workload.record_bytes * workload.records_per_batch as usize];
     let (mut latency_nanos, mut begun) = (histogram(), Instant::now());
     for batch in 0..workload.batches_per_producer {
-        let (lane, first) = workload.locate_batch(producer, batch);
+        let (sequence_id, first) = workload.sequence_and_first_record_of_batch(producer, batch);
         for (number, record) in (first..).zip(bytes.chunks_mut(workload.record_bytes)) {
-            fill_record(record, lane, number);
+            fill_record(record, sequence_id, number);
         }
         let records: Vec<&[u8]> = bytes.chunks(workload.record_bytes).collect();
         let start = Instant::now();
-        let result = append(lane, first, &records).await;
+        let result = append(sequence_id, first, &records).await;
         if batch == 0 {
             warmed_up()?;
             begun = Instant::now();
@@ -45,5 +45,5 @@ pub(crate) async fn run(
         }
         result?;
     }
-    Ok(Timings { begun, ended: Instant::now(), latency_nanos })
+    Ok(Timings { started_at: begun, ended_at: Instant::now(), latency_nanos })
 }

@@ -13,7 +13,7 @@ use rustix::fs::{major, minor};
 pub(crate) struct UsageSnapshot {
     cpu_us: i64,
     /// The bytes written to the whole disk, or `None` if unknown.
-    device_written: Option<u64>,
+    device_bytes_written: Option<u64>,
 }
 
 /// The resources used between two snapshots.
@@ -21,7 +21,7 @@ pub(crate) struct UsageSnapshot {
 pub(crate) struct ResourceUsage {
     pub(crate) cpu_s: f64,
     /// The bytes that all processes wrote to the disk, or `None` if unknown.
-    pub(crate) device_written: Option<u64>,
+    pub(crate) device_bytes_written: Option<u64>,
 }
 
 impl UsageSnapshot {
@@ -31,14 +31,14 @@ impl UsageSnapshot {
         let cpu_us = usage.map_or(0, |usage| {
             usage.user_time().num_microseconds() + usage.system_time().num_microseconds()
         });
-        UsageSnapshot { cpu_us, device_written: device_written(dir) }
+        UsageSnapshot { cpu_us, device_bytes_written: device_bytes_written(dir) }
     }
 
     pub(crate) fn usage_until(self, later: UsageSnapshot) -> ResourceUsage {
-        let device = later.device_written.zip(self.device_written);
+        let device = later.device_bytes_written.zip(self.device_bytes_written);
         ResourceUsage {
             cpu_s: (later.cpu_us - self.cpu_us) as f64 / 1e6,
-            device_written: device.map(|(later, earlier)| later.saturating_sub(earlier)),
+            device_bytes_written: device.map(|(later, earlier)| later.saturating_sub(earlier)),
         }
     }
 }
@@ -55,14 +55,14 @@ pub(crate) fn has_ext4_journal(dir: &Path) -> Option<bool> {
 }
 
 /// The bytes written to the disk. The seventh field of its `stat` counts sectors of 512 bytes.
-fn device_written(dir: &Path) -> Option<u64> {
+fn device_bytes_written(dir: &Path) -> Option<u64> {
     let text = fs::read_to_string(device_in_sysfs(dir)?.join("stat")).ok()?;
     let sectors: u64 = text.split_whitespace().nth(6)?.parse().ok()?;
     Some(sectors * 512)
 }
 
 /// Returns the peak resident memory of this process (`VmHWM`), in bytes.
-pub(crate) fn peak_memory() -> Option<u64> {
+pub(crate) fn peak_resident_bytes() -> Option<u64> {
     let text = fs::read_to_string("/proc/self/status").ok()?;
     let line = text.lines().find(|line| line.starts_with("VmHWM:"))?;
     let kib: u64 = line.split_whitespace().nth(1)?.parse().ok()?;

@@ -14,18 +14,18 @@ use crate::args::RunArgs;
 use crate::logs::LogKind;
 use crate::table::{self, Row};
 use crate::resource_usage::has_ext4_journal;
-use crate::workload::{Class, WorkloadSize};
+use crate::workload::{WorkloadClass, WorkloadSize};
 
 /// Measures the selected classes and logs, and prints the tables.
-pub(crate) fn run(args: &RunArgs) -> Result<(), BoxError> {
+pub(crate) fn run_comparison(args: &RunArgs) -> Result<(), BoxError> {
     if args.dir.exists() && fs::read_dir(&args.dir)?.next().is_some() {
         return Err(format!("{} is not empty: name another --dir", args.dir.display()).into());
     }
     let mut classes = selected_or_all(&args.classes);
     let is_spread = args.size.partitions.is_some();
     if args.classes.is_empty() {
-        classes.retain(|class| (*class == Class::DurableSpread) == is_spread);
-    } else if is_spread && !classes.contains(&Class::DurableSpread) {
+        classes.retain(|class| (*class == WorkloadClass::DurableSpread) == is_spread);
+    } else if is_spread && !classes.contains(&WorkloadClass::DurableSpread) {
         return Err("--partitions applies only to --class durable-spread; omit one of them".into());
     }
     fs::create_dir_all(&args.dir)?;
@@ -37,10 +37,10 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), BoxError> {
         let logs: Vec<LogKind> =
             selected_or_all(&args.logs).into_iter().filter(|log| log.supports(class)).collect();
         let rows = measure(args, class, &logs)?;
-        print!("{}", table::markdown(class, class.workload(args.size), &rows));
+        print!("{}", table::render_markdown(class, class.workload(args.size), &rows));
         tables.push(json!({
             "class": class.to_string(),
-            "partitions": (class == Class::DurableSpread).then(|| class.workload(args.size).lanes),
+            "partitions": (class == WorkloadClass::DurableSpread).then(|| class.workload(args.size).record_sequence_count),
             "journal_bytes": class.workload(args.size).journal_bytes,
             "rows": rows.iter().map(Row::to_json).collect::<Vec<_>>(),
         }));
@@ -59,7 +59,7 @@ fn selected_or_all<T: ValueEnum + Clone>(selected: &[T]) -> Vec<T> {
     if selected.is_empty() { T::value_variants().to_vec() } else { selected.to_vec() }
 }
 
-fn measure(args: &RunArgs, class: Class, logs: &[LogKind]) -> Result<Vec<Row>, BoxError> {
+fn measure(args: &RunArgs, class: WorkloadClass, logs: &[LogKind]) -> Result<Vec<Row>, BoxError> {
     let mut rows: Vec<Row> = logs.iter().map(|log| Row::new(*log)).collect();
     for round in 0..args.rounds as usize {
         for turn in 0..rows.len() {
@@ -78,7 +78,7 @@ fn measure(args: &RunArgs, class: Class, logs: &[LogKind]) -> Result<Vec<Row>, B
 /// printed.
 fn run_child(
     args: &RunArgs,
-    class: Class,
+    class: WorkloadClass,
     log: LogKind,
     append_only: bool,
 ) -> Result<Value, BoxError> {
@@ -91,7 +91,7 @@ fn run_child(
 
 fn child_arguments(
     args: &RunArgs,
-    class: Class,
+    class: WorkloadClass,
     log: LogKind,
     dir: &Path,
     append_only: bool,
@@ -127,7 +127,7 @@ fn run_and_clean_up(command: &mut Command, dir: &Path, log: LogKind) -> Result<S
 
 /// Returns the system calls per batch, or `None` if `perf` is unavailable. To exclude startup and
 /// shutdown, it subtracts the system calls of a child that appends almost nothing.
-fn syscalls_per_batch(args: &RunArgs, class: Class, log: LogKind) -> Result<Option<f64>, BoxError> {
+fn syscalls_per_batch(args: &RunArgs, class: WorkloadClass, log: LogKind) -> Result<Option<f64>, BoxError> {
     let least = RunArgs { size: WorkloadSize { scale: 1, ..args.size }, ..args.clone() };
     let (all, minimal) = (count_syscalls(args, class, log)?, count_syscalls(&least, class, log)?);
     Ok(all.zip(minimal).and_then(|((calls, batches), (startup_calls, fewest))| {
@@ -139,7 +139,7 @@ fn syscalls_per_batch(args: &RunArgs, class: Class, log: LogKind) -> Result<Opti
 /// Runs an append-only child under `perf`, and returns its numbers of system calls and batches.
 fn count_syscalls(
     args: &RunArgs,
-    class: Class,
+    class: WorkloadClass,
     log: LogKind,
 ) -> Result<Option<(f64, f64)>, BoxError> {
     let (dir, perf_output) = (args.dir.join("log"), args.dir.join("perf"));

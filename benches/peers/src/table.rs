@@ -5,7 +5,7 @@ use std::fmt::Write;
 use serde_json::{Value, json};
 
 use crate::logs::LogKind;
-use crate::workload::{Class, Workload};
+use crate::workload::{WorkloadClass, Workload};
 
 /// The JSON keys of the metrics whose medians are shown.
 const METRIC_KEYS: [&str; 8] = [
@@ -23,25 +23,25 @@ const METRIC_KEYS: [&str; 8] = [
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) log: LogKind,
-    rounds: Vec<Value>,
+    round_results: Vec<Value>,
     /// `None` if the system calls could not be counted.
     pub(crate) syscalls_per_batch: Option<f64>,
 }
 
 impl Row {
     pub(crate) fn new(log: LogKind) -> Row {
-        Row { log, rounds: Vec::new(), syscalls_per_batch: None }
+        Row { log, round_results: Vec::new(), syscalls_per_batch: None }
     }
 
     /// Adds the JSON that a child printed.
     pub(crate) fn add_round(&mut self, round: Value) {
-        self.rounds.push(round);
+        self.round_results.push(round);
     }
 
     /// Returns the median of a metric, or `None` if no round has it.
     fn median(&self, key: &str) -> Option<f64> {
         let mut all: Vec<f64> =
-            self.rounds.iter().filter_map(|round| round[key].as_f64()).collect();
+            self.round_results.iter().filter_map(|round| round[key].as_f64()).collect();
         all.sort_by(f64::total_cmp);
         let middle = all.len() / 2;
         match all.len() {
@@ -53,26 +53,26 @@ impl Row {
 
     /// Returns the payload bytes that each round read back and verified. `None` if a round verified
     /// nothing, or if the rounds disagree.
-    fn compared_bytes(&self) -> Option<u64> {
-        let mut all = self.rounds.iter().map(|round| round["compared_bytes"].as_u64());
+    fn verified_payload_bytes(&self) -> Option<u64> {
+        let mut all = self.round_results.iter().map(|round| round["compared_bytes"].as_u64());
         let first = all.next()??;
         all.all(|one| one == Some(first)).then_some(first)
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        let mut row = json!({ "log": self.log.name(), "compared_bytes": self.compared_bytes(),
+        let mut row = json!({ "log": self.log.name(), "compared_bytes": self.verified_payload_bytes(),
                               "calls_a_batch": self.syscalls_per_batch });
         for key in METRIC_KEYS {
             row[key] = json!(self.median(key));
         }
-        row["rounds"] = json!(self.rounds);
+        row["rounds"] = json!(self.round_results);
         row
     }
 }
 
 /// Renders the results of one workload class as a Markdown table, preceded by a description of its
 /// workload.
-pub(crate) fn markdown(class: Class, workload: Workload, rows: &[Row]) -> String {
+pub(crate) fn render_markdown(class: WorkloadClass, workload: Workload, rows: &[Row]) -> String {
     let mut table = format!(
         "\n### {}\n\n{} batches of {} x {} B from each of {} producers.\n\n",
         class.title(),
@@ -89,7 +89,7 @@ pub(crate) fn markdown(class: Class, workload: Workload, rows: &[Row]) -> String
     for row in rows {
         let cell = |key: &str| format_number(row.median(key));
         let memory = row.median("peak_memory_bytes").map(|bytes| bytes / 1e6);
-        let equal = row.compared_bytes() == Some(workload.payload_bytes());
+        let equal = row.verified_payload_bytes() == Some(workload.payload_bytes());
         let _ = writeln!(
             table,
             "| {} | {} | {} | {} | {} | {} | {} | {} | {} | {} MB | {} |",
@@ -111,7 +111,7 @@ pub(crate) fn markdown(class: Class, workload: Workload, rows: &[Row]) -> String
         let _ = writeln!(
             table,
             "\n{} partitions or Raft groups. Laps of Corelog's journal of {} MiB: {}.",
-            workload.lanes,
+            workload.record_sequence_count,
             bytes >> 20,
             format_number(laps),
         );

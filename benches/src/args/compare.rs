@@ -6,8 +6,8 @@ use std::str::FromStr;
 
 use clap::Args;
 
-use crate::compare::Gate;
-use crate::report::schema::Document;
+use crate::compare::FailIfCondition;
+use crate::report::schema::JsonOutputKind;
 
 /// The arguments of `compare`.
 #[derive(Debug, Clone, Args)]
@@ -27,7 +27,7 @@ pub(crate) struct CompareArgs {
     /// and does not fail if it is within the noise; the output then says "cannot tell". `value:`
     /// tests B alone, regardless of noise.
     #[arg(long, value_name = "EXPR")]
-    pub(crate) fail_if: Vec<Gate>,
+    pub(crate) fail_if: Vec<FailIfCondition>,
 
     /// Confidence level of the intervals, in percent
     #[arg(long, value_name = "PERCENT", default_value = "99", value_parser = parse_confidence)]
@@ -40,7 +40,7 @@ pub(crate) struct CompareArgs {
 
 /// Results of the benchmarks in benches/micro, before and after.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct MovedArgs {
+pub(crate) struct MicroBenchCompareArgs {
     /// Results of `--json` before the change: a file, a comma-separated list or a directory
     #[arg(value_name = "A")]
     pub(crate) a: FileList,
@@ -107,7 +107,7 @@ pub(crate) struct ReportArgs {
 pub(crate) struct SchemaArgs {
     /// Command whose JSON output to describe
     #[arg(value_enum, value_name = "COMMAND", default_value = "run")]
-    pub(crate) of: Document,
+    pub(crate) of: JsonOutputKind,
 }
 
 fn parse_confidence(text: &str) -> Result<f64, String> {

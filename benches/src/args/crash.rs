@@ -7,12 +7,12 @@ use corelog::machine::Runtime;
 
 use super::WorkDirArgs;
 use super::journal::JournalArgs;
-use super::topic_storage::LogArgs;
-use super::run::{default_shards, sizes};
+use super::topic_storage::TopicStorageArgs;
+use super::run::{default_shards, sizes_within_batch_limit};
 use super::units::RangeArg;
 use crate::ceiling::Shape;
 use crate::engine_adapter::Ack;
-use crate::phases::schedule::Arrivals;
+use crate::phases::schedule::ArrivalDistribution;
 use crate::run::Settings;
 use crate::run::preset::Preset;
 
@@ -84,7 +84,7 @@ pub(crate) struct CrashArgs {
     journal: JournalArgs,
 
     #[command(flatten)]
-    log: LogArgs,
+    log: TopicStorageArgs,
 }
 
 impl CrashArgs {
@@ -114,28 +114,28 @@ impl CrashArgs {
             shards,
             partitions: self.partitions.unwrap_or(partitions),
             producers: self.producers,
-            in_flight: self.in_flight,
+            in_flight_per_producer: self.in_flight,
             consumers: 1,
             tail_consumers: 0,
             catch_up_consumers: 0,
-            shuffle: true,
-            skew: 0.0,
-            sizes: sizes(self.batch_messages.0.clone(), self.message_size.0.clone(), self.headers)?,
+            shuffle_partitions: true,
+            partition_skew: 0.0,
+            batch_sizes: sizes_within_batch_limit(self.batch_messages.0.clone(), self.message_size.0.clone(), self.headers)?,
             ack: self.ack,
             log,
             journal,
             rate: None,
-            arrivals: Arrivals::default(),
-            burst: 1,
+            arrivals: ArrivalDistribution::default(),
+            appends_per_burst: 1,
             total_bytes: 0,
             duration: None,
             warm_up: Duration::ZERO,
             rounds: 1,
             time_limit: None,
             poll_bytes: 2 << 20,
-            durable_samples: 0,
+            durable_append_samples: 0,
             durable_producers: 1,
-            durable_time: None,
+            durable_phase_time: None,
             baseline_shape: Shape { block: 1 << 20, depth: 4, rings: 1 },
             seed: self.seed,
         })
@@ -148,7 +148,7 @@ mod tests {
 
     use crate::args::{Cli, Command};
 
-    fn settings(flags: &str) -> Result<u16, String> {
+    fn parse_producer_count(flags: &str) -> Result<u16, String> {
         let words = format!("corelog-bench crash {flags}");
         let cli =
             Cli::try_parse_from(words.split_whitespace()).map_err(|error| error.to_string())?;
@@ -158,11 +158,11 @@ mod tests {
 
     #[test]
     fn crash_rejects_flags_that_allow_data_loss() {
-        assert_eq!(settings(""), Ok(2));
-        assert_eq!(settings("--ack durable --producers 3"), Ok(3));
-        assert_eq!(settings("--ack appended --enforce-fsync"), Ok(2));
-        assert!(settings("--ack appended").unwrap_err().contains("--ack appended"));
-        assert!(settings("--retention-size 1G").unwrap_err().contains("--retention-size"));
-        assert!(settings("--lives 0").unwrap_err().contains("--lives"));
+        assert_eq!(parse_producer_count(""), Ok(2));
+        assert_eq!(parse_producer_count("--ack durable --producers 3"), Ok(3));
+        assert_eq!(parse_producer_count("--ack appended --enforce-fsync"), Ok(2));
+        assert!(parse_producer_count("--ack appended").unwrap_err().contains("--ack appended"));
+        assert!(parse_producer_count("--retention-size 1G").unwrap_err().contains("--retention-size"));
+        assert!(parse_producer_count("--lives 0").unwrap_err().contains("--lives"));
     }
 }

@@ -6,24 +6,24 @@ use std::env;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, FromArgMatches};
 
-use super::{Cli, GivenOptions};
+use super::{Cli, ExplicitOptions};
 
 impl Cli {
     /// Parses the command line, or exits with a usage error.
-    pub(crate) fn parse_with_hints() -> (Cli, GivenOptions) {
-        Cli::parse_given().unwrap_or_else(|error| with_hint(&error).unwrap_or(error).exit())
+    pub(crate) fn parse_with_fio_hints() -> (Cli, ExplicitOptions) {
+        Cli::try_parse_with_explicit_options().unwrap_or_else(|error| error_with_fio_hint(&error).unwrap_or(error).exit())
     }
 
-    fn parse_given() -> Result<(Cli, GivenOptions), clap::Error> {
+    fn try_parse_with_explicit_options() -> Result<(Cli, ExplicitOptions), clap::Error> {
         let mut program = Cli::command();
         let matches = program.try_get_matches_from_mut(env::args_os())?;
         let (name, options) = matches.subcommand().expect("a command is required");
         let command = program.find_subcommand(name).expect("the command was matched");
-        Ok((Cli::from_arg_matches(&matches)?, GivenOptions::new(command, options)))
+        Ok((Cli::from_arg_matches(&matches)?, ExplicitOptions::new(command, options)))
     }
 }
 
-fn with_hint(error: &clap::Error) -> Option<clap::Error> {
+fn error_with_fio_hint(error: &clap::Error) -> Option<clap::Error> {
     let argument = error.get(ContextKind::InvalidArg)?.to_string();
     let option = argument.strip_prefix("--")?.split([' ', '=']).next()?;
     let problem = match (error.kind(), error.get(ContextKind::InvalidValue)) {

@@ -2,14 +2,14 @@
 
 use clap::Arg;
 
-pub(super) const RUN_OPTIONS: &str =
+pub(super) const RUN_SHORT_HELP_OPTIONS: &str =
     "dir keep json html partitions total duration rate batch-messages message-size ack";
 
-pub(super) const CRASH_OPTIONS: &str =
+pub(super) const CRASH_SHORT_HELP_OPTIONS: &str =
     "dir keep json lives batches shards partitions batch-messages message-size ack journal";
 
 /// Hides all options but the `common` ones from `-h`. `--help` still lists them.
-pub(super) fn short_help_only(common: &'static str) -> impl Fn(Arg) -> Arg {
+pub(super) fn limit_short_help_to(common: &'static str) -> impl Fn(Arg) -> Arg {
     move |arg| {
         let is_tuning = arg.get_long().is_some_and(|name| common.split(' ').all(|it| it != name));
         arg.hide_short_help(is_tuning)
@@ -29,7 +29,7 @@ Examples:
 
 --help also lists the options for shards, rounds, the journal and topics.";
 
-pub(super) const CEILING_EXAMPLES: &str = "\
+pub(super) const RAW_IO_BASELINE_EXAMPLES: &str = "\
 Examples:
   corelog-bench ceiling --dir /mnt/disk/bench --blocks 4k,1m --depths 1,32";
 
@@ -48,7 +48,7 @@ pub(super) const COMPARE_EXAMPLES: &str = "\
 Examples:
   corelog-bench compare a.json b.json --fail-if 'append.mb_per_s<-5%'";
 
-pub(super) const MOVED_EXAMPLES: &str = "\
+pub(super) const MICRO_BENCH_COMPARE_EXAMPLES: &str = "\
 Examples:
   corelog-bench moved .bench-baseline target/bench-results";
 

@@ -6,23 +6,23 @@
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use super::{CeilingArgs, MovedArgs, RunArgs, VerifyArgs};
+use super::{RawIoBaselineArgs, MicroBenchCompareArgs, RunArgs, VerifyArgs};
 use crate::ceiling::sweep::measurement_bytes;
 use crate::engine_adapter::Ack;
 use crate::run::Settings;
-use crate::run::preset::Step;
+use crate::run::preset::RoundStep;
 
 /// A space-separated list of options, whether they are ineffective in this invocation, and the
 /// warning that gives the reason and the remedy.
-type WarningRule<'a> = (&'a str, bool, &'a str);
+type IneffectiveOptionRule<'a> = (&'a str, bool, &'a str);
 
 /// Returns a rule for options that never cause a warning: they always take effect or are rejected.
-const fn always_effective(options: &str) -> WarningRule<'_> {
+const fn always_effective(options: &str) -> IneffectiveOptionRule<'_> {
     (options, false, "")
 }
 
-const COMMON_OPTIONS: WarningRule<'_> = always_effective("dir keep quiet json");
-const ENGINE_OPTIONS: WarningRule<'_> =
+const COMMON_OPTIONS: IneffectiveOptionRule<'_> = always_effective("dir keep quiet json");
+const ENGINE_OPTIONS: IneffectiveOptionRule<'_> =
     always_effective("runtime shards seed journal journal-bytes");
 
 const WORKLOAD_OPTIONS: &str = "partitions batch-messages message-size headers ack producers in-flight \
@@ -34,16 +34,16 @@ const RUN_WORKLOAD_OPTIONS: &str = "verify total warm-up entropy shuffle skew co
 
 /// The long options of a command, and whether each was on the command line.
 #[derive(Debug)]
-pub(crate) struct GivenOptions(Vec<(String, bool)>);
+pub(crate) struct ExplicitOptions(Vec<(String, bool)>);
 
-impl GivenOptions {
-    pub(super) fn new(command: &clap::Command, matches: &ArgMatches) -> GivenOptions {
+impl ExplicitOptions {
+    pub(super) fn new(command: &clap::Command, matches: &ArgMatches) -> ExplicitOptions {
         let option = |arg: &clap::Arg| {
             let name = arg.get_long().filter(|name| *name != "help")?;
             let source = matches.value_source(arg.get_id().as_str());
             Some((name.to_owned(), source == Some(ValueSource::CommandLine)))
         };
-        GivenOptions(command.get_arguments().filter_map(option).collect())
+        ExplicitOptions(command.get_arguments().filter_map(option).collect())
     }
 
     /// Returns the warnings for the `run` command. `runs` holds the settings of each run that the
@@ -65,26 +65,26 @@ impl GivenOptions {
             COMMON_OPTIONS,
             ENGINE_OPTIONS,
             always_effective("hdr csv html rounds duration rate arrivals burst"),
-            (WORKLOAD_OPTIONS, !run.has_step(Step::Append), no_append),
-            (RUN_WORKLOAD_OPTIONS, !run.has_step(Step::Append), no_append),
+            (WORKLOAD_OPTIONS, !run.has_step(RoundStep::Append), no_append),
+            (RUN_WORKLOAD_OPTIONS, !run.has_step(RoundStep::Append), no_append),
             (
                 "durable-samples",
-                !run.has_step(Step::Durable) && run.durable_samples > 0,
+                !run.has_step(RoundStep::DurableSingleProducer) && run.durable_append_samples > 0,
                 "no effect, because this preset has no durable phase; use standard or fsync",
             ),
             (
                 "durable-producers durable-time",
-                !run.has_step(Step::DurableShared),
+                !run.has_step(RoundStep::DurableSharedPartition),
                 "no effect without concurrent durable appends; use the fsync preset",
             ),
             (
                 "consumers",
-                !run.has_step(Step::Poll),
+                !run.has_step(RoundStep::Poll),
                 "no effect, because this preset has no poll phase; use another preset",
             ),
             (
                 "poll-size no-verify-reads",
-                !run.has_step(Step::Poll) && run.tail_consumers + run.catch_up_consumers == 0,
+                !run.has_step(RoundStep::Poll) && run.tail_consumers + run.catch_up_consumers == 0,
                 "no effect, because no poll is measured; use another preset or --catch-up",
             ),
             ("consumers", exceeds_partitions(args.consumers), idle),
@@ -97,7 +97,7 @@ impl GivenOptions {
             ),
             (
                 "entropy",
-                run.sizes.payload.end <= 1,
+                run.batch_sizes.payload.end <= 1,
                 "no effect on empty payloads; raise --message-size",
             ),
             (
@@ -110,7 +110,7 @@ impl GivenOptions {
             buffering,
             (
                 "retention-size retention-time",
-                run.has_step(Step::Startup),
+                run.has_step(RoundStep::Startup),
                 "no effect, because this preset verifies that all data survives; use another preset",
             ),
             (
@@ -121,7 +121,7 @@ impl GivenOptions {
             ),
             (
                 "percentiles",
-                args.preset.is_series(),
+                args.preset.has_multiple_runs(),
                 "no effect, because this preset reports no latencies; use another preset",
             ),
             (
@@ -145,14 +145,14 @@ impl GivenOptions {
         ])
     }
 
-    pub(crate) fn ceiling_warnings(&self, args: &CeilingArgs) -> Vec<String> {
+    pub(crate) fn raw_io_baseline_warnings(&self, args: &RawIoBaselineArgs) -> Vec<String> {
         let total = args.total.0;
         self.warnings(&[
             COMMON_OPTIONS,
             always_effective("blocks depths rings rounds synced-samples synced-time"),
             (
                 "total",
-                args.shapes().into_iter().all(|shape| measurement_bytes(shape, total) < total),
+                args.block_and_depth_combinations().into_iter().all(|shape| measurement_bytes(shape, total) < total),
                 "not reached, because a measurement ends after 16,384 requests per ring; raise \
                  --blocks or --rounds",
             ),
@@ -172,7 +172,7 @@ impl GivenOptions {
         ])
     }
 
-    pub(crate) fn moved_warnings(&self, args: &MovedArgs) -> Vec<String> {
+    pub(crate) fn micro_bench_compare_warnings(&self, args: &MicroBenchCompareArgs) -> Vec<String> {
         let is_invalid = args.least.is_nan() || args.least < 0.0;
         let least = ("least", is_invalid, "no effect; use a percentage of at least 0");
         self.warnings(&[always_effective("confidence json"), least])
@@ -180,11 +180,11 @@ impl GivenOptions {
 
     /// Returns one warning per rule that applies to an option on the command line. Each option
     /// appears in at most one warning.
-    fn warnings(&self, rules: &[WarningRule<'_>]) -> Vec<String> {
+    fn warnings(&self, rules: &[IneffectiveOptionRule<'_>]) -> Vec<String> {
         let mut named: Vec<(&str, Vec<String>)> = Vec::new();
         for (option, is_given) in &self.0 {
             let lists =
-                |rule: &&WarningRule<'_>| rule.0.split_whitespace().any(|name| name == option);
+                |rule: &&IneffectiveOptionRule<'_>| rule.0.split_whitespace().any(|name| name == option);
             debug_assert!(rules.iter().any(|rule| lists(&rule)), "--{option} has no rule");
             let Some((.., why)) = rules.iter().filter(lists).find(|rule| *is_given && rule.1)
             else {
@@ -199,7 +199,7 @@ impl GivenOptions {
     }
 }
 
-fn acknowledgement_rules(settings: &Settings) -> [WarningRule<'static>; 2] {
+fn acknowledgement_rules(settings: &Settings) -> [IneffectiveOptionRule<'static>; 2] {
     let (ack, enforce_fsync) = (settings.ack, settings.log.enforce_fsync);
     [
         (
@@ -219,7 +219,7 @@ fn acknowledgement_rules(settings: &Settings) -> [WarningRule<'static>; 2] {
 /// Whether even the busiest partition stays within its first segment, which retention by size
 /// never deletes.
 fn seals_no_segment(run: &Settings) -> bool {
-    let is_even = run.skew == 0.0 && u32::from(run.producers) <= run.partitions;
+    let is_even = run.partition_skew == 0.0 && u32::from(run.producers) <= run.partitions;
     let shares = u64::from(run.rounds) * if is_even { u64::from(run.partitions) } else { 1 };
     let segment = run.log.segment_bytes.unwrap_or(corelog::TopicConfig::default().segment_bytes);
     run.duration.is_none() && run.log.message_expiry.is_none() && run.total_bytes / shares < segment

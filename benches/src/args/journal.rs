@@ -21,6 +21,6 @@ pub(crate) struct JournalArgs {
 impl JournalArgs {
     /// Returns the journal options, or `None` if `--journal` was not given.
     pub(super) fn options(&self) -> Option<JournalOptions> {
-        self.journal.then_some(JournalOptions { bytes: self.journal_bytes })
+        self.journal.then_some(JournalOptions { capacity_bytes: self.journal_bytes })
     }
 }

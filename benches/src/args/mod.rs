@@ -22,12 +22,12 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
 pub(crate) use self::block_size::BlockSize;
-pub(crate) use self::raw_io_baseline::CeilingArgs;
+pub(crate) use self::raw_io_baseline::RawIoBaselineArgs;
 pub(crate) use self::compare::{
-    CompareArgs, DoctorArgs, FileList, MovedArgs, ReportArgs, SchemaArgs,
+    CompareArgs, DoctorArgs, FileList, MicroBenchCompareArgs, ReportArgs, SchemaArgs,
 };
 pub(crate) use self::crash::CrashArgs;
-pub(crate) use self::ineffective_options::GivenOptions;
+pub(crate) use self::ineffective_options::ExplicitOptions;
 pub(crate) use self::output::OutputArgs;
 pub(crate) use self::percentiles::Percentiles;
 pub(crate) use self::run::RunArgs;
@@ -50,15 +50,15 @@ pub(crate) enum Command {
     /// Append, poll and verify every byte, and compare with raw io_uring on the same disk
     ///
     /// Exit status: 0 success, 1 data mismatch, 2 usage or I/O error, 130 interrupted.
-    #[command(after_help = help::RUN_EXAMPLES, mut_args = help::short_help_only(help::RUN_OPTIONS))]
+    #[command(after_help = help::RUN_EXAMPLES, mut_args = help::limit_short_help_to(help::RUN_SHORT_HELP_OPTIONS))]
     Run(Box<RunArgs>),
     /// Measure the raw I/O baseline: throughput by block size and queue depth, and synced writes
-    #[command(after_help = help::CEILING_EXAMPLES)]
-    Ceiling(CeilingArgs),
+    #[command(after_help = help::RAW_IO_BASELINE_EXAMPLES)]
+    Ceiling(RawIoBaselineArgs),
     /// Repeatedly kill a writer and verify that every acknowledged append survives
     ///
     /// Exit status: 0 success, 1 missing or different data, 2 usage or I/O error, 130 interrupted.
-    #[command(after_help = help::CRASH_EXAMPLES, mut_args = help::short_help_only(help::CRASH_OPTIONS))]
+    #[command(after_help = help::CRASH_EXAMPLES, mut_args = help::limit_short_help_to(help::CRASH_SHORT_HELP_OPTIONS))]
     Crash(CrashArgs),
     /// Verify every byte and checksum in the files that --keep left, without the engine
     ///
@@ -66,7 +66,7 @@ pub(crate) enum Command {
     #[command(after_help = help::VERIFY_EXAMPLES)]
     Verify(VerifyArgs),
     /// The process that `crash` and `run recovery` kill
-    #[command(name = APPEND_UNTIL_KILLED, hide = true)]
+    #[command(name = APPEND_UNTIL_KILLED_SUBCOMMAND, hide = true)]
     AppendUntilKilled(ChildArgs),
     /// Compare two results and separate real changes from noise
     ///
@@ -77,8 +77,8 @@ pub(crate) enum Command {
     /// List the micro-benchmark rows that changed between two sets of results
     ///
     /// Exit status: 0 no regression, 1 a row is worse or missing, 2 usage error or no results.
-    #[command(after_help = help::MOVED_EXAMPLES)]
-    Moved(MovedArgs),
+    #[command(after_help = help::MICRO_BENCH_COMPARE_EXAMPLES)]
+    Moved(MicroBenchCompareArgs),
     /// Check that this machine and a directory are suitable, and suggest fixes
     ///
     /// Exit status: 0 suitable (possibly with warnings), 1 the engine cannot run here, 2 usage or
@@ -108,7 +108,7 @@ pub(crate) enum Command {
 }
 
 /// The name of the hidden subcommand that runs the writer process for the crash tests.
-pub(crate) const APPEND_UNTIL_KILLED: &str = "append-until-killed";
+pub(crate) const APPEND_UNTIL_KILLED_SUBCOMMAND: &str = "append-until-killed";
 
 #[cfg(test)]
 mod tests {

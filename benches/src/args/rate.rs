@@ -5,7 +5,7 @@ use std::str::FromStr;
 use crate::run::Rate;
 use crate::size::Size;
 
-const EXAMPLES: &str = "use a value such as 200MB/s, 1Gbit/s or 50000msg/s";
+const RATE_SYNTAX_HINT: &str = "use a value such as 200MB/s, 1Gbit/s or 50000msg/s";
 
 impl FromStr for Rate {
     type Err = String;
@@ -15,33 +15,33 @@ impl FromStr for Rate {
         let per_second = strip_any_suffix(text, &["/s", "/sec", "/second", "ps"]);
         let amount = per_second.unwrap_or(text);
         if amount.contains('/') {
-            return Err(format!("the rate must be per second; {EXAMPLES}"));
+            return Err(format!("the rate must be per second; {RATE_SYNTAX_HINT}"));
         }
         if per_second.is_some() {
-            check_unambiguous(text, amount)?;
+            reject_ambiguous_unit(text, amount)?;
         }
         let count = |count: &str| match count.parse() {
             Ok(Size(count)) => Ok(count),
-            Err(_) => Err(format!("not a rate; {EXAMPLES}")),
+            Err(_) => Err(format!("not a rate; {RATE_SYNTAX_HINT}")),
         };
         let rate = if let Some(messages) =
             strip_any_suffix(amount, &["msg", "msgs", "message", "messages"])
         {
-            Rate::Messages(count(messages)?)
+            Rate::MessagesPerSecond(count(messages)?)
         } else if let Some(bits) = strip_any_suffix(amount, &["bit", "bits"]) {
-            Rate::Bytes(count(bits)?.div_ceil(8))
+            Rate::BytesPerSecond(count(bits)?.div_ceil(8))
         } else {
-            Rate::Bytes(count(strip_any_suffix(amount, &["byte", "bytes"]).unwrap_or(amount))?)
+            Rate::BytesPerSecond(count(strip_any_suffix(amount, &["byte", "bytes"]).unwrap_or(amount))?)
         };
         match rate {
-            Rate::Bytes(0) | Rate::Messages(0) => Err("the rate must be greater than 0".to_owned()),
+            Rate::BytesPerSecond(0) | Rate::MessagesPerSecond(0) => Err("the rate must be greater than 0".to_owned()),
             rate => Ok(rate),
         }
     }
 }
 
 /// Refuses an `amount` per second whose unit has two common meanings.
-fn check_unambiguous(text: &str, amount: &str) -> Result<(), String> {
+fn reject_ambiguous_unit(text: &str, amount: &str) -> Result<(), String> {
     if amount.parse::<Size>().is_err() {
         return Ok(());
     }
@@ -82,10 +82,10 @@ mod tests {
             "200 Mbytes/s",
             "1.6Gbit/s",
         ] {
-            assert_eq!(text.parse(), Ok(Rate::Bytes(200_000_000)), "{text}");
+            assert_eq!(text.parse(), Ok(Rate::BytesPerSecond(200_000_000)), "{text}");
         }
         for text in ["50Kmsg", "50000msg/s", "50k msgs/s", "50000 Messages/second"] {
-            assert_eq!(text.parse(), Ok(Rate::Messages(50_000)), "{text}");
+            assert_eq!(text.parse(), Ok(Rate::MessagesPerSecond(50_000)), "{text}");
         }
         for text in ["", "0", "0msg", "0B/s", "fast", "msg", "/s", "1/s", "-1MB/s", "1\u{20ac}s"] {
             assert!(text.parse::<Rate>().is_err(), "{text}");

@@ -8,7 +8,7 @@ use crate::ceiling::{Layout, Many, Method, Shape};
 use crate::size::Size;
 
 #[derive(Debug, Clone, Args)]
-pub(crate) struct CeilingArgs {
+pub(crate) struct RawIoBaselineArgs {
     #[command(flatten)]
     pub(crate) work_dir: WorkDirArgs,
 
@@ -26,7 +26,7 @@ pub(crate) struct CeilingArgs {
     pub(crate) blocks: Vec<BlockSize>,
 
     /// Queue depths to measure
-    #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,4,16", value_parser = parse_depth)]
+    #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,4,16", value_parser = parse_queue_depth)]
     pub(crate) depths: Vec<u16>,
 
     /// Number of rings, each with its own thread and file
@@ -48,7 +48,7 @@ pub(crate) struct CeilingArgs {
     pub(crate) synced_blocks: Vec<BlockSize>,
 
     /// Queue depths for concurrent synced writes
-    #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,8,64", value_parser = parse_depth)]
+    #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "1,8,64", value_parser = parse_queue_depth)]
     pub(crate) synced_depths: Vec<u16>,
 
     /// Duration of each concurrent synced write measurement; 0s skips them
@@ -56,14 +56,14 @@ pub(crate) struct CeilingArgs {
     pub(crate) synced_time: DurationArg,
 }
 
-fn parse_depth(text: &str) -> Result<u16, &'static str> {
+fn parse_queue_depth(text: &str) -> Result<u16, &'static str> {
     let depth = text.trim().parse().ok().filter(|depth| (1..=1024).contains(depth));
     depth.ok_or("expected a number in 1..=1024")
 }
 
-impl CeilingArgs {
+impl RawIoBaselineArgs {
     /// Checks the constraints that clap does not.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> Result<(), String> {
         if self.total.0 == 0 {
             return Err("--total must be greater than 0".to_owned());
         }
@@ -72,7 +72,7 @@ impl CeilingArgs {
 
     /// Returns every combination of block size, depth and sync method for concurrent synced writes,
     /// in report order. All writes in flight share one file.
-    pub(crate) fn synced_cases(&self) -> Vec<Many> {
+    pub(crate) fn synced_write_workloads(&self) -> Vec<Many> {
         if self.synced_time.0.is_zero() {
             return Vec::new();
         }
@@ -88,7 +88,7 @@ impl CeilingArgs {
     }
 
     /// Returns every combination of block size and depth, in report order.
-    pub(crate) fn shapes(&self) -> Vec<Shape> {
+    pub(crate) fn block_and_depth_combinations(&self) -> Vec<Shape> {
         let rings = usize::from(self.rings);
         let depths = || self.depths.iter().map(|depth| usize::from(*depth));
         let one = |block: &BlockSize| {
@@ -124,12 +124,12 @@ mod tests {
     }
 
     #[test]
-    fn shapes_cover_every_block_size_at_every_queue_depth() {
+    fn every_block_size_is_combined_with_every_queue_depth() {
         let words = ["corelog-bench", "ceiling", "--blocks", "4KiB,1MiB", "--depths", "1,8"];
         let cli = Cli::try_parse_from(words).unwrap();
         let Command::Ceiling(args) = cli.command else { unreachable!("ceiling was asked for") };
-        args.check().unwrap();
-        let shapes: Vec<_> = args.shapes().iter().map(|shape| (shape.block, shape.depth)).collect();
+        args.validate().unwrap();
+        let shapes: Vec<_> = args.block_and_depth_combinations().iter().map(|shape| (shape.block, shape.depth)).collect();
         assert_eq!(shapes, [(4096, 1), (4096, 8), (1 << 20, 1), (1 << 20, 8)]);
     }
 }

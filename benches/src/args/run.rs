@@ -7,14 +7,14 @@ use corelog::machine::{Resources, Runtime};
 use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN};
 
 use super::journal::JournalArgs;
-use super::topic_storage::LogArgs;
+use super::topic_storage::TopicStorageArgs;
 use super::units::{DurationArg, RangeArg};
 use super::{BlockSize, OutputArgs, Percentiles, WorkDirArgs};
 use crate::ceiling::Shape;
 use crate::content::Sizes;
 use crate::engine_adapter::Ack;
-use crate::phases::schedule::Arrivals;
-use crate::run::preset::{Preset, Step};
+use crate::phases::schedule::ArrivalDistribution;
+use crate::run::preset::{Preset, RoundStep};
 use crate::run::{Rate, Settings};
 use crate::size::Size;
 
@@ -80,7 +80,7 @@ pub(crate) struct RunArgs {
 
     /// Distribution of send times with --rate
     #[arg(long, value_enum, default_value = "even", requires = "rate")]
-    pub(crate) arrivals: Arrivals,
+    pub(crate) arrivals: ArrivalDistribution,
 
     /// Appends per producer that --rate schedules at the same instant
     #[arg(long, value_name = "N", default_value_t = 1, requires = "rate",
@@ -118,7 +118,7 @@ pub(crate) struct RunArgs {
     pub(crate) shuffle: bool,
 
     /// Like --shuffle, with a Zipf distribution: partition K has weight (K+1)^-S (YCSB uses 0.99)
-    #[arg(long, value_name = "S", value_parser = parse_skew)]
+    #[arg(long, value_name = "S", value_parser = parse_zipf_exponent)]
     pub(crate) skew: Option<f64>,
 
     /// Appends in flight per producer [default: 4]
@@ -159,7 +159,7 @@ pub(crate) struct RunArgs {
     pub(crate) durable_producers: u16,
 
     /// Duration of each concurrent phase of the fsync preset, from 10ms to 10s [default: 1s]
-    #[arg(long, value_name = "TIME", value_parser = parse_durable_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_durable_phase_duration)]
     pub(crate) durable_time: Option<DurationArg>,
 
     /// Request size of the raw I/O baseline, a multiple of 4KiB; 4k and 1m are read as in fio
@@ -180,14 +180,14 @@ pub(crate) struct RunArgs {
     pub(crate) journal: JournalArgs,
 
     #[command(flatten)]
-    pub(crate) log: LogArgs,
+    pub(crate) log: TopicStorageArgs,
 }
 
 /// Enough rounds for a confidence interval, and few enough to finish within a minute.
 const DEFAULT_ROUNDS: u32 = 9;
 
 /// The number of shards per CPU that `--shards` always allows, regardless of memory.
-const SHARDS_PER_CPU: usize = 16;
+const SHARDS_PER_CPU_ALWAYS_ALLOWED: usize = 16;
 
 /// The number of shards per CPU that `--shards` allows if there is enough memory. With hundreds per
 /// CPU, startup times out.
@@ -195,7 +195,7 @@ const SHARDS_PER_CPU_MAX: usize = 64;
 
 /// The minimum memory per shard: the engine's buffers when scaled down for low memory, plus one
 /// ring of the raw I/O baseline.
-const SHARD_BYTES_MIN: usize = 32 << 20;
+const SHARD_MEMORY_BYTES_MIN: usize = 32 << 20;
 
 /// The maximum number of partitions with `--tail` or `--catch-up`. With 5,000, the consumers'
 /// waiting polls use up the CPU, and appends fall to 1 MB/s.
@@ -203,10 +203,10 @@ const PARTITIONS_WITH_CONSUMERS_MAX: u32 = 1000;
 
 /// The maximum total number of per-partition batch counters over all producers. At 4 bytes each,
 /// they take 1 GB.
-const PRODUCER_COUNTERS_MAX: u64 = 250_000_000;
+const TOTAL_BATCH_COUNTERS_MAX: u64 = 250_000_000;
 
 /// The time limit of a run whose length the user did not specify.
-const TIME_LIMIT: Duration = Duration::from_secs(50);
+const DEFAULT_RUN_TIME_LIMIT: Duration = Duration::from_secs(50);
 
 impl RunArgs {
     /// Returns the settings that the flags select on a machine with `cpus` CPUs. Rejects what clap
@@ -226,7 +226,7 @@ impl RunArgs {
         let is_default = self.total.is_none() && self.rounds.is_none() && self.duration.is_none();
         let rounds = if self.duration.is_some() { 1 } else { DEFAULT_ROUNDS };
         let mut log = self.log.options();
-        if workload.steps.contains(&Step::Startup) {
+        if workload.steps.contains(&RoundStep::Startup) {
             // This preset kills the writer and then verifies its data. Disable retention, because
             // that verification would report deleted data as lost.
             (log.max_topic_size, log.message_expiry) = (None, None);
@@ -234,32 +234,32 @@ impl RunArgs {
         let settings = Settings {
             preset: self.preset,
             runtime: self.runtime,
-            steps: self.steps(workload.steps),
+            steps: self.selected_steps(workload.steps),
             shards,
             partitions: self.partitions.unwrap_or(workload.partitions),
             producers,
-            in_flight: self.in_flight.unwrap_or(workload.in_flight),
+            in_flight_per_producer: self.in_flight.unwrap_or(workload.in_flight_per_producer),
             consumers: self.consumers.unwrap_or_else(|| producers.into()),
             tail_consumers: self.tail.unwrap_or(workload.tail_consumers),
             catch_up_consumers: self.catch_up.unwrap_or(workload.catch_up_consumers),
-            shuffle: self.shuffle || self.skew.is_some() || workload.shuffle,
-            skew: self.skew.unwrap_or(0.0),
-            sizes: self.sizes()?,
+            shuffle_partitions: self.shuffle || self.skew.is_some() || workload.shuffle_partitions,
+            partition_skew: self.skew.unwrap_or(0.0),
+            batch_sizes: self.batch_and_message_sizes()?,
             ack: self.ack,
             log,
             journal: self.journal.options(),
             rate: self.rate,
             arrivals: self.arrivals,
-            burst: self.burst,
+            appends_per_burst: self.burst,
             total_bytes: total,
             duration: self.duration.map(|time| time.0),
             warm_up: self.warm_up.0,
             rounds: self.rounds.unwrap_or(rounds),
-            time_limit: is_default.then_some(TIME_LIMIT),
+            time_limit: is_default.then_some(DEFAULT_RUN_TIME_LIMIT),
             poll_bytes: usize::try_from(self.poll_size.0).unwrap_or(usize::MAX),
-            durable_samples: self.durable_samples,
+            durable_append_samples: self.durable_samples,
             durable_producers: self.durable_producers,
-            durable_time: self.durable_time.map(|time| time.0),
+            durable_phase_time: self.durable_time.map(|time| time.0),
             baseline_shape: Shape {
                 block: self.ceiling_block.bytes,
                 depth: usize::from(self.ceiling_depth),
@@ -271,28 +271,28 @@ impl RunArgs {
         Ok(settings)
     }
 
-    fn steps(&self, of_preset: &[Step]) -> Vec<Step> {
-        let mut steps = of_preset.to_vec();
+    fn selected_steps(&self, preset_steps: &[RoundStep]) -> Vec<RoundStep> {
+        let mut steps = preset_steps.to_vec();
         if self.durable_samples == 0 {
-            steps.retain(|step| *step != Step::Durable);
+            steps.retain(|step| *step != RoundStep::DurableSingleProducer);
         }
         // Verification comes last, when the engine is closed.
-        if self.verify && steps.contains(&Step::Append) && !steps.contains(&Step::Verify) {
-            steps.push(Step::Verify);
+        if self.verify && steps.contains(&RoundStep::Append) && !steps.contains(&RoundStep::Verify) {
+            steps.push(RoundStep::Verify);
         }
         steps
     }
 
     /// Returns the batch and message sizes, or an error if they exceed the batch limit.
-    fn sizes(&self) -> Result<Sizes, String> {
+    fn batch_and_message_sizes(&self) -> Result<Sizes, String> {
         let workload = self.preset.workload();
         let messages = self.batch_messages.clone().map_or(workload.batch_messages, |range| range.0);
         let payload = self.message_size.clone().map_or(workload.message_bytes, |range| range.0);
-        Ok(Sizes { entropy_percent: self.entropy, ..sizes(messages, payload, self.headers)? })
+        Ok(Sizes { entropy_percent: self.entropy, ..sizes_within_batch_limit(messages, payload, self.headers)? })
     }
 }
 
-fn parse_durable_time(text: &str) -> Result<DurationArg, String> {
+fn parse_durable_phase_duration(text: &str) -> Result<DurationArg, String> {
     let time: DurationArg = text.parse()?;
     if (Duration::from_millis(10)..=Duration::from_secs(10)).contains(&time.0) {
         return Ok(time);
@@ -300,13 +300,13 @@ fn parse_durable_time(text: &str) -> Result<DurationArg, String> {
     Err("expected a duration from 10ms to 10s".to_owned())
 }
 
-fn parse_skew(text: &str) -> Result<f64, String> {
+fn parse_zipf_exponent(text: &str) -> Result<f64, String> {
     let exponent = text.parse::<f64>().ok().filter(|exponent| (0.0..=10.0).contains(exponent));
     exponent.ok_or_else(|| "expected a number from 0 to 10".to_owned())
 }
 
 /// Checks that the largest possible batch is within the format's limit, and returns the sizes.
-pub(super) fn sizes(
+pub(super) fn sizes_within_batch_limit(
     messages: std::ops::Range<u32>,
     payload: std::ops::Range<u64>,
     headers: u16,
@@ -339,7 +339,7 @@ pub(super) fn default_shards(cpus: usize) -> u16 {
 
 fn check_shards(shards: u16, cpus: usize, memory_bytes: usize) -> Result<(), String> {
     let most =
-        (memory_bytes / SHARD_BYTES_MIN).clamp(SHARDS_PER_CPU * cpus, SHARDS_PER_CPU_MAX * cpus);
+        (memory_bytes / SHARD_MEMORY_BYTES_MIN).clamp(SHARDS_PER_CPU_ALWAYS_ALLOWED * cpus, SHARDS_PER_CPU_MAX * cpus);
     if usize::from(shards) <= most {
         return Ok(());
     }
@@ -353,7 +353,7 @@ fn check_flag_combinations(settings: &Settings) -> Result<(), String> {
     if steps.is_empty() {
         return Err("nothing to measure; raise --durable-samples".to_owned());
     }
-    let appends = steps.contains(&Step::Append);
+    let appends = steps.contains(&RoundStep::Append);
     if !appends && (settings.duration.is_some() || settings.rate.is_some()) {
         let preset = preset.name();
         return Err(format!(
@@ -366,7 +366,7 @@ fn check_flag_combinations(settings: &Settings) -> Result<(), String> {
                     --catch-up read; use either retention or those consumers"
             .to_owned());
     }
-    if steps.contains(&Step::Startup) && *ack == Ack::Appended && !log.enforce_fsync {
+    if steps.contains(&RoundStep::Startup) && *ack == Ack::Appended && !log.enforce_fsync {
         return Err("--ack appended does not guarantee that data survives a kill, which the \
                     recovery preset verifies; use written or durable"
             .to_owned());
@@ -380,7 +380,7 @@ fn check_flag_combinations(settings: &Settings) -> Result<(), String> {
              wait at every partition; use at most {PARTITIONS_WITH_CONSUMERS_MAX}"
         ));
     }
-    if u64::from(producers).pow(2) * u64::from(partitions) > PRODUCER_COUNTERS_MAX {
+    if u64::from(producers).pow(2) * u64::from(partitions) > TOTAL_BATCH_COUNTERS_MAX {
         return Err(format!(
             "--producers {producers} with --partitions {partitions} needs gigabytes of memory \
              for per-partition counters; lower one of them"
@@ -420,7 +420,7 @@ mod tests {
         assert!(!args.work_dir.keep);
         assert_eq!((settings.partitions, settings.producers, settings.rounds), (4, 4, 9));
         assert_eq!(settings.total_bytes, 4_500_000_000);
-        assert_eq!(settings.sizes, Sizes::fixed(1000, 1000));
+        assert_eq!(settings.batch_sizes, Sizes::fixed(1000, 1000));
         assert_eq!(
             (settings.rate, settings.duration, settings.warm_up),
             (None, None, Duration::ZERO)
@@ -445,7 +445,7 @@ mod tests {
         assert_eq!((settings.shards, settings.partitions, settings.producers), (3, 5, 2));
         assert_eq!(settings.baseline_shape.rings, 3);
         assert_eq!((settings.total_bytes, settings.rounds), (64 << 20, 7));
-        assert_eq!(settings.sizes, Sizes::fixed(10, 100));
+        assert_eq!(settings.batch_sizes, Sizes::fixed(10, 100));
     }
 
     #[test]
@@ -458,25 +458,25 @@ mod tests {
     fn a_preset_supplies_defaults_that_flags_override() {
         let of = |flags: &str| parse_run(flags).unwrap().1;
         let many = of("many-partitions");
-        assert_eq!((many.partitions, many.sizes), (1000, Sizes::fixed(10, 1000)));
+        assert_eq!((many.partitions, many.batch_sizes), (1000, Sizes::fixed(10, 1000)));
         let fewer = of("many-partitions --partitions 10 --batch-messages 2..5");
-        assert_eq!((fewer.partitions, fewer.sizes.messages), (10, 2..5));
-        assert_eq!(of("fsync").steps, [Step::Durable, Step::DurableShared, Step::DurableSpread]);
-        assert!(of("verify").steps.contains(&Step::Verify));
-        assert!(of("--verify").steps.contains(&Step::Verify));
-        assert_eq!(of("--durable-samples 0").steps, [Step::Append, Step::Poll]);
+        assert_eq!((fewer.partitions, fewer.batch_sizes.messages), (10, 2..5));
+        assert_eq!(of("fsync").steps, [RoundStep::DurableSingleProducer, RoundStep::DurableSharedPartition, RoundStep::DurableSeparatePartitions]);
+        assert!(of("verify").steps.contains(&RoundStep::Verify));
+        assert!(of("--verify").steps.contains(&RoundStep::Verify));
+        assert_eq!(of("--durable-samples 0").steps, [RoundStep::Append, RoundStep::Poll]);
         let mixed = of("mixed --tail 5");
         assert_eq!((mixed.tail_consumers, mixed.catch_up_consumers), (5, 2));
-        assert!(of("shuffle").shuffle && of("--shuffle").shuffle && !of("").shuffle);
+        assert!(of("shuffle").shuffle_partitions && of("--shuffle").shuffle_partitions && !of("").shuffle_partitions);
         let skewed = of("--skew 0.99 --entropy 25");
-        assert_eq!((skewed.shuffle, skewed.skew, skewed.sizes.entropy_percent), (true, 0.99, 25));
+        assert_eq!((skewed.shuffle_partitions, skewed.partition_skew, skewed.batch_sizes.entropy_percent), (true, 0.99, 25));
         let random = of("--total 1G --rate 10M --arrivals poisson --burst 8");
-        assert_eq!((random.arrivals, random.burst), (Arrivals::Poisson, 8));
+        assert_eq!((random.arrivals, random.appends_per_burst), (ArrivalDistribution::Poisson, 8));
         let timed = of("--duration 30s --rate 10M --warm-up 2s");
         assert_eq!((timed.rounds, timed.duration), (1, Some(Duration::from_secs(30))));
         assert_eq!(
             (timed.rate, timed.warm_up),
-            (Some(Rate::Bytes(10_000_000)), Duration::from_secs(2))
+            (Some(Rate::BytesPerSecond(10_000_000)), Duration::from_secs(2))
         );
     }
 
@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_batch_is_allowed() {
+    fn a_batch_at_the_size_limit_is_accepted_and_one_byte_more_is_rejected() {
         // One message that fills the 64 MiB batch limit exactly, then one that is a byte larger.
         assert!(parse_run("--batch-messages 1 --message-size 67108560").is_ok());
         assert!(parse_run("--batch-messages 1 --message-size 67108561").is_err());

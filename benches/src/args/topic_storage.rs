@@ -9,7 +9,7 @@ use crate::size::Size;
 /// The topic's options. An option that is not given keeps the engine's default.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Topic options")]
-pub(crate) struct LogArgs {
+pub(crate) struct TopicStorageArgs {
     /// Make every append durable before acknowledging it, regardless of --ack
     #[arg(long)]
     enforce_fsync: bool,
@@ -47,7 +47,7 @@ pub(crate) struct LogArgs {
     no_verify_reads: bool,
 }
 
-impl LogArgs {
+impl TopicStorageArgs {
     /// Returns the topic options that the flags select.
     pub(super) fn options(&self) -> LogOptions {
         LogOptions {
@@ -61,7 +61,7 @@ impl LogArgs {
             flush_after: self.flush_after.map(|time| time.0),
             max_topic_size: self.retention_size.map(|size| size.0),
             message_expiry: self.retention_time.map(|time| time.0),
-            trust_reads: self.no_verify_reads,
+            skips_read_verification: self.no_verify_reads,
         }
     }
 }

@@ -34,14 +34,14 @@ impl FromStr for RangeArg<u64> {
 
 fn parse_range<T: PartialOrd + Copy>(
     text: &str,
-    one: impl Fn(&str) -> Result<T, String>,
-    next: impl Fn(T) -> Option<T>,
+    parse_bound: impl Fn(&str) -> Result<T, String>,
+    successor: impl Fn(T) -> Option<T>,
 ) -> Result<RangeArg<T>, String> {
     let range = match text.split_once("..") {
-        Some((start, end)) => one(start)?..one(end)?,
+        Some((start, end)) => parse_bound(start)?..parse_bound(end)?,
         None => {
-            let start = one(text)?;
-            start..next(start).ok_or("too large")?
+            let start = parse_bound(text)?;
+            start..successor(start).ok_or("too large")?
         }
     };
     if range.start < range.end {

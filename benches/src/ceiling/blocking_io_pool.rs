@@ -17,9 +17,9 @@ const THREADS_MAX: usize = 256;
 
 /// Whether io_uring is denied or missing, in which case the raw I/O baseline uses threads.
 pub(super) fn uses_blocking_threads() -> bool {
-    static IS_FALLBACK: LazyLock<bool> =
+    static IS_IO_URING_UNAVAILABLE: LazyLock<bool> =
         LazyLock::new(|| Runtime::best_available() == Runtime::Epoll);
-    *IS_FALLBACK
+    *IS_IO_URING_UNAVAILABLE
 }
 
 pub(super) struct BlockingRequest {
@@ -53,9 +53,9 @@ impl BlockingRequest {
             Ok(_) => checked(unsafe { libc::fdatasync(fd) } as isize),
             Err(_) => Err(io::Error::from_raw_os_error(libc::ECANCELED)),
         });
-        let _ = done.send(IoCompletion { slot, is_sync: false, result });
+        let _ = done.send(IoCompletion { slot, is_fdatasync: false, result });
         if let Some(result) = synced {
-            let _ = done.send(IoCompletion { slot, is_sync: true, result });
+            let _ = done.send(IoCompletion { slot, is_fdatasync: true, result });
         }
     }
 }
@@ -65,7 +65,7 @@ pub(super) struct BlockingIoPool {
     /// Each thread's request channel. Empty if there is only one slot: the caller then makes the
     /// blocking calls itself.
     request_senders: Vec<Sender<BlockingRequest>>,
-    queued: Vec<BlockingRequest>,
+    unsubmitted_requests: Vec<BlockingRequest>,
     completion_channel: (Sender<IoCompletion>, Receiver<IoCompletion>),
     received_completions: VecDeque<IoCompletion>,
 }
@@ -86,7 +86,7 @@ impl BlockingIoPool {
         let request_senders = (0..count).map(start).collect::<io::Result<_>>()?;
         Ok(BlockingIoPool {
             request_senders,
-            queued: Vec::new(),
+            unsubmitted_requests: Vec::new(),
             completion_channel,
             received_completions: VecDeque::new(),
         })
@@ -99,12 +99,12 @@ impl BlockingIoPool {
     /// Until the request completes, the file must stay open, and the buffer must stay mapped and
     /// not be used otherwise.
     pub(super) unsafe fn push(&mut self, request: BlockingRequest) {
-        self.queued.push(request);
+        self.unsubmitted_requests.push(request);
     }
 
-    /// Starts the queued requests, and waits until `count` completions are available.
-    pub(super) fn submit(&mut self, count: usize) {
-        for request in self.queued.drain(..) {
+    /// Starts the queued requests, and waits until `min_completions` completions are available.
+    pub(super) fn submit(&mut self, min_completions: usize) {
+        for request in self.unsubmitted_requests.drain(..) {
             match request.slot.checked_rem(self.request_senders.len()) {
                 Some(thread) => {
                     self.request_senders[thread].send(request).expect("the thread is running")
@@ -114,7 +114,7 @@ impl BlockingIoPool {
                 None => unsafe { request.perform(&self.completion_channel.0) },
             }
         }
-        let missing = count.saturating_sub(self.received_completions.len());
+        let missing = min_completions.saturating_sub(self.received_completions.len());
         self.received_completions.extend(self.completion_channel.1.iter().take(missing));
     }
 

@@ -46,12 +46,12 @@ impl Pages {
 /// flight, and only the owner (`Ring`) knows which slots are in use.
 #[derive(Debug)]
 pub(crate) struct BufferSlots {
-    map: *mut u8,
-    map_bytes: usize,
-    base: *mut u8,
+    mapping_start: *mut u8,
+    mapping_bytes: usize,
+    slots_start: *mut u8,
     slot_bytes: usize,
     count: usize,
-    pages: Pages,
+    page_kind: Pages,
 }
 
 impl BufferSlots {
@@ -65,27 +65,27 @@ impl BufferSlots {
             .and_then(|bytes| bytes.checked_next_multiple_of(HUGE_PAGE_BYTES))
             .filter(|bytes| *bytes <= isize::MAX as usize - HUGE_PAGE_BYTES)
             .ok_or(io::ErrorKind::OutOfMemory)?;
-        if let Ok(map) = map(bytes, MapFlags::HUGETLB | MapFlags::HUGE_2MB)
-            && populate(map, bytes).is_ok()
+        if let Ok(map) = map_anonymous_memory(bytes, MapFlags::HUGETLB | MapFlags::HUGE_2MB)
+            && prefault_pages(map, bytes).is_ok()
         {
             let pages = Pages::Reserved;
-            return Ok(BufferSlots { map, map_bytes: bytes, base: map, slot_bytes, count, pages });
+            return Ok(BufferSlots { mapping_start: map, mapping_bytes: bytes, slots_start: map, slot_bytes, count, page_kind: pages });
         }
 
         // Map one extra huge page, so that the mapping contains an aligned region of `bytes`.
         let map_bytes = bytes + HUGE_PAGE_BYTES;
-        let map = map(map_bytes, MapFlags::empty())?;
+        let map = map_anonymous_memory(map_bytes, MapFlags::empty())?;
         let skip = map.align_offset(HUGE_PAGE_BYTES);
         // SAFETY: `skip < HUGE_PAGE_BYTES`, and the map is that much longer than `bytes`.
         let base = unsafe { map.add(skip) };
         let mut slots =
-            BufferSlots { map, map_bytes, base, slot_bytes, count, pages: Pages::Transparent };
+            BufferSlots { mapping_start: map, mapping_bytes: map_bytes, slots_start: base, slot_bytes, count, page_kind: Pages::Transparent };
         // SAFETY: the range is within the mapping, which nothing else refers to yet. A kernel
-        // without huge pages rejects the advice, which `huge_page_bytes_at` detects below.
+        // without huge pages rejects the advice, which `huge_page_bytes_in_mapping` detects below.
         let _ = unsafe { madvise(base.cast(), bytes, Advice::LinuxHugepage) };
-        populate(base, bytes)?;
-        if huge_page_bytes_at(base as usize).is_none_or(|huge| huge < bytes) {
-            slots.pages = Pages::Small;
+        prefault_pages(base, bytes)?;
+        if huge_page_bytes_in_mapping(base as usize).is_none_or(|huge| huge < bytes) {
+            slots.page_kind = Pages::Small;
         }
         Ok(slots)
     }
@@ -99,20 +99,20 @@ impl BufferSlots {
     }
 
     /// Returns the kind of pages that back the slots.
-    pub(crate) fn pages(&self) -> Pages {
-        self.pages
+    pub(crate) fn page_kind(&self) -> Pages {
+        self.page_kind
     }
 
     /// Returns the start address and the length in bytes of all slots together.
-    pub(crate) fn region(&self) -> (*mut u8, usize) {
-        (self.base, self.count * self.slot_bytes)
+    pub(crate) fn region_ptr_and_len(&self) -> (*mut u8, usize) {
+        (self.slots_start, self.count * self.slot_bytes)
     }
 
     /// Returns the address of slot `slot`. It is aligned to [`BLOCK_BYTES`] and never changes.
-    pub(crate) fn pointer(&self, slot: usize) -> *mut u8 {
+    pub(crate) fn slot_ptr(&self, slot: usize) -> *mut u8 {
         assert!(slot < self.count, "slot {slot} of {}", self.count);
         // SAFETY: slot < count, so the result is inside of the mapped region.
-        unsafe { self.base.add(slot * self.slot_bytes) }
+        unsafe { self.slots_start.add(slot * self.slot_bytes) }
     }
 
     /// The bytes of a slot.
@@ -122,7 +122,7 @@ impl BufferSlots {
     pub(crate) unsafe fn bytes_mut(&mut self, slot: usize) -> &mut [u8] {
         // SAFETY: the memory is mapped and initialised (anonymous memory is zero). The caller
         // guarantees that the kernel is not using it, and `&mut self` rules out other references.
-        unsafe { std::slice::from_raw_parts_mut(self.pointer(slot), self.slot_bytes) }
+        unsafe { std::slice::from_raw_parts_mut(self.slot_ptr(slot), self.slot_bytes) }
     }
 }
 
@@ -131,11 +131,11 @@ impl Drop for BufferSlots {
         // SAFETY: `self` owns the mapping and unmaps it only here. The owner has drained its
         // requests, or leaks the slots instead of dropping them. An error could only mean a wrong
         // range, which would leak the memory.
-        let _ = unsafe { munmap(self.map.cast(), self.map_bytes) };
+        let _ = unsafe { munmap(self.mapping_start.cast(), self.mapping_bytes) };
     }
 }
 
-fn map(bytes: usize, flags: MapFlags) -> io::Result<*mut u8> {
+fn map_anonymous_memory(bytes: usize, flags: MapFlags) -> io::Result<*mut u8> {
     let access = ProtFlags::READ | ProtFlags::WRITE;
     // SAFETY: a new private anonymous mapping at an address of the kernel's choice.
     let map = unsafe { mmap_anonymous(ptr::null_mut(), bytes, access, MapFlags::PRIVATE | flags) }?;
@@ -143,7 +143,7 @@ fn map(bytes: usize, flags: MapFlags) -> io::Result<*mut u8> {
 }
 
 /// Faults every page in, so that no measurement pays for it.
-fn populate(base: *mut u8, bytes: usize) -> io::Result<()> {
+fn prefault_pages(base: *mut u8, bytes: usize) -> io::Result<()> {
     // SAFETY: the range is within a mapping that we own, and populating does not change its
     // contents.
     match unsafe { madvise(base.cast(), bytes, Advice::LinuxPopulateWrite) } {
@@ -161,11 +161,11 @@ fn populate(base: *mut u8, bytes: usize) -> io::Result<()> {
 
 /// Returns how many bytes of the mapping that contains `address` are on transparent huge pages, or
 /// `None` if unknown.
-fn huge_page_bytes_at(address: usize) -> Option<usize> {
+fn huge_page_bytes_in_mapping(address: usize) -> Option<usize> {
     parse_huge_page_bytes(&fs::read_to_string("/proc/self/smaps").ok()?, address)
 }
 
-/// Implements `huge_page_bytes_at` on the text of an `smaps` file.
+/// Implements `huge_page_bytes_in_mapping` on the text of an `smaps` file.
 fn parse_huge_page_bytes(smaps: &str, address: usize) -> Option<usize> {
     let mut inside = false;
     for line in smaps.lines() {
@@ -190,7 +190,7 @@ mod tests {
     fn slots_are_aligned_disjoint_and_writable() {
         let mut slots = BufferSlots::new(3, 3 * BLOCK_BYTES).unwrap();
         for slot in 0..3 {
-            assert_eq!(slots.pointer(slot) as usize % BLOCK_BYTES, 0);
+            assert_eq!(slots.slot_ptr(slot) as usize % BLOCK_BYTES, 0);
             // SAFETY: no request was ever made.
             unsafe { slots.bytes_mut(slot) }.fill(slot as u8 + 1);
         }
@@ -200,14 +200,14 @@ mod tests {
             assert_eq!(bytes.len(), 3 * BLOCK_BYTES);
             assert!(bytes.iter().all(|byte| *byte == slot as u8 + 1));
         }
-        assert_eq!(slots.region().1, 9 * BLOCK_BYTES);
-        assert_eq!(slots.region().0 as usize % HUGE_PAGE_BYTES, 0);
+        assert_eq!(slots.region_ptr_and_len().1, 9 * BLOCK_BYTES);
+        assert_eq!(slots.region_ptr_and_len().0 as usize % HUGE_PAGE_BYTES, 0);
     }
 
     #[test]
     #[should_panic(expected = "slot 2 of 2")]
     fn a_slot_index_out_of_range_panics() {
-        BufferSlots::new(2, BLOCK_BYTES).unwrap().pointer(2);
+        BufferSlots::new(2, BLOCK_BYTES).unwrap().slot_ptr(2);
     }
 
     #[test]

@@ -17,7 +17,7 @@ use super::{Ceiling, CeilingError, Step, file};
 use crate::latency::Latency;
 
 /// The approximate size of the region that each slot overwrites cyclically.
-const TARGET_BYTES_PER_SLOT: u64 = 512 << 10;
+const TARGET_FILE_BYTES_PER_SLOT: u64 = 512 << 10;
 
 /// The bounds on the number of blocks in a slot's region.
 const BLOCKS_PER_SLOT_MIN: u64 = 8;
@@ -77,14 +77,14 @@ pub(super) fn measure(
     many: Many,
     time: Duration,
 ) -> Result<ManySynced, CeilingError> {
-    let path = ceiling.synced_path();
-    let mut ring = prepare(ceiling, many)?;
+    let path = ceiling.synced_writes_path();
+    let mut ring = prepare_ring(ceiling, many)?;
     let failed = |position, error| CeilingError::new(Step::Write { position }, &path, error);
     let start = Instant::now();
     let mut slots =
-        vec![SlotState { completed_writes: 0, sent_at: start, pending_completions: 0 }; many.depth];
+        vec![WriteSlotState { completed_writes: 0, sent_at: start, pending_completions: 0 }; many.depth];
     for (number, slot) in slots.iter_mut().enumerate() {
-        slot.send(&mut ring, number, many);
+        slot.queue_next_write(&mut ring, number, many);
     }
     let mut latency = Latency::default();
     while ring.in_flight() > 0 {
@@ -94,9 +94,9 @@ pub(super) fn measure(
             let slot = &mut slots[done.slot];
             let bytes_written = done
                 .result
-                .map_err(|error| failed(many.position(done.slot, slot.completed_writes), error))?;
+                .map_err(|error| failed(many.write_position(done.slot, slot.completed_writes), error))?;
             assert!(
-                done.is_sync || bytes_written as usize == many.block,
+                done.is_fdatasync || bytes_written as usize == many.block,
                 "a file system writes whole blocks"
             );
             slot.pending_completions -= 1;
@@ -106,7 +106,7 @@ pub(super) fn measure(
             latency.record(slot.sent_at.elapsed());
             slot.completed_writes += 1;
             if more {
-                slot.send(&mut ring, done.slot, many);
+                slot.queue_next_write(&mut ring, done.slot, many);
             }
         }
         ceiling.check_interrupt(&path)?;
@@ -116,21 +116,21 @@ pub(super) fn measure(
 
 /// The state of a slot and its in-flight write.
 #[derive(Debug, Clone, Copy)]
-struct SlotState {
+struct WriteSlotState {
     completed_writes: u64,
     sent_at: Instant,
     /// The number of completions still expected. A linked sync has its own completion.
     pending_completions: u32,
 }
 
-impl SlotState {
-    fn send(&mut self, ring: &mut Ring, number: usize, many: Many) {
+impl WriteSlotState {
+    fn queue_next_write(&mut self, ring: &mut Ring, number: usize, many: Many) {
         self.sent_at = Instant::now();
         self.pending_completions = match many.method {
             Method::Dsync => 1,
             Method::LinkedFdatasync => 2,
         };
-        ring.write(number, many.position(number, self.completed_writes), many.method.write_sync());
+        ring.write(number, many.write_position(number, self.completed_writes), many.method.to_write_sync());
     }
 }
 
@@ -138,11 +138,11 @@ impl Many {
     /// Returns the number of blocks that each slot overwrites cyclically: enough that no block is
     /// rewritten immediately, and fewer for large blocks to save disk space.
     fn blocks_per_slot(self) -> u64 {
-        (TARGET_BYTES_PER_SLOT / self.block as u64).clamp(BLOCKS_PER_SLOT_MIN, BLOCKS_PER_SLOT_MAX)
+        (TARGET_FILE_BYTES_PER_SLOT / self.block as u64).clamp(BLOCKS_PER_SLOT_MIN, BLOCKS_PER_SLOT_MAX)
     }
 
     /// Returns the file position of write `write_number` of `slot`.
-    fn position(self, slot: usize, write_number: u64) -> u64 {
+    fn write_position(self, slot: usize, write_number: u64) -> u64 {
         let region = match self.layout {
             Layout::Files => 0,
             Layout::Regions => slot as u64 * self.blocks_per_slot(),
@@ -151,25 +151,25 @@ impl Many {
     }
 
     /// Returns the total size of the measurement's files.
-    pub(crate) fn bytes(self) -> u64 {
+    pub(crate) fn total_file_bytes(self) -> u64 {
         self.blocks_per_slot() * self.block as u64 * self.depth as u64
     }
 }
 
 /// Opens or creates the files, then writes and syncs all their blocks, so that the timed writes are
 /// overwrites.
-fn prepare(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
+fn prepare_ring(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
     let Many { layout, block, depth, .. } = many;
     let count = layout.file_count(depth);
-    let bytes = many.bytes() / count as u64;
+    let bytes = many.total_file_bytes() / count as u64;
     let path =
-        |number: usize| ceiling.synced_path().with_extension(format!("{block}-{count}-{number}"));
+        |number: usize| ceiling.synced_writes_path().with_extension(format!("{block}-{count}-{number}"));
     let files: Vec<File> = (0..count)
         .map(|number| {
             let path = path(number);
             match path.metadata() {
                 Ok(found) if found.len() == bytes => file::reopen(&path),
-                _ => file::create(&path, bytes),
+                _ => file::create_preallocated(&path, bytes),
             }
         })
         .collect::<Result<_, _>>()?;
@@ -179,7 +179,7 @@ fn prepare(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
     let mut ring = Ring::with_files(files, slots)
         .map_err(|error| CeilingError::new(Step::Ring, &first, error))?;
     for slot in 0..depth {
-        Rng::new(slot as u64).fill(ring.idle_slot(slot));
+        Rng::new(slot as u64).fill(ring.idle_slot_mut(slot));
     }
     for write_number in 0..many.blocks_per_slot() {
         write_block_per_slot(&mut ring, many, write_number, &first)?;
@@ -199,8 +199,8 @@ fn write_block_per_slot(
     path: &Path,
 ) -> Result<(), CeilingError> {
     let failed = |error| CeilingError::new(Step::Write { position: 0 }, path, error);
-    for slot in 0..ring.slots() {
-        ring.write(slot, many.position(slot, write_number), WriteSync::Unsynced);
+    for slot in 0..ring.slot_count() {
+        ring.write(slot, many.write_position(slot, write_number), WriteSync::Unsynced);
     }
     while ring.in_flight() > 0 {
         ring.submit(1).map_err(failed)?;
@@ -220,7 +220,7 @@ mod tests {
     use crate::place::tests::test_dir;
 
     #[test]
-    fn each_slot_writes_its_own_blocks_with_every_layout_and_method() {
+    fn concurrent_writers_write_only_their_own_blocks_with_any_layout_and_sync_method() {
         let dir = test_dir("synced-many");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         for block in [4096, 3 * 4096] {
@@ -229,19 +229,19 @@ mod tests {
                     let many = Many { layout, method, block, depth: 3 };
                     let synced = ceiling.synced_many(many, Duration::from_millis(20)).unwrap();
                     assert!(synced.per_s > 0.0 && synced.latency.count() >= 3);
-                    check_blocks(&ceiling, many);
+                    assert_blocks_match_slot_data(&ceiling, many);
                 }
             }
         }
     }
 
     /// Asserts that each slot's blocks contain that slot's data.
-    fn check_blocks(ceiling: &Ceiling, many: Many) {
+    fn assert_blocks_match_slot_data(ceiling: &Ceiling, many: Many) {
         let Many { layout, block, depth, .. } = many;
-        let bytes_per_slot = many.bytes() as usize / depth;
+        let bytes_per_slot = many.total_file_bytes() as usize / depth;
         let files = layout.file_count(depth);
         let path = |number: usize| {
-            ceiling.synced_path().with_extension(format!("{block}-{files}-{number}"))
+            ceiling.synced_writes_path().with_extension(format!("{block}-{files}-{number}"))
         };
         let all: Vec<u8> = (0..files).flat_map(|number| fs::read(path(number)).unwrap()).collect();
         assert_eq!(all.len(), depth * bytes_per_slot);
@@ -253,10 +253,10 @@ mod tests {
     }
 
     #[test]
-    fn the_blocks_per_slot_are_clamped_for_small_and_large_blocks() {
+    fn each_writer_gets_between_8_and_128_file_blocks_depending_on_the_block_size() {
         let many =
             |block, depth| Many { layout: Layout::Files, method: Method::Dsync, block, depth };
-        assert_eq!(many(4096, 64).bytes(), 64 * 128 * 4096);
-        assert_eq!(many(1 << 20, 2).bytes(), (2 * 8) << 20);
+        assert_eq!(many(4096, 64).total_file_bytes(), 64 * 128 * 4096);
+        assert_eq!(many(1 << 20, 2).total_file_bytes(), (2 * 8) << 20);
     }
 }

@@ -12,9 +12,9 @@ use super::{CeilingError, Step};
 /// Creates a file of `bytes` bytes that is allocated but not written, and syncs the allocation.
 ///
 /// An existing file is removed first, so that every measurement gets a fresh layout.
-pub(super) fn create(path: &Path, bytes: u64) -> Result<File, CeilingError> {
+pub(super) fn create_preallocated(path: &Path, bytes: u64) -> Result<File, CeilingError> {
     remove(path)?;
-    let file = open_with(path, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
+    let file = open_direct(path, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
     allocate(&file, path, bytes)?;
     // Pay for the file system's journal commit, and for discarding the removed file's blocks,
     // before timing starts.
@@ -33,7 +33,7 @@ pub(super) fn allocate(file: &File, path: &Path, bytes: u64) -> Result<(), Ceili
 
 /// Opens an existing file for reading and writing.
 pub(super) fn reopen(path: &Path) -> Result<File, CeilingError> {
-    open_with(path, OFlags::RDWR)
+    open_direct(path, OFlags::RDWR)
 }
 
 /// Removes the file; it need not exist.
@@ -46,7 +46,7 @@ pub(super) fn remove(path: &Path) -> Result<(), CeilingError> {
     }
 }
 
-fn open_with(path: &Path, flags: OFlags) -> Result<File, CeilingError> {
+fn open_direct(path: &Path, flags: OFlags) -> Result<File, CeilingError> {
     let flags = flags | OFlags::DIRECT | OFlags::CLOEXEC;
     match open(path, flags, Mode::from_raw_mode(0o644)) {
         Ok(descriptor) => Ok(File::from(descriptor)),

@@ -8,12 +8,12 @@ use corelog_io::sim::Rng;
 use super::ring::{Ring, WriteSync};
 use super::{BLOCK_BYTES, BufferSlots, Ceiling, CeilingError, Shape, Step, file, parallel};
 
-const DEPTH: usize = 32;
+const QUEUE_DEPTH: usize = 32;
 /// The number of blocks in each ring's file.
-const BLOCKS: usize = 2048;
+const BLOCKS_PER_FILE: usize = 2048;
 /// The distance in blocks between consecutive requests. This stride visits every block, and keeps
 /// the requests in flight non-adjacent so that the kernel cannot merge them.
-const STRIDE: usize = 37;
+const STRIDE_BLOCKS: usize = 37;
 /// This initial period is not counted, because a throttled volume allows a short burst.
 const WARM_UP: Duration = Duration::from_millis(200);
 const MEASURED_TIME: Duration = Duration::from_millis(300);
@@ -29,37 +29,37 @@ impl Iops {
     /// Measures read and write IOPS. This overwrites the sequential baseline's files, and then
     /// removes them.
     pub(crate) fn measure(ceiling: &Ceiling, rings: usize) -> Result<Iops, CeilingError> {
-        let bytes = (rings * BLOCKS * BLOCK_BYTES) as u64;
+        let bytes = (rings * BLOCKS_PER_FILE * BLOCK_BYTES) as u64;
         ceiling.write_once(bytes, Shape { block: 1 << 20, depth: 2, rings })?;
         let iops = Iops {
-            read: requests_per_s(ceiling, rings, false)?,
-            write: requests_per_s(ceiling, rings, true)?,
+            read: measure_requests_per_s(ceiling, rings, false)?,
+            write: measure_requests_per_s(ceiling, rings, true)?,
         };
         ceiling.remove_files(rings)?;
         Ok(iops)
     }
 }
 
-fn requests_per_s(ceiling: &Ceiling, rings: usize, writes: bool) -> Result<f64, CeilingError> {
+fn measure_requests_per_s(ceiling: &Ceiling, rings: usize, writes: bool) -> Result<f64, CeilingError> {
     let paths: Vec<_> = (0..rings).map(|ring| ceiling.sequential_path(ring)).collect();
     let total = AtomicU64::new(0);
-    parallel::run(
+    parallel::run_jobs(
         &paths,
         |path| {
             let failed = |step| move |error| CeilingError::new(step, path, error);
-            let slots = BufferSlots::new(DEPTH, BLOCK_BYTES).map_err(failed(Step::Map))?;
+            let slots = BufferSlots::new(QUEUE_DEPTH, BLOCK_BYTES).map_err(failed(Step::Map))?;
             let mut ring = Ring::new(file::reopen(path)?, slots).map_err(failed(Step::Ring))?;
-            (0..DEPTH).for_each(|slot| Rng::new(slot as u64).fill(ring.idle_slot(slot)));
+            (0..QUEUE_DEPTH).for_each(|slot| Rng::new(slot as u64).fill(ring.idle_slot_mut(slot)));
             Ok(ring)
         },
         |path, ring| {
             let failed = |error| CeilingError::new(Step::Ring, path, error);
-            let mut idle: Vec<usize> = (0..DEPTH).collect();
+            let mut idle: Vec<usize> = (0..QUEUE_DEPTH).collect();
             let (start, mut block, mut count) = (Instant::now(), 0, 0);
             while start.elapsed() < WARM_UP + MEASURED_TIME {
                 ceiling.check_interrupt(path)?;
                 for slot in idle.drain(..) {
-                    block = (block + STRIDE) % BLOCKS;
+                    block = (block + STRIDE_BLOCKS) % BLOCKS_PER_FILE;
                     let position = (block * BLOCK_BYTES) as u64;
                     match writes {
                         true => ring.write(slot, position, WriteSync::Unsynced),

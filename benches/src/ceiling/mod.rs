@@ -33,7 +33,7 @@ use crate::live_throughput::LiveCounters;
 pub use buffers::Pages;
 pub(crate) use buffers::{BLOCK_BYTES, BufferSlots};
 pub(crate) use iops::Iops;
-pub(crate) use workload_matched::MatchedBaseline;
+pub(crate) use workload_matched::WorkloadMatchedBaseline;
 pub(crate) use uring_probe::{UringCapabilities, uring_capabilities};
 pub use ring::Granted;
 pub(crate) use ring::Ring;
@@ -84,18 +84,18 @@ pub struct Measured {
 pub struct Ceiling {
     dir: PathBuf,
     interrupt: Interrupt,
-    live: LiveCounters,
+    live_counters: LiveCounters,
 }
 
 impl Ceiling {
     /// Creates a baseline that keeps its files in `dir`, which must exist.
     pub fn new(dir: PathBuf, interrupt: Interrupt) -> Ceiling {
-        Ceiling { dir, interrupt, live: LiveCounters::default() }
+        Ceiling { dir, interrupt, live_counters: LiveCounters::default() }
     }
 
     /// Makes the sequential measurements count each transferred block in `live`.
     pub(crate) fn with_live_counters(self, live: &LiveCounters) -> Ceiling {
-        Ceiling { live: live.clone(), ..self }
+        Ceiling { live_counters: live.clone(), ..self }
     }
 
     /// Measures a sequential write of `bytes`, rounded up to whole requests, to new, preallocated
@@ -112,7 +112,7 @@ impl Ceiling {
         shape: Shape,
         chores: Chores,
     ) -> Result<Measured, CeilingError> {
-        Ok(sequential::write(self, bytes, shape, chores)?.0)
+        Ok(sequential::measure_write(self, bytes, shape, chores)?.0)
     }
 
     /// Like `write_once`, but the final sync is timed, so the device's cache does not inflate the
@@ -127,7 +127,7 @@ impl Ceiling {
         bytes: u64,
         shape: Shape,
     ) -> Result<(Measured, Measured), CeilingError> {
-        let (written, sync) = sequential::write(self, bytes, shape, Chores::default())?;
+        let (written, sync) = sequential::measure_write(self, bytes, shape, Chores::default())?;
         Ok((written, Measured { elapsed: written.elapsed + sync, ..written }))
     }
 
@@ -145,13 +145,13 @@ impl Ceiling {
     /// Returns the writes per second when each ring appends round-robin to `files` new,
     /// preallocated files (at least 1). Each file has at most one request in flight.
     pub fn scattered(&self, files: usize, shape: Shape) -> Result<f64, CeilingError> {
-        scattered_writes::measure(self, files, shape)
+        scattered_writes::measure_writes_per_s(self, files, shape)
     }
 
     /// Measures a cold sequential read of the files that `write_once` wrote with the same
     /// arguments. O_DIRECT bypasses the page cache. The first bytes of each read are verified.
     pub fn read_once(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
-        sequential::read(self, bytes, shape, shape.depth)
+        sequential::measure_read(self, bytes, shape, shape.depth)
     }
 
     /// Like `read_once`, but each ring cycles through `memory` bytes of buffers, as a reader with a
@@ -162,7 +162,7 @@ impl Ceiling {
         shape: Shape,
         memory: usize,
     ) -> Result<Measured, CeilingError> {
-        sequential::read(self, bytes, shape, (memory / shape.block).max(shape.depth))
+        sequential::measure_read(self, bytes, shape, (memory / shape.block).max(shape.depth))
     }
 
     /// Runs `write_once` concurrently with a cold sequential read of previously written files.
@@ -172,19 +172,19 @@ impl Ceiling {
         bytes: u64,
         shape: Shape,
     ) -> Result<(Measured, Measured), CeilingError> {
-        sequential::mixed(self, bytes, shape)
+        sequential::measure_concurrent_write_and_read(self, bytes, shape)
     }
 
     /// Returns the sync methods that are known to be durable on this file system, starting with the
     /// one that needs the fewest I/O requests per write.
     pub fn sync_methods(&self) -> &'static [Method] {
-        Method::safe_at(&self.dir)
+        Method::durable_methods_for_dir(&self.dir)
     }
 
     /// Measures the latency of small synced overwrites, one at a time, with each of the
     /// `sync_methods`. Stops after `samples` writes per method, or once `budget` has passed.
     pub fn synced_once(&self, samples: u32, budget: Duration) -> Result<Synced, CeilingError> {
-        synced_writes::measure(self, samples, budget)
+        synced_writes::measure_latencies(self, samples, budget)
     }
 
     /// Measures small synced overwrites for `time`, with many in flight.
@@ -209,7 +209,7 @@ impl Ceiling {
         self.dir.join(format!("beside-{ring}"))
     }
 
-    fn synced_path(&self) -> PathBuf {
+    fn synced_writes_path(&self) -> PathBuf {
         self.dir.join("synced")
     }
 
@@ -264,7 +264,7 @@ pub struct CeilingError {
 
 impl CeilingError {
     /// Whether the cause is a file system without O_DIRECT.
-    pub(crate) fn rejects_direct_io(&self) -> bool {
+    pub(crate) fn is_direct_io_unsupported(&self) -> bool {
         self.step == Step::OpenDirect
             && matches!(self.source.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP))
     }
@@ -279,7 +279,7 @@ impl fmt::Display for CeilingError {
         let CeilingError { step, path, source } = self;
         let path = path.display();
         match step {
-            Step::OpenDirect if !self.rejects_direct_io() => write!(f, "opening {path}: {source}"),
+            Step::OpenDirect if !self.is_direct_io_unsupported() => write!(f, "opening {path}: {source}"),
             Step::OpenDirect => write!(
                 f,
                 "opening {path} with O_DIRECT: {source}; choose a directory on a file system that \

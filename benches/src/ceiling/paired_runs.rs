@@ -8,7 +8,7 @@ use crate::place::{Place, PlaceError};
 
 /// Runs the baseline and the engine, each after flushing the file system. The baseline runs first
 /// in even rounds.
-pub(crate) fn run_pair<C, E, F: From<PlaceError>>(
+pub(crate) fn run_baseline_and_engine<C, E, F: From<PlaceError>>(
     work_dir: &Place,
     round: u32,
     baseline: impl FnOnce() -> Result<C, F>,
@@ -26,7 +26,7 @@ pub(crate) fn run_pair<C, E, F: From<PlaceError>>(
 }
 
 /// Runs the baseline before and after the engine's phase, and flushes the file system before each.
-pub(crate) fn run_baseline_around<C, E, F: From<PlaceError>>(
+pub(crate) fn run_baseline_before_and_after<C, E, F: From<PlaceError>>(
     work_dir: &Place,
     baseline: impl Fn() -> Result<C, F>,
     engine: impl FnOnce() -> Result<E, F>,
@@ -55,7 +55,7 @@ mod tests {
                 begun.borrow_mut().push(name);
                 Ok::<_, PlaceError>(name)
             };
-            let both = run_pair(&work_dir, round, || begin("ceiling"), || begin("engine")).unwrap();
+            let both = run_baseline_and_engine(&work_dir, round, || begin("ceiling"), || begin("engine")).unwrap();
             assert_eq!(both, ("ceiling", "engine"));
             assert_eq!(begun.into_inner(), order);
         }
@@ -68,7 +68,7 @@ mod tests {
             begun.borrow_mut().push(name);
             Ok::<_, PlaceError>(begun.borrow().len())
         };
-        let all = run_baseline_around(&work_dir, || begin("ceiling"), || begin("engine")).unwrap();
+        let all = run_baseline_before_and_after(&work_dir, || begin("ceiling"), || begin("engine")).unwrap();
         assert_eq!(all, ([1, 3], 2));
         assert_eq!(begun.into_inner(), ["ceiling", "engine", "ceiling"]);
     }

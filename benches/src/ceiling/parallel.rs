@@ -13,18 +13,18 @@ use super::ring::{Granted, Ring};
 pub(super) struct RingTiming {
     start: Instant,
     end: Instant,
-    pub(super) granted: Granted,
+    pub(super) kernel_features: Granted,
 }
 
 /// Prepares a ring for each job, untimed, then runs all jobs concurrently. Returns the timings in
 /// job order.
-pub(super) fn run<J: Sync>(
+pub(super) fn run_jobs<J: Sync>(
     jobs: &[J],
     prepare: impl Fn(&J) -> Result<Ring, CeilingError> + Sync,
     work: impl Fn(&J, &mut Ring) -> Result<(), CeilingError> + Sync,
 ) -> Result<Vec<RingTiming>, CeilingError> {
     let barrier = Barrier::new(jobs.len());
-    let one = &|number, job| {
+    let run_job = &|number, job| {
         pin_to_cpu(number);
         let ready = prepare(job);
         // A thread whose preparation failed must also reach the barrier, or the others would wait
@@ -32,10 +32,10 @@ pub(super) fn run<J: Sync>(
         barrier.wait();
         let (mut ring, start) = (ready?, Instant::now());
         work(job, &mut ring)?;
-        Ok(RingTiming { start, end: Instant::now(), granted: ring.granted() })
+        Ok(RingTiming { start, end: Instant::now(), kernel_features: ring.kernel_features() })
     };
     thread::scope(|scope| {
-        let spawn = |(number, job)| scope.spawn(move || one(number, job));
+        let spawn = |(number, job)| scope.spawn(move || run_job(number, job));
         let threads: Vec<_> = jobs.iter().enumerate().map(spawn).collect();
         threads.into_iter().map(|one| one.join().expect("a probe thread panicked")).collect()
     })

@@ -19,7 +19,7 @@ use super::blocking_io_pool::{self, BlockingIoPool, BlockingRequest};
 
 /// Set in `user_data` for the fdatasync of a linked write and sync. The remaining bits are the slot
 /// number.
-const SYNC_BIT: u64 = 1 << 32;
+const USER_DATA_SYNC_BIT: u64 = 1 << 32;
 
 /// How a write becomes durable, if at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub(crate) struct IoCompletion {
     /// The buffer slot that the request used.
     pub(crate) slot: usize,
     /// True for the fdatasync of a linked write and sync.
-    pub(crate) is_sync: bool,
+    pub(crate) is_fdatasync: bool,
     /// The bytes transferred (0 for a sync), or the kernel's error.
     pub(crate) result: io::Result<u32>,
 }
@@ -64,11 +64,11 @@ pub(crate) struct Ring {
     backend: Backend,
     files: Vec<File>,
     slots: ManuallyDrop<BufferSlots>,
-    busy: Vec<bool>,
+    is_slot_busy: Vec<bool>,
     /// The index of each slot's file.
-    slot_files: Vec<usize>,
+    file_index_by_slot: Vec<usize>,
     in_flight: usize,
-    granted: Granted,
+    kernel_features: Granted,
     _not_send: PhantomData<*const ()>,
 }
 
@@ -100,13 +100,13 @@ impl Ring {
         ring.submitter()
             .register_files(&fds)
             .map_err(|error| error_with_hint("registering files with io_uring", &error))?;
-        let (base, bytes) = slots.region();
+        let (base, bytes) = slots.region_ptr_and_len();
         let region = [libc::iovec { iov_base: base.cast(), iov_len: bytes }];
         // SAFETY: the region stays mapped as long as the ring exists: `Ring` owns both, and unmaps
         // only after every request has completed (`Drop`). The kernel also pins the pages.
         let registered_buffers =
             register_buffers && unsafe { ring.submitter().register_buffers(&region) }.is_ok();
-        let granted = Granted { deferred_taskrun, registered_buffers, pages: slots.pages() };
+        let granted = Granted { deferred_taskrun, registered_buffers, pages: slots.page_kind() };
         Ok(Ring::from_parts(Backend::Uring(Box::new(ring)), files, slots, granted))
     }
 
@@ -114,7 +114,7 @@ impl Ring {
         let threads = BlockingIoPool::start(slots.count())
             .map_err(|error| error_with_hint("starting threads", &error))?;
         let granted =
-            Granted { deferred_taskrun: false, registered_buffers: false, pages: slots.pages() };
+            Granted { deferred_taskrun: false, registered_buffers: false, pages: slots.page_kind() };
         Ok(Ring::from_parts(Backend::Threads(threads), files, slots, granted))
     }
 
@@ -126,19 +126,19 @@ impl Ring {
     ) -> Ring {
         Ring {
             backend,
-            slot_files: (0..slots.count()).map(|slot| slot % files.len()).collect(),
+            file_index_by_slot: (0..slots.count()).map(|slot| slot % files.len()).collect(),
             files,
-            busy: vec![false; slots.count()],
+            is_slot_busy: vec![false; slots.count()],
             slots: ManuallyDrop::new(slots),
             in_flight: 0,
-            granted,
+            kernel_features: granted,
             _not_send: PhantomData,
         }
     }
 
     /// Returns the kernel features that this ring uses.
-    pub(crate) fn granted(&self) -> Granted {
-        self.granted
+    pub(crate) fn kernel_features(&self) -> Granted {
+        self.kernel_features
     }
 
     pub(crate) fn files(&self) -> &[File] {
@@ -146,7 +146,7 @@ impl Ring {
     }
 
     /// Returns the number of slots, which is the maximum number of reads and writes in flight.
-    pub(crate) fn slots(&self) -> usize {
+    pub(crate) fn slot_count(&self) -> usize {
         self.slots.count()
     }
 
@@ -156,26 +156,26 @@ impl Ring {
     }
 
     /// Returns the bytes of a slot. Panics if the slot has a request in flight.
-    pub(crate) fn idle_slot(&mut self, slot: usize) -> &mut [u8] {
-        assert!(!self.busy[slot], "slot {slot} is the kernel's while a request is in flight");
-        // SAFETY: no request on this slot is in flight: `push` sets `busy`, which is cleared only
+    pub(crate) fn idle_slot_mut(&mut self, slot: usize) -> &mut [u8] {
+        assert!(!self.is_slot_busy[slot], "slot {slot} is the kernel's while a request is in flight");
+        // SAFETY: no request on this slot is in flight: `push` sets `is_slot_busy`, which is cleared only
         // when the read or write has completed.
         unsafe { self.slots.bytes_mut(slot) }
     }
 
     /// Directs the slot's later requests to the file with this index.
     pub(super) fn set_slot_file(&mut self, slot: usize, file: usize) {
-        self.slot_files[slot] = file;
+        self.file_index_by_slot[slot] = file;
     }
 
     /// Queues a write of the whole slot to `position`, a multiple of 4096. Sent by `submit`.
     pub(crate) fn write(&mut self, slot: usize, position: u64, sync: WriteSync) {
-        self.push(slot, position, Some(sync));
+        self.queue_request(slot, position, Some(sync));
     }
 
     /// Queues a read of a whole slot from `position`, a multiple of 4096. Sent by `submit`.
     pub(crate) fn read(&mut self, slot: usize, position: u64) {
-        self.push(slot, position, None);
+        self.queue_request(slot, position, None);
     }
 
     /// Submits the queued requests, and waits for at least `min_completions` completions.
@@ -201,37 +201,37 @@ impl Ring {
     pub(crate) fn next_completion(&mut self) -> Option<IoCompletion> {
         let done = match &mut self.backend {
             Backend::Uring(ring) => ring.completion().next().map(|completion| IoCompletion {
-                slot: (completion.user_data() & !SYNC_BIT) as usize,
-                is_sync: completion.user_data() & SYNC_BIT != 0,
+                slot: (completion.user_data() & !USER_DATA_SYNC_BIT) as usize,
+                is_fdatasync: completion.user_data() & USER_DATA_SYNC_BIT != 0,
                 result: u32::try_from(completion.result())
                     .map_err(|_| io::Error::from_raw_os_error(-completion.result())),
             }),
             Backend::Threads(threads) => threads.next_completion(),
         }?;
-        let IoCompletion { slot, is_sync, .. } = done;
+        let IoCompletion { slot, is_fdatasync: is_sync, .. } = done;
         // Decrement before anything can panic, because `Drop` waits until the count is zero.
         self.in_flight = self.in_flight.checked_sub(1).expect("a completion of no request");
         // A linked sync does not use the slot's memory, so only the read or write frees the slot.
         if !is_sync {
-            assert!(self.busy[slot], "a completion for slot {slot}, which has no request");
-            self.busy[slot] = false;
+            assert!(self.is_slot_busy[slot], "a completion for slot {slot}, which has no request");
+            self.is_slot_busy[slot] = false;
         }
         Some(done)
     }
 
     /// Queues a write, or a read if `write_sync` is `None`.
-    fn push(&mut self, slot: usize, position: u64, write_sync: Option<WriteSync>) {
-        assert!(!self.busy[slot], "slot {slot} already has a request in flight");
-        self.busy[slot] = true;
+    fn queue_request(&mut self, slot: usize, position: u64, write_sync: Option<WriteSync>) {
+        assert!(!self.is_slot_busy[slot], "slot {slot} already has a request in flight");
+        self.is_slot_busy[slot] = true;
         let (pointer, len, target) =
-            (self.slots.pointer(slot), self.slots.slot_bytes(), self.slot_files[slot]);
+            (self.slots.slot_ptr(slot), self.slots.slot_bytes(), self.file_index_by_slot[slot]);
         let is_linked = write_sync == Some(WriteSync::LinkedFdatasync);
         match &mut self.backend {
             Backend::Uring(ring) => {
                 let len = u32::try_from(len).expect("a slot is at most 1 GiB");
                 let file = types::Fixed(u32::try_from(target).expect("files are few"));
                 let flags = if write_sync == Some(WriteSync::Dsync) { libc::RWF_DSYNC } else { 0 };
-                let entry = match (write_sync, self.granted.registered_buffers) {
+                let entry = match (write_sync, self.kernel_features.registered_buffers) {
                     (Some(_), true) => opcode::WriteFixed::new(file, pointer, len, 0)
                         .offset(position)
                         .rw_flags(flags)
@@ -248,7 +248,7 @@ impl Ring {
                 let entry = entry.user_data(slot as u64);
                 let entries: &[_] = if is_linked {
                     let sync = opcode::Fsync::new(file).flags(types::FsyncFlags::DATASYNC).build();
-                    &[entry.flags(Flags::IO_LINK), sync.user_data(slot as u64 | SYNC_BIT)]
+                    &[entry.flags(Flags::IO_LINK), sync.user_data(slot as u64 | USER_DATA_SYNC_BIT)]
                 } else {
                     &[entry]
                 };
@@ -314,7 +314,7 @@ fn error_with_hint(step: &str, error: &io::Error) -> io::Error {
 mod tests {
     use std::fs;
 
-    use corelog_testkit::wait::{LIMIT, within};
+    use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout};
 
     use super::*;
     use crate::ceiling::BLOCK_BYTES;
@@ -326,7 +326,7 @@ mod tests {
     fn test_ring(name: &str, register_buffers: bool) -> (Ring, crate::place::Place) {
         let dir = test_dir(name);
         let path = dir.ceiling_dir().unwrap().join("file");
-        let file = file::create(&path, 16 * BLOCK_BYTES as u64).unwrap();
+        let file = file::create_preallocated(&path, 16 * BLOCK_BYTES as u64).unwrap();
         let slots = BufferSlots::new(2, BLOCK_BYTES).unwrap();
         (Ring::with_options(vec![file], slots, register_buffers).unwrap(), dir)
     }
@@ -335,7 +335,7 @@ mod tests {
         while ring.in_flight() > 0 {
             ring.submit(1).unwrap();
             while let Some(done) = ring.next_completion() {
-                let transferred = if done.is_sync { 0 } else { BLOCK_BYTES as u32 };
+                let transferred = if done.is_fdatasync { 0 } else { BLOCK_BYTES as u32 };
                 assert_eq!(done.result.unwrap(), transferred, "slot {}", done.slot);
             }
         }
@@ -348,21 +348,21 @@ mod tests {
             // registration succeeds.
             let attempt = || test_ring(&format!("ring-{register_buffers}"), register_buffers);
             let is_granted =
-                |(ring, _): &(Ring, _)| ring.granted().registered_buffers == register_buffers;
-            let (Ok((mut ring, _dir)) | Err((mut ring, _dir))) = within(LIMIT, attempt, is_granted);
-            assert_eq!(ring.granted().registered_buffers, register_buffers);
+                |(ring, _): &(Ring, _)| ring.kernel_features().registered_buffers == register_buffers;
+            let (Ok((mut ring, _dir)) | Err((mut ring, _dir))) = poll_with_timeout(WAIT_TIMEOUT, attempt, is_granted);
+            assert_eq!(ring.kernel_features().registered_buffers, register_buffers);
             for (number, sync) in
                 [WriteSync::Unsynced, WriteSync::Dsync, WriteSync::LinkedFdatasync]
                     .iter()
                     .enumerate()
             {
                 let position = (number * BLOCK_BYTES) as u64;
-                ring.idle_slot(0).fill(number as u8 + 1);
+                ring.idle_slot_mut(0).fill(number as u8 + 1);
                 ring.write(0, position, *sync);
                 complete_all(&mut ring);
                 ring.read(1, position);
                 complete_all(&mut ring);
-                assert!(ring.idle_slot(1).iter().all(|byte| *byte == number as u8 + 1));
+                assert!(ring.idle_slot_mut(1).iter().all(|byte| *byte == number as u8 + 1));
             }
         }
     }
@@ -372,7 +372,7 @@ mod tests {
     fn borrowing_a_slot_with_a_request_in_flight_panics() {
         let (mut ring, _dir) = test_ring("ring-busy", true);
         ring.write(1, 0, WriteSync::Unsynced);
-        ring.idle_slot(1);
+        ring.idle_slot_mut(1);
     }
 
     #[test]
@@ -386,8 +386,8 @@ mod tests {
     #[test]
     fn dropping_a_ring_completes_submitted_and_queued_requests() {
         let (mut ring, dir) = test_ring("ring-drop", true);
-        ring.idle_slot(0).fill(7);
-        ring.idle_slot(1).fill(8);
+        ring.idle_slot_mut(0).fill(7);
+        ring.idle_slot_mut(1).fill(8);
         ring.write(0, 0, WriteSync::LinkedFdatasync);
         ring.submit(0).unwrap();
         ring.write(1, BLOCK_BYTES as u64, WriteSync::Unsynced);
@@ -404,10 +404,10 @@ mod tests {
         ring.write(1, 1, WriteSync::LinkedFdatasync);
         ring.submit(2).unwrap();
         let write = ring.next_completion().unwrap();
-        assert_eq!((write.slot, write.is_sync), (1, false));
+        assert_eq!((write.slot, write.is_fdatasync), (1, false));
         assert_eq!(write.result.unwrap_err().raw_os_error(), Some(libc::EINVAL));
         let sync = ring.next_completion().unwrap();
-        assert!(sync.is_sync);
+        assert!(sync.is_fdatasync);
         assert_eq!(sync.result.unwrap_err().raw_os_error(), Some(libc::ECANCELED));
     }
 }

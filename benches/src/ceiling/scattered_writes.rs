@@ -15,12 +15,12 @@ use super::{Ceiling, CeilingError, Shape, Step, file, parallel};
 const WRITES_PER_FILE: usize = 16;
 
 /// Returns the total writes per second of all rings. Each ring writes to its own `files` files.
-pub(super) fn measure(ceiling: &Ceiling, files: usize, shape: Shape) -> Result<f64, CeilingError> {
+pub(super) fn measure_writes_per_s(ceiling: &Ceiling, files: usize, shape: Shape) -> Result<f64, CeilingError> {
     let path = |number| ceiling.dir.join(format!("scattered-{number}"));
     let paths: Vec<PathBuf> = (0..files * shape.rings).map(path).collect();
-    let timings = parallel::run(
+    let timings = parallel::run_jobs(
         &paths.chunks(files).collect::<Vec<_>>(),
-        |paths| prepare(paths, shape.block),
+        |paths| prepare_ring(paths, shape.block),
         |paths, ring| write_round_robin(ceiling, ring, paths, shape),
     );
     paths.iter().try_for_each(|path| file::remove(path))?;
@@ -28,13 +28,13 @@ pub(super) fn measure(ceiling: &Ceiling, files: usize, shape: Shape) -> Result<f
 }
 
 /// Creates preallocated files and a ring with one buffer slot per file.
-fn prepare(paths: &[PathBuf], block: usize) -> Result<Ring, CeilingError> {
+fn prepare_ring(paths: &[PathBuf], block: usize) -> Result<Ring, CeilingError> {
     let failed = |step| move |error| CeilingError::new(step, &paths[0], error);
-    let files = paths.iter().map(|path| file::create(path, (block * WRITES_PER_FILE) as u64));
+    let files = paths.iter().map(|path| file::create_preallocated(path, (block * WRITES_PER_FILE) as u64));
     let files = files.collect::<Result<_, _>>()?;
     let slots = BufferSlots::new(paths.len(), block).map_err(failed(Step::Map))?;
     let mut ring = Ring::with_files(files, slots).map_err(failed(Step::Ring))?;
-    (0..paths.len()).for_each(|slot| Rng::new(slot as u64).fill(ring.idle_slot(slot)));
+    (0..paths.len()).for_each(|slot| Rng::new(slot as u64).fill(ring.idle_slot_mut(slot)));
     Ok(ring)
 }
 
@@ -74,17 +74,17 @@ mod tests {
     use crate::interrupt::Interrupt;
     use crate::place::tests::test_dir;
 
-    const SHAPE: Shape = Shape { block: 12 << 10, depth: 2, rings: 2 };
+    const IO_SHAPE: Shape = Shape { block: 12 << 10, depth: 2, rings: 2 };
 
     #[test]
     fn each_file_receives_the_expected_number_of_writes() {
         let dir = test_dir("scattered");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let paths = ["a", "b", "c"].map(|name| ceiling.dir.join(name));
-        write_round_robin(&ceiling, &mut prepare(&paths, SHAPE.block).unwrap(), &paths, SHAPE)
+        write_round_robin(&ceiling, &mut prepare_ring(&paths, IO_SHAPE.block).unwrap(), &paths, IO_SHAPE)
             .unwrap();
         for (path, seed) in paths.iter().zip(0..) {
-            let mut block = vec![0; SHAPE.block];
+            let mut block = vec![0; IO_SHAPE.block];
             Rng::new(seed).fill(&mut block);
             assert!(fs::read(path).unwrap() == block.repeat(WRITES_PER_FILE), "{path:?}");
         }
@@ -95,7 +95,7 @@ mod tests {
         let (dir, interrupt) = (test_dir("scattered-stopped"), Interrupt::default());
         interrupt.raise();
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), interrupt);
-        assert_eq!(ceiling.scattered(3, SHAPE).unwrap_err().step, Step::Interrupted);
+        assert_eq!(ceiling.scattered(3, IO_SHAPE).unwrap_err().step, Step::Interrupted);
         assert_eq!(fs::read_dir(&ceiling.dir).unwrap().count(), 0);
     }
 }

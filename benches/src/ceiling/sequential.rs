@@ -22,23 +22,23 @@ enum Direction {
 }
 
 /// Measures sequential writes. Also returns the duration of the final sync.
-pub(super) fn write(
+pub(super) fn measure_write(
     ceiling: &Ceiling,
     bytes: u64,
     shape: Shape,
     chores: Chores,
 ) -> Result<(Measured, Duration), CeilingError> {
-    let mut jobs = jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
+    let mut jobs = ring_jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
     for job in &mut jobs {
-        job.slots = shape.depth.max(chores.memory / shape.block);
-        job.allocation_step = chores.allocation_step;
+        job.buffer_count = shape.depth.max(chores.memory / shape.block);
+        job.allocation_step_bytes = chores.allocation_step;
         job.source_blocks = vec![0; chores.sources * shape.block];
         Rng::new(u64::MAX).fill(&mut job.source_blocks);
     }
-    let measured = combine_timings(bytes, shape, &run(ceiling, bytes, shape, &jobs)?);
+    let measured = combine_timings(bytes, shape, &run_jobs(ceiling, bytes, shape, &jobs)?);
     let written = Instant::now();
     // Always sync, so that the next phase does not wait for data that the device still caches.
-    sync(&jobs)?;
+    sync_files(&jobs)?;
     Ok((measured, written.elapsed()))
 }
 
@@ -54,41 +54,41 @@ pub(super) fn write_with_periodic_syncs(
     // the depth.
     let sync_plan =
         SyncPlan { in_flight_max: sync_plan.in_flight_max.min(shape.depth as u64), ..sync_plan };
-    let mut jobs = jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
+    let mut jobs = ring_jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
     for (ring, job) in jobs.iter_mut().enumerate() {
         job.syncs = SyncSchedule::new(sync_plan, ring, shape.rings, blocks_per_ring(bytes, shape));
     }
-    let mut measured = combine_timings(bytes, shape, &run(ceiling, bytes, shape, &jobs)?);
+    let mut measured = combine_timings(bytes, shape, &run_jobs(ceiling, bytes, shape, &jobs)?);
     let written = Instant::now();
-    sync(&jobs)?;
+    sync_files(&jobs)?;
     measured.elapsed += written.elapsed();
     Ok((measured, jobs.into_iter().map(|job| job.completed_syncs.into_inner()).sum()))
 }
 
-pub(super) fn read(
+pub(super) fn measure_read(
     ceiling: &Ceiling,
     bytes: u64,
     shape: Shape,
     slots: usize,
 ) -> Result<Measured, CeilingError> {
-    let mut jobs = jobs(shape, Direction::Read, |ring| ceiling.sequential_path(ring));
-    jobs.iter_mut().for_each(|job| job.slots = slots);
-    Ok(combine_timings(bytes, shape, &run(ceiling, bytes, shape, &jobs)?))
+    let mut jobs = ring_jobs(shape, Direction::Read, |ring| ceiling.sequential_path(ring));
+    jobs.iter_mut().for_each(|job| job.buffer_count = slots);
+    Ok(combine_timings(bytes, shape, &run_jobs(ceiling, bytes, shape, &jobs)?))
 }
 
 /// Writes one set of files while reading another. Returns the write measurement and the read
 /// measurement.
-pub(super) fn mixed(
+pub(super) fn measure_concurrent_write_and_read(
     ceiling: &Ceiling,
     bytes: u64,
     shape: Shape,
 ) -> Result<(Measured, Measured), CeilingError> {
-    let old = jobs(shape, Direction::Write, |ring| ceiling.mixed_read_path(ring));
-    run(ceiling, bytes, shape, &old)?;
-    sync(&old)?;
-    let mut both = jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
-    both.extend(jobs(shape, Direction::Read, |ring| ceiling.mixed_read_path(ring)));
-    let timings = run(ceiling, bytes, shape, &both)?;
+    let old = ring_jobs(shape, Direction::Write, |ring| ceiling.mixed_read_path(ring));
+    run_jobs(ceiling, bytes, shape, &old)?;
+    sync_files(&old)?;
+    let mut both = ring_jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
+    both.extend(ring_jobs(shape, Direction::Read, |ring| ceiling.mixed_read_path(ring)));
+    let timings = run_jobs(ceiling, bytes, shape, &both)?;
     let (wrote, read) = timings.split_at(shape.rings);
     Ok((combine_timings(bytes, shape, wrote), combine_timings(bytes, shape, read)))
 }
@@ -98,30 +98,30 @@ struct RingJob {
     path: PathBuf,
     direction: Direction,
     /// The number of buffers, which are used round-robin. It may exceed the queue depth.
-    slots: usize,
+    buffer_count: usize,
     /// Blocks that are copied round-robin into the buffers before each write. If empty, nothing is
     /// copied.
     source_blocks: Vec<u8>,
     /// See [`Chores::allocation_step`].
-    allocation_step: Option<u64>,
+    allocation_step_bytes: Option<u64>,
     syncs: SyncSchedule,
     completed_syncs: AtomicU64,
 }
 
-fn jobs(shape: Shape, direction: Direction, path: impl Fn(usize) -> PathBuf) -> Vec<RingJob> {
+fn ring_jobs(shape: Shape, direction: Direction, path: impl Fn(usize) -> PathBuf) -> Vec<RingJob> {
     let job = |path| RingJob {
         path,
         direction,
-        slots: shape.depth,
+        buffer_count: shape.depth,
         source_blocks: Vec::new(),
-        allocation_step: None,
+        allocation_step_bytes: None,
         syncs: SyncSchedule::default(),
         completed_syncs: AtomicU64::new(0),
     };
     (0..shape.rings).map(path).map(job).collect()
 }
 
-fn sync(jobs: &[RingJob]) -> Result<(), CeilingError> {
+fn sync_files(jobs: &[RingJob]) -> Result<(), CeilingError> {
     jobs.iter().try_for_each(|RingJob { path, .. }| {
         let synced = file::reopen(path)?.sync_all();
         synced.map_err(|error| CeilingError::new(Step::Sync, path, error))
@@ -130,7 +130,7 @@ fn sync(jobs: &[RingJob]) -> Result<(), CeilingError> {
 
 /// Runs all jobs concurrently, each with its own thread and ring. Returns their timings in job
 /// order.
-fn run(
+fn run_jobs(
     ceiling: &Ceiling,
     bytes: u64,
     shape: Shape,
@@ -139,11 +139,11 @@ fn run(
     assert!(bytes > 0 && shape.depth > 0 && shape.rings > 0);
     let blocks = blocks_per_ring(bytes, shape);
     let block = shape.block as u64;
-    parallel::run(
+    parallel::run_jobs(
         jobs,
-        |job| prepare(job, blocks, shape),
+        |job| prepare_ring(job, blocks, shape),
         |job, ring| {
-            JobRunner { ceiling, job, ring, block, copied_blocks: 0 }
+            JobRunner { baseline: ceiling, job, ring, block_bytes: block, copied_blocks: 0 }
                 .transfer_all(blocks, shape.depth)
         },
     )
@@ -158,19 +158,19 @@ fn combine_timings(bytes: u64, shape: Shape, timings: &[RingTiming]) -> Measured
     Measured {
         bytes: blocks_per_ring(bytes, shape) * shape.block as u64 * shape.rings as u64,
         elapsed: parallel::elapsed(timings),
-        granted: timings[0].granted,
+        granted: timings[0].kernel_features,
     }
 }
 
 /// Sets up the file, the buffers, their contents and the ring, so that this work is not timed.
-fn prepare(job: &RingJob, blocks: u64, shape: Shape) -> Result<Ring, CeilingError> {
+fn prepare_ring(job: &RingJob, blocks: u64, shape: Shape) -> Result<Ring, CeilingError> {
     let path = &job.path;
     let bytes = blocks * shape.block as u64;
     let file = match job.direction {
-        Direction::Write => file::create(path, job.allocation_step.unwrap_or(bytes))?,
+        Direction::Write => file::create_preallocated(path, job.allocation_step_bytes.unwrap_or(bytes))?,
         Direction::Read => file::reopen(path)?,
     };
-    let count = job.slots.min(usize::try_from(blocks).unwrap_or(usize::MAX));
+    let count = job.buffer_count.min(usize::try_from(blocks).unwrap_or(usize::MAX));
     let slots = BufferSlots::new(count, shape.block)
         .map_err(|error| CeilingError::new(Step::Map, path, error))?;
     let mut ring =
@@ -178,16 +178,16 @@ fn prepare(job: &RingJob, blocks: u64, shape: Shape) -> Result<Ring, CeilingErro
     // Random contents, as in the engine's benchmark, so that a compressing device gains no
     // advantage.
     for slot in 0..count {
-        Rng::new(slot as u64).fill(ring.idle_slot(slot));
+        Rng::new(slot as u64).fill(ring.idle_slot_mut(slot));
     }
     Ok(ring)
 }
 
 struct JobRunner<'a> {
-    ceiling: &'a Ceiling,
+    baseline: &'a Ceiling,
     job: &'a RingJob,
     ring: &'a mut Ring,
-    block: u64,
+    block_bytes: u64,
     /// The number of source blocks copied into buffers so far.
     copied_blocks: u64,
 }
@@ -195,7 +195,7 @@ struct JobRunner<'a> {
 impl JobRunner<'_> {
     /// Keeps `depth` requests in flight until `blocks` blocks have been transferred.
     fn transfer_all(&mut self, blocks: u64, depth: usize) -> Result<(), CeilingError> {
-        let mut positions = vec![0; self.ring.slots()];
+        let mut positions = vec![0; self.ring.slot_count()];
         // The slot that has been idle longest is used next.
         let mut idle: VecDeque<usize> = (0..positions.len()).collect();
         let (mut next, mut syncs) = (0, self.job.syncs);
@@ -206,14 +206,14 @@ impl JobRunner<'_> {
                 && let Some(sync) = syncs.sync_for_block(next, blocks)
             {
                 idle.pop_front();
-                positions[slot] = next * self.block;
-                self.allocate(positions[slot])?;
+                positions[slot] = next * self.block_bytes;
+                self.extend_file_if_needed(positions[slot])?;
                 self.copy_source_block(next, slot);
                 next += 1;
                 self.queue_request(slot, positions[slot], sync);
             }
             if self.ring.in_flight() == 0 {
-                self.job.completed_syncs.store(syncs.completed, Ordering::Relaxed);
+                self.job.completed_syncs.store(syncs.completed_syncs, Ordering::Relaxed);
                 return Ok(());
             }
             if !self.job.source_blocks.is_empty() {
@@ -227,23 +227,23 @@ impl JobRunner<'_> {
             let waited = self.ring.submit(1);
             waited.map_err(|error| self.transfer_error(positions[0], error))?;
             while let Some(done) = self.ring.next_completion() {
-                if done.is_sync {
+                if done.is_fdatasync {
                     done.result
                         .map_err(|error| CeilingError::new(Step::Sync, &self.job.path, error))?;
-                    syncs.completed += 1;
+                    syncs.completed_syncs += 1;
                     continue;
                 }
                 self.check_transfer(done.slot, positions[done.slot], done.result)?;
-                self.ceiling.live.add(self.block, 0);
+                self.baseline.live_counters.add(self.block_bytes, 0);
                 idle.push_back(done.slot);
             }
-            self.ceiling.check_interrupt(&self.job.path)?;
+            self.baseline.check_interrupt(&self.job.path)?;
         }
     }
 
     /// Extends the file by one allocation step if `position` is at a step boundary.
-    fn allocate(&self, position: u64) -> Result<(), CeilingError> {
-        match self.job.allocation_step {
+    fn extend_file_if_needed(&self, position: u64) -> Result<(), CeilingError> {
+        match self.job.allocation_step_bytes {
             Some(step) if position.is_multiple_of(step) => {
                 file::allocate(&self.ring.files()[0], &self.job.path, position + step)
             }
@@ -255,8 +255,8 @@ impl JobRunner<'_> {
     fn copy_source_block(&mut self, number: u64, slot: usize) {
         let source = &self.job.source_blocks;
         if number == self.copied_blocks && !source.is_empty() {
-            let from = (number * self.block % source.len() as u64) as usize;
-            self.ring.idle_slot(slot).copy_from_slice(&source[from..][..self.block as usize]);
+            let from = (number * self.block_bytes % source.len() as u64) as usize;
+            self.ring.idle_slot_mut(slot).copy_from_slice(&source[from..][..self.block_bytes as usize]);
             self.copied_blocks += 1;
         }
     }
@@ -264,7 +264,7 @@ impl JobRunner<'_> {
     fn queue_request(&mut self, slot: usize, position: u64, sync: WriteSync) {
         match self.job.direction {
             Direction::Write => {
-                position_stamp(self.ring.idle_slot(slot)).copy_from_slice(&position.to_le_bytes());
+                stored_position_mut(self.ring.idle_slot_mut(slot)).copy_from_slice(&position.to_le_bytes());
                 self.ring.write(slot, position, sync);
             }
             Direction::Read => self.ring.read(slot, position),
@@ -279,13 +279,13 @@ impl JobRunner<'_> {
         position: u64,
         result: io::Result<u32>,
     ) -> Result<(), CeilingError> {
-        let moved = result.map_err(|error| self.transfer_error(position, error))?;
-        if u64::from(moved) != self.block {
-            let message = format!("only {moved} bytes of {} were transferred", self.block);
+        let transferred_bytes = result.map_err(|error| self.transfer_error(position, error))?;
+        if u64::from(transferred_bytes) != self.block_bytes {
+            let message = format!("only {transferred_bytes} bytes of {} were transferred", self.block_bytes);
             return Err(self.transfer_error(position, io::Error::other(message)));
         }
         if self.job.direction == Direction::Read
-            && *position_stamp(self.ring.idle_slot(slot)) != position.to_le_bytes()
+            && *stored_position_mut(self.ring.idle_slot_mut(slot)) != position.to_le_bytes()
         {
             let message = "the block read back differs from the block written";
             return Err(
@@ -305,7 +305,7 @@ impl JobRunner<'_> {
 }
 
 /// Returns the first eight bytes of a block, which store its position in the file.
-fn position_stamp(block: &mut [u8]) -> &mut [u8; 8] {
+fn stored_position_mut(block: &mut [u8]) -> &mut [u8; 8] {
     block.first_chunk_mut().expect("a block is at least 4096 bytes")
 }
 
@@ -370,7 +370,7 @@ mod tests {
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let shape = Shape { block: 4 * KIB, depth: 2, rings: 2 };
         for (syncs, in_flight_max, expected) in [(1, 1, 1), (5, 1, 5), (u64::MAX, 9, 10)] {
-            let sync_plan = SyncPlan { syncs, in_flight_max };
+            let sync_plan = SyncPlan { sync_count: syncs, in_flight_max };
             assert_eq!(
                 ceiling.write_with_periodic_syncs(40 << 10, shape, sync_plan).unwrap().1,
                 expected

@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use super::blocking_io_pool::uses_blocking_threads;
 use super::{Ceiling, CeilingError, Granted, Many, Shape, Step, Synced};
-use crate::args::CeilingArgs;
+use crate::args::RawIoBaselineArgs;
 use crate::latency::Latency;
 use crate::machine::Machine;
-use crate::report::{SCHEMA_VERSION, end_reason_name, percentiles, program_json};
+use crate::report::{SCHEMA_VERSION, end_reason_name, percentiles_json, build_info_json};
 use crate::run::RunEndReason;
 use crate::size;
 use crate::stats::{mb_per_s, median};
@@ -19,28 +19,28 @@ use crate::units::{format_number, format_time};
 
 /// The maximum number of requests per ring in one measurement. This many give a stable result, so a
 /// measurement with small blocks may stop before it has transferred the requested total.
-const REQUESTS_MAX: u64 = 16_384;
+const REQUESTS_PER_RING_MAX: u64 = 16_384;
 
 /// The time limit for the one-at-a-time synced writes of a round.
 const SYNCED_WRITES_TIME_LIMIT: Duration = Duration::from_secs(2);
 
 /// The results of a sweep over all block sizes and queue depths.
 #[derive(Debug)]
-pub(crate) struct Sweep {
-    pub(crate) sequential_cells: Vec<SequentialCell>,
-    pub(crate) synced_latencies: Synced,
-    concurrent_cells: Vec<ConcurrentWriteCell>,
+pub(crate) struct SweepResults {
+    pub(crate) sequential_results: Vec<SequentialResults>,
+    pub(crate) synced_write_latencies: Synced,
+    concurrent_write_results: Vec<ConcurrentWriteResults>,
     /// The io_uring and memory features that the kernel granted. `None` if no measurement
     /// completed.
-    pub(crate) granted: Option<Granted>,
+    pub(crate) kernel_features: Option<Granted>,
     /// The number of completed rounds.
-    rounds: u32,
+    completed_rounds: u32,
     pub(crate) end_reason: RunEndReason,
 }
 
 /// The results of concurrent synced writes for one block size, queue depth and sync method.
 #[derive(Debug, Clone)]
-struct ConcurrentWriteCell {
+struct ConcurrentWriteResults {
     workload: Many,
     writes_per_s: Vec<f64>,
     latency: Latency,
@@ -48,24 +48,24 @@ struct ConcurrentWriteCell {
 
 /// The sequential throughput of each round for one block size and queue depth.
 #[derive(Debug, Clone)]
-pub(crate) struct SequentialCell {
+pub(crate) struct SequentialResults {
     shape: Shape,
-    bytes: u64,
+    bytes_per_measurement: u64,
     write_mb_per_s: Vec<f64>,
     read_mb_per_s: Vec<f64>,
 }
 
 /// Returns the number of bytes that one measurement with this `shape` transfers.
 pub(crate) fn measurement_bytes(shape: Shape, total: u64) -> u64 {
-    total.min(REQUESTS_MAX * shape.block as u64 * shape.rings as u64)
+    total.min(REQUESTS_PER_RING_MAX * shape.block as u64 * shape.rings as u64)
 }
 
 /// Returns the peak disk space that a sweep uses.
-pub(crate) fn space_needed(args: &CeilingArgs) -> u64 {
+pub(crate) fn disk_bytes_needed(args: &RawIoBaselineArgs) -> u64 {
     let block_max = args.blocks.iter().map(|block| block.bytes as u64).max().unwrap_or(0);
     // The sequential files are rounded up to a whole block per ring. The files of the synced writes
     // are kept between rounds, and the sync methods share one file per block size and depth.
-    let synced: u64 = args.synced_cases().iter().map(|many| many.bytes()).sum();
+    let synced: u64 = args.synced_write_workloads().iter().map(|many| many.total_file_bytes()).sum();
     let sequential = args.total.0.saturating_add(block_max * u64::from(args.rings));
     sequential.saturating_add(synced).saturating_add(16 << 20)
 }
@@ -74,36 +74,36 @@ pub(crate) fn space_needed(args: &CeilingArgs) -> u64 {
 /// them equally. Calls `on_round` with the zero-based number of each round as it begins.
 pub(crate) fn measure(
     ceiling: &Ceiling,
-    args: &CeilingArgs,
+    args: &RawIoBaselineArgs,
     on_round: &mut dyn FnMut(u32),
-) -> Result<Sweep, CeilingError> {
-    let cell = |shape| SequentialCell {
+) -> Result<SweepResults, CeilingError> {
+    let cell = |shape| SequentialResults {
         shape,
-        bytes: measurement_bytes(shape, args.total.0),
+        bytes_per_measurement: measurement_bytes(shape, args.total.0),
         write_mb_per_s: Vec::new(),
         read_mb_per_s: Vec::new(),
     };
-    let sequential_cells: Vec<SequentialCell> = args.shapes().into_iter().map(cell).collect();
-    let concurrent = |concurrent| ConcurrentWriteCell {
+    let sequential_cells: Vec<SequentialResults> = args.block_and_depth_combinations().into_iter().map(cell).collect();
+    let concurrent = |concurrent| ConcurrentWriteResults {
         workload: concurrent,
         writes_per_s: Vec::new(),
         latency: Latency::default(),
     };
     let is_safe = |concurrent: &Many| ceiling.sync_methods().contains(&concurrent.method);
-    let concurrent: Vec<ConcurrentWriteCell> =
-        args.synced_cases().into_iter().filter(is_safe).map(concurrent).collect();
-    let mut sweep = Sweep {
-        sequential_cells,
-        synced_latencies: Synced::default(),
-        concurrent_cells: concurrent,
-        granted: None,
-        rounds: 0,
+    let concurrent: Vec<ConcurrentWriteResults> =
+        args.synced_write_workloads().into_iter().filter(is_safe).map(concurrent).collect();
+    let mut sweep = SweepResults {
+        sequential_results: sequential_cells,
+        synced_write_latencies: Synced::default(),
+        concurrent_write_results: concurrent,
+        kernel_features: None,
+        completed_rounds: 0,
         end_reason: RunEndReason::Complete,
     };
     for round in 0..args.rounds {
         on_round(round);
         match sweep.measure_round(ceiling, args) {
-            Ok(()) => sweep.rounds += 1,
+            Ok(()) => sweep.completed_rounds += 1,
             // Keep the results measured before the interrupt.
             Err(error) if error.step == Step::Interrupted => {
                 sweep.end_reason = RunEndReason::Interrupted;
@@ -115,22 +115,22 @@ pub(crate) fn measure(
     Ok(sweep)
 }
 
-impl Sweep {
+impl SweepResults {
     /// Measures every combination of block size, depth and method once.
-    fn measure_round(&mut self, ceiling: &Ceiling, args: &CeilingArgs) -> Result<(), CeilingError> {
-        for cell in &mut self.sequential_cells {
-            let wrote = ceiling.write_once(cell.bytes, cell.shape)?;
-            let read = ceiling.read_once(cell.bytes, cell.shape)?;
+    fn measure_round(&mut self, ceiling: &Ceiling, args: &RawIoBaselineArgs) -> Result<(), CeilingError> {
+        for cell in &mut self.sequential_results {
+            let wrote = ceiling.write_once(cell.bytes_per_measurement, cell.shape)?;
+            let read = ceiling.read_once(cell.bytes_per_measurement, cell.shape)?;
             ceiling.remove_files(cell.shape.rings)?;
             cell.write_mb_per_s.push(mb_per_s(wrote.bytes, wrote.elapsed));
             cell.read_mb_per_s.push(mb_per_s(read.bytes, read.elapsed));
-            self.granted = Some(wrote.granted);
+            self.kernel_features = Some(wrote.granted);
         }
         if args.synced_samples > 0 {
-            self.synced_latencies
+            self.synced_write_latencies
                 .merge(&ceiling.synced_once(args.synced_samples, SYNCED_WRITES_TIME_LIMIT)?);
         }
-        for cell in &mut self.concurrent_cells {
+        for cell in &mut self.concurrent_write_results {
             let measured = ceiling.synced_many(cell.workload, args.synced_time.0)?;
             cell.writes_per_s.push(measured.per_s);
             cell.latency.merge(&measured.latency);
@@ -140,7 +140,7 @@ impl Sweep {
 
     /// Whether nothing at all was measured.
     pub(crate) fn is_empty(&self) -> bool {
-        self.granted.is_none()
+        self.kernel_features.is_none()
     }
 
     /// Prints the results as text tables.
@@ -151,13 +151,13 @@ impl Sweep {
             "raw {}, O_DIRECT, new preallocated files, one block per request; {}; medians \
              of {} rounds{}",
             if uses_blocking_threads() { "I/O" } else { "io_uring" },
-            self.granted.map_or_else(|| "nothing measured".to_owned(), describe_granted),
-            self.rounds,
+            self.kernel_features.map_or_else(|| "nothing measured".to_owned(), describe_kernel_features),
+            self.completed_rounds,
             if self.end_reason == RunEndReason::Interrupted { " (interrupted)" } else { "" },
         )?;
-        self.granted.map_or(Ok(()), |granted| write_fio_hint(out, granted))?;
+        self.kernel_features.map_or(Ok(()), |granted| write_fio_huge_page_hint(out, granted))?;
         writeln!(out, "\n{:>9} {:>6} {:>14} {:>14}", "block", "depth", "write MB/s", "read MB/s")?;
-        for cell in self.sequential_cells.iter().filter(|cell| !cell.read_mb_per_s.is_empty()) {
+        for cell in self.sequential_results.iter().filter(|cell| !cell.read_mb_per_s.is_empty()) {
             writeln!(
                 out,
                 "{:>9} {:>6} {:>14} {:>14}",
@@ -167,11 +167,11 @@ impl Sweep {
                 format_number(median(&cell.read_mb_per_s).unwrap_or(0.0)),
             )?;
         }
-        if self.synced_latencies.linked.count() > 0 {
+        if self.synced_write_latencies.linked.count() > 0 {
             writeln!(out, "\n4 KiB synced overwrites, one at a time")?;
             let all = [
-                ("RWF_DSYNC", &self.synced_latencies.dsync),
-                ("write+fdatasync", &self.synced_latencies.linked),
+                ("RWF_DSYNC", &self.synced_write_latencies.dsync),
+                ("write+fdatasync", &self.synced_write_latencies.linked),
             ];
             for (name, latency) in all.into_iter().filter(|(_, latency)| latency.count() > 0) {
                 writeln!(
@@ -188,7 +188,7 @@ impl Sweep {
     }
 
     fn print_concurrent_writes(&self, out: &mut dyn Write) -> io::Result<()> {
-        let measured = || self.concurrent_cells.iter().filter(|cell| !cell.writes_per_s.is_empty());
+        let measured = || self.concurrent_write_results.iter().filter(|cell| !cell.writes_per_s.is_empty());
         if measured().next().is_none() {
             return Ok(());
         }
@@ -198,7 +198,7 @@ impl Sweep {
             "{:>9} {:>6} {:>16} {:>10} {:>10} {:>10} {:>10}",
             "block", "depth", "method", "writes/s", "MB/s", "p50", "p99"
         )?;
-        for ConcurrentWriteCell { workload, writes_per_s, latency } in measured() {
+        for ConcurrentWriteResults { workload, writes_per_s, latency } in measured() {
             let writes_per_s = median(writes_per_s).unwrap_or(0.0);
             writeln!(
                 out,
@@ -216,12 +216,12 @@ impl Sweep {
     }
 
     pub(crate) fn to_json(&self, machine: &Machine) -> Value {
-        let cell = |cell: &SequentialCell| {
+        let cell = |cell: &SequentialResults| {
             json!({
                 "block_bytes": cell.shape.block,
                 "depth": cell.shape.depth,
                 "rings": cell.shape.rings,
-                "bytes": cell.bytes,
+                "bytes": cell.bytes_per_measurement,
                 "write_mb_per_s": median(&cell.write_mb_per_s),
                 "read_mb_per_s": median(&cell.read_mb_per_s),
                 "rounds": {
@@ -230,27 +230,27 @@ impl Sweep {
                 },
             })
         };
-        let many = |cell: &ConcurrentWriteCell| {
+        let many = |cell: &ConcurrentWriteResults| {
             json!({
                 "block_bytes": cell.workload.block,
                 "depth": cell.workload.depth,
                 "method": cell.workload.method.name(),
                 "writes_per_s": median(&cell.writes_per_s),
-                "latency_us": percentiles(&cell.latency),
+                "latency_us": percentiles_json(&cell.latency),
                 "rounds": { "writes_per_s": cell.writes_per_s },
             })
         };
-        let (method, best) = self.synced_latencies.best();
+        let (method, best) = self.synced_write_latencies.best();
         let measured = best.count() > 0;
         json!({
             "schema": SCHEMA_VERSION,
-            "program": program_json(),
+            "program": build_info_json(),
             "machine": machine.to_json(),
             "ended": end_reason_name(self.end_reason),
-            "rounds": self.rounds,
-            "granted": self.granted.map(granted_json),
-            "sweep": self.sequential_cells.iter().map(cell).collect::<Vec<_>>(),
-            "synced_sweep": self.concurrent_cells.iter().map(many).collect::<Vec<_>>(),
+            "rounds": self.completed_rounds,
+            "granted": self.kernel_features.map(kernel_features_json),
+            "sweep": self.sequential_results.iter().map(cell).collect::<Vec<_>>(),
+            "synced_sweep": self.concurrent_write_results.iter().map(many).collect::<Vec<_>>(),
             "sync_write_p50_us": measured.then(|| best.percentile_us(50.0)),
             "sync_write_p99_us": measured.then(|| best.percentile_us(99.0)),
             "sync_write_method": measured.then(|| method.name()),
@@ -260,7 +260,7 @@ impl Sweep {
 
 /// Explains why fio may report lower results: some devices are much slower if a request consists of
 /// many small pages.
-pub(crate) fn write_fio_hint(out: &mut dyn Write, granted: Granted) -> io::Result<()> {
+pub(crate) fn write_fio_huge_page_hint(out: &mut dyn Write, granted: Granted) -> io::Result<()> {
     if granted.pages == super::Pages::Small {
         return Ok(());
     }
@@ -271,7 +271,7 @@ pub(crate) fn write_fio_hint(out: &mut dyn Write, granted: Granted) -> io::Resul
 }
 
 /// Describes the io_uring and memory features that the kernel granted.
-pub(crate) fn describe_granted(granted: Granted) -> String {
+pub(crate) fn describe_kernel_features(granted: Granted) -> String {
     let Granted { deferred_taskrun, registered_buffers, pages } = granted;
     if uses_blocking_threads() {
         return format!("blocking threads instead of io_uring, buffers on {} pages", pages.name());
@@ -285,7 +285,7 @@ pub(crate) fn describe_granted(granted: Granted) -> String {
 }
 
 /// Returns the io_uring and memory features that the kernel granted, as JSON.
-pub(crate) fn granted_json(granted: Granted) -> Value {
+pub(crate) fn kernel_features_json(granted: Granted) -> Value {
     let mut json = json!({
         "deferred_taskrun": granted.deferred_taskrun,
         "registered_buffers": granted.registered_buffers,

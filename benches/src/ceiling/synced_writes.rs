@@ -21,7 +21,7 @@ const FILE_BLOCKS: u64 = 2048;
 
 /// The number of samples taken before switching methods, so that drift affects both methods
 /// equally.
-const SAMPLES_PER_TURN: u32 = 25;
+const SAMPLES_BEFORE_METHOD_SWITCH: u32 = 25;
 
 /// The minimum number of samples per method, even if the time budget is exceeded.
 const SAMPLES_MIN: u32 = 20;
@@ -38,7 +38,7 @@ pub enum Method {
 impl Method {
     /// Returns the methods that are known to be durable on the file system of `dir`, starting with
     /// the one that needs the fewest I/O requests per write.
-    pub(super) fn safe_at(dir: &Path) -> &'static [Method] {
+    pub(super) fn durable_methods_for_dir(dir: &Path) -> &'static [Method] {
         match SyncMethod::safe_at(dir).contains(&SyncMethod::Dsync) {
             true => &[Method::Dsync, Method::LinkedFdatasync],
             false => &[Method::LinkedFdatasync],
@@ -53,7 +53,7 @@ impl Method {
         }
     }
 
-    pub(super) fn write_sync(self) -> WriteSync {
+    pub(super) fn to_write_sync(self) -> WriteSync {
         match self {
             Method::Dsync => WriteSync::Dsync,
             Method::LinkedFdatasync => WriteSync::LinkedFdatasync,
@@ -88,19 +88,19 @@ impl Synced {
     }
 }
 
-pub(super) fn measure(
+pub(super) fn measure_latencies(
     ceiling: &Ceiling,
     samples: u32,
     budget: Duration,
 ) -> Result<Synced, CeilingError> {
-    let path = ceiling.synced_path();
-    let mut ring = prepare(&path)?;
+    let path = ceiling.synced_writes_path();
+    let mut ring = prepare_ring(&path)?;
     let mut synced = Synced::default();
     let begun = Instant::now();
     let mut block = 0;
     let mut taken = 0;
     while taken < samples && (taken < SAMPLES_MIN || begun.elapsed() < budget) {
-        let turn = SAMPLES_PER_TURN.min(samples - taken);
+        let turn = SAMPLES_BEFORE_METHOD_SWITCH.min(samples - taken);
         for &method in ceiling.sync_methods() {
             let into = match method {
                 Method::Dsync => &mut synced.dsync,
@@ -123,10 +123,10 @@ pub(super) fn measure(
 
 /// Opens the file with a ring of depth 1. On first use, creates the file and writes and syncs all
 /// its blocks.
-fn prepare(path: &Path) -> Result<Ring, CeilingError> {
+fn prepare_ring(path: &Path) -> Result<Ring, CeilingError> {
     let is_new = !path.exists();
     let file = if is_new {
-        file::create(path, FILE_BLOCKS * BLOCK_BYTES as u64)?
+        file::create_preallocated(path, FILE_BLOCKS * BLOCK_BYTES as u64)?
     } else {
         file::reopen(path)?
     };
@@ -134,7 +134,7 @@ fn prepare(path: &Path) -> Result<Ring, CeilingError> {
         .map_err(|error| CeilingError::new(Step::Map, path, error))?;
     let mut ring =
         Ring::new(file, slots).map_err(|error| CeilingError::new(Step::Ring, path, error))?;
-    Rng::new(0).fill(ring.idle_slot(0));
+    Rng::new(0).fill(ring.idle_slot_mut(0));
     if is_new {
         for position in (0..FILE_BLOCKS).map(|block| block * BLOCK_BYTES as u64) {
             write_and_wait(&mut ring, position, WriteSync::Unsynced)
@@ -147,12 +147,12 @@ fn prepare(path: &Path) -> Result<Ring, CeilingError> {
 }
 
 fn write_durably(ring: &mut Ring, position: u64, method: Method) -> std::io::Result<()> {
-    write_and_wait(ring, position, method.write_sync())
+    write_and_wait(ring, position, method.to_write_sync())
 }
 
 /// Submits one write, with its linked sync if any, to an idle ring and waits for completion.
 fn write_and_wait(ring: &mut Ring, position: u64, sync: WriteSync) -> std::io::Result<()> {
-    ring.idle_slot(0)[..8].copy_from_slice(&position.to_le_bytes());
+    ring.idle_slot_mut(0)[..8].copy_from_slice(&position.to_le_bytes());
     ring.write(0, position, sync);
     ring.submit(ring.in_flight())?;
     while ring.in_flight() > 0 {
@@ -160,7 +160,7 @@ fn write_and_wait(ring: &mut Ring, position: u64, sync: WriteSync) -> std::io::R
             None => ring.submit(1)?,
             Some(done) => {
                 let moved = done.result?;
-                if !done.is_sync && moved as usize != BLOCK_BYTES {
+                if !done.is_fdatasync && moved as usize != BLOCK_BYTES {
                     let message = format!("{moved} bytes of {BLOCK_BYTES} were written");
                     return Err(std::io::Error::other(message));
                 }
@@ -179,7 +179,7 @@ mod tests {
     use crate::place::tests::test_dir;
 
     #[test]
-    fn both_methods_are_sampled_and_write_their_blocks() {
+    fn each_supported_sync_method_yields_the_requested_number_of_samples() {
         let dir = test_dir("synced");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         for samples in [1, 30] {
@@ -188,7 +188,7 @@ mod tests {
             assert_eq!(synced.dsync.count(), u64::from(samples) * u64::from(has_dsync));
             assert_eq!(synced.linked.count(), u64::from(samples));
         }
-        let bytes = fs::read(ceiling.synced_path()).unwrap();
+        let bytes = fs::read(ceiling.synced_writes_path()).unwrap();
         assert_eq!(bytes.len() as u64, FILE_BLOCKS * BLOCK_BYTES as u64);
         for (number, block) in bytes.chunks(BLOCK_BYTES).enumerate() {
             assert_eq!(block[..8], ((number * BLOCK_BYTES) as u64).to_le_bytes());
@@ -200,11 +200,11 @@ mod tests {
         let dir = test_dir("synced-budget");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let synced = ceiling.synced_once(1_000_000, Duration::ZERO).unwrap();
-        assert_eq!(synced.linked.count(), u64::from(SAMPLES_PER_TURN));
+        assert_eq!(synced.linked.count(), u64::from(SAMPLES_BEFORE_METHOD_SWITCH));
     }
 
     #[test]
-    fn the_best_method_is_the_one_with_the_lower_median() {
+    fn the_best_sync_method_is_the_one_with_the_lower_median_latency() {
         let mut synced = Synced::default();
         for us in [100, 110, 120] {
             synced.dsync.record(Duration::from_micros(us));

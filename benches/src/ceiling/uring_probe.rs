@@ -13,7 +13,7 @@ pub(crate) struct UringCapabilities {
     /// The operations that the engine and the baseline need but the kernel lacks.
     pub(crate) missing_operations: Vec<&'static str>,
     /// The total number of operations needed.
-    pub(crate) needed_operations: usize,
+    pub(crate) required_operation_count: usize,
     /// Whether SINGLE_ISSUER and DEFER_TASKRUN (Linux 6.1) are available. They are the cheapest way
     /// to receive completions.
     pub(crate) deferred_taskrun: bool,
@@ -46,7 +46,7 @@ pub(crate) fn uring_capabilities() -> io::Result<UringCapabilities> {
     Ok(UringCapabilities {
         features: features.iter().filter(|(has, _)| *has).map(|(_, name)| *name).collect(),
         missing_operations: URING_OPERATIONS.iter().filter_map(missing).collect(),
-        needed_operations: URING_OPERATIONS.len(),
+        required_operation_count: URING_OPERATIONS.len(),
         deferred_taskrun: deferred.is_ok(),
     })
 }
@@ -56,10 +56,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_kernel_can_run_the_engine() {
+    fn the_kernel_supports_every_required_io_uring_operation() {
         let capabilities = uring_capabilities().unwrap();
         assert_eq!(capabilities.missing_operations, [""; 0]);
         assert!(capabilities.features.contains(&"nodrop"), "{capabilities:?}");
-        assert!(capabilities.needed_operations > 20, "{capabilities:?}");
+        assert!(capabilities.required_operation_count > 20, "{capabilities:?}");
     }
 }

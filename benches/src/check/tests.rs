@@ -5,12 +5,12 @@ use corelog_format::{UnverifiedBatch, admit};
 use super::*;
 use crate::content::{Outbox, Sizes};
 
-const ROUND: u32 = 2;
+const BENCHMARK_ROUND: u32 = 2;
 const PARTITION: u32 = 5;
 
 /// Returns a batch in the form in which the log stores it.
 fn stored_batch(content: &Content, producer: u16, sequence: u32, base_offset: u64) -> Vec<u8> {
-    let id = BatchId { round: ROUND, producer, partition: PARTITION, sequence };
+    let id = BatchId { round: BENCHMARK_ROUND, producer, partition: PARTITION, sequence };
     let batch = Outbox::new(content).batch(id);
     let time = 1_000_000 + base_offset;
     let header = admit(&batch).unwrap().stamp(u64::from(PARTITION), base_offset, time);
@@ -34,7 +34,7 @@ fn sample_log(content: &Content) -> Vec<u8> {
 }
 
 fn check_log(content: &Content, pieces: &[&[u8]]) -> Result<(), Mismatch> {
-    let mut checker = Checker::new(content, ROUND, PARTITION, 2);
+    let mut checker = PartitionChecker::new(content, BENCHMARK_ROUND, PARTITION, 2);
     for piece in pieces {
         checker.feed(piece)?;
     }
@@ -43,7 +43,7 @@ fn check_log(content: &Content, pieces: &[&[u8]]) -> Result<(), Mismatch> {
 }
 
 #[test]
-fn a_valid_log_passes_however_it_is_split_into_slices() {
+fn the_checker_accepts_a_valid_log_split_at_any_byte() {
     for (messages, payload) in [(1, 0), (2, 7), (9, 40)] {
         let content = Content::new(1, messages, payload).unwrap();
         let log = sample_log(&content);
@@ -73,13 +73,13 @@ fn batches_of_random_sizes_pass_and_any_flipped_byte_is_detected() {
 }
 
 #[test]
-fn a_trimmed_log_passes_whichever_batch_it_starts_with() {
+fn the_checker_accepts_a_trimmed_log_that_starts_at_any_batch() {
     let content = Content::new(1, 2, 7).unwrap();
     let log = sample_log(&content);
     let batch = log.len() / 3;
     for deleted in 0..3 {
         let mut checker =
-            Checker::with_unknown_start(&content, ROUND, PARTITION, 2).recording_batches();
+            PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2).recording_batches();
         checker.feed(&log[deleted * batch..]).unwrap();
         assert_eq!(
             (checker.next_offset(), checker.take_completed_batches().len()),
@@ -89,39 +89,39 @@ fn a_trimmed_log_passes_whichever_batch_it_starts_with() {
         assert!(checker.check_log_end(&[3, 1]).is_err());
     }
     // A batch that is missing from the middle is an error.
-    let mut checker = Checker::with_unknown_start(&content, ROUND, PARTITION, 2);
+    let mut checker = PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2);
     checker.feed(&log[..batch]).unwrap();
     assert!(checker.feed(&log[2 * batch..]).is_err());
     // A gap is allowed if retention may delete during the read, but the batches after it are still
     // checked.
-    let mut checker = Checker::with_unknown_start(&content, ROUND, PARTITION, 2).allowing_gaps();
+    let mut checker = PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2).allowing_gaps();
     checker.feed(&log[..batch]).unwrap();
     checker.feed(&log[2 * batch..]).unwrap();
     checker.check_log_end(&[2, 1]).unwrap();
-    let mut checker = Checker::with_unknown_start(&content, ROUND, PARTITION, 2).allowing_gaps();
+    let mut checker = PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 2).allowing_gaps();
     checker.feed(&log[..batch]).unwrap();
     // Deletion by retention would leave a gap in the offsets. A skipped sequence number without
     // such a gap is therefore an error.
     let early = stored_batch(&content, 0, 2, 2);
     assert!(matches!(checker.feed(&early).unwrap_err().kind, MismatchKind::OutOfOrder { .. }));
     // An empty log is valid only if nothing was appended.
-    let checker = Checker::with_unknown_start(&content, ROUND, PARTITION, 1);
+    let checker = PartitionChecker::with_unknown_start(&content, BENCHMARK_ROUND, PARTITION, 1);
     assert!(checker.check_log_end(&[0]).is_ok() && checker.check_log_end(&[1]).is_err());
 }
 
 #[test]
-fn after_a_crash_extra_batches_are_allowed_but_lost_ones_are_not() {
+fn after_a_crash_unacked_batches_may_survive_but_acked_batches_must_not_be_lost() {
     let content = Content::new(1, 2, 7).unwrap();
-    let mut checker = Checker::new(&content, ROUND, PARTITION, 2);
+    let mut checker = PartitionChecker::new(&content, BENCHMARK_ROUND, PARTITION, 2);
     checker.feed(&sample_log(&content)).unwrap();
     assert_eq!(checker.check_log_end_after_crash(&[1, 1]), Ok(()));
     assert_eq!(checker.check_log_end_after_crash(&[2, 0]), Ok(()));
     let lost = checker.check_log_end_after_crash(&[2, 2]).unwrap_err();
-    assert_eq!(lost.kind, MismatchKind::LostBatch { producer: 1, acked: 2, found: 1 });
+    assert_eq!(lost.kind, MismatchKind::LostBatch { producer: 1, acked_batches: 2, found_batches: 1 });
     // After a restart, appends continue at the offset and the sequence numbers that follow the
     // recovered batches.
-    let (offset, sequences) = (checker.next_offset(), checker.sequences());
-    let mut resumed = Checker::starting_at(&content, ROUND, PARTITION, offset, &sequences);
+    let (offset, sequences) = (checker.next_offset(), checker.next_sequence_by_producer());
+    let mut resumed = PartitionChecker::starting_at(&content, BENCHMARK_ROUND, PARTITION, offset, &sequences);
     resumed.feed(&stored_batch(&content, 1, 1, 6)).unwrap();
     assert_eq!(resumed.check_log_end(&[2, 2]), Ok(()));
 }
@@ -151,7 +151,7 @@ fn sliced_batches_must_continue_where_the_previous_poll_ended() {
         [&slice.header, &batch.bytes()[slice.frames]].concat()
     };
     let run = |parts: &[Vec<u8>]| {
-        let mut checker = Checker::new(&content, ROUND, PARTITION, 1);
+        let mut checker = PartitionChecker::new(&content, BENCHMARK_ROUND, PARTITION, 1);
         for part in parts {
             checker.feed(part)?;
             checker.check_reply_end(checker.next_offset())?;
@@ -167,21 +167,21 @@ fn sliced_batches_must_continue_where_the_previous_poll_ended() {
 }
 
 #[test]
-fn repeated_skipped_and_foreign_batches_are_reported() {
+fn repeated_or_skipped_batches_and_batches_of_other_rounds_or_producers_are_errors() {
     let content = Content::new(1, 2, 8).unwrap();
     let first = stored_batch(&content, 0, 0, 0);
     let again = stored_batch(&content, 0, 0, 2);
     let skipped = stored_batch(&content, 0, 2, 2);
     for (next, found) in [(again, 0), (skipped, 2)] {
         let error = check_log(&content, &[&first, &next]).unwrap_err();
-        assert_eq!(error.kind, MismatchKind::OutOfOrder { producer: 0, expected: 1, found });
+        assert_eq!(error.kind, MismatchKind::OutOfOrder { producer: 0, expected_sequence: 1, found_sequence: found });
         assert_eq!(error.offset, 2);
     }
     // A batch from another round at the expected offset, as if an old file had been reused.
-    let mut checker = Checker::new(&content, ROUND + 1, PARTITION, 2);
+    let mut checker = PartitionChecker::new(&content, BENCHMARK_ROUND + 1, PARTITION, 2);
     assert!(matches!(checker.feed(&first).unwrap_err().kind, MismatchKind::UnknownBatch { .. }));
     // A batch from an unknown producer.
-    let mut checker = Checker::new(&content, ROUND, PARTITION, 0);
+    let mut checker = PartitionChecker::new(&content, BENCHMARK_ROUND, PARTITION, 0);
     assert!(matches!(checker.feed(&first).unwrap_err().kind, MismatchKind::UnknownBatch { .. }));
 }
 
@@ -190,10 +190,10 @@ fn missing_messages_and_truncated_replies_are_errors() {
     let content = Content::new(1, 2, 8).unwrap();
     let log = sample_log(&content);
     let error = check_log(&content, &[&log[..log.len() / 3]]).unwrap_err();
-    assert_eq!(error.kind, MismatchKind::MissingMessages { appended: 6 });
+    assert_eq!(error.kind, MismatchKind::MissingMessages { appended_messages: 6 });
     let error = check_log(&content, &[&log[..log.len() - 1]]).unwrap_err();
     assert_eq!((error.kind, error.offset), (MismatchKind::TruncatedReply, 4));
-    let mut checker = Checker::new(&content, ROUND, PARTITION, 2);
+    let mut checker = PartitionChecker::new(&content, BENCHMARK_ROUND, PARTITION, 2);
     checker.feed(&log).unwrap();
     assert_eq!(
         checker.check_reply_end(5).unwrap_err().kind,

@@ -7,23 +7,23 @@ use std::process::ExitCode;
 
 use serde_json::Value;
 
-use crate::args::{CompareArgs, DoctorArgs, FileList, GivenOptions, MovedArgs, ReportArgs};
+use crate::args::{CompareArgs, DoctorArgs, FileList, ExplicitOptions, MicroBenchCompareArgs, ReportArgs};
 use crate::cli::outputs::{
-    check_schema, notify_unwrapped, notify_warnings, parse_json, print, print_json, read_json,
+    check_schema_version, print_notice_unwrapped, print_warnings, parse_json_file, print_wrapped, print_json, read_result_file,
 };
-use crate::compare::{self, GateResult, ResultSet};
+use crate::compare::{self, FailIfResult, ResultSet};
 use crate::doctor;
 use crate::interrupt::Interrupt;
 use crate::output_file;
 use crate::place::Place;
-use crate::report::{html, with_summaries};
+use crate::report::{html, with_phase_summaries};
 use crate::run_error::RunError;
 
 /// The exit status when a `--fail-if` condition holds, `corelog-bench moved` finds a regression in
 /// the microbenchmarks, or `corelog-bench doctor` finds the machine unsuitable.
 const EXIT_CHECK_FAILED: u8 = 1;
 
-pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
+pub(crate) fn compare_run_results(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
     check_stdout_is_not_an_input(args.a.0.iter().chain(&args.b.0))?;
     let (a, b) = (load_result_set(&args.a)?, load_result_set(&args.b)?);
     let mut comparison = compare::compare(&a, &b, args.confidence);
@@ -34,17 +34,17 @@ pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
     for gate in &args.fail_if {
         let results = gate.evaluate(&comparison)?;
         let warnings: Vec<_> = gate
-            .warning()
+            .ambiguous_limit_warning()
             .into_iter()
-            .chain(results.iter().filter_map(GateResult::warning))
+            .chain(results.iter().filter_map(FailIfResult::inconclusive_warning))
             .collect();
-        notify_warnings(&warnings);
+        print_warnings(&warnings);
         comparison.warnings.extend(warnings.into_iter().filter(|_| args.json));
         gate_results.extend(results);
     }
     match args.json {
         true => print_json(&comparison.to_json(&gate_results))?,
-        false => print(|out| comparison.print(&gate_results, out))?,
+        false => print_wrapped(|out| comparison.print(&gate_results, out))?,
     }
     let fails = gate_results.iter().any(|gate_results| gate_results.holds);
     Ok(if fails { ExitCode::from(EXIT_CHECK_FAILED) } else { ExitCode::SUCCESS })
@@ -54,39 +54,39 @@ pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
 fn check_stdout_is_not_an_input<'a>(
     inputs: impl Iterator<Item = &'a PathBuf>,
 ) -> Result<(), String> {
-    output_file::check(&[], &inputs.map(PathBuf::as_path).collect::<Vec<_>>(), None)
+    output_file::check_output_paths(&[], &inputs.map(PathBuf::as_path).collect::<Vec<_>>(), None)
 }
 
 fn load_result_set(FileList(paths): &FileList) -> Result<ResultSet, String> {
     let runs = paths
         .iter()
-        .map(|path| validate_run_result(path, parse_json(path)?))
+        .map(|path| validate_run_result(path, parse_json_file(path)?))
         .collect::<Result<Vec<_>, _>>()?;
-    Ok(ResultSet { names: paths.iter().map(|path| path.display().to_string()).collect(), runs })
+    Ok(ResultSet { file_names: paths.iter().map(|path| path.display().to_string()).collect(), runs })
 }
 
 /// Accepts only a result of `run`. Another command's result would look like a run without metrics.
 fn validate_run_result(path: &Path, json: Value) -> Result<Value, String> {
-    let run = check_schema(path, json)?;
+    let run = check_schema_version(path, json)?;
     match run["phases"].is_array() {
-        true => Ok(with_summaries(run)),
+        true => Ok(with_phase_summaries(run)),
         false => Err(format!("{} is not a result of `run`: it has no phases", path.display())),
     }
 }
 
 /// Runs `corelog-bench moved`, which compares microbenchmark results.
-pub(crate) fn moved(args: &MovedArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
+pub(crate) fn compare_microbenchmarks(args: &MicroBenchCompareArgs, given: &ExplicitOptions) -> Result<ExitCode, Box<dyn Error>> {
     let read = |files: &FileList| -> Result<Vec<Value>, String> {
         let paths = json_files(files)?;
         check_stdout_is_not_an_input(paths.iter())?;
-        paths.iter().map(|path| read_json(path)).collect()
+        paths.iter().map(|path| read_result_file(path)).collect()
     };
     let (a, b) = (read(&args.a)?, read(&args.b)?);
-    let comparison = compare::compare_micro_results(&a, &b, args.confidence, args.least / 100.0)?;
-    notify_warnings(given.moved_warnings(args).iter().chain(&comparison.warnings));
+    let comparison = compare::compare_microbenchmark_results(&a, &b, args.confidence, args.least / 100.0)?;
+    print_warnings(given.micro_bench_compare_warnings(args).iter().chain(&comparison.warnings));
     match args.json {
         true => print_json(&comparison.to_json())?,
-        false => print(|out| comparison.print(out))?,
+        false => print_wrapped(|out| comparison.print(out))?,
     }
     Ok(if comparison.has_regression() {
         ExitCode::from(EXIT_CHECK_FAILED)
@@ -103,10 +103,10 @@ fn json_files(FileList(paths): &FileList) -> Result<Vec<PathBuf>, String> {
             files.push(path.clone());
             continue;
         }
-        let cannot = |error| format!("cannot read {}: {error}", path.display());
+        let read_error = |error| format!("cannot read {}: {error}", path.display());
         let before = files.len();
-        for entry in fs::read_dir(path).map_err(cannot)? {
-            let file = entry.map_err(cannot)?.path();
+        for entry in fs::read_dir(path).map_err(read_error)? {
+            let file = entry.map_err(read_error)?.path();
             files.extend(file.extension().is_some_and(|end| end == "json").then_some(file));
         }
         if files.len() == before {
@@ -117,7 +117,7 @@ fn json_files(FileList(paths): &FileList) -> Result<Vec<PathBuf>, String> {
     Ok(files)
 }
 
-pub(crate) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
+pub(crate) fn run_doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
     if !args.dir.is_dir() {
         let dir = args.dir.display();
         return Err(
@@ -126,19 +126,19 @@ pub(crate) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
     }
     let interrupt = Interrupt::on_signals()?;
     let work_dir = Place::create_in(&args.dir, false)?;
-    work_dir.leftover_notices().iter().for_each(notify_unwrapped);
-    let diagnosis = doctor::examine(&args.dir, &work_dir, &interrupt);
+    work_dir.earlier_run_notices().iter().for_each(print_notice_unwrapped);
+    let diagnosis = doctor::diagnose_machine(&args.dir, &work_dir, &interrupt);
     interrupt.check().map_err(RunError::from)?;
     match args.json {
         true => print_json(&diagnosis.to_json())?,
-        false => print(|out| diagnosis.print(out))?,
+        false => print_wrapped(|out| diagnosis.print(out))?,
     }
-    Ok(if diagnosis.is_suitable() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
+    Ok(if diagnosis.is_machine_suitable() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
 }
 
 /// Runs `corelog-bench report`, which renders a JSON result as an HTML page.
-pub(crate) fn report(args: &ReportArgs) -> Result<ExitCode, Box<dyn Error>> {
-    let page = match parse_json(&args.result)? {
+pub(crate) fn write_html_report(args: &ReportArgs) -> Result<ExitCode, Box<dyn Error>> {
+    let page = match parse_json_file(&args.result)? {
         Value::Array(points) => {
             let preset = html::multi_run_page::detect_preset(&points).ok_or_else(|| {
                 format!(
@@ -146,13 +146,13 @@ pub(crate) fn report(args: &ReportArgs) -> Result<ExitCode, Box<dyn Error>> {
                     args.result.display()
                 )
             })?;
-            html::multi_run_page::page(preset, &points)
+            html::multi_run_page::render_page(preset, &points)
         }
-        json => html::page(&validate_run_result(&args.result, json)?),
+        json => html::render_page(&validate_run_result(&args.result, json)?),
     };
-    output_file::check(&[&args.html], &[&args.result], None)?;
+    output_file::check_output_paths(&[&args.html], &[&args.result], None)?;
     if args.html.as_os_str() == "-" {
-        notify_warnings(["--html: this writes a file named -; use /dev/stdout to print the page"]);
+        print_warnings(["--html: this writes a file named -; use /dev/stdout to print the page"]);
     }
     output_file::write(&args.html, |out| out.write_all(page.as_bytes()))?;
     Ok(ExitCode::SUCCESS)

@@ -1,4 +1,4 @@
-//! The commands that describe the program: `schema`, `completions` and `man`.
+//! The commands that describe the program: `schema`, `print_completions` and `print_man_page`.
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -9,12 +9,12 @@ use clap_complete::Shell;
 use crate::args::{Cli, SchemaArgs};
 use crate::cli::outputs::{print_json, write_stdout};
 
-pub(super) fn schema(args: &SchemaArgs) -> Result<ExitCode, Box<dyn Error>> {
+pub(super) fn print_schema(args: &SchemaArgs) -> Result<ExitCode, Box<dyn Error>> {
     print_json(&args.of.schema())?;
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) fn completions(shell: Shell) -> Result<ExitCode, Box<dyn Error>> {
+pub(super) fn print_completions(shell: Shell) -> Result<ExitCode, Box<dyn Error>> {
     let all = Cli::command();
     // Omit the hidden subcommand, which clap's generators would otherwise offer as a completion.
     let visible = all.get_subcommands().filter(|command| !command.is_hide_set()).cloned();
@@ -28,7 +28,7 @@ pub(super) fn completions(shell: Shell) -> Result<ExitCode, Box<dyn Error>> {
 }
 
 /// Prints the manual page of the command `name`, or of the program.
-pub(super) fn man(name: Option<&str>) -> Result<ExitCode, Box<dyn Error>> {
+pub(super) fn print_man_page(name: Option<&str>) -> Result<ExitCode, Box<dyn Error>> {
     let mut command = Cli::command();
     command.build();
     if let Some(name) = name {

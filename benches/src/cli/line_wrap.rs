@@ -3,7 +3,7 @@
 const COLUMNS: usize = 120;
 /// A run of spaces within this many leading columns separates a label from its text. Continuation
 /// lines are indented past the label.
-const LABEL_COLUMNS: usize = 40;
+const LABEL_WIDTH_MAX: usize = 40;
 
 /// Breaks long lines at spaces and indents their continuations. A word that is too long for a line,
 /// such as a path, stays whole. Control characters are replaced, because the text may contain names
@@ -13,7 +13,7 @@ pub(super) fn wrap(text: &str) -> String {
     for line in text.lines() {
         let line: Vec<_> =
             line.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect();
-        let padding = line.windows(2).take(LABEL_COLUMNS).rposition(|pair| pair == [' ', ' ']);
+        let padding = line.windows(2).take(LABEL_WIDTH_MAX).rposition(|pair| pair == [' ', ' ']);
         let indent = padding.map_or(0, |at| at + 2) + 2;
         let (mut rest, mut width) = (&line[..], COLUMNS);
         while let Some(at) = break_point(rest, width) {

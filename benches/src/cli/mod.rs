@@ -16,14 +16,14 @@ use corelog::machine::{Resources, Runtime, raise_soft_limits};
 use serde_json::json;
 
 use crate::args::{
-    BlockSize, CeilingArgs, Cli, Command, CrashArgs, GivenOptions, OutputArgs, Percentiles,
+    BlockSize, RawIoBaselineArgs, Cli, Command, CrashArgs, ExplicitOptions, OutputArgs, Percentiles,
     RunArgs, VerifyArgs, WorkDirArgs,
 };
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
-use crate::cli::outputs::{Outputs, notify, notify_unwrapped, notify_warnings, print};
+use crate::cli::outputs::{OutputDestinations, print_notice, print_notice_unwrapped, print_warnings, print_wrapped};
 use crate::crash;
 use crate::engine_adapter::engine::CorelogOpener;
-use crate::interrupt::{Interrupt, SlowStopGuard};
+use crate::interrupt::{Interrupt, ShutdownWatchdogGuard};
 use crate::live_throughput::LiveCounters;
 use crate::machine::{Load, Machine, Mount};
 use crate::place::{Place, PlaceError};
@@ -37,7 +37,7 @@ use crate::run_error::RunError;
 use crate::usage;
 
 /// The data read back differs from the data that was sent.
-const EXIT_MISMATCH: u8 = 1;
+const EXIT_DATA_MISMATCH: u8 = 1;
 /// A usage error or an I/O error.
 const EXIT_FAILED: u8 = 2;
 /// Stopped by SIGINT, SIGTERM or SIGHUP.
@@ -48,11 +48,11 @@ const NOTHING_MEASURED: &str = "interrupted before anything was measured";
 
 /// Parses the command line and runs the selected command.
 pub fn main() -> ExitCode {
-    let (cli, given) = Cli::parse_with_hints();
+    let (cli, given) = Cli::parse_with_fio_hints();
     let done = match cli.command {
         Command::Run(args) => match args.preset {
-            Preset::Sweep => run_series::<run::sweep::SweepPoint>(&args, &given),
-            Preset::Scale => run_series::<run::scale::ScalePoint>(&args, &given),
+            Preset::Sweep => run_benchmark_series::<run::sweep::SweepPoint>(&args, &given),
+            Preset::Scale => run_benchmark_series::<run::scale::ScalePoint>(&args, &given),
             _ => run_engine_benchmark(&args, &given),
         },
         Command::Ceiling(args) => measure_baseline(&args, &given),
@@ -61,18 +61,18 @@ pub fn main() -> ExitCode {
         Command::AppendUntilKilled(args) => {
             crash::append_until_killed(&args).map(|()| ExitCode::SUCCESS).map_err(Into::into)
         }
-        Command::Compare(args) => analysis_commands::compare(&args),
-        Command::Moved(args) => analysis_commands::moved(&args, &given),
-        Command::Doctor(args) => analysis_commands::doctor(&args),
-        Command::Report(args) => analysis_commands::report(&args),
-        Command::Schema(args) => documentation_commands::schema(&args),
-        Command::Completions { shell } => documentation_commands::completions(shell),
-        Command::Man { command } => documentation_commands::man(command.as_deref()),
+        Command::Compare(args) => analysis_commands::compare_run_results(&args),
+        Command::Moved(args) => analysis_commands::compare_microbenchmarks(&args, &given),
+        Command::Doctor(args) => analysis_commands::run_doctor(&args),
+        Command::Report(args) => analysis_commands::write_html_report(&args),
+        Command::Schema(args) => documentation_commands::print_schema(&args),
+        Command::Completions { shell } => documentation_commands::print_completions(shell),
+        Command::Man { command } => documentation_commands::print_man_page(command.as_deref()),
     };
     match done {
         Ok(code) => code,
         Err(error) => {
-            notify_unwrapped(&error);
+            print_notice_unwrapped(&error);
             ExitCode::from(exit_code(error.as_ref()))
         }
     }
@@ -81,44 +81,44 @@ pub fn main() -> ExitCode {
 fn exit_code(error: &(dyn Error + 'static)) -> u8 {
     let is_interrupted = |error: &CeilingError| error.step == Step::Interrupted;
     match error.downcast_ref::<RunError>() {
-        Some(RunError::Mismatch(_)) => EXIT_MISMATCH,
+        Some(RunError::Mismatch(_)) => EXIT_DATA_MISMATCH,
         Some(error) if error.is_interrupt() => EXIT_INTERRUPTED,
         _ if error.downcast_ref().is_some_and(is_interrupted) => EXIT_INTERRUPTED,
         _ => EXIT_FAILED,
     }
 }
 
-fn run_engine_benchmark(args: &RunArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
+fn run_engine_benchmark(args: &RunArgs, given: &ExplicitOptions) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let mut settings = args.settings(cpus)?;
     warn_about_block_sizes(&args.work_dir, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
-    let outputs = Outputs::check(&args.work_dir, &args.output)?;
+    let outputs = OutputDestinations::try_from_args(&args.work_dir, &args.output)?;
     let quiet = outputs.is_quiet();
-    notify_warnings(given.run_warnings(args, slice::from_ref(&settings), quiet));
-    adapt_to_machine(settings.runtime, settings.shards, quiet);
+    print_warnings(given.run_warnings(args, slice::from_ref(&settings), quiet));
+    raise_and_report_resource_limits(settings.runtime, settings.shards, quiet);
     usage::open_hardware_counters();
     // Declared first so that it outlives the working directory, whose removal on drop can be slow.
-    let _slow_stop_guard = notify_on_slow_stop(&interrupt);
+    let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
     let mut work_dir = acquire_work_dir(&args.work_dir)?;
     let machine = Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
-    let resize_notes = run::fit_to_disk(&mut settings, &work_dir, &interrupt)?;
+    let resize_notes = run::shrink_run_to_fit_disk(&mut settings, &work_dir, &interrupt)?;
     let progress = Progress::new("round", settings.rounds, quiet);
     let live = LiveCounters::default();
     let progress = progress.with_steps(settings.steps.len()).with_speed_of(&live);
     let started = SystemTime::now();
-    let mut note = |round: u32, step: usize, name: &str| progress.begin_step(round, step, name);
-    let result = run::run(&CorelogOpener, &settings, &work_dir, &interrupt, &live, &mut note);
+    let mut on_step = |round: u32, step: usize, name: &str| progress.begin_step(round, step, name);
+    let result = run::run(&CorelogOpener, &settings, &work_dir, &interrupt, &live, &mut on_step);
     drop(progress);
     let mut outcome = keep_files_on_mismatch(result, &mut work_dir)?;
     outcome.notes.extend(resize_notes);
     let percentiles = args.percentiles.clone().unwrap_or_default();
     let report =
-        Report { settings: &settings, machine: &machine, results: &outcome, started, percentiles };
+        Report { settings: &settings, machine: &machine, results: &outcome, started_at: started, percentiles };
     match outcome.is_empty() {
-        true => notify(NOTHING_MEASURED),
+        true => print_notice(NOTHING_MEASURED),
         false if quiet => report_rounds_without_appends(&outcome),
-        false => print(|out| report.print(out))?,
+        false => print_wrapped(|out| report.print(out))?,
     }
     outputs.write(&report)?;
     report_kept_files(&work_dir);
@@ -126,9 +126,9 @@ fn run_engine_benchmark(args: &RunArgs, given: &GivenOptions) -> Result<ExitCode
 }
 
 /// Runs a preset that consists of several runs.
-fn run_series<R: SeriesRow>(
+fn run_benchmark_series<R: SeriesRow>(
     args: &RunArgs,
-    given: &GivenOptions,
+    given: &ExplicitOptions,
 ) -> Result<ExitCode, Box<dyn Error>> {
     if args.work_dir.keep || args.output.hdr.is_some() || args.output.csv.is_some() {
         let name = args.preset.name();
@@ -138,24 +138,24 @@ fn run_series<R: SeriesRow>(
         )
         .into());
     }
-    let mut grid = R::run_settings(args, thread::available_parallelism().map_or(1, usize::from))?;
+    let mut grid = R::settings_of_all_runs(args, thread::available_parallelism().map_or(1, usize::from))?;
     warn_about_block_sizes(&args.work_dir, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
-    let outputs = Outputs::check(&args.work_dir, &args.output)?;
+    let outputs = OutputDestinations::try_from_args(&args.work_dir, &args.output)?;
     let quiet = outputs.is_quiet();
-    notify_warnings(given.run_warnings(args, &grid, quiet));
-    let print_line = |line: &str| if quiet { Ok(()) } else { print(|out| writeln!(out, "{line}")) };
-    adapt_to_machine(args.runtime, grid[grid.len() - 1].shards, quiet);
+    print_warnings(given.run_warnings(args, &grid, quiet));
+    let print_line = |line: &str| if quiet { Ok(()) } else { print_wrapped(|out| writeln!(out, "{line}")) };
+    raise_and_report_resource_limits(args.runtime, grid[grid.len() - 1].shards, quiet);
     usage::open_hardware_counters();
-    let _slow_stop_guard = notify_on_slow_stop(&interrupt);
+    let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
     let mut work_dir = acquire_work_dir(&args.work_dir)?;
     let machine = &Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
     print_line(&format!("{}\n{}", machine.summary_line(), R::heading(&grid[0])))?;
     let mut points = Vec::new();
     let mut run_all = || -> Result<RunEndReason, Box<dyn Error>> {
         for settings in &mut grid {
-            work_dir.clear()?;
-            let resize_notes = run::fit_to_disk(settings, &work_dir, &interrupt)?;
+            work_dir.remove_benchmark_data()?;
+            let resize_notes = run::shrink_run_to_fit_disk(settings, &work_dir, &interrupt)?;
             let (started, live) = (SystemTime::now(), LiveCounters::default());
             let result =
                 run::run(&CorelogOpener, settings, &work_dir, &interrupt, &live, &mut |_, _, _| ());
@@ -167,7 +167,7 @@ fn run_series<R: SeriesRow>(
             let row = R::new(settings, &outcome);
             let line = row.to_string();
             let percentiles = Percentiles::default();
-            let report = Report { settings, machine, results: &outcome, started, percentiles };
+            let report = Report { settings, machine, results: &outcome, started_at: started, percentiles };
             let mut point = serde_json::to_value(row)?;
             for (key, value) in report.metadata_json() {
                 point[key] = value;
@@ -186,7 +186,7 @@ fn run_series<R: SeriesRow>(
         let series = json!({"ended": end_reason_name(end_reason), "planned_rows": grid.len()});
         points.iter_mut().for_each(|point| point["series"] = series.clone());
     }
-    let warnings = warnings::series_warnings(&points);
+    let warnings = warnings::warnings_of_run_series(&points);
     if !warnings.is_empty() {
         print_line(&format!("\n{}", warnings.join("\n")))?;
     }
@@ -197,33 +197,33 @@ fn run_series<R: SeriesRow>(
 
 /// Reports the rounds that measured no append, even with `--quiet`.
 fn report_rounds_without_appends(outcome: &run::RunResults) {
-    outcome.notes.iter().filter(|note| note.contains(run::NO_APPEND_NOTE)).for_each(notify);
+    outcome.notes.iter().filter(|note| note.contains(run::NO_APPEND_NOTE)).for_each(print_notice);
 }
 
 /// Acquires the working directory, reports the files of earlier runs, and warns if it is not on a
 /// disk.
 fn acquire_work_dir(args: &WorkDirArgs) -> Result<Place, PlaceError> {
     let work_dir = Place::take(args.dir.as_deref(), args.keep)?;
-    work_dir.leftover_notices().iter().filter(|_| !args.quiet).for_each(notify_unwrapped);
-    warn(args, Mount::of(work_dir.path()).and_then(|mount| mount.memory_warning()).as_deref());
+    work_dir.earlier_run_notices().iter().filter(|_| !args.quiet).for_each(print_notice_unwrapped);
+    warn_unless_quiet(args, Mount::containing_dir(work_dir.path()).and_then(|mount| mount.ram_backed_warning()).as_deref());
     Ok(work_dir)
 }
 
 fn warn_about_block_sizes<'a>(args: &WorkDirArgs, blocks: impl IntoIterator<Item = &'a BlockSize>) {
-    blocks.into_iter().for_each(|block| warn(args, block.warning.as_deref()));
+    blocks.into_iter().for_each(|block| warn_unless_quiet(args, block.warning.as_deref()));
 }
 
-fn warn(args: &WorkDirArgs, warning: Option<&str>) {
+fn warn_unless_quiet(args: &WorkDirArgs, warning: Option<&str>) {
     if let Some(warning) = warning.filter(|_| !args.quiet) {
-        notify(format_args!("warning: {warning}"));
+        print_notice(format_args!("warning: {warning}"));
     }
 }
 
 /// Raises the soft resource limits. Reports the raised limits, any fallback runtime, and any
 /// defaults that were scaled down.
-fn adapt_to_machine(runtime: Runtime, shards: u16, quiet: bool) {
+fn raise_and_report_resource_limits(runtime: Runtime, shards: u16, quiet: bool) {
     if let Some(notice) = runtime.fallback_notice().filter(|_| !quiet) {
-        notify(notice);
+        print_notice(notice);
     }
     let mut notes = raise_soft_limits();
     let limits = Resources::detect().fit(Limits::default(), shards.into());
@@ -232,39 +232,39 @@ fn adapt_to_machine(runtime: Runtime, shards: u16, quiet: bool) {
         notes.push(format!("scaled to the machine: {files} open files and {mib} MiB per shard"));
     }
     if !quiet && !notes.is_empty() {
-        notify(notes.join("; "));
+        print_notice(notes.join("; "));
     }
 }
 
-fn run_crash_test(args: &CrashArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
+fn run_crash_test(args: &CrashArgs, given: &ExplicitOptions) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let settings = args.settings(cpus)?;
     let interrupt = Interrupt::on_signals()?;
-    let outputs = Outputs::check(&args.work_dir, &OutputArgs::default())?;
-    notify_warnings(given.crash_warnings(&settings));
-    adapt_to_machine(settings.runtime, settings.shards, outputs.is_quiet());
+    let outputs = OutputDestinations::try_from_args(&args.work_dir, &OutputArgs::default())?;
+    print_warnings(given.crash_warnings(&settings));
+    raise_and_report_resource_limits(settings.runtime, settings.shards, outputs.is_quiet());
     // Declared first so that it outlives the working directory, whose removal on drop can be slow.
-    let _slow_stop_guard = notify_on_slow_stop(&interrupt);
+    let _slow_stop_guard = print_notice_on_slow_shutdown(&interrupt);
     let mut work_dir = acquire_work_dir(&args.work_dir)?;
     let quiet = outputs.is_quiet();
     let progress = Progress::new("process", args.lives, quiet);
-    let mut note = |number: u32| progress.begin(number);
-    let result = crash::run(&settings, args.lives, args.batches, &work_dir, &interrupt, &mut note);
+    let mut on_process = |number: u32| progress.begin_item(number);
+    let result = crash::run_kill_and_verify_cycles(&settings, args.lives, args.batches, &work_dir, &interrupt, &mut on_process);
     drop(progress);
     let outcome = keep_files_on_mismatch(result, &mut work_dir)?;
     if !quiet {
-        print(|out| outcome.print(&settings, out))?;
+        print_wrapped(|out| outcome.print(&settings, out))?;
     }
     outputs.write_json(&outcome.to_json(&settings))?;
     report_kept_files(&work_dir);
     Ok(exit_status_for(outcome.end_reason))
 }
 
-fn verify_kept_data(args: &VerifyArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
+fn verify_kept_data(args: &VerifyArgs, given: &ExplicitOptions) -> Result<ExitCode, Box<dyn Error>> {
     let interrupt = Interrupt::on_signals()?;
     let VerifyArgs { dir, quiet, json, .. } = args.clone();
     let place = WorkDirArgs { dir: Some(dir), keep: true, quiet, json };
-    let outputs = Outputs::check(&place, &OutputArgs::default())?;
+    let outputs = OutputDestinations::try_from_args(&place, &OutputArgs::default())?;
     let place = Place::revisit(&args.dir)?;
     let kept = KeptRoundRecord::load_all(&place)?;
     let Some(last) = kept.last() else {
@@ -275,17 +275,17 @@ fn verify_kept_data(args: &VerifyArgs, given: &GivenOptions) -> Result<ExitCode,
         )
         .into());
     };
-    notify_warnings(given.verify_warnings(args, last.sent.partitions()));
+    print_warnings(given.verify_warnings(args, last.sent.partitions()));
     let next = last.round.saturating_add(1);
     if place.round_dir(next).exists() {
-        notify_warnings([format!("round {next} is incomplete and cannot be verified")]);
+        print_warnings([format!("round {next} is incomplete and cannot be verified")]);
     }
     let quiet = outputs.is_quiet();
     let live = LiveCounters::default();
     let progress = Progress::new("round", kept.len() as u32, quiet).with_speed_of(&live);
     let mut checked = VerifyResults::empty();
     for (number, round) in (0..).zip(kept) {
-        progress.begin(number);
+        progress.begin_item(number);
         let stats = round.verify(&place, args.readers, &interrupt, &live)?;
         if interrupt.is_raised() {
             checked.end_reason = RunEndReason::Interrupted;
@@ -293,7 +293,7 @@ fn verify_kept_data(args: &VerifyArgs, given: &GivenOptions) -> Result<ExitCode,
         }
         let round_result = checked.add(round.round, &stats);
         if !quiet {
-            progress.suspend(|| print(|out| round_result.print(out)))?;
+            progress.suspend(|| print_wrapped(|out| round_result.print(out)))?;
         }
     }
     drop(progress);
@@ -301,26 +301,26 @@ fn verify_kept_data(args: &VerifyArgs, given: &GivenOptions) -> Result<ExitCode,
     Ok(exit_status_for(checked.end_reason))
 }
 
-fn measure_baseline(args: &CeilingArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
-    args.check()?;
+fn measure_baseline(args: &RawIoBaselineArgs, given: &ExplicitOptions) -> Result<ExitCode, Box<dyn Error>> {
+    args.validate()?;
     warn_about_block_sizes(&args.work_dir, args.blocks.iter().chain(&args.synced_blocks));
     let interrupt = Interrupt::on_signals()?;
-    let outputs = Outputs::check(&args.work_dir, &OutputArgs::default())?;
-    notify_warnings(given.ceiling_warnings(args));
+    let outputs = OutputDestinations::try_from_args(&args.work_dir, &OutputArgs::default())?;
+    print_warnings(given.raw_io_baseline_warnings(args));
     let work_dir = acquire_work_dir(&args.work_dir)?;
-    work_dir.need_space(sweep::space_needed(args), Some("--total"))?;
+    work_dir.need_space(sweep::disk_bytes_needed(args), Some("--total"))?;
     let machine = Machine::detect(work_dir.path());
     let live = LiveCounters::default();
     let ceiling = Ceiling::new(work_dir.ceiling_dir()?, interrupt).with_live_counters(&live);
     let quiet = outputs.is_quiet();
     let progress = Progress::new("round", args.rounds, quiet).with_speed_of(&live);
-    let measured = sweep::measure(&ceiling, args, &mut |number| progress.begin(number));
+    let measured = sweep::measure(&ceiling, args, &mut |number| progress.begin_item(number));
     drop(progress);
     let sweep = measured?;
     match sweep.is_empty() {
-        true => notify(NOTHING_MEASURED),
+        true => print_notice(NOTHING_MEASURED),
         false if quiet => {}
-        false => print(|out| sweep.print(&machine, out))?,
+        false => print_wrapped(|out| sweep.print(&machine, out))?,
     }
     outputs.write_json(&sweep.to_json(&machine))?;
     report_kept_files(&work_dir);
@@ -332,7 +332,7 @@ fn measure_baseline(args: &CeilingArgs, given: &GivenOptions) -> Result<ExitCode
 fn exit_status_for(end_reason: RunEndReason) -> ExitCode {
     match end_reason {
         RunEndReason::Interrupted => {
-            notify("interrupted, so any results are partial");
+            print_notice("interrupted, so any results are partial");
             ExitCode::from(EXIT_INTERRUPTED)
         }
         RunEndReason::Complete | RunEndReason::TimeLimit => ExitCode::SUCCESS,
@@ -340,9 +340,9 @@ fn exit_status_for(end_reason: RunEndReason) -> ExitCode {
 }
 
 /// Arranges for a notice that explains how to exit immediately if stopping takes a long time.
-fn notify_on_slow_stop(interrupt: &Interrupt) -> SlowStopGuard {
-    interrupt.on_slow_stop(|| {
-        notify(
+fn print_notice_on_slow_shutdown(interrupt: &Interrupt) -> ShutdownWatchdogGuard {
+    interrupt.notify_if_shutdown_is_slow(|| {
+        print_notice(
             "stopping after in-flight operations and cleanup; a second signal \
              exits immediately and leaves the files",
         );
@@ -363,6 +363,6 @@ fn keep_files_on_mismatch<T>(
 
 fn report_kept_files(work_dir: &Place) {
     if work_dir.keeps() {
-        notify_unwrapped(format_args!("files kept in {}", work_dir.path().display()));
+        print_notice_unwrapped(format_args!("files kept in {}", work_dir.path().display()));
     }
 }

@@ -16,42 +16,42 @@ use crate::report::{Report, html};
 use crate::run::preset::Preset;
 
 /// The file name that stands for standard output.
-const STDOUT: &str = "-";
+const STDOUT_PATH: &str = "-";
 
 /// The output files requested on the command line.
 #[derive(Debug)]
-pub(crate) struct Outputs {
+pub(crate) struct OutputDestinations {
     json: Option<PathBuf>,
-    hdr: Option<PathBuf>,
+    hdr_histogram: Option<PathBuf>,
     csv: Option<PathBuf>,
     html: Option<PathBuf>,
     is_quiet: bool,
 }
 
-impl Outputs {
+impl OutputDestinations {
     /// Checks before the run that the output files can be written and would not overwrite anything
     /// important.
-    pub(crate) fn check(args: &WorkDirArgs, others: &OutputArgs) -> Result<Outputs, String> {
+    pub(crate) fn try_from_args(args: &WorkDirArgs, others: &OutputArgs) -> Result<OutputDestinations, String> {
         let OutputArgs { hdr, csv, html } = others.clone();
-        let mut outputs = Outputs { json: args.json.clone(), hdr, csv, html, is_quiet: false };
-        let files = [&outputs.hdr, &outputs.csv, &outputs.html].map(|path| path.as_deref());
-        if files.into_iter().flatten().any(|path| path.as_os_str() == STDOUT) {
+        let mut outputs = OutputDestinations { json: args.json.clone(), hdr_histogram: hdr, csv, html, is_quiet: false };
+        let files = [&outputs.hdr_histogram, &outputs.csv, &outputs.html].map(|path| path.as_deref());
+        if files.into_iter().flatten().any(|path| path.as_os_str() == STDOUT_PATH) {
             return Err("only --json can write to standard output (-)".to_owned());
         }
-        let json = outputs.json.as_deref().filter(|_| !outputs.json_to_stdout());
+        let json = outputs.json.as_deref().filter(|_| !outputs.writes_json_to_stdout());
         let all: Vec<&Path> = json.into_iter().chain(files.into_iter().flatten()).collect();
-        output_file::check(&all, &[], args.dir.as_deref())?;
+        output_file::check_output_paths(&all, &[], args.dir.as_deref())?;
         let redirected = all.iter().find(|path| is_stdout(path)).map(|path| path.display());
         match &redirected {
-            Some(path) if outputs.json_to_stdout() => {
+            Some(path) if outputs.writes_json_to_stdout() => {
                 return Err(format!("two outputs cannot both go to {path}; use different files"));
             }
-            Some(path) if !args.quiet => notify(format_args!(
+            Some(path) if !args.quiet => print_notice(format_args!(
                 "warning: standard output also goes to {path}, so the text report is omitted"
             )),
             _ => {}
         }
-        outputs.is_quiet = args.quiet || outputs.json_to_stdout() || redirected.is_some();
+        outputs.is_quiet = args.quiet || outputs.writes_json_to_stdout() || redirected.is_some();
         Ok(outputs)
     }
 
@@ -61,14 +61,14 @@ impl Outputs {
         self.is_quiet
     }
 
-    fn json_to_stdout(&self) -> bool {
-        self.json.as_ref().is_some_and(|path| path.as_os_str() == STDOUT)
+    fn writes_json_to_stdout(&self) -> bool {
+        self.json.as_ref().is_some_and(|path| path.as_os_str() == STDOUT_PATH)
     }
 
     /// Writes `value` to the `--json` destination, if there is one.
     pub(crate) fn write_json(&self, value: &Value) -> Result<(), String> {
         let Some(path) = &self.json else { return Ok(()) };
-        if self.json_to_stdout() {
+        if self.writes_json_to_stdout() {
             return print_json(value)
                 .map_err(|error| format!("cannot write to standard output: {error}"));
         }
@@ -79,7 +79,7 @@ impl Outputs {
     pub(crate) fn write_series(&self, preset: Preset, points: &[Value]) -> Result<(), String> {
         self.write_json(&serde_json::json!(points))?;
         let Some(path) = &self.html else { return Ok(()) };
-        write(path, |out| out.write_all(html::multi_run_page::page(preset, points).as_bytes()))
+        write(path, |out| out.write_all(html::multi_run_page::render_page(preset, points).as_bytes()))
     }
 
     /// Writes all requested outputs of a run. The JSON is written first, because it contains the
@@ -87,21 +87,21 @@ impl Outputs {
     pub(crate) fn write(&self, report: &Report<'_>) -> Result<(), String> {
         let json = report.to_json();
         self.write_json(&json)?;
-        if let Some(path) = &self.hdr {
+        if let Some(path) = &self.hdr_histogram {
             write(path, |out| report.write_hdr(out))?;
         }
         if let Some(path) = &self.csv {
             write(path, |out| report.write_csv(out))?;
         }
         if let Some(path) = &self.html {
-            write(path, |out| out.write_all(html::page(&json).as_bytes()))?;
+            write(path, |out| out.write_all(html::render_page(&json).as_bytes()))?;
         }
         Ok(())
     }
 }
 
 /// Prints text to standard output, with long lines wrapped.
-pub(crate) fn print(render: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
+pub(crate) fn print_wrapped(render: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
     let mut text = Vec::new();
     render(&mut text)?;
     write_stdout(&wrap(&String::from_utf8_lossy(&text)))
@@ -115,48 +115,48 @@ pub(crate) fn print_json(value: &Value) -> io::Result<()> {
 pub(super) fn write_stdout(text: &str) -> io::Result<()> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        Err(error) if error.raw_os_error() == Some(libc::EIO) && stdout_is_device() => Ok(()),
+        Err(error) if error.raw_os_error() == Some(libc::EIO) && stdout_is_char_device() => Ok(()),
         result => result,
     }
 }
 
 /// Whether standard output is a character device. Unlike `isatty`, this also recognises a terminal
 /// that has hung up.
-fn stdout_is_device() -> bool {
+fn stdout_is_char_device() -> bool {
     fstat(io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_char_device())
 }
 
 /// Writes a notice to standard error. Unlike `eprintln!`, it does not panic if the terminal has
 /// been closed.
-pub(crate) fn notify(message: impl Display) {
+pub(crate) fn print_notice(message: impl Display) {
     let _ = io::stderr().write_all(wrap(&format!("corelog-bench: {message}")).as_bytes());
 }
 
-/// Like `notify`, but never wraps the line, so that scripts and log searches see a whole error or
+/// Like `print_notice`, but never wraps the line, so that scripts and log searches see a whole error or
 /// path.
-pub(crate) fn notify_unwrapped(message: impl Display) {
+pub(crate) fn print_notice_unwrapped(message: impl Display) {
     let message = message.to_string().replace(char::is_control, "\u{fffd}");
     let _ = writeln!(io::stderr(), "corelog-bench: {message}");
 }
 
 /// Writes each warning to standard error.
-pub(crate) fn notify_warnings(warnings: impl IntoIterator<Item = impl Display>) {
-    warnings.into_iter().for_each(|warning| notify(format_args!("warning: {warning}")));
+pub(crate) fn print_warnings(warnings: impl IntoIterator<Item = impl Display>) {
+    warnings.into_iter().for_each(|warning| print_notice(format_args!("warning: {warning}")));
 }
 
 /// Reads a result that was written by `--json`, and checks its schema version.
-pub(crate) fn read_json(path: &Path) -> Result<Value, String> {
-    check_schema(path, parse_json(path)?)
+pub(crate) fn read_result_file(path: &Path) -> Result<Value, String> {
+    check_schema_version(path, parse_json_file(path)?)
 }
 
-pub(crate) fn parse_json(path: &Path) -> Result<Value, String> {
+pub(crate) fn parse_json_file(path: &Path) -> Result<Value, String> {
     let bytes =
         fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     serde_json::from_slice(&bytes)
         .map_err(|error| format!("{} is not valid JSON: {error}", path.display()))
 }
 
-pub(crate) fn check_schema(path: &Path, value: Value) -> Result<Value, String> {
+pub(crate) fn check_schema_version(path: &Path, value: Value) -> Result<Value, String> {
     if let Some(preset) = value.as_array().and_then(|points| html::multi_run_page::detect_preset(points)) {
         let (path, name) = (path.display(), preset.name());
         return Err(format!("{path} is a result of `run {name}`, which only `report` reads"));
@@ -185,7 +185,7 @@ mod tests {
         let path = |name: &str| Some(dir.path().join(name));
         let with = |csv, html| OutputArgs { csv, html, ..OutputArgs::default() };
         let check = |json, others: &OutputArgs| {
-            Outputs::check(&WorkDirArgs { dir: None, keep: false, quiet: false, json }, others)
+            OutputDestinations::try_from_args(&WorkDirArgs { dir: None, keep: false, quiet: false, json }, others)
         };
         assert!(!check(path("a"), &with(path("b"), path("c"))).unwrap().is_quiet());
         assert!(check(Some("-".into()), &with(None, None)).unwrap().is_quiet());
@@ -214,12 +214,12 @@ mod tests {
             ("{\"schema\": \"1\"}", "no schema"),
         ] {
             fs::write(&path, text).unwrap();
-            let error = read_json(&path).unwrap_err();
+            let error = read_result_file(&path).unwrap_err();
             assert!(error.contains(word), "{text}: {error}");
         }
         fs::write(&path, "{\"schema\": 1, \"x\": 2}").unwrap();
-        assert_eq!(read_json(&path).unwrap()["x"], 2);
+        assert_eq!(read_result_file(&path).unwrap()["x"], 2);
         fs::remove_file(&path).unwrap();
-        assert!(read_json(&path).unwrap_err().contains("cannot read"));
+        assert!(read_result_file(&path).unwrap_err().contains("cannot read"));
     }
 }

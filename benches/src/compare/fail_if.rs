@@ -2,17 +2,17 @@
 
 use std::str::FromStr;
 
-use super::metrics::FINAL_SYNC_KEY_PARTS;
+use super::metrics::SYNCED_METRIC_KEY_SUBSTRINGS;
 use super::{Comparison, MetricRow};
 
 /// The prefix of a condition that tests the second result's value instead of the change.
-const VALUE_PREFIX: &str = "value:";
+const ABSOLUTE_LIMIT_PREFIX: &str = "value:";
 
 /// A `--fail-if` condition on a metric's change, such as `append.mb_per_s<-5%`, or on its value.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Gate {
-    text: String,
-    key: String,
+pub(crate) struct FailIfCondition {
+    expression: String,
+    metric_key: String,
     operator: Operator,
     limit: f64,
     quantity: TestedQuantity,
@@ -22,12 +22,12 @@ pub(crate) struct Gate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TestedQuantity {
     /// The change as a percentage of the first result's value.
-    Percent,
-    /// The change in the metric's unit. `has_sign` is whether the limit was written with `+` or
+    PercentChange,
+    /// The change in the metric's unit. `limit_has_explicit_sign` is whether the limit was written with `+` or
     /// `-`.
-    Difference { has_sign: bool },
+    AbsoluteChange { limit_has_explicit_sign: bool },
     /// The value in the second result.
-    Value,
+    NewValue,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,10 +52,10 @@ impl Operator {
 const SYNTAX_HINT: &str =
     "use the form `append.mb_per_s<-5%`, `durable.p99>10%` or `value:append.mb_per_s<1000`";
 
-impl FromStr for Gate {
+impl FromStr for FailIfCondition {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Gate, String> {
+    fn from_str(text: &str) -> Result<FailIfCondition, String> {
         let at = text.find(['<', '>']).ok_or_else(|| format!("missing < or >; {SYNTAX_HINT}"))?;
         let (key, rest) = text.split_at(at);
         let (operator, limit) = match rest.as_bytes() {
@@ -65,7 +65,7 @@ impl FromStr for Gate {
             _ => (Operator::Greater, &rest[1..]),
         };
         let (key, limit) = (key.trim(), limit.trim());
-        let of_value = key.strip_prefix(VALUE_PREFIX).map(str::trim_start);
+        let of_value = key.strip_prefix(ABSOLUTE_LIMIT_PREFIX).map(str::trim_start);
         let key = of_value.unwrap_or(key);
         if key.is_empty() {
             return Err(format!("missing metric before the operator; {SYNTAX_HINT}"));
@@ -77,16 +77,16 @@ impl FromStr for Gate {
         let quantity = match (of_value, number) {
             (Some(_), Some(_)) => {
                 return Err(format!(
-                    "a `{VALUE_PREFIX}` limit is in the metric's unit; {SYNTAX_HINT}"
+                    "a `{ABSOLUTE_LIMIT_PREFIX}` limit is in the metric's unit; {SYNTAX_HINT}"
                 ));
             }
-            (Some(_), None) => TestedQuantity::Value,
-            (None, Some(_)) => TestedQuantity::Percent,
-            (None, None) => TestedQuantity::Difference { has_sign: limit.starts_with(['+', '-']) },
+            (Some(_), None) => TestedQuantity::NewValue,
+            (None, Some(_)) => TestedQuantity::PercentChange,
+            (None, None) => TestedQuantity::AbsoluteChange { limit_has_explicit_sign: limit.starts_with(['+', '-']) },
         };
-        Ok(Gate {
-            text: text.to_owned(),
-            key: key.to_owned(),
+        Ok(FailIfCondition {
+            expression: text.to_owned(),
+            metric_key: key.to_owned(),
             operator,
             limit: limit_value,
             quantity,
@@ -96,7 +96,7 @@ impl FromStr for Gate {
 
 /// The result of evaluating a condition for one metric.
 #[derive(Debug, Clone, PartialEq, serde::Serialize)]
-pub(crate) struct GateResult {
+pub(crate) struct FailIfResult {
     pub(crate) expression: String,
     pub(crate) key: String,
     pub(crate) holds: bool,
@@ -107,10 +107,10 @@ pub(crate) struct GateResult {
     pub(crate) why: String,
 }
 
-impl GateResult {
+impl FailIfResult {
     /// A warning if the runs were too noisy to decide the condition.
-    pub(crate) fn warning(&self) -> Option<String> {
-        let GateResult { expression, key, .. } = self;
+    pub(crate) fn inconclusive_warning(&self) -> Option<String> {
+        let FailIfResult { expression, key, .. } = self;
         self.inconclusive.then(|| {
             format!("cannot tell whether '{expression}' holds: {key} is too noisy, so it passes")
         })
@@ -120,16 +120,16 @@ impl GateResult {
 /// The error for a condition that cannot be evaluated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct GateError(String);
+pub(crate) struct FailIfError(String);
 
-impl Gate {
+impl FailIfCondition {
     /// Returns a warning if the limit has neither a sign nor `%`, because the user may then have
     /// meant a limit on the value instead of the change.
-    pub(crate) fn warning(&self) -> Option<String> {
-        let Gate { text, limit, .. } = self;
-        (self.quantity == TestedQuantity::Difference { has_sign: false }).then(|| {
+    pub(crate) fn ambiguous_limit_warning(&self) -> Option<String> {
+        let FailIfCondition { expression: text, limit, .. } = self;
+        (self.quantity == TestedQuantity::AbsoluteChange { limit_has_explicit_sign: false }).then(|| {
             format!(
-                "--fail-if '{text}' tests the change from A to B; write '{VALUE_PREFIX}{text}' for an \
+                "--fail-if '{text}' tests the change from A to B; write '{ABSOLUTE_LIMIT_PREFIX}{text}' for an \
                  absolute limit on B, or +{limit} if you mean the change"
             )
         })
@@ -137,82 +137,82 @@ impl Gate {
 
     /// Evaluates the condition for each metric whose key equals or ends with the condition's key.
     /// For example, `p99` matches the p99 of every phase.
-    pub(crate) fn evaluate(&self, comparison: &Comparison) -> Result<Vec<GateResult>, GateError> {
+    pub(crate) fn evaluate(&self, comparison: &Comparison) -> Result<Vec<FailIfResult>, FailIfError> {
         let rows: Vec<&MetricRow> =
             comparison.rows.iter().filter(|row| self.matches_key(&row.key)).collect();
         if rows.is_empty() {
             let keys: Vec<&str> = comparison.rows.iter().map(|row| row.key.as_str()).collect();
             let what = format!(
                 "--fail-if {}: neither result has {}; available metrics: {}",
-                self.text,
-                self.key,
+                self.expression,
+                self.metric_key,
                 keys.join(", ")
             );
-            return Err(GateError(what));
+            return Err(FailIfError(what));
         }
         rows.iter().map(|row| self.evaluate_row(row)).collect()
     }
 
     fn matches_key(&self, key: &str) -> bool {
         let short = key.replace(".latency_us.", ".");
-        let ends = |key: &str| key == self.key || key.ends_with(&format!(".{}", self.key));
+        let ends = |key: &str| key == self.metric_key || key.ends_with(&format!(".{}", self.metric_key));
         // Older result files lack the metrics whose timing includes the final sync, and a missing
         // metric is an error. A short key such as `mb_per_s` therefore does not match those
         // metrics: the condition must name them explicitly.
         (ends(key) || ends(&short))
-            && FINAL_SYNC_KEY_PARTS.iter().all(|part| key.contains(part) == self.key.contains(part))
+            && SYNCED_METRIC_KEY_SUBSTRINGS.iter().all(|part| key.contains(part) == self.metric_key.contains(part))
     }
 
-    fn evaluate_row(&self, row: &MetricRow) -> Result<GateResult, GateError> {
+    fn evaluate_row(&self, row: &MetricRow) -> Result<FailIfResult, FailIfError> {
         let missing = || {
-            let side = if row.b.is_none() { "second" } else { "first" };
+            let side = if row.new_value.is_none() { "second" } else { "first" };
             let key = &row.key;
-            GateError(format!("--fail-if {}: the {side} result has no {key}", self.text))
+            FailIfError(format!("--fail-if {}: the {side} result has no {key}", self.expression))
         };
-        let result = |holds, why| GateResult {
-            expression: self.text.clone(),
+        let result = |holds, why| FailIfResult {
+            expression: self.expression.clone(),
             key: row.key.clone(),
             holds,
             inconclusive: false,
             why,
         };
-        if self.quantity == TestedQuantity::Value {
-            let b = row.b.ok_or_else(missing)?;
+        if self.quantity == TestedQuantity::NewValue {
+            let b = row.new_value.ok_or_else(missing)?;
             return Ok(result(
                 self.operator.holds(b, self.limit),
                 format!("B is {}", row.format(b)),
             ));
         }
-        let is_percent = self.quantity == TestedQuantity::Percent;
-        let (Some(a), Some(b)) = (row.a, row.b) else { return Err(missing()) };
+        let is_percent = self.quantity == TestedQuantity::PercentChange;
+        let (Some(a), Some(b)) = (row.old_value, row.new_value) else { return Err(missing()) };
         let change = if is_percent { row.change_percent() } else { Some(b - a) };
         let change = change.ok_or_else(|| {
-            GateError(format!(
+            FailIfError(format!(
                 "--fail-if {}: {} was 0, so a percentage change is undefined; use a limit \
                  without %",
-                self.text, row.key
+                self.expression, row.key
             ))
         })?;
         let is_beyond = self.operator.holds(change, self.limit);
         // A change counts as noise if the confidence interval of the ratio includes 1, which means
         // no change.
-        let is_noise = row.interval.is_some_and(|(low, high)| low <= 1.0 && 1.0 <= high);
+        let is_noise = row.ratio_confidence_interval.is_some_and(|(low, high)| low <= 1.0 && 1.0 <= high);
         let holds = is_beyond && !is_noise;
         let reaches_limit = |ratio: f64| {
             self.operator.holds((ratio - 1.0) * if is_percent { 100.0 } else { a }, self.limit)
         };
         let inconclusive = !holds
-            && row.interval.is_some_and(|(low, high)| reaches_limit(low) || reaches_limit(high));
+            && row.ratio_confidence_interval.is_some_and(|(low, high)| reaches_limit(low) || reaches_limit(high));
         let change = match is_percent {
             true => format!("{change:+.1} %"),
             false => format!("{}{}", if change < 0.0 { "" } else { "+" }, row.format(change)),
         };
-        let why = match (is_beyond, is_noise, row.interval) {
+        let why = match (is_beyond, is_noise, row.ratio_confidence_interval) {
             (true, true, _) => format!("{change}, which is within the noise"),
             (_, _, None) => format!("{change}, without an interval"),
             _ if inconclusive => format!("{change}, but the interval reaches the limit"),
             _ => change,
         };
-        Ok(GateResult { inconclusive, ..result(holds, why) })
+        Ok(FailIfResult { inconclusive, ..result(holds, why) })
     }
 }

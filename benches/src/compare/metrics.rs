@@ -10,7 +10,7 @@ const ROUNDING_TOLERANCE: f64 = 1e-6;
 
 /// If a metric's timing includes the sync at the end of the append phase, its key contains one of
 /// these strings.
-pub(super) const FINAL_SYNC_KEY_PARTS: [&str; 2] = ["with_sync", "equal_syncs"];
+pub(super) const SYNCED_METRIC_KEY_SUBSTRINGS: [&str; 2] = ["with_sync", "equal_syncs"];
 
 /// A metric to compare.
 #[derive(Debug, Clone)]
@@ -27,15 +27,15 @@ pub(super) struct Metric {
 enum SampleSource {
     /// Each round's sample is stored under this JSON key. The run's value is the median of the
     /// samples.
-    Median(&'static str),
+    MedianOfRounds(&'static str),
     /// The sample is this latency percentile of the round. The run's percentile covers all rounds,
     /// so it is between the lowest and the highest sample.
-    Percentile(&'static str),
+    LatencyPercentile(&'static str),
     /// Each round's sample is stored under this JSON key. The run's value divides one total over
     /// all rounds by another, such as CPU time by bytes.
-    Total(&'static str),
+    QuotientOfTotals(&'static str),
     /// The sample is the engine's value divided by the raw I/O baseline.
-    Ratio,
+    EngineToBaselineRatio,
     /// The sample is the fraction of the raw I/O baseline's performance that the engine reached.
     /// The two strings are the round's keys for the engine and the baseline. The run's value cannot
     /// be derived from the samples.
@@ -45,15 +45,15 @@ enum SampleSource {
 /// A metric's value and samples on one side of a comparison.
 #[derive(Debug, Default)]
 pub(super) struct MetricSamples {
-    pub(super) value: Option<f64>,
+    pub(super) median_of_runs: Option<f64>,
     pub(super) samples: Vec<f64>,
     /// Whether a run's stored value cannot have been computed from its per-round samples, as in an
     /// edited file.
-    pub(super) is_inconsistent: bool,
+    pub(super) value_contradicts_samples: bool,
 }
 
 /// Returns every metric that either side has.
-pub(super) fn metrics(a: &[Value], b: &[Value]) -> Vec<Metric> {
+pub(super) fn metrics_in_either_side(a: &[Value], b: &[Value]) -> Vec<Metric> {
     let mut names: Vec<&str> = vec!["append", "poll", "durable"];
     for run in a.iter().chain(b) {
         let phases = run["phases"].as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -75,7 +75,7 @@ pub(super) fn metrics(a: &[Value], b: &[Value]) -> Vec<Metric> {
         baseline_metric("sync_write_p50_us", "durable", true),
     ]);
     metrics.extend(names.iter().map(|name| Metric {
-        key: share_key(name),
+        key: baseline_share_key(name),
         lower_is_better: false,
         phase: (*name).to_owned(),
         sample_source: SampleSource::ShareOfBaseline("engine", "ceiling"),
@@ -86,7 +86,7 @@ pub(super) fn metrics(a: &[Value], b: &[Value]) -> Vec<Metric> {
 }
 
 /// Returns the key of the fraction of the raw I/O baseline that a phase reached.
-pub(super) fn share_key(phase: &str) -> String {
+pub(super) fn baseline_share_key(phase: &str) -> String {
     format!("{phase}.summary.raw.share")
 }
 
@@ -99,7 +99,7 @@ fn synced_append_metrics() -> Vec<Metric> {
     };
     let engine = "with_sync_mb_per_s";
     vec![
-        metric("with_sync.mb_per_s", SampleSource::Median(engine)),
+        metric("with_sync.mb_per_s", SampleSource::MedianOfRounds(engine)),
         metric(
             "summary.with_sync.share",
             SampleSource::ShareOfBaseline(engine, "ceiling_with_sync_mb_per_s"),
@@ -120,7 +120,7 @@ fn baseline_metric(key: &str, phase: &str, lower_is_better: bool) -> Metric {
         key: format!("ceiling.{key}"),
         lower_is_better,
         phase: phase.to_owned(),
-        sample_source: SampleSource::Median("ceiling"),
+        sample_source: SampleSource::MedianOfRounds("ceiling"),
     }
 }
 
@@ -132,19 +132,19 @@ fn phase_metrics(name: &str) -> Vec<Metric> {
         sample_source,
     };
     let latency = |key: &'static str| {
-        metric(format!("{name}.latency_us.{key}"), true, SampleSource::Percentile(key))
+        metric(format!("{name}.latency_us.{key}"), true, SampleSource::LatencyPercentile(key))
     };
     let ratio = if name == "durable" { "durable_p50" } else { name };
     vec![
-        metric(format!("{name}.mb_per_s"), false, SampleSource::Median("mb_per_s")),
-        metric(format!("{name}.messages_per_s"), false, SampleSource::Median("messages_per_s")),
+        metric(format!("{name}.mb_per_s"), false, SampleSource::MedianOfRounds("mb_per_s")),
+        metric(format!("{name}.messages_per_s"), false, SampleSource::MedianOfRounds("messages_per_s")),
         latency("p50"),
         latency("p90"),
         latency("p99"),
         latency("p999"),
         latency("max"),
-        metric(format!("{name}.usage.cpu_s_per_gb"), true, SampleSource::Total("cpu_s_per_gb")),
-        metric(format!("ratio.{ratio}"), is_latency_phase(name), SampleSource::Ratio),
+        metric(format!("{name}.usage.cpu_s_per_gb"), true, SampleSource::QuotientOfTotals("cpu_s_per_gb")),
+        metric(format!("ratio.{ratio}"), is_latency_phase(name), SampleSource::EngineToBaselineRatio),
     ]
 }
 
@@ -161,46 +161,46 @@ impl Metric {
         let values: Vec<f64> = runs.iter().filter_map(|run| self.value(run)).collect();
         let Some(value) = median(&values) else { return MetricSamples::default() };
         if runs_are_samples {
-            return MetricSamples { value: Some(value), samples: values, is_inconsistent: false };
+            return MetricSamples { median_of_runs: Some(value), samples: values, value_contradicts_samples: false };
         }
         let mut samples = Vec::new();
         let mut is_inconsistent = false;
         for run in runs {
-            let rounds = self.round_samples(run);
+            let rounds = self.per_round_samples(run);
             if let Some(value) = self.value(run).filter(|_| !rounds.is_empty()) {
-                is_inconsistent |= !self.is_consistent(&rounds, value);
+                is_inconsistent |= !self.is_value_consistent_with_rounds(&rounds, value);
             }
             samples.extend(rounds);
         }
         if is_inconsistent {
             samples.clear();
         }
-        MetricSamples { value: Some(value), samples, is_inconsistent }
+        MetricSamples { median_of_runs: Some(value), samples, value_contradicts_samples: is_inconsistent }
     }
 
-    fn round_samples(&self, run: &Value) -> Vec<f64> {
+    fn per_round_samples(&self, run: &Value) -> Vec<f64> {
         let rounds = run[&self.phase]["rounds"].as_array().into_iter().flatten();
         let one = |round: &Value| match self.sample_source {
-            SampleSource::Median(key) | SampleSource::Total(key) => round[key].as_f64(),
-            SampleSource::Percentile(key) => round["latency_us"][key].as_f64(),
+            SampleSource::MedianOfRounds(key) | SampleSource::QuotientOfTotals(key) => round[key].as_f64(),
+            SampleSource::LatencyPercentile(key) => round["latency_us"][key].as_f64(),
             SampleSource::ShareOfBaseline(engine, raw) => Some(fraction_of_baseline(
                 round[engine].as_f64()?,
                 round[raw].as_f64()?,
                 is_latency_phase(&self.phase),
             )),
-            SampleSource::Ratio => Some(round["engine"].as_f64()? / round["ceiling"].as_f64()?),
+            SampleSource::EngineToBaselineRatio => Some(round["engine"].as_f64()? / round["ceiling"].as_f64()?),
         };
         rounds.filter_map(one).filter(|value| value.is_finite()).collect()
     }
 
-    fn is_consistent(&self, rounds: &[f64], value: f64) -> bool {
+    fn is_value_consistent_with_rounds(&self, rounds: &[f64], value: f64) -> bool {
         let is_near = |a: f64, b: f64| (a - b).abs() <= ROUNDING_TOLERANCE * a.abs().max(b.abs());
         match self.sample_source {
             SampleSource::ShareOfBaseline(..) => true,
-            SampleSource::Median(_) | SampleSource::Ratio => {
+            SampleSource::MedianOfRounds(_) | SampleSource::EngineToBaselineRatio => {
                 median(rounds).is_some_and(|median| is_near(median, value))
             }
-            SampleSource::Percentile(_) | SampleSource::Total(_) => {
+            SampleSource::LatencyPercentile(_) | SampleSource::QuotientOfTotals(_) => {
                 let low = rounds.iter().copied().fold(f64::INFINITY, f64::min);
                 let high = rounds.iter().copied().fold(0.0, f64::max);
                 (low..=high).contains(&value) || is_near(low, value) || is_near(high, value)

@@ -29,56 +29,56 @@ struct RowSamples {
 
 /// The comparison of one table row, which may be missing from either result.
 #[derive(Debug, Clone, PartialEq)]
-struct MicroRow {
+struct RowComparison {
     name: String,
     /// The median of the row's samples in the old result, or `None` if it has none.
-    a: Option<f64>,
-    b: Option<f64>,
+    old_median: Option<f64>,
+    new_median: Option<f64>,
     /// The ratio of the new value to the old value, estimated from their samples.
-    change: Option<f64>,
-    interval: Option<(f64, f64)>,
+    new_to_old_ratio: Option<f64>,
+    ratio_confidence_interval: Option<(f64, f64)>,
     verdict: Verdict,
 }
 
-impl MicroRow {
+impl RowComparison {
     /// Returns the ratio of the two medians, which is the change that the text report shows.
     fn ratio_of_medians(&self) -> Option<f64> {
-        Some(self.b? / self.a?)
+        Some(self.new_median? / self.old_median?)
     }
 }
 
 /// The result of comparing two sets of micro-benchmark results.
 #[derive(Debug)]
-pub(crate) struct MicroComparison {
-    rows: Vec<MicroRow>,
+pub(crate) struct MicrobenchmarkComparison {
+    rows: Vec<RowComparison>,
     differences: Vec<EnvironmentDifference>,
     confidence: f64,
     /// Relative changes smaller than this are ignored, even if they are statistically significant.
-    min_change: f64,
+    min_relative_change: f64,
     /// Warnings about inputs that were not used.
     pub(crate) warnings: Vec<String>,
 }
 
 /// Compares micro-benchmark results. Each side has one JSON document per benchmark. Fails if a
 /// document is not such a result or comes from a `--quick` run.
-pub(crate) fn compare_micro_results(
+pub(crate) fn compare_microbenchmark_results(
     a: &[Value],
     b: &[Value],
     confidence: f64,
     min_change: f64,
-) -> Result<MicroComparison, String> {
+) -> Result<MicrobenchmarkComparison, String> {
     let mut warnings = Vec::new();
-    let (of_a, of_b) = (rows("A", a, &mut warnings)?, rows("B", b, &mut warnings)?);
+    let (of_a, of_b) = (collect_samples_by_row("A", a, &mut warnings)?, collect_samples_by_row("B", b, &mut warnings)?);
     let mut names: Vec<&String> = of_a.keys().chain(of_b.keys()).collect();
     names.sort();
     names.dedup();
     let row =
         |name: &String| compare_row(name, of_a.get(name), of_b.get(name), confidence, min_change);
-    Ok(MicroComparison {
+    Ok(MicrobenchmarkComparison {
         rows: names.into_iter().map(row).collect(),
         differences: environment::differences(a, b),
         confidence,
-        min_change,
+        min_relative_change: min_change,
         warnings,
     })
 }
@@ -89,11 +89,11 @@ fn compare_row(
     b: Option<&RowSamples>,
     confidence: f64,
     min_change: f64,
-) -> MicroRow {
+) -> RowComparison {
     let median_of = |side: Option<&RowSamples>| median(&side?.samples);
     let both = a.zip(b);
     let estimate = both.and_then(|(a, b)| estimate_ratio(&a.samples, &b.samples, confidence));
-    let interval = estimate.and_then(|estimate| estimate.interval);
+    let interval = estimate.and_then(|estimate| estimate.confidence_interval);
     let change = estimate.map(|estimate| estimate.ratio);
     let is_small = change.is_some_and(|change| (change - 1.0).abs() < min_change);
     let (before, after) = (median_of(a), median_of(b));
@@ -101,7 +101,7 @@ fn compare_row(
     let verdict = match both {
         Some(_) if is_small && interval.is_some() => {
             let is_narrow = interval.is_some_and(|interval| is_within_margin(interval, margin));
-            if is_narrow { Verdict::NoDifference } else { Verdict::Noisy }
+            if is_narrow { Verdict::NoDifference } else { Verdict::TooNoisy }
         }
         // A value of 0, which is common for allocation counts, has no ratio, so compare the medians
         // directly.
@@ -113,12 +113,12 @@ fn compare_row(
             }
         }
         Some((a, _)) => verdict(interval, a.lower_is_better, margin),
-        None => Verdict::NotKnown,
+        None => Verdict::TooFewSamples,
     };
-    MicroRow { name: name.to_owned(), a: before, b: after, change, interval, verdict }
+    RowComparison { name: name.to_owned(), old_median: before, new_median: after, new_to_old_ratio: change, ratio_confidence_interval: interval, verdict }
 }
 
-fn rows(
+fn collect_samples_by_row(
     side: &str,
     documents: &[Value],
     warnings: &mut Vec<String>,
@@ -139,7 +139,7 @@ fn rows(
         let word = |key: &str| document[key].as_str().unwrap_or("?");
         let (allocator, runtime) = (word("allocator"), word("runtime"));
         if !seen.insert((bench, allocator, runtime)) {
-            warnings.push(printable(&format!(
+            warnings.push(strip_control_chars(&format!(
                 "{side}: a later result of {bench} ({allocator}, {runtime}) replaces the rows of \
                  an earlier one; pass one result with more --rounds"
             )));
@@ -149,7 +149,7 @@ fn rows(
             for row in table["rows"].as_array().into_iter().flatten() {
                 let what = row["what"].as_str().unwrap_or("?");
                 let name = format!("{bench}: {title}: {what} ({allocator}, {runtime})");
-                rows.insert(printable(&name), row_samples(row));
+                rows.insert(strip_control_chars(&name), row_samples(row));
             }
         }
     }
@@ -157,7 +157,7 @@ fn rows(
 }
 
 /// Removes control characters, because names are printed to terminals.
-fn printable(name: &str) -> String {
+fn strip_control_chars(name: &str) -> String {
     name.chars().filter(|c| !c.is_control()).collect()
 }
 
@@ -177,10 +177,10 @@ fn row_samples(row: &Value) -> RowSamples {
     RowSamples { samples, lower_is_better: !matches!(unit, "MB/s" | "1/s") }
 }
 
-impl MicroComparison {
+impl MicrobenchmarkComparison {
     /// Whether any row got worse or is missing from the second result.
     pub(crate) fn has_regression(&self) -> bool {
-        self.rows.iter().any(|row| row.verdict == Verdict::Worse || row.b.is_none())
+        self.rows.iter().any(|row| row.verdict == Verdict::Worse || row.new_median.is_none())
     }
 
     /// Prints the rows that changed, then the number of unchanged rows.
@@ -191,12 +191,12 @@ impl MicroComparison {
         let mut unchanged = 0;
         let mut unknown = 0;
         for row in &self.rows {
-            match (row.verdict, row.a, row.b) {
+            match (row.verdict, row.old_median, row.new_median) {
                 (_, _, None) => writeln!(out, "gone    {}", row.name)?,
                 (_, None, _) => writeln!(out, "new     {}", row.name)?,
                 (Verdict::Better | Verdict::Worse, Some(a), Some(b)) => {
                     write!(out, "{:<7} {}: {a:.3} to {b:.3}", row.verdict.label(), row.name)?;
-                    if let Some((found, ratio)) = row.interval.zip(row.ratio_of_medians()) {
+                    if let Some((found, ratio)) = row.ratio_confidence_interval.zip(row.ratio_of_medians()) {
                         let (low, high) = widen_to_include(found, ratio);
                         let [change, low, high] = [ratio, low, high].map(change_percent);
                         write!(out, ", {change:+.1} % ({low:+.1} to {high:+.1})")?;
@@ -204,13 +204,13 @@ impl MicroComparison {
                     writeln!(out)?;
                 }
                 (Verdict::NoDifference, ..) => unchanged += 1,
-                (Verdict::Noisy, ..) => {
+                (Verdict::TooNoisy, ..) => {
                     unknown += 1;
-                    let (low, high) = row.interval.unwrap_or_default();
+                    let (low, high) = row.ratio_confidence_interval.unwrap_or_default();
                     let (name, low, high) = (&row.name, change_percent(low), change_percent(high));
                     writeln!(out, "unknown {name}: too noisy to tell ({low:+.1} to {high:+.1} %)")?;
                 }
-                (Verdict::NotKnown, ..) => {
+                (Verdict::TooFewSamples, ..) => {
                     unknown += 1;
                     writeln!(out, "unknown {}: too few rounds", row.name)?;
                 }
@@ -222,27 +222,27 @@ impl MicroComparison {
              one, otherwise the engine's value; {} % confidence, changes below {} % ignored)",
             self.rows.len(),
             self.confidence * 100.0,
-            self.min_change * 100.0,
+            self.min_relative_change * 100.0,
         )
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        let row = |row: &MicroRow| {
+        let row = |row: &RowComparison| {
             json!({
                 "row": row.name,
-                "a": row.a,
-                "b": row.b,
+                "a": row.old_median,
+                "b": row.new_median,
                 "change_of_medians_percent": row.ratio_of_medians().map(change_percent),
-                "change_percent": row.change.map(change_percent),
-                "interval_percent": row.interval.map(|(low, high)| [change_percent(low), change_percent(high)]),
+                "change_percent": row.new_to_old_ratio.map(change_percent),
+                "interval_percent": row.ratio_confidence_interval.map(|(low, high)| [change_percent(low), change_percent(high)]),
                 "verdict": row.verdict.json_label(),
-                "noisy": row.verdict == Verdict::Noisy,
+                "noisy": row.verdict == Verdict::TooNoisy,
             })
         };
         json!({
             "schema": SCHEMA_VERSION,
             "confidence": self.confidence,
-            "least_percent": self.min_change * 100.0,
+            "least_percent": self.min_relative_change * 100.0,
             "worse": self.has_regression(),
             "differences": self.differences,
             "rows": self.rows.iter().map(row).collect::<Vec<_>>(),
@@ -260,24 +260,24 @@ mod tests {
 
     use super::*;
 
-    /// Returns a result with one row of nine rounds, whose engine values are near `middle`. The
-    /// baseline varies by a third around 2,000. If `is_compared`, the engine's values vary with the
+    /// Returns a result with one row of nine rounds, whose engine values are near `typical_value`. The
+    /// baseline varies by a third around 2,000. If `has_baseline_ratio`, the engine's values vary with the
     /// baseline.
-    fn micro_result(what: &str, unit: &str, middle: f64, is_compared: bool) -> Value {
+    fn microbenchmark_result(row_name: &str, unit: &str, typical_value: f64, has_baseline_ratio: bool) -> Value {
         let swing = |n: i32| 1.0 + f64::from(n - 4) / 12.0;
         let noise = |n: i32| 1.0 + f64::from(n % 3 - 1) / 200.0;
         let engine: Vec<f64> =
-            (0..9).map(|n| middle * noise(n) * if is_compared { swing(n) } else { 1.0 }).collect();
+            (0..9).map(|n| typical_value * noise(n) * if has_baseline_ratio { swing(n) } else { 1.0 }).collect();
         let baseline: Vec<f64> = (0..9).map(|n| 2000.0 * swing(n)).collect();
         json!({"schema": 1, "bench": "append", "quick": false,
                "allocator": "own", "runtime": "ring", "machine": {"kernel": "6.18"},
-               "tables": [{"title": "t", "rows": [{"what": what, "unit": unit,
-                   "ratio": if is_compared { json!(0.5) } else { Value::Null },
+               "tables": [{"title": "t", "rows": [{"what": row_name, "unit": unit,
+                   "ratio": if has_baseline_ratio { json!(0.5) } else { Value::Null },
                    "rounds": {"engine": engine, "beside": baseline}}]}]})
     }
 
     fn compare_and_print(a: &Value, b: &Value) -> (bool, String) {
-        let comparison = compare_micro_results(from_ref(a), from_ref(b), 0.99, 0.03).unwrap();
+        let comparison = compare_microbenchmark_results(from_ref(a), from_ref(b), 0.99, 0.03).unwrap();
         let mut text = Vec::new();
         comparison.print(&mut text).unwrap();
         assert_eq!(comparison.to_json()["worse"], comparison.has_regression());
@@ -286,35 +286,35 @@ mod tests {
 
     #[test]
     fn rows_that_changed_beyond_the_noise_are_reported() {
-        let old = micro_result("1 KB", "MB/s", 1000.0, true);
+        let old = microbenchmark_result("1 KB", "MB/s", 1000.0, true);
         let (worse, text) = compare_and_print(&old, &old);
         assert!(!worse && text.contains("1 rows: 1 unchanged, 0 unknown"), "{text}");
-        let (worse, text) = compare_and_print(&old, &micro_result("1 KB", "MB/s", 900.0, true));
+        let (worse, text) = compare_and_print(&old, &microbenchmark_result("1 KB", "MB/s", 900.0, true));
         assert!(
             worse
                 && text.starts_with("worse   append: t: 1 KB (own, ring): 0.500 to 0.450, -10.0 %")
         );
-        let (worse, text) = compare_and_print(&old, &micro_result("1 KB", "MB/s", 1100.0, true));
+        let (worse, text) = compare_and_print(&old, &microbenchmark_result("1 KB", "MB/s", 1100.0, true));
         assert!(!worse && text.starts_with("better  append: t: 1 KB (own, ring)"), "{text}");
         // This 2 % change is statistically significant, but changes below 3 % are ignored.
-        let (worse, text) = compare_and_print(&old, &micro_result("1 KB", "MB/s", 980.0, true));
+        let (worse, text) = compare_and_print(&old, &microbenchmark_result("1 KB", "MB/s", 980.0, true));
         assert!(!worse && text.contains("1 unchanged"), "{text}");
     }
 
     #[test]
     fn a_longer_time_or_a_missing_row_is_a_regression() {
-        let old = micro_result("p50", "us", 100.0, false);
-        let (worse, text) = compare_and_print(&old, &micro_result("p50", "us", 120.0, false));
+        let old = microbenchmark_result("p50", "us", 100.0, false);
+        let (worse, text) = compare_and_print(&old, &microbenchmark_result("p50", "us", 120.0, false));
         assert!(worse && text.starts_with("worse   append: t: p50"), "{text}");
-        let (worse, text) = compare_and_print(&old, &micro_result("p50", "us", 80.0, false));
+        let (worse, text) = compare_and_print(&old, &microbenchmark_result("p50", "us", 80.0, false));
         assert!(!worse && text.starts_with("better"), "{text}");
-        let (worse, text) = compare_and_print(&old, &micro_result("p51", "us", 100.0, false));
+        let (worse, text) = compare_and_print(&old, &microbenchmark_result("p51", "us", 100.0, false));
         assert!(worse && text.contains("gone    append: t: p50") && text.contains("new     "));
     }
 
     #[test]
     fn different_runtimes_are_compared_as_separate_rows() {
-        let ring = micro_result("p50", "us", 100.0, false);
+        let ring = microbenchmark_result("p50", "us", 100.0, false);
         let mut glommio = ring.clone();
         glommio["runtime"] = json!("glommio");
         let (worse, text) = compare_and_print(&ring, &glommio);
@@ -325,7 +325,7 @@ mod tests {
     #[test]
     fn a_change_from_or_to_zero_is_detected() {
         let (none, some) =
-            (micro_result("all", "1", 0.0, false), micro_result("all", "1", 3.0, false));
+            (microbenchmark_result("all", "1", 0.0, false), microbenchmark_result("all", "1", 3.0, false));
         let (worse, text) = compare_and_print(&none, &none);
         assert!(!worse && text.contains("1 unchanged"), "{text}");
         let (worse, text) = compare_and_print(&none, &some);
@@ -345,7 +345,7 @@ mod tests {
                 *value = json!(value.as_f64().unwrap() * by);
             }
         };
-        let old = micro_result("1 KB", "MB/s", 1000.0, true);
+        let old = microbenchmark_result("1 KB", "MB/s", 1000.0, true);
         let mut new = old.clone();
         slower("engine", &mut new, 0.5);
         slower("beside", &mut new, 0.5);
@@ -358,9 +358,9 @@ mod tests {
     #[test]
     fn results_that_cannot_be_compared_cause_an_error_or_warning() {
         let fault = |a: &Value, b: &Value| {
-            compare_micro_results(from_ref(a), from_ref(b), 0.99, 0.03).unwrap_err()
+            compare_microbenchmark_results(from_ref(a), from_ref(b), 0.99, 0.03).unwrap_err()
         };
-        let old = micro_result("1 KB", "MB/s", 1000.0, true);
+        let old = microbenchmark_result("1 KB", "MB/s", 1000.0, true);
         let mut quick = old.clone();
         quick["quick"] = json!(true);
         assert!(fault(&old, &quick).contains("--quick run"));

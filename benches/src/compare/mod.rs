@@ -16,18 +16,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use crate::report::SCHEMA_VERSION;
-use crate::report::warnings::{is_interrupted, run_warnings};
+use crate::report::warnings::{is_interrupted, warnings_of_run};
 use crate::stats::ratio::estimate_ratio;
 use crate::stats::widen_to_include;
 use crate::units::{format_number, format_percent, format_time};
 use crate::usage::STEADY_LAPS;
 
 pub(crate) use environment::EnvironmentDifference;
-pub(crate) use fail_if::{Gate, GateResult};
-pub(crate) use microbenchmarks::compare_micro_results;
+pub(crate) use fail_if::{FailIfCondition, FailIfResult};
+pub(crate) use microbenchmarks::compare_microbenchmark_results;
 
 /// If both sides have at least this many runs, whole runs are the samples instead of rounds.
-const MIN_RUNS_AS_SAMPLES: usize = 4;
+const MIN_RUNS_FOR_PER_RUN_SAMPLES: usize = 4;
 
 /// The verdict "no difference" requires a confidence interval that rules out any relative change
 /// larger than this fraction.
@@ -37,14 +37,14 @@ const NO_DIFFERENCE_MARGIN: f64 = 0.1;
 #[derive(Debug)]
 pub(crate) struct ResultSet {
     /// The file name of each run.
-    pub(crate) names: Vec<String>,
+    pub(crate) file_names: Vec<String>,
     /// The JSON result of each run. Never empty.
     pub(crate) runs: Vec<Value>,
 }
 
 impl ResultSet {
     fn name(&self) -> String {
-        self.names.join(", ")
+        self.file_names.join(", ")
     }
 }
 
@@ -56,9 +56,9 @@ pub(crate) enum Verdict {
     /// The interval includes zero change and rules out a large change.
     NoDifference,
     /// The interval includes both zero change and a large change.
-    Noisy,
+    TooNoisy,
     /// There are too few samples for an interval.
-    NotKnown,
+    TooFewSamples,
 }
 
 impl Verdict {
@@ -67,15 +67,15 @@ impl Verdict {
             Verdict::Better => "better",
             Verdict::Worse => "worse",
             Verdict::NoDifference => "no difference",
-            Verdict::Noisy => "cannot tell",
-            Verdict::NotKnown => "not known",
+            Verdict::TooNoisy => "cannot tell",
+            Verdict::TooFewSamples => "not known",
         }
     }
 
     /// Returns the label for JSON. The schema has no label for `TooNoisy`, so that verdict is
     /// written as "not known", and the separate key `noisy` marks it.
     fn json_label(self) -> &'static str {
-        if self == Verdict::Noisy { Verdict::NotKnown.label() } else { self.label() }
+        if self == Verdict::TooNoisy { Verdict::TooFewSamples.label() } else { self.label() }
     }
 }
 
@@ -87,10 +87,10 @@ pub(crate) struct MetricRow {
     pub(crate) key: String,
     /// The value on side A, the first of the two compared results, or `None` if it was not
     /// measured.
-    pub(crate) a: Option<f64>,
-    pub(crate) b: Option<f64>,
+    pub(crate) old_value: Option<f64>,
+    pub(crate) new_value: Option<f64>,
     /// The confidence interval of `new_value / old_value`.
-    pub(crate) interval: Option<(f64, f64)>,
+    pub(crate) ratio_confidence_interval: Option<(f64, f64)>,
     pub(crate) verdict: Verdict,
 }
 
@@ -105,25 +105,25 @@ impl MetricRow {
     }
 
     /// Returns `new_value / old_value`, or `None` if a value is missing or the ratio is not finite.
-    pub(crate) fn ratio(&self) -> Option<f64> {
-        let ratio = self.b? / self.a?;
+    pub(crate) fn new_to_old_ratio(&self) -> Option<f64> {
+        let ratio = self.new_value? / self.old_value?;
         ratio.is_finite().then_some(ratio)
     }
 
     /// Returns the change from the old value to the new value, in percent.
     pub(crate) fn change_percent(&self) -> Option<f64> {
-        Some((self.ratio()? - 1.0) * 100.0)
+        Some((self.new_to_old_ratio()? - 1.0) * 100.0)
     }
 }
 
 /// The result of comparing side A with side B.
 #[derive(Debug)]
 pub(crate) struct Comparison {
-    a: String,
-    b: String,
+    old_results_name: String,
+    new_results_name: String,
     confidence: f64,
     /// What the samples are: "rounds" or "runs".
-    sample_kind: &'static str,
+    rounds_or_runs_label: &'static str,
     pub(crate) rows: Vec<MetricRow>,
     pub(crate) differences: Vec<EnvironmentDifference>,
     pub(crate) warnings: Vec<String>,
@@ -131,24 +131,24 @@ pub(crate) struct Comparison {
 
 /// Compares all metrics that at least one side has.
 pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparison {
-    let runs_are_samples = a.runs.len().min(b.runs.len()) >= MIN_RUNS_AS_SAMPLES;
+    let runs_are_samples = a.runs.len().min(b.runs.len()) >= MIN_RUNS_FOR_PER_RUN_SAMPLES;
     let mut warnings = Vec::new();
     let mut inconsistent_keys = Vec::new();
     let mut rows = Vec::new();
-    for metric in metrics::metrics(&a.runs, &b.runs) {
+    for metric in metrics::metrics_in_either_side(&a.runs, &b.runs) {
         let (of_a, of_b) = (
             metric.samples_in(&a.runs, runs_are_samples),
             metric.samples_in(&b.runs, runs_are_samples),
         );
         inconsistent_keys
-            .extend((of_a.is_inconsistent || of_b.is_inconsistent).then(|| metric.key.clone()));
+            .extend((of_a.value_contradicts_samples || of_b.value_contradicts_samples).then(|| metric.key.clone()));
         let estimate = estimate_ratio(&of_a.samples, &of_b.samples, confidence);
-        let interval = estimate.and_then(|estimate| estimate.interval);
-        let ratio = of_a.value.zip(of_b.value).map(|(a, b)| b / a);
+        let interval = estimate.and_then(|estimate| estimate.confidence_interval);
+        let ratio = of_a.median_of_runs.zip(of_b.median_of_runs).map(|(a, b)| b / a);
         let interval =
             interval.zip(ratio).map(|(interval, ratio)| widen_to_include(interval, ratio));
         let verdict = verdict(interval, metric.lower_is_better, NO_DIFFERENCE_MARGIN);
-        rows.push(MetricRow { key: metric.key, a: of_a.value, b: of_b.value, interval, verdict });
+        rows.push(MetricRow { key: metric.key, old_value: of_a.median_of_runs, new_value: of_b.median_of_runs, ratio_confidence_interval: interval, verdict });
     }
     if !inconsistent_keys.is_empty() {
         let keys = inconsistent_keys.join(", ");
@@ -162,20 +162,20 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
                 side.name()
             ));
         }
-        for (name, _) in side.names.iter().zip(&side.runs).filter(|(_, run)| is_interrupted(run)) {
+        for (name, _) in side.file_names.iter().zip(&side.runs).filter(|(_, run)| is_interrupted(run)) {
             warnings.push(format!("{name} comes from an interrupted run, so it is partial"));
         }
-        warnings.extend(journal_warning(side));
+        warnings.extend(journal_usage_warning(side));
     }
-    warnings.extend(stored_warnings([a, b]));
+    warnings.extend(warnings_in_result_files([a, b]));
     let sample_kind = if runs_are_samples { "runs" } else { "rounds" };
-    if rows.iter().all(|row| row.interval.is_none()) {
+    if rows.iter().all(|row| row.ratio_confidence_interval.is_none()) {
         let more =
             if runs_are_samples { "pass more results" } else { "measure with more --rounds" };
         warnings
             .push(format!("too few {sample_kind} for intervals: {more}, or lower --confidence"));
     }
-    if rows.iter().any(|row| row.verdict == Verdict::Noisy) {
+    if rows.iter().any(|row| row.verdict == Verdict::TooNoisy) {
         warnings.push(format!(
             "some rows are too noisy to tell a change of {:.0} % from none: measure more or longer \
              {sample_kind} on an idle machine",
@@ -183,10 +183,10 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
         ));
     }
     Comparison {
-        a: a.name(),
-        b: b.name(),
+        old_results_name: a.name(),
+        new_results_name: b.name(),
         confidence,
-        sample_kind,
+        rounds_or_runs_label: sample_kind,
         rows,
         differences: environment::differences(&a.runs, &b.runs),
         warnings,
@@ -195,10 +195,10 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
 
 /// Returns the warnings that are stored in the results. Each appears once, prefixed with the names
 /// of the files that contain it.
-fn stored_warnings(sides: [&ResultSet; 2]) -> Vec<String> {
+fn warnings_in_result_files(sides: [&ResultSet; 2]) -> Vec<String> {
     let mut files: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (name, run) in sides.into_iter().flat_map(|side| side.names.iter().zip(&side.runs)) {
-        for warning in run_warnings(run) {
+    for (name, run) in sides.into_iter().flat_map(|side| side.file_names.iter().zip(&side.runs)) {
+        for warning in warnings_of_run(run) {
             files.entry(warning).or_default().insert(name);
         }
     }
@@ -214,10 +214,10 @@ fn is_within_margin((low, high): (f64, f64), margin: f64) -> bool {
 }
 
 fn verdict(interval: Option<(f64, f64)>, lower_is_better: bool, margin: f64) -> Verdict {
-    let Some((low, high)) = interval else { return Verdict::NotKnown };
+    let Some((low, high)) = interval else { return Verdict::TooFewSamples };
     match (low > 1.0, high < 1.0) {
         (false, false) if is_within_margin((low, high), margin) => Verdict::NoDifference,
-        (false, false) => Verdict::Noisy,
+        (false, false) => Verdict::TooNoisy,
         (is_more, _) if is_more != lower_is_better => Verdict::Better,
         _ => Verdict::Worse,
     }
@@ -225,7 +225,7 @@ fn verdict(interval: Option<(f64, f64)>, lower_is_better: bool, margin: f64) -> 
 
 /// Returns a warning if a side mixes runs with and without the journal, or if a run wrote too
 /// little to the journal to reach a steady state.
-fn journal_warning(side: &ResultSet) -> Option<String> {
+fn journal_usage_warning(side: &ResultSet) -> Option<String> {
     let journaled = side.runs.iter().filter(|run| run["settings"]["journal"] == true).count();
     if (1..side.runs.len()).contains(&journaled) {
         return Some(format!("{} mixes runs with and without --journal", side.name()));
@@ -262,26 +262,26 @@ fn baseline_change_warning(rows: &[MetricRow]) -> Option<String> {
 
 impl Comparison {
     /// Returns the comparison as JSON, including the results of the `--fail-if` conditions.
-    pub(crate) fn to_json(&self, gates: &[GateResult]) -> Value {
+    pub(crate) fn to_json(&self, gates: &[FailIfResult]) -> Value {
         let row = |row: &MetricRow| {
             json!({
                 "key": row.key,
-                "a": row.a,
-                "b": row.b,
+                "a": row.old_value,
+                "b": row.new_value,
                 "change_percent": row.change_percent(),
                 "interval_percent": row
-                    .interval
+                    .ratio_confidence_interval
                     .map(|(low, high)| [(low - 1.0) * 100.0, (high - 1.0) * 100.0]),
                 "verdict": row.verdict.json_label(),
-                "noisy": row.verdict == Verdict::Noisy,
+                "noisy": row.verdict == Verdict::TooNoisy,
             })
         };
         json!({
             "schema": SCHEMA_VERSION,
-            "a": self.a,
-            "b": self.b,
+            "a": self.old_results_name,
+            "b": self.new_results_name,
             "confidence": self.confidence,
-            "repeats": self.sample_kind,
+            "repeats": self.rounds_or_runs_label,
             "method": "Hodges-Lehmann, unpaired, interval of the Mann-Whitney test",
             "warnings": self.warnings,
             "differences": self.differences,

@@ -6,7 +6,7 @@ use corelog_io::sim::Rng;
 use super::*;
 
 /// Returns a result with these per-round append rates in MB/s and a raw I/O baseline of 2000.
-fn run_result(rounds: &[f64], p99: &[f64]) -> Value {
+fn synthetic_run_result(rounds: &[f64], p99: &[f64]) -> Value {
     let each: Vec<Value> = rounds
         .iter()
         .zip(p99)
@@ -35,7 +35,7 @@ fn run_result(rounds: &[f64], p99: &[f64]) -> Value {
 }
 
 fn single_run_set(name: &str, run: Value) -> ResultSet {
-    ResultSet { names: vec![name.to_owned()], runs: vec![run] }
+    ResultSet { file_names: vec![name.to_owned()], runs: vec![run] }
 }
 
 fn noisy_samples(rng: &mut Rng, count: usize, middle: f64, noise: f64) -> Vec<f64> {
@@ -52,8 +52,8 @@ fn a_real_difference_is_reported_as_better_or_worse() {
     let mut rng = Rng::new(1);
     for _ in 0..200 {
         let mut draw = |middle| noisy_samples(&mut rng, 9, middle, 0.03);
-        let a = run_result(&draw(1800.0), &draw(500.0));
-        let b = run_result(&draw(1620.0), &draw(400.0));
+        let a = synthetic_run_result(&draw(1800.0), &draw(500.0));
+        let b = synthetic_run_result(&draw(1620.0), &draw(400.0));
         let comparison = compare(&single_run_set("a", a), &single_run_set("b", b), 0.99);
         let throughput = find_row(&comparison, "append.mb_per_s");
         assert_eq!(throughput.verdict, Verdict::Worse, "{throughput:?}");
@@ -68,12 +68,12 @@ fn a_real_difference_is_reported_as_better_or_worse() {
 fn noise_is_rarely_reported_as_a_difference() {
     let mut rng = Rng::new(2);
     let (mut rows, mut false_positives, mut failed) = (0, 0, 0);
-    let gate: Gate = "append.mb_per_s<-5%".parse().unwrap();
+    let gate: FailIfCondition = "append.mb_per_s<-5%".parse().unwrap();
     for _ in 0..500 {
         // The rounds vary by 20 %, as on a shared disk.
         let mut draw = |middle| noisy_samples(&mut rng, 9, middle, 0.2);
-        let a = run_result(&draw(1800.0), &draw(500.0));
-        let b = run_result(&draw(1800.0), &draw(500.0));
+        let a = synthetic_run_result(&draw(1800.0), &draw(500.0));
+        let b = synthetic_run_result(&draw(1800.0), &draw(500.0));
         let comparison = compare(&single_run_set("a", a), &single_run_set("b", b), 0.99);
         for row in &comparison.rows {
             rows += 1;
@@ -89,18 +89,18 @@ fn noise_is_rarely_reported_as_a_difference() {
 }
 
 #[test]
-fn with_too_few_rounds_fail_if_uses_the_change_without_an_interval() {
-    let few = |middle: f64| run_result(&[middle, middle * 1.01, middle * 0.99], &[5.0, 5.1, 4.9]);
+fn fail_if_conditions_are_evaluated_even_with_too_few_rounds_for_a_confidence_interval() {
+    let few = |middle: f64| synthetic_run_result(&[middle, middle * 1.01, middle * 0.99], &[5.0, 5.1, 4.9]);
     let comparison =
         compare(&single_run_set("a", few(1000.0)), &single_run_set("b", few(900.0)), 0.99);
-    assert_eq!(find_row(&comparison, "append.mb_per_s").verdict, Verdict::NotKnown);
+    assert_eq!(find_row(&comparison, "append.mb_per_s").verdict, Verdict::TooFewSamples);
     assert!(comparison.warnings.iter().any(|warning| warning.contains("too few rounds")));
-    let evaluate = |text: &str| text.parse::<Gate>().unwrap().evaluate(&comparison).unwrap();
+    let evaluate = |text: &str| text.parse::<FailIfCondition>().unwrap().evaluate(&comparison).unwrap();
     assert!(evaluate("append.mb_per_s<-5%")[0].holds);
     assert!(!evaluate("append.mb_per_s<-15%")[0].holds);
     // A change that is exactly equal to the limit.
-    let a = comparison.rows[0].a.unwrap();
-    let change = comparison.rows[0].b.unwrap() - a;
+    let a = comparison.rows[0].old_value.unwrap();
+    let change = comparison.rows[0].new_value.unwrap() - a;
     for (sign, holds) in [("<", false), ("<=", true), (">", false), (">=", true)] {
         let text = format!("{}{sign}{change}", comparison.rows[0].key);
         assert_eq!(evaluate(&text)[0].holds, holds, "{text}");
@@ -108,7 +108,7 @@ fn with_too_few_rounds_fail_if_uses_the_change_without_an_interval() {
 }
 
 #[test]
-fn results_without_consistent_rounds_are_compared_by_value_only() {
+fn metrics_with_missing_or_inconsistent_round_samples_get_no_confidence_interval() {
     let bare = |mb_per_s: f64| json!({"schema": 1, "append": {"mb_per_s": mb_per_s}});
     let comparison =
         compare(&single_run_set("a", bare(1000.0)), &single_run_set("b", bare(800.0)), 0.99);
@@ -116,45 +116,45 @@ fn results_without_consistent_rounds_are_compared_by_value_only() {
     assert_eq!(comparison.rows[0].change_percent().unwrap().round(), -20.0);
 
     let rounds = [1000.0, 1010.0, 990.0, 1005.0, 995.0, 1001.0, 999.0, 1002.0, 998.0];
-    let a = run_result(&rounds, &rounds);
+    let a = synthetic_run_result(&rounds, &rounds);
     let mut b = a.clone();
     b["append"]["mb_per_s"] = json!(800.0);
     b["append"]["latency_us"]["p99"] = json!(2000.0);
     let comparison = compare(&single_run_set("a", a), &single_run_set("b", b), 0.99);
     for key in ["append.mb_per_s", "append.latency_us.p99"] {
-        assert_eq!(find_row(&comparison, key).interval, None, "{key}");
+        assert_eq!(find_row(&comparison, key).ratio_confidence_interval, None, "{key}");
         assert!(comparison.warnings[0].contains(key), "{:?}", comparison.warnings);
     }
     assert_eq!(find_row(&comparison, "append.latency_us.p50").verdict, Verdict::NoDifference);
-    let gate: Gate = "append.mb_per_s<-5%".parse().unwrap();
+    let gate: FailIfCondition = "append.mb_per_s<-5%".parse().unwrap();
     assert!(gate.evaluate(&comparison).unwrap()[0].holds);
 }
 
 #[test]
-fn with_enough_runs_per_side_whole_runs_are_the_samples() {
-    let run = |middle: f64| run_result(&[middle; 3], &[500.0; 3]);
+fn comparing_many_runs_uses_one_sample_per_run_instead_of_one_per_round() {
+    let run = |middle: f64| synthetic_run_result(&[middle; 3], &[500.0; 3]);
     let runs = |name: &str, middles: [f64; 5]| ResultSet {
-        names: vec![name.to_owned(); 5],
+        file_names: vec![name.to_owned(); 5],
         runs: middles.map(run).to_vec(),
     };
     let a = runs("a", [1000.0, 1010.0, 990.0, 1020.0, 980.0]);
     let b = runs("b", [1100.0, 1110.0, 1090.0, 1120.0, 1080.0]);
     let comparison = compare(&a, &b, 0.99);
-    assert_eq!(comparison.sample_kind, "runs");
+    assert_eq!(comparison.rounds_or_runs_label, "runs");
     assert_eq!(find_row(&comparison, "append.mb_per_s").verdict, Verdict::Better);
     // With too few runs, the rounds of all runs are pooled instead.
     let few = |side: &ResultSet| ResultSet {
-        names: side.names[..2].to_vec(),
+        file_names: side.file_names[..2].to_vec(),
         runs: side.runs[..2].to_vec(),
     };
-    assert_eq!(compare(&few(&a), &few(&b), 0.99).sample_kind, "rounds");
+    assert_eq!(compare(&few(&a), &few(&b), 0.99).rounds_or_runs_label, "rounds");
 }
 
 #[test]
 fn a_slower_disk_is_distinguished_from_a_slower_engine() {
     let rounds = [1000.0, 1010.0, 990.0, 1005.0, 995.0, 1001.0, 999.0, 1002.0, 998.0];
-    let a = run_result(&rounds, &rounds);
-    let mut b = run_result(&rounds.map(|one| one / 2.0), &rounds);
+    let a = synthetic_run_result(&rounds, &rounds);
+    let mut b = synthetic_run_result(&rounds.map(|one| one / 2.0), &rounds);
     for round in b["append"]["rounds"].as_array_mut().unwrap() {
         round["ceiling"] = json!(1000.0);
     }
@@ -170,7 +170,7 @@ fn a_slower_disk_is_distinguished_from_a_slower_engine() {
 
 #[test]
 fn environment_differences_are_reported_by_key() {
-    let a = run_result(&[1000.0; 3], &[5.0; 3]);
+    let a = synthetic_run_result(&[1000.0; 3], &[5.0; 3]);
     let mut b = a.clone();
     b["machine"]["kernel"] = json!("6.1\u{1b}[31m");
     b["machine"]["cgroup"]["cpus"] = json!(1.5);
@@ -201,12 +201,12 @@ fn valid_fail_if_conditions_are_evaluated_and_invalid_ones_are_rejected() {
         let rounds = |middle: f64| -> Vec<f64> {
             (0..9).map(|n| middle * (1.0 + f64::from(n) / 1000.0)).collect()
         };
-        let a = run_result(&rounds(1000.0), &rounds(100.0));
-        let b = run_result(&rounds(900.0), &rounds(120.0));
+        let a = synthetic_run_result(&rounds(1000.0), &rounds(100.0));
+        let b = synthetic_run_result(&rounds(900.0), &rounds(120.0));
         compare(&single_run_set("a", a), &single_run_set("b", b), 0.99)
     };
     let holds = |text: &str| {
-        let evaluated = text.parse::<Gate>().unwrap().evaluate(&comparison).unwrap();
+        let evaluated = text.parse::<FailIfCondition>().unwrap().evaluate(&comparison).unwrap();
         evaluated.iter().any(|evaluated| evaluated.holds)
     };
     assert!(holds("append.mb_per_s<-5%") && holds("append.mb_per_s <= -9.9 %"));
@@ -225,23 +225,23 @@ fn valid_fail_if_conditions_are_evaluated_and_invalid_ones_are_rejected() {
         ("append.mb_per_s<inf%", "not a number"),
         ("append.mb_per_s<<5%", "not a number"),
     ] {
-        let error = text.parse::<Gate>().unwrap_err();
+        let error = text.parse::<FailIfCondition>().unwrap_err();
         assert!(error.contains(word) && error.contains("use the form"), "{text}: {error}");
     }
     // A condition that cannot be evaluated is an error, not a pass.
     for (text, word) in
         [("append.mb<5%", "neither result has"), ("mb_per<5%", "available metrics: append")]
     {
-        let gate_error = text.parse::<Gate>().unwrap().evaluate(&comparison).unwrap_err();
+        let gate_error = text.parse::<FailIfCondition>().unwrap().evaluate(&comparison).unwrap_err();
         assert!(gate_error.to_string().contains(word), "{text}: {gate_error}");
     }
     let only_one = compare(
-        &single_run_set("a", run_result(&[1.0], &[1.0])),
+        &single_run_set("a", synthetic_run_result(&[1.0], &[1.0])),
         &single_run_set("b", json!({"schema": 1, "ratio": {}})),
         0.99,
     );
     let gate_error =
-        "append.mb_per_s<-5%".parse::<Gate>().unwrap().evaluate(&only_one).unwrap_err();
+        "append.mb_per_s<-5%".parse::<FailIfCondition>().unwrap().evaluate(&only_one).unwrap_err();
     assert!(gate_error.to_string().contains("second result has no"), "{gate_error}");
 }
 
@@ -250,10 +250,10 @@ fn the_text_and_json_comparisons_agree() {
     let rounds = |middle: f64| -> Vec<f64> {
         (0..9).map(|n| middle * (1.0 + f64::from(n) / 1000.0)).collect()
     };
-    let a = single_run_set("a.json", run_result(&rounds(1000.0), &rounds(100.0)));
-    let b = single_run_set("b.json", run_result(&rounds(900.0), &rounds(100.0)));
+    let a = single_run_set("a.json", synthetic_run_result(&rounds(1000.0), &rounds(100.0)));
+    let b = single_run_set("b.json", synthetic_run_result(&rounds(900.0), &rounds(100.0)));
     let comparison = compare(&a, &b, 0.99);
-    let gate: Gate = "append.mb_per_s<-5%".parse().unwrap();
+    let gate: FailIfCondition = "append.mb_per_s<-5%".parse().unwrap();
     let evaluated = gate.evaluate(&comparison).unwrap();
     let mut text = Vec::new();
     comparison.print(&evaluated, &mut text).unwrap();
@@ -268,7 +268,7 @@ fn the_text_and_json_comparisons_agree() {
 
 #[test]
 fn phases_with_invalid_names_are_ignored() {
-    let mut run = run_result(&[1000.0; 3], &[5.0; 3]);
+    let mut run = synthetic_run_result(&[1000.0; 3], &[5.0; 3]);
     run["phases"] = json!(["append", "\u{1b}[2J", "a.b", "", "tail"]);
     run["tail"] = json!({"mb_per_s": 3.0});
     run["\u{1b}[2J"] = json!({"mb_per_s": 3.0});

@@ -4,36 +4,36 @@ use std::io::{self, Write};
 
 use serde_json::Value;
 
-use super::metrics::share_key;
-use super::{Comparison, GateResult, MetricRow};
+use super::metrics::baseline_share_key;
+use super::{Comparison, FailIfResult, MetricRow};
 
 /// The maximum number of environment differences that are listed. The rest are only counted.
-const DIFFERENCES_SHOWN: usize = 12;
+const ENVIRONMENT_DIFFERENCES_SHOWN_MAX: usize = 12;
 
-const BURST_NOTE: &str =
+const UNSYNCED_RATES_NOTE: &str =
     "Only `with_sync` and `equal_syncs` include the final sync. Other append rates are bursts.";
 
 impl Comparison {
     /// Prints the warnings, the table, and the results of the `--fail-if` conditions.
-    pub(crate) fn print(&self, gates: &[GateResult], out: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn print(&self, gates: &[FailIfResult], out: &mut dyn Write) -> io::Result<()> {
         let percent = self.confidence * 100.0;
-        writeln!(out, "A  {}\nB  {}", self.a, self.b)?;
+        writeln!(out, "A  {}\nB  {}", self.old_results_name, self.new_results_name)?;
         writeln!(
             out,
             "Change from A to B with {percent} % confidence intervals, from the unpaired {} of \
              both (Hodges-Lehmann, Mann-Whitney).",
-            self.sample_kind
+            self.rounds_or_runs_label
         )?;
         for warning in &self.warnings {
             writeln!(out, "warning: {warning}")?;
         }
         if !self.differences.is_empty() {
             writeln!(out, "warning: the environments differ:")?;
-            for difference in self.differences.iter().take(DIFFERENCES_SHOWN) {
+            for difference in self.differences.iter().take(ENVIRONMENT_DIFFERENCES_SHOWN_MAX) {
                 let (a, b) = (display_value(&difference.a), display_value(&difference.b));
                 writeln!(out, "  {:<36} A {a}, B {b}", difference.key)?;
             }
-            let more = self.differences.len().saturating_sub(DIFFERENCES_SHOWN);
+            let more = self.differences.len().saturating_sub(ENVIRONMENT_DIFFERENCES_SHOWN_MAX);
             if more > 0 {
                 writeln!(out, "  and {more} more; use --json to list all")?;
             }
@@ -49,7 +49,7 @@ impl Comparison {
             print_row(out, row, width)?;
         }
         if shown().any(|row| row.key == "append.mb_per_s") {
-            writeln!(out, "{BURST_NOTE}")?;
+            writeln!(out, "{UNSYNCED_RATES_NOTE}")?;
         }
         if shown().any(|row| row.key.starts_with("ratio.")) {
             writeln!(out, "A `ratio` is the median of each round's engine / baseline.")?;
@@ -68,9 +68,9 @@ impl Comparison {
     /// Whether to print `row`. A phase's `ratio` row and its `share` row both compare the engine
     /// with the raw I/O baseline. If both exist, the `ratio` row is hidden, unless a `--fail-if`
     /// condition refers to it.
-    fn is_row_shown(&self, row: &MetricRow, gates: &[GateResult]) -> bool {
+    fn is_row_shown(&self, row: &MetricRow, gates: &[FailIfResult]) -> bool {
         let Some(phase) = row.key.strip_prefix("ratio.") else { return true };
-        let share = share_key(phase.trim_end_matches("_p50"));
+        let share = baseline_share_key(phase.trim_end_matches("_p50"));
         gates.iter().any(|gate| gate.key == row.key) || self.rows.iter().all(|row| row.key != share)
     }
 }
@@ -79,15 +79,15 @@ fn print_row(out: &mut dyn Write, row: &MetricRow, width: usize) -> io::Result<(
     let format_value =
         |value: Option<f64>| value.map_or("not run".to_owned(), |value| row.format(value));
     let change = row.change_percent().map_or(String::new(), |change| format!("{change:+.1} %"));
-    let interval = row.interval.map_or(String::new(), |(low, high)| {
+    let interval = row.ratio_confidence_interval.map_or(String::new(), |(low, high)| {
         format!("{:+.1} % to {:+.1} %", (low - 1.0) * 100.0, (high - 1.0) * 100.0)
     });
     writeln!(
         out,
         "{:<width$} {:>13} {:>13} {change:>10}   {interval:<20} {}",
         row.key,
-        format_value(row.a),
-        format_value(row.b),
+        format_value(row.old_value),
+        format_value(row.new_value),
         row.verdict.label()
     )
 }

@@ -15,19 +15,19 @@ use super::{BatchId, Content};
 pub struct Outbox<'a> {
     content: &'a Content,
     /// For each template, the batches that were handed out, oldest first.
-    issued_batches: Vec<VecDeque<Bytes>>,
+    issued_batches_by_template: Vec<VecDeque<Bytes>>,
 }
 
 impl<'a> Outbox<'a> {
     /// Creates an empty buffer pool.
     pub fn new(content: &'a Content) -> Outbox<'a> {
-        Outbox { content, issued_batches: vec![VecDeque::new(); content.templates.len()] }
+        Outbox { content, issued_batches_by_template: vec![VecDeque::new(); content.templates.len()] }
     }
 
     /// Allocates buffers for `in_flight` batches, so that their page faults are not timed.
-    pub(crate) fn prefault(&mut self, in_flight: usize) {
-        let each = in_flight.div_ceil(self.issued_batches.len());
-        for (sent, template) in self.issued_batches.iter_mut().zip(&self.content.templates) {
+    pub(crate) fn preallocate_buffers(&mut self, in_flight: usize) {
+        let each = in_flight.div_ceil(self.issued_batches_by_template.len());
+        for (sent, template) in self.issued_batches_by_template.iter_mut().zip(&self.content.templates) {
             sent.resize_with(each, || Bytes::copy_from_slice(template.bytes()));
         }
     }
@@ -35,7 +35,7 @@ impl<'a> Outbox<'a> {
     /// Returns batch `id`, ready to append.
     pub fn batch(&mut self, id: BatchId) -> Bytes {
         let template = self.content.template(id);
-        let sent = &mut self.issued_batches[self.content.template_index(id)];
+        let sent = &mut self.issued_batches_by_template[self.content.template_index(id)];
         let reused = sent.pop_front().map(Bytes::try_into_mut);
         let mut bytes = match reused {
             Some(Ok(bytes)) => bytes,

@@ -15,18 +15,18 @@ use corelog_format::{BatchHeader, BuildError, FRAME_HEADER_LEN};
 use corelog_io::sim::Rng;
 
 pub use self::batch_buffer_pool::Outbox;
-use self::template::Template;
+use self::template::BatchTemplate;
 
 /// The number of templates if all batches have the same size. A few are enough: batches start at
 /// varying positions within a disk block, so even batches from the same template give blocks with
 /// different bytes, and a misplaced block is detected.
-const FIXED_SIZE_TEMPLATES: usize = 4;
+const FIXED_SIZE_TEMPLATE_COUNT: usize = 4;
 
 /// The number of templates if sizes are random: enough for their mean size to be near the range's
 /// mean. Fewer are built if they exceed [`TEMPLATE_BYTES_LIMIT`].
-const RANDOM_SIZE_TEMPLATES: usize = 64;
+const RANDOM_SIZE_TEMPLATE_COUNT: usize = 64;
 
-/// The approximate limit on the total size of the templates. The first [`FIXED_SIZE_TEMPLATES`] are
+/// The approximate limit on the total size of the templates. The first [`FIXED_SIZE_TEMPLATE_COUNT`] are
 /// always built.
 const TEMPLATE_BYTES_LIMIT: usize = 64 << 20;
 
@@ -100,7 +100,7 @@ impl BatchId {
 /// The contents of all batches of a run, looked up by batch id.
 #[derive(Debug)]
 pub struct Content {
-    templates: Vec<Template>,
+    templates: Vec<BatchTemplate>,
 }
 
 impl Content {
@@ -112,14 +112,14 @@ impl Content {
 
     /// Creates content for batches of the given `sizes`.
     pub fn of(seed: u64, sizes: &Sizes) -> Result<Content, BuildError> {
-        let count = if sizes.is_fixed() { FIXED_SIZE_TEMPLATES } else { RANDOM_SIZE_TEMPLATES };
+        let count = if sizes.is_fixed() { FIXED_SIZE_TEMPLATE_COUNT } else { RANDOM_SIZE_TEMPLATE_COUNT };
         let mut templates = Vec::with_capacity(count);
         let mut bytes = 0;
         for number in 0..count as u64 {
-            if number >= FIXED_SIZE_TEMPLATES as u64 && bytes > TEMPLATE_BYTES_LIMIT {
+            if number >= FIXED_SIZE_TEMPLATE_COUNT as u64 && bytes > TEMPLATE_BYTES_LIMIT {
                 break;
             }
-            let template = Template::new(&mut Rng::new(seed ^ number << 56), sizes)?;
+            let template = BatchTemplate::new(&mut Rng::new(seed ^ number << 56), sizes)?;
             bytes += template.bytes().len();
             templates.push(template);
         }
@@ -197,10 +197,10 @@ impl Content {
         count: u32,
         stamped: &BatchHeader,
     ) -> BatchHeader {
-        self.template(id).stored_header(id, first, count, stamped)
+        self.template(id).expected_stored_header(id, first, count, stamped)
     }
 
-    fn template(&self, id: BatchId) -> &Template {
+    fn template(&self, id: BatchId) -> &BatchTemplate {
         &self.templates[self.template_index(id)]
     }
 
@@ -224,13 +224,13 @@ mod tests {
 
     use super::*;
 
-    fn id(sequence: u32) -> BatchId {
+    fn batch_id(sequence: u32) -> BatchId {
         BatchId { round: 3, producer: 7, partition: 70_000, sequence }
     }
 
     #[test]
     fn batch_ids_round_trip_through_message_ids() {
-        assert_eq!(BatchId::decode(id(9).encode()), Some(id(9)));
+        assert_eq!(BatchId::decode(batch_id(9).encode()), Some(batch_id(9)));
         assert_eq!(BatchId::decode(0x1_0000 << 64), None);
     }
 
@@ -239,7 +239,7 @@ mod tests {
         let zeros = |percent| {
             let sizes = Sizes { entropy_percent: percent, ..Sizes::fixed(3, 1000) };
             let content = Content::of(1, &sizes).unwrap();
-            let batch = Outbox::new(&content).batch(id(0));
+            let batch = Outbox::new(&content).batch(batch_id(0));
             batch.iter().filter(|byte| **byte == 0).count()
         };
         // Subtract the zeros in the headers and those that occur by chance (one random byte in
@@ -256,8 +256,8 @@ mod tests {
             let mut outbox = Outbox::new(&content);
             let mut seen = std::collections::HashSet::new();
             for sequence in 0..20 {
-                let batch = outbox.batch(id(sequence));
-                assert_eq!(batch.len(), content.batch_len(id(sequence)));
+                let batch = outbox.batch(batch_id(sequence));
+                assert_eq!(batch.len(), content.batch_len(batch_id(sequence)));
                 assert_eq!(admit(&batch).unwrap().message_count(), messages);
                 assert!(seen.insert(batch.to_vec()), "batch {sequence} repeats an earlier one");
             }
@@ -265,14 +265,14 @@ mod tests {
     }
 
     #[test]
-    fn the_outbox_does_not_overwrite_a_batch_that_is_still_in_use() {
+    fn generating_a_batch_does_not_overwrite_a_buffer_that_is_still_in_use() {
         let content = Content::new(5, 2, 30).unwrap();
         let mut outbox = Outbox::new(&content);
-        let held: Vec<Bytes> = (0..10).map(|sequence| outbox.batch(id(sequence))).collect();
+        let held: Vec<Bytes> = (0..10).map(|sequence| outbox.batch(batch_id(sequence))).collect();
         for (sequence, batch) in held.iter().enumerate() {
             let verified = UnverifiedBatch::new(batch).unwrap().verify().unwrap();
             let first = verified.frames().next().unwrap();
-            assert_eq!(BatchId::decode(first.id()), Some(id(sequence as u32)));
+            assert_eq!(BatchId::decode(first.id()), Some(batch_id(sequence as u32)));
         }
     }
 
@@ -282,16 +282,16 @@ mod tests {
         let mut outbox = Outbox::new(&content);
         let mut addresses = std::collections::HashSet::new();
         for sequence in 0..100 {
-            addresses.insert(outbox.batch(id(sequence)).as_ptr() as usize);
+            addresses.insert(outbox.batch(batch_id(sequence)).as_ptr() as usize);
         }
-        assert_eq!(addresses.len(), FIXED_SIZE_TEMPLATES);
+        assert_eq!(addresses.len(), FIXED_SIZE_TEMPLATE_COUNT);
     }
 
     #[test]
     fn content_is_repeatable_for_a_seed_and_differs_between_seeds() {
         let bytes = |seed| {
             let content = Content::new(seed, 2, 100).unwrap();
-            Outbox::new(&content).batch(id(0)).to_vec()
+            Outbox::new(&content).batch(batch_id(0)).to_vec()
         };
         assert_eq!(bytes(1), bytes(1));
         assert_ne!(bytes(1), bytes(2));
@@ -304,10 +304,10 @@ mod tests {
         let mut outbox = Outbox::new(&content);
         let (mut counts, mut payloads) = (Vec::new(), Vec::new());
         for sequence in 0..200 {
-            let batch = outbox.batch(id(sequence));
-            assert_eq!(batch.len(), content.batch_len(id(sequence)));
+            let batch = outbox.batch(batch_id(sequence));
+            assert_eq!(batch.len(), content.batch_len(batch_id(sequence)));
             assert!(batch.len() <= content.batch_len_max());
-            assert_eq!(admit(&batch).unwrap().message_count(), content.message_count(id(sequence)));
+            assert_eq!(admit(&batch).unwrap().message_count(), content.message_count(batch_id(sequence)));
             let batch = UnverifiedBatch::new(&batch).unwrap().verify().unwrap();
             counts.push(batch.header().message_count as usize);
             for frame in batch.frames() {
@@ -327,8 +327,8 @@ mod tests {
         let content = Content::of(5, &Sizes { messages: 1..20, ..Sizes::fixed(1, 1) }).unwrap();
         for batches in [0, 1, 63, 64, 65, 1000] {
             let one_by_one: u64 =
-                (0..batches).map(|sequence| u64::from(content.message_count(id(sequence)))).sum();
-            assert_eq!(content.messages_of(id(0), batches), one_by_one);
+                (0..batches).map(|sequence| u64::from(content.message_count(batch_id(sequence)))).sum();
+            assert_eq!(content.messages_of(batch_id(0), batches), one_by_one);
         }
     }
 }

@@ -18,7 +18,7 @@ const ORIGIN_TIMESTAMP_US: u64 = 1_750_000_000_000_000;
 
 /// A prebuilt batch from which a producer's batches are derived.
 #[derive(Debug)]
-pub(super) struct Template {
+pub(super) struct BatchTemplate {
     bytes: Vec<u8>,
     header: BatchHeader,
     /// The concatenated checksums of the frames, eight bytes each.
@@ -27,10 +27,10 @@ pub(super) struct Template {
     frame_ends: Vec<usize>,
 }
 
-impl Template {
+impl BatchTemplate {
     /// Builds a batch with random sizes within `sizes`. Each payload is random bytes followed by
     /// zeros.
-    pub(super) fn new(rng: &mut Rng, sizes: &Sizes) -> Result<Template, BuildError> {
+    pub(super) fn new(rng: &mut Rng, sizes: &Sizes) -> Result<BatchTemplate, BuildError> {
         let count =
             random_in_range(rng, u64::from(sizes.messages.start), u64::from(sizes.messages.end));
         let mut builder = BatchBuilder::new();
@@ -62,7 +62,7 @@ impl Template {
             at += frame.bytes().len();
             frame_ends.push(at);
         }
-        Ok(Template { bytes, header, frame_checksums, frame_ends })
+        Ok(BatchTemplate { bytes, header, frame_checksums, frame_ends })
     }
 
     /// Returns the whole encoded batch.
@@ -104,7 +104,7 @@ impl Template {
 
     /// Returns the expected stored header for frames `first..first + count` of batch `id`. The
     /// fields that storage assigns are taken from `stamped`.
-    pub(super) fn stored_header(
+    pub(super) fn expected_stored_header(
         &self,
         id: BatchId,
         first: u32,
@@ -139,8 +139,8 @@ pub(super) fn write_batch_id(frame: &mut [u8], id: BatchId) {
 
 /// Computes the batch checksum over six header fields and the frames' checksums (see
 /// `docs/format.md`).
-fn batch_checksum(header: &BatchHeader, sums: &[u8]) -> u64 {
-    let mut summed = Vec::with_capacity(CHECKSUMMED_HEADER_LEN + sums.len());
+fn batch_checksum(header: &BatchHeader, frame_checksums: &[u8]) -> u64 {
+    let mut summed = Vec::with_capacity(CHECKSUMMED_HEADER_LEN + frame_checksums.len());
     for number in [
         header.partition_id,
         header.base_offset,
@@ -151,6 +151,6 @@ fn batch_checksum(header: &BatchHeader, sums: &[u8]) -> u64 {
         summed.extend_from_slice(&number.to_le_bytes());
     }
     summed.extend_from_slice(&header.message_count.to_le_bytes());
-    summed.extend_from_slice(sums);
+    summed.extend_from_slice(frame_checksums);
     checksum::xxh3(&summed)
 }

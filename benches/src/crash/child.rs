@@ -12,12 +12,12 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use crate::content::{BatchId, Content, Sizes};
 use crate::engine_adapter::engine::CorelogOpener;
 use crate::engine_adapter::{
-    Ack, EngineOpener, EngineRequirements, JournalOptions, LogOptions, Topic,
+    Ack, EngineOpener, EngineRequirements, JournalOptions, LogOptions, BenchmarkTopic,
 };
 use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
 use crate::phases::RoundContext;
-use crate::phases::plan::{Plan, SentCounts};
+use crate::phases::plan::{AppendPlan, SentBatchCounts};
 use crate::phases::produce::{self, ProducerLoad, StartBarrier};
 use crate::run_error::RunError;
 
@@ -91,7 +91,7 @@ impl ChildArgs {
         words
     }
 
-    fn sizes(&self) -> Sizes {
+    fn batch_sizes(&self) -> Sizes {
         let messages: Range<u32> = self.messages_from..self.messages_to;
         let payload = self.payload_from..self.payload_to;
         Sizes { messages, payload, headers: self.headers, entropy_percent: self.entropy_percent }
@@ -103,28 +103,28 @@ impl ChildArgs {
 pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
     // Die with the parent, so that no orphan is left running.
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
-    let content = Content::of(args.seed, &args.sizes())?;
-    let sent = read_sent(args, &mut io::stdin().lock()).map_err(read_counts_error)?;
+    let content = Content::of(args.seed, &args.batch_sizes())?;
+    let sent = read_sent_counts(args, &mut io::stdin().lock()).map_err(sent_counts_read_error)?;
     let in_flight = usize::from(args.producers) * usize::from(args.in_flight);
     let requirements = EngineRequirements {
         runtime: args.runtime,
         shards: args.shards,
         partitions: args.partitions,
-        durable_partitions: 1,
+        durable_topic_partitions: 1,
         ack: args.ack,
         // The topics already exist, so these options have no effect.
         log: LogOptions::default(),
-        journal: args.journal.then_some(JournalOptions { bytes: args.journal_bytes }),
+        journal: args.journal.then_some(JournalOptions { capacity_bytes: args.journal_bytes }),
         appends_in_flight: in_flight,
         bytes_in_flight: in_flight.saturating_mul(content.batch_len_max()),
-        poll_bytes: 1 << 20,
-        after_kill: false,
+        poll_bytes_max: 1 << 20,
+        allows_crash_recovery: false,
     };
     let interrupt = Interrupt::default();
     let engine = CorelogOpener
         .open(&args.data, requirements, &interrupt)
         .map_err(|source| RunError::open_failed(&args.data, source))?;
-    let plan = Plan::shuffled(args.producers, args.partitions, args.batches, args.seed);
+    let plan = AppendPlan::shuffled(args.producers, args.partitions, args.batches, args.seed);
     let report_ack = |id: BatchId| {
         let mut record = [0; ACK_RECORD_LEN];
         record[..2].copy_from_slice(&id.producer.to_le_bytes());
@@ -135,56 +135,56 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
         let _ = out.write_all(&record).and_then(|()| out.flush());
     };
     let load = ProducerLoad {
-        topic: Topic::Written,
+        topic: BenchmarkTopic::Written,
         first_partition: 0,
         plan: &plan,
-        in_flight: usize::from(args.in_flight),
+        in_flight_max_per_producer: usize::from(args.in_flight),
         schedule: None,
         duration: None,
         warm_up: Duration::ZERO,
-        on_begin: None,
+        on_measurement_start: None,
         on_ack: Some(&report_ack),
     };
     let live = LiveCounters::default();
     let context = RoundContext {
         content: &content,
         round: args.round,
-        poll_bytes: 1,
+        poll_bytes_max: 1,
         interrupt: &interrupt,
-        live: &live,
+        live_counters: &live,
     };
-    produce::run(&engine, context, load, &StartBarrier::new(&load), None, &mut sent.clone())?;
+    produce::run_producers(&engine, context, load, &StartBarrier::new(&load), None, &mut sent.clone())?;
     loop {
         thread::park();
     }
 }
 
-fn read_counts_error(source: io::Error) -> RunError {
+fn sent_counts_read_error(source: io::Error) -> RunError {
     let doing = "reading the counts of earlier batches".to_owned();
-    RunError::Engine { doing, source: source.into() }
+    RunError::Engine { operation: doing, source: source.into() }
 }
 
 /// Reads the counts of the batches that are already stored, by partition and producer.
-fn read_sent(args: &ChildArgs, from: &mut impl Read) -> io::Result<SentCounts> {
-    let mut sent = SentCounts::empty(args.producers, args.partitions);
+fn read_sent_counts(args: &ChildArgs, from: &mut impl Read) -> io::Result<SentBatchCounts> {
+    let mut sent = SentBatchCounts::empty(args.producers, args.partitions);
     for partition in 0..args.partitions {
         for producer in 0..args.producers {
             let mut batches = [0; 4];
             from.read_exact(&mut batches)?;
-            sent.raise_to(producer, partition, u32::from_le_bytes(batches));
+            sent.raise_count_to(producer, partition, u32::from_le_bytes(batches));
         }
     }
     Ok(sent)
 }
 
-/// Writes the batch counts in the format that `read_sent` reads.
-pub(super) fn write_sent(
-    sent: &SentCounts,
+/// Writes the batch counts in the format that `read_sent_counts` reads.
+pub(super) fn write_sent_counts(
+    sent: &SentBatchCounts,
     partitions: u32,
     to: &mut impl Write,
 ) -> io::Result<()> {
     for partition in 0..partitions {
-        for batches in sent.batches(partition) {
+        for batches in sent.counts_by_producer(partition) {
             to.write_all(&batches.to_le_bytes())?;
         }
     }
@@ -198,12 +198,12 @@ mod tests {
     use super::*;
 
     #[derive(Debug, Parser)]
-    struct Line {
+    struct TestCommandLine {
         #[command(flatten)]
         args: ChildArgs,
     }
 
-    fn args() -> ChildArgs {
+    fn sample_child_args() -> ChildArgs {
         ChildArgs {
             data: "/x y/z".into(),
             seed: u64::MAX,
@@ -228,18 +228,18 @@ mod tests {
 
     #[test]
     fn child_arguments_round_trip_through_the_command_line() {
-        let words = std::iter::once("child".to_owned()).chain(args().to_command_line());
-        assert_eq!(Line::try_parse_from(words).unwrap().args, args());
+        let words = std::iter::once("child".to_owned()).chain(sample_child_args().to_command_line());
+        assert_eq!(TestCommandLine::try_parse_from(words).unwrap().args, sample_child_args());
     }
 
     #[test]
     fn batch_counts_round_trip_and_truncated_input_is_rejected() {
-        let mut sent = SentCounts::empty(5, 4);
-        sent.raise_to(4, 0, 70_000);
-        sent.raise_to(0, 3, 1);
+        let mut sent = SentBatchCounts::empty(5, 4);
+        sent.raise_count_to(4, 0, 70_000);
+        sent.raise_count_to(0, 3, 1);
         let mut bytes = Vec::new();
-        write_sent(&sent, 4, &mut bytes).unwrap();
-        assert_eq!(read_sent(&args(), &mut bytes.as_slice()).unwrap(), sent);
-        assert!(read_sent(&args(), &mut &bytes[1..]).is_err());
+        write_sent_counts(&sent, 4, &mut bytes).unwrap();
+        assert_eq!(read_sent_counts(&sample_child_args(), &mut bytes.as_slice()).unwrap(), sent);
+        assert!(read_sent_counts(&sample_child_args(), &mut &bytes[1..]).is_err());
     }
 }

@@ -24,19 +24,19 @@ use crate::interrupt::Interrupt;
 use crate::latency::Latency;
 use crate::live_throughput::LiveCounters;
 use crate::phases::RoundContext;
-use crate::phases::plan::SentCounts;
+use crate::phases::plan::SentBatchCounts;
 use crate::place::Place;
 use crate::run::kept_rounds::KeptRoundRecord;
 use crate::run::{RunEndReason, Settings};
 use crate::run_error::RunError;
 
-pub(crate) use self::verification::check;
+pub(crate) use self::verification::verify_recovered_data;
 pub(crate) use self::child::{ChildArgs, append_until_killed};
 pub(crate) use self::writer_process::{KilledProcess, WriterProcess};
 
 /// The totals of a crash test.
 #[derive(Debug)]
-pub(crate) struct CrashOutcome {
+pub(crate) struct CrashTestResults {
     /// The number of processes that were killed and whose data was verified.
     pub(crate) killed_processes: u32,
     /// The number of acknowledged batches, over all processes.
@@ -46,8 +46,8 @@ pub(crate) struct CrashOutcome {
     /// The number of batches that were copied from journals to segments after the kills.
     pub(crate) replayed_batches: u64,
     /// The total number of messages, and of bytes, that were read back and verified.
-    pub(crate) messages: u64,
-    pub(crate) bytes: u64,
+    pub(crate) verified_messages: u64,
+    pub(crate) verified_bytes: u64,
     /// The time taken to open the engine after each kill.
     pub(crate) recovery_latency: Latency,
     pub(crate) end_reason: RunEndReason,
@@ -56,48 +56,48 @@ pub(crate) struct CrashOutcome {
 /// Starts and kills `processes` processes that append up to `batches` batches each, and verifies
 /// the data after each kill. Calls `on_process` with the zero-based number of each process as it
 /// starts.
-pub(crate) fn run(
+pub(crate) fn run_kill_and_verify_cycles(
     settings: &Settings,
     processes: u32,
     batches: u64,
     work_dir: &Place,
     interrupt: &Interrupt,
     on_process: &mut dyn FnMut(u32),
-) -> Result<CrashOutcome, RunError> {
-    let content = Content::of(settings.seed, &settings.sizes)?;
+) -> Result<CrashTestResults, RunError> {
+    let content = Content::of(settings.seed, &settings.batch_sizes)?;
     let data =
         batches.saturating_mul(content.batch_len_mean()).saturating_mul(u64::from(processes));
     let flags_to_lower = Some("--lives, --batches");
-    work_dir.need_space(data.saturating_add(settings.fixed_space(1)), flags_to_lower)?;
+    work_dir.need_space(data.saturating_add(settings.fixed_overhead_bytes(1)), flags_to_lower)?;
     let dir = work_dir.round_dir(0);
-    let requirements = settings.engine_requirements(&content, usize::from(settings.in_flight));
-    let mut outcome = CrashOutcome {
+    let requirements = settings.engine_requirements(&content, usize::from(settings.in_flight_per_producer));
+    let mut outcome = CrashTestResults {
         killed_processes: 0,
         acked_batches: 0,
         unacked_surviving_batches: 0,
         replayed_batches: 0,
-        messages: 0,
-        bytes: 0,
+        verified_messages: 0,
+        verified_bytes: 0,
         recovery_latency: Latency::default(),
         end_reason: RunEndReason::Complete,
     };
     // Open the engine once to create the topics, which the child expects to exist.
     match open_engine(&dir, requirements.clone(), interrupt) {
         Err(error) if error.is_interrupt() => {
-            return Ok(CrashOutcome { end_reason: RunEndReason::Interrupted, ..outcome });
+            return Ok(CrashTestResults { end_reason: RunEndReason::Interrupted, ..outcome });
         }
         engine => engine?.close().map_err(close_error)?,
     }
     let mut rng = Rng::new(settings.seed);
-    let mut sent = SentCounts::empty(settings.producers, settings.partitions);
+    let mut sent = SentBatchCounts::empty(settings.producers, settings.partitions);
     let (poll_bytes, unwatched) = (settings.poll_bytes, LiveCounters::default());
     let context =
-        RoundContext { content: &content, round: 0, poll_bytes, interrupt, live: &unwatched };
+        RoundContext { content: &content, round: 0, poll_bytes_max: poll_bytes, interrupt, live_counters: &unwatched };
     for process_number in 0..processes {
         on_process(process_number);
         let after = random_in_range(&mut rng, 1, batches.max(1) + 1);
         let writer =
-            WriterProcess { settings, data_dir: &dir, round: 0, batches, kill_after_acks: after };
+            WriterProcess { settings, data_dir: &dir, round: 0, batches_to_send: batches, kill_after_acks: after };
         match kill_and_verify(&writer, &requirements, context, &sent, &mut outcome) {
             // Keep the results verified before the interrupt.
             Err(error) if error.is_interrupt() => {
@@ -110,7 +110,7 @@ pub(crate) fn run(
     // Save the batch counts for a later `corelog-bench verify` only after a complete test. After an
     // interruption, the files hold batches that `sent` does not count.
     if work_dir.keeps() && outcome.end_reason == RunEndReason::Complete {
-        let (seed, sizes) = (settings.seed, settings.sizes.clone());
+        let (seed, sizes) = (settings.seed, settings.batch_sizes.clone());
         KeptRoundRecord { round: 0, seed, sizes, has_retention: false, sent }.save(work_dir)?;
     }
     Ok(outcome)
@@ -122,15 +122,15 @@ fn kill_and_verify(
     writer: &WriterProcess<'_>,
     requirements: &EngineRequirements,
     context: RoundContext<'_>,
-    sent: &SentCounts,
-    outcome: &mut CrashOutcome,
-) -> Result<SentCounts, RunError> {
-    let KilledProcess { acked } = writer.run_and_kill(sent, context.interrupt)?;
+    sent: &SentBatchCounts,
+    outcome: &mut CrashTestResults,
+) -> Result<SentBatchCounts, RunError> {
+    let KilledProcess { acked_batches: acked } = writer.run_and_kill(sent, context.interrupt)?;
     let start = Instant::now();
-    let requirements = EngineRequirements { after_kill: true, ..requirements.clone() };
+    let requirements = EngineRequirements { allows_crash_recovery: true, ..requirements.clone() };
     let engine = open_engine(writer.data_dir, requirements, context.interrupt)?;
     let recovery_time = start.elapsed();
-    let recovered = check(&engine, context, &acked, writer.settings.partitions)?;
+    let recovered = verify_recovered_data(&engine, context, &acked, writer.settings.partitions)?;
     let replayed = engine.replayed_batches();
     engine.close().map_err(close_error)?;
     outcome.killed_processes += 1;
@@ -138,8 +138,8 @@ fn kill_and_verify(
     outcome.recovery_latency.record(recovery_time);
     outcome.acked_batches += acked.total() - sent.total();
     outcome.unacked_surviving_batches += recovered.batch_counts.total() - acked.total();
-    outcome.messages += recovered.messages;
-    outcome.bytes += recovered.bytes;
+    outcome.verified_messages += recovered.messages;
+    outcome.verified_bytes += recovered.bytes;
     Ok(recovered.batch_counts)
 }
 
@@ -154,5 +154,5 @@ fn open_engine(
 }
 
 fn close_error(source: crate::engine_adapter::EngineError) -> RunError {
-    RunError::Engine { doing: "closing the engine".to_owned(), source }
+    RunError::Engine { operation: "closing the engine".to_owned(), source }
 }

@@ -4,13 +4,13 @@ use std::io::{self, Write};
 
 use serde_json::{Value, json};
 
-use super::CrashOutcome;
-use crate::report::{SCHEMA_VERSION, end_reason_name, percentiles, program_json};
+use super::CrashTestResults;
+use crate::report::{SCHEMA_VERSION, end_reason_name, percentiles_json, build_info_json};
 use crate::run::{RunEndReason, Settings};
 use crate::size;
 use crate::units::format_time;
 
-impl CrashOutcome {
+impl CrashTestResults {
     pub(crate) fn print(&self, settings: &Settings, out: &mut dyn Write) -> io::Result<()> {
         writeln!(
             out,
@@ -28,8 +28,8 @@ impl CrashOutcome {
         writeln!(
             out,
             "{} messages ({}) read back and verified; startup p50 {}, max {}",
-            self.messages,
-            size::format_bytes(self.bytes),
+            self.verified_messages,
+            size::format_bytes(self.verified_bytes),
             format_time(self.recovery_latency.percentile_us(50.0)),
             format_time(self.recovery_latency.max_us()),
         )
@@ -38,7 +38,7 @@ impl CrashOutcome {
     pub(crate) fn to_json(&self, settings: &Settings) -> Value {
         json!({
             "schema": SCHEMA_VERSION,
-            "program": program_json(),
+            "program": build_info_json(),
             "ended": end_reason_name(self.end_reason),
             "killed": self.killed_processes,
             "answered_batches": self.acked_batches,
@@ -46,11 +46,11 @@ impl CrashOutcome {
             "unanswered_batches_found": self.unacked_surviving_batches,
             "missing_batches": 0,
             "journal": settings.journal.is_some(),
-            "journal_bytes": settings.journal.and_then(|journal| journal.bytes),
+            "journal_bytes": settings.journal.and_then(|journal| journal.capacity_bytes),
             "replayed_batches": self.replayed_batches,
-            "checked_messages": self.messages,
-            "checked_bytes": self.bytes,
-            "opening_us": percentiles(&self.recovery_latency),
+            "checked_messages": self.verified_messages,
+            "checked_bytes": self.verified_bytes,
+            "opening_us": percentiles_json(&self.recovery_latency),
         })
     }
 }

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::child::{ACK_RECORD_LEN, ChildArgs, write_sent};
-use crate::args::APPEND_UNTIL_KILLED;
+use super::child::{ACK_RECORD_LEN, ChildArgs, write_sent_counts};
+use crate::args::APPEND_UNTIL_KILLED_SUBCOMMAND;
 use crate::interrupt::{Interrupt, Interrupted};
-use crate::phases::plan::SentCounts;
+use crate::phases::plan::SentBatchCounts;
 use crate::run::Settings;
 use crate::run_error::RunError;
 
@@ -27,7 +27,7 @@ pub(crate) struct WriterProcess<'a> {
     pub(crate) data_dir: &'a Path,
     pub(crate) round: u32,
     /// The number of batches that the process sends unless it is killed first.
-    pub(crate) batches: u64,
+    pub(crate) batches_to_send: u64,
     /// The process is killed after this many acknowledgements.
     pub(crate) kill_after_acks: u64,
 }
@@ -36,22 +36,22 @@ pub(crate) struct WriterProcess<'a> {
 #[derive(Debug)]
 pub(crate) struct KilledProcess {
     /// The counts of previously stored batches plus the batches acknowledged to this process.
-    pub(crate) acked: SentCounts,
+    pub(crate) acked_batches: SentBatchCounts,
 }
 
 impl WriterProcess<'_> {
     /// Starts the process, which continues after the batches in `sent`, and kills it.
     pub(crate) fn run_and_kill(
         &self,
-        sent: &SentCounts,
+        sent: &SentBatchCounts,
         interrupt: &Interrupt,
     ) -> Result<KilledProcess, RunError> {
         let failed = |source: io::Error| RunError::Engine {
-            doing: "running the writer process".to_owned(),
+            operation: "running the writer process".to_owned(),
             source: source.into(),
         };
         let mut child = Command::new(env::current_exe().map_err(failed)?)
-            .arg(APPEND_UNTIL_KILLED)
+            .arg(APPEND_UNTIL_KILLED_SUBCOMMAND)
             .args(self.args().to_command_line())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -62,7 +62,7 @@ impl WriterProcess<'_> {
             .map_err(failed)?;
         let mut stdin = child.stdin.take().expect("piped");
         let mut stdout = child.stdout.take().expect("piped");
-        let counts_written = write_sent(sent, self.settings.partitions, &mut stdin);
+        let counts_written = write_sent_counts(sent, self.settings.partitions, &mut stdin);
         let ack_count = AtomicU64::new(0);
         let (exit, acked) = thread::scope(|scope| {
             let listener = scope.spawn(|| read_acks(&mut stdout, sent.clone(), &ack_count));
@@ -74,7 +74,7 @@ impl WriterProcess<'_> {
             (exit, listener.join().expect("the listener panicked"))
         });
         match exit.map_err(failed)? {
-            ChildExit::Killed => Ok(KilledProcess { acked: acked.map_err(failed)? }),
+            ChildExit::Killed => Ok(KilledProcess { acked_batches: acked.map_err(failed)? }),
             ChildExit::Interrupted => Err(Interrupted.into()),
             ChildExit::ExitedEarly(status) => {
                 Err(failed(io::Error::other(format!("it exited before it was killed: {status}"))))
@@ -104,14 +104,14 @@ impl WriterProcess<'_> {
     }
 
     fn args(&self) -> ChildArgs {
-        let Settings { runtime, shards, partitions, producers, in_flight, ack, seed, .. } =
+        let Settings { runtime, shards, partitions, producers, in_flight_per_producer: in_flight, ack, seed, .. } =
             *self.settings;
-        let sizes = &self.settings.sizes;
+        let sizes = &self.settings.batch_sizes;
         ChildArgs {
             data: self.data_dir.to_owned(),
             seed,
             round: self.round,
-            batches: self.batches,
+            batches: self.batches_to_send,
             shards,
             partitions,
             producers,
@@ -125,7 +125,7 @@ impl WriterProcess<'_> {
             ack,
             runtime,
             journal: self.settings.journal.is_some(),
-            journal_bytes: self.settings.journal.and_then(|journal| journal.bytes),
+            journal_bytes: self.settings.journal.and_then(|journal| journal.capacity_bytes),
         }
     }
 }
@@ -140,9 +140,9 @@ enum ChildExit {
 /// Reads acknowledgements until the pipe is closed. The kill may have truncated the last one.
 fn read_acks(
     from: &mut impl Read,
-    mut acked: SentCounts,
+    mut acked: SentBatchCounts,
     ack_count: &AtomicU64,
-) -> io::Result<SentCounts> {
+) -> io::Result<SentBatchCounts> {
     let mut ack = [0; ACK_RECORD_LEN];
     loop {
         match from.read_exact(&mut ack) {
@@ -156,7 +156,7 @@ fn read_acks(
         let sequence = u32::from_le_bytes([e, f, g, h]);
         // The log preserves order, so this acknowledgement covers all the producer's earlier
         // batches in the partition.
-        acked.raise_to(producer, partition, sequence + 1);
+        acked.raise_count_to(producer, partition, sequence + 1);
         ack_count.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -176,8 +176,8 @@ mod tests {
         let bytes = [ack(1, 2, 5), ack(1, 2, 4), ack(0, 0, 0), ack(0, 0, 1)].concat();
         let ack_count = AtomicU64::new(0);
         let acked =
-            read_acks(&mut &bytes[..bytes.len() - 1], SentCounts::empty(2, 3), &ack_count).unwrap();
-        assert_eq!((acked.batches(2), acked.batches(0)), (&[0, 6][..], &[1, 0][..]));
+            read_acks(&mut &bytes[..bytes.len() - 1], SentBatchCounts::empty(2, 3), &ack_count).unwrap();
+        assert_eq!((acked.counts_by_producer(2), acked.counts_by_producer(0)), (&[0, 6][..], &[1, 0][..]));
         assert_eq!(ack_count.into_inner(), 3);
     }
 }

@@ -1,34 +1,34 @@
 //! The checks: they evaluate the collected facts and give advice.
 
 use super::disk_probe::RawIoResult;
-use super::{Check, CheckStatus, Observations};
+use super::{CheckResult, CheckStatus, SystemFacts};
 use crate::machine::{Limit, Load, Machine};
 use crate::size::{format_block_size, format_bytes};
 use crate::units::format_time;
 
 /// The locked-memory limit below which the glommio runtime does not start. The ring runtime starts
 /// regardless.
-const MEMLOCK_MIN: u64 = 512 * 1024;
+const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 /// A locked-memory limit that is also enough to register the buffers of the raw I/O baseline.
-const MEMLOCK_RECOMMENDED: u64 = 8 << 20;
+const MEMLOCK_BYTES_RECOMMENDED: u64 = 8 << 20;
 /// An open-file limit at which thousands of partitions still work at full speed.
 const OPEN_FILES_RECOMMENDED: u64 = 4096;
 /// Enough free space for the catalog, and for the largest amount that one partition preallocates at
 /// a time.
-const SPACE_MIN: u64 = 64 << 20;
+const FREE_DISK_BYTES_MIN: u64 = 64 << 20;
 /// Free space for two segments of the default size, so that retention can delete one.
-const SPACE_RECOMMENDED: u64 = 2 << 30;
+const FREE_DISK_BYTES_RECOMMENDED: u64 = 2 << 30;
 /// The disk usage in percent above which SSDs and file systems slow down.
-const USED_PERCENT_WARNING: f64 = 90.0;
+const DISK_USAGE_WARNING_PERCENT: f64 = 90.0;
 /// Below this much memory, an engine with default settings is short of buffers.
 const MEMORY_RECOMMENDED: u64 = 1 << 30;
 /// A synced write that is faster than this many microseconds cannot have reached a real device.
-const SYNC_SUSPICIOUS_US: f64 = 8.0;
+const PLAUSIBLE_SYNC_LATENCY_MIN_US: f64 = 8.0;
 /// The largest O_DIRECT alignment that the engine's blocks satisfy.
 const BLOCK_BYTES: u64 = 4096;
 
 /// Runs all checks, and returns the results in display order.
-pub(super) fn checks(facts: &Observations) -> Vec<Check> {
+pub(super) fn run_checks(facts: &SystemFacts) -> Vec<CheckResult> {
     let machine = &facts.machine;
     let mut checks = vec![
         check_uring(machine),
@@ -40,12 +40,12 @@ pub(super) fn checks(facts: &Observations) -> Vec<Check> {
         check_engine(facts),
         check_runtime(
             "runtime ring",
-            facts.trial.ring_runtime.as_ref(),
+            facts.disk_probe.ring_runtime_result.as_ref(),
             "it needs Linux 5.13 or newer",
         ),
         check_runtime(
             "runtime glommio",
-            facts.trial.glommio_runtime.as_ref(),
+            facts.disk_probe.glommio_runtime_result.as_ref(),
             "use --runtime ring",
         ),
         check_write_cache(facts),
@@ -60,7 +60,7 @@ pub(super) fn checks(facts: &Observations) -> Vec<Check> {
         check_governor(machine),
         check_load(machine),
     ];
-    if let RawIoResult::Failed(error) = &facts.trial.raw_io {
+    if let RawIoResult::Failed(error) = &facts.disk_probe.raw_io {
         let failed = new_check("raw I/O", CheckStatus::Fail, error);
         checks.push(failed.with_advice("fix the cause of this error, or choose another --dir"));
     }
@@ -73,22 +73,22 @@ pub(super) fn checks(facts: &Observations) -> Vec<Check> {
     checks
 }
 
-fn new_check(name: &'static str, status: CheckStatus, found: impl Into<String>) -> Check {
-    Check { name, status, finding: found.into(), advice: None }
+fn new_check(name: &'static str, status: CheckStatus, found: impl Into<String>) -> CheckResult {
+    CheckResult { name, status, finding: found.into(), advice: None }
 }
 
-impl Check {
-    fn with_advice(mut self, advice: impl Into<String>) -> Check {
+impl CheckResult {
+    fn with_advice(mut self, advice: impl Into<String>) -> CheckResult {
         self.advice = Some(advice.into());
         self
     }
 }
 
-fn unknown_check(name: &'static str) -> Check {
+fn check_with_unknown_status(name: &'static str) -> CheckResult {
     new_check(name, CheckStatus::Unknown, "not reported by the kernel")
 }
 
-fn check_uring(machine: &Machine) -> Check {
+fn check_uring(machine: &Machine) -> CheckResult {
     let name = "io_uring";
     let uring = &machine.uring;
     let Some(refusal) = &uring.setup_error else {
@@ -97,7 +97,7 @@ fn check_uring(machine: &Machine) -> Check {
                 let features = capabilities.features.len();
                 new_check(name, CheckStatus::Pass, format!("allowed, {features} features"))
             }
-            None => unknown_check(name),
+            None => check_with_unknown_status(name),
         };
     };
     let refused = new_check(
@@ -105,7 +105,7 @@ fn check_uring(machine: &Machine) -> Check {
         CheckStatus::Warning,
         format!("refused: {refusal}; only the slower epoll runtime works"),
     );
-    match uring.disabled {
+    match uring.io_uring_disabled_sysctl {
         Some(2) => refused
             .with_advice("sysctl kernel.io_uring_disabled=0 (currently 2: disabled for all users)"),
         Some(1) => refused.with_advice(
@@ -121,10 +121,10 @@ fn check_uring(machine: &Machine) -> Check {
     }
 }
 
-fn check_uring_operations(machine: &Machine) -> Check {
+fn check_uring_operations(machine: &Machine) -> CheckResult {
     let name = "io_uring operations";
-    let Some(capabilities) = &machine.uring.capabilities else { return unknown_check(name) };
-    let needed = capabilities.needed_operations;
+    let Some(capabilities) = &machine.uring.capabilities else { return check_with_unknown_status(name) };
+    let needed = capabilities.required_operation_count;
     if capabilities.missing_operations.is_empty() {
         return new_check(
             name,
@@ -137,9 +137,9 @@ fn check_uring_operations(machine: &Machine) -> Check {
         .with_advice("use a newer kernel: Linux 5.8 supports all of them")
 }
 
-fn check_deferred_taskrun(machine: &Machine) -> Check {
+fn check_deferred_taskrun(machine: &Machine) -> CheckResult {
     let name = "io_uring completions";
-    let Some(capabilities) = &machine.uring.capabilities else { return unknown_check(name) };
+    let Some(capabilities) = &machine.uring.capabilities else { return check_with_unknown_status(name) };
     if capabilities.deferred_taskrun {
         return new_check(name, CheckStatus::Pass, "DEFER_TASKRUN");
     }
@@ -151,9 +151,9 @@ fn check_deferred_taskrun(machine: &Machine) -> Check {
     .with_advice("use Linux 6.1 or newer")
 }
 
-fn check_direct_io(facts: &Observations) -> Check {
+fn check_direct_io(facts: &SystemFacts) -> CheckResult {
     let name = "O_DIRECT";
-    match &facts.trial.raw_io {
+    match &facts.disk_probe.raw_io {
         RawIoResult::Works { .. } => new_check(name, CheckStatus::Pass, "writes and reads work"),
         RawIoResult::NoDirectIo(error) => new_check(name, CheckStatus::Fail, error.clone())
             .with_advice("choose a directory on ext4 or XFS"),
@@ -163,7 +163,7 @@ fn check_direct_io(facts: &Observations) -> Check {
     }
 }
 
-fn check_alignment(machine: &Machine) -> Check {
+fn check_alignment(machine: &Machine) -> CheckResult {
     let name = "alignment";
     let Some(align) = machine.direct_io_alignment else {
         return new_check(
@@ -174,25 +174,25 @@ fn check_alignment(machine: &Machine) -> Check {
     };
     let found = format!(
         "{} for file offsets, {} for memory",
-        format_block_size(align.offset),
-        format_block_size(align.memory)
+        format_block_size(align.file_offset_alignment),
+        format_block_size(align.buffer_alignment)
     );
-    if align.offset.max(align.memory) <= BLOCK_BYTES {
+    if align.file_offset_alignment.max(align.buffer_alignment) <= BLOCK_BYTES {
         return new_check(name, CheckStatus::Pass, found);
     }
     new_check(name, CheckStatus::Fail, found)
         .with_advice("the engine writes 4 KiB blocks: use a device with sectors of at most 4 KiB")
 }
 
-fn check_file_system(machine: &Machine) -> Check {
+fn check_file_system(machine: &Machine) -> CheckResult {
     let mut check = check_mount(machine);
     check.finding.extend(machine.file_system_note().map(|note| format!("; {note}")));
     check
 }
 
-fn check_mount(machine: &Machine) -> Check {
+fn check_mount(machine: &Machine) -> CheckResult {
     let name = "file system";
-    let Some(mount) = &machine.file_system else { return unknown_check(name) };
+    let Some(mount) = &machine.file_system else { return check_with_unknown_status(name) };
     let found = format!("{} on {}", mount.fs_type, mount.source);
     let has = |option: &str| mount.options.split([',', ';']).any(|one| one == option);
     let poor = |why: &str| new_check(name, CheckStatus::Warning, format!("{found}: {why}"));
@@ -223,9 +223,9 @@ fn check_mount(machine: &Machine) -> Check {
     }
 }
 
-fn check_engine(facts: &Observations) -> Check {
+fn check_engine(facts: &SystemFacts) -> CheckResult {
     let name = "engine";
-    match &facts.trial.engine {
+    match &facts.disk_probe.default_runtime_result {
         Some(Ok(())) => {
             new_check(name, CheckStatus::Pass, "stored a durable batch and read it back")
         }
@@ -235,7 +235,7 @@ fn check_engine(facts: &Observations) -> Check {
 }
 
 /// A failing runtime is only a warning. If it is the default runtime, the "engine" check fails too.
-fn check_runtime(name: &'static str, trial: Option<&Result<(), String>>, advice: &str) -> Check {
+fn check_runtime(name: &'static str, trial: Option<&Result<(), String>>, advice: &str) -> CheckResult {
     match trial {
         Some(Ok(())) => new_check(name, CheckStatus::Pass, "works"),
         Some(Err(error)) => {
@@ -245,12 +245,12 @@ fn check_runtime(name: &'static str, trial: Option<&Result<(), String>>, advice:
     }
 }
 
-fn check_write_cache(facts: &Observations) -> Check {
+fn check_write_cache(facts: &SystemFacts) -> CheckResult {
     let name = "syncs";
     let device = facts.machine.device.as_ref();
     let cache = device.and_then(|device| device.write_cache.as_deref());
-    let fua = device.and_then(|device| device.fua).map(|fua| fua > 0);
-    let RawIoResult::Works { synced_p50_us, .. } = facts.trial.raw_io else {
+    let fua = device.and_then(|device| device.fua_support_flag).map(|fua| fua > 0);
+    let RawIoResult::Works { synced_p50_us, .. } = facts.disk_probe.raw_io else {
         return new_check(name, CheckStatus::Unknown, "not tested");
     };
     let fua_words = match fua {
@@ -263,7 +263,7 @@ fn check_write_cache(facts: &Observations) -> Check {
         format_time(synced_p50_us),
         cache.unwrap_or("unknown")
     );
-    if synced_p50_us < SYNC_SUSPICIOUS_US {
+    if synced_p50_us < PLAUSIBLE_SYNC_LATENCY_MIN_US {
         return new_check(name, CheckStatus::Warning, found).with_advice(
             "too fast for a real device: the storage is memory-backed or ignores syncs (such as \
              a virtual disk with cache=unsafe); do not rely on its durability",
@@ -278,9 +278,9 @@ fn check_write_cache(facts: &Observations) -> Check {
     new_check(name, CheckStatus::Pass, found)
 }
 
-fn check_sync_methods(facts: &Observations) -> Check {
+fn check_sync_methods(facts: &SystemFacts) -> CheckResult {
     let (name, mut medians) = ("sync methods", Vec::new());
-    for (method, median_us) in &facts.trial.sync_methods {
+    for (method, median_us) in &facts.disk_probe.p50_us_by_sync_method {
         match median_us {
             Ok(us) => medians.push(format!("{} {}", method.name(), format_time(*us))),
             Err(error) => {
@@ -300,12 +300,12 @@ fn check_sync_methods(facts: &Observations) -> Check {
     new_check(name, CheckStatus::Pass, format!("a durable append: {found}"))
 }
 
-fn check_scheduler(machine: &Machine) -> Check {
+fn check_scheduler(machine: &Machine) -> CheckResult {
     let name = "I/O scheduler";
     let Some(device) = &machine.device else {
         return new_check(name, CheckStatus::Unknown, "no underlying block device");
     };
-    let Some(scheduler) = &device.scheduler else { return unknown_check(name) };
+    let Some(scheduler) = &device.scheduler else { return check_with_unknown_status(name) };
     let queue = device.name.as_deref().unwrap_or("DISK");
     match (scheduler.as_str(), device.rotational) {
         ("bfq", Some(0)) | ("kyber", _) => new_check(name, CheckStatus::Warning, scheduler.clone())
@@ -314,10 +314,10 @@ fn check_scheduler(machine: &Machine) -> Check {
     }
 }
 
-fn check_space(machine: &Machine) -> Check {
+fn check_space(machine: &Machine) -> CheckResult {
     let name = "space";
-    let Some(space) = machine.space.filter(|space| space.total_bytes > 0) else {
-        return unknown_check(name);
+    let Some(space) = machine.disk_space.filter(|space| space.total_bytes > 0) else {
+        return check_with_unknown_status(name);
     };
     let used = space.used_percent();
     let found = format!(
@@ -325,36 +325,36 @@ fn check_space(machine: &Machine) -> Check {
         format_bytes(space.available_bytes),
         format_bytes(space.total_bytes)
     );
-    if space.available_bytes < SPACE_MIN {
+    if space.available_bytes < FREE_DISK_BYTES_MIN {
         return new_check(name, CheckStatus::Fail, found)
-            .with_advice(format!("free at least {}", format_bytes(SPACE_MIN)));
+            .with_advice(format!("free at least {}", format_bytes(FREE_DISK_BYTES_MIN)));
     }
-    if space.available_bytes < SPACE_RECOMMENDED {
+    if space.available_bytes < FREE_DISK_BYTES_RECOMMENDED {
         return new_check(name, CheckStatus::Warning, found)
             .with_advice("use a larger volume, or segments smaller than the default of 1 GiB");
     }
-    if used > USED_PERCENT_WARNING {
+    if used > DISK_USAGE_WARNING_PERCENT {
         return new_check(name, CheckStatus::Warning, format!("{found}, {used:.0} % full"))
             .with_advice("free some space: nearly full SSDs and file systems are slow");
     }
     new_check(name, CheckStatus::Pass, found)
 }
 
-fn check_memlock(facts: &Observations) -> Check {
+fn check_memlock(facts: &SystemFacts) -> CheckResult {
     let name = "locked memory";
-    let Some(limit) = facts.machine.memory.memlock_bytes else { return unknown_check(name) };
+    let Some(limit) = facts.machine.memory.memlock_limit_bytes else { return check_with_unknown_status(name) };
     let found = match limit {
         Limit::At(bytes) => format!("at most {}", format_block_size(bytes)),
         Limit::Max => "no limit".to_owned(),
     };
-    if facts.machine.uring.setup_error.is_some() && facts.trial.engine == Some(Ok(())) {
+    if facts.machine.uring.setup_error.is_some() && facts.disk_probe.default_runtime_result == Some(Ok(())) {
         return new_check(name, CheckStatus::Pass, format!("{found}: not needed without io_uring"));
     }
     let advice = "ulimit -l unlimited, LimitMEMLOCK=infinity, or docker run --ulimit memlock=-1";
     let refused =
-        matches!(facts.trial.raw_io, RawIoResult::Works { registered_buffers: false, .. });
-    if limit.is_below(MEMLOCK_MIN) {
-        let needs_glommio = matches!(facts.trial.ring_runtime, Some(Err(_)));
+        matches!(facts.disk_probe.raw_io, RawIoResult::Works { registered_buffers: false, .. });
+    if limit.is_below(MEMLOCK_BYTES_MIN) {
+        let needs_glommio = matches!(facts.disk_probe.ring_runtime_result, Some(Err(_)));
         let status = if needs_glommio { CheckStatus::Fail } else { CheckStatus::Warning };
         let found = format!("{found}: too low for registered buffers and the glommio runtime");
         return new_check(name, status, found).with_advice(advice);
@@ -363,16 +363,16 @@ fn check_memlock(facts: &Observations) -> Check {
         let found = format!("{found}: buffers cannot be registered");
         return new_check(name, CheckStatus::Warning, found).with_advice(advice);
     }
-    if limit.is_below(MEMLOCK_RECOMMENDED) {
+    if limit.is_below(MEMLOCK_BYTES_RECOMMENDED) {
         return new_check(name, CheckStatus::Warning, found).with_advice(advice);
     }
     new_check(name, CheckStatus::Pass, found)
 }
 
-fn check_open_files(machine: &Machine) -> Check {
+fn check_open_files(machine: &Machine) -> CheckResult {
     let name = "open files";
-    match machine.memory.open_files {
-        None => unknown_check(name),
+    match machine.memory.open_files_limit {
+        None => check_with_unknown_status(name),
         Some(Limit::Max) => new_check(name, CheckStatus::Pass, "no limit"),
         Some(limit @ Limit::At(files)) if limit.is_below(OPEN_FILES_RECOMMENDED) => {
             new_check(name, CheckStatus::Warning, format!("at most {files}")).with_advice(format!(
@@ -384,10 +384,10 @@ fn check_open_files(machine: &Machine) -> Check {
     }
 }
 
-fn check_huge_pages(machine: &Machine) -> Check {
+fn check_huge_pages(machine: &Machine) -> CheckResult {
     let name = "huge pages";
     match machine.memory.transparent_huge_pages.as_deref() {
-        None => unknown_check(name),
+        None => check_with_unknown_status(name),
         Some(choice @ ("always" | "madvise")) => {
             new_check(name, CheckStatus::Pass, format!("transparent, {choice}"))
         }
@@ -398,7 +398,7 @@ fn check_huge_pages(machine: &Machine) -> Check {
     }
 }
 
-fn check_memory(machine: &Machine) -> Check {
+fn check_memory(machine: &Machine) -> CheckResult {
     let name = "memory";
     let total = machine.memory.total_bytes;
     let group = match machine.cgroup.memory_bytes {
@@ -406,7 +406,7 @@ fn check_memory(machine: &Machine) -> Check {
         _ => None,
     };
     let Some(bytes) = [total, group].into_iter().flatten().min() else {
-        return unknown_check(name);
+        return check_with_unknown_status(name);
     };
     let found = match group {
         Some(group) if Some(group) == Some(bytes) => {
@@ -421,9 +421,9 @@ fn check_memory(machine: &Machine) -> Check {
     new_check(name, CheckStatus::Pass, found)
 }
 
-fn check_cpus(machine: &Machine) -> Check {
+fn check_cpus(machine: &Machine) -> CheckResult {
     let name = "CPUs";
-    let Some(cpus) = machine.cpu.cpus else { return unknown_check(name) };
+    let Some(cpus) = machine.cpu.usable_cpu_count else { return check_with_unknown_status(name) };
     let quota = match machine.cgroup.cpus {
         Some(Limit::At(quota)) => Some(quota),
         _ => None,
@@ -443,13 +443,13 @@ fn check_cpus(machine: &Machine) -> Check {
     new_check(name, CheckStatus::Pass, cpus.to_string())
 }
 
-fn check_governor(machine: &Machine) -> Check {
+fn check_governor(machine: &Machine) -> CheckResult {
     let name = "CPU frequency";
     match machine.cpu.governor.as_deref() {
         None if machine.cpu.is_virtual == Some(true) => {
             new_check(name, CheckStatus::Unknown, "controlled by the hypervisor")
         }
-        None => unknown_check(name),
+        None => check_with_unknown_status(name),
         Some(governor @ ("powersave" | "conservative" | "ondemand")) => {
             new_check(name, CheckStatus::Warning, governor)
                 .with_advice("cpupower frequency-set -g performance, for repeatable results")
@@ -458,13 +458,13 @@ fn check_governor(machine: &Machine) -> Check {
     }
 }
 
-fn check_load(machine: &Machine) -> Check {
+fn check_load(machine: &Machine) -> CheckResult {
     let name = "load";
     match machine.load {
-        None => unknown_check(name),
+        None => check_with_unknown_status(name),
         Some(load) if load.is_busy() => {
             new_check(name, CheckStatus::Warning, format!("the machine is busy: {load}"))
-                .with_advice(Load::ADVICE)
+                .with_advice(Load::BUSY_MACHINE_ADVICE)
         }
         Some(load) => new_check(name, CheckStatus::Pass, load.to_string()),
     }

@@ -9,7 +9,7 @@ use crate::ceiling::{Ceiling, CeilingError, Step};
 use crate::content::{BatchId, Content, Outbox};
 use crate::engine_adapter::engine::CorelogOpener;
 use crate::engine_adapter::{
-    Ack, Engine, EngineError, EngineOpener, EngineRequirements, LogOptions, Topic,
+    Ack, Engine, EngineError, EngineOpener, EngineRequirements, LogOptions, BenchmarkTopic,
 };
 use crate::interrupt::Interrupt;
 use crate::latency::Latency;
@@ -20,22 +20,22 @@ use crate::run_error::user_message;
 
 /// The number of raw synced writes per sync method. The engine test makes up to four times as many
 /// durable appends.
-const SYNCED_WRITES: u32 = 50;
+const SYNCED_WRITES_PER_METHOD: u32 = 50;
 const TIME_LIMIT: Duration = Duration::from_secs(1);
 
 /// The results of testing the disk.
 #[derive(Debug, Clone, Default)]
-pub(super) struct DiskTrial {
+pub(super) struct DiskProbe {
     pub(super) raw_io: RawIoResult,
     /// Whether the engine, on its default runtime, could store a durable batch and read it back.
-    pub(super) engine: Option<Result<(), String>>,
+    pub(super) default_runtime_result: Option<Result<(), String>>,
     /// The result of the engine test on the ring runtime.
-    pub(super) ring_runtime: Option<Result<(), String>>,
+    pub(super) ring_runtime_result: Option<Result<(), String>>,
     /// The result of the engine test on the glommio runtime.
-    pub(super) glommio_runtime: Option<Result<(), String>>,
+    pub(super) glommio_runtime_result: Option<Result<(), String>>,
     /// The median latency of a small durable append, in microseconds, for each sync method that is
     /// safe on this file system.
-    pub(super) sync_methods: Vec<(SyncMethod, Result<f64, String>)>,
+    pub(super) p50_us_by_sync_method: Vec<(SyncMethod, Result<f64, String>)>,
 }
 
 /// The result of the raw I/O test, which does not use the engine.
@@ -52,18 +52,18 @@ pub(super) enum RawIoResult {
     Works { synced_p50_us: f64, registered_buffers: bool },
 }
 
-impl DiskTrial {
+impl DiskProbe {
     /// Tests the disk of `work_dir`. Skips the engine if raw I/O already failed, because it would
     /// only repeat that error.
-    pub(super) fn run(work_dir: &Place, interrupt: &Interrupt) -> DiskTrial {
+    pub(super) fn run(work_dir: &Place, interrupt: &Interrupt) -> DiskProbe {
         let raw_io = match try_raw_io(work_dir, interrupt) {
             Ok(works) => works,
-            Err(error) if error.rejects_direct_io() => RawIoResult::NoDirectIo(error.to_string()),
+            Err(error) if error.is_direct_io_unsupported() => RawIoResult::NoDirectIo(error.to_string()),
             Err(error) => RawIoResult::Failed(error.to_string()),
         };
         let works = matches!(raw_io, RawIoResult::Works { .. });
         let tried = |number, runtime| {
-            let engine = || try_engine(work_dir, number, runtime, interrupt);
+            let engine = || try_append_and_read_back(work_dir, number, runtime, interrupt);
             works.then(|| engine().map_err(|error| user_message(&*error)))
         };
         let best = Runtime::best_available();
@@ -71,22 +71,22 @@ impl DiskTrial {
             let builder = corelog::Engine::builder(work_dir.round_dir(number))
                 .runtime(best)
                 .sync_method(*method);
-            (*method, durable_p50_us(builder, interrupt).map_err(|error| user_message(&*error)))
+            (*method, measure_durable_append_p50_us(builder, interrupt).map_err(|error| user_message(&*error)))
         };
         let safe = SyncMethod::safe_at(work_dir.path());
         let sync_methods = safe.iter().filter(|_| works).zip(2..).map(timed).collect();
         if best == Runtime::Epoll {
-            return DiskTrial {
+            return DiskProbe {
                 raw_io,
-                engine: tried(0, best),
-                sync_methods,
-                ..DiskTrial::default()
+                default_runtime_result: tried(0, best),
+                p50_us_by_sync_method: sync_methods,
+                ..DiskProbe::default()
             };
         }
         let (glommio_runtime, ring_runtime) = (tried(0, Runtime::Glommio), tried(1, Runtime::Ring));
         let engine =
             if best == Runtime::Ring { ring_runtime.clone() } else { glommio_runtime.clone() };
-        DiskTrial { raw_io, engine, ring_runtime, glommio_runtime, sync_methods }
+        DiskProbe { raw_io, default_runtime_result: engine, ring_runtime_result: ring_runtime, glommio_runtime_result: glommio_runtime, p50_us_by_sync_method: sync_methods }
     }
 }
 
@@ -98,7 +98,7 @@ fn try_raw_io(work_dir: &Place, interrupt: &Interrupt) -> Result<RawIoResult, Ce
         source: std::io::Error::other(error.to_string()),
     };
     let ceiling = Ceiling::new(work_dir.ceiling_dir().map_err(failed)?, interrupt.clone());
-    let synced = ceiling.synced_once(SYNCED_WRITES, TIME_LIMIT)?;
+    let synced = ceiling.synced_once(SYNCED_WRITES_PER_METHOD, TIME_LIMIT)?;
     let shape = Shape { block: 1 << 20, depth: 4, rings: 1 };
     let granted = ceiling.write_once(4 << 20, shape)?.granted;
     ceiling.remove_files(1)?;
@@ -106,7 +106,7 @@ fn try_raw_io(work_dir: &Place, interrupt: &Interrupt) -> Result<RawIoResult, Ce
     Ok(RawIoResult::Works { synced_p50_us, registered_buffers: granted.registered_buffers })
 }
 
-fn try_engine(
+fn try_append_and_read_back(
     work_dir: &Place,
     number: u32,
     runtime: Runtime,
@@ -117,21 +117,21 @@ fn try_engine(
         runtime,
         shards: 1,
         partitions: 1,
-        durable_partitions: 1,
+        durable_topic_partitions: 1,
         ack: Ack::Durable,
         log: LogOptions::default(),
         journal: None,
         appends_in_flight: 1,
         bytes_in_flight: content.batch_len_max(),
-        poll_bytes: 1 << 20,
-        after_kill: false,
+        poll_bytes_max: 1 << 20,
+        allows_crash_recovery: false,
     };
     let engine = CorelogOpener.open(&work_dir.round_dir(number), requirements, interrupt)?;
     let id = BatchId { round: 0, producer: 0, partition: 0, sequence: 0 };
     let batch = Outbox::new(&content).batch(id);
     let stopped = |_| EngineError::from("stopped");
-    block_on(interrupt, engine.append(Topic::Durable, 0, batch)).map_err(stopped)??;
-    let records = block_on(interrupt, engine.poll(Topic::Durable, 0, 0, 1 << 20, Duration::ZERO))
+    block_on(interrupt, engine.append(BenchmarkTopic::Durable, 0, batch)).map_err(stopped)??;
+    let records = block_on(interrupt, engine.poll(BenchmarkTopic::Durable, 0, 0, 1 << 20, Duration::ZERO))
         .map_err(stopped)??;
     let bytes: usize = records.slices().iter().map(bytes::Bytes::len).sum();
     drop(records);
@@ -144,7 +144,7 @@ fn try_engine(
     }
 }
 
-fn durable_p50_us(
+fn measure_durable_append_p50_us(
     builder: corelog::EngineBuilder,
     interrupt: &Interrupt,
 ) -> Result<f64, EngineError> {
@@ -152,7 +152,7 @@ fn durable_p50_us(
     engine.topic(0, corelog::TopicConfig { enforce_fsync: true, ..Default::default() })?;
     let batch = micro::batches(1, 100)?.remove(0);
     let (mut latency, began) = (Latency::default(), Instant::now());
-    while latency.count() < 4 * u64::from(SYNCED_WRITES) && began.elapsed() < TIME_LIMIT {
+    while latency.count() < 4 * u64::from(SYNCED_WRITES_PER_METHOD) && began.elapsed() < TIME_LIMIT {
         let sent = Instant::now();
         interrupt.awaited(engine.client().append(
             micro::partition(0, 0),

@@ -17,14 +17,14 @@ use crate::machine::{Load, Machine};
 use crate::place::Place;
 use crate::report::SCHEMA_VERSION;
 
-use checks::checks;
-use disk_probe::DiskTrial;
+use checks::run_checks;
+use disk_probe::DiskProbe;
 
 /// The facts about the machine and the disk that the checks evaluate.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Observations {
+pub(crate) struct SystemFacts {
     machine: Machine,
-    trial: DiskTrial,
+    disk_probe: DiskProbe,
     lacks_fallocate: bool,
 }
 
@@ -54,7 +54,7 @@ impl CheckStatus {
 
 /// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Check {
+pub(crate) struct CheckResult {
     pub(crate) name: &'static str,
     pub(crate) status: CheckStatus,
     /// A description of what the check observed.
@@ -67,29 +67,29 @@ pub(crate) struct Check {
 #[derive(Debug)]
 pub(crate) struct Diagnosis {
     dir: String,
-    checks: Vec<Check>,
+    checks: Vec<CheckResult>,
     machine: Machine,
 }
 
 /// Examines the machine, and tests the disk of `dir` in `work_dir`, a temporary directory inside
 /// it.
-pub(crate) fn examine(dir: &Path, work_dir: &Place, interrupt: &Interrupt) -> Diagnosis {
+pub(crate) fn diagnose_machine(dir: &Path, work_dir: &Place, interrupt: &Interrupt) -> Diagnosis {
     let machine = Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
-    let trial = DiskTrial::run(work_dir, interrupt);
-    let facts = Observations { machine, trial, lacks_fallocate: work_dir.lacks_fallocate() };
-    let checks = checks(&facts);
+    let trial = DiskProbe::run(work_dir, interrupt);
+    let facts = SystemFacts { machine, disk_probe: trial, lacks_fallocate: work_dir.lacks_fallocate() };
+    let checks = run_checks(&facts);
     Diagnosis { dir: dir.display().to_string(), checks, machine: facts.machine }
 }
 
 impl Diagnosis {
     /// Returns false if any check found a problem that prevents the engine from working.
-    pub(crate) fn is_suitable(&self) -> bool {
+    pub(crate) fn is_machine_suitable(&self) -> bool {
         self.checks.iter().all(|check| check.status != CheckStatus::Fail)
     }
 
     /// Prints one line per check, each followed by its advice, and then the verdict.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
-        for Check { name, status, finding, advice } in &self.checks {
+        for CheckResult { name, status, finding, advice } in &self.checks {
             writeln!(out, "{:<8} {name:<20} {finding}", status.label())?;
             if let Some(advice) = advice {
                 writeln!(out, "{:<8} {:<20} -> {advice}", "", "")?;
@@ -107,7 +107,7 @@ impl Diagnosis {
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        let check = |check: &Check| {
+        let check = |check: &CheckResult| {
             json!({
                 "name": check.name,
                 "standing": check.status.label().to_lowercase(),
@@ -118,7 +118,7 @@ impl Diagnosis {
         json!({
             "schema": SCHEMA_VERSION,
             "dir": self.dir,
-            "fit": self.is_suitable(),
+            "fit": self.is_machine_suitable(),
             "checks": self.checks.iter().map(check).collect::<Vec<_>>(),
             "machine": self.machine.to_json(),
         })

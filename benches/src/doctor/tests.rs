@@ -5,24 +5,24 @@ use std::collections::BTreeMap;
 use super::disk_probe::RawIoResult;
 use super::*;
 use crate::ceiling::UringCapabilities;
-use crate::machine::{Alignment, Cgroup, Cpu, Device, Limit, Memory, Mount, Space, UringSupport};
+use crate::machine::{DirectIoAlignment, Cgroup, Cpu, Device, Limit, Memory, Mount, DiskSpace, UringSupport};
 
 /// Returns the facts of a machine that passes every check.
-fn suitable_machine() -> Observations {
+fn suitable_machine() -> SystemFacts {
     let machine = Machine {
-        cpu: Cpu { cpus: Some(8), governor: Some("performance".into()), ..Cpu::default() },
+        cpu: Cpu { usable_cpu_count: Some(8), governor: Some("performance".into()), ..Cpu::default() },
         memory: Memory {
             total_bytes: Some(32 << 30),
             transparent_huge_pages: Some("madvise".into()),
-            memlock_bytes: Some(Limit::Max),
-            open_files: Some(Limit::At(65_536)),
+            memlock_limit_bytes: Some(Limit::Max),
+            open_files_limit: Some(Limit::At(65_536)),
             ..Memory::default()
         },
         uring: UringSupport {
-            disabled: Some(0),
+            io_uring_disabled_sysctl: Some(0),
             capabilities: Some(UringCapabilities {
                 features: vec!["nodrop"],
-                needed_operations: 23,
+                required_operation_count: 23,
                 deferred_taskrun: true,
                 ..UringCapabilities::default()
             }),
@@ -38,12 +38,12 @@ fn suitable_machine() -> Observations {
             options: "rw,relatime;rw,discard".into(),
             source: "/dev/nvme0n1".into(),
         }),
-        space: Some(Space { total_bytes: 100 << 30, available_bytes: 50 << 30 }),
-        direct_io_alignment: Some(Alignment { offset: 512, memory: 4 }),
+        disk_space: Some(DiskSpace { total_bytes: 100 << 30, available_bytes: 50 << 30 }),
+        direct_io_alignment: Some(DirectIoAlignment { file_offset_alignment: 512, buffer_alignment: 4 }),
         device: Some(Device {
             scheduler: Some("none".into()),
             write_cache: Some("write through".into()),
-            fua: Some(0),
+            fua_support_flag: Some(0),
             rotational: Some(0),
             ..Device::default()
         }),
@@ -57,27 +57,27 @@ fn suitable_machine() -> Observations {
         .copied()
         .zip([4000.0, 4100.0, 300.0].map(Ok))
         .collect();
-    Observations {
+    SystemFacts {
         machine,
         lacks_fallocate: false,
-        trial: DiskTrial {
+        disk_probe: DiskProbe {
             raw_io,
-            engine: works(),
-            ring_runtime: works(),
-            glommio_runtime: works(),
-            sync_methods,
+            default_runtime_result: works(),
+            ring_runtime_result: works(),
+            glommio_runtime_result: works(),
+            p50_us_by_sync_method: sync_methods,
         },
     }
 }
 
-fn checks_by_name(facts: &Observations) -> BTreeMap<&'static str, Check> {
-    checks(facts).into_iter().map(|check| (check.name, check)).collect()
+fn checks_by_name(facts: &SystemFacts) -> BTreeMap<&'static str, CheckResult> {
+    run_checks(facts).into_iter().map(|check| (check.name, check)).collect()
 }
 
 #[test]
 fn a_suitable_machine_passes_every_check_without_advice() {
     let facts = suitable_machine();
-    for check in checks(&facts) {
+    for check in run_checks(&facts) {
         assert_eq!((check.status, &check.advice), (CheckStatus::Pass, &None), "{check:?}");
     }
 }
@@ -85,7 +85,7 @@ fn a_suitable_machine_passes_every_check_without_advice() {
 #[test]
 fn ext4_without_a_journal_is_reported() {
     let mut facts = suitable_machine();
-    facts.machine.ext4_journal = Some(false);
+    facts.machine.has_ext4_journal = Some(false);
     let check = &checks_by_name(&facts)["file system"];
     assert!(check.status == CheckStatus::Pass && check.finding.contains("no journal"), "{check:?}");
 }
@@ -98,7 +98,7 @@ fn the_sync_methods_check_lists_the_latency_of_each_method() {
 
 #[test]
 fn checks_without_information_are_unknown_rather_than_failed() {
-    for check in checks(&Observations::default()) {
+    for check in run_checks(&SystemFacts::default()) {
         assert_eq!(check.status, CheckStatus::Unknown, "{check:?}");
     }
 }
@@ -107,7 +107,7 @@ fn checks_without_information_are_unknown_rather_than_failed() {
 /// it, with advice.
 #[test]
 fn each_fault_is_reported_only_by_its_own_check() {
-    type InjectFault = fn(&mut Observations);
+    type InjectFault = fn(&mut SystemFacts);
     use CheckStatus::{Fail, Warning};
     let cases: [(InjectFault, &str, CheckStatus, &str); 27] = [
         (|f| f.machine.load.as_mut().unwrap().cpu_utilisation = 1.0, "load", Warning, "idle"),
@@ -123,13 +123,13 @@ fn each_fault_is_reported_only_by_its_own_check() {
         ),
         (|f| capabilities_mut(f).deferred_taskrun = false, "io_uring completions", Warning, "6.1"),
         (
-            |f| f.trial.raw_io = RawIoResult::NoDirectIo("no".into()),
+            |f| f.disk_probe.raw_io = RawIoResult::NoDirectIo("no".into()),
             "O_DIRECT",
             Fail,
             "ext4 or XFS",
         ),
-        (|f| f.trial.raw_io = RawIoResult::Failed("no".into()), "raw I/O", Fail, "--dir"),
-        (|f| alignment_mut(f).offset = 16_384, "alignment", Fail, "4 KiB"),
+        (|f| f.disk_probe.raw_io = RawIoResult::Failed("no".into()), "raw I/O", Fail, "--dir"),
+        (|f| alignment_mut(f).file_offset_alignment = 16_384, "alignment", Fail, "4 KiB"),
         (|f| mount_mut(f).options.push_str(",nobarrier"), "file system", Fail, "barriers"),
         (|f| mount_mut(f).options.push_str(",data=journal"), "file system", Warning, "ordered"),
         (
@@ -147,18 +147,18 @@ fn each_fault_is_reported_only_by_its_own_check() {
         (|f| space_mut(f).available_bytes = 1 << 30, "space", Warning, "larger volume"),
         (|f| space_mut(f).available_bytes = 5 << 30, "space", Warning, "nearly full"),
         (
-            |f| f.machine.memory.memlock_bytes = limit_of(65_536),
+            |f| f.machine.memory.memlock_limit_bytes = finite_limit(65_536),
             "locked memory",
             Warning,
             "ulimit -l",
         ),
         (
-            |f| f.machine.memory.memlock_bytes = limit_of(1 << 20),
+            |f| f.machine.memory.memlock_limit_bytes = finite_limit(1 << 20),
             "locked memory",
             Warning,
             "memlock=-1",
         ),
-        (|f| f.machine.memory.open_files = limit_of(1024), "open files", Warning, "ulimit -n"),
+        (|f| f.machine.memory.open_files_limit = finite_limit(1024), "open files", Warning, "ulimit -n"),
         (
             |f| f.machine.memory.transparent_huge_pages = Some("never".into()),
             "huge pages",
@@ -188,21 +188,21 @@ fn each_fault_is_reported_only_by_its_own_check() {
         }
         let diagnosis = Diagnosis {
             dir: "here".into(),
-            checks: checks(&facts),
+            checks: run_checks(&facts),
             machine: facts.machine.clone(),
         };
-        assert_eq!(diagnosis.is_suitable(), status != CheckStatus::Fail, "case {number}");
+        assert_eq!(diagnosis.is_machine_suitable(), status != CheckStatus::Fail, "case {number}");
     }
 }
 
 #[test]
-fn low_locked_memory_fails_only_if_the_ring_runtime_is_unavailable() {
+fn a_low_memlock_limit_fails_its_check_only_if_the_ring_runtime_is_unavailable() {
     let mut facts = suitable_machine();
-    facts.machine.memory.memlock_bytes = limit_of(65_536);
-    facts.trial.glommio_runtime = Some(Err("RLIMIT_MEMLOCK is 65536 bytes".into()));
-    assert!(checks(&facts).iter().all(|check| check.status != CheckStatus::Fail));
+    facts.machine.memory.memlock_limit_bytes = finite_limit(65_536);
+    facts.disk_probe.glommio_runtime_result = Some(Err("RLIMIT_MEMLOCK is 65536 bytes".into()));
+    assert!(run_checks(&facts).iter().all(|check| check.status != CheckStatus::Fail));
     assert_eq!(checks_by_name(&facts)["runtime glommio"].status, CheckStatus::Warning);
-    facts.trial.ring_runtime = Some(Err("unsupported".into()));
+    facts.disk_probe.ring_runtime_result = Some(Err("unsupported".into()));
     assert_eq!(checks_by_name(&facts)["locked memory"].status, CheckStatus::Fail);
 }
 
@@ -213,7 +213,7 @@ fn a_write_back_cache_without_fua_passes_with_advice() {
     let syncs = checks_by_name(&facts).remove("syncs").unwrap();
     assert_eq!(syncs.status, CheckStatus::Pass);
     assert!(syncs.advice.unwrap().contains("flush"));
-    device_mut(&mut facts).fua = Some(1);
+    device_mut(&mut facts).fua_support_flag = Some(1);
     assert_eq!(checks_by_name(&facts)["syncs"].advice, None);
 }
 
@@ -221,8 +221,8 @@ fn a_write_back_cache_without_fua_passes_with_advice() {
 fn the_text_and_json_diagnoses_agree() {
     let mut facts = suitable_machine();
     space_mut(&mut facts).available_bytes = 1 << 20;
-    facts.machine.memory.open_files = limit_of(1024);
-    let checks = checks(&facts);
+    facts.machine.memory.open_files_limit = finite_limit(1024);
+    let checks = run_checks(&facts);
     let diagnosis = Diagnosis { dir: "/data".into(), checks, machine: facts.machine };
     let mut text = Vec::new();
     diagnosis.print(&mut text).unwrap();
@@ -251,7 +251,7 @@ fn the_build_directory_passes_doctor_and_no_files_are_left_behind() {
     let names = || std::fs::read_dir(dir.path()).unwrap().count();
     let before = names();
     let own = Place::create_in(dir.path(), false).unwrap();
-    let diagnosis = examine(dir.path(), &own, &Interrupt::default());
+    let diagnosis = diagnose_machine(dir.path(), &own, &Interrupt::default());
     drop(own);
     let runtimes = ["runtime ring", "runtime glommio"];
     for name in
@@ -263,35 +263,35 @@ fn the_build_directory_passes_doctor_and_no_files_are_left_behind() {
     assert_eq!(names(), before);
 }
 
-fn deny_io_uring(facts: &mut Observations, disabled: Option<u64>) {
+fn deny_io_uring(facts: &mut SystemFacts, disabled: Option<u64>) {
     let setup_error = Some("Operation not permitted".to_owned());
-    facts.machine.uring = UringSupport { disabled, capabilities: None, setup_error };
+    facts.machine.uring = UringSupport { io_uring_disabled_sysctl: disabled, capabilities: None, setup_error };
 }
 
-fn capabilities_mut(facts: &mut Observations) -> &mut UringCapabilities {
+fn capabilities_mut(facts: &mut SystemFacts) -> &mut UringCapabilities {
     facts.machine.uring.capabilities.as_mut().unwrap()
 }
 
-fn alignment_mut(facts: &mut Observations) -> &mut Alignment {
+fn alignment_mut(facts: &mut SystemFacts) -> &mut DirectIoAlignment {
     facts.machine.direct_io_alignment.as_mut().unwrap()
 }
 
-fn mount_mut(facts: &mut Observations) -> &mut Mount {
+fn mount_mut(facts: &mut SystemFacts) -> &mut Mount {
     facts.machine.file_system.as_mut().unwrap()
 }
 
-fn device_mut(facts: &mut Observations) -> &mut Device {
+fn device_mut(facts: &mut SystemFacts) -> &mut Device {
     facts.machine.device.as_mut().unwrap()
 }
 
-fn space_mut(facts: &mut Observations) -> &mut Space {
-    facts.machine.space.as_mut().unwrap()
+fn space_mut(facts: &mut SystemFacts) -> &mut DiskSpace {
+    facts.machine.disk_space.as_mut().unwrap()
 }
 
-fn set_sync_latency(facts: &mut Observations, synced_p50_us: f64) {
-    facts.trial.raw_io = RawIoResult::Works { synced_p50_us, registered_buffers: true };
+fn set_sync_latency(facts: &mut SystemFacts, synced_p50_us: f64) {
+    facts.disk_probe.raw_io = RawIoResult::Works { synced_p50_us, registered_buffers: true };
 }
 
-fn limit_of(limit: u64) -> Option<Limit<u64>> {
+fn finite_limit(limit: u64) -> Option<Limit<u64>> {
     Some(Limit::At(limit))
 }

@@ -11,16 +11,16 @@ use corelog::error::{AppendError, PollError};
 use corelog::{Client, Limits, PartitionId, Poll, TopicConfig};
 
 use crate::engine_adapter::{
-    Ack, Engine, EngineError, EngineOpener, EngineRequirements, LogOptions, Records, Topic,
+    Ack, Engine, EngineError, EngineOpener, EngineRequirements, LogOptions, PolledRecords, BenchmarkTopic,
 };
 use crate::interrupt::Interrupt;
 use crate::usage::JournalUse;
 
 /// The stream that holds the benchmark's two topics.
-const STREAM: u32 = 0;
+const STREAM_ID: u32 = 0;
 
 /// The maximum number of partitions that one catalog request creates.
-const PARTITIONS_PER_REQUEST: u32 = 50;
+const PARTITIONS_PER_CREATE_REQUEST: u32 = 50;
 
 /// The delay before a call that was refused as busy is retried.
 const BUSY_RETRY_DELAY: Duration = Duration::from_micros(200);
@@ -32,7 +32,7 @@ pub(crate) struct CorelogOpener;
 pub(crate) struct CorelogEngine {
     engine: corelog::Engine,
     client: Client,
-    /// The acknowledgement level for appends to [`Topic::Written`].
+    /// The acknowledgement level for appends to [`BenchmarkTopic::Written`].
     ack: corelog::Ack,
 }
 
@@ -60,12 +60,12 @@ impl EngineOpener for CorelogOpener {
             corelog::Engine::builder(dir).runtime(requirements.runtime).pin(true).prefault(true);
         let mut builder =
             builder.shards(requirements.shards.into()).journal(requirements.journal.is_some());
-        if let Some(bytes) = requirements.journal.and_then(|journal| journal.bytes) {
+        if let Some(bytes) = requirements.journal.and_then(|journal| journal.capacity_bytes) {
             builder = builder.journal_bytes(bytes);
         }
         let engine = builder.limits(engine_limits(&requirements)).open()?;
         for (partition, found) in &engine.opened().not_clean {
-            if requirements.after_kill && found.is_ok() {
+            if requirements.allows_crash_recovery && found.is_ok() {
                 continue;
             }
             let what = format!("{partition} changed after a clean close: {found:?}");
@@ -83,7 +83,7 @@ impl EngineOpener for CorelogOpener {
         if is_new {
             client.catalog().create_stream("bench").wait()?;
             // Topic IDs are assigned in creation order, which must match `topic_id`.
-            for topic in [Topic::Written, Topic::Durable] {
+            for topic in [BenchmarkTopic::Written, BenchmarkTopic::Durable] {
                 create_topic(&client, topic, &requirements, interrupt)?;
             }
         }
@@ -100,7 +100,7 @@ impl EngineOpener for CorelogOpener {
 /// needs files and syncs, so the user can interrupt between groups.
 fn create_topic(
     client: &Client,
-    topic: Topic,
+    topic: BenchmarkTopic,
     requirements: &EngineRequirements,
     interrupt: &Interrupt,
 ) -> Result<(), EngineError> {
@@ -113,24 +113,24 @@ fn create_topic(
             partitions.filter(|_| requirements.journal.is_some()).map(flush).collect();
         calls.into_iter().try_for_each(|call| call.wait())
     };
-    let mut created = config.partitions.min(PARTITIONS_PER_REQUEST);
+    let mut created = config.partitions.min(PARTITIONS_PER_CREATE_REQUEST);
     let first = TopicConfig { partitions: created, ..config.clone() };
-    catalog.create_topic(STREAM, &format!("{topic:?}"), first).wait()?;
+    catalog.create_topic(STREAM_ID, &format!("{topic:?}"), first).wait()?;
     touch(0..created)?;
     while created < config.partitions {
         interrupt.check()?;
-        let more = (config.partitions - created).min(PARTITIONS_PER_REQUEST);
-        catalog.add_partitions(STREAM, topic_id(topic), more).wait()?;
+        let more = (config.partitions - created).min(PARTITIONS_PER_CREATE_REQUEST);
+        catalog.add_partitions(STREAM_ID, topic_id(topic), more).wait()?;
         touch(created..created + more)?;
         created += more;
     }
     Ok(())
 }
 
-fn topic_config(topic: Topic, requirements: &EngineRequirements) -> TopicConfig {
+fn topic_config(topic: BenchmarkTopic, requirements: &EngineRequirements) -> TopicConfig {
     let default = TopicConfig::default();
-    if topic == Topic::Durable {
-        let partitions = requirements.durable_partitions;
+    if topic == BenchmarkTopic::Durable {
+        let partitions = requirements.durable_topic_partitions;
         return TopicConfig { partitions, enforce_fsync: true, ..default };
     }
     let log: &LogOptions = &requirements.log;
@@ -148,7 +148,7 @@ fn topic_config(topic: Topic, requirements: &EngineRequirements) -> TopicConfig 
         flush_after: log.flush_after.unwrap_or(default.flush_after),
         max_topic_size: log.max_topic_size,
         message_expiry: log.message_expiry,
-        verify_reads: !log.trust_reads,
+        verify_reads: !log.skips_read_verification,
         ..default
     }
 }
@@ -172,7 +172,7 @@ fn engine_limits(requirements: &EngineRequirements) -> Limits {
         // Consumers that run during the appends keep a long poll open on every partition.
         // `requirements.appends_in_flight` includes these polls.
         polls_in_flight: polls_in_flight.max(requirements.appends_in_flight),
-        poll_bytes: poll_bytes.max(requirements.poll_bytes),
+        poll_bytes: poll_bytes.max(requirements.poll_bytes_max),
         client_requests_in_flight: client_requests_in_flight.max(requirements.appends_in_flight),
         client_bytes_in_flight: client_bytes_in_flight.max(requirements.bytes_in_flight),
         ..Limits::default()
@@ -197,13 +197,13 @@ impl Engine for CorelogEngine {
 
     fn append(
         &self,
-        topic: Topic,
+        topic: BenchmarkTopic,
         partition: u32,
         batch: Bytes,
     ) -> impl Future<Output = Result<(), EngineError>> + Send {
         let ack = match topic {
-            Topic::Written => self.ack,
-            Topic::Durable => corelog::Ack::Durable,
+            BenchmarkTopic::Written => self.ack,
+            BenchmarkTopic::Durable => corelog::Ack::Durable,
         };
         // The batch's order in the partition is determined when `append` is called, so call it
         // outside the future. The future only waits for the acknowledgement.
@@ -216,7 +216,7 @@ impl Engine for CorelogEngine {
 
     fn poll(
         &self,
-        topic: Topic,
+        topic: BenchmarkTopic,
         partition: u32,
         offset: u64,
         bytes_max: usize,
@@ -235,7 +235,7 @@ impl Engine for CorelogEngine {
             retry_while_busy(
                 || {
                     self.client
-                        .flush(partition_id(Topic::Written, partition), corelog::Ack::Durable)
+                        .flush(partition_id(BenchmarkTopic::Written, partition), corelog::Ack::Durable)
                 },
                 |call| matches!(call.refusal(), Some(AppendError::Busy)),
             )
@@ -262,7 +262,7 @@ impl Engine for CorelogEngine {
     }
 }
 
-impl Records for corelog::Records {
+impl PolledRecords for corelog::Records {
     fn slices(&self) -> &[Bytes] {
         corelog::Records::slices(self)
     }
@@ -272,14 +272,14 @@ impl Records for corelog::Records {
     }
 }
 
-fn partition_id(topic: Topic, partition: u32) -> PartitionId {
-    PartitionId { stream: STREAM, topic: topic_id(topic), partition }
+fn partition_id(topic: BenchmarkTopic, partition: u32) -> PartitionId {
+    PartitionId { stream: STREAM_ID, topic: topic_id(topic), partition }
 }
 
-fn topic_id(topic: Topic) -> u32 {
+fn topic_id(topic: BenchmarkTopic) -> u32 {
     match topic {
-        Topic::Written => 0,
-        Topic::Durable => 1,
+        BenchmarkTopic::Written => 0,
+        BenchmarkTopic::Durable => 1,
     }
 }
 
@@ -295,12 +295,12 @@ mod tests {
     fn an_interrupt_stops_the_creation_of_partitions() {
         let (work_dir, interrupt) = (test_dir("subject-interrupt"), Interrupt::default());
         let requirements =
-            Settings::sample().engine_requirements(&Content::new(1, 1, 100).unwrap(), 1);
+            Settings::for_tests().engine_requirements(&Content::new(1, 1, 100).unwrap(), 1);
         let requirements = EngineRequirements { shards: 1, partitions: 1_000, ..requirements };
         interrupt.raise();
         assert!(CorelogOpener.open(&work_dir.round_dir(0), requirements, &interrupt).is_err());
         let made = std::fs::read_dir(work_dir.round_dir(0).join("streams/0/topics/0/partitions"));
-        assert_eq!(made.unwrap().count(), PARTITIONS_PER_REQUEST as usize);
+        assert_eq!(made.unwrap().count(), PARTITIONS_PER_CREATE_REQUEST as usize);
     }
 
     #[test]
@@ -312,13 +312,13 @@ mod tests {
         let engine = builder.limits(limits).open().unwrap();
         let open = CorelogEngine { client: engine.client(), engine, ack: corelog::Ack::Written };
         open.client.catalog().create_stream("bench").wait().unwrap();
-        let requirements = Settings::sample().engine_requirements(&content, 1);
-        create_topic(&open.client, Topic::Written, &requirements, &interrupt).unwrap();
+        let requirements = Settings::for_tests().engine_requirements(&content, 1);
+        create_topic(&open.client, BenchmarkTopic::Written, &requirements, &interrupt).unwrap();
         let id = BatchId { round: 0, producer: 0, partition: 0, sequence: 0 };
         // A poll of an empty partition occupies the only request slot until it times out.
-        let holder = open.poll(Topic::Written, 1, 0, 4096, Duration::from_millis(50));
-        let append = open.append(Topic::Written, 0, Outbox::new(&content).batch(id));
-        let poll = open.poll(Topic::Written, 0, 0, 4096, Duration::ZERO);
+        let holder = open.poll(BenchmarkTopic::Written, 1, 0, 4096, Duration::from_millis(50));
+        let append = open.append(BenchmarkTopic::Written, 0, Outbox::new(&content).batch(id));
+        let poll = open.poll(BenchmarkTopic::Written, 0, 0, 4096, Duration::ZERO);
         let all = async {
             assert!(holder.await.unwrap().slices().is_empty());
             append.await.unwrap();

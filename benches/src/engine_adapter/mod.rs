@@ -18,7 +18,7 @@ pub(crate) type EngineError = Box<dyn Error + Send + Sync>;
 
 /// The two topics of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Topic {
+pub(crate) enum BenchmarkTopic {
     /// The main topic. Its appends are acknowledged at the level that `--ack` selects, by default
     /// when written.
     Written,
@@ -31,13 +31,13 @@ pub(crate) enum Topic {
 pub(crate) struct EngineRequirements {
     pub(crate) runtime: Runtime,
     pub(crate) shards: u16,
-    /// The number of partitions of [`Topic::Written`].
+    /// The number of partitions of [`BenchmarkTopic::Written`].
     pub(crate) partitions: u32,
-    /// The number of partitions of [`Topic::Durable`].
-    pub(crate) durable_partitions: u32,
-    /// When appends to [`Topic::Written`] are acknowledged.
+    /// The number of partitions of [`BenchmarkTopic::Durable`].
+    pub(crate) durable_topic_partitions: u32,
+    /// When appends to [`BenchmarkTopic::Written`] are acknowledged.
     pub(crate) ack: Ack,
-    /// The storage options of [`Topic::Written`].
+    /// The storage options of [`BenchmarkTopic::Written`].
     pub(crate) log: LogOptions,
     /// The journal's options, or `None` to run without a journal.
     pub(crate) journal: Option<JournalOptions>,
@@ -47,10 +47,10 @@ pub(crate) struct EngineRequirements {
     /// The maximum total size of the outstanding appends.
     pub(crate) bytes_in_flight: usize,
     /// The maximum size of a poll's reply.
-    pub(crate) poll_bytes: usize,
+    pub(crate) poll_bytes_max: usize,
     /// Whether the previous process may have been killed. If so, it is not an error if a partition
     /// needs recovery.
-    pub(crate) after_kill: bool,
+    pub(crate) allows_crash_recovery: bool,
 }
 
 /// When an append is answered.
@@ -88,7 +88,7 @@ pub(crate) struct LogOptions {
     pub(crate) max_topic_size: Option<u64>,
     /// The age beyond which sealed segments are deleted.
     pub(crate) message_expiry: Option<Duration>,
-    pub(crate) trust_reads: bool,
+    pub(crate) skips_read_verification: bool,
 }
 
 impl LogOptions {
@@ -102,7 +102,7 @@ impl LogOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct JournalOptions {
     /// The journal's size. None selects the engine's default.
-    pub(crate) bytes: Option<usize>,
+    pub(crate) capacity_bytes: Option<usize>,
 }
 
 /// Opens an engine in which the partitions of both topics exist.
@@ -110,7 +110,7 @@ pub(crate) trait EngineOpener: Sync {
     type Engine: Engine;
 
     /// Opens the data directory `dir`, creating it and the topics if it is absent. Fails if the
-    /// directory was not closed cleanly, unless `after_kill` is set. Fails with `Interrupted` if
+    /// directory was not closed cleanly, unless `allows_crash_recovery` is set. Fails with `Interrupted` if
     /// the user interrupts the run.
     fn open(
         &self,
@@ -123,14 +123,14 @@ pub(crate) trait EngineOpener: Sync {
 /// An open engine. Futures may be awaited on any thread.
 pub(crate) trait Engine: Sync {
     /// A reply to a poll.
-    type Records: Records;
+    type Records: PolledRecords;
 
     /// Appends a batch. Its order within the partition is fixed by this call, not when the future
     /// is first polled. The future completes when the batch is acknowledged at the topic's level.
     /// Like `poll`, the call blocks while the engine is busy.
     fn append(
         &self,
-        topic: Topic,
+        topic: BenchmarkTopic,
         partition: u32,
         batch: Bytes,
     ) -> impl Future<Output = Result<(), EngineError>> + Send;
@@ -139,14 +139,14 @@ pub(crate) trait Engine: Sync {
     /// available. If none is, waits up to `wait` for new messages.
     fn poll(
         &self,
-        topic: Topic,
+        topic: BenchmarkTopic,
         partition: u32,
         offset: u64,
         bytes_max: usize,
         wait: Duration,
     ) -> impl Future<Output = Result<Self::Records, EngineError>> + Send;
 
-    /// Makes the first `partitions` partitions of [`Topic::Written`] durable.
+    /// Makes the first `partitions` partitions of [`BenchmarkTopic::Written`] durable.
     fn sync(&self, partitions: u32) -> Result<(), EngineError>;
 
     /// Returns the number of segment and journal syncs that were started since the engine was
@@ -164,7 +164,7 @@ pub(crate) trait Engine: Sync {
 
 /// A poll's reply: consecutive batches, split into slices at arbitrary positions. Empty if there
 /// was nothing to read.
-pub(crate) trait Records: Send {
+pub(crate) trait PolledRecords: Send {
     /// Returns the slices in order.
     fn slices(&self) -> &[Bytes];
 

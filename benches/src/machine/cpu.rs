@@ -6,14 +6,14 @@ use std::thread;
 
 use serde_json::{Map, Value, json};
 
-use super::kernel_files::{Limit, field_value, limit_json, parse_kib, read, read_number, selected_option};
+use super::kernel_files::{Limit, field_value, limit_json, parse_kib_as_bytes, read_trimmed, read_number, parse_bracketed_option};
 
 /// The processors and their frequency settings.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Cpu {
     pub(crate) model: Option<String>,
     /// The number of CPUs that this process may use.
-    pub(crate) cpus: Option<u64>,
+    pub(crate) usable_cpu_count: Option<u64>,
     pub(crate) governor: Option<String>,
     /// Whether the CPU may run above its nominal frequency.
     pub(crate) turbo: Option<bool>,
@@ -26,10 +26,10 @@ pub(crate) struct Cpu {
 
 impl Cpu {
     pub(super) fn detect() -> Cpu {
-        let info = read("/proc/cpuinfo");
+        let info = read_trimmed("/proc/cpuinfo");
         Cpu {
             model: info.as_deref().and_then(|text| field_value(text, "model name")),
-            cpus: thread::available_parallelism().ok().map(|cpus| cpus.get() as u64),
+            usable_cpu_count: thread::available_parallelism().ok().map(|cpus| cpus.get() as u64),
             is_virtual: info.as_deref().and_then(|text| {
                 let flags = field_value(text, "flags")?;
                 Some(flags.split(' ').any(|flag| flag == "hypervisor"))
@@ -42,11 +42,11 @@ impl Cpu {
     fn from_sysfs(system: &Path) -> Cpu {
         let cpu = system.join("cpu");
         Cpu {
-            governor: read(cpu.join("cpu0/cpufreq/scaling_governor")),
+            governor: read_trimmed(cpu.join("cpu0/cpufreq/scaling_governor")),
             turbo: read_number(cpu.join("intel_pstate/no_turbo"))
                 .map(|no| no == 0)
                 .or_else(|| read_number(cpu.join("cpufreq/boost")).map(|yes| yes == 1)),
-            idle_driver: read(cpu.join("cpuidle/current_driver")),
+            idle_driver: read_trimmed(cpu.join("cpuidle/current_driver")),
             smt: read_number(cpu.join("smt/active")).map(|active| active == 1),
             numa_nodes: fs::read_dir(system.join("node")).ok().map(|entries| {
                 let is_node = |name: &str| {
@@ -64,7 +64,7 @@ impl Cpu {
 
     pub(super) fn add_to_json(&self, into: &mut Map<String, Value>) {
         into.insert("cpu_model".into(), json!(self.model));
-        into.insert("cpus".into(), json!(self.cpus));
+        into.insert("cpus".into(), json!(self.usable_cpu_count));
         into.insert("cpu_governor".into(), json!(self.governor));
         into.insert("cpu_turbo".into(), json!(self.turbo));
         into.insert("cpu_idle_driver".into(), json!(self.idle_driver));
@@ -82,23 +82,23 @@ pub(crate) struct Memory {
     pub(crate) transparent_huge_pages: Option<String>,
     /// The number of reserved but unused huge pages of the default size.
     pub(crate) huge_pages_free: Option<u64>,
-    pub(crate) memlock_bytes: Option<Limit<u64>>,
-    pub(crate) open_files: Option<Limit<u64>>,
+    pub(crate) memlock_limit_bytes: Option<Limit<u64>>,
+    pub(crate) open_files_limit: Option<Limit<u64>>,
 }
 
 impl Memory {
     pub(super) fn detect() -> Memory {
         use rustix::process::{Resource, getrlimit};
-        let info = read("/proc/meminfo").unwrap_or_default();
+        let info = read_trimmed("/proc/meminfo").unwrap_or_default();
         let limit = |of| Some(getrlimit(of).current.map_or(Limit::Max, Limit::At));
         Memory {
-            total_bytes: field_value(&info, "MemTotal").and_then(|text| parse_kib(&text)),
-            transparent_huge_pages: read("/sys/kernel/mm/transparent_hugepage/enabled")
-                .and_then(|text| selected_option(&text)),
+            total_bytes: field_value(&info, "MemTotal").and_then(|text| parse_kib_as_bytes(&text)),
+            transparent_huge_pages: read_trimmed("/sys/kernel/mm/transparent_hugepage/enabled")
+                .and_then(|text| parse_bracketed_option(&text)),
             huge_pages_free: field_value(&info, "HugePages_Free")
                 .and_then(|text| text.parse().ok()),
-            memlock_bytes: limit(Resource::Memlock),
-            open_files: limit(Resource::Nofile),
+            memlock_limit_bytes: limit(Resource::Memlock),
+            open_files_limit: limit(Resource::Nofile),
         }
     }
 
@@ -106,8 +106,8 @@ impl Memory {
         into.insert("memory_bytes".into(), json!(self.total_bytes));
         into.insert("transparent_huge_pages".into(), json!(self.transparent_huge_pages));
         into.insert("huge_pages_free".into(), json!(self.huge_pages_free));
-        into.insert("memlock_bytes".into(), json!(self.memlock_bytes.map(limit_json)));
-        into.insert("open_files".into(), json!(self.open_files.map(limit_json)));
+        into.insert("memlock_bytes".into(), json!(self.memlock_limit_bytes.map(limit_json)));
+        into.insert("open_files".into(), json!(self.open_files_limit.map(limit_json)));
     }
 }
 

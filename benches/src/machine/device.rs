@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, stat};
 use serde_json::{Value, json};
 
-use super::kernel_files::{read, read_number, selected_option};
+use super::kernel_files::{read_trimmed, read_number, parse_bracketed_option};
 
 /// Sysfs reports device sizes in 512-byte units, regardless of the device's sector size.
 const SECTOR_BYTES: u64 = 512;
@@ -21,14 +21,14 @@ pub(crate) struct Device {
     pub(crate) scheduler: Option<String>,
     /// `write back` or `write through`.
     pub(crate) write_cache: Option<String>,
-    pub(crate) fua: Option<u64>,
+    pub(crate) fua_support_flag: Option<u64>,
     pub(crate) rotational: Option<u64>,
     pub(crate) logical_block_bytes: Option<u64>,
     pub(crate) physical_block_bytes: Option<u64>,
     pub(crate) queue_depth: Option<u64>,
     pub(crate) request_bytes_max: Option<u64>,
     pub(crate) read_ahead_bytes: Option<u64>,
-    pub(crate) discard: Option<bool>,
+    pub(crate) supports_discard: Option<bool>,
     /// The largest write that is atomic across a power loss.
     pub(crate) atomic_write_bytes_max: Option<u64>,
     /// The devices below this one, such as the members of a RAID or the disk under an encrypted
@@ -39,7 +39,7 @@ pub(crate) struct Device {
 
 /// Returns the sysfs directory of the whole disk that holds `dir`, or `None` for in-memory and
 /// network file systems.
-pub(crate) fn device_dir(dir: &Path) -> Option<PathBuf> {
+pub(crate) fn sysfs_device_dir(dir: &Path) -> Option<PathBuf> {
     let stat = rustix::fs::statx(
         CWD,
         dir,
@@ -48,16 +48,16 @@ pub(crate) fn device_dir(dir: &Path) -> Option<PathBuf> {
     )
     .ok()?;
     let number = (stat.stx_dev_major, stat.stx_dev_minor);
-    whole_disk_dir(number).or_else(|| {
+    whole_disk_sysfs_dir(number).or_else(|| {
         // btrfs and overlayfs report anonymous device numbers, so use the mount's source device
         // instead.
-        let source = super::Mount::of(dir)?.source;
-        let device = source.starts_with("/dev/").then(|| stat_device(&source)).flatten()?;
-        whole_disk_dir(device)
+        let source = super::Mount::containing_dir(dir)?.source;
+        let device = source.starts_with("/dev/").then(|| device_major_minor(&source)).flatten()?;
+        whole_disk_sysfs_dir(device)
     })
 }
 
-fn stat_device(path: &str) -> Option<(u32, u32)> {
+fn device_major_minor(path: &str) -> Option<(u32, u32)> {
     let number = stat(path).ok()?.st_rdev;
     Some((rustix::fs::major(number), rustix::fs::minor(number)))
 }
@@ -65,7 +65,7 @@ fn stat_device(path: &str) -> Option<(u32, u32)> {
 /// Returns the sysfs directory of the device with this major and minor `number`. For a disk
 /// partition, returns the directory of the whole disk, which holds the queue settings and I/O
 /// counters.
-fn whole_disk_dir(number: (u32, u32)) -> Option<PathBuf> {
+fn whole_disk_sysfs_dir(number: (u32, u32)) -> Option<PathBuf> {
     let own = fs::canonicalize(format!("/sys/dev/block/{}:{}", number.0, number.1)).ok()?;
     let is_partition = own.join("partition").exists();
     if is_partition { own.parent().map(Path::to_owned) } else { Some(own) }
@@ -73,28 +73,28 @@ fn whole_disk_dir(number: (u32, u32)) -> Option<PathBuf> {
 
 impl Device {
     /// Reads the directory of a disk in sysfs.
-    pub(super) fn read(disk: &Path) -> Device {
+    pub(super) fn from_sysfs(disk: &Path) -> Device {
         let queue = |name: &str| disk.join("queue").join(name);
         let number = |name: &str| read_number(queue(name));
         let kib = |name: &str| number(name)?.checked_mul(1024);
         Device {
             name: disk.file_name().and_then(|name| Some(name.to_str()?.to_owned())),
-            model: read(disk.join("device/model")).map(|model| model.trim().to_owned()),
-            firmware: read(disk.join("device/firmware_rev"))
-                .or_else(|| read(disk.join("device/rev")))
+            model: read_trimmed(disk.join("device/model")).map(|model| model.trim().to_owned()),
+            firmware: read_trimmed(disk.join("device/firmware_rev"))
+                .or_else(|| read_trimmed(disk.join("device/rev")))
                 .map(|revision| revision.trim().to_owned()),
             size_bytes: read_number(disk.join("size"))
                 .and_then(|sectors| sectors.checked_mul(SECTOR_BYTES)),
-            scheduler: read(queue("scheduler")).map(|text| selected_option(&text).unwrap_or(text)),
-            write_cache: read(queue("write_cache")),
-            fua: number("fua"),
+            scheduler: read_trimmed(queue("scheduler")).map(|text| parse_bracketed_option(&text).unwrap_or(text)),
+            write_cache: read_trimmed(queue("write_cache")),
+            fua_support_flag: number("fua"),
             rotational: number("rotational"),
             logical_block_bytes: number("logical_block_size"),
             physical_block_bytes: number("physical_block_size"),
             queue_depth: number("nr_requests"),
             request_bytes_max: kib("max_sectors_kb"),
             read_ahead_bytes: kib("read_ahead_kb"),
-            discard: number("discard_max_bytes").map(|bytes| bytes > 0),
+            supports_discard: number("discard_max_bytes").map(|bytes| bytes > 0),
             atomic_write_bytes_max: number("atomic_write_unit_max_bytes"),
             underlying_devices: underlying_devices(&disk.join("slaves")),
             temperature_celsius: temperature(disk),
@@ -109,14 +109,14 @@ impl Device {
             "size_bytes": self.size_bytes,
             "scheduler": self.scheduler,
             "write_cache": self.write_cache,
-            "fua": self.fua,
+            "fua": self.fua_support_flag,
             "rotational": self.rotational,
             "logical_block_bytes": self.logical_block_bytes,
             "physical_block_bytes": self.physical_block_bytes,
             "requests": self.queue_depth,
             "request_bytes_max": self.request_bytes_max,
             "read_ahead_bytes": self.read_ahead_bytes,
-            "discard": self.discard,
+            "discard": self.supports_discard,
             "atomic_write_bytes_max": self.atomic_write_bytes_max,
             "stands_on": self.underlying_devices,
             "temperature_celsius": self.temperature_celsius,
@@ -177,16 +177,16 @@ mod tests {
             size_bytes: Some(1_024_000),
             scheduler: Some("none".into()),
             write_cache: Some("write back".into()),
-            fua: Some(1),
+            fua_support_flag: Some(1),
             request_bytes_max: Some(131_072),
-            discard: Some(false),
+            supports_discard: Some(false),
             underlying_devices: Some(vec!["sda".into(), "sdb".into()]),
             temperature_celsius: Some(41.85),
             ..Device::default()
         };
-        assert_eq!(Device::read(&disk), expected);
+        assert_eq!(Device::from_sysfs(&disk), expected);
         fs::remove_dir_all(disk).unwrap();
         let unknown = Device { name: Some("gone".into()), ..Device::default() };
-        assert_eq!(Device::read(&dir.path().join("gone")), unknown);
+        assert_eq!(Device::from_sysfs(&dir.path().join("gone")), unknown);
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) const ADVICE: &str = "stop other programs, or measure when the machine is idle";
+    pub(crate) const BUSY_MACHINE_ADVICE: &str = "stop other programs, or measure when the machine is idle";
 
     /// Samples the load briefly. If the machine seems busy, samples once more to ignore a short
     /// spike.
@@ -32,9 +32,9 @@ impl Load {
 
     fn sample_once() -> Option<Load> {
         let allowed = sched_getaffinity(None).ok()?;
-        let before = kernel_files::read("/proc/stat")?;
+        let before = kernel_files::read_trimmed("/proc/stat")?;
         thread::sleep(SAMPLE_DURATION);
-        let (after, average) = (kernel_files::read("/proc/stat")?, kernel_files::read("/proc/loadavg")?);
+        let (after, average) = (kernel_files::read_trimmed("/proc/stat")?, kernel_files::read_trimmed("/proc/loadavg")?);
         Load::parse(&before, &after, &average, |cpu| cpu < CpuSet::MAX_CPU && allowed.is_set(cpu))
     }
 
@@ -63,7 +63,7 @@ impl Load {
 
     pub(crate) fn warning(self) -> Option<String> {
         self.is_busy()
-            .then(|| format!("The machine was busy before the run ({self}): {}.", Load::ADVICE))
+            .then(|| format!("The machine was busy before the run ({self}): {}.", Load::BUSY_MACHINE_ADVICE))
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_cpus_this_process_may_use_count_towards_busy() {
+    fn cpu_utilisation_covers_only_the_cpus_that_this_process_may_use() {
         let before = "cpu 2 2 2 2 2 2 2 2\ncpu0 1 1 1 1 1 1 1 1 0\ncpu1 1 1 1 1 1 1 1 1 0\nctxt 9";
         let after = "cpu 7 2 2 22 12 2 2 7\ncpu0 6 1 1 11 1 1 1 6 5\ncpu1 1 1 1 11 11 1 1 1 0";
         let load =

@@ -16,9 +16,9 @@ use crate::ceiling::{UringCapabilities, uring_capabilities};
 
 pub(crate) use corelog::machine::Cgroup;
 pub(crate) use cpu::{Cpu, Memory};
-pub(crate) use device::{Device, device_dir};
+pub(crate) use device::{Device, sysfs_device_dir};
 pub(crate) use load::Load;
-pub(crate) use mount::{Alignment, Mount, Space};
+pub(crate) use mount::{DirectIoAlignment, Mount, DiskSpace};
 pub(crate) use kernel_files::Limit;
 
 /// Facts about the CPU, kernel, file system and device under a directory.
@@ -32,9 +32,9 @@ pub(crate) struct Machine {
     pub(crate) cgroup: Cgroup,
     pub(crate) file_system: Option<Mount>,
     /// Whether ext4 has a journal; None if unknown, and on other file systems.
-    pub(crate) ext4_journal: Option<bool>,
-    pub(crate) space: Option<Space>,
-    pub(crate) direct_io_alignment: Option<Alignment>,
+    pub(crate) has_ext4_journal: Option<bool>,
+    pub(crate) disk_space: Option<DiskSpace>,
+    pub(crate) direct_io_alignment: Option<DirectIoAlignment>,
     pub(crate) device: Option<Device>,
     /// Sampling the load takes time, so `detect` leaves this `None`. Commands that warn about load
     /// fill it in.
@@ -46,7 +46,7 @@ pub(crate) struct Machine {
 pub(crate) struct UringSupport {
     /// `kernel.io_uring_disabled`: 0 allows io_uring, 1 allows it for one group only, and 2
     /// disables it.
-    pub(crate) disabled: Option<u64>,
+    pub(crate) io_uring_disabled_sysctl: Option<u64>,
     /// `None` if the kernel refused to create a ring. `setup_error` then holds the reason.
     pub(crate) capabilities: Option<UringCapabilities>,
     pub(crate) setup_error: Option<String>,
@@ -58,22 +58,22 @@ impl Machine {
         Machine {
             cpu: Cpu::detect(),
             memory: Memory::detect(),
-            kernel: kernel_files::read("/proc/sys/kernel/osrelease"),
-            os: kernel_files::read("/etc/os-release").and_then(|text| pretty_name(&text)),
+            kernel: kernel_files::read_trimmed("/proc/sys/kernel/osrelease"),
+            os: kernel_files::read_trimmed("/etc/os-release").and_then(|text| parse_os_pretty_name(&text)),
             uring: UringSupport::detect(),
             cgroup: Cgroup::look(),
-            file_system: Mount::of(dir),
-            ext4_journal: mount::ext4_journal(Path::new("/sys"), dir),
-            space: mount::space(dir),
-            direct_io_alignment: mount::alignment(dir),
-            device: device_dir(dir).map(|disk| Device::read(&disk)),
+            file_system: Mount::containing_dir(dir),
+            has_ext4_journal: mount::has_ext4_journal(Path::new("/sys"), dir),
+            disk_space: mount::disk_space(dir),
+            direct_io_alignment: mount::direct_io_alignment(dir),
+            device: sysfs_device_dir(dir).map(|disk| Device::from_sysfs(&disk)),
             load: None,
         }
     }
 
     /// Returns a note if the file system is known to improve the results artificially.
     pub(crate) fn file_system_note(&self) -> Option<&'static str> {
-        (self.ext4_journal == Some(false)).then_some(
+        (self.has_ext4_journal == Some(false)).then_some(
             "this ext4 has no journal, which makes metadata updates cheap for the engine and the \
              baseline alike",
         )
@@ -91,18 +91,18 @@ impl Machine {
         facts.insert("io_uring".into(), self.uring.to_json());
         facts.insert("cgroup".into(), cgroup::to_json(&self.cgroup));
         facts.insert("file_system".into(), json!(mount.map(|mount| &mount.fs_type)));
-        facts.insert("ext4_journal".into(), json!(self.ext4_journal));
+        facts.insert("ext4_journal".into(), json!(self.has_ext4_journal));
         facts.insert("file_system_note".into(), json!(self.file_system_note()));
         facts.insert("mount_options".into(), json!(mount.map(|mount| &mount.options)));
         facts.insert("mount_source".into(), json!(mount.map(|mount| &mount.source)));
-        facts.insert("total_bytes".into(), json!(self.space.map(|space| space.total_bytes)));
-        facts.insert("free_bytes".into(), json!(self.space.map(|space| space.available_bytes)));
-        facts.insert("used_percent".into(), json!(self.space.map(|space| space.used_percent())));
+        facts.insert("total_bytes".into(), json!(self.disk_space.map(|space| space.total_bytes)));
+        facts.insert("free_bytes".into(), json!(self.disk_space.map(|space| space.available_bytes)));
+        facts.insert("used_percent".into(), json!(self.disk_space.map(|space| space.used_percent())));
         let direct_io = self.direct_io_alignment;
-        facts.insert("direct_io_align_bytes".into(), json!(direct_io.map(|align| align.offset)));
+        facts.insert("direct_io_align_bytes".into(), json!(direct_io.map(|align| align.file_offset_alignment)));
         facts.insert(
             "direct_io_memory_align_bytes".into(),
-            json!(direct_io.map(|align| align.memory)),
+            json!(direct_io.map(|align| align.buffer_alignment)),
         );
         facts.insert("device".into(), self.device.clone().unwrap_or_default().to_json());
         Value::Object(facts)
@@ -118,13 +118,13 @@ impl Machine {
         let cpu_model = self.cpu.model.as_deref().unwrap_or("unknown CPU");
         format!(
             "{} x {cpu_model}, Linux {}; {} on {} (scheduler {}, write cache {}, FUA {}){}",
-            or_unknown(self.cpu.cpus),
+            or_unknown(self.cpu.usable_cpu_count),
             or_unknown(self.kernel.as_deref()),
             or_unknown(mount.map(|mount| &mount.fs_type)),
             or_unknown(mount.map(|mount| &mount.source)),
             or_unknown(device.and_then(|device| device.scheduler.as_deref())),
             or_unknown(device.and_then(|device| device.write_cache.as_deref())),
-            or_unknown(device.and_then(|device| device.fua)),
+            or_unknown(device.and_then(|device| device.fua_support_flag)),
             self.file_system_note().map_or(String::new(), |note| format!("; {note}")),
         )
     }
@@ -135,10 +135,10 @@ impl UringSupport {
         let disabled = kernel_files::read_number("/proc/sys/kernel/io_uring_disabled");
         match uring_capabilities() {
             Ok(capabilities) => {
-                UringSupport { disabled, capabilities: Some(capabilities), setup_error: None }
+                UringSupport { io_uring_disabled_sysctl: disabled, capabilities: Some(capabilities), setup_error: None }
             }
             Err(error) => {
-                UringSupport { disabled, capabilities: None, setup_error: Some(error.to_string()) }
+                UringSupport { io_uring_disabled_sysctl: disabled, capabilities: None, setup_error: Some(error.to_string()) }
             }
         }
     }
@@ -146,7 +146,7 @@ impl UringSupport {
     fn to_json(&self) -> Value {
         let capabilities = self.capabilities.as_ref();
         json!({
-            "disabled": self.disabled,
+            "disabled": self.io_uring_disabled_sysctl,
             "refusal": self.setup_error,
             "features": capabilities.map(|capabilities| &capabilities.features),
             "missing_operations": capabilities.map(|capabilities| &capabilities.missing_operations),
@@ -156,7 +156,7 @@ impl UringSupport {
 }
 
 /// Returns the value of `PRETTY_NAME` from the contents of an `os-release` file.
-fn pretty_name(text: &str) -> Option<String> {
+fn parse_os_pretty_name(text: &str) -> Option<String> {
     let value = text.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="))?;
     Some(value.trim_matches('"').to_owned())
 }
@@ -167,18 +167,18 @@ mod tests {
 
     #[test]
     fn the_json_has_every_key_and_unknown_values_are_null() {
-        fn keys(path: &str, value: &Value, into: &mut Vec<String>) {
+        fn collect_key_paths(path: &str, value: &Value, into: &mut Vec<String>) {
             into.push(path.to_owned());
             for (key, value) in value.as_object().into_iter().flatten() {
-                keys(&format!("{path}/{key}"), value, into);
+                collect_key_paths(&format!("{path}/{key}"), value, into);
             }
         }
         let unknown = Machine::default().to_json();
         let dir = crate::place::tests::test_dir("machine");
         let known = Machine::detect(dir.path()).to_json();
         let (mut of_unknown, mut of_known) = (Vec::new(), Vec::new());
-        keys("", &unknown, &mut of_unknown);
-        keys("", &known, &mut of_known);
+        collect_key_paths("", &unknown, &mut of_unknown);
+        collect_key_paths("", &known, &mut of_known);
         assert_eq!(of_unknown, of_known);
         for path in of_unknown {
             let value = unknown.pointer(&path).unwrap();
@@ -196,7 +196,7 @@ mod tests {
     #[test]
     fn the_distribution_name_is_parsed_from_os_release() {
         let text = "NAME=\"X\"\nPRETTY_NAME=\"X 12 (y)\"\nID=x\n";
-        assert_eq!(pretty_name(text).as_deref(), Some("X 12 (y)"));
-        assert_eq!(pretty_name("NAME=X\n"), None);
+        assert_eq!(parse_os_pretty_name(text).as_deref(), Some("X 12 (y)"));
+        assert_eq!(parse_os_pretty_name("NAME=X\n"), None);
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statvfs, statx};
 
-use super::kernel_files::read;
+use super::kernel_files::read_trimmed;
 
 /// The mount that holds a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(crate) struct Mount {
 
 impl Mount {
     /// The mount that holds `dir`, after following symbolic links.
-    pub(crate) fn of(dir: &Path) -> Option<Mount> {
+    pub(crate) fn containing_dir(dir: &Path) -> Option<Mount> {
         let dir = fs::canonicalize(dir).ok()?;
         let stat = statx(CWD, &dir, AtFlags::empty(), StatxFlags::BASIC_STATS).ok()?;
         let mountinfo = fs::read_to_string("/proc/self/mountinfo").ok()?;
@@ -28,7 +28,7 @@ impl Mount {
     }
 
     /// The warning for a file system that keeps its files in memory.
-    pub(crate) fn memory_warning(&self) -> Option<String> {
+    pub(crate) fn ram_backed_warning(&self) -> Option<String> {
         matches!(self.fs_type.as_str(), "tmpfs" | "ramfs" | "devtmpfs").then(|| {
             format!(
                 "The directory is on {}, which is memory: no disk is measured and nothing is \
@@ -41,13 +41,13 @@ impl Mount {
 
 /// The capacity and free space of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Space {
+pub(crate) struct DiskSpace {
     pub(crate) total_bytes: u64,
     /// The free space available to unprivileged users.
     pub(crate) available_bytes: u64,
 }
 
-impl Space {
+impl DiskSpace {
     /// Returns the percentage of the capacity that is not available.
     pub(crate) fn used_percent(&self) -> f64 {
         let used = self.total_bytes.saturating_sub(self.available_bytes);
@@ -57,11 +57,11 @@ impl Space {
 
 /// The alignment that O_DIRECT requires, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Alignment {
+pub(crate) struct DirectIoAlignment {
     /// The alignment of file positions and lengths.
-    pub(crate) offset: u64,
+    pub(crate) file_offset_alignment: u64,
     /// The alignment of buffer addresses.
-    pub(crate) memory: u64,
+    pub(crate) buffer_alignment: u64,
 }
 
 /// Finds the mount that contains `dir`, preferring a mount of device `number`. File systems such as
@@ -90,21 +90,21 @@ fn find_mount(mountinfo: &str, number: (u32, u32), dir: &Path) -> Option<Mount> 
 
 /// Whether the ext4 file system that holds `dir` has a journal, according to the sysfs at `sys`.
 /// Returns `None` for another file system, or if sysfs does not report it.
-pub(super) fn ext4_journal(sys: &Path, dir: &Path) -> Option<bool> {
-    let device = fs::read_link(sys.join(device_link(dir)?)).ok()?;
-    let task = read(sys.join("fs/ext4").join(device.file_name()?).join("journal_task"))?;
+pub(super) fn has_ext4_journal(sys: &Path, dir: &Path) -> Option<bool> {
+    let device = fs::read_link(sys.join(sysfs_device_link(dir)?)).ok()?;
+    let task = read_trimmed(sys.join("fs/ext4").join(device.file_name()?).join("journal_task"))?;
     if task == "<none>" { Some(false) } else { task.parse::<u32>().is_ok().then_some(true) }
 }
 
 /// Returns the path, relative to sysfs, of the link to the disk or partition that holds `dir`.
-fn device_link(dir: &Path) -> Option<String> {
+fn sysfs_device_link(dir: &Path) -> Option<String> {
     let stat = statx(CWD, dir, AtFlags::empty(), StatxFlags::BASIC_STATS).ok()?;
     Some(format!("dev/block/{}:{}", stat.stx_dev_major, stat.stx_dev_minor))
 }
 
-pub(super) fn space(dir: &Path) -> Option<Space> {
+pub(super) fn disk_space(dir: &Path) -> Option<DiskSpace> {
     let stat = statvfs(dir).ok()?;
-    Some(Space {
+    Some(DiskSpace {
         total_bytes: stat.f_blocks.checked_mul(stat.f_frsize)?,
         available_bytes: stat.f_bavail.checked_mul(stat.f_frsize)?,
     })
@@ -112,14 +112,14 @@ pub(super) fn space(dir: &Path) -> Option<Space> {
 
 /// Returns the O_DIRECT alignment. `statx` reports it only for files, so this queries an existing
 /// file in `dir`.
-pub(super) fn alignment(dir: &Path) -> Option<Alignment> {
+pub(super) fn direct_io_alignment(dir: &Path) -> Option<DirectIoAlignment> {
     let mut entries = fs::read_dir(dir).ok()?.filter_map(Result::ok);
     let file = entries.find(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()))?;
     let stat = statx(CWD, file.path(), AtFlags::empty(), StatxFlags::DIOALIGN).ok()?;
     let is_known = StatxFlags::from_bits_retain(stat.stx_mask).contains(StatxFlags::DIOALIGN);
-    (is_known && stat.stx_dio_offset_align > 0).then(|| Alignment {
-        offset: u64::from(stat.stx_dio_offset_align),
-        memory: u64::from(stat.stx_dio_mem_align),
+    (is_known && stat.stx_dio_offset_align > 0).then(|| DirectIoAlignment {
+        file_offset_alignment: u64::from(stat.stx_dio_offset_align),
+        buffer_alignment: u64::from(stat.stx_dio_mem_align),
     })
 }
 
@@ -154,21 +154,21 @@ mod tests {
         for folder in ["dev/block", "fs/ext4/sda2"] {
             fs::create_dir_all(sys.join(folder)).unwrap();
         }
-        let link = sys.join(device_link(dir).unwrap());
+        let link = sys.join(sysfs_device_link(dir).unwrap());
         std::os::unix::fs::symlink("../../block/sda/sda2", link).unwrap();
-        assert_eq!(ext4_journal(&sys, dir), None);
+        assert_eq!(has_ext4_journal(&sys, dir), None);
         // `journal_task` holds the PID of the journal's thread, which reads as 0 inside a PID
         // namespace.
         for (task, expected) in [("<none>\n", Some(false)), ("0\n", Some(true)), ("?\n", None)] {
             fs::write(sys.join("fs/ext4/sda2/journal_task"), task).unwrap();
-            assert_eq!(ext4_journal(&sys, dir), expected, "{task}");
+            assert_eq!(has_ext4_journal(&sys, dir), expected, "{task}");
         }
         fs::remove_dir_all(sys).unwrap();
     }
 
     #[test]
-    fn used_percent_handles_zero_and_inconsistent_sizes() {
-        let space = |total_bytes, available_bytes| Space { total_bytes, available_bytes };
+    fn disk_usage_is_zero_percent_if_the_capacity_is_zero_or_below_the_free_space() {
+        let space = |total_bytes, available_bytes| DiskSpace { total_bytes, available_bytes };
         assert_eq!(space(0, 0).used_percent(), 0.0);
         assert_eq!(space(200, 50).used_percent(), 75.0);
         assert_eq!(space(1, 2).used_percent(), 0.0);

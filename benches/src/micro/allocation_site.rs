@@ -26,15 +26,15 @@ impl Blamed {
 /// Attributes the allocation with this backtrace. Returns `None` if no frame has a usable source
 /// line.
 pub fn blame(trace: &Backtrace) -> Option<Blamed> {
-    blame_from_text(&trace.to_string())
+    allocation_site_from_backtrace(&trace.to_string())
 }
 
 /// Like `blame`, but takes the backtrace's text, in which each frame has a line
 /// `at FILE:LINE:COLUMN`.
-fn blame_from_text(text: &str) -> Option<Blamed> {
+fn allocation_site_from_backtrace(text: &str) -> Option<Blamed> {
     let locations = text.lines().filter_map(|line| line.trim().strip_prefix("at "));
     let mut owned = locations.filter_map(|location| {
-        let (owner, path) = owner(location)?;
+        let (owner, path) = split_package_and_path(location)?;
         let (path, _column) = path.rsplit_once(':')?;
         Some(Blamed { owner, place: path.to_owned() })
     });
@@ -49,7 +49,7 @@ fn blame_from_text(text: &str) -> Option<Blamed> {
 
 /// Returns a file's package and its path within the package. Returns `None` for the standard
 /// library, the benchmark and C code.
-fn owner(path: &str) -> Option<(String, &str)> {
+fn split_package_and_path(path: &str) -> Option<(String, &str)> {
     if path.starts_with("/rustc/") || path.contains("/rustlib/") {
         return None;
     }
@@ -87,20 +87,20 @@ mod tests {
              at ./misc/../sysdeps/unix/sysv/linux/x86_64/clone3.S:81:0";
 
     #[test]
-    fn the_innermost_frame_outside_std_and_the_benchmark_is_blamed() {
-        let blamed = blame_from_text(SAMPLE_BACKTRACE).unwrap();
+    fn an_allocation_is_attributed_to_the_innermost_frame_outside_std_and_the_benchmark() {
+        let blamed = allocation_site_from_backtrace(SAMPLE_BACKTRACE).unwrap();
         assert_eq!(blamed.owner, "glommio");
         assert_eq!(blamed.place, "task/raw.rs:100 for corelog-engine runtime/spawn.rs:88");
         assert!(!blamed.is_ours());
-        let ours = blame_from_text(&SAMPLE_BACKTRACE.replace("glommio-0.9.0", "misc")).unwrap();
+        let ours = allocation_site_from_backtrace(&SAMPLE_BACKTRACE.replace("glommio-0.9.0", "misc")).unwrap();
         assert_eq!((ours.owner.as_str(), ours.is_ours()), ("corelog-engine", true));
         assert_eq!(ours.place, "runtime/spawn.rs:88");
-        assert_eq!(blame_from_text("   0: malloc\n   1: main\n"), None);
+        assert_eq!(allocation_site_from_backtrace("   0: malloc\n   1: main\n"), None);
     }
 
     #[test]
     fn package_names_are_derived_from_workspace_and_vendor_paths() {
-        let name = |path| owner(path).map(|(name, _)| name);
+        let name = |path| split_package_and_path(path).map(|(name, _)| name);
         assert_eq!(name("./crates/shard/src/shard.rs:1:1").as_deref(), Some("corelog-shard"));
         assert_eq!(name("/x/vendor/bytes-1.12.0/src/bytes.rs:1:1").as_deref(), Some("bytes"));
         assert_eq!(name("/srv/corelog/benches/src/rng.rs:1:1"), None);

@@ -22,8 +22,8 @@ pub struct BenchAlloc;
 
 /// Which allocator serves page-aligned allocations. It is fixed by `--system-alloc` or by the first
 /// such allocation.
-static POOL_ALLOCATOR: AtomicU8 = AtomicU8::new(UNDECIDED);
-const UNDECIDED: u8 = 0;
+static BUFFER_POOL_ALLOCATOR_CHOICE: AtomicU8 = AtomicU8::new(NO_ALLOCATOR_CHOSEN);
+const NO_ALLOCATOR_CHOSEN: u8 = 0;
 const HUGE_PAGE_ALLOCATOR: u8 = 1;
 const SYSTEM_ALLOCATOR: u8 = 2;
 
@@ -34,12 +34,12 @@ thread_local! {
 
 /// The backtraces of traced allocations. Not thread-local, because a thread-local `Vec` needs a
 /// destructor, and the allocator may only use thread-locals without one.
-static TRACES: Mutex<Vec<Backtrace>> = Mutex::new(Vec::new());
+static ALLOCATION_BACKTRACES: Mutex<Vec<Backtrace>> = Mutex::new(Vec::new());
 
 /// Makes the system allocator serve all allocations. Panics if a buffer pool was already allocated.
 pub(super) fn use_system_allocator_only() {
-    let decided = POOL_ALLOCATOR.compare_exchange(
-        UNDECIDED,
+    let decided = BUFFER_POOL_ALLOCATOR_CHOICE.compare_exchange(
+        NO_ALLOCATOR_CHOSEN,
         SYSTEM_ALLOCATOR,
         Ordering::Relaxed,
         Ordering::Relaxed,
@@ -59,7 +59,7 @@ pub fn traced(on: bool) -> Vec<Backtrace> {
     IS_TRACING.set(on);
     match on {
         true => Vec::new(),
-        false => std::mem::take(&mut *TRACES.lock().unwrap_or_else(PoisonError::into_inner)),
+        false => std::mem::take(&mut *ALLOCATION_BACKTRACES.lock().unwrap_or_else(PoisonError::into_inner)),
     }
 }
 
@@ -69,7 +69,7 @@ fn record_allocation() {
         // Do not trace the allocations made by tracing itself.
         IS_TRACING.set(false);
         let trace = Backtrace::force_capture();
-        TRACES.lock().unwrap_or_else(PoisonError::into_inner).push(trace);
+        ALLOCATION_BACKTRACES.lock().unwrap_or_else(PoisonError::into_inner).push(trace);
         IS_TRACING.set(true);
     }
 }
@@ -77,10 +77,10 @@ fn record_allocation() {
 /// Whether `HugePageAlloc` serves page-aligned allocations. The result never changes after the
 /// first call, so memory is always freed by the allocator that provided it.
 fn uses_huge_pages() -> bool {
-    match POOL_ALLOCATOR.load(Ordering::Relaxed) {
-        UNDECIDED => {
-            let decided = POOL_ALLOCATOR.compare_exchange(
-                UNDECIDED,
+    match BUFFER_POOL_ALLOCATOR_CHOICE.load(Ordering::Relaxed) {
+        NO_ALLOCATOR_CHOSEN => {
+            let decided = BUFFER_POOL_ALLOCATOR_CHOICE.compare_exchange(
+                NO_ALLOCATOR_CHOSEN,
                 HUGE_PAGE_ALLOCATOR,
                 Ordering::Relaxed,
                 Ordering::Relaxed,
@@ -93,19 +93,19 @@ fn uses_huge_pages() -> bool {
 
 /// Whether `layout` may be an I/O buffer pool. `HugePageAlloc` treats all other layouts as the
 /// system allocator does.
-fn may_be_pool(layout: Layout) -> bool {
+fn may_be_io_buffer_pool(layout: Layout) -> bool {
     layout.align() >= 4096
 }
 
 // SAFETY: each call is forwarded unchanged to `System` or to `HugePageAlloc`. The choice depends
 // only on the layout's alignment, which is the same when memory is grown or freed, and on
-// `POOL_ALLOCATOR`, which is fixed by the first page-aligned allocation at the latest. The counters
+// `BUFFER_POOL_ALLOCATOR_CHOICE`, which is fixed by the first page-aligned allocation at the latest. The counters
 // are thread-locals without a destructor or lazy initialisation, so accessing them never allocates
 // and is always valid.
 unsafe impl GlobalAlloc for BenchAlloc {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         record_allocation();
-        if may_be_pool(layout) && uses_huge_pages() {
+        if may_be_io_buffer_pool(layout) && uses_huge_pages() {
             // SAFETY: the caller upholds the contract of `alloc`, which is the same for the inner
             // allocator.
             return unsafe { HugePageAlloc.alloc(layout) };
@@ -115,7 +115,7 @@ unsafe impl GlobalAlloc for BenchAlloc {
     }
 
     unsafe fn dealloc(&self, start: *mut u8, layout: Layout) {
-        if may_be_pool(layout) && uses_huge_pages() {
+        if may_be_io_buffer_pool(layout) && uses_huge_pages() {
             // SAFETY: `HugePageAlloc` allocated the memory with this layout (see the comment on the
             // impl).
             return unsafe { HugePageAlloc.dealloc(start, layout) };
@@ -126,7 +126,7 @@ unsafe impl GlobalAlloc for BenchAlloc {
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         record_allocation();
-        if may_be_pool(layout) && uses_huge_pages() {
+        if may_be_io_buffer_pool(layout) && uses_huge_pages() {
             // SAFETY: the caller upholds the contract of `alloc_zeroed`, which is the same for the
             // inner allocator.
             return unsafe { HugePageAlloc.alloc_zeroed(layout) };
@@ -138,7 +138,7 @@ unsafe impl GlobalAlloc for BenchAlloc {
 
     unsafe fn realloc(&self, start: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         record_allocation();
-        if may_be_pool(layout) && uses_huge_pages() {
+        if may_be_io_buffer_pool(layout) && uses_huge_pages() {
             // SAFETY: `HugePageAlloc` allocated the memory with this layout (see the comment on the
             // impl).
             return unsafe { HugePageAlloc.realloc(start, layout, size) };

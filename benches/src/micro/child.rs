@@ -12,7 +12,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use super::{Failed, Options, apply_global_options};
 
 /// The line that the child prints when it is ready to be killed.
-const READY_LINE: &str = "ready";
+const READY_FOR_KILL_LINE: &str = "ready";
 
 /// The named values that a child process reported, in order.
 pub type Told = Vec<(String, f64)>;
@@ -46,7 +46,7 @@ pub fn find(reported: &Told, name: &str) -> Option<f64> {
 /// Reports that this child is ready to be killed, and waits. Returns only if the parent process has
 /// died.
 pub fn await_kill() -> Result<(), Failed> {
-    println!("{READY_LINE}");
+    println!("{READY_FOR_KILL_LINE}");
     io::stdout().flush()?;
     io::stdin().read_line(&mut String::new())?;
     Ok(())
@@ -73,7 +73,7 @@ pub fn observe(mut command: Command) -> Result<Told, Failed> {
         let line = line?;
         match line.split_once(' ') {
             Some((name, value)) => measurements.push((name.to_owned(), value.parse()?)),
-            None if line == READY_LINE => {
+            None if line == READY_FOR_KILL_LINE => {
                 child.0.kill()?;
                 is_killed = true;
             }
@@ -103,18 +103,18 @@ impl Drop for KillOnDrop {
 mod tests {
     use super::*;
 
-    fn observe_shell_script(script: &str) -> Result<Told, Failed> {
+    fn run_script_and_collect_measurements(script: &str) -> Result<Told, Failed> {
         let mut command = Command::new("sh");
         command.arg("-c").arg(script);
         observe(command)
     }
 
     #[test]
-    fn reported_values_are_collected_and_a_waiting_child_is_killed() {
+    fn measurements_printed_by_a_child_are_collected_and_it_is_killed_when_it_prints_ready() {
         let measurements =
-            observe_shell_script("echo a 1.5; echo b 2; echo ready; read never; echo c 3").unwrap();
+            run_script_and_collect_measurements("echo a 1.5; echo b 2; echo ready; read never; echo c 3").unwrap();
         assert_eq!(measurements, [("a".to_owned(), 1.5), ("b".to_owned(), 2.0)]);
-        assert_eq!(observe_shell_script("true").unwrap(), []);
+        assert_eq!(run_script_and_collect_measurements("true").unwrap(), []);
     }
 
     #[test]
@@ -124,7 +124,7 @@ mod tests {
             ("echo nonsense; read never", "`nonsense`"),
             ("echo a b; read never", "invalid float"),
         ] {
-            let error = observe_shell_script(script).unwrap_err().to_string();
+            let error = run_script_and_collect_measurements(script).unwrap_err().to_string();
             assert!(error.contains(words), "{script}: {error}");
         }
     }

@@ -17,7 +17,7 @@ pub struct Cpu {
 }
 
 /// Returns the CPU time of the calling thread.
-pub(super) fn thread_time() -> Duration {
+pub(super) fn thread_cpu_time() -> Duration {
     read_clock(ClockId::ThreadCPUTime)
 }
 
@@ -25,21 +25,21 @@ pub(super) fn thread_time() -> Duration {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClockSnapshot {
     wall: Instant,
-    process: Duration,
-    shard: Duration,
+    process_cpu_time: Duration,
+    shard_cpu_time: Duration,
 }
 
 impl ClockSnapshot {
-    /// Reads the clocks. `shard` is the result of `thread_time` on the shard's thread.
+    /// Reads the clocks. `shard` is the result of `thread_cpu_time` on the shard's thread.
     pub(super) fn now(shard: Duration) -> ClockSnapshot {
-        ClockSnapshot { wall: Instant::now(), process: read_clock(ClockId::ProcessCPUTime), shard }
+        ClockSnapshot { wall: Instant::now(), process_cpu_time: read_clock(ClockId::ProcessCPUTime), shard_cpu_time: shard }
     }
 
     /// Returns the CPU usage between this snapshot and `end`.
-    pub(super) fn usage_until(&self, end: &ClockSnapshot) -> Cpu {
+    pub(super) fn cpu_usage_until(&self, end: &ClockSnapshot) -> Cpu {
         let wall = end.wall.duration_since(self.wall).as_secs_f64().max(1e-9);
         let share = |begin: Duration, end: Duration| end.saturating_sub(begin).as_secs_f64() / wall;
-        Cpu { shard: share(self.shard, end.shard), process: share(self.process, end.process) }
+        Cpu { shard: share(self.shard_cpu_time, end.shard_cpu_time), process: share(self.process_cpu_time, end.process_cpu_time) }
     }
 }
 
@@ -56,16 +56,16 @@ mod tests {
 
     #[test]
     fn cpu_time_is_counted_per_thread_and_converted_to_usage() {
-        let before = thread_time();
-        let work = || while thread_time() < Duration::from_millis(30) {};
+        let before = thread_cpu_time();
+        let work = || while thread_cpu_time() < Duration::from_millis(30) {};
         std::thread::spawn(work).join().unwrap();
-        assert!(thread_time() - before < Duration::from_millis(20));
-        let begin = ClockSnapshot { wall: Instant::now(), process: Duration::ZERO, shard: before };
+        assert!(thread_cpu_time() - before < Duration::from_millis(20));
+        let begin = ClockSnapshot { wall: Instant::now(), process_cpu_time: Duration::ZERO, shard_cpu_time: before };
         let end = ClockSnapshot {
             wall: begin.wall + Duration::from_secs(1),
-            process: Duration::from_millis(1500),
-            shard: before + Duration::from_millis(250),
+            process_cpu_time: Duration::from_millis(1500),
+            shard_cpu_time: before + Duration::from_millis(250),
         };
-        assert_eq!(begin.usage_until(&end), Cpu { shard: 0.25, process: 1.5 });
+        assert_eq!(begin.cpu_usage_until(&end), Cpu { shard: 0.25, process: 1.5 });
     }
 }

@@ -12,7 +12,7 @@ use corelog::{Ack, Client, TopicConfig};
 use super::{Failed, partition};
 
 /// The number of partitions that one request creates.
-const PARTITIONS_PER_REQUEST: u32 = 1000;
+const PARTITIONS_PER_CREATE_REQUEST: u32 = 1000;
 /// The limits on the number and total size of the producer's in-flight calls.
 const IN_FLIGHT_CALLS_MAX: usize = 512;
 const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
@@ -37,9 +37,9 @@ impl Many<'_> {
             catalog.create_stream("bench").wait()?;
         }
         let (name, mut longest) = (self.topic.to_string(), Duration::ZERO);
-        for created in (0..self.partitions).step_by(PARTITIONS_PER_REQUEST as usize) {
+        for created in (0..self.partitions).step_by(PARTITIONS_PER_CREATE_REQUEST as usize) {
             let begun = Instant::now();
-            let partitions = (self.partitions - created).min(PARTITIONS_PER_REQUEST);
+            let partitions = (self.partitions - created).min(PARTITIONS_PER_CREATE_REQUEST);
             let config = TopicConfig { partitions, ..config.clone() };
             match created {
                 0 => catalog.create_topic(0, &name, config).wait()?,
@@ -51,11 +51,11 @@ impl Many<'_> {
     }
 
     /// Appends `batch` once for each number in `numbers`, moving to the next partition after every
-    /// `run` appends, and waits until all are written. Returns batches per second.
-    pub fn append(&self, numbers: Range<u32>, run: u32, batch: &Bytes) -> Result<f64, Failed> {
+    /// `appends_per_partition` appends, and waits until all are written. Returns batches per second.
+    pub fn append(&self, numbers: Range<u32>, appends_per_partition: u32, batch: &Bytes) -> Result<f64, Failed> {
         let start = Instant::now();
-        self.send(numbers.clone(), run, batch, Ack::Appended)?;
-        self.flush(numbers.start / run..numbers.end / run)?;
+        self.send(numbers.clone(), appends_per_partition, batch, Ack::Appended)?;
+        self.flush(numbers.start / appends_per_partition..numbers.end / appends_per_partition)?;
         Ok(numbers.len() as f64 / start.elapsed().as_secs_f64())
     }
 
@@ -64,11 +64,11 @@ impl Many<'_> {
     pub fn send(
         &self,
         numbers: Range<u32>,
-        run: u32,
+        appends_per_partition: u32,
         batch: &Bytes,
         ack: Ack,
     ) -> Result<(), Failed> {
-        let to = |number: u32| partition(self.topic, number / run % self.partitions);
+        let to = |number: u32| partition(self.topic, number / appends_per_partition % self.partitions);
         let calls = numbers.map(|number| self.client.append(to(number), batch.clone(), ack));
         wait_for_all(calls, (IN_FLIGHT_BYTES_MAX / batch.len()).clamp(1, IN_FLIGHT_CALLS_MAX))
     }

@@ -12,7 +12,7 @@
 //! | --- | --- |
 //! | `options` | the flags common to all benchmarks |
 //! | `one_shard` | the engine under measurement, and work that runs on its shard |
-//! | `many` | a topic with many partitions, appended to round-robin |
+//! | `many_partitions` | a topic with many partitions, appended to round-robin |
 //! | `cpu` | the CPU usage of the shard's thread and of the whole process |
 //! | `allocator` | the global allocator, which counts allocations and can disable huge pages |
 //! | `child` | an engine in a child process that reports its measurements |
@@ -74,7 +74,7 @@ pub struct Run<'a> {
     pub ceiling: Ceiling,
     /// Raised by Ctrl-C.
     pub interrupt: Interrupt,
-    name: &'static str,
+    benchmark_name: &'static str,
 }
 
 /// The `main` of a benchmark: parses the flags, calls `bench` and prints its tables. `target` is
@@ -86,7 +86,7 @@ pub fn main<O: HasOptions>(
 ) -> ExitCode {
     let options = O::read();
     let default = Path::new(target).join(format!("micro-{name}"));
-    let done = measure(name, &default, &options, bench);
+    let done = run_and_report_benchmark(name, &default, &options, bench);
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -104,23 +104,23 @@ fn apply_global_options(options: &Options) {
     one_shard::set_runtime(options.runtime);
 }
 
-fn measure<O: HasOptions>(
+fn run_and_report_benchmark<O: HasOptions>(
     name: &'static str,
-    default: &Path,
-    all: &O,
+    default_dir: &Path,
+    all_options: &O,
     bench: impl FnOnce(&Run<'_>, &O) -> Result<Vec<Table>, Failed>,
 ) -> Result<(), Failed> {
-    let options = all.options();
+    let options = all_options.options();
     apply_global_options(options);
-    let dir = Some(options.dir.as_deref().unwrap_or(default));
-    output_file::check(options.json.as_deref().as_slice(), &[], dir)?;
+    let dir = Some(options.dir.as_deref().unwrap_or(default_dir));
+    output_file::check_output_paths(options.json.as_deref().as_slice(), &[], dir)?;
     let interrupt = Interrupt::on_signals()?;
     let work_dir = Place::take(dir, false)?;
-    work_dir.leftover_notices().iter().for_each(|notice| eprintln!("{name}: {notice}"));
+    work_dir.earlier_run_notices().iter().for_each(|notice| eprintln!("{name}: {notice}"));
     let machine = Machine::detect(work_dir.path());
     let ceiling = Ceiling::new(work_dir.ceiling_dir()?, interrupt.clone());
-    let run = Run { options, place: work_dir, ceiling, interrupt, name };
-    let tables = bench(&run, all)?;
+    let run = Run { options, place: work_dir, ceiling, interrupt, benchmark_name: name };
+    let tables = bench(&run, all_options)?;
     print_report(&mut io::stdout().lock(), &run, &machine, &tables)?;
     if let Some(path) = &options.json {
         let json = json!({
@@ -148,7 +148,7 @@ fn print_report(
     writeln!(
         out,
         "<!-- {}; on {runtime}; {rounds} rounds; {} -->",
-        run.name,
+        run.benchmark_name,
         machine.summary_line()
     )?;
     if run.options.quick {
@@ -165,7 +165,7 @@ impl Run<'_> {
     pub fn rounds(&self) -> impl Iterator<Item = u32> + use<> {
         let rounds = self.options.rounds();
         let progress = Progress::new("round", rounds, false);
-        (0..rounds).inspect(move |round| progress.begin(*round))
+        (0..rounds).inspect(move |round| progress.begin_item(*round))
     }
 
     /// Returns `quick` in a `--quick` run, and `usual` otherwise.
@@ -181,7 +181,7 @@ impl Run<'_> {
         ceiling: impl FnOnce() -> Result<C, Failed>,
         engine: impl FnOnce() -> Result<E, Failed>,
     ) -> Result<(C, E), Failed> {
-        crate::ceiling::paired_runs::run_pair(&self.place, round, ceiling, engine)
+        crate::ceiling::paired_runs::run_baseline_and_engine(&self.place, round, ceiling, engine)
     }
 
     /// Returns the path of data directory `number`, after removing any previous contents.

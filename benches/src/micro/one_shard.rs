@@ -15,11 +15,11 @@ use crate::interrupt::Interrupt;
 use crate::outstanding::Outstanding;
 
 /// The id of the stream that contains all topics.
-const STREAM: u32 = 0;
+const STREAM_ID: u32 = 0;
 
 /// Returns the id of partition `partition` of topic `topic` in the benchmark's stream.
 pub fn partition(topic: u32, partition: u32) -> PartitionId {
-    PartitionId::new(STREAM, topic, partition)
+    PartitionId::new(STREAM_ID, topic, partition)
 }
 
 /// The runtime of all engines in this process. The default runtime is used while this is unset.
@@ -77,7 +77,7 @@ impl OneShard {
         if topic == 0 {
             catalog.create_stream("bench").wait()?;
         }
-        let (_, id) = catalog.create_topic(STREAM, &topic.to_string(), config).wait()?;
+        let (_, id) = catalog.create_topic(STREAM_ID, &topic.to_string(), config).wait()?;
         assert_eq!(id, topic, "topics are created in the order of their numbers");
         Ok(())
     }
@@ -130,11 +130,11 @@ impl OneShard {
         let begin = self.read_clocks()?;
         let result = phase()?;
         let end = self.read_clocks()?;
-        Ok((result, begin.usage_until(&end)))
+        Ok((result, begin.cpu_usage_until(&end)))
     }
 
     fn read_clocks(&self) -> Result<ClockSnapshot, Failed> {
-        let shard = self.on_shard(|_| async { Ok(cpu::thread_time()) })?;
+        let shard = self.on_shard(|_| async { Ok(cpu::thread_cpu_time()) })?;
         Ok(ClockSnapshot::now(shard))
     }
 

@@ -13,15 +13,15 @@ use super::cpu;
 
 /// Returns the resident memory of this process in bytes.
 pub fn resident_bytes() -> Result<u64, Failed> {
-    status_bytes("VmRSS:")
+    read_proc_status_bytes("VmRSS:")
 }
 
 /// Returns the peak resident memory of this process in bytes.
 pub fn peak_resident_bytes() -> Result<u64, Failed> {
-    status_bytes("VmHWM:")
+    read_proc_status_bytes("VmHWM:")
 }
 
-fn status_bytes(key: &str) -> Result<u64, Failed> {
+fn read_proc_status_bytes(key: &str) -> Result<u64, Failed> {
     let status = fs::read_to_string("/proc/self/status")?;
     let kib = status.lines().find_map(|line| line.strip_prefix(key));
     let kib = kib.and_then(|rest| rest.trim().strip_suffix("kB"));

@@ -53,11 +53,11 @@ pub struct Sample {
 pub struct Row {
     name: String,
     unit: Unit,
-    ratio: Ratio,
+    ratio_format: Ratio,
     /// The name of the baseline, or empty if there is none.
-    beside: &'static str,
+    baseline_name: &'static str,
     /// The performance that the design aims for, such as "90 %", or empty if there is no target.
-    reach: &'static str,
+    performance_target: &'static str,
     samples: Vec<Sample>,
 }
 
@@ -83,9 +83,9 @@ impl Table {
             self.rows.push(new(Row {
                 name: what.to_owned(),
                 unit: Unit::Number,
-                ratio: Ratio::Percent,
-                beside: "",
-                reach: "",
+                ratio_format: Ratio::Percent,
+                baseline_name: "",
+                performance_target: "",
                 samples: Vec::new(),
             }));
             self.rows.len() - 1
@@ -139,13 +139,13 @@ impl Row {
     /// Sets the name of the row's baseline, and how the engine is compared with it.
     #[must_use]
     pub fn beside(self, beside: &'static str, ratio: Ratio) -> Row {
-        Row { beside, ratio, ..self }
+        Row { baseline_name: beside, ratio_format: ratio, ..self }
     }
 
     /// Sets the design target, which is shown in the "target" column.
     #[must_use]
     pub fn reach(self, reach: &'static str) -> Row {
-        Row { reach, ..self }
+        Row { performance_target: reach, ..self }
     }
 
     /// Adds the sample of one round.
@@ -153,26 +153,26 @@ impl Row {
         self.samples.push(sample);
     }
 
-    fn per_round(&self, value_of: impl Fn(&Sample) -> Option<f64>) -> Vec<f64> {
+    fn values_per_round(&self, value_of: impl Fn(&Sample) -> Option<f64>) -> Vec<f64> {
         self.samples.iter().filter_map(value_of).collect()
     }
 
     /// Returns the ratio of engine to baseline for each round.
-    fn ratios(&self) -> Vec<f64> {
-        if self.ratio == Ratio::None {
+    fn engine_to_baseline_ratios(&self) -> Vec<f64> {
+        if self.ratio_format == Ratio::None {
             return Vec::new();
         }
-        self.per_round(|sample| Some(sample.engine / sample.beside?))
+        self.values_per_round(|sample| Some(sample.engine / sample.beside?))
     }
 
     fn print(&self, out: &mut dyn Write) -> io::Result<()> {
-        let engine = self.format_median(&self.per_round(|sample| Some(sample.engine)));
-        let beside = match self.format_median(&self.per_round(|sample| sample.beside)) {
+        let engine = self.format_median(&self.values_per_round(|sample| Some(sample.engine)));
+        let beside = match self.format_median(&self.values_per_round(|sample| sample.beside)) {
             text if text.is_empty() => String::new(),
-            text => format!("{text} ({})", self.beside),
+            text => format!("{text} ({})", self.baseline_name),
         };
         let share = |value_of: &dyn Fn(Cpu) -> f64| {
-            let values = self.per_round(|sample| sample.cpu.map(value_of));
+            let values = self.values_per_round(|sample| sample.cpu.map(value_of));
             median(&values).map_or(String::new(), |value| format!("{:.0} %", value * 100.0))
         };
         let shard_idle = share(&|cpu| (1.0 - cpu.shard).max(0.0));
@@ -182,7 +182,7 @@ impl Row {
             "| {} | {engine} | {beside} | {} | {} | {shard_idle} | {process} |",
             self.name,
             self.format_ratio(),
-            self.reach
+            self.performance_target
         )
     }
 
@@ -201,19 +201,19 @@ impl Row {
     /// Returns the engine's median divided by the baseline's median, which is the ratio that the
     /// table shows.
     fn ratio_of_medians(&self) -> Option<f64> {
-        let engine = median(&self.per_round(|sample| Some(sample.engine)))?;
-        let beside = median(&self.per_round(|sample| sample.beside))?;
-        (self.ratio != Ratio::None).then_some(engine / beside)
+        let engine = median(&self.values_per_round(|sample| Some(sample.engine)))?;
+        let beside = median(&self.values_per_round(|sample| sample.beside))?;
+        (self.ratio_format != Ratio::None).then_some(engine / beside)
     }
 
     fn format_ratio(&self) -> String {
-        let ratios = self.ratios();
+        let ratios = self.engine_to_baseline_ratios();
         let Some(estimate) = self.ratio_of_medians() else { return String::new() };
-        let format_value = |ratio: f64| match self.ratio {
+        let format_value = |ratio: f64| match self.ratio_format {
             Ratio::Percent => format!("{:.0}", ratio * 100.0),
             _ => format!("{ratio:.2}"),
         };
-        let sign = match self.ratio {
+        let sign = match self.ratio_format {
             Ratio::Percent => "%",
             _ => "x",
         };
@@ -231,7 +231,7 @@ impl Row {
     }
 
     fn to_json(&self) -> Value {
-        let ratios = self.ratios();
+        let ratios = self.engine_to_baseline_ratios();
         json!({
             "what": self.name,
             "unit": match self.unit {
@@ -242,18 +242,18 @@ impl Row {
                 Unit::Mib => "MiB",
                 Unit::Number => "1",
             },
-            "engine": median(&self.per_round(|sample| Some(sample.engine))),
-            "beside": median(&self.per_round(|sample| sample.beside)),
-            "beside_what": self.beside,
+            "engine": median(&self.values_per_round(|sample| Some(sample.engine))),
+            "beside": median(&self.values_per_round(|sample| sample.beside)),
+            "beside_what": self.baseline_name,
             "ratio_of_medians": self.ratio_of_medians(),
             "ratio": median(&ratios),
             "ratio_interval": median_interval(&ratios).map(|(low, high)| [low, high]),
-            "reach": self.reach,
-            "shard_cpu": median(&self.per_round(|sample| sample.cpu.map(|cpu| cpu.shard))),
-            "process_cpu": median(&self.per_round(|sample| sample.cpu.map(|cpu| cpu.process))),
+            "reach": self.performance_target,
+            "shard_cpu": median(&self.values_per_round(|sample| sample.cpu.map(|cpu| cpu.shard))),
+            "process_cpu": median(&self.values_per_round(|sample| sample.cpu.map(|cpu| cpu.process))),
             "rounds": {
-                "engine": self.per_round(|sample| Some(sample.engine)),
-                "beside": self.per_round(|sample| sample.beside),
+                "engine": self.values_per_round(|sample| Some(sample.engine)),
+                "beside": self.values_per_round(|sample| sample.beside),
             },
         })
     }

@@ -4,14 +4,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::phase_stats::{Operation, PhaseStats};
+use super::phase_stats::{TimedOperation, PhaseStats};
 use super::produce::{SendTimes, StartBarrier};
 use super::{INTERRUPT_CHECK_INTERVAL, RoundContext};
-use crate::check::Checker;
+use crate::check::PartitionChecker;
 use crate::content::BatchId;
-use crate::engine_adapter::{Engine, EngineError, Records, Topic};
+use crate::engine_adapter::{Engine, EngineError, PolledRecords, BenchmarkTopic};
 use crate::outstanding::Outstanding;
-use crate::phases::plan::SentCounts;
+use crate::phases::plan::SentBatchCounts;
 use crate::run_error::RunError;
 
 /// How long a poll waits if no messages are available.
@@ -35,7 +35,7 @@ pub(crate) struct ConsumerSetup<'a> {
     pub(crate) consumers: u32,
     pub(crate) partitions: u32,
     /// The counts of the batches sent before the phase.
-    pub(crate) sent_before: &'a SentCounts,
+    pub(crate) sent_before_phase: &'a SentBatchCounts,
     pub(crate) start_barrier: &'a StartBarrier,
     pub(crate) send_times: &'a SendTimes,
     /// Set when the producers have received all their acknowledgements.
@@ -44,7 +44,7 @@ pub(crate) struct ConsumerSetup<'a> {
 
 /// Runs the consumers, each a thread with its share of the partitions, and checks every byte.
 /// Returns `None` if the producers never started.
-pub(crate) fn run<E: Engine>(
+pub(crate) fn run_consumers<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
     setup: ConsumerSetup<'_>,
@@ -69,9 +69,9 @@ pub(crate) fn run<E: Engine>(
 /// A consumer's progress in one partition.
 struct PartitionCursor<'a> {
     partition: u32,
-    checker: Checker<'a>,
+    checker: PartitionChecker<'a>,
     /// The partition's end offset before the phase. A consumer that reaches it has caught up.
-    catch_up_offset: u64,
+    end_offset_before_phase: u64,
 }
 
 struct Consumer<'a, E: Engine> {
@@ -95,17 +95,17 @@ impl<'a, E: Engine> Consumer<'a, E> {
     ) -> Self {
         let RoundContext { content, round, .. } = context;
         let cursor = |partition| {
-            let batches = setup.sent_before.batches(partition);
-            let end = setup.sent_before.end_offset(partition, content, round);
+            let batches = setup.sent_before_phase.counts_by_producer(partition);
+            let end = setup.sent_before_phase.end_offset(partition, content, round);
             let producers = u16::try_from(batches.len()).expect("producers are counted by u16");
             let checker = match setup.start_position {
-                StartPosition::Start => Checker::new(content, round, partition, producers),
-                StartPosition::End => Checker::starting_at(content, round, partition, end, batches),
+                StartPosition::Start => PartitionChecker::new(content, round, partition, producers),
+                StartPosition::End => PartitionChecker::starting_at(content, round, partition, end, batches),
             };
             PartitionCursor {
                 partition,
                 checker: checker.recording_batches(),
-                catch_up_offset: end,
+                end_offset_before_phase: end,
             }
         };
         let own_partitions = (number..setup.partitions).step_by(setup.consumers.max(1) as usize);
@@ -146,14 +146,14 @@ impl<'a, E: Engine> Consumer<'a, E> {
         self.setup.producers_done.load(Ordering::Acquire)
     }
 
-    fn poll(&self, number: usize) -> PendingPoll<'a, E::Records> {
-        let cursor = &self.cursors[number];
+    fn poll(&self, cursor_index: usize) -> PendingPoll<'a, E::Records> {
+        let cursor = &self.cursors[cursor_index];
         let producers_were_done = self.producers_done();
         let wait = if producers_were_done { Duration::ZERO } else { POLL_WAIT };
-        let (offset, bytes) = (cursor.checker.next_offset(), self.context.poll_bytes);
-        let call = self.engine.poll(Topic::Written, cursor.partition, offset, bytes, wait);
+        let (offset, bytes) = (cursor.checker.next_offset(), self.context.poll_bytes_max);
+        let call = self.engine.poll(BenchmarkTopic::Written, cursor.partition, offset, bytes, wait);
         let sent = Instant::now();
-        Box::pin(async move { (number, sent, producers_were_done, call.await) })
+        Box::pin(async move { (cursor_index, sent, producers_were_done, call.await) })
     }
 
     /// Checks and records a reply. Returns the cursor's index if its partition must be polled
@@ -164,10 +164,10 @@ impl<'a, E: Engine> Consumer<'a, E> {
         stats: &mut PhaseStats,
     ) -> Result<Option<usize>, RunError> {
         let received_at = Instant::now();
-        let PartitionCursor { partition, checker, catch_up_offset } = &mut self.cursors[number];
+        let PartitionCursor { partition, checker, end_offset_before_phase: catch_up_offset } = &mut self.cursors[number];
         let before = checker.next_offset();
         let records = records.map_err(|source| RunError::Engine {
-            doing: format!("polling partition {partition} at offset {before} during appends"),
+            operation: format!("polling partition {partition} at offset {before} during appends"),
             source,
         })?;
         let mut bytes = 0;
@@ -183,7 +183,7 @@ impl<'a, E: Engine> Consumer<'a, E> {
         match self.setup.start_position {
             StartPosition::Start => {
                 stats.record(
-                    Operation { scheduled_at: None, sent_at, bytes, messages },
+                    TimedOperation { scheduled_at: None, sent_at, bytes, messages },
                     received_at,
                 );
                 let is_done = checker.next_offset() >= *catch_up_offset || self.producers_done();
@@ -208,6 +208,6 @@ impl<'a, E: Engine> Consumer<'a, E> {
         let content = self.context.content;
         let bytes = content.batch_len(id) as u64;
         let messages = u64::from(content.message_count(id));
-        stats.record(Operation { scheduled_at, sent_at, bytes, messages }, received_at);
+        stats.record(TimedOperation { scheduled_at, sent_at, bytes, messages }, received_at);
     }
 }

@@ -3,34 +3,34 @@
 
 use std::time::{Duration, Instant};
 
-use super::phase_stats::{Operation, PhaseStats};
-use super::poll::{PartitionRange, read_and_check_partition};
+use super::phase_stats::{TimedOperation, PhaseStats};
+use super::poll::{PartitionToRead, read_and_check_partition};
 use super::produce::{self, ProducerLoad, StartBarrier};
 use super::{INTERRUPT_CHECK_INTERVAL, RoundContext};
-use crate::check::Checker;
+use crate::check::PartitionChecker;
 use crate::content::{BatchId, Outbox};
-use crate::engine_adapter::{Engine, Topic};
+use crate::engine_adapter::{Engine, BenchmarkTopic};
 use crate::outstanding::Outstanding;
-use crate::phases::plan::{Plan, SentCounts};
+use crate::phases::plan::{AppendPlan, SentBatchCounts};
 use crate::run_error::RunError;
 
 /// The minimum number of appends, even if the time budget is exceeded, unless fewer are requested.
 const SAMPLES_MIN: u32 = 20;
 
 /// Appends up to `samples` batches (at least 1) from the context's content to partition 0 of
-/// [`Topic::Durable`]. Stops early once `budget` has passed. Calls `begin` when measurement starts.
+/// [`BenchmarkTopic::Durable`]. Stops early once `budget` has passed. Calls `on_measurement_start` when measurement starts.
 /// Returns the statistics and the counts of sent batches.
-pub(crate) fn run<E: Engine>(
+pub(crate) fn run_single_producer<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
     samples: u32,
     budget: Duration,
-    begin: &(dyn Fn() + Sync),
-) -> Result<(PhaseStats, SentCounts), RunError> {
+    on_measurement_start: &(dyn Fn() + Sync),
+) -> Result<(PhaseStats, SentBatchCounts), RunError> {
     let mut outbox = Outbox::new(context.content);
     // An untimed first append opens the file and writes its first blocks.
-    append(engine, context, &mut outbox, 0)?;
-    begin();
+    append_and_wait(engine, context, &mut outbox, 0)?;
+    on_measurement_start();
     let start = Instant::now();
     let mut stats = PhaseStats::new(start);
     let mut appended = 0;
@@ -39,55 +39,55 @@ pub(crate) fn run<E: Engine>(
             break;
         }
         appended += 1;
-        let (operation, acked_at) = append(engine, context, &mut outbox, appended)?;
-        context.live.add(operation.bytes, operation.messages);
+        let (operation, acked_at) = append_and_wait(engine, context, &mut outbox, appended)?;
+        context.live_counters.add(operation.bytes, operation.messages);
         stats.record(operation, acked_at);
     }
-    let mut sent = SentCounts::empty(1, 1);
-    sent.raise_to(0, 0, appended + 1);
+    let mut sent = SentBatchCounts::empty(1, 1);
+    sent.raise_count_to(0, 0, appended + 1);
     Ok((stats, sent))
 }
 
-/// Runs producers that append for `time` to the partitions of [`Topic::Durable`] from
+/// Runs producers that append for `time` to the partitions of [`BenchmarkTopic::Durable`] from
 /// `first_partition` on, each with one batch in flight. `plan` assigns producers to partitions.
-/// Calls `begin` when measurement starts. Returns the statistics and the counts of sent batches.
-pub(crate) fn run_concurrent<E: Engine>(
+/// Calls `on_measurement_start` when measurement starts. Returns the statistics and the counts of sent batches.
+pub(crate) fn run_concurrent_producers<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
     first_partition: u32,
-    plan: &Plan,
+    plan: &AppendPlan,
     time: Duration,
-    begin: &(dyn Fn() + Sync),
-) -> Result<(PhaseStats, SentCounts), RunError> {
+    on_measurement_start: &(dyn Fn() + Sync),
+) -> Result<(PhaseStats, SentBatchCounts), RunError> {
     let load = ProducerLoad {
-        topic: Topic::Durable,
+        topic: BenchmarkTopic::Durable,
         first_partition,
         plan,
-        in_flight: 1,
+        in_flight_max_per_producer: 1,
         schedule: None,
         duration: Some(time),
         warm_up: Duration::ZERO,
-        on_begin: Some(begin),
+        on_measurement_start: Some(on_measurement_start),
         on_ack: None,
     };
-    let mut sent = SentCounts::empty(plan.producers, plan.partitions);
-    let stats = produce::run(engine, context, load, &StartBarrier::new(&load), None, &mut sent)?;
+    let mut sent = SentBatchCounts::empty(plan.producers, plan.partitions);
+    let stats = produce::run_producers(engine, context, load, &StartBarrier::new(&load), None, &mut sent)?;
     Ok((stats, sent))
 }
 
-/// Reads back the partitions of [`Topic::Durable`] from `first_partition` on, and verifies every
+/// Reads back the partitions of [`BenchmarkTopic::Durable`] from `first_partition` on, and verifies every
 /// byte of the batches in `sent`.
-pub(crate) fn verify<E: Engine>(
+pub(crate) fn read_back_and_verify<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
     first_partition: u32,
-    sent: &SentCounts,
+    sent: &SentBatchCounts,
 ) -> Result<(), RunError> {
     for number in 0..sent.partitions() {
-        let (partition, batches) = (first_partition + number, sent.batches(number));
+        let (partition, batches) = (first_partition + number, sent.counts_by_producer(number));
         let end_offset = batches.iter().map(|batches| u64::from(*batches)).sum();
-        let log = PartitionRange { topic: Topic::Durable, partition, end_offset };
-        let checker = Checker::new(context.content, context.round, partition, sent.producers());
+        let log = PartitionToRead { topic: BenchmarkTopic::Durable, partition, end_offset };
+        let checker = PartitionChecker::new(context.content, context.round, partition, sent.producers());
         let mut read = PhaseStats::new(Instant::now());
         if let Some(checker) = read_and_check_partition(engine, context, log, checker, &mut read)? {
             checker.check_log_end(batches)?;
@@ -97,18 +97,18 @@ pub(crate) fn verify<E: Engine>(
 }
 
 /// Appends one batch and waits for its acknowledgement.
-fn append<E: Engine>(
+fn append_and_wait<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
     outbox: &mut Outbox<'_>,
     sequence: u32,
-) -> Result<(Operation, Instant), RunError> {
+) -> Result<(TimedOperation, Instant), RunError> {
     let id = BatchId { round: context.round, producer: 0, partition: 0, sequence };
     let batch = outbox.batch(id);
     let (bytes, messages) = (batch.len() as u64, u64::from(context.content.message_count(id)));
     let sent_at = Instant::now();
     let mut outstanding = Outstanding::on_this_thread();
-    let mut completed = outstanding.push(sent_at, engine.append(Topic::Durable, 0, batch));
+    let mut completed = outstanding.push(sent_at, engine.append(BenchmarkTopic::Durable, 0, batch));
     let result = loop {
         if let Some((result, _)) =
             completed.or_else(|| outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL))
@@ -120,6 +120,6 @@ fn append<E: Engine>(
     };
     let acked_at = Instant::now();
     let doing = || "appending durably".to_owned();
-    result.map_err(|source| RunError::Engine { doing: doing(), source })?;
-    Ok((Operation { scheduled_at: None, sent_at, bytes, messages }, acked_at))
+    result.map_err(|source| RunError::Engine { operation: doing(), source })?;
+    Ok((TimedOperation { scheduled_at: None, sent_at, bytes, messages }, acked_at))
 }

@@ -6,10 +6,10 @@
 //! | `plan` | which producer appends what to which partition |
 //! | `produce` | producers, in a closed loop or on a schedule |
 //! | `schedule` | when appends are due: evenly, at random, in bursts |
-//! | `follow` | consumers that run during appends, tailing the log or catching up |
+//! | `concurrent_consumers` | consumers that run during appends, tailing the log or catching up |
 //! | `poll` | consumers that read from disk and check every byte |
-//! | `durable` | producers whose small batches are durable before they are acknowledged |
-//! | `files` | the segment files read back without the engine: `--verify` |
+//! | `durable_producers` | producers whose small batches are durable before they are acknowledged |
+//! | `segment_verification` | the segment files read back without the engine: `--verify` |
 //! | `phase_stats` | the throughput and latency statistics of a phase |
 //!
 //! An interrupted phase returns the statistics collected so far.
@@ -35,15 +35,15 @@ pub(crate) struct RoundContext<'a> {
     pub(crate) content: &'a Content,
     pub(crate) round: u32,
     /// The maximum size of a poll's reply in bytes.
-    pub(crate) poll_bytes: usize,
+    pub(crate) poll_bytes_max: usize,
     pub(crate) interrupt: &'a Interrupt,
     /// The live progress counters, updated on each completion. The progress line shows a single
     /// rate, so consumers that run alongside producers do not update them.
-    pub(crate) live: &'a LiveCounters,
+    pub(crate) live_counters: &'a LiveCounters,
 }
 
 /// How long an interrupted phase waits for outstanding replies.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT_AFTER_INTERRUPT: Duration = Duration::from_secs(5);
 
 /// How often a waiting thread checks for an interrupt.
 const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(100);

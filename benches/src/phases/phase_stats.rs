@@ -8,7 +8,7 @@ use crate::stats::per_second::PerSecondLatencies;
 
 /// The timing and size of one append, poll or read.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Operation {
+pub(crate) struct TimedOperation {
     /// The scheduled send time, or `None` in a closed-loop workload, which sends each operation
     /// when an earlier one completes.
     pub(crate) scheduled_at: Option<Instant>,
@@ -35,7 +35,7 @@ pub(crate) struct PhaseStats {
     /// otherwise the service time.
     pub(crate) latency_by_second: PerSecondLatencies,
     /// Whether a producer sent all batches of its plan.
-    pub(crate) exhausted_plan: bool,
+    pub(crate) sent_all_planned_batches: bool,
 }
 
 impl PhaseStats {
@@ -51,16 +51,16 @@ impl PhaseStats {
             response_time: None,
             throughput_series: ThroughputSeries::new(start),
             latency_by_second: PerSecondLatencies::new(start),
-            exhausted_plan: false,
+            sent_all_planned_batches: false,
         }
     }
 
     /// Records an operation that completed at `completed_at`.
-    pub(crate) fn record(&mut self, operation: Operation, completed_at: Instant) {
+    pub(crate) fn record(&mut self, operation: TimedOperation, completed_at: Instant) {
         if completed_at < self.start {
             return;
         }
-        let Operation { scheduled_at, sent_at, bytes, messages } = operation;
+        let TimedOperation { scheduled_at, sent_at, bytes, messages } = operation;
         self.end = self.end.max(completed_at);
         self.bytes += bytes;
         self.messages += messages;
@@ -75,13 +75,13 @@ impl PhaseStats {
     }
 
     /// Records the whole phase as one operation that lasted from the start until `completed_at`.
-    pub(crate) fn record_single_operation(&mut self, bytes: u64, completed_at: Instant) {
-        let operation = Operation { scheduled_at: None, sent_at: self.start, bytes, messages: 0 };
+    pub(crate) fn record_phase_as_one_operation(&mut self, bytes: u64, completed_at: Instant) {
+        let operation = TimedOperation { scheduled_at: None, sent_at: self.start, bytes, messages: 0 };
         self.record(operation, completed_at);
     }
 
     /// Counts the idle time up to `end` as part of the phase.
-    pub(crate) fn extend_to(&mut self, end: Instant) {
+    pub(crate) fn extend_end_to(&mut self, end: Instant) {
         self.end = self.end.max(end);
         self.throughput_series.extend_to(end);
     }
@@ -89,7 +89,7 @@ impl PhaseStats {
     /// Merges another thread's statistics for the same phase.
     pub(crate) fn merge(&mut self, other: &PhaseStats) {
         self.end = self.end.max(other.end);
-        self.exhausted_plan |= other.exhausted_plan;
+        self.sent_all_planned_batches |= other.sent_all_planned_batches;
         self.bytes += other.bytes;
         self.messages += other.messages;
         self.service_time.merge(&other.service_time);
@@ -121,7 +121,7 @@ mod tests {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let operation =
-            |scheduled_at, sent_at| Operation { scheduled_at, sent_at, bytes: 10, messages: 1 };
+            |scheduled_at, sent_at| TimedOperation { scheduled_at, sent_at, bytes: 10, messages: 1 };
         let mut stats = PhaseStats::new(at(100));
         stats.record(operation(None, at(0)), at(99));
         assert_eq!((stats.bytes, stats.service_time.count()), (0, 0));

@@ -7,7 +7,7 @@ use crate::content::{BatchId, Content, random_in_range};
 
 /// The batches that one producer appends to one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Assignment {
+pub(crate) struct ProducerAssignment {
     pub(crate) producer: u16,
     pub(crate) partition: u32,
     /// The number of batches. The first is an untimed warm-up that opens files and fills caches.
@@ -26,45 +26,45 @@ pub(crate) enum SendOrder {
 
 /// The assignment of batches to producers and partitions for one phase.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Plan {
+pub(crate) struct AppendPlan {
     pub(crate) producers: u16,
     pub(crate) partitions: u32,
     order: SendOrder,
-    assignments: Vec<Assignment>,
+    assignments: Vec<ProducerAssignment>,
 }
 
-impl Plan {
+impl AppendPlan {
     /// Divides `batches` among producer-partition pairs, at least one each, and adds one warm-up
     /// batch per pair.
     ///
     /// With more partitions than producers each producer has several partitions; with fewer,
     /// several producers share one.
-    pub(crate) fn new(producers: u16, partitions: u32, batches: u64) -> Plan {
+    pub(crate) fn new(producers: u16, partitions: u32, batches: u64) -> AppendPlan {
         let count = partitions.max(u32::from(producers));
         let pairs = (0..count)
             .map(|assignment| ((assignment % u32::from(producers)) as u16, assignment % partitions))
             .collect();
-        Plan::from_pairs(producers, partitions, SendOrder::RoundRobin, pairs, batches, |_| 1.0)
+        AppendPlan::from_producer_partition_pairs(producers, partitions, SendOrder::RoundRobin, pairs, batches, |_| 1.0)
     }
 
     /// Like `new`, but every producer appends to every partition, in a random order derived from
     /// `seed`.
-    pub(crate) fn shuffled(producers: u16, partitions: u32, batches: u64, seed: u64) -> Plan {
-        Plan::skewed(producers, partitions, batches, seed, 0.0)
+    pub(crate) fn shuffled(producers: u16, partitions: u32, batches: u64, seed: u64) -> AppendPlan {
+        AppendPlan::zipf_skewed(producers, partitions, batches, seed, 0.0)
     }
 
     /// Like `shuffled`, but with a Zipf distribution, as caused by hot keys: partition `n` gets a
     /// share proportional to `(n + 1)^-skew`. A skew of 0 is uniform.
-    pub(crate) fn skewed(
+    pub(crate) fn zipf_skewed(
         producers: u16,
         partitions: u32,
         batches: u64,
         seed: u64,
         skew: f64,
-    ) -> Plan {
+    ) -> AppendPlan {
         let all = (0..producers).flat_map(|producer| (0..partitions).map(move |to| (producer, to)));
         let weight = |partition: u32| (f64::from(partition) + 1.0).powf(-skew);
-        Plan::from_pairs(
+        AppendPlan::from_producer_partition_pairs(
             producers,
             partitions,
             SendOrder::Shuffled(seed),
@@ -74,14 +74,14 @@ impl Plan {
         )
     }
 
-    fn from_pairs(
+    fn from_producer_partition_pairs(
         producers: u16,
         partitions: u32,
         order: SendOrder,
         pairs: Vec<(u16, u32)>,
         batches: u64,
         weight: impl Fn(u32) -> f64,
-    ) -> Plan {
+    ) -> AppendPlan {
         let all: f64 = pairs.iter().map(|(_, partition)| weight(*partition)).sum();
         let (mut cumulative_weight, mut assigned) = (0.0, 0);
         let assignment = |(producer, partition): (u16, u32)| {
@@ -90,46 +90,46 @@ impl Plan {
             let until = (batches as f64 * (cumulative_weight / all)).round() as u64;
             let timed = (until - assigned).clamp(1, u64::from(u32::MAX - 1));
             assigned = until;
-            Assignment { producer, partition, batches: timed as u32 + 1 }
+            ProducerAssignment { producer, partition, batches: timed as u32 + 1 }
         };
         let assignments = pairs.into_iter().map(assignment).collect();
-        Plan { producers, partitions, order, assignments }
+        AppendPlan { producers, partitions, order, assignments }
     }
 
     /// Removes the limit on the number of batches, for phases that stop after a given time.
-    pub(crate) fn endless(mut self) -> Plan {
+    pub(crate) fn without_batch_limit(mut self) -> AppendPlan {
         self.assignments.iter_mut().for_each(|assignment| assignment.batches = u32::MAX);
         self
     }
 
     /// Returns a cursor over a producer's batches, as pairs of partition and sequence number.
     /// Sequence numbers continue after the batches in `sent`.
-    pub(crate) fn cursor_for(&self, producer: u16, sent: &SentCounts) -> PlanCursor {
+    pub(crate) fn cursor_for(&self, producer: u16, sent: &SentBatchCounts) -> PlanCursor {
         let assignments =
             self.assignments.iter().filter(|assignment| assignment.producer == producer);
-        let assignment = |assignment: &Assignment| {
-            let first = sent.batches(assignment.partition)[usize::from(producer)];
-            SequenceRange {
+        let assignment = |assignment: &ProducerAssignment| {
+            let first = sent.counts_by_producer(assignment.partition)[usize::from(producer)];
+            BatchSequenceRange {
                 partition: assignment.partition,
-                next: first,
-                end: first.saturating_add(assignment.batches),
+                next_sequence: first,
+                end_sequence: first.saturating_add(assignment.batches),
             }
         };
         let rng = match self.order {
             SendOrder::RoundRobin => None,
             SendOrder::Shuffled(seed) => Some(Rng::new(seed ^ u64::from(producer) << 32)),
         };
-        PlanCursor { assignments: assignments.map(assignment).collect(), next_index: 0, rng }
+        PlanCursor { assignments: assignments.map(assignment).collect(), next_assignment_index: 0, rng }
     }
 
     /// Returns the total number of batches, including the warm-up.
-    pub(crate) fn batches(&self) -> u64 {
+    pub(crate) fn total_batches(&self) -> u64 {
         self.assignments.iter().map(|assignment| u64::from(assignment.batches)).sum()
     }
 
     /// Returns the number of batches, excluding the warm-up.
-    pub(crate) fn timed_batches(&self) -> u64 {
-        self.batches() - self.assignments.len() as u64
+    pub(crate) fn batches_after_warm_up(&self) -> u64 {
+        self.total_batches() - self.assignments.len() as u64
     }
 
     /// Returns the number of producer-partition pairs, which is also the number of warm-up batches.
@@ -141,38 +141,38 @@ impl Plan {
 /// A producer's progress through its part of the plan.
 #[derive(Debug)]
 pub(crate) struct PlanCursor {
-    assignments: Vec<SequenceRange>,
-    next_index: usize,
+    assignments: Vec<BatchSequenceRange>,
+    next_assignment_index: usize,
     /// Picks the next partition at random. If `None`, the order is round-robin.
     rng: Option<Rng>,
 }
 
 #[derive(Debug)]
-struct SequenceRange {
+struct BatchSequenceRange {
     partition: u32,
-    next: u32,
-    end: u32,
+    next_sequence: u32,
+    end_sequence: u32,
 }
 
 impl PlanCursor {
     /// Takes one batch for each partition, as the warm-up.
     pub(crate) fn take_warm_up_batches(&mut self) -> Vec<(u32, u32)> {
-        self.assignments.iter_mut().filter_map(SequenceRange::take).collect()
+        self.assignments.iter_mut().filter_map(BatchSequenceRange::next_partition_and_sequence).collect()
     }
 
     /// Returns the next batch's partition and sequence number, or `None` if no batch remains.
-    pub(crate) fn next(&mut self) -> Option<(u32, u32)> {
+    pub(crate) fn next_partition_and_sequence(&mut self) -> Option<(u32, u32)> {
         while !self.assignments.is_empty() {
-            self.next_index = match &mut self.rng {
-                Some(rng) => pick_weighted(&self.assignments, rng),
-                None => self.next_index % self.assignments.len(),
+            self.next_assignment_index = match &mut self.rng {
+                Some(rng) => pick_weighted_by_remaining_batches(&self.assignments, rng),
+                None => self.next_assignment_index % self.assignments.len(),
             };
-            if let Some(batch) = self.assignments[self.next_index].take() {
-                self.next_index += 1;
+            if let Some(batch) = self.assignments[self.next_assignment_index].next_partition_and_sequence() {
+                self.next_assignment_index += 1;
                 return Some(batch);
             }
             // `remove` preserves the round-robin order of the remaining partitions.
-            self.assignments.remove(self.next_index);
+            self.assignments.remove(self.next_assignment_index);
         }
         None
     }
@@ -180,14 +180,14 @@ impl PlanCursor {
 
 /// Picks a random index, weighted by the number of remaining batches. Returns 0 if no batches
 /// remain.
-fn pick_weighted(assignments: &[SequenceRange], rng: &mut Rng) -> usize {
-    let left = |assignment: &SequenceRange| u64::from(assignment.end - assignment.next);
+fn pick_weighted_by_remaining_batches(assignments: &[BatchSequenceRange], rng: &mut Rng) -> usize {
+    let left = |assignment: &BatchSequenceRange| u64::from(assignment.end_sequence - assignment.next_sequence);
     let all: u64 = assignments.iter().map(left).sum();
     if all == 0 {
         return 0;
     }
     let mut number = random_in_range(rng, 0, all);
-    let holds = |assignment: &SequenceRange| match number.checked_sub(left(assignment)) {
+    let holds = |assignment: &BatchSequenceRange| match number.checked_sub(left(assignment)) {
         Some(less) => {
             number = less;
             false
@@ -197,11 +197,11 @@ fn pick_weighted(assignments: &[SequenceRange], rng: &mut Rng) -> usize {
     assignments.iter().position(holds).expect("the number is less than all that is left")
 }
 
-impl SequenceRange {
-    fn take(&mut self) -> Option<(u32, u32)> {
-        let sequence = self.next;
-        (sequence < self.end).then(|| {
-            self.next += 1;
+impl BatchSequenceRange {
+    fn next_partition_and_sequence(&mut self) -> Option<(u32, u32)> {
+        let sequence = self.next_sequence;
+        (sequence < self.end_sequence).then(|| {
+            self.next_sequence += 1;
             (self.partition, sequence)
         })
     }
@@ -209,57 +209,57 @@ impl SequenceRange {
 
 /// How many batches each producer has sent to each partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SentCounts {
-    by_partition: Vec<Vec<u32>>,
+pub(crate) struct SentBatchCounts {
+    by_partition_and_producer: Vec<Vec<u32>>,
 }
 
-impl SentCounts {
+impl SentBatchCounts {
     /// Creates counts that are all zero.
-    pub(crate) fn empty(producers: u16, partitions: u32) -> SentCounts {
-        SentCounts { by_partition: vec![vec![0; usize::from(producers)]; partitions as usize] }
+    pub(crate) fn empty(producers: u16, partitions: u32) -> SentBatchCounts {
+        SentBatchCounts { by_partition_and_producer: vec![vec![0; usize::from(producers)]; partitions as usize] }
     }
 
     /// Creates counts from one row per partition and one column per producer. Returns `None` if the
     /// rows are empty, differ in length or have more than `u16::MAX` columns.
-    pub(crate) fn from_rows(by_partition: Vec<Vec<u32>>) -> Option<SentCounts> {
+    pub(crate) fn from_rows(by_partition: Vec<Vec<u32>>) -> Option<SentBatchCounts> {
         let producers = by_partition.first()?.len();
         let is_even = by_partition.iter().all(|row| row.len() == producers);
         (is_even && producers > 0 && producers <= usize::from(u16::MAX))
-            .then_some(SentCounts { by_partition })
+            .then_some(SentBatchCounts { by_partition_and_producer: by_partition })
     }
 
     pub(crate) fn partitions(&self) -> u32 {
-        self.by_partition.len() as u32
+        self.by_partition_and_producer.len() as u32
     }
 
     pub(crate) fn producers(&self) -> u16 {
-        self.by_partition.first().map_or(0, |row| row.len() as u16)
+        self.by_partition_and_producer.first().map_or(0, |row| row.len() as u16)
     }
 
     /// Returns the batch counts of `partition`, indexed by producer.
-    pub(crate) fn batches(&self, partition: u32) -> &[u32] {
-        &self.by_partition[partition as usize]
+    pub(crate) fn counts_by_producer(&self, partition: u32) -> &[u32] {
+        &self.by_partition_and_producer[partition as usize]
     }
 
     /// Counts a batch that was sent.
-    pub(crate) fn add(&mut self, producer: u16, partition: u32) {
-        self.by_partition[partition as usize][usize::from(producer)] += 1;
+    pub(crate) fn increment(&mut self, producer: u16, partition: u32) {
+        self.by_partition_and_producer[partition as usize][usize::from(producer)] += 1;
     }
 
     /// Raises the count of a producer and partition to at least `batches`.
-    pub(crate) fn raise_to(&mut self, producer: u16, partition: u32, batches: u32) {
-        let mine = &mut self.by_partition[partition as usize][usize::from(producer)];
+    pub(crate) fn raise_count_to(&mut self, producer: u16, partition: u32, batches: u32) {
+        let mine = &mut self.by_partition_and_producer[partition as usize][usize::from(producer)];
         *mine = batches.max(*mine);
     }
 
     /// Returns the total number of batches over all producers and partitions.
     pub(crate) fn total(&self) -> u64 {
-        self.by_partition.iter().flatten().map(|batches| u64::from(*batches)).sum()
+        self.by_partition_and_producer.iter().flatten().map(|batches| u64::from(*batches)).sum()
     }
 
     /// Adds the batches that `other` has counted since it was copied from `base`.
-    pub(crate) fn add_difference(&mut self, base: &SentCounts, other: &SentCounts) {
-        let rows = self.by_partition.iter_mut().zip(&base.by_partition).zip(&other.by_partition);
+    pub(crate) fn add_increase_between(&mut self, base: &SentBatchCounts, other: &SentBatchCounts) {
+        let rows = self.by_partition_and_producer.iter_mut().zip(&base.by_partition_and_producer).zip(&other.by_partition_and_producer);
         for ((mine, base), other) in rows {
             for ((mine, base), other) in mine.iter_mut().zip(base).zip(other) {
                 *mine += other - base;
@@ -272,7 +272,7 @@ impl SentCounts {
         let messages = |(producer, batches): (u16, &u32)| {
             content.messages_of(BatchId { round, producer, partition, sequence: 0 }, *batches)
         };
-        (0..).zip(self.batches(partition)).map(messages).sum()
+        (0..).zip(self.counts_by_producer(partition)).map(messages).sum()
     }
 }
 
@@ -283,16 +283,16 @@ mod tests {
     use super::*;
 
     /// Takes all batches of a plan. Returns them and the resulting counts.
-    fn send_all(plan: &Plan, before: &SentCounts) -> (HashSet<(u16, u32, u32)>, SentCounts) {
+    fn simulate_sending_all_batches(plan: &AppendPlan, before: &SentBatchCounts) -> (HashSet<(u16, u32, u32)>, SentBatchCounts) {
         let (mut seen, mut sent) = (HashSet::new(), before.clone());
         for producer in 0..plan.producers {
             let mut cursor = plan.cursor_for(producer, before);
             let mut batches = cursor.take_warm_up_batches();
-            batches.extend(std::iter::from_fn(|| cursor.next()));
+            batches.extend(std::iter::from_fn(|| cursor.next_partition_and_sequence()));
             for (partition, sequence) in batches {
                 // Batches come in sequence order, which is also their order in the log.
-                assert_eq!(sequence, sent.batches(partition)[usize::from(producer)]);
-                sent.add(producer, partition);
+                assert_eq!(sequence, sent.counts_by_producer(partition)[usize::from(producer)]);
+                sent.increment(producer, partition);
                 assert!(seen.insert((producer, partition, sequence)));
             }
         }
@@ -304,14 +304,14 @@ mod tests {
         for producers in 1..6 {
             for partitions in 1..9 {
                 for plan in [
-                    Plan::new(producers, partitions, 100),
-                    Plan::shuffled(producers, partitions, 100, 7),
+                    AppendPlan::new(producers, partitions, 100),
+                    AppendPlan::shuffled(producers, partitions, 100, 7),
                 ] {
-                    assert_eq!(plan.timed_batches(), 100);
-                    let (seen, sent) = send_all(&plan, &SentCounts::empty(producers, partitions));
-                    assert_eq!(seen.len() as u64, plan.batches());
+                    assert_eq!(plan.batches_after_warm_up(), 100);
+                    let (seen, sent) = simulate_sending_all_batches(&plan, &SentBatchCounts::empty(producers, partitions));
+                    assert_eq!(seen.len() as u64, plan.total_batches());
                     assert!((0..producers).all(|one| seen.iter().any(|batch| batch.0 == one)));
-                    let is_written = |one| sent.batches(one).iter().any(|batches| *batches > 0);
+                    let is_written = |one| sent.counts_by_producer(one).iter().any(|batches| *batches > 0);
                     assert!((0..partitions).all(is_written));
                 }
             }
@@ -319,63 +319,63 @@ mod tests {
     }
 
     #[test]
-    fn every_assignment_gets_at_least_one_timed_batch() {
-        let plan = Plan::new(3, 5, 1);
-        assert_eq!((plan.timed_batches(), plan.assignment_count()), (5, 5));
+    fn every_producer_partition_pair_gets_at_least_one_batch_after_its_warm_up() {
+        let plan = AppendPlan::new(3, 5, 1);
+        assert_eq!((plan.batches_after_warm_up(), plan.assignment_count()), (5, 5));
     }
 
     #[test]
-    fn a_second_phase_continues_the_sequences_of_the_first() {
-        let plan = Plan::new(2, 3, 12);
-        let (_, before) = send_all(&plan, &SentCounts::empty(2, 3));
-        let (_, after) = send_all(&plan, &before);
-        assert_eq!(after.batches(1), [0, 2 * before.batches(1)[1]]);
+    fn a_second_append_phase_continues_the_batch_sequence_numbers_of_the_first() {
+        let plan = AppendPlan::new(2, 3, 12);
+        let (_, before) = simulate_sending_all_batches(&plan, &SentBatchCounts::empty(2, 3));
+        let (_, after) = simulate_sending_all_batches(&plan, &before);
+        assert_eq!(after.counts_by_producer(1), [0, 2 * before.counts_by_producer(1)[1]]);
         let mut joined = before.clone();
-        joined.add_difference(&before, &after);
+        joined.add_increase_between(&before, &after);
         assert_eq!(joined, after);
     }
 
     #[test]
     fn round_robin_order_is_cyclic_and_shuffled_order_is_reproducible() {
-        let order = |plan: &Plan| {
-            let mut cursor = plan.cursor_for(0, &SentCounts::empty(1, 4));
-            std::iter::from_fn(|| cursor.next()).map(|batch| batch.0).collect::<Vec<_>>()
+        let order = |plan: &AppendPlan| {
+            let mut cursor = plan.cursor_for(0, &SentBatchCounts::empty(1, 4));
+            std::iter::from_fn(|| cursor.next_partition_and_sequence()).map(|batch| batch.0).collect::<Vec<_>>()
         };
-        assert_eq!(order(&Plan::new(1, 4, 4)), [0, 1, 2, 3, 0, 1, 2, 3]);
-        let shuffled = Plan::shuffled(1, 4, 400, 3);
+        assert_eq!(order(&AppendPlan::new(1, 4, 4)), [0, 1, 2, 3, 0, 1, 2, 3]);
+        let shuffled = AppendPlan::shuffled(1, 4, 400, 3);
         assert_eq!(order(&shuffled), order(&shuffled));
         let first = &order(&shuffled)[..40];
         assert!(first.iter().zip(&first[4..]).any(|(one, next)| one != next), "{first:?}");
     }
 
     #[test]
-    fn a_skewed_plan_has_hot_partitions_from_its_first_batch_to_its_last() {
-        let plan = Plan::skewed(2, 8, 8000, 5, 1.0);
-        assert_eq!(plan.timed_batches(), 8000);
-        let (_, sent) = send_all(&plan, &SentCounts::empty(2, 8));
-        let of = |partition| sent.batches(partition).iter().sum::<u32>();
+    fn a_zipf_skewed_plan_favours_low_numbered_partitions_throughout_the_send_order() {
+        let plan = AppendPlan::zipf_skewed(2, 8, 8000, 5, 1.0);
+        assert_eq!(plan.batches_after_warm_up(), 8000);
+        let (_, sent) = simulate_sending_all_batches(&plan, &SentBatchCounts::empty(2, 8));
+        let of = |partition| sent.counts_by_producer(partition).iter().sum::<u32>();
         // Partition 0 gets 1 / (1 + 1/2 + .. + 1/8) = 36.8 %, and partition 1 gets half of that.
         assert!((2930..2960).contains(&of(0)) && (1465..1485).contains(&of(1)), "{sent:?}");
         assert!((1..8).all(|partition| of(partition) < of(partition - 1)), "{sent:?}");
-        let mut cursor = plan.cursor_for(0, &SentCounts::empty(2, 8));
+        let mut cursor = plan.cursor_for(0, &SentBatchCounts::empty(2, 8));
         let partition_order: Vec<u32> =
-            std::iter::from_fn(|| cursor.next()).map(|batch| batch.0).collect();
+            std::iter::from_fn(|| cursor.next_partition_and_sequence()).map(|batch| batch.0).collect();
         for part in partition_order.chunks_exact(1000) {
             let hot = part.iter().filter(|partition| **partition == 0).count();
             assert!((300..450).contains(&hot), "{hot} of {}", part.len());
         }
         // A share that rounds to zero still gets one batch, so every partition is written.
-        let steep = Plan::skewed(1, 100, 100, 5, 4.0);
-        let (_, sent) = send_all(&steep, &SentCounts::empty(1, 100));
-        assert!((0..100).all(|partition| sent.batches(partition)[0] >= 2));
+        let steep = AppendPlan::zipf_skewed(1, 100, 100, 5, 4.0);
+        let (_, sent) = simulate_sending_all_batches(&steep, &SentBatchCounts::empty(1, 100));
+        assert!((0..100).all(|partition| sent.counts_by_producer(partition)[0] >= 2));
     }
 
     #[test]
     fn the_end_offset_is_the_message_count_of_all_sent_batches() {
         let content = Content::new(1, 3, 10).unwrap();
-        let mut sent = SentCounts::empty(2, 2);
-        (0..5).for_each(|_| sent.add(0, 1));
-        (0..2).for_each(|_| sent.add(1, 1));
+        let mut sent = SentBatchCounts::empty(2, 2);
+        (0..5).for_each(|_| sent.increment(0, 1));
+        (0..2).for_each(|_| sent.increment(1, 1));
         assert_eq!((sent.end_offset(0, &content, 0), sent.end_offset(1, &content, 0)), (0, 21));
     }
 }

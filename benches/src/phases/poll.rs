@@ -7,23 +7,23 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::phase_stats::{Operation, PhaseStats};
+use super::phase_stats::{TimedOperation, PhaseStats};
 use super::{INTERRUPT_CHECK_INTERVAL, RoundContext};
-use crate::check::{Checker, Mismatch, MismatchKind};
-use crate::engine_adapter::{Engine, Records, Topic};
+use crate::check::{PartitionChecker, Mismatch, MismatchKind};
+use crate::engine_adapter::{Engine, PolledRecords, BenchmarkTopic};
 use crate::outstanding::Outstanding;
-use crate::phases::plan::SentCounts;
+use crate::phases::plan::SentBatchCounts;
 use crate::run_error::RunError;
 
-/// Reads all partitions of [`Topic::Written`], divided among the consumer threads. If
+/// Reads all partitions of [`BenchmarkTopic::Written`], divided among the consumer threads. If
 /// `has_retention`, retention may have deleted old segments.
 ///
 /// A poll's latency runs from the call until the consumer collects the reply, so it includes
 /// checking the previous reply.
-pub(crate) fn run<E: Engine>(
+pub(crate) fn poll_and_verify_partitions<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
-    sent: &SentCounts,
+    sent: &SentBatchCounts,
     partitions: u32,
     consumers: u32,
     has_retention: bool,
@@ -34,17 +34,17 @@ pub(crate) fn run<E: Engine>(
         let consume = move |consumer: u32| {
             let mut stats = PhaseStats::new(start);
             for partition in (consumer..partitions).step_by(consumers as usize) {
-                let batches = sent.batches(partition);
+                let batches = sent.counts_by_producer(partition);
                 let producers = u16::try_from(batches.len()).expect("producers are counted by u16");
                 let RoundContext { content, round, .. } = context;
                 let checker = if has_retention {
-                    Checker::with_unknown_start(content, round, partition, producers)
+                    PartitionChecker::with_unknown_start(content, round, partition, producers)
                         .allowing_gaps()
                 } else {
-                    Checker::new(content, round, partition, producers)
+                    PartitionChecker::new(content, round, partition, producers)
                 };
                 let end_offset = sent.end_offset(partition, content, round);
-                let log = PartitionRange { topic: Topic::Written, partition, end_offset };
+                let log = PartitionToRead { topic: BenchmarkTopic::Written, partition, end_offset };
                 if let Some(checker) =
                     read_and_check_partition(engine, context, log, checker, &mut stats)?
                 {
@@ -66,8 +66,8 @@ pub(crate) fn run<E: Engine>(
 
 /// A partition to read, and the offset at which to stop.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct PartitionRange {
-    pub(crate) topic: Topic,
+pub(crate) struct PartitionToRead {
+    pub(crate) topic: BenchmarkTopic,
     pub(crate) partition: u32,
     /// The offset after the last message.
     pub(crate) end_offset: u64,
@@ -77,14 +77,14 @@ pub(crate) struct PartitionRange {
 pub(crate) fn read_and_check_partition<'a, E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
-    log: PartitionRange,
-    mut checker: Checker<'a>,
+    log: PartitionToRead,
+    mut checker: PartitionChecker<'a>,
     stats: &mut PhaseStats,
-) -> Result<Option<Checker<'a>>, RunError> {
-    let PartitionRange { topic, partition, end_offset } = log;
+) -> Result<Option<PartitionChecker<'a>>, RunError> {
+    let PartitionToRead { topic, partition, end_offset } = log;
     let mut outstanding = Outstanding::on_this_thread();
     let poll = |offset| {
-        let call = engine.poll(topic, partition, offset, context.poll_bytes, Duration::ZERO);
+        let call = engine.poll(topic, partition, offset, context.poll_bytes_max, Duration::ZERO);
         let sent_at = Instant::now();
         async move { (sent_at, call.await) }
     };
@@ -105,7 +105,7 @@ pub(crate) fn read_and_check_partition<'a, E: Engine>(
         let received_at = Instant::now();
         let (before, checked_before) = (checker.next_offset(), checker.messages_checked());
         let records = records.map_err(|source| RunError::Engine {
-            doing: format!("polling partition {partition} at offset {before}"),
+            operation: format!("polling partition {partition} at offset {before}"),
             source,
         })?;
         let next = records.next_offset();
@@ -116,14 +116,14 @@ pub(crate) fn read_and_check_partition<'a, E: Engine>(
             checker.feed(slice)?;
         }
         if checker.next_offset() == before {
-            let kind = MismatchKind::MissingMessages { appended: end_offset };
+            let kind = MismatchKind::MissingMessages { appended_messages: end_offset };
             return Err(Mismatch { partition, offset: before, kind, location: None }.into());
         }
         checker.check_reply_end(next)?;
         let bytes = records.slices().iter().map(|slice| slice.len() as u64).sum();
         let messages = checker.messages_checked() - checked_before;
-        context.live.add(bytes, messages);
-        stats.record(Operation { scheduled_at: None, sent_at, bytes, messages }, received_at);
+        context.live_counters.add(bytes, messages);
+        stats.record(TimedOperation { scheduled_at: None, sent_at, bytes, messages }, received_at);
     }
     Ok(Some(checker))
 }

@@ -14,24 +14,24 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::set_current_timer_slack;
 
-use super::phase_stats::{Operation, PhaseStats};
-use super::schedule::{Arrivals, Schedule, StartTimes};
-use super::{DRAIN_TIMEOUT, INTERRUPT_CHECK_INTERVAL, RoundContext};
+use super::phase_stats::{TimedOperation, PhaseStats};
+use super::schedule::{ArrivalDistribution, Schedule, AppendStartTimes};
+use super::{REPLY_TIMEOUT_AFTER_INTERRUPT, INTERRUPT_CHECK_INTERVAL, RoundContext};
 use crate::content::{BatchId, Outbox};
-use crate::engine_adapter::{Engine, EngineError, Topic};
+use crate::engine_adapter::{Engine, EngineError, BenchmarkTopic};
 use crate::outstanding::Outstanding;
-use crate::phases::plan::{Plan, PlanCursor, SentCounts};
+use crate::phases::plan::{AppendPlan, PlanCursor, SentBatchCounts};
 use crate::run_error::RunError;
 
 /// The workload of the producers, and when it ends.
 #[derive(Clone, Copy)]
 pub(crate) struct ProducerLoad<'a> {
-    pub(crate) topic: Topic,
+    pub(crate) topic: BenchmarkTopic,
     /// The topic's partition that corresponds to partition 0 of the plan.
     pub(crate) first_partition: u32,
-    pub(crate) plan: &'a Plan,
+    pub(crate) plan: &'a AppendPlan,
     /// The maximum number of appends in flight per producer.
-    pub(crate) in_flight: usize,
+    pub(crate) in_flight_max_per_producer: usize,
     /// The open-loop schedule of the appends, or `None` in a closed loop.
     pub(crate) schedule: Option<Schedule>,
     /// How long to send, including the warm-up. If `None`, sending stops at the end of the plan.
@@ -39,17 +39,17 @@ pub(crate) struct ProducerLoad<'a> {
     /// Appends that complete within this time of the start are not counted.
     pub(crate) warm_up: Duration,
     /// Called once when measurement starts, so that the caller can start its own counters.
-    pub(crate) on_begin: Option<&'a (dyn Fn() + Sync)>,
+    pub(crate) on_measurement_start: Option<&'a (dyn Fn() + Sync)>,
     /// Called for every acknowledged batch.
     pub(crate) on_ack: Option<&'a (dyn Fn(BatchId) + Sync)>,
 }
 
 /// The send time of each batch, from which consumers compute end-to-end latency.
 #[derive(Debug, Default)]
-pub(crate) struct SendTimes(Mutex<SendTimeMap>);
+pub(crate) struct SendTimes(Mutex<SendTimesByBatch>);
 
 /// The scheduled and actual send times, keyed by producer, partition and sequence number.
-type SendTimeMap = HashMap<(u16, u32, u32), (Option<Instant>, Instant)>;
+type SendTimesByBatch = HashMap<(u16, u32, u32), (Option<Instant>, Instant)>;
 
 impl SendTimes {
     fn record(&self, id: BatchId, scheduled_at: Option<Instant>, sent: Instant) {
@@ -61,7 +61,7 @@ impl SendTimes {
         self.lock().remove(&(id.producer, id.partition, id.sequence))
     }
 
-    fn lock(&self) -> MutexGuard<'_, SendTimeMap> {
+    fn lock(&self) -> MutexGuard<'_, SendTimesByBatch> {
         self.0.lock().expect("nothing panics under this lock")
     }
 }
@@ -87,12 +87,12 @@ impl StartBarrier {
         self.start.get().map(|start| *start + self.warm_up)
     }
 
-    fn start(&self, load: &ProducerLoad<'_>) -> Instant {
+    fn wait_for_start(&self, load: &ProducerLoad<'_>) -> Instant {
         // A producer that failed must also reach the barrier, or the others would wait for ever.
         self.warm_up_barrier.wait();
         *self.start.get_or_init(|| {
             // The other producers block until this initialiser returns.
-            if let Some(begin) = load.on_begin.filter(|_| self.warm_up.is_zero()) {
+            if let Some(begin) = load.on_measurement_start.filter(|_| self.warm_up.is_zero()) {
                 begin();
             }
             Instant::now()
@@ -103,16 +103,16 @@ impl StartBarrier {
 /// Runs the producers of `load`. Each one's first batch to each partition is an untimed warm-up.
 /// Sequence numbers continue from `sent`, which is updated. If `send_times` is given, it records
 /// every batch's send time.
-pub(crate) fn run<E: Engine>(
+pub(crate) fn run_producers<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
     load: ProducerLoad<'_>,
     start_barrier: &StartBarrier,
     send_times: Option<&SendTimes>,
-    sent: &mut SentCounts,
+    sent: &mut SentBatchCounts,
 ) -> Result<PhaseStats, RunError> {
     let before = sent.clone();
-    let producers: Vec<Result<(PhaseStats, SentCounts), RunError>> = thread::scope(|scope| {
+    let producers: Vec<Result<(PhaseStats, SentBatchCounts), RunError>> = thread::scope(|scope| {
         let before = &before;
         let threads: Vec<_> = (0..load.plan.producers)
             .map(|number| {
@@ -122,11 +122,11 @@ pub(crate) fn run<E: Engine>(
                         engine,
                         context,
                         load,
-                        number,
+                        producer_id: number,
                         send_times,
                         sent: before.clone(),
                         outstanding,
-                        on_begin_at: None,
+                        start_callback_due_at: None,
                     };
                     producer.run(before, start_barrier)
                 })
@@ -139,11 +139,11 @@ pub(crate) fn run<E: Engine>(
     for producer in producers {
         let (stats, its_sent) = producer?;
         all.merge(&stats);
-        sent.add_difference(&before, &its_sent);
+        sent.add_increase_between(&before, &its_sent);
     }
     // An evenly spaced schedule sends its first append at time zero, so n appends span only n - 1
     // intervals. Wait for one more interval to pass, so that the rate is not overstated.
-    if let Some(Schedule { appends_per_s, arrivals: Arrivals::Even, .. }) = load.schedule
+    if let Some(Schedule { appends_per_s, arrivals: ArrivalDistribution::Even, .. }) = load.schedule
         && all.service_time.count() > 0
     {
         let end =
@@ -153,7 +153,7 @@ pub(crate) fn run<E: Engine>(
                 end.saturating_duration_since(Instant::now()).min(INTERRUPT_CHECK_INTERVAL),
             );
         }
-        all.extend_to(end.min(Instant::now()));
+        all.extend_end_to(end.min(Instant::now()));
     }
     Ok(all)
 }
@@ -162,27 +162,27 @@ pub(crate) fn run<E: Engine>(
 type PendingAppend<'a> = Pin<Box<dyn Future<Output = CompletedAppend> + Send + 'a>>;
 
 /// A completed append: its batch id, its timing and size, and its result.
-type CompletedAppend = (BatchId, Operation, Result<(), EngineError>);
+type CompletedAppend = (BatchId, TimedOperation, Result<(), EngineError>);
 
 struct Producer<'a, E> {
     engine: &'a E,
     context: RoundContext<'a>,
     load: ProducerLoad<'a>,
-    number: u16,
+    producer_id: u16,
     send_times: Option<&'a SendTimes>,
-    sent: SentCounts,
+    sent: SentBatchCounts,
     outstanding: Outstanding<PendingAppend<'a>>,
     /// When this producer must call `on_measurement_start`. Set only for producer 0, and only if
     /// `load.warm_up` is not zero; otherwise `StartBarrier` makes the call.
-    on_begin_at: Option<Instant>,
+    start_callback_due_at: Option<Instant>,
 }
 
 impl<'a, E: Engine> Producer<'a, E> {
     fn run(
         mut self,
-        before: &SentCounts,
+        before: &SentBatchCounts,
         start_barrier: &StartBarrier,
-    ) -> Result<(PhaseStats, SentCounts), RunError> {
+    ) -> Result<(PhaseStats, SentBatchCounts), RunError> {
         if self.load.schedule.is_some() {
             // Minimise timer slack, which otherwise delays wake-ups by up to 50 us. This is best
             // effort, so an error is ignored.
@@ -190,17 +190,17 @@ impl<'a, E: Engine> Producer<'a, E> {
         }
         let mut outbox = Outbox::new(self.context.content);
         if self.load.schedule.is_none() {
-            outbox.prefault(self.load.in_flight);
+            outbox.preallocate_buffers(self.load.in_flight_max_per_producer);
         }
-        let mut cursor = self.load.plan.cursor_for(self.number, before);
+        let mut cursor = self.load.plan.cursor_for(self.producer_id, before);
         let warmed = self.warm_up(&mut outbox, &mut cursor);
-        let start = start_barrier.start(&self.load);
+        let start = start_barrier.wait_for_start(&self.load);
         warmed?;
-        self.on_begin_at = (self.number == 0 && !start_barrier.warm_up.is_zero())
+        self.start_callback_due_at = (self.producer_id == 0 && !start_barrier.warm_up.is_zero())
             .then_some(start + self.load.warm_up);
         let mut stats = PhaseStats::new(start + self.load.warm_up);
         self.send_all(&mut outbox, &mut cursor, start, &mut stats)?;
-        self.drain(&mut stats)?;
+        self.wait_for_outstanding_acks(&mut stats)?;
         Ok((stats, self.sent))
     }
 
@@ -217,7 +217,7 @@ impl<'a, E: Engine> Producer<'a, E> {
             self.send(outbox, batch, None, &mut uncounted)?;
             self.wait_for_capacity(&mut uncounted)?;
         }
-        self.drain(&mut uncounted)
+        self.wait_for_outstanding_acks(&mut uncounted)
     }
 
     fn send_all(
@@ -230,23 +230,23 @@ impl<'a, E: Engine> Producer<'a, E> {
         let end = self.load.duration.map(|time| start + time);
         let producers = self.load.plan.producers;
         let mut starts =
-            self.load.schedule.map(|schedule| schedule.start_times(start, self.number, producers));
+            self.load.schedule.map(|schedule| schedule.start_times(start, self.producer_id, producers));
         let grace_period =
-            self.load.schedule.map_or(Duration::ZERO, |schedule| schedule.grace_period);
-        while let Some(batch) = cursor.next() {
-            let scheduled_at = starts.as_mut().map(StartTimes::next);
+            self.load.schedule.map_or(Duration::ZERO, |schedule| schedule.overdue_append_grace_period);
+        while let Some(batch) = cursor.next_partition_and_sequence() {
+            let scheduled_at = starts.as_mut().map(AppendStartTimes::next);
             let due_at = scheduled_at.unwrap_or_else(Instant::now);
             let over = end.filter(|end| due_at >= *end || Instant::now() >= *end + grace_period);
             let until = over.unwrap_or(due_at);
             self.wait_until(until, stats)?;
             if over.is_some() || self.context.interrupt.is_raised() {
-                stats.extend_to(until.min(Instant::now()));
+                stats.extend_end_to(until.min(Instant::now()));
                 return Ok(());
             }
             self.send(outbox, batch, scheduled_at, stats)?;
             self.wait_for_capacity(stats)?;
         }
-        stats.exhausted_plan = true;
+        stats.sent_all_planned_batches = true;
         Ok(())
     }
 
@@ -259,18 +259,18 @@ impl<'a, E: Engine> Producer<'a, E> {
     ) -> Result<(), RunError> {
         let RoundContext { round, content, .. } = self.context;
         let topic_partition = self.load.first_partition + partition;
-        let id = BatchId { round, producer: self.number, partition: topic_partition, sequence };
+        let id = BatchId { round, producer: self.producer_id, partition: topic_partition, sequence };
         let batch = outbox.batch(id);
         let (bytes, messages) = (batch.len() as u64, u64::from(content.message_count(id)));
         let sent_at = Instant::now();
         if let Some(times) = self.send_times {
             times.record(id, scheduled_at, sent_at);
         }
-        let operation = Operation { scheduled_at, sent_at, bytes, messages };
+        let operation = TimedOperation { scheduled_at, sent_at, bytes, messages };
         // The batch's order in the partition is determined when `append` is called, so call it
         // outside the future. The future only waits for the acknowledgement.
         let call = self.engine.append(self.load.topic, topic_partition, batch);
-        self.sent.add(self.number, partition);
+        self.sent.increment(self.producer_id, partition);
         let completion: PendingAppend<'a> = Box::pin(async move { (id, operation, call.await) });
         match self.outstanding.push(sent_at, completion) {
             Some((completion, _)) => self.record_ack(completion, stats),
@@ -283,8 +283,8 @@ impl<'a, E: Engine> Producer<'a, E> {
         (id, operation, result): CompletedAppend,
         stats: &mut PhaseStats,
     ) -> Result<(), RunError> {
-        result.map_err(|source| RunError::Engine { doing: "appending".to_owned(), source })?;
-        self.context.live.add(operation.bytes, operation.messages);
+        result.map_err(|source| RunError::Engine { operation: "appending".to_owned(), source })?;
+        self.context.live_counters.add(operation.bytes, operation.messages);
         stats.record(operation, Instant::now());
         if let Some(on_ack) = self.load.on_ack {
             on_ack(id);
@@ -294,7 +294,7 @@ impl<'a, E: Engine> Producer<'a, E> {
 
     /// Waits until another append may be sent.
     fn wait_for_capacity(&mut self, stats: &mut PhaseStats) -> Result<(), RunError> {
-        while self.outstanding.in_flight() >= self.load.in_flight {
+        while self.outstanding.in_flight() >= self.load.in_flight_max_per_producer {
             match self.outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL) {
                 Some((completion, _)) => self.record_ack(completion, stats)?,
                 None if self.context.interrupt.is_raised() => break,
@@ -307,13 +307,13 @@ impl<'a, E: Engine> Producer<'a, E> {
     /// Processes acknowledgements until `deadline`, or until the run is interrupted.
     fn wait_until(&mut self, deadline: Instant, stats: &mut PhaseStats) -> Result<(), RunError> {
         while !self.context.interrupt.is_raised() {
-            self.call_on_begin_if_due();
+            self.call_start_callback_if_due();
             let now = Instant::now();
             let left = deadline.saturating_duration_since(now);
             if left.is_zero() {
                 break;
             }
-            let begins = self.on_begin_at.map(|begins| begins.saturating_duration_since(now));
+            let begins = self.start_callback_due_at.map(|begins| begins.saturating_duration_since(now));
             let left =
                 left.min(INTERRUPT_CHECK_INTERVAL).min(begins.unwrap_or(INTERRUPT_CHECK_INTERVAL));
             match self.outstanding.wait_until(Instant::now() + left) {
@@ -325,25 +325,25 @@ impl<'a, E: Engine> Producer<'a, E> {
         Ok(())
     }
 
-    /// Calls `on_begin` if this producer is responsible for it and the warm-up has ended.
-    fn call_on_begin_if_due(&mut self) {
-        if self.on_begin_at.take_if(|begins| *begins <= Instant::now()).is_some()
-            && let Some(begin) = self.load.on_begin
+    /// Calls `on_measurement_start` if this producer is responsible for it and the warm-up has ended.
+    fn call_start_callback_if_due(&mut self) {
+        if self.start_callback_due_at.take_if(|begins| *begins <= Instant::now()).is_some()
+            && let Some(begin) = self.load.on_measurement_start
         {
             begin();
         }
     }
 
     /// Waits for all outstanding acknowledgements. After an interrupt, gives up after
-    /// `DRAIN_TIMEOUT`.
-    fn drain(&mut self, stats: &mut PhaseStats) -> Result<(), RunError> {
+    /// `REPLY_TIMEOUT_AFTER_INTERRUPT`.
+    fn wait_for_outstanding_acks(&mut self, stats: &mut PhaseStats) -> Result<(), RunError> {
         let mut stopped = None;
         while self.outstanding.in_flight() > 0 {
             match self.outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL) {
                 Some((completion, _)) => self.record_ack(completion, stats)?,
                 None if self.context.interrupt.is_raised() => {
                     let since = *stopped.get_or_insert_with(Instant::now);
-                    if since.elapsed() > DRAIN_TIMEOUT {
+                    if since.elapsed() > REPLY_TIMEOUT_AFTER_INTERRUPT {
                         return Err(RunError::Interrupted);
                     }
                 }

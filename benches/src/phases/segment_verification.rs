@@ -15,14 +15,14 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader, UnverifiedBatch};
 use rustix::fs::{Advice, Mode, OFlags, fadvise, open};
 
 use super::RoundContext;
-use super::phase_stats::{Operation, PhaseStats};
+use super::phase_stats::{TimedOperation, PhaseStats};
 use crate::ceiling::{BufferSlots, Ring};
-use crate::check::{BatchLocation, Checker, Mismatch, MismatchKind};
-use crate::phases::plan::SentCounts;
+use crate::check::{BatchLocation, PartitionChecker, Mismatch, MismatchKind};
+use crate::phases::plan::SentBatchCounts;
 use crate::run_error::RunError;
 
 /// The size of one read.
-const READ_BYTES: usize = 1 << 20;
+const BYTES_PER_READ: usize = 1 << 20;
 
 /// The number of reads in flight per reader.
 const QUEUE_DEPTH: usize = 4;
@@ -33,9 +33,9 @@ pub(crate) struct StoredTopic<'a> {
     /// The directory that holds a directory for each partition.
     pub(crate) dir: &'a Path,
     pub(crate) partitions: u32,
-    pub(crate) readers: u32,
+    pub(crate) reader_threads: u32,
     /// The counts of sent batches, or `None` if they are unknown, as after a crash.
-    pub(crate) sent: Option<&'a SentCounts>,
+    pub(crate) sent: Option<&'a SentBatchCounts>,
     pub(crate) producers: u16,
     /// Whether retention may have deleted old segments.
     pub(crate) has_retention: bool,
@@ -47,17 +47,17 @@ pub(crate) fn topic_dir(data: &Path, stream: u32, topic: u32) -> PathBuf {
 }
 
 /// Reads and verifies all partitions, which are divided among the reader threads.
-pub(crate) fn run(
+pub(crate) fn verify_segment_files(
     context: RoundContext<'_>,
     topic: StoredTopic<'_>,
 ) -> Result<PhaseStats, RunError> {
-    let readers = topic.readers.clamp(1, topic.partitions.max(1));
+    let readers = topic.reader_threads.clamp(1, topic.partitions.max(1));
     let start = Instant::now();
     let read: Vec<Result<PhaseStats, RunError>> = thread::scope(|scope| {
         let work = move |reader: u32| {
             let mut stats = PhaseStats::new(start);
             for partition in (reader..topic.partitions).step_by(readers as usize) {
-                if !read_partition(context, topic, partition, &mut stats)? {
+                if !verify_partition_files(context, topic, partition, &mut stats)? {
                     break;
                 }
             }
@@ -75,7 +75,7 @@ pub(crate) fn run(
 }
 
 /// Verifies all segments of one partition. Returns false if interrupted.
-fn read_partition(
+fn verify_partition_files(
     context: RoundContext<'_>,
     topic: StoredTopic<'_>,
     partition: u32,
@@ -83,24 +83,24 @@ fn read_partition(
 ) -> Result<bool, RunError> {
     let RoundContext { content, round, .. } = context;
     let checker = if topic.has_retention {
-        Checker::with_unknown_start(content, round, partition, topic.producers)
+        PartitionChecker::with_unknown_start(content, round, partition, topic.producers)
     } else {
-        Checker::new(content, round, partition, topic.producers)
+        PartitionChecker::new(content, round, partition, topic.producers)
     };
     let dir = topic.dir.join(partition.to_string());
     let mut reader =
-        SegmentReader { checker, path: PathBuf::new(), position: 0, batch: Vec::new() };
+        SegmentReader { checker, path: PathBuf::new(), position: 0, partial_batch: Vec::new() };
     for path in segment_paths(&dir).map_err(|source| read_back_error(&dir, source))? {
         let io = |source| read_back_error(&path, source);
         reader.path.clone_from(&path);
-        (reader.position, reader.batch) = (0, Vec::new());
+        (reader.position, reader.partial_batch) = (0, Vec::new());
         if !reader.read_file(context, stats).map_err(|error| error.into_run_error(io))? {
             return Ok(false);
         }
     }
     stats.messages += reader.checker.messages_checked();
     if let Some(sent) = topic.sent {
-        reader.checker.check_log_end(sent.batches(partition))?;
+        reader.checker.check_log_end(sent.counts_by_producer(partition))?;
     }
     Ok(true)
 }
@@ -120,7 +120,7 @@ fn segment_paths(dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn read_back_error(path: &Path, source: io::Error) -> RunError {
-    RunError::Engine { doing: format!("reading back {}", path.display()), source: source.into() }
+    RunError::Engine { operation: format!("reading back {}", path.display()), source: source.into() }
 }
 
 /// An error from reading back a segment file.
@@ -140,12 +140,12 @@ impl ReadError {
 
 /// Reassembles batches from the blocks of a file and checks each batch.
 struct SegmentReader<'a> {
-    checker: Checker<'a>,
+    checker: PartitionChecker<'a>,
     path: PathBuf,
-    /// The file position of the first byte of `batch`.
+    /// The file position of the first byte of `partial_batch`.
     position: u64,
     /// The bytes read so far of the current, incomplete batch.
-    batch: Vec<u8>,
+    partial_batch: Vec<u8>,
 }
 
 impl SegmentReader<'_> {
@@ -157,17 +157,17 @@ impl SegmentReader<'_> {
     ) -> Result<bool, ReadError> {
         let file = open_uncached(&self.path).map_err(ReadError::Io)?;
         let len = file.metadata().map_err(ReadError::Io)?.len();
-        let blocks = len.div_ceil(READ_BYTES as u64);
+        let blocks = len.div_ceil(BYTES_PER_READ as u64);
         if blocks == 0 {
             return Ok(true);
         }
         let depth = QUEUE_DEPTH.min(usize::try_from(blocks).unwrap_or(QUEUE_DEPTH));
-        let slots = BufferSlots::new(depth, READ_BYTES).map_err(ReadError::Io)?;
+        let slots = BufferSlots::new(depth, BYTES_PER_READ).map_err(ReadError::Io)?;
         let mut ring = Ring::new(file, slots).map_err(ReadError::Io)?;
         let mut slots: Vec<(Instant, Option<usize>)> = vec![(Instant::now(), None); depth];
         for (slot, state) in slots.iter_mut().enumerate() {
             *state = (Instant::now(), None);
-            ring.read(slot, (slot * READ_BYTES) as u64);
+            ring.read(slot, (slot * BYTES_PER_READ) as u64);
         }
         for block in 0..blocks {
             if context.interrupt.is_raised() {
@@ -176,21 +176,21 @@ impl SegmentReader<'_> {
             let slot = (block % depth as u64) as usize;
             let (sent_at, got) =
                 wait_for_read(&mut ring, &mut slots, slot).map_err(ReadError::Io)?;
-            let bytes = &ring.idle_slot(slot)[..got];
+            let bytes = &ring.idle_slot_mut(slot)[..got];
             let operation =
-                Operation { scheduled_at: None, sent_at, bytes: bytes.len() as u64, messages: 0 };
+                TimedOperation { scheduled_at: None, sent_at, bytes: bytes.len() as u64, messages: 0 };
             stats.record(operation, Instant::now());
             let checked_before = self.checker.messages_checked();
             self.feed(bytes, len)?;
-            context.live.add(operation.bytes, self.checker.messages_checked() - checked_before);
+            context.live_counters.add(operation.bytes, self.checker.messages_checked() - checked_before);
             let next = block + depth as u64;
             if next < blocks {
                 slots[slot] = (Instant::now(), None);
-                ring.read(slot, next * READ_BYTES as u64);
+                ring.read(slot, next * BYTES_PER_READ as u64);
             }
         }
-        if !self.batch.is_empty() {
-            return Err(self.mismatch(MismatchKind::TruncatedReply));
+        if !self.partial_batch.is_empty() {
+            return Err(self.mismatch_error(MismatchKind::TruncatedReply));
         }
         Ok(true)
     }
@@ -198,11 +198,11 @@ impl SegmentReader<'_> {
     /// Consumes the next bytes of the file, whose total length is `file_len`.
     fn feed(&mut self, mut bytes: &[u8], file_len: u64) -> Result<(), ReadError> {
         loop {
-            let needed = self.needed_len(file_len)?;
-            let (now, rest) = bytes.split_at(bytes.len().min(needed - self.batch.len()));
-            self.batch.extend_from_slice(now);
+            let needed = self.header_or_batch_len(file_len)?;
+            let (now, rest) = bytes.split_at(bytes.len().min(needed - self.partial_batch.len()));
+            self.partial_batch.extend_from_slice(now);
             bytes = rest;
-            if self.batch.len() < needed {
+            if self.partial_batch.len() < needed {
                 return Ok(());
             }
             if needed > BATCH_HEADER_LEN {
@@ -211,48 +211,48 @@ impl SegmentReader<'_> {
         }
     }
 
-    /// Returns how many bytes `batch` must hold next: first a header, then the batch length from
+    /// Returns how many bytes `partial_batch` must hold next: first a header, then the batch length from
     /// that header.
-    fn needed_len(&mut self, file_len: u64) -> Result<usize, ReadError> {
-        if self.batch.len() < BATCH_HEADER_LEN {
+    fn header_or_batch_len(&mut self, file_len: u64) -> Result<usize, ReadError> {
+        if self.partial_batch.len() < BATCH_HEADER_LEN {
             return Ok(BATCH_HEADER_LEN);
         }
         let left = file_len - self.position;
-        match BatchHeader::parse(&self.batch) {
+        match BatchHeader::parse(&self.partial_batch) {
             Ok(header) if header.batch_length <= BATCH_HEADER_LEN as u64 => {
                 let error = "a batch without a message".to_owned();
-                Err(self.mismatch(MismatchKind::InvalidBatch { error }))
+                Err(self.mismatch_error(MismatchKind::InvalidBatch { error }))
             }
             Ok(header) if header.batch_length <= left => Ok(header.batch_length as usize),
             Ok(header) => {
                 let error = format!("{} bytes long, but only {left} remain", header.batch_length);
-                Err(self.mismatch(MismatchKind::InvalidBatch { error }))
+                Err(self.mismatch_error(MismatchKind::InvalidBatch { error }))
             }
             Err(error) => {
-                Err(self.mismatch(MismatchKind::InvalidBatch { error: error.to_string() }))
+                Err(self.mismatch_error(MismatchKind::InvalidBatch { error: error.to_string() }))
             }
         }
     }
 
     /// Checks a complete batch: first its content, then its checksums.
     fn check_batch(&mut self) -> Result<(), ReadError> {
-        let batch = std::mem::take(&mut self.batch);
+        let batch = std::mem::take(&mut self.partial_batch);
         self.checker.feed(&batch).map_err(|mismatch| self.with_file_position(mismatch))?;
         let end = self.checker.next_offset();
         self.checker.check_reply_end(end).map_err(|mismatch| self.with_file_position(mismatch))?;
         // The checker compared the bytes with the expected ones. Also verify that the stored
         // checksums match those bytes.
         UnverifiedBatch::new(&batch).and_then(UnverifiedBatch::verify).map_err(|error| {
-            self.mismatch(MismatchKind::InvalidBatch { error: error.to_string() })
+            self.mismatch_error(MismatchKind::InvalidBatch { error: error.to_string() })
         })?;
         self.position += batch.len() as u64;
-        self.batch = batch;
-        self.batch.clear();
+        self.partial_batch = batch;
+        self.partial_batch.clear();
         Ok(())
     }
 
-    fn mismatch(&self, kind: MismatchKind) -> ReadError {
-        self.with_file_position(self.checker.mismatch(kind))
+    fn mismatch_error(&self, kind: MismatchKind) -> ReadError {
+        self.with_file_position(self.checker.mismatch_at_next_offset(kind))
     }
 
     fn with_file_position(&self, mismatch: Mismatch) -> ReadError {

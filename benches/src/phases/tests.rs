@@ -10,12 +10,12 @@ use bytes::Bytes;
 use super::RoundContext;
 use super::phase_stats::PhaseStats;
 use super::produce::{self, ProducerLoad, StartBarrier};
-use super::schedule::{Arrivals, Schedule};
+use super::schedule::{ArrivalDistribution, Schedule};
 use crate::content::Content;
-use crate::engine_adapter::{Engine, EngineError, Records, Topic};
+use crate::engine_adapter::{Engine, EngineError, PolledRecords, BenchmarkTopic};
 use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
-use crate::phases::plan::{Plan, SentCounts};
+use crate::phases::plan::{AppendPlan, SentBatchCounts};
 use crate::run_error::RunError;
 
 const STALL_DURATION: Duration = Duration::from_millis(400);
@@ -25,14 +25,14 @@ const STALL_DURATION: Duration = Duration::from_millis(400);
 #[derive(Default)]
 struct StallingEngine {
     /// The zero-based number of the append that stalls, counting the warm-up appends.
-    stall_at: Option<u32>,
+    stalled_append_index: Option<u32>,
     appends: AtomicU32,
-    fails: bool,
+    fails_appends: bool,
 }
 
 struct EmptyRecords;
 
-impl Records for EmptyRecords {
+impl PolledRecords for EmptyRecords {
     fn slices(&self) -> &[Bytes] {
         &[]
     }
@@ -45,16 +45,16 @@ impl Records for EmptyRecords {
 impl Engine for StallingEngine {
     type Records = EmptyRecords;
 
-    async fn append(&self, _: Topic, _: u32, _: Bytes) -> Result<(), EngineError> {
-        if self.stall_at == Some(self.appends.fetch_add(1, Ordering::Relaxed)) {
+    async fn append(&self, _: BenchmarkTopic, _: u32, _: Bytes) -> Result<(), EngineError> {
+        if self.stalled_append_index == Some(self.appends.fetch_add(1, Ordering::Relaxed)) {
             std::thread::sleep(STALL_DURATION);
         }
-        if self.fails { Err("no".into()) } else { Ok(()) }
+        if self.fails_appends { Err("no".into()) } else { Ok(()) }
     }
 
     async fn poll(
         &self,
-        _: Topic,
+        _: BenchmarkTopic,
         _: u32,
         _: u64,
         _: usize,
@@ -78,53 +78,53 @@ impl Engine for StallingEngine {
 
 fn run_producers(
     engine: &StallingEngine,
-    plan: &Plan,
+    plan: &AppendPlan,
     load: ProducerLoad<'_>,
-) -> Result<(PhaseStats, SentCounts), RunError> {
+) -> Result<(PhaseStats, SentBatchCounts), RunError> {
     let content = Content::new(1, 1, 100).unwrap();
     let (interrupt, live) = (Interrupt::default(), LiveCounters::default());
     let context = RoundContext {
         content: &content,
         round: 0,
-        poll_bytes: 1,
+        poll_bytes_max: 1,
         interrupt: &interrupt,
-        live: &live,
+        live_counters: &live,
     };
-    let mut sent = SentCounts::empty(plan.producers, plan.partitions);
-    produce::run(engine, context, load, &StartBarrier::new(&load), None, &mut sent)
+    let mut sent = SentBatchCounts::empty(plan.producers, plan.partitions);
+    produce::run_producers(engine, context, load, &StartBarrier::new(&load), None, &mut sent)
         .map(|stats| (stats, sent))
 }
 
-fn closed_loop_load(plan: &Plan) -> ProducerLoad<'_> {
+fn closed_loop_load(plan: &AppendPlan) -> ProducerLoad<'_> {
     ProducerLoad {
-        topic: Topic::Written,
+        topic: BenchmarkTopic::Written,
         first_partition: 0,
         plan,
-        in_flight: 1,
+        in_flight_max_per_producer: 1,
         schedule: None,
         duration: None,
         warm_up: Duration::ZERO,
-        on_begin: None,
+        on_measurement_start: None,
         on_ack: None,
     }
 }
 
 /// Returns a schedule with one append every `ms` milliseconds.
-fn every_ms(ms: u32) -> Schedule {
+fn schedule_with_interval_ms(ms: u32) -> Schedule {
     let grace_period = Duration::from_secs(60);
     Schedule {
         appends_per_s: 1000.0 / f64::from(ms),
-        arrivals: Arrivals::Even,
-        burst: 1,
+        arrivals: ArrivalDistribution::Even,
+        appends_per_burst: 1,
         seed: 1,
-        grace_period,
+        overdue_append_grace_period: grace_period,
     }
 }
 
 /// Sends 1000 appends, of which number 300 stalls.
 fn run_with_stall(schedule: Option<Schedule>) -> PhaseStats {
-    let plan = Plan::new(1, 1, 1000);
-    let engine = StallingEngine { stall_at: Some(300), ..StallingEngine::default() };
+    let plan = AppendPlan::new(1, 1, 1000);
+    let engine = StallingEngine { stalled_append_index: Some(300), ..StallingEngine::default() };
     run_producers(&engine, &plan, ProducerLoad { schedule, ..closed_loop_load(&plan) }).unwrap().0
 }
 
@@ -132,7 +132,7 @@ fn run_with_stall(schedule: Option<Schedule>) -> PhaseStats {
 fn a_stall_raises_the_response_time_of_every_delayed_append() {
     // Coordinated omission (BEN-1 in `known-failures.md`). 400 of the 1000 scheduled starts fall
     // within the stall, and each waits until it ends.
-    let stats = run_with_stall(Some(every_ms(1)));
+    let stats = run_with_stall(Some(schedule_with_interval_ms(1)));
     assert_eq!((stats.messages, stats.service_time.count()), (1000, 1000));
     let response = stats.response_time.as_ref().unwrap();
     assert_eq!(response.count(), 1000);
@@ -155,7 +155,7 @@ fn a_closed_loop_records_service_times_but_no_response_times() {
 
 #[test]
 fn a_timed_phase_stops_sending_and_collects_all_acknowledgements() {
-    let plan = Plan::new(2, 3, 1).endless();
+    let plan = AppendPlan::new(2, 3, 1).without_batch_limit();
     let engine = StallingEngine::default();
     let load =
         ProducerLoad { duration: Some(Duration::from_millis(60)), ..closed_loop_load(&plan) };
@@ -166,22 +166,22 @@ fn a_timed_phase_stops_sending_and_collects_all_acknowledgements() {
 
 #[test]
 fn acknowledgements_during_the_warm_up_are_not_counted() {
-    let plan = Plan::new(2, 3, 10);
+    let plan = AppendPlan::new(2, 3, 10);
     let load = ProducerLoad { warm_up: Duration::from_secs(3_600), ..closed_loop_load(&plan) };
     let (stats, sent) = run_producers(&StallingEngine::default(), &plan, load).unwrap();
     assert!(stats.messages == 0 && sent.total() > 3, "{} of {}", stats.messages, sent.total());
 }
 
 #[test]
-fn on_begin_is_called_once_after_the_warm_up() {
-    let plan = Plan::new(2, 3, 1).endless();
+fn the_measurement_start_callback_is_called_once_after_the_warm_up() {
+    let plan = AppendPlan::new(2, 3, 1).without_batch_limit();
     for warm_up in [Duration::ZERO, Duration::from_millis(40)] {
         let engine = StallingEngine::default();
         let begun = Mutex::new(Vec::new());
         let begin = || begun.lock().unwrap().push(Instant::now());
         let duration = Some(Duration::from_millis(80));
         let load =
-            ProducerLoad { duration, warm_up, on_begin: Some(&begin), ..closed_loop_load(&plan) };
+            ProducerLoad { duration, warm_up, on_measurement_start: Some(&begin), ..closed_loop_load(&plan) };
         let (stats, _) = run_producers(&engine, &plan, load).unwrap();
         let [begun] = begun.into_inner().unwrap()[..] else { panic!("not once") };
         if warm_up.is_zero() {
@@ -194,20 +194,20 @@ fn on_begin_is_called_once_after_the_warm_up() {
 
 #[test]
 fn an_interrupt_stops_the_warm_up() {
-    let plan = Plan::new(1, 1000, 1).endless();
+    let plan = AppendPlan::new(1, 1000, 1).without_batch_limit();
     let content = Content::new(1, 1, 100).unwrap();
     let (interrupt, live) = (Interrupt::default(), LiveCounters::default());
     interrupt.raise();
     let context = RoundContext {
         content: &content,
         round: 0,
-        poll_bytes: 1,
+        poll_bytes_max: 1,
         interrupt: &interrupt,
-        live: &live,
+        live_counters: &live,
     };
     let engine = StallingEngine::default();
-    let (load, mut sent) = (closed_loop_load(&plan), SentCounts::empty(1, 1000));
-    produce::run(&engine, context, load, &StartBarrier::new(&load), None, &mut sent).unwrap();
+    let (load, mut sent) = (closed_loop_load(&plan), SentBatchCounts::empty(1, 1000));
+    produce::run_producers(&engine, context, load, &StartBarrier::new(&load), None, &mut sent).unwrap();
     assert_eq!(sent.total(), 0);
 }
 
@@ -216,10 +216,10 @@ fn overdue_appends_are_sent_only_within_the_grace_period() {
     // The 100 ms phase has 20 scheduled appends, 5 ms apart. The first of them stalls until after
     // the phase has ended.
     let acked_count = |grace_period| {
-        let plan = Plan::new(1, 1, 1).endless();
-        let engine = StallingEngine { stall_at: Some(1), ..StallingEngine::default() };
+        let plan = AppendPlan::new(1, 1, 1).without_batch_limit();
+        let engine = StallingEngine { stalled_append_index: Some(1), ..StallingEngine::default() };
         let load = ProducerLoad {
-            schedule: Some(Schedule { grace_period, ..every_ms(5) }),
+            schedule: Some(Schedule { overdue_append_grace_period: grace_period, ..schedule_with_interval_ms(5) }),
             duration: Some(Duration::from_millis(100)),
             ..closed_loop_load(&plan)
         };
@@ -232,8 +232,8 @@ fn overdue_appends_are_sent_only_within_the_grace_period() {
 
 #[test]
 fn a_failed_append_ends_the_phase_with_its_error() {
-    let plan = Plan::new(3, 3, 10);
-    let engine = StallingEngine { fails: true, ..StallingEngine::default() };
+    let plan = AppendPlan::new(3, 3, 10);
+    let engine = StallingEngine { fails_appends: true, ..StallingEngine::default() };
     let error = run_producers(&engine, &plan, closed_loop_load(&plan)).unwrap_err();
     assert_eq!(error.to_string(), "appending: no");
 }

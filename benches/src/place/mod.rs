@@ -18,14 +18,14 @@ use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatvfs};
 use self::parallel_removal::remove_tree;
 
 /// The name of the file that marks a directory as belonging to the benchmark.
-const MARKER: &str = "corelog-bench.marker";
+const MARKER_FILE_NAME: &str = "corelog-bench.marker";
 
 /// The first line of the marker file.
 const MARKER_TEXT: &str = "This directory belongs to corelog-bench, which removes what it finds.\n";
 
 /// The marker's second line, unless the files are to be kept. If a marker has this line but is not
 /// locked, its run was killed.
-const TEMPORARY_TEXT: &str = "The files are temporary.\n";
+const MARKER_TEMPORARY_LINE: &str = "The files are temporary.\n";
 
 /// Directories that a file system creates itself; a mount point with only these is empty.
 const FILE_SYSTEM_DIRS: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
@@ -35,10 +35,10 @@ const FILE_SYSTEM_DIRS: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".
 pub struct Place {
     path: PathBuf,
     /// The open marker file, which holds the lock on the directory.
-    marker: File,
+    locked_marker_file: File,
     created_directory: bool,
-    keep: bool,
-    leftover_notices: Vec<String>,
+    keeps_files_on_drop: bool,
+    earlier_run_notices: Vec<String>,
 }
 
 impl Place {
@@ -52,11 +52,11 @@ impl Place {
         let created_directory = match fs::read_dir(&path) {
             Ok(mut entries) => {
                 let is_empty =
-                    entries.all(|entry| entry.is_ok_and(|entry| is_file_system_dir(&entry)));
+                    entries.all(|entry| entry.is_ok_and(|entry| is_created_by_file_system(&entry)));
                 if !is_empty && read_marker(&path).is_none() {
                     return Err(PlaceError::new(
                         &path,
-                        WorkDirFailure::NotEmptyAndUnmarked { leftovers },
+                        WorkDirFailure::NonEmptyWithoutMarkerFile { earlier_run_notices: leftovers },
                     ));
                 }
                 false
@@ -71,7 +71,7 @@ impl Place {
         if read_marker(&path).is_some() {
             leftovers.push(format!("removed the files of an earlier run from {}", dir.display()));
         }
-        lock_and_mark(path, created_directory, keep)?.prepare_for_run(leftovers)
+        lock_and_write_marker_file(path, created_directory, keep)?.prepare_for_run(leftovers)
     }
 
     /// Creates and locks a new directory in `parent`, after removing any directories that killed
@@ -83,34 +83,34 @@ impl Place {
             .map_err(|source| PlaceError::new(&dir, WorkDirFailure::Create(source)))?;
         fs::create_dir(&path)
             .map_err(|source| PlaceError::new(&path, WorkDirFailure::Create(source)))?;
-        lock_and_mark(path, true, keep)?.prepare_for_run(leftovers)
+        lock_and_write_marker_file(path, true, keep)?.prepare_for_run(leftovers)
     }
 
     fn prepare_for_run(mut self, leftovers: Vec<String>) -> Result<Place, PlaceError> {
-        self.leftover_notices = leftovers;
-        self.clear()?;
-        self.record_keep_in_marker()
+        self.earlier_run_notices = leftovers;
+        self.remove_benchmark_data()?;
+        self.write_keep_flag_to_marker_file()
             .map_err(|source| PlaceError::new(&self.path, WorkDirFailure::Create(source)))?;
         Ok(self)
     }
 
     /// Records in the marker whether a later run may remove the files.
-    fn record_keep_in_marker(&mut self) -> io::Result<()> {
-        self.marker.set_len(MARKER_TEXT.len() as u64)?;
-        if self.keep {
-            self.marker.sync_data()
+    fn write_keep_flag_to_marker_file(&mut self) -> io::Result<()> {
+        self.locked_marker_file.set_len(MARKER_TEXT.len() as u64)?;
+        if self.keeps_files_on_drop {
+            self.locked_marker_file.sync_data()
         } else {
-            self.marker.write_all(TEMPORARY_TEXT.as_bytes())
+            self.locked_marker_file.write_all(MARKER_TEMPORARY_LINE.as_bytes())
         }
     }
 
     /// Notices about the files of earlier runs that were found or removed.
-    pub(crate) fn leftover_notices(&self) -> &[String] {
-        &self.leftover_notices
+    pub(crate) fn earlier_run_notices(&self) -> &[String] {
+        &self.earlier_run_notices
     }
 
     /// Removes the data of all rounds and baselines.
-    pub(crate) fn clear(&self) -> Result<(), PlaceError> {
+    pub(crate) fn remove_benchmark_data(&self) -> Result<(), PlaceError> {
         remove_run_dirs(&self.path)
             .map_err(|source| PlaceError::new(&self.path, WorkDirFailure::CleanUp(source)))
     }
@@ -122,7 +122,7 @@ impl Place {
         if read_marker(&path).is_none() {
             return Err(PlaceError::new(&path, WorkDirFailure::MarkerMissing));
         }
-        lock_and_mark(path, false, true)
+        lock_and_write_marker_file(path, false, true)
     }
 
     /// Returns the directory for the records that describe the kept files. Creates it if needed.
@@ -140,13 +140,13 @@ impl Place {
 
     /// Whether the files are kept after the run.
     pub fn keeps(&self) -> bool {
-        self.keep
+        self.keeps_files_on_drop
     }
 
     /// Keeps the files even without `--keep`, so that a data mismatch can be investigated.
     pub fn keep_evidence(&mut self) {
-        self.keep = true;
-        if let Err(error) = self.record_keep_in_marker() {
+        self.keeps_files_on_drop = true;
+        if let Err(error) = self.write_keep_flag_to_marker_file() {
             eprintln!("corelog-bench: the next run may remove {}: {error}", self.path.display());
         }
     }
@@ -166,7 +166,7 @@ impl Place {
 
     /// Removes a round's data directory, unless it is to be kept.
     pub fn remove_round(&self, round: u32) -> Result<(), PlaceError> {
-        if self.keep {
+        if self.keeps_files_on_drop {
             return Ok(());
         }
         let path = self.round_dir(round);
@@ -176,7 +176,7 @@ impl Place {
     /// Syncs the file system, so that the next phase starts on an idle device. The previous phase's
     /// pending write-back, journalling and discards then do not count towards any measurement.
     pub fn settle(&self) -> Result<(), PlaceError> {
-        rustix::fs::syncfs(&self.marker)
+        rustix::fs::syncfs(&self.locked_marker_file)
             .map_err(|error| PlaceError::new(&self.path, WorkDirFailure::Flush(error.into())))
     }
 
@@ -190,8 +190,8 @@ impl Place {
         let available = self.available()?;
         // Skip the check on file systems that report a total size of zero, such as ramfs and many
         // FUSE ones.
-        if available < bytes && fstatvfs(&self.marker).is_ok_and(|stat| stat.f_blocks > 0) {
-            let reason = WorkDirFailure::NoSpace { needed: bytes, available, flag_to_lower };
+        if available < bytes && fstatvfs(&self.locked_marker_file).is_ok_and(|stat| stat.f_blocks > 0) {
+            let reason = WorkDirFailure::NoSpace { needed_bytes: bytes, available_bytes: available, cli_option_to_reduce: flag_to_lower };
             return Err(PlaceError::new(&self.path, reason));
         }
         Ok(())
@@ -199,20 +199,20 @@ impl Place {
 
     /// Returns the number of bytes that are available on the file system.
     pub fn available(&self) -> Result<u64, PlaceError> {
-        let stat = fstatvfs(&self.marker)
+        let stat = fstatvfs(&self.locked_marker_file)
             .map_err(|error| PlaceError::new(&self.path, WorkDirFailure::Read(error.into())))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
     /// Whether the file system cannot preallocate.
     pub(crate) fn lacks_fallocate(&self) -> bool {
-        fallocate(&self.marker, FallocateFlags::empty(), 0, 1) == Err(rustix::io::Errno::OPNOTSUPP)
+        fallocate(&self.locked_marker_file, FallocateFlags::empty(), 0, 1) == Err(rustix::io::Errno::OPNOTSUPP)
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        if self.keep {
+        if self.keeps_files_on_drop {
             return;
         }
         if let Err(error) = remove_run_dirs_and_marker(&self.path) {
@@ -238,16 +238,16 @@ fn remove_run_dirs(path: &Path) -> io::Result<()> {
 /// Removes the marker last, so that a later run can finish an interrupted removal.
 fn remove_run_dirs_and_marker(path: &Path) -> io::Result<()> {
     remove_run_dirs(path)?;
-    fs::remove_file(path.join(MARKER))
+    fs::remove_file(path.join(MARKER_FILE_NAME))
 }
 
-fn lock_and_mark(path: PathBuf, created_directory: bool, keep: bool) -> Result<Place, PlaceError> {
+fn lock_and_write_marker_file(path: PathBuf, created_directory: bool, keep: bool) -> Result<Place, PlaceError> {
     let failed = |source| PlaceError::new(&path, WorkDirFailure::Create(source));
     let mut marker = File::options()
         .read(true)
         .append(true)
         .create(true)
-        .open(path.join(MARKER))
+        .open(path.join(MARKER_FILE_NAME))
         .map_err(failed)?;
     match flock(&marker, FlockOperation::NonBlockingLockExclusive) {
         Err(rustix::io::Errno::WOULDBLOCK) => {
@@ -260,7 +260,7 @@ fn lock_and_mark(path: PathBuf, created_directory: bool, keep: bool) -> Result<P
     if marker.metadata().map_err(failed)?.len() == 0 {
         marker.write_all(MARKER_TEXT.as_bytes()).map_err(failed)?;
     }
-    Ok(Place { path, marker, created_directory, keep, leftover_notices: Vec::new() })
+    Ok(Place { path, locked_marker_file: marker, created_directory, keeps_files_on_drop: keep, earlier_run_notices: Vec::new() })
 }
 
 /// Whether `name` is the name of a subdirectory that a run creates.
@@ -270,36 +270,36 @@ fn is_run_dir_name(name: &str) -> bool {
 }
 
 /// Whether a run creates, and later removes, an entry with this name in its directory.
-pub(crate) fn is_reserved(name: &OsStr) -> bool {
-    name == MARKER || name.to_str().is_some_and(is_run_dir_name)
+pub(crate) fn is_name_used_by_benchmark(name: &OsStr) -> bool {
+    name == MARKER_FILE_NAME || name.to_str().is_some_and(is_run_dir_name)
 }
 
 /// Whether `dir` is the directory of a run.
-pub(crate) fn is_marked(dir: &Path) -> bool {
+pub(crate) fn has_marker_file(dir: &Path) -> bool {
     read_marker(dir).is_some()
 }
 
-fn is_file_system_dir(entry: &fs::DirEntry) -> bool {
+fn is_created_by_file_system(entry: &fs::DirEntry) -> bool {
     FILE_SYSTEM_DIRS.iter().any(|name| entry.file_name() == *name)
         && entry.file_type().is_ok_and(|kind| kind.is_dir())
 }
 
 /// Whether the files in a marked directory may be removed, according to its marker.
-enum MarkerState {
+enum WorkDirRetention {
     Temporary,
     /// The files must be kept. Releases before 0.1.4 always write this form of the marker.
     Kept,
 }
 
 /// Reads the marker in `dir`. Returns None if there is no valid marker.
-fn read_marker(dir: &Path) -> Option<MarkerState> {
-    let path = dir.join(MARKER);
+fn read_marker(dir: &Path) -> Option<WorkDirRetention> {
+    let path = dir.join(MARKER_FILE_NAME);
     fs::symlink_metadata(&path).ok().filter(fs::Metadata::is_file)?;
-    let (mut text, longest) = (String::new(), MARKER_TEXT.len() + TEMPORARY_TEXT.len());
+    let (mut text, longest) = (String::new(), MARKER_TEXT.len() + MARKER_TEMPORARY_LINE.len());
     File::open(path).ok()?.take(longest as u64 + 1).read_to_string(&mut text).ok()?;
     match text.strip_prefix(MARKER_TEXT)? {
-        "" => Some(MarkerState::Kept),
-        TEMPORARY_TEXT => Some(MarkerState::Temporary),
+        "" => Some(WorkDirRetention::Kept),
+        MARKER_TEMPORARY_LINE => Some(WorkDirRetention::Temporary),
         _ => None,
     }
 }
@@ -313,14 +313,14 @@ pub struct PlaceError {
 
 #[derive(Debug)]
 enum WorkDirFailure {
-    NotEmptyAndUnmarked { leftovers: Vec<String> },
+    NonEmptyWithoutMarkerFile { earlier_run_notices: Vec<String> },
     MarkerMissing,
     InUse,
     Create(io::Error),
     Read(io::Error),
     CleanUp(io::Error),
     Flush(io::Error),
-    NoSpace { needed: u64, available: u64, flag_to_lower: Option<&'static str> },
+    NoSpace { needed_bytes: u64, available_bytes: u64, cli_option_to_reduce: Option<&'static str> },
 }
 
 impl PlaceError {
@@ -333,17 +333,17 @@ impl fmt::Display for PlaceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
         match &self.reason {
-            WorkDirFailure::NotEmptyAndUnmarked { leftovers } => {
+            WorkDirFailure::NonEmptyWithoutMarkerFile { earlier_run_notices: leftovers } => {
                 write!(
                     f,
-                    "{path} is not empty and not a corelog-bench directory (no {MARKER} file); use \
+                    "{path} is not empty and not a corelog-bench directory (no {MARKER_FILE_NAME} file); use \
                      an empty or new directory"
                 )?;
                 leftovers.iter().try_for_each(|notice| write!(f, " ({notice})"))
             }
             WorkDirFailure::MarkerMissing => write!(
                 f,
-                "{path} is not a corelog-bench directory (no {MARKER} file); pass the --dir of a \
+                "{path} is not a corelog-bench directory (no {MARKER_FILE_NAME} file); pass the --dir of a \
                  run with --keep"
             ),
             WorkDirFailure::InUse => write!(
@@ -357,7 +357,7 @@ impl fmt::Display for PlaceError {
             WorkDirFailure::Flush(source) => {
                 write!(f, "cannot flush the file system of {path}: {source}")
             }
-            WorkDirFailure::NoSpace { needed, available, flag_to_lower } => write!(
+            WorkDirFailure::NoSpace { needed_bytes: needed, available_bytes: available, cli_option_to_reduce: flag_to_lower } => write!(
                 f,
                 "at least {} needed in {path} but only {} available; {}use another --dir",
                 crate::size::format_bytes(*needed),
@@ -375,7 +375,7 @@ impl std::error::Error for PlaceError {
             | WorkDirFailure::Read(source)
             | WorkDirFailure::CleanUp(source)
             | WorkDirFailure::Flush(source) => Some(source),
-            WorkDirFailure::NotEmptyAndUnmarked { .. }
+            WorkDirFailure::NonEmptyWithoutMarkerFile { .. }
             | WorkDirFailure::MarkerMissing
             | WorkDirFailure::InUse
             | WorkDirFailure::NoSpace { .. } => None,
@@ -422,7 +422,7 @@ pub(crate) mod tests {
         let path = empty_dir("place-absent").join("a/b");
         let work_dir = Place::take(Some(&path), false).unwrap();
         create_run_files(&work_dir);
-        assert_eq!(sorted_entry_names(&path), ["ceiling", MARKER, "round-3"]);
+        assert_eq!(sorted_entry_names(&path), ["ceiling", MARKER_FILE_NAME, "round-3"]);
         drop(work_dir);
         assert!(!path.exists());
     }
@@ -437,7 +437,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_unmarked_non_empty_directory_is_refused_and_left_unchanged() {
+    fn a_non_empty_directory_without_a_marker_file_is_refused_and_left_unchanged() {
         let path = empty_dir("place-foreign");
         fs::create_dir(path.join("round-1")).unwrap();
         let error = Place::take(Some(&path), false).unwrap_err();
@@ -448,12 +448,12 @@ pub(crate) mod tests {
         assert_eq!(sorted_entry_names(&path), ["round-1"]);
 
         // A file with the marker's name but different contents is not a valid marker.
-        fs::write(path.join(MARKER), "mine").unwrap();
+        fs::write(path.join(MARKER_FILE_NAME), "mine").unwrap();
         assert!(matches!(
             Place::take(Some(&path), false).unwrap_err().reason,
-            WorkDirFailure::NotEmptyAndUnmarked { .. }
+            WorkDirFailure::NonEmptyWithoutMarkerFile { .. }
         ));
-        assert_eq!(fs::read_to_string(path.join(MARKER)).unwrap(), "mine");
+        assert_eq!(fs::read_to_string(path.join(MARKER_FILE_NAME)).unwrap(), "mine");
     }
 
     #[test]
@@ -467,18 +467,18 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_next_run_removes_kept_files_but_never_unrelated_ones() {
+    fn reusing_a_work_directory_removes_the_previous_runs_files_but_not_unrelated_ones() {
         let path = empty_dir("place-kept");
         let work_dir = Place::take(Some(&path), true).unwrap();
         create_run_files(&work_dir);
         work_dir.remove_round(3).unwrap();
         drop(work_dir);
-        assert_eq!(sorted_entry_names(&path), ["ceiling", MARKER, "round-3"]);
+        assert_eq!(sorted_entry_names(&path), ["ceiling", MARKER_FILE_NAME, "round-3"]);
 
         fs::create_dir(path.join("round-results")).unwrap();
         fs::write(path.join("round-table.txt"), "x").unwrap();
         let work_dir = Place::take(Some(&path), false).unwrap();
-        assert_eq!(sorted_entry_names(&path), [MARKER, "round-results", "round-table.txt"]);
+        assert_eq!(sorted_entry_names(&path), [MARKER_FILE_NAME, "round-results", "round-table.txt"]);
         create_run_files(&work_dir);
         work_dir.remove_round(3).unwrap();
         assert!(!work_dir.round_dir(3).exists());

@@ -17,14 +17,14 @@ impl Report<'_> {
             phase.rounds.iter().enumerate().map(move |(number, round)| (phase.name, number, round))
         });
         let mut rounds: Vec<_> = rounds.collect();
-        rounds.sort_by_key(|(_, _, round)| round.started_after);
+        rounds.sort_by_key(|(_, _, round)| round.start_time_in_run);
         for (name, number, round) in rounds {
             for (begin, length, totals) in round.series.intervals(round.elapsed) {
                 let seconds = length.as_secs_f64();
                 writeln!(
                     out,
                     "{name},{number},{:.6},{seconds:.6},{},{},{},{:.3},{:.3},{:.3}",
-                    (round.started_after + begin).as_secs_f64(),
+                    (round.start_time_in_run + begin).as_secs_f64(),
                     totals.bytes,
                     totals.messages,
                     totals.operations,

@@ -22,7 +22,7 @@ use crate::run::RunEndReason;
 const NANOS_PER_MILLI: f64 = 1e6;
 
 /// One line of the log: a histogram with its tag and time range.
-struct Interval {
+struct HistogramInterval {
     tag: String,
     start: Duration,
     elapsed: Duration,
@@ -35,22 +35,22 @@ impl Report<'_> {
         for phase in &self.results.phases {
             for round in &phase.rounds {
                 let seconds = round.latency_by_second.histograms(round.elapsed).into_iter();
-                intervals.extend(seconds.map(|(begin, elapsed, histogram_ns)| Interval {
+                intervals.extend(seconds.map(|(begin, elapsed, histogram_ns)| HistogramInterval {
                     tag: phase.name.to_owned(),
-                    start: round.started_after + begin,
+                    start: round.start_time_in_run + begin,
                     elapsed,
                     histogram_ns,
                 }));
-                intervals.extend(round.response_time.is_some().then(|| Interval {
+                intervals.extend(round.response_time.is_some().then(|| HistogramInterval {
                     tag: format!("{}.service", phase.name),
-                    start: round.started_after,
+                    start: round.start_time_in_run,
                     elapsed: round.elapsed,
                     histogram_ns: round.service_time.nanos().clone(),
                 }));
             }
         }
         intervals.sort_by_key(|interval| interval.start);
-        write_interval_log(out, self.started, &intervals)?;
+        write_interval_log(out, self.started_at, &intervals)?;
         if self.results.end_reason == RunEndReason::Interrupted {
             writeln!(out, "#corelog-bench: the run was interrupted, so this log is partial")?;
         }
@@ -61,7 +61,7 @@ impl Report<'_> {
 fn write_interval_log(
     mut out: &mut dyn Write,
     started: SystemTime,
-    intervals: &[Interval],
+    intervals: &[HistogramInterval],
 ) -> io::Result<()> {
     let mut serializer = V2DeflateSerializer::new();
     let mut log: IntervalLogWriter<'_, '_, _, _> = IntervalLogWriterBuilder::new()
@@ -71,7 +71,7 @@ fn write_interval_log(
         .with_base_time(started)
         .with_max_value_divisor(NANOS_PER_MILLI)
         .begin_log_with(&mut out, &mut serializer)?;
-    for Interval { tag, start, elapsed, histogram_ns } in intervals {
+    for HistogramInterval { tag, start, elapsed, histogram_ns } in intervals {
         let tag = Tag::new(tag).expect("names of phases have neither commas nor spaces");
         log.write_histogram(histogram_ns, *start, *elapsed, Some(tag)).map_err(
             |error| match error {

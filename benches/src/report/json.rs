@@ -5,10 +5,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Map, Value, json};
 
-use super::percentile_curve::{curve_points, percentiles};
-use super::{Report, SCHEMA_VERSION, with_summaries};
-use crate::ceiling::sweep::granted_json;
-use crate::results::{INTERVAL, Pacing, Phase, PhaseRound, ThroughputSeries};
+use super::percentile_curve::{percentile_curve_points, percentiles_json};
+use super::{Report, SCHEMA_VERSION, with_phase_summaries};
+use crate::ceiling::sweep::kernel_features_json;
+use crate::results::{THROUGHPUT_SAMPLE_INTERVAL, Pacing, Phase, PhaseRound, ThroughputSeries};
 use crate::run::RunEndReason;
 use crate::stats::{mb_per_s, median};
 use crate::usage::ResourceUsage;
@@ -16,13 +16,13 @@ use crate::usage::ResourceUsage;
 impl Report<'_> {
     /// Returns the JSON keys that describe the run's machine, settings and warnings.
     pub(crate) fn metadata_json(&self) -> Map<String, Value> {
-        let Report { settings, machine, results, started, .. } = self;
+        let Report { settings, machine, results, started_at: started, .. } = self;
         let mut json = Map::new();
         let mut put = |key: &str, value: Value| json.insert(key.to_owned(), value);
         put("schema", json!(SCHEMA_VERSION));
-        put("program", program_json());
+        put("program", build_info_json());
         put("machine", machine.to_json());
-        put("settings", settings.to_json(results.batch_bytes));
+        put("settings", settings.to_json(results.mean_batch_bytes));
         let since = started.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
         put("started_unix_s", json!(since.as_secs_f64()));
         put("ended", json!(end_reason_name(results.end_reason)));
@@ -48,14 +48,14 @@ impl Report<'_> {
             put(phase.name, json);
         }
         put("ceiling", self.baseline_json());
-        put("ratio", self.per_phase_json(|phase| json!(phase.ratio())));
+        put("ratio", self.per_phase_json(|phase| json!(phase.median_ratio_to_baseline())));
         put(
             "ratio_interval_95",
-            self.per_phase_json(|phase| confidence_interval_json(phase.ratio_interval())),
+            self.per_phase_json(|phase| confidence_interval_json(phase.ratio_confidence_interval())),
         );
-        let rounds = 0..results.rounds as usize;
+        let rounds = 0..results.completed_rounds as usize;
         put("rounds", rounds.map(|number| self.round_overview_json(number)).collect());
-        with_summaries(Value::Object(json))
+        with_phase_summaries(Value::Object(json))
     }
 
     /// Returns a JSON object that maps each phase's name to `value_of(phase)`. The key of the
@@ -63,10 +63,10 @@ impl Report<'_> {
     fn per_phase_json(&self, value_of: impl Fn(&Phase) -> Value) -> Value {
         let mut values = Map::new();
         for name in ["append", "poll", "durable"] {
-            values.insert(ratio_key(name), Value::Null);
+            values.insert(baseline_ratio_json_key(name), Value::Null);
         }
         for phase in &self.results.phases {
-            values.insert(ratio_key(phase.name), value_of(phase));
+            values.insert(baseline_ratio_json_key(phase.name), value_of(phase));
         }
         Value::Object(values)
     }
@@ -82,10 +82,10 @@ impl Report<'_> {
         let mut pairs = Map::new();
         for (name, engine_key, baseline_key) in keys {
             let round = self.phase(name).and_then(|phase| phase.rounds.get(number));
-            pairs.insert(engine_key.to_owned(), json!(round.map(|round| round.engine_value)));
+            pairs.insert(engine_key.to_owned(), json!(round.map(|round| round.engine_metric_value)));
             pairs.insert(
                 baseline_key.to_owned(),
-                json!(round.and_then(|round| round.baseline_value)),
+                json!(round.and_then(|round| round.baseline_metric_value)),
             );
         }
         Value::Object(pairs)
@@ -100,23 +100,23 @@ impl Report<'_> {
             "write_mb_per_s": baseline_median("append"),
             "read_mb_per_s": baseline_median("poll"),
             "sync_write_p50_us": baseline_median("durable"),
-            "sync_write_latency_us": has_synced.then(|| percentiles(synced)),
-            "sync_write_percentiles_us": has_synced.then(|| curve_points(synced)),
+            "sync_write_latency_us": has_synced.then(|| percentiles_json(synced)),
+            "sync_write_percentiles_us": has_synced.then(|| percentile_curve_points(synced)),
             "sync_write_method": has_synced.then(|| method.name()),
             "sync_writes": has_synced.then(|| synced.count()),
             "block_bytes": settings.baseline_shape.block,
             "depth": settings.baseline_shape.depth,
             "rings": settings.baseline_shape.rings,
-            "matched_files": results.matched_files,
+            "matched_files": results.matched_baseline_file_count,
             "read_iops": results.iops.map(|iops| iops.read),
             "write_iops": results.iops.map(|iops| iops.write),
-            "granted": results.granted_features.map(granted_json),
+            "granted": results.granted_io_features.map(kernel_features_json),
         })
     }
 }
 
 /// Returns the program's name, version, commit and build profile as JSON.
-pub(crate) fn program_json() -> Value {
+pub(crate) fn build_info_json() -> Value {
     json!({
         "name": "corelog-bench",
         "version": env!("CARGO_PKG_VERSION"),
@@ -125,7 +125,7 @@ pub(crate) fn program_json() -> Value {
     })
 }
 
-pub(super) fn ratio_key(phase: &str) -> String {
+pub(super) fn baseline_ratio_json_key(phase: &str) -> String {
     if phase == "durable" { "durable_p50".to_owned() } else { phase.to_owned() }
 }
 
@@ -144,7 +144,7 @@ fn phase_json(phase: &Phase) -> Value {
         Pacing::OpenLoop { operations_per_s } => (None, Some(operations_per_s)),
     };
     json!({
-        "operation": phase.operation,
+        "operation": phase.operation_description,
         "answered_when": is_append.then_some(phase.ack_level),
         // Always true: the engine cannot open without direct I/O, and it is reopened before the
         // read phases.
@@ -160,10 +160,10 @@ fn phase_json(phase: &Phase) -> Value {
         "messages": phase.messages(),
         "operations": service.count(),
         "elapsed_s": phase.elapsed().as_secs_f64(),
-        "latency_us": percentiles(&latency),
-        "service_latency_us": percentiles(&service),
-        "response_latency_us": phase.response_time().map(|response| percentiles(&response)),
-        "percentiles_us": curve_points(&latency),
+        "latency_us": percentiles_json(&latency),
+        "service_latency_us": percentiles_json(&service),
+        "response_latency_us": phase.response_time().map(|response| percentiles_json(&response)),
+        "percentiles_us": percentile_curve_points(&latency),
         "figure": {
             "unit": phase.metric.unit(),
             "lower_is_better": phase.metric.lower_is_better(),
@@ -172,39 +172,39 @@ fn phase_json(phase: &Phase) -> Value {
             "ceiling_is": phase.baseline_name,
             "of_ceiling": phase.fraction_of_baseline(),
         },
-        "matched": phase.matched_comparison(),
-        "with_sync": phase.synced_throughput(),
-        "equal_syncs": equal_syncs_json(phase),
+        "matched": phase.compare_with_workload_matched_baseline(),
+        "with_sync": phase.throughput_with_final_sync(),
+        "equal_syncs": equal_sync_count_baseline_json(phase),
         "usage": used.map(|used| used.to_json(bytes, is_append.then_some(bytes))),
         "rounds": phase.rounds.iter().map(round_json).collect::<Vec<_>>(),
     })
 }
 
-fn equal_syncs_json(phase: &Phase) -> Option<Value> {
-    let mut json = json!(phase.equal_syncs()?);
-    json["ratio_interval_95"] = confidence_interval_json(phase.equal_syncs_interval());
+fn equal_sync_count_baseline_json(phase: &Phase) -> Option<Value> {
+    let mut json = json!(phase.same_sync_rate_baseline()?);
+    json["ratio_interval_95"] = confidence_interval_json(phase.same_sync_rate_ratio_confidence_interval());
     Some(json)
 }
 
 fn round_json(round: &PhaseRound) -> Value {
     let latency = round.response_time.as_ref().unwrap_or(&round.service_time);
     json!({
-        "begun_s": round.started_after.as_secs_f64(),
+        "begun_s": round.start_time_in_run.as_secs_f64(),
         "elapsed_s": round.elapsed.as_secs_f64(),
         "bytes": round.bytes,
         "messages": round.messages,
         "mb_per_s": mb_per_s_of(round),
         "messages_per_s": messages_per_s_of(round),
         "operations_per_s": operations_per_s_of(round),
-        "latency_us": percentiles(latency),
+        "latency_us": percentiles_json(latency),
         "cpu_percent": round.usage.cpu_percent(),
         "cpu_s_per_gb": round.usage.cpu_s_per_gb(round.bytes),
-        "engine": round.engine_value,
-        "ceiling": round.baseline_value,
-        "matched": round.matched_mb_per_s,
-        "with_sync_mb_per_s": round.synced_mb_per_s.map(|(engine, _)| engine),
-        "ceiling_with_sync_mb_per_s": round.synced_mb_per_s.map(|(_, raw)| raw),
-        "ceiling_equal_syncs_mb_per_s": round.equal_syncs.map(|raw| raw.ceiling_mb_per_s),
+        "engine": round.engine_metric_value,
+        "ceiling": round.baseline_metric_value,
+        "matched": round.workload_matched_baseline_mb_per_s,
+        "with_sync_mb_per_s": round.synced_engine_and_baseline_mb_per_s.map(|(engine, _)| engine),
+        "ceiling_with_sync_mb_per_s": round.synced_engine_and_baseline_mb_per_s.map(|(_, raw)| raw),
+        "ceiling_equal_syncs_mb_per_s": round.same_sync_rate_baseline.map(|raw| raw.ceiling_mb_per_s),
         "series": series_json(&round.series, round.elapsed),
     })
 }
@@ -229,7 +229,7 @@ fn series_json(series: &ThroughputSeries, elapsed: Duration) -> Value {
         slots.iter().map(|(_, _, slot)| of(slot)).collect()
     };
     json!({
-        "interval_s": INTERVAL.as_secs_f64(),
+        "interval_s": THROUGHPUT_SAMPLE_INTERVAL.as_secs_f64(),
         "last_interval_s": slots.last().map(|(_, len, _)| len.as_secs_f64()),
         "bytes": column(|slot| slot.bytes),
         "messages": column(|slot| slot.messages),

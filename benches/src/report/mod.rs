@@ -18,9 +18,9 @@ pub(crate) mod warnings;
 
 use std::time::SystemTime;
 
-pub(crate) use percentile_curve::percentiles;
-pub(crate) use json::{end_reason_name, program_json};
-pub(crate) use summary::with_summaries;
+pub(crate) use percentile_curve::percentiles_json;
+pub(crate) use json::{end_reason_name, build_info_json};
+pub(crate) use summary::with_phase_summaries;
 
 use crate::args::Percentiles;
 use crate::machine::Machine;
@@ -38,7 +38,7 @@ pub(crate) struct Report<'a> {
     pub(crate) machine: &'a Machine,
     pub(crate) results: &'a RunResults,
     /// The wall-clock time at which the run started.
-    pub(crate) started: SystemTime,
+    pub(crate) started_at: SystemTime,
     /// The percentiles that the text report shows. The file formats use a fixed set.
     pub(crate) percentiles: Percentiles,
 }

@@ -12,7 +12,7 @@ const CURVE_PERCENTILES: [f64; 20] = [
 
 /// Returns the standard percentiles as JSON, in microseconds. They are null if there are no
 /// samples.
-pub(crate) fn percentiles(latency: &Latency) -> Value {
+pub(crate) fn percentiles_json(latency: &Latency) -> Value {
     let known = latency.count() > 0;
     let at = |percent| known.then(|| latency.percentile_us(percent));
     json!({
@@ -29,7 +29,7 @@ pub(crate) fn percentiles(latency: &Latency) -> Value {
 ///
 /// A percentile is included only if at least one sample is above it. With 300 samples, for example,
 /// the 99.9th percentile would just repeat the maximum.
-pub(super) fn curve_points(latency: &Latency) -> Vec<(f64, f64)> {
+pub(super) fn percentile_curve_points(latency: &Latency) -> Vec<(f64, f64)> {
     let count = latency.count() as f64;
     if count == 0.0 {
         return Vec::new();
@@ -53,10 +53,10 @@ mod tests {
     #[test]
     fn a_curve_omits_percentiles_that_have_too_few_samples() {
         let mut latency = Latency::default();
-        assert!(curve_points(&latency).is_empty());
-        assert!(percentiles(&latency)["p50"].is_null() && percentiles(&latency)["max"].is_null());
+        assert!(percentile_curve_points(&latency).is_empty());
+        assert!(percentiles_json(&latency)["p50"].is_null() && percentiles_json(&latency)["max"].is_null());
         (1..=300).for_each(|us| latency.record(Duration::from_micros(us)));
-        let points = curve_points(&latency);
+        let points = percentile_curve_points(&latency);
         // Of 300 samples, 1.5 are above the 99.5th percentile, but only 0.3 above the 99.9th.
         let percents: Vec<f64> = points.iter().rev().take(3).map(|point| point.0).collect();
         assert_eq!(percents, [100.0, 99.5, 99.0]);

@@ -8,7 +8,7 @@ const RUN_SCHEMA: &str = include_str!("../../schema/run-1.json");
 
 /// A document that a command writes with `--json`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Document {
+pub(crate) enum JsonOutputKind {
     Run,
     Ceiling,
     Compare,
@@ -18,22 +18,22 @@ pub(crate) enum Document {
     Verify,
 }
 
-impl Document {
+impl JsonOutputKind {
     /// Returns the document's complete schema. Shared definitions are copied in from the schema of
     /// `run`.
     pub(crate) fn schema(self) -> Value {
         let own = match self {
-            Document::Run => RUN_SCHEMA,
-            Document::Ceiling => include_str!("../../schema/ceiling-1.json"),
-            Document::Compare => include_str!("../../schema/compare-1.json"),
-            Document::Crash => include_str!("../../schema/crash-1.json"),
-            Document::Doctor => include_str!("../../schema/doctor-1.json"),
-            Document::Moved => include_str!("../../schema/moved-1.json"),
-            Document::Verify => include_str!("../../schema/verify-1.json"),
+            JsonOutputKind::Run => RUN_SCHEMA,
+            JsonOutputKind::Ceiling => include_str!("../../schema/ceiling-1.json"),
+            JsonOutputKind::Compare => include_str!("../../schema/compare-1.json"),
+            JsonOutputKind::Crash => include_str!("../../schema/crash-1.json"),
+            JsonOutputKind::Doctor => include_str!("../../schema/doctor-1.json"),
+            JsonOutputKind::Moved => include_str!("../../schema/moved-1.json"),
+            JsonOutputKind::Verify => include_str!("../../schema/verify-1.json"),
         };
         let parse = |text| serde_json::from_str::<Value>(text).expect("our schemas are JSON");
         let mut schema = parse(own);
-        if self != Document::Run && own.contains("#/$defs/") {
+        if self != JsonOutputKind::Run && own.contains("#/$defs/") {
             let run = parse(RUN_SCHEMA);
             let (properties, definitions) = (&run["properties"], &run["$defs"]);
             schema["$defs"] = json!({
@@ -66,8 +66,8 @@ mod tests {
     use crate::machine::Machine;
     use crate::report::Report;
 
-    fn schema() -> Value {
-        Document::Run.schema()
+    fn run_report_schema() -> Value {
+        JsonOutputKind::Run.schema()
     }
 
     #[test]
@@ -79,7 +79,7 @@ mod tests {
         whole["program"]["optimised"] = json!(true);
         whole["settings"] = json!({});
         whole["machine"]["architecture"] = json!("x86_64");
-        let schema = schema();
+        let schema = run_report_schema();
         assert_eq!(violations(&schema, &whole, ""), [""; 0]);
     }
 
@@ -92,8 +92,8 @@ mod tests {
         let mut phases = Vec::new();
         for command_line in ["standard --verify", "fsync", "mixed", "small-batches --rate 2000msg"]
         {
-            let json = run_to_json(&format!("corelog-bench run {command_line} {small}"));
-            let schema = schema();
+            let json = run_benchmark_for_json_report(&format!("corelog-bench run {command_line} {small}"));
+            let schema = run_report_schema();
             assert_eq!(violations(&schema, &json, command_line), [""; 0]);
             for phase in json["phases"].as_array().unwrap() {
                 let phase = phase.as_str().unwrap();
@@ -112,7 +112,7 @@ mod tests {
     }
 
     /// Runs this command line in a temporary directory and returns the JSON report.
-    fn run_to_json(command_line: &str) -> Value {
+    fn run_benchmark_for_json_report(command_line: &str) -> Value {
         let cli = Cli::try_parse_from(command_line.split_whitespace()).unwrap();
         let Command::Run(args) = cli.command else { panic!("{command_line}") };
         let settings = args.settings(2).unwrap();
@@ -120,7 +120,7 @@ mod tests {
         let machine = Machine::detect(work_dir.path());
         let interrupt = Interrupt::default();
         let live = LiveCounters::default();
-        let ran = crate::run::run(
+        let run_result = crate::run::run(
             &CorelogOpener,
             &settings,
             &work_dir,
@@ -128,17 +128,17 @@ mod tests {
             &live,
             &mut |_, _, _| {},
         );
-        let results = ran.unwrap();
+        let results = run_result.unwrap();
         let started = SystemTime::now();
         let percentiles = Percentiles::default();
-        Report { settings: &settings, machine: &machine, results: &results, started, percentiles }
+        Report { settings: &settings, machine: &machine, results: &results, started_at: started, percentiles }
             .to_json()
     }
 
     #[test]
     fn schema_violations_are_reported_with_their_location() {
         let golden: Value = serde_json::from_str(include_str!("golden.json")).unwrap();
-        let schema = schema();
+        let schema = run_report_schema();
         let broken = |change: fn(&mut Value)| {
             let mut value = golden.clone();
             change(&mut value);
@@ -175,7 +175,7 @@ mod tests {
             }
             value.as_array().into_iter().flatten().for_each(|one| collect_references(one, found));
         }
-        for document in Document::value_variants() {
+        for document in JsonOutputKind::value_variants() {
             let schema = document.schema();
             assert_eq!(schema["properties"]["schema"]["const"], crate::report::SCHEMA_VERSION);
             let mut found = Vec::new();

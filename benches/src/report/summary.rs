@@ -6,13 +6,13 @@
 use serde::Serialize;
 use serde_json::Value;
 
-use super::json::ratio_key;
+use super::json::baseline_ratio_json_key;
 use crate::size::format_bytes;
 use crate::stats::{fraction_of_baseline, widen_to_include};
 
 /// A phase's result, compared with each baseline that was measured.
 #[derive(Debug, Serialize)]
-pub(super) struct Summary {
+pub(super) struct PhaseSummary {
     /// The engine's result, in the unit given by the phase's JSON key `figure.unit`. If the phase
     /// measures latency, this is the p50 of all samples.
     pub(super) engine: Option<f64>,
@@ -35,9 +35,9 @@ pub(super) struct BaselineComparison {
     pub(super) interval_95: Option<(f64, f64)>,
 }
 
-impl Summary {
+impl PhaseSummary {
     /// Summarises the phase `name` in the JSON of a run.
-    pub(super) fn from_run_json(run: &Value, name: &str) -> Summary {
+    pub(super) fn from_run_json(run: &Value, name: &str) -> PhaseSummary {
         let phase = &run[name];
         let (figure, matched, synced) = (&phase["figure"], &phase["matched"], &phase["with_sync"]);
         let p50_us = phase["latency_us"]["p50"].as_f64();
@@ -59,9 +59,9 @@ impl Summary {
                 interval_95,
             })
         };
-        Summary {
+        PhaseSummary {
             engine,
-            raw: compare(engine, &figure["ceiling"], &run["ratio_interval_95"][ratio_key(name)]),
+            raw: compare(engine, &figure["ceiling"], &run["ratio_interval_95"][baseline_ratio_json_key(name)]),
             matched: compare(engine, &matched["mb_per_s"], &matched["ratio_interval_95"]),
             with_sync: compare(
                 synced["mb_per_s"].as_f64(),
@@ -78,7 +78,7 @@ impl Summary {
 
     /// Returns the comparison with the baseline that syncs periodically, and its label, if that
     /// baseline ran in `phase`.
-    pub(super) fn equal_syncs_comparison(
+    pub(super) fn periodic_sync_baseline_comparison(
         &self,
         phase: &Value,
     ) -> Option<(&BaselineComparison, &'static str)> {
@@ -103,16 +103,16 @@ pub(super) fn sync_counts_line(phase: &Value) -> Option<String> {
 
 /// Returns the label prefix for a phase's rate. The append rate excludes the final sync, so it is
 /// labelled as a burst rate.
-pub(super) fn burst_prefix(phase: &str) -> &'static str {
+pub(super) fn unsynced_rate_label_prefix(phase: &str) -> &'static str {
     if phase == "append" { "burst: " } else { "" }
 }
 
 /// Sets the `summary` key of every measured phase in the JSON of a run.
-pub(crate) fn with_summaries(mut run: Value) -> Value {
+pub(crate) fn with_phase_summaries(mut run: Value) -> Value {
     let names = run["phases"].as_array().cloned().unwrap_or_default();
     for name in names.iter().filter_map(Value::as_str) {
         if run[name].is_object() {
-            run[name]["summary"] = serde_json::json!(Summary::from_run_json(&run, name));
+            run[name]["summary"] = serde_json::json!(PhaseSummary::from_run_json(&run, name));
         }
     }
     run

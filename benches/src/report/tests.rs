@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::ceiling::{Granted, Iops, Pages, Synced};
 use crate::latency::Latency;
-use crate::results::{EqualSyncBaseline, Pacing, PhaseRound, ThroughputSeries};
+use crate::results::{SameSyncRateBaseline, Pacing, PhaseRound, ThroughputSeries};
 use crate::run::RunEndReason;
 use crate::stats::per_second::PerSecondLatencies;
 use crate::usage::ResourceUsage;
@@ -41,7 +41,7 @@ fn add_sample_rounds(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64,
             (1..=1000).for_each(|ms| latency_by_second.record(start, Duration::from_millis(ms)));
         }
         phase.rounds.push(PhaseRound {
-            started_after: Duration::from_secs(number as u64),
+            start_time_in_run: Duration::from_secs(number as u64),
             elapsed: Duration::from_millis(250),
             bytes: bytes / 3,
             messages: messages / 3,
@@ -50,18 +50,18 @@ fn add_sample_rounds(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64,
             response_time: None,
             series,
             latency_by_second,
-            usage: ResourceUsage::sample(bytes / 2),
-            engine_value,
-            baseline_value: Some(baseline),
-            matched_mb_per_s: (phase.name != "durable").then_some(baseline * 0.9375),
-            synced_mb_per_s: (phase.name == "append").then_some((450.0, 600.0)),
-            equal_syncs: None,
+            usage: ResourceUsage::example_for_tests(bytes / 2),
+            engine_metric_value: engine_value,
+            baseline_metric_value: Some(baseline),
+            workload_matched_baseline_mb_per_s: (phase.name != "durable").then_some(baseline * 0.9375),
+            synced_engine_and_baseline_mb_per_s: (phase.name == "append").then_some((450.0, 600.0)),
+            same_sync_rate_baseline: None,
         });
     }
 }
 
 fn sample_results() -> RunResults {
-    let mut phases = Settings::sample().phases(None);
+    let mut phases = Settings::for_tests().phases(None);
     // The values are ordered so that the median engine-to-baseline ratio is in the second round for
     // the append and poll phases, and in the third round for the durable phase.
     let with_baseline = |values: [f64; 3], baseline| values.map(|value| (value, baseline));
@@ -84,25 +84,25 @@ fn sample_results() -> RunResults {
     RunResults {
         phases,
         synced_write_latencies,
-        granted_features: Some(Granted {
+        granted_io_features: Some(Granted {
             deferred_taskrun: true,
             registered_buffers: true,
             pages: Pages::Transparent,
         }),
-        matched_files: Some(4),
+        matched_baseline_file_count: Some(4),
         iops: Some(Iops { read: 480.0, write: 360.0 }),
-        batch_bytes: 1_048_256,
-        rounds: 3,
+        mean_batch_bytes: 1_048_256,
+        completed_rounds: 3,
         end_reason: RunEndReason::Complete,
         notes: Vec::new(),
     }
 }
 
 fn with_report<T>(results: &RunResults, inspect: impl FnOnce(&Report<'_>) -> T) -> T {
-    let (settings, machine) = (Settings::sample(), Machine::default());
+    let (settings, machine) = (Settings::for_tests(), Machine::default());
     let started = UNIX_EPOCH + Duration::from_millis(1_796_035_699_500);
     let percentiles = Percentiles::default();
-    inspect(&Report { settings: &settings, machine: &machine, results, started, percentiles })
+    inspect(&Report { settings: &settings, machine: &machine, results, started_at: started, percentiles })
 }
 
 fn render_to_string(
@@ -121,7 +121,7 @@ fn the_json_report_matches_the_golden_file() {
     assert!(json["program"]["version"].take().is_string());
     assert!(json["program"]["optimised"].take().is_boolean());
     // The settings come directly from `Settings::to_json`.
-    assert_eq!(json["settings"].take(), Settings::sample().to_json(1_048_256));
+    assert_eq!(json["settings"].take(), Settings::for_tests().to_json(1_048_256));
     json["program"]["commit"].take();
     json["machine"]["architecture"].take();
     let mut golden: Value = serde_json::from_str(include_str!("golden.json")).unwrap();
@@ -138,7 +138,7 @@ fn the_json_report_matches_the_golden_file() {
             round["ceiling_equal_syncs_mb_per_s"] = Value::Null;
         }
     }
-    assert_eq!(json, with_summaries(golden), "\n{json:#}");
+    assert_eq!(json, with_phase_summaries(golden), "\n{json:#}");
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn the_histogram_log_is_readable_by_the_hdrhistogram_parser() {
     // A round of 2.5 s that is slow in its last half second.
     let start = Instant::now();
     let at = |ms| start + Duration::from_millis(ms);
-    (round.started_after, round.elapsed) = (Duration::from_secs(10), Duration::from_millis(2500));
+    (round.start_time_in_run, round.elapsed) = (Duration::from_secs(10), Duration::from_millis(2500));
     round.latency_by_second = PerSecondLatencies::new(start);
     round.latency_by_second.record(at(100), Duration::from_millis(7));
     round.latency_by_second.record(at(2400), Duration::from_millis(900));
@@ -268,7 +268,7 @@ fn the_short_round_warning_names_the_setting_that_limited_the_round() {
         (Some(Duration::from_millis(1)), "Raise --duration."),
         (Some(Duration::from_secs(60)), "Raise the free space."),
     ] {
-        let settings = Settings { duration, ..Settings::sample() };
+        let settings = Settings { duration, ..Settings::for_tests() };
         let warnings = with_report(&results, |report| {
             let percentiles = Percentiles::default();
             Report { settings: &settings, percentiles, ..*report }.validity_warnings()
@@ -283,7 +283,7 @@ fn a_baseline_that_varies_between_rounds_causes_a_warning() {
         let mut results = sample_results();
         let sample = results.phases[1].rounds[0].clone();
         results.phases[1].rounds = baselines
-            .map(|baseline| PhaseRound { baseline_value: Some(baseline), ..sample.clone() })
+            .map(|baseline| PhaseRound { baseline_metric_value: Some(baseline), ..sample.clone() })
             .into();
         with_report(&results, |report| report.validity_warnings())
     };
@@ -341,18 +341,18 @@ fn durable_appends_without_a_device_flush_cause_a_warning() {
     let warnings = |write_cache: Option<&str>, fua, flushes| {
         let mut results = sample_results();
         for round in &mut results.phases[2].rounds {
-            round.usage = ResourceUsage::sample(1);
+            round.usage = ResourceUsage::example_for_tests(1);
             round.usage.device.as_mut().unwrap().flushes = flushes;
         }
         let device = crate::machine::Device {
             write_cache: write_cache.map(str::to_owned),
-            fua,
+            fua_support_flag: fua,
             ..crate::machine::Device::default()
         };
         let machine = Machine { device: Some(device), ..Machine::default() };
-        let (settings, started) = (Settings::sample(), UNIX_EPOCH);
+        let (settings, started) = (Settings::for_tests(), UNIX_EPOCH);
         let percentiles = Percentiles::default();
-        Report { settings: &settings, machine: &machine, results: &results, started, percentiles }
+        Report { settings: &settings, machine: &machine, results: &results, started_at: started, percentiles }
             .validity_warnings()
     };
     let reported = warnings(Some("write back"), Some(0), 0);
@@ -414,13 +414,13 @@ fn a_phase_that_did_not_run_is_null_in_the_json() {
 #[test]
 fn a_run_without_a_complete_round_reports_null_results() {
     let results = RunResults {
-        phases: Settings::sample().phases(None),
+        phases: Settings::for_tests().phases(None),
         synced_write_latencies: Synced::default(),
-        granted_features: None,
-        matched_files: None,
+        granted_io_features: None,
+        matched_baseline_file_count: None,
         iops: None,
-        batch_bytes: 1,
-        rounds: 0,
+        mean_batch_bytes: 1,
+        completed_rounds: 0,
         end_reason: RunEndReason::Interrupted,
         notes: Vec::new(),
     };
@@ -434,12 +434,12 @@ fn a_run_without_a_complete_round_reports_null_results() {
 
 #[test]
 fn json_numbers_are_non_negative_and_time_keys_include_a_unit() {
-    fn check_numbers(path: &str, value: &Value) {
+    fn assert_non_negative_and_times_have_units(path: &str, value: &Value) {
         match value {
             Value::Object(map) => {
-                map.iter().for_each(|(key, value)| check_numbers(&format!("{path}/{key}"), value));
+                map.iter().for_each(|(key, value)| assert_non_negative_and_times_have_units(&format!("{path}/{key}"), value));
             }
-            Value::Array(all) => all.iter().for_each(|value| check_numbers(path, value)),
+            Value::Array(all) => all.iter().for_each(|value| assert_non_negative_and_times_have_units(path, value)),
             Value::Number(number) => {
                 let may_shrink = path.ends_with("/page_cache_growth_bytes");
                 assert!(number.as_f64().unwrap() >= 0.0 || may_shrink, "{path}: {number}");
@@ -450,7 +450,7 @@ fn json_numbers_are_non_negative_and_time_keys_include_a_unit() {
             _ => {}
         }
     }
-    check_numbers("", &with_report(&sample_results(), |report| report.to_json()));
+    assert_non_negative_and_times_have_units("", &with_report(&sample_results(), |report| report.to_json()));
 }
 
 #[test]
@@ -467,9 +467,9 @@ fn the_saturated_resource_is_reported_as_the_bottleneck() {
         let mut results = sample_results();
         for round in &mut results.phases[0].rounds {
             round.elapsed = Duration::from_millis(elapsed_ms);
-            round.usage = ResourceUsage::sample(mb * 1_000_000);
+            round.usage = ResourceUsage::example_for_tests(mb * 1_000_000);
             round.usage.device.as_mut().unwrap().writes = writes;
-            round.usage.busiest_thread = Some(Duration::from_millis(thread_ms));
+            round.usage.busiest_thread_cpu_time = Some(Duration::from_millis(thread_ms));
         }
         let limit = &with_report(&results, |report| report.to_json())["append"]["limit"];
         assert_eq!(limit["resource"], expected, "{limit}");
@@ -500,7 +500,7 @@ fn a_printed_percentage_is_the_quotient_of_the_printed_rates() {
     // 96.5 %.
     let pairs = [(300.0, 600.0), (713.0, 1470.0), (900.0, 739.0)];
     for (round, (engine, baseline)) in results.phases[0].rounds.iter_mut().zip(pairs) {
-        (round.engine_value, round.baseline_value, round.matched_mb_per_s) =
+        (round.engine_metric_value, round.baseline_metric_value, round.workload_matched_baseline_mb_per_s) =
             (engine, Some(baseline), Some(baseline));
     }
     let text = render_to_string(&results, |report, out| report.print(out));
@@ -513,11 +513,11 @@ fn a_printed_percentage_is_the_quotient_of_the_printed_rates() {
 fn render_text_and_html(report: &Report<'_>) -> [String; 2] {
     let mut text = Vec::new();
     report.print(&mut text).unwrap();
-    [String::from_utf8(text).unwrap(), html::page(&report.to_json()).replace('\u{a0}', " ")]
+    [String::from_utf8(text).unwrap(), html::render_page(&report.to_json()).replace('\u{a0}', " ")]
 }
 
 #[test]
-fn the_html_page_shows_the_synced_rate_first_and_labels_the_burst_rate() {
+fn the_html_page_headlines_the_synced_rate_and_labels_the_unsynced_rate_as_burst() {
     let mut results = sample_results();
     let [_, page] = with_report(&results, render_text_and_html);
     for words in [
@@ -528,7 +528,7 @@ fn the_html_page_shows_the_synced_rate_first_and_labels_the_burst_rate() {
     ] {
         assert!(page.contains(words), "{words}");
     }
-    results.phases[0].rounds.iter_mut().for_each(|round| round.synced_mb_per_s = None);
+    results.phases[0].rounds.iter_mut().for_each(|round| round.synced_engine_and_baseline_mb_per_s = None);
     let [text, page] = with_report(&results, render_text_and_html);
     assert!(text.contains("append   burst: 1,800") && page.contains("1,800 <small>MB/s, burst"));
 }
@@ -541,7 +541,7 @@ fn reports_state_how_often_the_engine_and_the_baseline_synced() {
     ] {
         let mut results = sample_results();
         for round in &mut results.phases[0].rounds {
-            round.equal_syncs = Some(EqualSyncBaseline {
+            round.same_sync_rate_baseline = Some(SameSyncRateBaseline {
                 ceiling_mb_per_s: 500.0,
                 ceiling_syncs: syncs,
                 ceiling_bytes: 1_000_000_000,
@@ -558,9 +558,9 @@ fn reports_state_how_often_the_engine_and_the_baseline_synced() {
 }
 
 #[test]
-fn a_missing_ext4_journal_is_reported_only_when_confirmed() {
+fn reports_say_ext4_has_no_journal_only_if_it_is_known_to_have_none() {
     for ext4_journal in [Some(false), Some(true), None] {
-        let machine = &Machine { ext4_journal, ..Machine::default() };
+        let machine = &Machine { has_ext4_journal: ext4_journal, ..Machine::default() };
         let percentiles = Percentiles::default();
         for shown in with_report(&sample_results(), |it| {
             render_text_and_html(&Report { machine, percentiles, ..*it })

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use serde_json::Value;
 
 use super::Report;
-use super::summary::{BaselineComparison, Summary, burst_prefix, sync_counts_line};
-use crate::ceiling::sweep::{describe_granted, write_fio_hint};
+use super::summary::{BaselineComparison, PhaseSummary, unsynced_rate_label_prefix, sync_counts_line};
+use crate::ceiling::sweep::{describe_kernel_features, write_fio_huge_page_hint};
 use crate::latency::Latency;
 use crate::results::{Phase, PhaseMetric};
 use crate::run::RunEndReason;
@@ -21,13 +21,13 @@ impl Report<'_> {
         writeln!(
             out,
             "{}, runtime {}{}, rounds {}{}",
-            settings.summary_line(results.batch_bytes),
+            settings.summary_line(results.mean_batch_bytes),
             settings.runtime,
             settings.journal_heading_suffix(),
-            results.rounds,
+            results.completed_rounds,
             end_reason_suffix(results.end_reason),
         )?;
-        if let Some(granted) = results.granted_features {
+        if let Some(granted) = results.granted_io_features {
             writeln!(
                 out,
                 "raw I/O baseline: rings {}, requests {} x {} each, O_DIRECT, new preallocated \
@@ -35,11 +35,11 @@ impl Report<'_> {
                 settings.baseline_shape.rings,
                 settings.baseline_shape.depth,
                 size::format_block_size(settings.baseline_shape.block as u64),
-                describe_granted(granted),
+                describe_kernel_features(granted),
             )?;
-            write_fio_hint(out, granted)?;
+            write_fio_huge_page_hint(out, granted)?;
         }
-        if let Some(files) = results.matched_files {
+        if let Some(files) = results.matched_baseline_file_count {
             let work = "every byte copied before a write and checksummed after a read";
             writeln!(out, "matched baseline: files {files}, {work}")?;
         }
@@ -56,7 +56,7 @@ impl Report<'_> {
 
     fn print_phase(&self, out: &mut dyn Write, phase: &Phase, run: &Value) -> io::Result<()> {
         let name = phase.name;
-        let summary = Summary::from_run_json(run, name);
+        let summary = PhaseSummary::from_run_json(run, name);
         let Some(engine) = summary.engine else {
             return writeln!(out, "{name:<8} not run");
         };
@@ -76,10 +76,10 @@ impl Report<'_> {
             let raw = compared(synced, "raw with its sync", "");
             format!("{} with the final sync, {raw}", value(synced.engine))
         });
-        let burst = burst_prefix(name);
+        let burst = unsynced_rate_label_prefix(name);
         let lines = [
             synced,
-            summary.equal_syncs_comparison(&run[name]).map(|(share, raw)| compared(share, raw, "")),
+            summary.periodic_sync_baseline_comparison(&run[name]).map(|(share, raw)| compared(share, raw, "")),
             sync_counts_line(&run[name]),
             Some(format!("{burst}{}, {raw}", value(engine))),
             summary.matched.as_ref().map(|it| format!("{burst}{}", compared(it, "matched", ""))),
@@ -88,12 +88,12 @@ impl Report<'_> {
             writeln!(out, "{:<8} {line}", if number == 0 { name } else { "" })?;
         }
         self.print_latency(out, phase)?;
-        print_usage(out, phase)?;
-        self.print_limit(out, phase)?;
-        print_journal(out, phase)
+        print_resource_usage(out, phase)?;
+        self.print_bottleneck(out, phase)?;
+        print_journal_usage(out, phase)
     }
 
-    fn print_limit(&self, out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
+    fn print_bottleneck(&self, out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
         let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage));
         let operations = match used.and_then(|used| used.device_operations_per_s()) {
             Some(rate) => format!("{} device operations/s", format_number(rate)),
@@ -121,20 +121,20 @@ impl Report<'_> {
             writeln!(out, "{:<8} {line} per {what} ({count} samples)", "")
         };
         let Some(response) = phase.response_time() else {
-            return line(out, &phase.service_time(), phase.operation);
+            return line(out, &phase.service_time(), phase.operation_description);
         };
-        line(out, &response, &format!("{}, from its intended start", phase.operation))?;
+        line(out, &response, &format!("{}, from its intended start", phase.operation_description))?;
         line(out, &phase.service_time(), "operation, from its real start (service time)")
     }
 }
 
 /// Prints the phase's resource usage, omitting unknown values.
-fn print_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
+fn print_resource_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
     let Some(used) = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage)) else {
         return Ok(());
     };
     let mut parts = Vec::new();
-    if let (Some(percent), Some(cpu)) = (used.cpu_percent(), used.cpu()) {
+    if let (Some(percent), Some(cpu)) = (used.cpu_percent(), used.total_cpu_time()) {
         let operations = phase.service_time().count().max(1);
         let cost = match used.cpu_s_per_gb(phase.bytes()) {
             Some(per_gb) if phase.metric == PhaseMetric::MbPerS => {
@@ -166,7 +166,7 @@ fn print_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
     writeln!(out, "{:<8} {}", "", parts.join("; "))
 }
 
-fn print_journal(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
+fn print_journal_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
     match phase.journal() {
         None => Ok(()),
         Some(journal) if journal.batches == 0 => writeln!(out, "{:<8} journal not used", ""),

@@ -14,42 +14,42 @@ const SATURATION_THRESHOLD: f64 = 0.8;
 /// The fraction of each resource that was used; None if unknown.
 #[derive(Debug, Default)]
 pub(super) struct Utilisation {
-    iops: Option<f64>,
-    bandwidth: Option<f64>,
-    cpu: Option<f64>,
+    iops_fraction: Option<f64>,
+    bandwidth_fraction: Option<f64>,
+    cpu_fraction: Option<f64>,
     /// Whether the shard busy-polls while it waits for each request. High CPU use then does not
     /// mean that the CPU is the bottleneck.
-    busy_polls: bool,
+    is_shard_busy_polling: bool,
 }
 
 impl Report<'_> {
     pub(super) fn utilisation(&self, phase: &Phase) -> Utilisation {
         let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage));
-        let Some(used) = used.filter(|_| phase.is_long_enough()) else {
+        let Some(used) = used.filter(|_| phase.is_long_enough_to_analyse()) else {
             return Utilisation::default();
         };
-        let wall = used.wall.as_secs_f64();
+        let wall = used.wall_time.as_secs_f64();
         let iops = used.device.zip(self.results.iops).map(|(device, iops)| {
             (device.reads as f64 / iops.read + device.writes as f64 / iops.write) / wall
         });
-        let bandwidth = used.device.zip(self.raw_mb_per_s(phase)).map(|(device, raw)| {
+        let bandwidth = used.device.zip(self.baseline_mb_per_s(phase)).map(|(device, raw)| {
             (device.read_bytes + device.written_bytes) as f64 / 1e6 / wall / raw
         });
-        let process = used.cpu().zip(self.machine.cpu.cpus);
+        let process = used.total_cpu_time().zip(self.machine.cpu.usable_cpu_count);
         let process = process.map(|(time, cpus)| time.as_secs_f64() / wall / cpus as f64);
-        let thread = used.busiest_thread.map(|time| time.as_secs_f64() / wall);
+        let thread = used.busiest_thread_cpu_time.map(|time| time.as_secs_f64() / wall);
         let cpu = process.into_iter().chain(thread).reduce(f64::max);
         Utilisation {
-            iops,
-            bandwidth,
-            cpu,
-            busy_polls: phase.pacing == Pacing::ClosedLoop { outstanding: 1 }
+            iops_fraction: iops,
+            bandwidth_fraction: bandwidth,
+            cpu_fraction: cpu,
+            is_shard_busy_polling: phase.pacing == Pacing::ClosedLoop { outstanding: 1 }
                 && !phase.ack_level.is_empty(),
         }
     }
 
     /// Returns the bandwidth of the raw I/O baseline for the phase's mix of reads and writes.
-    fn raw_mb_per_s(&self, phase: &Phase) -> Option<f64> {
+    fn baseline_mb_per_s(&self, phase: &Phase) -> Option<f64> {
         let raw = |name| self.phase(name).and_then(Phase::baseline_median);
         match phase.name {
             "poll" | "verify" => phase.baseline_median(),
@@ -60,16 +60,16 @@ impl Report<'_> {
 }
 
 impl Utilisation {
-    fn named_fractions(&self) -> [(&'static str, Option<f64>); 3] {
-        [("IOPS", self.iops), ("bandwidth", self.bandwidth), ("CPU", self.cpu)]
+    fn utilisation_by_resource(&self) -> [(&'static str, Option<f64>); 3] {
+        [("IOPS", self.iops_fraction), ("bandwidth", self.bandwidth_fraction), ("CPU", self.cpu_fraction)]
     }
 
     /// Returns the name of the saturated resource, if any. A saturated device takes precedence,
     /// because more CPU would not help then.
     fn limiting_resource(&self) -> Option<&'static str> {
-        let [iops, bandwidth, cpu] = self.named_fractions();
+        let [iops, bandwidth, cpu] = self.utilisation_by_resource();
         let device = if iops.1 > bandwidth.1 { iops } else { bandwidth };
-        let cpu = (cpu.0, cpu.1.filter(|_| !self.busy_polls));
+        let cpu = (cpu.0, cpu.1.filter(|_| !self.is_shard_busy_polling));
         [device, cpu]
             .into_iter()
             .find(|(_, share)| *share >= Some(SATURATION_THRESHOLD))
@@ -80,7 +80,7 @@ impl Utilisation {
         let known = |(name, share): (&str, Option<f64>)| {
             share.map(|share| format!("{name} {}", format_percent(share)))
         };
-        let shares: Vec<_> = self.named_fractions().into_iter().filter_map(known).collect();
+        let shares: Vec<_> = self.utilisation_by_resource().into_iter().filter_map(known).collect();
         let limit = self.limiting_resource().unwrap_or("cannot tell");
         match shares.is_empty() {
             true => format!("limit: {limit}"),
@@ -91,9 +91,9 @@ impl Utilisation {
     pub(super) fn to_json(&self) -> Value {
         json!({
             "resource": self.limiting_resource().unwrap_or("unknown").to_lowercase(),
-            "iops_share": self.iops,
-            "bandwidth_share": self.bandwidth,
-            "cpu_share": self.cpu,
+            "iops_share": self.iops_fraction,
+            "bandwidth_share": self.bandwidth_fraction,
+            "cpu_share": self.cpu_fraction,
         })
     }
 }

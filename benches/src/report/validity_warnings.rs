@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Report;
 use crate::machine::{Load, Mount};
-use crate::results::{IntervalTotals, PHASE_MIN, Pacing, Phase, PhaseMetric};
+use crate::results::{IntervalTotals, MEANINGFUL_PHASE_DURATION_MIN, Pacing, Phase, PhaseMetric};
 use crate::run::RunEndReason;
 use crate::stats::{mb_per_s, median};
 use crate::units::{format_number, format_time};
@@ -12,28 +12,28 @@ use crate::usage::{ResourceUsage, STEADY_LAPS};
 
 /// A warning is given if the raw I/O baseline varies between rounds by more than this fraction. The
 /// variation is the median absolute deviation divided by the median.
-const BASELINE_SPREAD_MAX: f64 = 0.3;
+const BASELINE_RELATIVE_DEVIATION_MAX: f64 = 0.3;
 
 /// The minimum number of rounds for checking the spread of the baseline.
-const SPREAD_CHECK_ROUNDS_MIN: usize = 4;
+const BASELINE_DEVIATION_CHECK_ROUNDS_MIN: usize = 4;
 
 /// The minimum length of a round for comparing its throughput at the start and at the end.
-const STEADINESS_CHECK_DURATION_MIN: Duration = Duration::from_secs(3);
+const THROUGHPUT_DRIFT_CHECK_DURATION_MIN: Duration = Duration::from_secs(3);
 
 /// The largest difference in throughput between the first and last third of a steady round, as a
 /// fraction of the larger value.
 const THROUGHPUT_DRIFT_MAX: f64 = 0.25;
 
 /// The fraction of the scheduled operations that a phase must complete to count as on schedule.
-const ON_SCHEDULE_FRACTION: f64 = 0.95;
+const MIN_FRACTION_OF_SCHEDULED_RATE: f64 = 0.95;
 
 impl Report<'_> {
     /// Returns one message per problem found.
     pub(crate) fn validity_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        warnings.extend(self.machine.file_system.as_ref().and_then(Mount::memory_warning));
+        warnings.extend(self.machine.file_system.as_ref().and_then(Mount::ram_backed_warning));
         warnings.extend(self.machine.load.and_then(Load::warning));
-        warnings.extend(self.shared_cpus_warning());
+        warnings.extend(self.more_shards_than_cpus_warning());
         // `--total` is divided among the rounds, so raising only `--rounds` makes each round
         // shorter.
         let (length_setting, more_rounds) = match self.settings.duration {
@@ -51,22 +51,22 @@ impl Report<'_> {
                 .iter()
                 .filter_map(|phase| unsteady_throughput_warning(phase, length_setting)),
         );
-        let burst = f64::from(self.settings.burst);
+        let burst = f64::from(self.settings.appends_per_burst);
         let behind = |phase| behind_schedule_warning(phase, burst);
         warnings.extend(self.results.phases.iter().filter_map(behind));
-        warnings.extend(self.missing_flush_warning());
+        warnings.extend(self.missing_device_flush_warning());
         warnings.extend(
             self.results
                 .phases
                 .iter()
-                .filter_map(|phase| few_journal_laps_warning(phase, length_setting)),
+                .filter_map(|phase| few_journal_wraparounds_warning(phase, length_setting)),
         );
         warnings.extend(self.unused_journal_warning());
         warnings
     }
 
-    fn shared_cpus_warning(&self) -> Option<String> {
-        let (shards, cpus) = (self.settings.shards, self.machine.cpu.cpus?);
+    fn more_shards_than_cpus_warning(&self) -> Option<String> {
+        let (shards, cpus) = (self.settings.shards, self.machine.cpu.usable_cpu_count?);
         (u64::from(shards) > cpus).then(|| {
             format!(
                 "There are more shards ({shards}) than CPUs ({cpus}), so shards wait for each \
@@ -100,7 +100,7 @@ impl Report<'_> {
         let rounds = throughput
             .flat_map(|phase| phase.rounds.iter().map(|round| (round.elapsed, phase.name)));
         let (shortest, name) = rounds.min()?;
-        (shortest < PHASE_MIN).then(|| {
+        (shortest < MEANINGFUL_PHASE_DURATION_MIN).then(|| {
             format!(
                 "A round of {name} took {}: too short for reliable MB/s. Raise {length_setting}.",
                 format_time(shortest.as_nanos() as f64 / 1e3),
@@ -110,10 +110,10 @@ impl Report<'_> {
 
     /// Warns if durable appends were acknowledged although the device's write-back cache was never
     /// flushed. A lower layer is then ignoring syncs.
-    fn missing_flush_warning(&self) -> Option<String> {
+    fn missing_device_flush_warning(&self) -> Option<String> {
         let device = self.machine.device.as_ref()?;
         let needs_flush = device.write_cache.as_deref() == Some("write back")
-            && device.fua.is_some_and(|fua| fua == 0);
+            && device.fua_support_flag.is_some_and(|fua| fua == 0);
         let phase = self.phase("durable").filter(|_| needs_flush)?;
         let used = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage))?;
         let flushes = used.device?.flushes;
@@ -130,7 +130,7 @@ impl Report<'_> {
 /// Warns if the journal wrapped around too few times. The journal can absorb a short burst and
 /// drain it after the measurement has ended, which inflates the result. `length_setting` names what
 /// the user should raise to make the append phase longer.
-fn few_journal_laps_warning(phase: &Phase, length_setting: &str) -> Option<String> {
+fn few_journal_wraparounds_warning(phase: &Phase, length_setting: &str) -> Option<String> {
     let journal = phase.journal().filter(|journal| journal.batches > 0)?;
     let length_setting = if phase.name == "append" { length_setting } else { "--durable-time" };
     (journal.laps < STEADY_LAPS).then(|| {
@@ -150,7 +150,7 @@ fn unsteady_throughput_warning(phase: &Phase, length_setting: &str) -> Option<St
     let is_closed = matches!(phase.pacing, Pacing::ClosedLoop { .. });
     if !is_closed
         || phase.metric != PhaseMetric::MbPerS
-        || longest.elapsed < STEADINESS_CHECK_DURATION_MIN
+        || longest.elapsed < THROUGHPUT_DRIFT_CHECK_DURATION_MIN
     {
         return None;
     }
@@ -188,7 +188,7 @@ fn behind_schedule_warning(phase: &Phase, burst: f64) -> Option<String> {
     // Allow the count to fall short by three standard deviations. For Poisson arrivals, the
     // variance of the count equals its expected value, `due`, and bursts multiply the variance by
     // the burst size.
-    let is_behind = count < ON_SCHEDULE_FRACTION * due - 3.0 * (due * burst).sqrt();
+    let is_behind = count < MIN_FRACTION_OF_SCHEDULED_RATE * due - 3.0 * (due * burst).sqrt();
     let acked_per_s = count / elapsed;
     is_behind.then(|| {
         format!(
@@ -203,14 +203,14 @@ fn behind_schedule_warning(phase: &Phase, burst: f64) -> Option<String> {
 /// Warns if the raw I/O baseline varied so much between rounds that ratios to it are unreliable.
 fn unsteady_baseline_warning(phase: &Phase, more_rounds: &str) -> Option<String> {
     let baselines: Vec<f64> =
-        phase.rounds.iter().filter_map(|round| round.baseline_value).collect();
-    if baselines.len() < SPREAD_CHECK_ROUNDS_MIN {
+        phase.rounds.iter().filter_map(|round| round.baseline_metric_value).collect();
+    if baselines.len() < BASELINE_DEVIATION_CHECK_ROUNDS_MIN {
         return None;
     }
     let middle = median(&baselines).filter(|middle| *middle > 0.0)?;
     let off: Vec<f64> = baselines.iter().map(|one| (one / middle - 1.0).abs()).collect();
     let spread = median(&off)?;
-    (spread > BASELINE_SPREAD_MAX).then(|| {
+    (spread > BASELINE_RELATIVE_DEVIATION_MAX).then(|| {
         format!(
             "The raw I/O baseline of {} varied by {:.0} % between rounds ({}): the disk may be \
              shared or throttled. Measure when the disk is idle, or raise {more_rounds}.",

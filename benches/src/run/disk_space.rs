@@ -4,7 +4,7 @@
 //! benchmark chooses the size itself, it also allows for the space that the engine may preallocate.
 
 use super::Settings;
-use super::preset::Step;
+use super::preset::RoundStep;
 
 const MIB: u64 = 1 << 20;
 /// The size of a partition's first disk allocation.
@@ -17,24 +17,24 @@ const MARGIN_BYTES: u64 = 32 * MIB;
 
 impl Settings {
     /// Returns the disk space that a run needs regardless of the amount of data.
-    pub(crate) fn fixed_space(&self, kept_rounds: u64) -> u64 {
+    pub(crate) fn fixed_overhead_bytes(&self, kept_rounds: u64) -> u64 {
         let synced_baselines = self.steps.iter().map(|step| match step {
-            Step::Durable => 8 * MIB,
-            Step::DurableSpread => u64::from(self.durable_producers) * MIB,
+            RoundStep::DurableSingleProducer => 8 * MIB,
+            RoundStep::DurableSeparatePartitions => u64::from(self.durable_producers) * MIB,
             _ => 0,
         });
         let segment =
             self.log.segment_bytes.unwrap_or(corelog::TopicConfig::default().segment_bytes);
-        let preallocates = self.log.preallocate_segments && self.has_step(Step::Append);
+        let preallocates = self.log.preallocate_segments && self.has_step(RoundStep::Append);
         synced_baselines.sum::<u64>()
             + if preallocates { u64::from(self.partitions) * segment } else { 0 }
             + self.total_partitions() * INITIAL_PARTITION_BYTES
-            + self.journal_space() * kept_rounds
+            + self.journal_disk_bytes() * kept_rounds
     }
 
     /// Returns the most space that the engine is expected to allocate in addition to `data` bytes
     /// of appends.
-    pub(super) fn headroom(&self, data: u64) -> u64 {
+    pub(super) fn headroom_bytes_for(&self, data: u64) -> u64 {
         let partitions = u64::from(self.partitions);
         let each = (data / partitions).min(PREALLOCATED_BYTES_MAX);
         // A partition preallocates before it needs the space, each time four times as much as the
@@ -43,10 +43,10 @@ impl Settings {
     }
 
     /// Returns the largest amount of data that fits into `space` together with its headroom.
-    pub(super) fn data_capacity(&self, space: u64) -> u64 {
+    pub(super) fn data_bytes_that_fit(&self, space: u64) -> u64 {
         (0..u64::BITS).rev().fold(0, |fitting: u64, bit| {
             let data = fitting | 1 << bit;
-            if data.saturating_add(self.headroom(data)) <= space { data } else { fitting }
+            if data.saturating_add(self.headroom_bytes_for(data)) <= space { data } else { fitting }
         })
     }
 }
@@ -57,10 +57,10 @@ mod tests {
 
     #[test]
     fn most_of_a_small_volume_is_usable_with_few_partitions() {
-        let settings = Settings::sample();
-        assert!(settings.fixed_space(1) < 10 * MIB);
-        assert_eq!(settings.data_capacity(1024 * MIB), 844 * MIB);
-        assert_eq!(settings.data_capacity(MIB), 0);
-        assert!(Settings { partitions: 1000, ..settings }.data_capacity(1024 * MIB) < 100 * MIB);
+        let settings = Settings::for_tests();
+        assert!(settings.fixed_overhead_bytes(1) < 10 * MIB);
+        assert_eq!(settings.data_bytes_that_fit(1024 * MIB), 844 * MIB);
+        assert_eq!(settings.data_bytes_that_fit(MIB), 0);
+        assert!(Settings { partitions: 1000, ..settings }.data_bytes_that_fit(1024 * MIB) < 100 * MIB);
     }
 }

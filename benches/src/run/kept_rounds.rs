@@ -14,9 +14,9 @@ use crate::live_throughput::LiveCounters;
 use crate::phases::RoundContext;
 use crate::phases::segment_verification::{self, StoredTopic, topic_dir};
 use crate::phases::phase_stats::PhaseStats;
-use crate::phases::plan::SentCounts;
+use crate::phases::plan::SentBatchCounts;
 use crate::place::Place;
-use crate::report::{self, end_reason_name, program_json};
+use crate::report::{self, end_reason_name, build_info_json};
 use crate::run::RunEndReason;
 use crate::run_error::RunError;
 use crate::size;
@@ -29,7 +29,7 @@ pub(crate) struct KeptRoundRecord {
     pub(crate) seed: u64,
     pub(crate) sizes: Sizes,
     pub(crate) has_retention: bool,
-    pub(crate) sent: SentCounts,
+    pub(crate) sent: SentBatchCounts,
 }
 
 /// The version of the record's file format.
@@ -74,21 +74,21 @@ impl KeptRoundRecord {
     ) -> Result<PhaseStats, RunError> {
         let content = Content::of(self.seed, &self.sizes)?;
         let context =
-            RoundContext { content: &content, round: self.round, poll_bytes: 1, interrupt, live };
+            RoundContext { content: &content, round: self.round, poll_bytes_max: 1, interrupt, live_counters: live };
         let topic = StoredTopic {
             dir: &topic_dir(&work_dir.round_dir(self.round), 0, 0),
             partitions: self.sent.partitions(),
-            readers,
+            reader_threads: readers,
             sent: Some(&self.sent),
             producers: self.sent.producers(),
             has_retention: self.has_retention,
         };
-        segment_verification::run(context, topic)
+        segment_verification::verify_segment_files(context, topic)
     }
 
     fn to_json(&self) -> Value {
         let partitions = 0..self.sent.partitions();
-        let sent: Vec<&[u32]> = partitions.map(|one| self.sent.batches(one)).collect();
+        let sent: Vec<&[u32]> = partitions.map(|one| self.sent.counts_by_producer(one)).collect();
         json!({
             "schema": RECORD_VERSION,
             "round": self.round,
@@ -108,29 +108,29 @@ impl KeptRoundRecord {
         if number("/schema")? != RECORD_VERSION {
             return None;
         }
-        let small = |pointer: &str| number(pointer).and_then(|number| u32::try_from(number).ok());
-        let large = |pointer: &str| number(pointer).and_then(|number| usize::try_from(number).ok());
+        let u32_at = |pointer: &str| number(pointer).and_then(|number| u32::try_from(number).ok());
+        let usize_at = |pointer: &str| number(pointer).and_then(|number| usize::try_from(number).ok());
         let row = |row: &Value| -> Option<Vec<u32>> {
             let batches = row.as_array()?.iter();
             batches.map(|one| one.as_u64().and_then(|one| u32::try_from(one).ok())).collect()
         };
         let rows = json.get("batches")?.as_array()?.iter().map(row).collect::<Option<Vec<_>>>()?;
-        let messages = small("/batch_messages/0")?..small("/batch_messages/1")?;
-        let payload = large("/message_bytes/0")?..large("/message_bytes/1")?;
+        let messages = u32_at("/batch_messages/0")?..u32_at("/batch_messages/1")?;
+        let payload = usize_at("/message_bytes/0")?..usize_at("/message_bytes/1")?;
         if messages.start == 0 || messages.is_empty() || payload.is_empty() {
             return None;
         }
-        let headers = u16::try_from(small("/user_headers")?).ok()?;
-        let entropy_percent = u8::try_from(small("/entropy_percent")?).ok()?;
+        let headers = u16::try_from(u32_at("/user_headers")?).ok()?;
+        let entropy_percent = u8::try_from(u32_at("/entropy_percent")?).ok()?;
         if entropy_percent > 100 {
             return None;
         }
         Some(KeptRoundRecord {
-            round: small("/round")?,
+            round: u32_at("/round")?,
             seed: number("/seed")?,
             sizes: Sizes { messages, payload, headers, entropy_percent },
             has_retention: json.get("has_retention")?.as_bool()?,
-            sent: SentCounts::from_rows(rows)?,
+            sent: SentBatchCounts::from_rows(rows)?,
         })
     }
 }
@@ -191,7 +191,7 @@ impl VerifyResults {
         let sum = |of: fn(&VerifiedRound) -> u64| self.rounds.iter().map(of).sum::<u64>();
         json!({
             "schema": report::SCHEMA_VERSION,
-            "program": program_json(),
+            "program": build_info_json(),
             "ended": end_reason_name(self.end_reason),
             "rounds": self.rounds.iter().map(round).collect::<Vec<_>>(),
             // Always 0, because a mismatch makes the command fail without a result.
@@ -204,7 +204,7 @@ impl VerifyResults {
 
 fn file_error(doing: &str, path: &Path, source: io::Error) -> RunError {
     RunError::Engine {
-        doing: format!("{doing} {}", PathBuf::from(path).display()),
+        operation: format!("{doing} {}", PathBuf::from(path).display()),
         source: source.into(),
     }
 }
@@ -215,8 +215,8 @@ mod tests {
 
     #[test]
     fn a_record_round_trips_through_json_and_invalid_ones_are_rejected() {
-        let mut sent = SentCounts::empty(2, 3);
-        sent.raise_to(1, 2, 77);
+        let mut sent = SentBatchCounts::empty(2, 3);
+        sent.raise_count_to(1, 2, 77);
         let sizes = Sizes { messages: 1..9, payload: 0..100, headers: 4, entropy_percent: 30 };
         let record = KeptRoundRecord { round: 3, seed: u64::MAX, sizes, has_retention: true, sent };
         let json = record.to_json();

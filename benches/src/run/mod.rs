@@ -17,16 +17,16 @@ pub(crate) mod sweep;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
-pub(crate) use self::disk_fit::fit_to_disk;
-use self::preset::Step;
+pub(crate) use self::disk_fit::shrink_run_to_fit_disk;
+use self::preset::RoundStep;
 use self::round::RoundRunner;
 pub(crate) use self::settings::{Rate, Settings};
-use crate::ceiling::{Ceiling, Granted, Iops, MatchedBaseline, Synced};
+use crate::ceiling::{Ceiling, Granted, Iops, WorkloadMatchedBaseline, Synced};
 use crate::content::Content;
 use crate::engine_adapter::EngineOpener;
 use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
-use crate::phases::plan::Plan;
+use crate::phases::plan::AppendPlan;
 use crate::place::Place;
 use crate::results::Phase;
 use crate::run_error::RunError;
@@ -38,7 +38,7 @@ pub(crate) const NO_APPEND_NOTE: &str = "no append was acknowledged after the wa
 pub(crate) const DURABLE_PAYLOAD_BYTES: usize = 100;
 
 /// The default duration of the durable phases with many producers, and of their baselines.
-const DEFAULT_DURABLE_TIME: Duration = Duration::from_secs(1);
+const DEFAULT_DURABLE_PHASE_TIME: Duration = Duration::from_secs(1);
 
 /// With `--duration`, the maximum number of bytes that the baseline transfers before a phase, and
 /// again after it.
@@ -50,7 +50,7 @@ const BASELINE_BYTES_MIN: u64 = 64_000_000;
 
 /// The number of bytes that the baseline transfers per second of `--duration`. This keeps a short
 /// run from spending most of its time on the baseline.
-const BASELINE_BYTES_PER_S: f64 = 250e6;
+const BASELINE_BYTES_PER_RUN_SECOND: f64 = 250e6;
 
 /// All measurements of a run.
 #[derive(Debug)]
@@ -58,15 +58,15 @@ pub(crate) struct RunResults {
     /// The workload's phases, in order. A phase that was never reached has no rounds.
     pub(crate) phases: Vec<Phase>,
     pub(crate) synced_write_latencies: Synced,
-    pub(crate) granted_features: Option<Granted>,
+    pub(crate) granted_io_features: Option<Granted>,
     /// The number of files used by the matched baseline, which spreads its raw I/O over several
     /// files as the engine does. None if that baseline did not run.
-    pub(crate) matched_files: Option<usize>,
+    pub(crate) matched_baseline_file_count: Option<usize>,
     /// The device's measured IOPS. None if the probe was skipped, as in an interrupted or very
     /// short run.
     pub(crate) iops: Option<Iops>,
-    pub(crate) batch_bytes: u64,
-    pub(crate) rounds: u32,
+    pub(crate) mean_batch_bytes: u64,
+    pub(crate) completed_rounds: u32,
     pub(crate) end_reason: RunEndReason,
     /// Notes that help to interpret the results.
     pub(crate) notes: Vec<String>,
@@ -105,33 +105,33 @@ pub(crate) fn run<O: EngineOpener>(
     live: &LiveCounters,
     note: &mut dyn FnMut(u32, usize, &str),
 ) -> Result<RunResults, RunError> {
-    let content = Content::of(settings.seed, &settings.sizes)?;
+    let content = Content::of(settings.seed, &settings.batch_sizes)?;
     let durable_content = Content::new(settings.seed, 1, DURABLE_PAYLOAD_BYTES)?;
     let batches_per_s = settings.rate.map(|rate| rate.batches_per_s(&content));
     if let Some((per_s, duration)) = batches_per_s.zip(settings.duration) {
-        let interval_s = f64::from(settings.burst) / per_s;
+        let interval_s = f64::from(settings.appends_per_burst) / per_s;
         if interval_s > duration.as_secs_f64() {
-            let lower = if settings.burst > 1 { "--burst" } else { "--batch-messages" };
-            return Err(RunError::RateTooLow { interval_s, lower });
+            let lower = if settings.appends_per_burst > 1 { "--burst" } else { "--batch-messages" };
+            return Err(RunError::RateTooLow { interval_s, flags_to_lower: lower });
         }
     }
-    let RoundSize { plan, baseline_bytes, has_space_for_matched } =
+    let RoundSize { plan, baseline_bytes, has_space_for_matched_baseline: has_space_for_matched } =
         choose_round_size(settings, work_dir, &content)?;
     // The `scale` and `sweep` presets print one table row per run. They skip the measurements that
-    // only the full report shows: `MatchedBaseline` and the IOPS probe.
-    let is_detailed = !settings.preset.is_series();
+    // only the full report shows: `WorkloadMatchedBaseline` and the IOPS probe.
+    let is_detailed = !settings.preset.has_multiple_runs();
     let matched_baseline =
-        (is_detailed && settings.has_step(Step::Append) && has_space_for_matched).then(|| {
-            MatchedBaseline::new(baseline_bytes, settings.partitions, settings.baseline_shape)
+        (is_detailed && settings.has_step(RoundStep::Append) && has_space_for_matched).then(|| {
+            WorkloadMatchedBaseline::new(baseline_bytes, settings.partitions, settings.baseline_shape)
         });
     let mut results = RunResults {
         phases: settings.phases(batches_per_s),
         synced_write_latencies: Synced::default(),
-        granted_features: None,
-        matched_files: matched_baseline.map(|matched_baseline| matched_baseline.files),
+        granted_io_features: None,
+        matched_baseline_file_count: matched_baseline.map(|matched_baseline| matched_baseline.file_count),
         iops: None,
-        batch_bytes: content.batch_len_mean(),
-        rounds: 0,
+        mean_batch_bytes: content.batch_len_mean(),
+        completed_rounds: 0,
         end_reason: RunEndReason::Complete,
         notes: Vec::new(),
     };
@@ -154,7 +154,7 @@ pub(crate) fn run<O: EngineOpener>(
         interrupt,
         live,
         content,
-        durable_content,
+        durable_phase_content: durable_content,
         plan,
         batches_per_s,
         baseline,
@@ -170,7 +170,7 @@ pub(crate) fn run<O: EngineOpener>(
             break;
         }
         match runner.run_round(number, &mut results, &mut |step, name| note(number, step, name)) {
-            Ok(()) => results.rounds += 1,
+            Ok(()) => results.completed_rounds += 1,
             Err(error) if error.is_interrupt() => {
                 results.end_reason = RunEndReason::Interrupted;
                 break;
@@ -178,7 +178,7 @@ pub(crate) fn run<O: EngineOpener>(
             Err(error) => return Err(error),
         }
     }
-    if is_detailed && !interrupt.is_raised() && results.phases.iter().any(Phase::is_long_enough) {
+    if is_detailed && !interrupt.is_raised() && results.phases.iter().any(Phase::is_long_enough_to_analyse) {
         work_dir.settle()?;
         match Iops::measure(&runner.baseline, settings.baseline_shape.rings).map_err(RunError::from)
         {
@@ -195,9 +195,9 @@ pub(crate) fn run<O: EngineOpener>(
 
 /// The amount of data that the engine and the baselines transfer in a round.
 struct RoundSize {
-    plan: Plan,
+    plan: AppendPlan,
     baseline_bytes: u64,
-    has_space_for_matched: bool,
+    has_space_for_matched_baseline: bool,
 }
 
 /// Decides how much data a round transfers. Fails if the disk has too little free space.
@@ -208,18 +208,18 @@ fn choose_round_size(
 ) -> Result<RoundSize, RunError> {
     let batch_bytes = content.batch_len_mean();
     let kept_rounds = if work_dir.keeps() { u64::from(settings.rounds) } else { 1 };
-    let fixed = settings.fixed_space(kept_rounds);
-    let Settings { producers, partitions, seed, skew, .. } = *settings;
-    let plan = |batches| match settings.shuffle {
-        false => Plan::new(producers, partitions, batches),
-        true => Plan::skewed(producers, partitions, batches, seed, skew),
+    let fixed = settings.fixed_overhead_bytes(kept_rounds);
+    let Settings { producers, partitions, seed, partition_skew: skew, .. } = *settings;
+    let plan = |batches| match settings.shuffle_partitions {
+        false => AppendPlan::new(producers, partitions, batches),
+        true => AppendPlan::zipf_skewed(producers, partitions, batches, seed, skew),
     };
-    if !settings.has_step(Step::Append) {
+    if !settings.has_step(RoundStep::Append) {
         work_dir.need_space(fixed, None)?;
         return Ok(RoundSize {
             plan: plan(1),
             baseline_bytes: BASELINE_BYTES_MAX,
-            has_space_for_matched: true,
+            has_space_for_matched_baseline: true,
         });
     }
     // Catch-up consumers read data that is written before the phase, which doubles the data of both
@@ -227,40 +227,40 @@ fn choose_round_size(
     let backlog_factor = if settings.catch_up_consumers > 0 { 2 } else { 1 };
     // The `recovery` preset starts and kills a child process, which appends up to the same amount
     // of data again.
-    let log_copies = backlog_factor + u64::from(settings.has_step(Step::Startup));
+    let log_copies = backlog_factor + u64::from(settings.has_step(RoundStep::Startup));
     let free = work_dir.available()?.saturating_sub(fixed);
     if let Some(duration) = settings.duration {
-        let scaled = (duration.as_secs_f64() * BASELINE_BYTES_PER_S) as u64;
+        let scaled = (duration.as_secs_f64() * BASELINE_BYTES_PER_RUN_SECOND) as u64;
         let fitting = (free / (4 * backlog_factor)).max(settings.baseline_shape.block as u64);
         let baseline_bytes = scaled.clamp(BASELINE_BYTES_MIN, BASELINE_BYTES_MAX).min(fitting);
         // Plan as many batches as fit on the disk. With size-based retention there is no limit,
         // because old segments are deleted.
         let space = free.saturating_sub(backlog_factor * baseline_bytes);
-        let has_space_for_matched = space >= 2 * baseline_bytes + settings.headroom(0);
+        let has_space_for_matched = space >= 2 * baseline_bytes + settings.headroom_bytes_for(0);
         let space = if has_space_for_matched { space - baseline_bytes } else { space };
         let batches = match settings.log.max_topic_size {
             Some(_) => u64::from(u32::MAX),
-            None => settings.data_capacity(space) / (kept_rounds * log_copies) / batch_bytes,
+            None => settings.data_bytes_that_fit(space) / (kept_rounds * log_copies) / batch_bytes,
         };
         let plan = plan(batches);
         work_dir.need_space(
             fixed + backlog_factor * baseline_bytes + plan.assignment_count() * batch_bytes,
             None,
         )?;
-        return Ok(RoundSize { plan, baseline_bytes, has_space_for_matched });
+        return Ok(RoundSize { plan, baseline_bytes, has_space_for_matched_baseline: has_space_for_matched });
     }
     let round_bytes = settings.total_bytes.div_ceil(u64::from(settings.rounds));
     let plan = plan(round_bytes.div_ceil(batch_bytes));
-    let bytes = plan.batches() * batch_bytes;
-    let baseline_bytes = plan.timed_batches() * batch_bytes;
+    let bytes = plan.total_batches() * batch_bytes;
+    let baseline_bytes = plan.batches_after_warm_up() * batch_bytes;
     // The engine's data of all kept rounds, plus the baseline's files of one round.
     let data = bytes.saturating_mul(kept_rounds).saturating_add(baseline_bytes);
     let lower =
         if settings.log.preallocate_segments { "--segment-size, --total" } else { "--total" };
     work_dir.need_space(data.saturating_mul(backlog_factor).saturating_add(fixed), Some(lower))?;
     let has_space_for_matched = free.saturating_sub(data.saturating_mul(log_copies))
-        >= settings.headroom(bytes.saturating_mul(log_copies)).saturating_add(baseline_bytes);
-    Ok(RoundSize { plan, baseline_bytes, has_space_for_matched })
+        >= settings.headroom_bytes_for(bytes.saturating_mul(log_copies)).saturating_add(baseline_bytes);
+    Ok(RoundSize { plan, baseline_bytes, has_space_for_matched_baseline: has_space_for_matched })
 }
 
 #[cfg(test)]

@@ -30,34 +30,34 @@ pub(crate) enum Preset {
 
 /// One step of a round. A workload lists its steps in execution order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum RoundStep {
     /// Appends, with any tailing and catch-up consumers running concurrently.
     Append,
     /// Polls after a restart of the engine, so that all data comes from the disk.
     Poll,
     /// Durable appends from a single producer.
-    Durable,
+    DurableSingleProducer,
     /// Durable appends from many producers to one partition.
-    DurableShared,
+    DurableSharedPartition,
     /// Durable appends from many producers, each to its own partition.
-    DurableSpread,
+    DurableSeparatePartitions,
     /// Engine startup after a clean close and after a kill.
     Startup,
     /// Verification of the segment files without the engine.
     Verify,
 }
 
-impl Step {
+impl RoundStep {
     /// Returns the name that the progress display shows.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Step::Append => "append",
-            Step::Poll => "poll",
-            Step::Durable => "durable",
-            Step::DurableShared => "durable_shared",
-            Step::DurableSpread => "durable_spread",
-            Step::Startup => "opening",
-            Step::Verify => "verify",
+            RoundStep::Append => "append",
+            RoundStep::Poll => "poll",
+            RoundStep::DurableSingleProducer => "durable",
+            RoundStep::DurableSharedPartition => "durable_shared",
+            RoundStep::DurableSeparatePartitions => "durable_spread",
+            RoundStep::Startup => "opening",
+            RoundStep::Verify => "verify",
         }
     }
 }
@@ -65,16 +65,16 @@ impl Step {
 /// The default parameters of a preset, which the user's flags override.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Workload {
-    pub(crate) steps: &'static [Step],
+    pub(crate) steps: &'static [RoundStep],
     pub(crate) partitions: u32,
     pub(crate) producers: u16,
     pub(crate) total_bytes: u64,
     pub(crate) batch_messages: Range<u32>,
     pub(crate) message_bytes: Range<u64>,
-    pub(crate) in_flight: u16,
+    pub(crate) in_flight_per_producer: u16,
     pub(crate) tail_consumers: u32,
     pub(crate) catch_up_consumers: u32,
-    pub(crate) shuffle: bool,
+    pub(crate) shuffle_partitions: bool,
 }
 
 impl Preset {
@@ -94,24 +94,24 @@ impl Preset {
         }
     }
 
-    pub(crate) fn is_series(self) -> bool {
+    pub(crate) fn has_multiple_runs(self) -> bool {
         matches!(self, Preset::Sweep | Preset::Scale)
     }
 
     /// Returns the preset's steps and default parameters.
     pub(crate) fn workload(self) -> Workload {
-        use Step::{Append, Durable, DurableShared, DurableSpread, Poll, Startup, Verify};
+        use RoundStep::{Append, DurableSingleProducer, DurableSharedPartition, DurableSeparatePartitions, Poll, Startup, Verify};
         let standard = Workload {
-            steps: &[Append, Poll, Durable],
+            steps: &[Append, Poll, DurableSingleProducer],
             partitions: 4,
             producers: 4,
             total_bytes: 4_500_000_000,
             batch_messages: 1000..1001,
             message_bytes: 1000..1001,
-            in_flight: 4,
+            in_flight_per_producer: 4,
             tail_consumers: 0,
             catch_up_consumers: 0,
-            shuffle: false,
+            shuffle_partitions: false,
         };
         match self {
             Preset::Standard => standard,
@@ -122,7 +122,7 @@ impl Preset {
                 Workload { steps: &[Append, Poll], total_bytes: 1_500_000_000, ..standard }
             }
             Preset::Fsync => {
-                Workload { steps: &[Durable, DurableShared, DurableSpread], ..standard }
+                Workload { steps: &[DurableSingleProducer, DurableSharedPartition, DurableSeparatePartitions], ..standard }
             }
             Preset::Mixed => Workload {
                 steps: &[Append, Poll],
@@ -137,7 +137,7 @@ impl Preset {
                 partitions: 1000,
                 total_bytes: 2_000_000_000,
                 batch_messages: 10..11,
-                in_flight: 64,
+                in_flight_per_producer: 64,
                 ..standard
             },
             Preset::SmallBatches => Workload {
@@ -145,7 +145,7 @@ impl Preset {
                 total_bytes: 500_000_000,
                 batch_messages: 1..10,
                 message_bytes: 16..256,
-                in_flight: 64,
+                in_flight_per_producer: 64,
                 ..standard
             },
             Preset::Recovery => Workload { steps: &[Append, Startup], ..standard },
@@ -153,8 +153,8 @@ impl Preset {
                 steps: &[Append, Poll],
                 partitions: 64,
                 batch_messages: 100..101,
-                in_flight: 16,
-                shuffle: true,
+                in_flight_per_producer: 16,
+                shuffle_partitions: true,
                 ..standard
             },
             Preset::Verify => Workload { steps: &[Append, Poll, Verify], ..standard },

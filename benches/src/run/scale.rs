@@ -41,7 +41,7 @@ fn shard_counts(max: u16) -> impl Iterator<Item = u16> {
 impl SeriesRow for ScalePoint {
     /// The numbers of partitions, clients and bytes grow with the shard count, unless a flag fixes
     /// them.
-    fn run_settings(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
+    fn settings_of_all_runs(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
         let per_shard = args.preset.workload();
         let run = |shards: u16| {
             let scaled = RunArgs {

@@ -15,7 +15,7 @@ pub(super) const LEGEND: &str = "append includes the final sync, and burst does 
 /// The result of one run of a series: a row of the printed table, and an element of the JSON array.
 pub(crate) trait SeriesRow: Display + Serialize {
     /// Returns the settings of every run, for a machine with `cpus` CPUs. The list is never empty.
-    fn run_settings(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String>;
+    fn settings_of_all_runs(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String>;
 
     /// The text above the table.
     fn heading(first: &Settings) -> String;
@@ -40,9 +40,9 @@ pub(super) struct PhaseThroughput {
 impl PhaseThroughput {
     pub(super) fn from_results(results: &RunResults, phase: &str) -> PhaseThroughput {
         let [mb_per_s, ceiling_mb_per_s, of_ceiling] =
-            [Phase::engine_median, Phase::baseline_median, Phase::ratio]
+            [Phase::engine_median, Phase::baseline_median, Phase::median_ratio_to_baseline]
                 .map(|value| results.phase(phase).and_then(value).unwrap_or(f64::NAN));
-        let synced = results.phase(phase).and_then(Phase::synced_throughput);
+        let synced = results.phase(phase).and_then(Phase::throughput_with_final_sync);
         let with_sync = synced
             .map(|it| Box::new(PhaseThroughput::new(it.mb_per_s, it.ceiling_mb_per_s, it.ratio)));
         PhaseThroughput {

@@ -6,11 +6,11 @@ use corelog::machine::Runtime;
 use serde_json::{Value, json};
 
 use super::DURABLE_PAYLOAD_BYTES;
-use super::preset::{Preset, Step};
+use super::preset::{Preset, RoundStep};
 use crate::ceiling::Shape;
 use crate::content::{Content, Sizes};
 use crate::engine_adapter::{Ack, EngineRequirements, JournalOptions, LogOptions};
-use crate::phases::schedule::Arrivals;
+use crate::phases::schedule::ArrivalDistribution;
 use crate::results::{Pacing, Phase, PhaseMetric};
 use crate::size;
 
@@ -22,12 +22,12 @@ const DEFAULT_JOURNAL_BYTES_MAX: usize = 256 << 20;
 pub(crate) struct Settings {
     pub(crate) preset: Preset,
     pub(crate) runtime: Runtime,
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<RoundStep>,
     pub(crate) shards: u16,
     pub(crate) partitions: u32,
     pub(crate) producers: u16,
     /// The maximum number of outstanding appends per producer.
-    pub(crate) in_flight: u16,
+    pub(crate) in_flight_per_producer: u16,
     /// The number of consumers in the cold poll phase.
     pub(crate) consumers: u32,
     /// The number of consumers that follow the end of the log while producers append.
@@ -35,10 +35,10 @@ pub(crate) struct Settings {
     /// The number of consumers that catch up from the disk while producers append.
     pub(crate) catch_up_consumers: u32,
     /// Whether every producer appends to every partition, in random order.
-    pub(crate) shuffle: bool,
-    /// The Zipf exponent of the load across partitions; 0 is uniform. See `Plan::skewed`.
-    pub(crate) skew: f64,
-    pub(crate) sizes: Sizes,
+    pub(crate) shuffle_partitions: bool,
+    /// The Zipf exponent of the load across partitions; 0 is uniform. See `Plan::zipf_skewed`.
+    pub(crate) partition_skew: f64,
+    pub(crate) batch_sizes: Sizes,
     pub(crate) ack: Ack,
     pub(crate) log: LogOptions,
     /// The journal's options; None if the journal is disabled.
@@ -46,9 +46,9 @@ pub(crate) struct Settings {
     /// The target rate of an open loop. None for a closed loop, which runs as fast as possible.
     pub(crate) rate: Option<Rate>,
     /// The distribution of arrival times. Used only if `rate` is set.
-    pub(crate) arrivals: Arrivals,
+    pub(crate) arrivals: ArrivalDistribution,
     /// The number of appends that a producer is scheduled to send at the same instant.
-    pub(crate) burst: u32,
+    pub(crate) appends_per_burst: u32,
     /// The bytes to append over all rounds. Does not limit the run if `duration` is set.
     pub(crate) total_bytes: u64,
     /// How long each round appends after the warm-up.
@@ -61,11 +61,11 @@ pub(crate) struct Settings {
     pub(crate) poll_bytes: usize,
     /// The number of appends in the single-producer durable phase, and of synced writes in its
     /// baseline.
-    pub(crate) durable_samples: u32,
+    pub(crate) durable_append_samples: u32,
     /// The number of producers in the `durable_shared` and `durable_spread` phases.
     pub(crate) durable_producers: u16,
     /// The duration of the `durable_shared` and `durable_spread` phases; None for the default.
-    pub(crate) durable_time: Option<Duration>,
+    pub(crate) durable_phase_time: Option<Duration>,
     pub(crate) baseline_shape: Shape,
     pub(crate) seed: u64,
 }
@@ -74,53 +74,53 @@ pub(crate) struct Settings {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Rate {
     /// Bytes of batches per second.
-    Bytes(u64),
-    Messages(u64),
+    BytesPerSecond(u64),
+    MessagesPerSecond(u64),
 }
 
 impl Rate {
     /// Converts the rate to batches per second, using the mean batch size of `content`.
     pub(crate) fn batches_per_s(self, content: &Content) -> f64 {
         match self {
-            Rate::Bytes(bytes) => bytes as f64 / content.batch_len_mean() as f64,
-            Rate::Messages(messages) => messages as f64 / content.messages_mean(),
+            Rate::BytesPerSecond(bytes) => bytes as f64 / content.batch_len_mean() as f64,
+            Rate::MessagesPerSecond(messages) => messages as f64 / content.messages_mean(),
         }
     }
 }
 
 impl Settings {
     /// Whether a round has this step.
-    pub(crate) fn has_step(&self, step: Step) -> bool {
+    pub(crate) fn has_step(&self, step: RoundStep) -> bool {
         self.steps.contains(&step)
     }
 
     /// Returns the first partition of the `durable_spread` phase. The lower-numbered partitions
     /// belong to the `durable` and `durable_shared` phases.
-    pub(super) fn first_spread_partition(&self) -> u32 {
-        1 + u32::from(self.has_step(Step::DurableShared))
+    pub(super) fn first_per_producer_partition(&self) -> u32 {
+        1 + u32::from(self.has_step(RoundStep::DurableSharedPartition))
     }
 
     /// Returns the number of partitions in the topic for durable appends.
-    fn durable_partitions(&self) -> u32 {
-        let spread = if self.has_step(Step::DurableSpread) { self.durable_producers } else { 0 };
-        self.first_spread_partition() + u32::from(spread)
+    fn durable_topic_partitions(&self) -> u32 {
+        let spread = if self.has_step(RoundStep::DurableSeparatePartitions) { self.durable_producers } else { 0 };
+        self.first_per_producer_partition() + u32::from(spread)
     }
 
     /// Returns the total number of partitions in the main topic and the topic for durable appends.
     pub(crate) fn total_partitions(&self) -> u64 {
-        u64::from(self.partitions) + u64::from(self.durable_partitions())
+        u64::from(self.partitions) + u64::from(self.durable_topic_partitions())
     }
 
     /// Returns the maximum disk space that the journals of one engine use.
-    pub(crate) fn journal_space(&self) -> u64 {
+    pub(crate) fn journal_disk_bytes(&self) -> u64 {
         let each =
-            self.journal.map_or(0, |journal| journal.bytes.unwrap_or(DEFAULT_JOURNAL_BYTES_MAX));
+            self.journal.map_or(0, |journal| journal.capacity_bytes.unwrap_or(DEFAULT_JOURNAL_BYTES_MAX));
         each as u64 * u64::from(self.shards)
     }
 
     /// Describes the journal for a report heading. Returns an empty string if there is no journal.
     pub(crate) fn journal_heading_suffix(&self) -> String {
-        match self.journal.map(|journal| journal.bytes) {
+        match self.journal.map(|journal| journal.capacity_bytes) {
             None => String::new(),
             Some(None) => ", journal".to_owned(),
             Some(Some(bytes)) => format!(", journal of {}", size::format_block_size(bytes as u64)),
@@ -140,7 +140,7 @@ impl Settings {
         in_flight: usize,
     ) -> EngineRequirements {
         let appends = usize::from(self.producers) * in_flight;
-        let followed = if self.tail_consumers + self.catch_up_consumers > 0 {
+        let consumer_polls = if self.tail_consumers + self.catch_up_consumers > 0 {
             2 * self.partitions as usize
         } else {
             0
@@ -149,14 +149,14 @@ impl Settings {
             runtime: self.runtime,
             shards: self.shards,
             partitions: self.partitions,
-            durable_partitions: self.durable_partitions(),
+            durable_topic_partitions: self.durable_topic_partitions(),
             ack: self.ack,
             log: self.log.clone(),
             journal: self.journal,
-            appends_in_flight: appends.max(usize::from(self.durable_producers)) + followed,
+            appends_in_flight: appends.max(usize::from(self.durable_producers)) + consumer_polls,
             bytes_in_flight: appends.saturating_mul(content.batch_len_max()),
-            poll_bytes: self.poll_bytes,
-            after_kill: false,
+            poll_bytes_max: self.poll_bytes,
+            allows_crash_recovery: false,
         }
     }
 
@@ -166,7 +166,7 @@ impl Settings {
         self.steps.iter().flat_map(|step| self.phases_of_step(*step, batches_per_s)).collect()
     }
 
-    fn phases_of_step(&self, step: Step, batches_per_s: Option<f64>) -> Vec<Phase> {
+    fn phases_of_step(&self, step: RoundStep, batches_per_s: Option<f64>) -> Vec<Phase> {
         let consumers = self.consumers.min(self.partitions) as usize;
         let read = |name, operation| Phase {
             ack_level: "",
@@ -180,28 +180,28 @@ impl Settings {
         };
         let many = usize::from(self.durable_producers);
         match step {
-            Step::Append => self.append_phases(batches_per_s),
-            Step::Poll => vec![read("poll", "cold poll, every byte checked")],
-            Step::Verify => vec![read(
+            RoundStep::Append => self.append_phases(batches_per_s),
+            RoundStep::Poll => vec![read("poll", "cold poll, every byte checked")],
+            RoundStep::Verify => vec![read(
                 "verify",
                 "direct file read, bypassing the engine and the page cache; every byte and \
                  checksum checked",
             )],
-            Step::Durable => vec![durable(
+            RoundStep::DurableSingleProducer => vec![durable(
                 "durable",
                 "small append from a single producer, acknowledged when durable (enforce_fsync)",
-                PhaseMetric::P50Us,
+                PhaseMetric::MedianLatencyUs,
                 "synced write, one at a time",
                 1,
             )],
-            Step::DurableShared => vec![durable(
+            RoundStep::DurableSharedPartition => vec![durable(
                 "durable_shared",
                 "small append to a shared partition, acknowledged when durable (enforce_fsync)",
                 PhaseMetric::OperationsPerS,
                 "synced writes, one at a time; appends that share one go beyond",
                 many,
             )],
-            Step::DurableSpread => vec![durable(
+            RoundStep::DurableSeparatePartitions => vec![durable(
                 "durable_spread",
                 "small append to the producer's own partition, acknowledged when durable \
                  (enforce_fsync)",
@@ -209,12 +209,12 @@ impl Settings {
                 "synced writes, as many at a time",
                 many,
             )],
-            Step::Startup => ["open_clean", "open_killed"].map(startup_phase).into(),
+            RoundStep::Startup => ["open_clean", "open_killed"].map(startup_phase).into(),
         }
     }
 
     fn append_phases(&self, batches_per_s: Option<f64>) -> Vec<Phase> {
-        let outstanding = usize::from(self.producers) * usize::from(self.in_flight);
+        let outstanding = usize::from(self.producers) * usize::from(self.in_flight_per_producer);
         let pacing = match batches_per_s {
             None => Pacing::ClosedLoop { outstanding },
             Some(operations_per_s) => Pacing::OpenLoop { operations_per_s },
@@ -254,7 +254,7 @@ impl Settings {
 
     /// Returns a one-line description of the settings for the text report.
     pub(crate) fn summary_line(&self, batch_bytes: u64) -> String {
-        if !self.has_step(Step::Append) {
+        if !self.has_step(RoundStep::Append) {
             return format!(
                 "{}: shards {}, producers 1 and {} (closed loop), batches of 1 x {} B",
                 self.preset.name(),
@@ -263,20 +263,20 @@ impl Settings {
                 DURABLE_PAYLOAD_BYTES,
             );
         }
-        let Sizes { messages, payload, headers, entropy_percent } = &self.sizes;
-        let one = |start: u64, end: u64| match end - start {
+        let Sizes { messages, payload, headers, entropy_percent } = &self.batch_sizes;
+        let format_range = |start: u64, end: u64| match end - start {
             1 => start.to_string(),
             _ => format!("{start}..{end}"),
         };
-        let schedule = match (self.arrivals, self.burst) {
-            (Arrivals::Even, 1) => "open loop".to_owned(),
+        let schedule = match (self.arrivals, self.appends_per_burst) {
+            (ArrivalDistribution::Even, 1) => "open loop".to_owned(),
             (arrivals, 1) => format!("open loop, {} arrivals", arrivals.name()),
             (arrivals, burst) => format!("open loop, {} arrivals of {burst}", arrivals.name()),
         };
         let pacing = match self.rate {
-            None => format!("with {} appends in flight each (closed loop)", self.in_flight),
-            Some(Rate::Bytes(bytes)) => format!("at {}/s ({schedule})", size::format_bytes(bytes)),
-            Some(Rate::Messages(messages)) => format!("at {messages} messages/s ({schedule})"),
+            None => format!("with {} appends in flight each (closed loop)", self.in_flight_per_producer),
+            Some(Rate::BytesPerSecond(bytes)) => format!("at {}/s ({schedule})", size::format_bytes(bytes)),
+            Some(Rate::MessagesPerSecond(messages)) => format!("at {messages} messages/s ({schedule})"),
         };
         let preset = match self.preset {
             Preset::Standard => String::new(),
@@ -290,22 +290,22 @@ impl Settings {
             100 => String::new(),
             percent => format!(", {percent} % random"),
         };
-        let skew = if self.skew == 0.0 { String::new() } else { format!(" (skew {})", self.skew) };
+        let skew = if self.partition_skew == 0.0 { String::new() } else { format!(" (skew {})", self.partition_skew) };
         format!(
             "{preset}shards {}, partitions {}{skew}, producers {} {pacing}, batches of {} x {} \
              B{headers}{entropy} ({})",
             self.shards,
             self.partitions,
             self.producers,
-            one(messages.start.into(), messages.end.into()),
-            one(payload.start as u64, payload.end as u64),
+            format_range(messages.start.into(), messages.end.into()),
+            format_range(payload.start as u64, payload.end as u64),
             size::format_bytes(batch_bytes),
         )
     }
 
     /// Returns the settings as JSON. `batch_bytes` is the mean size of a batch.
     pub(crate) fn to_json(&self, batch_bytes: u64) -> Value {
-        let Sizes { messages, payload, headers, entropy_percent } = &self.sizes;
+        let Sizes { messages, payload, headers, entropy_percent } = &self.batch_sizes;
         let log = &self.log;
         let mut json = json!({
             "preset": self.preset.name(),
@@ -313,23 +313,23 @@ impl Settings {
             "shards": self.shards,
             "partitions": self.partitions,
             "producers": self.producers,
-            "in_flight": self.in_flight,
+            "in_flight": self.in_flight_per_producer,
             "consumers": self.consumers,
             "tail_consumers": self.tail_consumers,
             "catch_up_consumers": self.catch_up_consumers,
-            "shuffle": self.shuffle,
-            "skew": self.skew,
+            "shuffle": self.shuffle_partitions,
+            "skew": self.partition_skew,
             "loop": if self.rate.is_some() { "open" } else { "closed" },
             "rate_bytes_per_s": match self.rate {
-                Some(Rate::Bytes(bytes)) => Some(bytes),
+                Some(Rate::BytesPerSecond(bytes)) => Some(bytes),
                 _ => None,
             },
             "rate_messages_per_s": match self.rate {
-                Some(Rate::Messages(messages)) => Some(messages),
+                Some(Rate::MessagesPerSecond(messages)) => Some(messages),
                 _ => None,
             },
             "arrivals": self.rate.map(|_| self.arrivals.name()),
-            "burst": self.rate.map(|_| self.burst),
+            "burst": self.rate.map(|_| self.appends_per_burst),
             "batch_messages": if messages.len() == 1 { json!(messages.start) } else {
                 json!([messages.start, messages.end])
             },
@@ -348,25 +348,25 @@ impl Settings {
             "preallocate_segments": log.preallocate_segments,
             "max_topic_size": log.max_topic_size,
             "message_expiry_us": log.message_expiry.map(|expiry| expiry.as_micros() as u64),
-            "verify_reads": !log.trust_reads,
+            "verify_reads": !log.skips_read_verification,
             "poll_bytes": self.poll_bytes,
             "total_bytes": self.total_bytes,
             "duration_s": self.duration.map(|time| time.as_secs_f64()),
             "warm_up_s": self.warm_up.as_secs_f64(),
             "rounds": self.rounds,
-            "durable_samples": self.durable_samples,
+            "durable_samples": self.durable_append_samples,
             "durable_producers": self.durable_producers,
-            "durable_time_s": self.durable_time.map(|time| time.as_secs_f64()),
+            "durable_time_s": self.durable_phase_time.map(|time| time.as_secs_f64()),
             "seed": self.seed,
         });
         // More keys in the macro would exceed the compiler's recursion limit.
         json["journal"] = json!(self.journal.is_some());
-        json["journal_bytes"] = json!(self.journal.and_then(|journal| journal.bytes));
+        json["journal_bytes"] = json!(self.journal.and_then(|journal| journal.capacity_bytes));
         json
     }
 
     #[cfg(test)]
-    pub(crate) fn sample() -> Settings {
+    pub(crate) fn for_tests() -> Settings {
         Settings {
             preset: Preset::Standard,
             runtime: Runtime::default(),
@@ -374,28 +374,28 @@ impl Settings {
             shards: 1,
             partitions: 4,
             producers: 4,
-            in_flight: 4,
+            in_flight_per_producer: 4,
             consumers: 4,
             tail_consumers: 0,
             catch_up_consumers: 0,
-            shuffle: false,
-            skew: 0.0,
-            sizes: Sizes::fixed(1000, 1000),
+            shuffle_partitions: false,
+            partition_skew: 0.0,
+            batch_sizes: Sizes::fixed(1000, 1000),
             ack: Ack::Written,
             log: LogOptions::default(),
             journal: None,
             rate: None,
-            arrivals: Arrivals::default(),
-            burst: 1,
+            arrivals: ArrivalDistribution::default(),
+            appends_per_burst: 1,
             total_bytes: 3_000_000_000,
             duration: None,
             warm_up: Duration::ZERO,
             rounds: 3,
             time_limit: None,
             poll_bytes: 2 << 20,
-            durable_samples: 300,
+            durable_append_samples: 300,
             durable_producers: 64,
-            durable_time: None,
+            durable_phase_time: None,
             baseline_shape: Shape { block: 1 << 20, depth: 4, rings: 1 },
             seed: 1,
         }
@@ -411,7 +411,7 @@ fn empty_phase(
 ) -> Phase {
     Phase {
         name,
-        operation,
+        operation_description: operation,
         ack_level: "",
         pacing: Pacing::ClosedLoop { outstanding: 1 },
         metric,
@@ -428,7 +428,7 @@ fn startup_phase(name: &'static str) -> Phase {
     empty_phase(
         name,
         operation,
-        PhaseMetric::Ms,
+        PhaseMetric::ElapsedMs,
         "a sequential read of as many bytes as opening reads",
     )
 }

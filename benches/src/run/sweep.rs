@@ -62,7 +62,7 @@ pub(crate) struct SweepPoint {
 }
 
 impl SeriesRow for SweepPoint {
-    fn run_settings(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
+    fn settings_of_all_runs(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
         grid_settings(args, cpus)
     }
 
@@ -81,7 +81,7 @@ impl SeriesRow for SweepPoint {
                 .read_amplification(phase.bytes())
         });
         SweepPoint {
-            batch_messages: settings.sizes.messages.start,
+            batch_messages: settings.batch_sizes.messages.start,
             partitions: settings.partitions,
             readers: settings.consumers,
             append: PhaseThroughput::from_results(results, "append"),

@@ -14,7 +14,7 @@ use super::*;
 use crate::ceiling::Shape;
 use crate::check::MismatchKind;
 use crate::content::{BatchId, Sizes};
-use crate::engine_adapter::{Engine, EngineError, EngineRequirements, Records, Topic};
+use crate::engine_adapter::{Engine, EngineError, EngineRequirements, PolledRecords, BenchmarkTopic};
 use crate::place::tests::test_dir;
 use crate::results::PhaseMetric;
 
@@ -80,9 +80,9 @@ impl EngineOpener for InMemoryOpener {
 }
 
 impl InMemoryEngine {
-    fn store(&self, topic: Topic, partition: u32, batch: &[u8]) -> Result<(), EngineError> {
+    fn store(&self, topic: BenchmarkTopic, partition: u32, batch: &[u8]) -> Result<(), EngineError> {
         let mut logs = self.logs.lock().unwrap();
-        let key = (self.dir.clone(), topic == Topic::Durable, partition);
+        let key = (self.dir.clone(), topic == BenchmarkTopic::Durable, partition);
         let log = logs.entry(key).or_default();
         let mut admitted = admit(batch)?;
         let base_offset = log.iter().map(|(messages, _)| messages).sum::<u64>();
@@ -91,7 +91,7 @@ impl InMemoryEngine {
         let mut stored = [&header, &batch[BATCH_HEADER_LEN..]].concat();
         let first = UnverifiedBatch::new(batch)?.verify()?.frames().next().expect("admitted");
         let sequence = BatchId::decode(first.id()).expect("one of the run's ids").sequence;
-        let is_victim = topic == Topic::Written && partition == 1 && sequence == 1;
+        let is_victim = topic == BenchmarkTopic::Written && partition == 1 && sequence == 1;
         match self.fault {
             Fault::RefuseAppends if partition == 1 => return Err("refused".into()),
             Fault::LoseBatch if is_victim => return Ok(()),
@@ -112,7 +112,7 @@ impl Engine for InMemoryEngine {
 
     fn append(
         &self,
-        topic: Topic,
+        topic: BenchmarkTopic,
         partition: u32,
         batch: Bytes,
     ) -> impl Future<Output = Result<(), EngineError>> + Send {
@@ -131,14 +131,14 @@ impl Engine for InMemoryEngine {
 
     async fn poll(
         &self,
-        topic: Topic,
+        topic: BenchmarkTopic,
         partition: u32,
         offset: u64,
         bytes_max: usize,
         _wait: Duration,
     ) -> Result<PolledSlices, EngineError> {
         let logs = self.logs.lock().unwrap();
-        let log = logs.get(&(self.dir.clone(), topic == Topic::Durable, partition));
+        let log = logs.get(&(self.dir.clone(), topic == BenchmarkTopic::Durable, partition));
         let mut bytes = Vec::new();
         let mut next_offset = 0;
         for (messages, batch) in log.into_iter().flatten() {
@@ -174,7 +174,7 @@ struct PolledSlices {
     next_offset: u64,
 }
 
-impl Records for PolledSlices {
+impl PolledRecords for PolledSlices {
     fn slices(&self) -> &[Bytes] {
         &self.slices
     }
@@ -190,16 +190,16 @@ fn small_settings() -> Settings {
         runtime: Runtime::default(),
         partitions: 3,
         producers: 2,
-        in_flight: 2,
+        in_flight_per_producer: 2,
         consumers: 2,
-        sizes: Sizes::fixed(7, 50),
+        batch_sizes: Sizes::fixed(7, 50),
         total_bytes: 40_000,
         rounds: 2,
         poll_bytes: 2000,
-        durable_samples: 3,
+        durable_append_samples: 3,
         durable_producers: 1,
         baseline_shape: Shape { block: 4096, depth: 2, rings: 2 },
-        ..Settings::sample()
+        ..Settings::for_tests()
     }
 }
 
@@ -214,7 +214,7 @@ fn run_with_fault(name: &str, settings: &Settings, fault: Fault) -> Result<RunRe
         // come from its memory.
         let opened = opener.open_count.load(Ordering::Relaxed);
         let each = if settings.catch_up_consumers > 0 { 3 } else { 2 };
-        assert_eq!(opened, results.rounds * each);
+        assert_eq!(opened, results.completed_rounds * each);
         let left: Vec<_> = work_dir
             .ceiling_dir()
             .unwrap()
@@ -232,16 +232,16 @@ fn run_with_fault(name: &str, settings: &Settings, fault: Fault) -> Result<RunRe
 fn every_phase_of_every_round_is_measured() {
     let results = run_with_fault("run-all", &small_settings(), Fault::None).unwrap();
     assert_eq!(results.end_reason, RunEndReason::Complete);
-    assert_eq!(results.rounds, 2);
+    assert_eq!(results.completed_rounds, 2);
     for phase in &results.phases {
-        let pairs = phase.value_pairs();
+        let pairs = phase.engine_and_baseline_values();
         assert_eq!(pairs.len(), 2, "{}", phase.name);
         let mut values = pairs.iter().flat_map(|pair| [pair.0, pair.1]);
         assert!(values.all(|value| value.is_finite() && value > 0.0), "{pairs:?}");
     }
     // 20,000 bytes per round are 22 batches of 942 bytes. Each of the 3 producer-partition pairs
     // also sends one warm-up batch.
-    assert_eq!(results.batch_bytes, 942);
+    assert_eq!(results.mean_batch_bytes, 942);
     let [append, poll, durable] = &results.phases[..] else { panic!("{:?}", results.phases) };
     assert_eq!((append.bytes(), append.messages()), (44 * 942, 44 * 7));
     assert_eq!(append.latency().count(), 44);
@@ -259,14 +259,14 @@ fn the_baseline_syncs_as_often_as_the_engine_did() {
     // The in-memory engine counts one sync per batch. The baseline syncs at most once per block, so
     // make each batch longer than two blocks.
     let large =
-        Settings { sizes: Sizes::fixed(10, 1000), total_bytes: 100_000, ..small_settings() };
+        Settings { batch_sizes: Sizes::fixed(10, 1000), total_bytes: 100_000, ..small_settings() };
     let results = run_with_fault("run-equal-syncs", &large, Fault::None).unwrap();
-    let equal = results.phase("append").unwrap().equal_syncs().unwrap();
+    let equal = results.phase("append").unwrap().same_sync_rate_baseline().unwrap();
     assert_eq!((equal.engine_syncs, equal.ceiling_syncs), (Some(10), 10));
 }
 
 #[test]
-fn producers_that_share_a_partition_pass_the_order_check() {
+fn a_run_with_several_producers_per_partition_passes_verification() {
     let shared = Settings { partitions: 2, producers: 5, ..small_settings() };
     run_with_fault("run-shared", &shared, Fault::None).unwrap();
 }
@@ -285,7 +285,7 @@ fn an_acknowledged_but_lost_batch_is_detected() {
     let error = run_with_fault("run-lose", &small_settings(), Fault::LoseBatch).unwrap_err();
     let RunError::Mismatch(mismatch) = error else { panic!("{error}") };
     assert_eq!(mismatch.partition, 1);
-    assert_eq!(mismatch.kind, MismatchKind::OutOfOrder { producer: 1, expected: 1, found: 2 });
+    assert_eq!(mismatch.kind, MismatchKind::OutOfOrder { producer: 1, expected_sequence: 1, found_sequence: 2 });
 }
 
 #[test]
@@ -297,7 +297,7 @@ fn a_refused_append_is_reported_as_an_engine_error() {
 #[test]
 fn an_interrupted_run_keeps_its_measurements() {
     let results = run_with_fault("run-stop", &small_settings(), Fault::InterruptRun).unwrap();
-    assert_eq!((results.end_reason, results.rounds), (RunEndReason::Interrupted, 1));
+    assert_eq!((results.end_reason, results.completed_rounds), (RunEndReason::Interrupted, 1));
     let [append, poll, durable] = &results.phases[..] else { panic!("{:?}", results.phases) };
     assert_eq!((append.rounds.len(), poll.rounds.len(), durable.rounds.len()), (2, 1, 1));
     // The last round was interrupted, so it has fewer appends, but its measurements are valid.
@@ -306,19 +306,19 @@ fn an_interrupted_run_keeps_its_measurements() {
         interrupted.service_time.count() > 0
             && interrupted.service_time.count() < whole.service_time.count()
     );
-    assert!(interrupted.engine_value > 0.0);
+    assert!(interrupted.engine_metric_value > 0.0);
 }
 
 #[test]
 fn a_time_limit_ends_a_run_between_rounds() {
     let short = Settings { time_limit: Some(Duration::ZERO), ..small_settings() };
     let results = run_with_fault("run-time", &short, Fault::None).unwrap();
-    assert_eq!((results.end_reason, results.rounds), (RunEndReason::TimeLimit, 1));
+    assert_eq!((results.end_reason, results.completed_rounds), (RunEndReason::TimeLimit, 1));
 }
 
 #[test]
-fn durable_phases_can_be_left_out() {
-    let fewer = Settings { steps: vec![Step::Append, Step::Poll], ..small_settings() };
+fn a_run_without_the_durable_step_measures_no_durable_appends_or_synced_writes() {
+    let fewer = Settings { steps: vec![RoundStep::Append, RoundStep::Poll], ..small_settings() };
     let results = run_with_fault("run-written", &fewer, Fault::None).unwrap();
     assert!(results.phase("durable").is_none());
     assert_eq!(results.synced_write_latencies.linked.count(), 0);
@@ -330,7 +330,7 @@ fn tail_and_catch_up_consumers_are_measured_and_detect_damage() {
     let results = run_with_fault("run-mixed", &mixed, Fault::None).unwrap();
     let phase = |name| results.phase(name).unwrap();
     for name in ["append", "tail", "catch_up", "poll"] {
-        assert_eq!(phase(name).value_pairs().len(), 2, "{name}");
+        assert_eq!(phase(name).engine_and_baseline_values().len(), 2, "{name}");
     }
     // Every batch that the append phase measured was also measured on delivery to a consumer.
     assert_eq!(phase("tail").bytes(), phase("append").bytes());
@@ -350,8 +350,8 @@ fn tail_and_catch_up_consumers_are_measured_and_detect_damage() {
 #[test]
 fn a_run_with_random_sizes_and_shuffled_partitions_passes_verification() {
     let randomised = Settings {
-        shuffle: true,
-        sizes: Sizes { messages: 1..9, payload: 0..90, headers: 2, entropy_percent: 50 },
+        shuffle_partitions: true,
+        batch_sizes: Sizes { messages: 1..9, payload: 0..90, headers: 2, entropy_percent: 50 },
         ..small_settings()
     };
     let results = run_with_fault("run-drawn", &randomised, Fault::None).unwrap();
@@ -363,19 +363,19 @@ fn a_run_with_random_sizes_and_shuffled_partitions_passes_verification() {
 
 /// Returns the number of batches that the run should have appended, including the warm-up.
 fn expected_batch_count(settings: &Settings, results: &RunResults) -> u64 {
-    let content = Content::of(settings.seed, &settings.sizes).unwrap();
+    let content = Content::of(settings.seed, &settings.batch_sizes).unwrap();
     let round_bytes = settings.total_bytes.div_ceil(u64::from(settings.rounds));
     let timed = round_bytes.div_ceil(content.batch_len_mean());
     let lanes = u64::from(settings.producers) * u64::from(settings.partitions);
-    u64::from(results.rounds) * (timed + lanes)
+    u64::from(results.completed_rounds) * (timed + lanes)
 }
 
 #[test]
 fn multi_producer_durable_phases_are_measured_in_operations_per_second() {
     let fsync = Settings {
-        steps: vec![Step::DurableShared, Step::DurableSpread],
+        steps: vec![RoundStep::DurableSharedPartition, RoundStep::DurableSeparatePartitions],
         durable_producers: 3,
-        durable_time: Some(Duration::from_millis(100)),
+        durable_phase_time: Some(Duration::from_millis(100)),
         rounds: 1,
         ..small_settings()
     };

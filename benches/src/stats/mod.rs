@@ -50,7 +50,7 @@ pub(crate) fn fraction_of_baseline(engine: f64, baseline: f64, is_time: bool) ->
 
 /// Formats a value with at least three significant digits, which is enough for the reader of a
 /// report to recompute a ratio from the printed values.
-pub(crate) fn format_significant(value: f64) -> String {
+pub(crate) fn format_three_significant_digits(value: f64) -> String {
     let decimals = if value == 0.0 { 0.0 } else { 2.0 - value.abs().log10().floor() };
     format!("{value:.*}", decimals.clamp(0.0, 9.0) as usize)
 }

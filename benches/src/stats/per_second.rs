@@ -26,9 +26,9 @@ pub(crate) struct PerSecondLatencies {
 /// second.
 #[derive(Debug, Clone)]
 struct FinishedSecond {
-    number: u64,
+    seconds_since_start: u64,
     /// Pairs of a latency in nanoseconds and the number of operations with that latency.
-    values: Vec<(u64, u64)>,
+    latency_nanos_and_counts: Vec<(u64, u64)>,
 }
 
 impl PerSecondLatencies {
@@ -67,7 +67,7 @@ impl PerSecondLatencies {
         let values = ended.nanos().iter_recorded();
         let values: Vec<_> =
             values.map(|value| (value.value_iterated_to(), value.count_at_value())).collect();
-        (!values.is_empty()).then_some(FinishedSecond { number: self.current_second, values })
+        (!values.is_empty()).then_some(FinishedSecond { seconds_since_start: self.current_second, latency_nanos_and_counts: values })
     }
 
     /// Returns the start, length and histogram (in nanoseconds) of each second in which an
@@ -78,7 +78,7 @@ impl PerSecondLatencies {
     ) -> Vec<(Duration, Duration, Histogram<u64>)> {
         let mut merged: BTreeMap<u64, Histogram<u64>> = BTreeMap::new();
         let filling = self.clone().take_current_second();
-        for FinishedSecond { number, values } in self.finished_seconds.iter().chain(&filling) {
+        for FinishedSecond { seconds_since_start: number, latency_nanos_and_counts: values } in self.finished_seconds.iter().chain(&filling) {
             let histogram = merged.entry(*number).or_insert_with(latency::empty_histogram);
             for (nanos, count) in values {
                 histogram.record_n(*nanos, *count).expect("a resizing histogram takes every value");

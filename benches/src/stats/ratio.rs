@@ -7,7 +7,7 @@
 
 /// The largest combined sample size for which the exact distribution is computed. Larger samples
 /// use the normal approximation.
-const EXACT_SAMPLES_MAX: usize = 120;
+const EXACT_DISTRIBUTION_SAMPLES_MAX: usize = 120;
 
 /// The estimated ratio of sample `b` to sample `a`, with its confidence interval.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -15,7 +15,7 @@ pub(crate) struct RatioEstimate {
     /// The median of all pairwise quotients of a value in `b` and a value in `a`.
     pub(crate) ratio: f64,
     /// The interval at the requested confidence; None if there are too few measurements.
-    pub(crate) interval: Option<(f64, f64)>,
+    pub(crate) confidence_interval: Option<(f64, f64)>,
 }
 
 /// Estimates the ratio of `b` to `a`. Returns None if either is empty, or if a measurement is not
@@ -30,19 +30,19 @@ pub(crate) fn estimate_ratio(a: &[f64], b: &[f64], confidence: f64) -> Option<Ra
     let mut quotients: Vec<f64> = b.iter().flat_map(|b| a.iter().map(move |a| b / a)).collect();
     quotients.sort_by(f64::total_cmp);
     let ratio = crate::stats::median(&quotients)?;
-    let outside = critical_u(a.len(), b.len(), 1.0 - confidence);
+    let outside = mann_whitney_critical_u(a.len(), b.len(), 1.0 - confidence);
     let interval = outside.map(|k| (quotients[k], quotients[quotients.len() - 1 - k]));
-    Some(RatioEstimate { ratio, interval })
+    Some(RatioEstimate { ratio, confidence_interval: interval })
 }
 
 /// Returns the critical value of the U statistic for sample sizes `a` and `b`. This many sorted
 /// quotients can be dropped from each end, while the remaining range misses the true ratio with a
 /// probability of at most `alpha`. Returns None if even the full range misses it more often.
-fn critical_u(a: usize, b: usize, alpha: f64) -> Option<usize> {
-    if a + b > EXACT_SAMPLES_MAX {
-        return Some(approximate_critical_u(a, b, alpha));
+fn mann_whitney_critical_u(a: usize, b: usize, alpha: f64) -> Option<usize> {
+    if a + b > EXACT_DISTRIBUTION_SAMPLES_MAX {
+        return Some(approximate_mann_whitney_critical_u(a, b, alpha));
     }
-    let counts = u_distribution(a, b);
+    let counts = mann_whitney_u_distribution(a, b);
     let all: f64 = counts.iter().map(|count| *count as f64).sum();
     // The interval from the (k+1)-th smallest to the (k+1)-th largest quotient misses the true
     // ratio when U is at most k in either direction.
@@ -58,9 +58,9 @@ fn critical_u(a: usize, b: usize, alpha: f64) -> Option<usize> {
     found
 }
 
-/// Like `critical_u`, but uses the normal approximation, for samples that are too large for the
+/// Like `mann_whitney_critical_u`, but uses the normal approximation, for samples that are too large for the
 /// exact distribution.
-fn approximate_critical_u(a: usize, b: usize, alpha: f64) -> usize {
+fn approximate_mann_whitney_critical_u(a: usize, b: usize, alpha: f64) -> usize {
     let (a, b) = (a as f64, b as f64);
     let deviation = (a * b * (a + b + 1.0) / 12.0).sqrt();
     let k = a * b / 2.0 - normal_quantile(1.0 - alpha / 2.0) * deviation - 1.0;
@@ -80,10 +80,10 @@ fn normal_quantile(p: f64) -> f64 {
 
 /// Returns the standard normal CDF at `x`, integrating from 0 with Simpson's rule.
 fn normal_cdf(x: f64) -> f64 {
-    const STEPS: u32 = 400;
+    const INTEGRATION_STEPS: u32 = 400;
     let density = |x: f64| (-x * x / 2.0).exp() / std::f64::consts::TAU.sqrt();
-    let h = x / f64::from(STEPS);
-    let inner = (1..STEPS).map(|n| {
+    let h = x / f64::from(INTEGRATION_STEPS);
+    let inner = (1..INTEGRATION_STEPS).map(|n| {
         let weight = if n % 2 == 1 { 4.0 } else { 2.0 };
         weight * density(h * f64::from(n))
     });
@@ -93,7 +93,7 @@ fn normal_cdf(x: f64) -> f64 {
 /// Returns, for each value of the Mann-Whitney U statistic, the number of orderings of two samples
 /// of sizes `a` and `b` that produce it. These are the coefficients of the Gaussian binomial: the
 /// product of `(1 - q^(b+i)) / (1 - q^i)` for i from 1 to a.
-fn u_distribution(a: usize, b: usize) -> Vec<i128> {
+fn mann_whitney_u_distribution(a: usize, b: usize) -> Vec<i128> {
     let len = a * b + 1;
     let mut counts = vec![0_i128; len];
     counts[0] = 1;
@@ -114,19 +114,19 @@ mod tests {
     use corelog_io::sim::Rng;
 
     #[test]
-    fn the_u_distribution_and_critical_values_match_published_tables() {
-        assert_eq!(u_distribution(2, 2), [1, 1, 2, 1, 1]);
-        assert_eq!(u_distribution(1, 3), [1, 1, 1, 1]);
-        assert_eq!(u_distribution(3, 3).iter().sum::<i128>(), 20);
-        assert_eq!(u_distribution(60, 60).iter().sum::<i128>(), binomial(120, 60));
+    fn mann_whitney_u_distribution_and_critical_values_match_published_tables() {
+        assert_eq!(mann_whitney_u_distribution(2, 2), [1, 1, 2, 1, 1]);
+        assert_eq!(mann_whitney_u_distribution(1, 3), [1, 1, 1, 1]);
+        assert_eq!(mann_whitney_u_distribution(3, 3).iter().sum::<i128>(), 20);
+        assert_eq!(mann_whitney_u_distribution(60, 60).iter().sum::<i128>(), binomial(120, 60));
         // Published two-sided critical values of U. At alpha 0.05: 2 for sample sizes 5 and 5, and
         // 17 for 9 and 9. At alpha 0.01: 11 for 9 and 9, and none for 4 and 4.
-        assert_eq!(critical_u(5, 5, 0.05), Some(2));
-        assert_eq!(critical_u(9, 9, 0.05), Some(17));
-        assert_eq!(critical_u(9, 9, 0.01), Some(11));
-        assert_eq!(critical_u(4, 4, 0.01), None);
-        assert_eq!(critical_u(4, 4, 0.05), Some(0));
-        assert_eq!(critical_u(3, 3, 0.05), None);
+        assert_eq!(mann_whitney_critical_u(5, 5, 0.05), Some(2));
+        assert_eq!(mann_whitney_critical_u(9, 9, 0.05), Some(17));
+        assert_eq!(mann_whitney_critical_u(9, 9, 0.01), Some(11));
+        assert_eq!(mann_whitney_critical_u(4, 4, 0.01), None);
+        assert_eq!(mann_whitney_critical_u(4, 4, 0.05), Some(0));
+        assert_eq!(mann_whitney_critical_u(3, 3, 0.05), None);
     }
 
     fn binomial(n: i128, k: i128) -> i128 {
@@ -134,12 +134,12 @@ mod tests {
     }
 
     #[test]
-    fn the_normal_approximation_matches_the_exact_value_at_the_size_limit() {
+    fn approximate_mann_whitney_critical_value_is_near_the_exact_one_for_120_samples() {
         assert!((normal_quantile(0.975) - 1.959_964).abs() < 1e-5);
         assert!((normal_quantile(0.995) - 2.575_829).abs() < 1e-5);
         for alpha in [0.05, 0.01] {
             let (exact, normal) =
-                (critical_u(60, 60, alpha).unwrap(), approximate_critical_u(60, 60, alpha));
+                (mann_whitney_critical_u(60, 60, alpha).unwrap(), approximate_mann_whitney_critical_u(60, 60, alpha));
             assert!(exact.abs_diff(normal) <= 4, "{exact} and {normal}");
         }
     }
@@ -149,7 +149,7 @@ mod tests {
         let a = [98.0, 99.0, 100.0, 101.0, 102.0, 100.5, 99.5];
         let estimate = estimate_ratio(&a, &a.map(|value| value * 0.9), 0.99).unwrap();
         assert!((estimate.ratio - 0.9).abs() < 1e-9);
-        let (low, high) = estimate.interval.unwrap();
+        let (low, high) = estimate.confidence_interval.unwrap();
         assert!(low < 0.9 && 0.9 < high && high < 1.0, "{estimate:?}");
     }
 
@@ -167,7 +167,7 @@ mod tests {
         }
         assert_eq!(
             estimate_ratio(&[1.0], &[2.0], 0.95),
-            Some(RatioEstimate { ratio: 2.0, interval: None })
+            Some(RatioEstimate { ratio: 2.0, confidence_interval: None })
         );
     }
 
@@ -188,7 +188,7 @@ mod tests {
             let missed = (0..trials).filter(|_| {
                 let mut side = || (0..count).map(|_| round()).collect::<Vec<_>>();
                 let (a, b) = (side(), side());
-                let (low, high) = estimate_ratio(&a, &b, confidence).unwrap().interval.unwrap();
+                let (low, high) = estimate_ratio(&a, &b, confidence).unwrap().confidence_interval.unwrap();
                 low > 1.0 || high < 1.0
             });
             let share = missed.count() as f64 / f64::from(trials);

@@ -7,22 +7,22 @@ use std::fs::File;
 use std::io::Read;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
-const TYPE_HARDWARE: u32 = 0;
+const PERF_TYPE_HARDWARE: u32 = 0;
 #[cfg(test)]
-const TYPE_SOFTWARE: u32 = 1;
-const CYCLES: u64 = 0;
-const INSTRUCTIONS: u64 = 1;
+const PERF_TYPE_SOFTWARE: u32 = 1;
+const PERF_COUNT_HW_CPU_CYCLES: u64 = 0;
+const PERF_COUNT_HW_INSTRUCTIONS: u64 = 1;
 #[cfg(test)]
-const TASK_CLOCK: u64 = 1;
+const PERF_COUNT_SW_TASK_CLOCK: u64 = 1;
 
 /// The flag that makes a counter include threads that are started later.
-const INHERIT: u64 = 1 << 1;
+const PERF_ATTR_FLAG_INHERIT: u64 = 1 << 1;
 /// Counts only user mode, because an unprivileged process may not count anything else.
-const EXCLUDE_KERNEL: u64 = 1 << 5;
-const EXCLUDE_HYPERVISOR: u64 = 1 << 6;
+const PERF_ATTR_FLAG_EXCLUDE_KERNEL: u64 = 1 << 5;
+const PERF_ATTR_FLAG_EXCLUDE_HYPERVISOR: u64 = 1 << 6;
 /// Makes a read also return the time enabled and the time running, which show how long the counter
 /// was scheduled on the hardware.
-const READ_FORMAT_TIMES: u64 = 3;
+const PERF_FORMAT_TIME_ENABLED_AND_RUNNING: u64 = 3;
 
 /// `struct perf_event_attr` in its first version (PERF_ATTR_SIZE_VER0), which every kernel accepts.
 #[repr(C)]
@@ -50,30 +50,30 @@ pub(super) struct HardwareCounters {
 impl HardwareCounters {
     pub(super) fn open() -> HardwareCounters {
         HardwareCounters {
-            instructions: open(TYPE_HARDWARE, INSTRUCTIONS),
-            cycles: open(TYPE_HARDWARE, CYCLES),
+            instructions: open_perf_counter(PERF_TYPE_HARDWARE, PERF_COUNT_HW_INSTRUCTIONS),
+            cycles: open_perf_counter(PERF_TYPE_HARDWARE, PERF_COUNT_HW_CPU_CYCLES),
         }
     }
 
     /// Returns the instructions executed in user mode so far.
     pub(super) fn instructions(&self) -> Option<u64> {
-        read(self.instructions.as_ref()?)
+        read_perf_counter(self.instructions.as_ref()?)
     }
 
     /// Returns the cycles spent in user mode so far.
     pub(super) fn cycles(&self) -> Option<u64> {
-        read(self.cycles.as_ref()?)
+        read_perf_counter(self.cycles.as_ref()?)
     }
 }
 
 /// Opens a counter for this thread and all threads that descend from it later.
-fn open(kind: u32, config: u64) -> Option<File> {
+fn open_perf_counter(kind: u32, config: u64) -> Option<File> {
     let attributes = PerfEventAttr {
         kind,
         size: size_of::<PerfEventAttr>() as u32,
         config,
-        read_format: READ_FORMAT_TIMES,
-        flags: INHERIT | EXCLUDE_KERNEL | EXCLUDE_HYPERVISOR,
+        read_format: PERF_FORMAT_TIME_ENABLED_AND_RUNNING,
+        flags: PERF_ATTR_FLAG_INHERIT | PERF_ATTR_FLAG_EXCLUDE_KERNEL | PERF_ATTR_FLAG_EXCLUDE_HYPERVISOR,
         ..PerfEventAttr::default()
     };
     let (this_process, any_cpu, no_group, close_on_exec) = (0, -1, -1, 8_u64);
@@ -97,7 +97,7 @@ fn open(kind: u32, config: u64) -> Option<File> {
 }
 
 /// Reads the count, scaled up if the counter was multiplexed with others.
-fn read(mut counter: &File) -> Option<u64> {
+fn read_perf_counter(mut counter: &File) -> Option<u64> {
     let mut bytes = [0; 24];
     counter.read_exact(&mut bytes).ok()?;
     let word = |at: usize| {
@@ -115,15 +115,15 @@ mod tests {
     /// Uses the task clock, a software counter that exists wherever perf events are permitted.
     #[test]
     fn a_counter_includes_threads_started_after_it_was_opened() {
-        let Some(clock) = open(TYPE_SOFTWARE, TASK_CLOCK) else {
+        let Some(clock) = open_perf_counter(PERF_TYPE_SOFTWARE, PERF_COUNT_SW_TASK_CLOCK) else {
             // Perf events are not permitted here, so the hardware counters must report nothing.
             assert!(HardwareCounters::open().cycles().is_none());
             return;
         };
-        let before = read(&clock).unwrap();
+        let before = read_perf_counter(&clock).unwrap();
         let spin = || (0..20_000_000_u64).fold(0, |sum, n| std::hint::black_box(sum ^ n));
         std::thread::spawn(spin).join().unwrap();
-        let after = read(&clock).unwrap();
+        let after = read_perf_counter(&clock).unwrap();
         assert!(after - before > 1_000_000, "{before} to {after} ns");
     }
 

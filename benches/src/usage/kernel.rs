@@ -57,7 +57,7 @@ impl ThreadCpuTimes {
 
     /// Returns the CPU time that the busiest thread used since `begin`. Only threads in both
     /// snapshots count.
-    pub(super) fn busiest_since(&self, begin: &ThreadCpuTimes) -> Option<Duration> {
+    pub(super) fn busiest_thread_time_since(&self, begin: &ThreadCpuTimes) -> Option<Duration> {
         self.0.iter().filter_map(|(id, time)| time.checked_sub(*begin.0.get(id)?)).max()
     }
 }

@@ -33,13 +33,13 @@ pub(crate) fn open_hardware_counters() {
 #[derive(Debug)]
 pub(crate) struct UsageMeter {
     /// The `stat` file of the block device that holds the working directory.
-    device_stat: Option<PathBuf>,
-    began: Instant,
+    device_stat_path: Option<PathBuf>,
+    started_at: Instant,
     at_start: CounterSnapshot,
     thread_times: ThreadCpuTimes,
     /// Whether the peak resident memory was reset at the start, so that the final reading belongs
     /// to this phase.
-    peak_was_reset: bool,
+    peak_rss_was_reset: bool,
 }
 
 /// All counters at one moment.
@@ -56,11 +56,11 @@ struct CounterSnapshot {
 /// The resources used by one phase, or by several together.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ResourceUsage {
-    pub(crate) wall: Duration,
+    pub(crate) wall_time: Duration,
     pub(crate) cpu_user: Option<Duration>,
     pub(crate) cpu_system: Option<Duration>,
     /// The CPU time of the busiest thread that existed throughout the phase, normally a shard.
-    pub(crate) busiest_thread: Option<Duration>,
+    pub(crate) busiest_thread_cpu_time: Option<Duration>,
     pub(crate) switches_voluntary: Option<u64>,
     pub(crate) switches_involuntary: Option<u64>,
     pub(crate) faults_minor: Option<u64>,
@@ -91,27 +91,27 @@ pub(crate) struct ResourceUsage {
 impl UsageMeter {
     /// Starts measuring a phase that works in `dir`.
     pub(crate) fn start(dir: &Path) -> UsageMeter {
-        let device_stat = crate::machine::device_dir(dir).map(|device| device.join("stat"));
+        let device_stat = crate::machine::sysfs_device_dir(dir).map(|device| device.join("stat"));
         // Writing 5 resets the peak resident memory to the current value (proc(5), clear_refs).
         let peak_was_reset = fs::write("/proc/self/clear_refs", "5").is_ok();
         let thread_times = ThreadCpuTimes::now();
         let snapshot = CounterSnapshot::now(device_stat.as_deref());
         UsageMeter {
-            device_stat,
-            began: Instant::now(),
+            device_stat_path: device_stat,
+            started_at: Instant::now(),
             at_start: snapshot,
             thread_times,
-            peak_was_reset,
+            peak_rss_was_reset: peak_was_reset,
         }
     }
 
     /// Returns the resources used since the start.
     pub(crate) fn stop(&self) -> ResourceUsage {
-        let wall = self.began.elapsed();
+        let wall = self.started_at.elapsed();
         let mut used =
-            usage_between(&self.at_start, &CounterSnapshot::now(self.device_stat.as_deref()), wall);
-        used.peak_rss_bytes = self.peak_was_reset.then(kernel::peak_rss_bytes).flatten();
-        used.busiest_thread = ThreadCpuTimes::now().busiest_since(&self.thread_times);
+            usage_between(&self.at_start, &CounterSnapshot::now(self.device_stat_path.as_deref()), wall);
+        used.peak_rss_bytes = self.peak_rss_was_reset.then(kernel::peak_rss_bytes).flatten();
+        used.busiest_thread_cpu_time = ThreadCpuTimes::now().busiest_thread_time_since(&self.thread_times);
         used
     }
 }
@@ -142,10 +142,10 @@ fn usage_between(begin: &CounterSnapshot, end: &CounterSnapshot, wall: Duration)
     };
     let hardware = |end: Option<u64>, begin: Option<u64>| Some(end?.saturating_sub(begin?));
     ResourceUsage {
-        wall,
+        wall_time: wall,
         cpu_user: time(|used| used.user),
         cpu_system: time(|used| used.system),
-        busiest_thread: None,
+        busiest_thread_cpu_time: None,
         switches_voluntary: count(|used| used.switches_voluntary),
         switches_involuntary: count(|used| used.switches_involuntary),
         faults_minor: count(|used| used.faults_minor),
@@ -180,14 +180,14 @@ impl ResourceUsage {
         fn sum(a: Option<u64>, b: Option<u64>) -> Option<u64> {
             Some(a?.saturating_add(b?))
         }
-        fn time(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
+        fn sum_durations(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
             Some(a?.saturating_add(b?))
         }
         ResourceUsage {
-            wall: self.wall + other.wall,
-            cpu_user: time(self.cpu_user, other.cpu_user),
-            cpu_system: time(self.cpu_system, other.cpu_system),
-            busiest_thread: time(self.busiest_thread, other.busiest_thread),
+            wall_time: self.wall_time + other.wall_time,
+            cpu_user: sum_durations(self.cpu_user, other.cpu_user),
+            cpu_system: sum_durations(self.cpu_system, other.cpu_system),
+            busiest_thread_cpu_time: sum_durations(self.busiest_thread_cpu_time, other.busiest_thread_cpu_time),
             switches_voluntary: sum(self.switches_voluntary, other.switches_voluntary),
             switches_involuntary: sum(self.switches_involuntary, other.switches_involuntary),
             faults_minor: sum(self.faults_minor, other.faults_minor),
@@ -212,7 +212,7 @@ impl ResourceUsage {
     /// Returns example usage for tests of reports: a phase of 1.5 s that wrote `bytes` to the
     /// device.
     #[cfg(test)]
-    pub(crate) fn sample(bytes: u64) -> ResourceUsage {
+    pub(crate) fn example_for_tests(bytes: u64) -> ResourceUsage {
         let device = DeviceIoStats {
             read_bytes: 4096,
             written_bytes: bytes,
@@ -221,10 +221,10 @@ impl ResourceUsage {
             flushes: 3,
         };
         ResourceUsage {
-            wall: Duration::from_millis(1500),
+            wall_time: Duration::from_millis(1500),
             cpu_user: Some(Duration::from_millis(600)),
             cpu_system: Some(Duration::from_millis(300)),
-            busiest_thread: Some(Duration::from_millis(750)),
+            busiest_thread_cpu_time: Some(Duration::from_millis(750)),
             switches_voluntary: Some(1000),
             switches_involuntary: Some(10),
             faults_minor: Some(77),
@@ -255,24 +255,24 @@ impl ResourceUsage {
     }
 
     /// User and system time together.
-    pub(crate) fn cpu(&self) -> Option<Duration> {
+    pub(crate) fn total_cpu_time(&self) -> Option<Duration> {
         Some(self.cpu_user? + self.cpu_system?)
     }
 
     /// Returns the average CPU usage in percent of one core. It can exceed 100.
     pub(crate) fn cpu_percent(&self) -> Option<f64> {
-        let wall = self.wall.as_secs_f64();
-        (wall > 0.0).then_some(self.cpu()?.as_secs_f64() / wall * 100.0)
+        let wall = self.wall_time.as_secs_f64();
+        (wall > 0.0).then_some(self.total_cpu_time()?.as_secs_f64() / wall * 100.0)
     }
 
     /// Returns CPU seconds per 10^9 bytes, or `None` if `bytes` is 0.
     pub(crate) fn cpu_s_per_gb(&self, bytes: u64) -> Option<f64> {
-        (bytes > 0).then_some(self.cpu()?.as_secs_f64() / (bytes as f64 / 1e9))
+        (bytes > 0).then_some(self.total_cpu_time()?.as_secs_f64() / (bytes as f64 / 1e9))
     }
 
     /// Read and write requests that the device completed per second.
     pub(crate) fn device_operations_per_s(&self) -> Option<f64> {
-        let (device, wall) = (self.device?, self.wall.as_secs_f64());
+        let (device, wall) = (self.device?, self.wall_time.as_secs_f64());
         (wall > 0.0).then_some((device.reads + device.writes) as f64 / wall)
     }
 
@@ -292,7 +292,7 @@ impl ResourceUsage {
     pub(crate) fn to_json(&self, transferred: u64, appended: Option<u64>) -> Value {
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs_f64());
         json!({
-            "wall_s": self.wall.as_secs_f64(),
+            "wall_s": self.wall_time.as_secs_f64(),
             "cpu_user_s": seconds(self.cpu_user),
             "cpu_system_s": seconds(self.cpu_system),
             "cpu_percent": self.cpu_percent(),

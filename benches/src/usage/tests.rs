@@ -50,10 +50,10 @@ fn a_missing_counter_stays_unknown_in_sums_and_json() {
     assert_eq!((known.read_calls, known.device, known.instructions), (None, None, None));
     assert_eq!((known.peak_rss_bytes, known.page_cache_growth_bytes), (None, None));
     let unknown = usage_between(&CounterSnapshot::default(), &snapshot, Duration::from_secs(1));
-    assert_eq!(unknown.cpu(), None);
+    assert_eq!(unknown.total_cpu_time(), None);
 
     let sum = ResourceUsage::merged([&known, &unknown, &known]).unwrap();
-    assert_eq!((sum.wall, sum.cpu()), (Duration::from_secs(3), None));
+    assert_eq!((sum.wall_time, sum.total_cpu_time()), (Duration::from_secs(3), None));
     assert_eq!(ResourceUsage::merged([]), None);
     let json = unknown.to_json(1, Some(1));
     for (key, value) in json.as_object().unwrap() {
@@ -106,7 +106,7 @@ fn usage_is_the_difference_between_two_snapshots() {
 #[test]
 fn merging_sums_counters_and_keeps_the_highest_peak() {
     let one = ResourceUsage {
-        wall: Duration::from_secs(2),
+        wall_time: Duration::from_secs(2),
         cpu_user: Some(Duration::from_secs(1)),
         cpu_system: Some(Duration::from_secs(2)),
         switches_voluntary: Some(5),
@@ -128,7 +128,7 @@ fn merging_sums_counters_and_keeps_the_highest_peak() {
         ..one.clone()
     };
     let sum = ResourceUsage::merged([&one, &other]).unwrap();
-    assert_eq!((sum.wall, sum.cpu()), (Duration::from_secs(4), Some(Duration::from_secs(6))));
+    assert_eq!((sum.wall_time, sum.total_cpu_time()), (Duration::from_secs(4), Some(Duration::from_secs(6))));
     assert_eq!((sum.peak_rss_bytes, sum.page_cache_growth_bytes), (Some(300), Some(-6)));
     assert_eq!(sum.switches_voluntary, Some(12));
     assert_eq!(sum.device.unwrap().written_bytes, 6_000);
@@ -162,7 +162,7 @@ fn the_meter_records_cpu_writes_and_peak_memory() {
     drop(memory);
     std::fs::remove_file(&path).unwrap();
 
-    assert!(usage.cpu().unwrap() >= Duration::from_millis(20), "{usage:?}");
+    assert!(usage.total_cpu_time().unwrap() >= Duration::from_millis(20), "{usage:?}");
     assert!(usage.write_calls.unwrap() >= 8, "{usage:?}");
     assert!(usage.process_written_bytes.unwrap() >= 8 << 20, "{usage:?}");
     if let Some(peak) = usage.peak_rss_bytes {

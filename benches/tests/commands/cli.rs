@@ -91,7 +91,7 @@ fn a_run_writes_the_stable_json_keys_and_honours_the_keep_flag() {
 }
 
 #[test]
-fn an_unmarked_non_empty_directory_is_refused_and_left_unchanged() {
+fn a_non_empty_directory_not_created_by_the_benchmark_is_refused_and_left_unchanged() {
     let dir = empty_test_dir("foreign");
     fs::create_dir(dir.join("round-0")).unwrap();
     fs::write(dir.join("round-0/precious"), "x").unwrap();

@@ -11,7 +11,7 @@ fn text_between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
 }
 
 /// Parses a displayed time into microseconds, or a percentage into a fraction.
-fn parse_quantity(shown: &str) -> f64 {
+fn parse_time_or_percentage(shown: &str) -> f64 {
     let (number, unit) = shown.split_once(' ').unwrap();
     let factors = [("%", 0.01), ("us", 1.0), ("ms", 1e3), ("s", 1e6)];
     let (_, factor) = factors.iter().find(|(name, _)| *name == unit).unwrap();
@@ -36,7 +36,7 @@ fn text_html_compare_and_json_show_the_same_values() {
         ("append.summary.with_sync.share", share("\nappend ")),
     ] {
         let value = key.split('.').fold(&run, |value, key| &value[key]).as_f64().unwrap();
-        assert!((parse_quantity(shown) / value - 1.0).abs() < 0.0051, "{key}: {shown} for {value}");
+        assert!((parse_time_or_percentage(shown) / value - 1.0).abs() < 0.0051, "{key}: {shown} for {value}");
         assert!(page.contains(shown), "{key}: {shown}");
         assert!(text_between(&compared, key, "\n").contains(shown), "{compared}");
     }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::support::{assert_matches_schema, empty_test_dir, read_json, run_bench};
 
 #[test]
-fn compare_lists_synced_rates_first_and_existing_fail_if_conditions_ignore_them() {
+fn compare_lists_rates_with_final_sync_first_and_fails_on_them_only_if_named_in_full() {
     let dir = empty_test_dir("synced-compare");
     let old: Value = serde_json::from_str(include_str!("../../src/report/golden.json")).unwrap();
     fs::write(dir.join("old"), old.to_string()).unwrap();
@@ -60,7 +60,7 @@ fn with_enforce_fsync_the_baseline_syncs_every_write() {
 }
 
 #[test]
-fn scale_and_sweep_show_the_synced_rate_before_the_burst_rate() {
+fn scale_and_sweep_tables_show_the_append_rate_with_final_sync_before_the_one_without() {
     let dir = empty_test_dir("synced-series");
     for (preset, columns) in [("scale", [1, 5]), ("sweep", [3, 5])] {
         let flags = "--total 100K --rounds 1 --shards 1 --partitions 1 --batch-messages 10";

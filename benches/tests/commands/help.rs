@@ -3,7 +3,7 @@
 use crate::support::{bench_command, empty_test_dir, run_bench};
 
 #[test]
-fn short_help_fits_two_screens_and_its_examples_can_be_pasted() {
+fn short_help_fits_48_lines_and_its_examples_are_valid_commands() {
     let dir = empty_test_dir("help-short");
     // Each example gets this unknown option appended, so that it is parsed but not run. The parser
     // reports the first invalid argument, so an error about this option proves that the example

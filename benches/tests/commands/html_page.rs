@@ -18,7 +18,7 @@ fn render_page(name: &str, change: impl FnOnce(&mut Value)) -> String {
 }
 
 #[test]
-fn a_higher_percentage_of_the_baseline_is_better_even_for_latency() {
+fn latency_is_shown_as_a_percentage_of_baseline_speed_so_that_higher_is_better() {
     let page = render_page("page-share", |run| {
         run["ratio_interval_95"] = json!({"append": [0.85, 0.95], "durable_p50": [1.25, 2.0]});
         run["durable"]["latency_us"]["p50"] = json!(140);
@@ -37,7 +37,7 @@ fn a_higher_percentage_of_the_baseline_is_better_even_for_latency() {
 }
 
 #[test]
-fn the_html_page_shows_only_one_median_per_latency() {
+fn the_page_shows_the_overall_p50_latency_and_omits_other_medians_in_the_json() {
     let page = render_page("page-median", |run| {
         run["durable"]["latency_us"]["p50"] = json!(4563);
         run["durable"]["figure"]["engine"] = json!(7777);
@@ -55,7 +55,7 @@ fn the_html_page_shows_a_warning_with_its_advice() {
 }
 
 #[test]
-fn the_html_page_shows_consistent_readable_results_before_warnings() {
+fn the_page_puts_results_before_warnings_with_scaled_units_and_no_conflicting_ratios() {
     let page = render_page("page-readable", |run| {
         run["doubts"] = json!(["A warning."]);
         run["append"]["matched"]["ratio"] = json!(0.485);

@@ -53,7 +53,7 @@ fn an_ambiguous_or_invalid_value_is_refused_with_the_reason() {
 }
 
 #[test]
-fn block_size_suffixes_are_binary_unless_the_decimal_size_is_valid() {
+fn k_and_m_in_block_sizes_mean_kib_and_mib_unless_the_decimal_size_is_block_aligned() {
     let dir = empty_test_dir("input-blocks");
     let flags = "--blocks 4k,64KB,1m,512k,8KiB --synced-blocks 8k --synced-depths 1 \
                  --synced-time 1ms --json out.json";

@@ -75,7 +75,7 @@ fn cleanup_spares_active_runs_symlinks_and_unrelated_files() {
 }
 
 #[test]
-fn a_refused_run_still_reports_what_it_removed() {
+fn a_run_that_refuses_its_directory_still_reports_removing_a_killed_runs_files() {
     let dir = empty_test_dir("leftovers-refused");
     let (_, name) = start_long_run(&dir, "");
     fs::write(dir.join("notes"), "x").unwrap();

@@ -10,7 +10,7 @@ use crate::support::{
 
 /// Returns the results of nine rounds with the median `middle`, ranging from a fifth of it to five
 /// times as much.
-fn noisy_rounds(middle: f64) -> [f64; 9] {
+fn noisy_round_throughputs(middle: f64) -> [f64; 9] {
     [0.2, 0.3, 0.5, 0.9, 1.0, 1.1, 2.0, 3.0, 5.0].map(|factor| middle * factor)
 }
 
@@ -18,7 +18,7 @@ fn noisy_rounds(middle: f64) -> [f64; 9] {
 fn compare_reports_noisy_runs_as_inconclusive_and_repeats_their_warnings() {
     let dir = empty_test_dir("partial-compare");
     for (file, middle, ended) in [("a", 1000.0, "time_limit"), ("b", 500.0, "interrupted")] {
-        let rounds = noisy_rounds(middle).map(|value| json!({"mb_per_s": value}));
+        let rounds = noisy_round_throughputs(middle).map(|value| json!({"mb_per_s": value}));
         let run = json!({"schema": 1, "phases": ["append"], "ended": ended,
                          "doubts": ["The machine\nwas busy."], "notes": [format!("Note {file}.")],
                          "append": {"mb_per_s": middle, "rounds": rounds}});
@@ -53,11 +53,11 @@ fn compare_reports_noisy_runs_as_inconclusive_and_repeats_their_warnings() {
 }
 
 #[test]
-fn the_moved_command_does_not_report_a_noisy_row_as_unchanged() {
+fn comparing_noisy_micro_benchmark_results_reports_too_noisy_instead_of_unchanged() {
     let dir = empty_test_dir("partial-moved");
     for (file, middle) in [("a", 1000.0), ("b", 500.0), ("c", 1001.0)] {
         let row =
-            json!({"what": "1 KB", "unit": "MB/s", "rounds": {"engine": noisy_rounds(middle)}});
+            json!({"what": "1 KB", "unit": "MB/s", "rounds": {"engine": noisy_round_throughputs(middle)}});
         let micro = json!({"schema": 1, "bench": "append", "tables": [{"rows": [row]}]});
         fs::write(dir.join(file), micro.to_string()).unwrap();
     }
@@ -71,7 +71,7 @@ fn the_moved_command_does_not_report_a_noisy_row_as_unchanged() {
 }
 
 #[test]
-fn an_interrupted_series_is_marked_as_partial_and_still_renders() {
+fn an_interrupted_scale_preset_is_marked_as_partial_and_still_renders_as_html() {
     let dir = empty_test_dir("partial-series");
     let words = "run scale --shards 2 --total 10M --rounds 1 --rate 10K --batch-messages 1 \
                  --dir here --json out";

@@ -72,7 +72,7 @@ fn the_mixed_preset_reports_tail_and_catch_up_phases() {
 }
 
 #[test]
-fn a_short_duration_limits_the_size_of_backlog_and_baseline_files() {
+fn a_mixed_run_with_a_short_duration_keeps_its_log_and_baseline_files_small() {
     let dir = empty_test_dir("mixed-duration");
     let flags =
         format!("run mixed --duration 100ms {SMALL_BATCH_FLAGS} --dir here --json out.json");

@@ -115,7 +115,7 @@ fn an_unusable_output_path_is_refused_before_the_run() {
 }
 
 /// Writes a result with nine append rounds of about `middle` MB/s.
-fn write_result(path: &Path, middle: f64) {
+fn write_result_with_throughput(path: &Path, middle: f64) {
     let value = |n: i32| middle * (1.0 + f64::from(n - 4) / 1000.0);
     let rounds: Vec<Value> = (0..9).map(|n| json!({"mb_per_s": value(n)})).collect();
     let run = json!({"schema": 1, "phases": ["append"], "machine": {"kernel": "6.18"},
@@ -126,8 +126,8 @@ fn write_result(path: &Path, middle: f64) {
 #[test]
 fn compare_reports_changes_and_fails_when_a_fail_if_condition_holds() {
     let dir = report_test_dir("compare");
-    write_result(&dir.join("a"), 1000.0);
-    write_result(&dir.join("b"), 900.0);
+    write_result_with_throughput(&dir.join("a"), 1000.0);
+    write_result_with_throughput(&dir.join("b"), 900.0);
     let text = run_and_capture(&dir, 0, "compare a b");
     assert!(text.contains("append.mb_per_s") && text.contains("worse"), "{text}");
     assert!(run_and_capture(&dir, 0, "compare a a").contains("no difference"));
@@ -163,7 +163,7 @@ fn compare_reports_changes_and_fails_when_a_fail_if_condition_holds() {
 #[test]
 fn compare_fails_on_invalid_inputs_or_conditions() {
     let dir = report_test_dir("compare-wrong");
-    write_result(&dir.join("a"), 1000.0);
+    write_result_with_throughput(&dir.join("a"), 1000.0);
     fs::write(dir.join("text"), "not a result").unwrap();
     fs::write(dir.join("newer"), "{\"schema\": 2}").unwrap();
     fs::write(dir.join("empty"), "{\"schema\": 1, \"phases\": []}").unwrap();
@@ -186,7 +186,7 @@ fn compare_fails_on_invalid_inputs_or_conditions() {
 }
 
 #[test]
-fn the_moved_command_exits_with_1_if_a_benchmark_regressed() {
+fn comparing_micro_benchmark_results_exits_with_1_if_one_regressed() {
     let dir = report_test_dir("moved");
     let result = |folder: &str, middle: f64| {
         let rounds: Vec<f64> = (0..15).map(|n| middle + f64::from(n % 3)).collect();
@@ -289,7 +289,7 @@ fn the_sweep_preset_reports_and_charts_every_run() {
 }
 
 #[test]
-fn matched_baseline_and_bottleneck_are_reported_but_optional_in_older_results() {
+fn reports_show_a_second_baseline_and_the_bottleneck_but_accept_results_without_them() {
     fn remove_keys(value: &mut Value, keys: &[&str]) {
         match value {
             Value::Object(map) => {

@@ -29,7 +29,7 @@ fn scale_and_sweep_results_record_the_machine_and_their_warnings() {
 }
 
 #[test]
-fn report_reads_older_scale_and_sweep_results_but_refuses_other_arrays() {
+fn report_reads_older_scale_and_sweep_results_but_refuses_any_other_json_array() {
     let dir = empty_test_dir("series-older");
     let (speed, none) = (json!({"mb_per_s": 244.2}), json!({"mb_per_s": null}));
     let scale = json!({"shards": 1, "partitions": 4, "append": speed, "poll": none});

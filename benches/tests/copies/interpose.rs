@@ -9,19 +9,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The byte that fills all message payloads. It distinguishes copies of messages from other copies,
 /// such as moves of futures.
-pub(crate) const PAYLOAD_BYTE: u8 = 0xa7;
+pub(crate) const PAYLOAD_FILL_BYTE: u8 = 0xa7;
 
 /// The minimum length of a counted copy. Shorter copies are headers and keys, not messages.
-const COUNTED_LEN_MIN: usize = 512;
+const COUNTED_COPY_BYTES_MIN: usize = 512;
 
 /// The number of bytes that are sampled to decide whether a copy contains payloads.
-const SAMPLE_COUNT: usize = 31;
+const SAMPLED_BYTES_PER_COPY: usize = 31;
 
 static IS_COUNTING: AtomicBool = AtomicBool::new(false);
 static COPIED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// Runs `work`. Returns its result and the number of message bytes that all threads copied
-/// meanwhile, in copies of at least [`COUNTED_LEN_MIN`] bytes.
+/// meanwhile, in copies of at least [`COUNTED_COPY_BYTES_MIN`] bytes.
 pub(crate) fn count_copied_bytes<T>(work: impl FnOnce() -> T) -> (T, u64) {
     COPIED_BYTES.store(0, Ordering::SeqCst);
     IS_COUNTING.store(true, Ordering::SeqCst);
@@ -36,18 +36,18 @@ pub(crate) fn count_copied_bytes<T>(work: impl FnOnce() -> T) -> (T, u64) {
 ///
 /// `from` is readable for `len` bytes.
 unsafe fn count_if_payload(from: *const c_void, len: usize) {
-    if len < COUNTED_LEN_MIN || !IS_COUNTING.load(Ordering::Relaxed) {
+    if len < COUNTED_COPY_BYTES_MIN || !IS_COUNTING.load(Ordering::Relaxed) {
         return;
     }
     let is_payload = |at: &usize| {
         // SAFETY: `at` is below `len`.
-        unsafe { from.cast::<u8>().add(*at).read() == PAYLOAD_BYTE }
+        unsafe { from.cast::<u8>().add(*at).read() == PAYLOAD_FILL_BYTE }
     };
     // Sample several positions, because some fall in message headers. Scatter them, because the
     // headers are evenly spaced.
     let positions =
-        (1..=SAMPLE_COUNT).map(|sample| sample.wrapping_mul(0x9e37_79b9_7f4a_7c15) % len);
-    if positions.filter(is_payload).count() > SAMPLE_COUNT / 2 {
+        (1..=SAMPLED_BYTES_PER_COPY).map(|sample| sample.wrapping_mul(0x9e37_79b9_7f4a_7c15) % len);
+    if positions.filter(is_payload).count() > SAMPLED_BYTES_PER_COPY / 2 {
         COPIED_BYTES.fetch_add(len as u64, Ordering::Relaxed);
     }
 }
@@ -99,7 +99,7 @@ unsafe extern "C" fn memmove(to: *mut c_void, from: *const c_void, len: usize) -
 }
 
 /// Asserts that the replacements copy correctly, and that they count only message payloads.
-pub(crate) fn self_test() {
+pub(crate) fn assert_copy_counting_works() {
     let bytes: Vec<u8> = (0..=255).cycle().take(4000).collect();
     for (from, to, len) in [(0, 1000, 900), (0, 1, 3000), (1, 0, 3000), (7, 7, 10), (5, 9, 0)] {
         let mut moved = bytes.clone();
@@ -111,7 +111,7 @@ pub(crate) fn self_test() {
         // replacement could affect both vectors alike and go unnoticed.
         assert!(moved.iter().zip(&expected).all(|(a, b)| a == b), "{from} to {to}, {len}");
     }
-    let (others, messages) = (vec![1; 4000], vec![PAYLOAD_BYTE; 4000]);
+    let (others, messages) = (vec![1; 4000], vec![PAYLOAD_FILL_BYTE; 4000]);
     let seen = |bytes: &Vec<u8>| count_copied_bytes(|| drop(std::hint::black_box(bytes.clone()))).1;
     assert_eq!((seen(&others), seen(&messages)), (0, 4000));
 }

@@ -19,11 +19,11 @@ const PARTITION: PartitionId = PartitionId { stream: 0, topic: 0, partition: 0 }
 /// The allowed deviation from the expected number of copies per byte. A partly filled disk block is
 /// copied again when a later append completes it. The tolerance allows for that, but not for an
 /// extra copy of all data.
-const COPIES_TOLERANCE: f64 = 0.05;
+const COPIES_PER_BYTE_TOLERANCE: f64 = 0.05;
 
 #[test]
 fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
-    interpose::self_test();
+    interpose::assert_copy_counting_works();
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("copies");
     let _ = fs::remove_dir_all(&dir);
     let engine = Engine::builder(&dir).shards(1).open().unwrap();
@@ -42,7 +42,7 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
         (Ack::Written, "append, acknowledged when written"),
         (Ack::Durable, "append, acknowledged when durable"),
     ] {
-        let (sent, carried_before) = (marked_batch(1000, 1000), carried());
+        let (sent, carried_before) = (batch_with_recognizable_payloads(1000, 1000), carried());
         let (bytes, copied) = interpose::count_copied_bytes(|| {
             let bytes = append_repeatedly(&client, &sent, ack);
             // An append that is acknowledged before it is written may be copied later, so flush
@@ -52,7 +52,7 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
         });
         rows.push((what, 1.0, bytes, copied - (carried() - carried_before)));
     }
-    let small = marked_batch(10, 100);
+    let small = batch_with_recognizable_payloads(10, 100);
     let (bytes, copied) =
         interpose::count_copied_bytes(|| append_repeatedly(&client, &small, Ack::Written));
     rows.push(("append of 10 x 100 B, acknowledged when written", f64::NAN, bytes, copied));
@@ -81,7 +81,7 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
         // Small batches have no expected value, because the number of times that a partly filled
         // block is rewritten depends on the disk.
         if !expected.is_nan() {
-            let is_within_tolerance = (copies - expected).abs() < COPIES_TOLERANCE;
+            let is_within_tolerance = (copies - expected).abs() < COPIES_PER_BYTE_TOLERANCE;
             assert!(
                 is_within_tolerance,
                 "{what}: {copies:.3} copies per byte, expected {expected}"
@@ -91,8 +91,8 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
 }
 
 /// Builds a batch whose payloads the copy counter recognises.
-fn marked_batch(messages: usize, payload: usize) -> Bytes {
-    let payload = vec![interpose::PAYLOAD_BYTE; payload];
+fn batch_with_recognizable_payloads(messages: usize, payload: usize) -> Bytes {
+    let payload = vec![interpose::PAYLOAD_FILL_BYTE; payload];
     let mut batch = BatchBuilder::new();
     for _ in 0..messages {
         batch.push(Message::new(&payload)).unwrap();

@@ -3,18 +3,18 @@
 
 use std::path::Path;
 
-const MARKER: &str = "journal-auto";
+const MARKER_FILE: &str = "journal-auto";
 
-pub(crate) fn is_new(data: &Path) -> bool {
+pub(crate) fn is_new_data_dir(data: &Path) -> bool {
     ["catalog.redb", "streams"].iter().all(|name| matches!(data.join(name).try_exists(), Ok(false)))
 }
 
-pub(crate) fn is_marked(data: &Path) -> bool {
-    data.join(MARKER).exists()
+pub(crate) fn has_marker_file(data: &Path) -> bool {
+    data.join(MARKER_FILE).exists()
 }
 
 /// A failure is ignored. Without the marker, later runs do not start a journal on demand, which
 /// affects only write performance.
-pub(crate) fn mark(data: &Path) {
-    let _ = std::fs::File::create(data.join(MARKER));
+pub(crate) fn create_marker_file(data: &Path) {
+    let _ = std::fs::File::create(data.join(MARKER_FILE));
 }

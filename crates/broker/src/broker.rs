@@ -16,7 +16,7 @@ use futures_lite::future::block_on;
 
 use crate::auto_journal;
 use crate::backup;
-use crate::cluster::{self, ClusterError, ClusterOptions, PendingNode};
+use crate::cluster::{self, ClusterError, ClusterOptions, UnstartedNode};
 use crate::credentials::{self, Authenticator, Hasher, PasswordFileError};
 use crate::data_location;
 use crate::health::Supervisor;
@@ -30,17 +30,17 @@ use crate::private_dir;
 use crate::root_user::{ROOT_ID, RootPassword};
 use crate::scrape::MetricsServer;
 use crate::serve::ShardServer;
-use crate::shared_state::{Security, SharedState};
+use crate::shared_state::{SecurityState, SharedState};
 use crate::tier::{self, TierOptions};
 use crate::users::{self, UserStore, UsersFileError};
 use corelog::repair::{ScrubOptions, Scrubber};
 use corelog::{Engine, EngineBuilder, Limits, Pinning, ShardContext};
 
 /// The interval at which a drain checks whether all connections have closed.
-const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+const CONNECTION_DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long a stopping leader waits for another node to take over the leadership.
-const RESIGN_TIMEOUT: Duration = Duration::from_secs(3);
+const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The upper bound on queued logins. Each connection queues at most one.
 const QUEUED_LOGINS_MAX: usize = 1 << 16;
@@ -126,7 +126,7 @@ pub struct Config {
     pub cluster: ClusterOptions,
     /// The keys of the options that were set explicitly. These are not scaled to the machine, even
     /// if they equal their defaults.
-    pub(crate) explicit_options: Vec<&'static str>,
+    pub(crate) explicitly_set_options: Vec<&'static str>,
 }
 
 impl Config {
@@ -164,24 +164,24 @@ impl Config {
             scrub_every: ScrubOptions::default().every,
             scrub_bytes_per_second: ScrubOptions::default().bytes_per_second as usize,
             cluster: ClusterOptions::default(),
-            explicit_options: Vec::new(),
+            explicitly_set_options: Vec::new(),
         }
     }
 
-    pub(crate) fn certificate(&self) -> Result<Option<Certificate>, TlsError> {
+    pub(crate) fn load_certificate(&self) -> Result<Option<Certificate>, TlsError> {
         Certificate::load(self.tls_cert.as_deref(), self.tls_key.as_deref())
     }
 
     /// Whether the engine may start a journal on demand. Call this before the directory is opened.
-    pub(crate) fn journals_on_demand(&self) -> bool {
-        let by_default = || auto_journal::is_new(&self.data) || auto_journal::is_marked(&self.data);
+    pub(crate) fn may_start_journal_on_demand(&self) -> bool {
+        let by_default = || auto_journal::is_new_data_dir(&self.data) || auto_journal::has_marker_file(&self.data);
         self.journal_on_demand.unwrap_or_else(by_default)
     }
 
     pub(crate) fn engine_builder(&self, mut resources: Resources) -> EngineBuilder {
         resources.memory_bytes =
             resources.memory_bytes.min(self.memory_limit.unwrap_or(usize::MAX));
-        let explicit = self.explicit_options.iter().filter_map(|key| key.strip_prefix("engine_"));
+        let explicit = self.explicitly_set_options.iter().filter_map(|key| key.strip_prefix("engine_"));
         let builder = Engine::builder(&self.data)
             .runtime(self.runtime.unwrap_or_else(Runtime::best_available))
             .resources(explicit.fold(resources, Resources::keeping))
@@ -216,13 +216,13 @@ pub struct Broker {
     /// Declared before `engine`, so that it is dropped first.
     node: Option<Node>,
     /// Declared before `engine`, so that it is dropped first.
-    users_writer: users::WriteGuard,
+    user_store_guard: users::DataDirWriteGuard,
     engine: Engine,
     shared: Arc<SharedState>,
     metrics_server: Option<MetricsServer>,
     generated_password: Option<RootPassword>,
     /// One sender per shard. Sending makes that shard stop accepting connections.
-    stop_senders: Vec<oneshot::Sender<()>>,
+    listener_stop_senders: Vec<oneshot::Sender<()>>,
 }
 
 /// Why a broker failed to start. Nothing is left running.
@@ -281,15 +281,15 @@ impl Broker {
     /// See [`StartError`].
     pub fn start(config: Config) -> Result<Broker, StartError> {
         let mut client_limits = config.clients.clone();
-        client_limits.check().map_err(|(name, why)| StartError::Limit { name, why })?;
-        let tls = config.certificate().map_err(StartError::Tls)?.map(Arc::new);
-        let credentials = cluster::check(&config).map_err(StartError::Cluster)?;
+        client_limits.validate().map_err(|(name, why)| StartError::Limit { name, why })?;
+        let tls = config.load_certificate().map_err(StartError::Tls)?.map(Arc::new);
+        let credentials = cluster::validate_and_load_credentials(&config).map_err(StartError::Cluster)?;
         let tier = config.tier.open().map_err(StartError::Tier)?;
         let mut changes = if config.raise_soft_limits { raise_soft_limits() } else { Vec::new() };
         let mut resources = Resources::detect();
         let plan = MemoryPlan::new(&config, &resources, tier.as_ref());
         resources.memory_bytes = plan.engine_bytes;
-        let trimmer = config.trim_heap.then(|| HeapTrimmer::start(plan.trim_above));
+        let trimmer = config.trim_heap.then(|| HeapTrimmer::start(plan.heap_trim_threshold_bytes));
         let trimmer = trimmer.transpose().map_err(StartError::Thread)?;
         if tier.is_some() {
             resources.open_files -= tier::RESERVED_DESCRIPTORS.min(resources.open_files / 4);
@@ -298,7 +298,7 @@ impl Broker {
             resources.open_files -= cluster::RESERVED_DESCRIPTORS.min(resources.open_files / 4);
         }
         changes.extend(client_limits.reserve_descriptors(&mut resources));
-        changes.iter().for_each(|change| Events::default().limit_adjusted(change));
+        changes.iter().for_each(|change| Events::default().log_limit_adjusted(change));
         let listen_error =
             |address, option| move |error| StartError::Listen { address, option, error };
         let port = BoundPort::bind(config.listen).map_err(listen_error(config.listen, "listen"))?;
@@ -308,38 +308,38 @@ impl Broker {
             metrics.map(MetricsServer::start).transpose().map_err(StartError::Thread)?;
         // The restore may wait for a leader, so the metrics server must already respond to
         // `/health`.
-        cluster::restore(&config, credentials.clone()).map_err(StartError::Cluster)?;
+        cluster::restore_catalog_from_leader(&config, credentials.clone()).map_err(StartError::Cluster)?;
         let bind = |(address, credentials)| {
             let listener =
                 TcpListener::bind(address).map_err(listen_error(address, "cluster-listen"))?;
-            Ok(PendingNode { listener, credentials })
+            Ok(UnstartedNode { listener, credentials })
         };
-        let bound = config.cluster.listen.zip(credentials).map(bind).transpose()?;
+        let pending_node = config.cluster.listen.zip(credentials).map(bind).transpose()?;
         let builder =
             tier.iter().cloned().fold(config.engine_builder(resources), EngineBuilder::tier);
         let builder = metrics_server
             .iter()
-            .map(MetricsServer::on_progress)
+            .map(MetricsServer::recovery_progress_callback)
             .fold(builder, EngineBuilder::on_progress);
-        let is_new = auto_journal::is_new(&config.data);
-        let on_demand = config.journals_on_demand();
+        let is_new = auto_journal::is_new_data_dir(&config.data);
+        let on_demand = config.may_start_journal_on_demand();
         let open = || builder.journal_on_demand(on_demand).open();
         let engine = private_dir::create_and_fill(
             &config.data,
-            private_dir::MODE,
+            private_dir::DATA_DIR_MODE,
             OpenError::Directory,
             open,
         )
         .map_err(StartError::Engine)?;
         metrics_server
             .iter()
-            .for_each(|metrics_server| metrics_server.set_recovered(engine.opened().partitions));
-        data_location::check(&config.data, is_new);
+            .for_each(|metrics_server| metrics_server.set_recovery_complete(engine.opened().partitions));
+        data_location::warn_if_suspicious(&config.data, is_new);
         if is_new && config.journal_on_demand.is_none() {
-            auto_journal::mark(&config.data);
+            auto_journal::create_marker_file(&config.data);
         }
         let is_member = engine.client().catalog().applied().is_some();
-        if is_member && bound.is_none() {
+        if is_member && pending_node.is_none() {
             return Err(StartError::Cluster(ClusterError::member_not_configured(&config)));
         }
         if is_member {
@@ -359,14 +359,14 @@ impl Broker {
         let ignored = config.password.as_ref().filter(|_| is_member);
         if ignored.is_some_and(|ignored| !hasher.verify(Some(&root_password.hash), ignored.bytes()))
         {
-            Events::default().password_ignored();
+            Events::default().log_configured_password_ignored();
         }
         let (generated_password, is_changed) =
-            (root_password.generated.filter(|_| !is_member), root_password.is_changed);
+            (root_password.generated.filter(|_| !is_member), root_password.replaced_stored_password);
         let table = table.with_root_password(root_password.hash);
         let (users, users_writer) =
             UserStore::start(&config.data, table).map_err(StartError::Thread)?;
-        let start = |bound: PendingNode| {
+        let start = |bound: UnstartedNode| {
             bound.start(
                 &config,
                 port.address,
@@ -375,32 +375,32 @@ impl Broker {
                 users.replicated_record(),
             )
         };
-        let node = bound.map(start).transpose().map_err(StartError::Cluster)?;
-        node.iter().for_each(|node| users.replicate(node.cluster()));
+        let node = pending_node.map(start).transpose().map_err(StartError::Cluster)?;
+        node.iter().for_each(|node| users.enable_replication(node.cluster()));
         let authenticator = Authenticator::start(
             hasher,
             client_limits.failed_logins,
             client_limits.connections.min(QUEUED_LOGINS_MAX),
         );
         let security =
-            Security { authenticator: authenticator.map_err(StartError::Thread)?, users, tls };
+            SecurityState { authenticator: authenticator.map_err(StartError::Thread)?, users, tls };
         let shards = engine.shards();
-        let budgets = plan.divide(
+        let budgets = plan.compute_budgets(
             &config,
             &mut client_limits,
             &engine.opened().limits,
             shards,
             tier.as_ref(),
         );
-        budgets.changes.iter().for_each(|change| Events::default().limit_adjusted(change));
+        budgets.reduced_limit_messages.iter().for_each(|change| Events::default().log_limit_adjusted(change));
         budgets
             .shortage
             .iter()
-            .for_each(|shortage| Events::default().memory_insufficient(shortage));
+            .for_each(|shortage| Events::default().log_memory_insufficient(shortage));
         let mut shared =
             SharedState::new(port.address, config.data, security, client_limits, budgets, shards);
         shared.is_tiered = config.tier.location.is_some();
-        shared.metrics_topics = metrics_server.as_ref().map(|_| config.metrics_topics);
+        shared.max_topics_in_metrics = metrics_server.as_ref().map(|_| config.metrics_topics);
         shared.tier = tier;
         shared.tier_poll_timeout = config.tier_poll_timeout;
         shared.advertised_address = config.cluster.client_address;
@@ -428,15 +428,15 @@ impl Broker {
             scrubber,
             control_server,
             node,
-            users_writer,
+            user_store_guard: users_writer,
             engine,
             shared,
             metrics_server,
             generated_password,
-            stop_senders: Vec::new(),
+            listener_stop_senders: Vec::new(),
         };
         if let Some(root) = broker.shared.users.table().get(ROOT_ID).filter(|_| is_changed) {
-            broker.shared.events.password_changed(&root.name, root.tokens.len());
+            broker.shared.events.log_root_password_changed(&root.name, root.tokens.len());
         }
         let sockets = port.listen(shards).map_err(listen_error(config.listen, "listen"))?;
         for (shard, socket) in sockets.into_iter().enumerate() {
@@ -448,9 +448,9 @@ impl Broker {
         match &broker.shared.tls {
             Some(certificate) => certificate.log_loaded(&broker.shared.events),
             None if broker.listen().ip().to_canonical().is_loopback() => {}
-            None => broker.shared.events.traffic_unencrypted(broker.listen()),
+            None => broker.shared.events.log_traffic_unencrypted(broker.listen()),
         }
-        broker.shared.events.broker_listening(broker.listen(), shards);
+        broker.shared.events.log_broker_listening(broker.listen(), shards);
         Ok(broker)
     }
 
@@ -463,7 +463,7 @@ impl Broker {
     pub fn reload_tls(&self) -> Result<(), TlsError> {
         let Some(certificate) = &self.shared.tls else { return Ok(()) };
         let events = &self.shared.events;
-        certificate.reload(events).inspect_err(|error| events.tls_not_reloaded(error))
+        certificate.reload(events).inspect_err(|error| events.log_tls_reload_failed(error))
     }
 
     /// The address that clients connect to.
@@ -488,21 +488,21 @@ impl Broker {
     ///
     /// Returns the number of connections that are still open; [`Broker::stop`] closes them.
     pub fn drain(&mut self, grace: Duration, mut is_urgent: impl FnMut() -> bool) -> usize {
-        self.node.iter().for_each(|node| node.resign(grace.min(RESIGN_TIMEOUT)));
+        self.node.iter().for_each(|node| node.resign(grace.min(LEADERSHIP_TRANSFER_TIMEOUT)));
         self.shared.mark_stopping();
-        let connections = || self.shared.clients.count();
-        self.shared.events.broker_draining(connections());
-        for stop in self.stop_senders.drain(..) {
+        let connections = || self.shared.clients.connection_count();
+        self.shared.events.log_draining_connections(connections());
+        for stop in self.listener_stop_senders.drain(..) {
             // Sending fails only if the shard has stopped, and then it accepts no connections
             // anyway.
             let _ = stop.send(());
         }
         let began = Instant::now();
         while connections() > 0 && began.elapsed() < grace && !is_urgent() {
-            thread::sleep(DRAIN_CHECK_INTERVAL);
+            thread::sleep(CONNECTION_DRAIN_POLL_INTERVAL);
         }
         let left = connections();
-        self.shared.events.broker_stopped(left);
+        self.shared.events.log_broker_stopped(left);
         left
     }
 
@@ -513,11 +513,11 @@ impl Broker {
     pub fn stop(self) -> Result<(), CloseError> {
         self.scrubber.stop();
         let Broker {
-            engine, metrics_server, supervisor, control_server, node, users_writer, ..
+            engine, metrics_server, supervisor, control_server, node, user_store_guard: users_writer, ..
         } = self;
         drop((metrics_server, supervisor, node, users_writer));
         match control_server {
-            Some(control_server) => control_server.stop_then(|| engine.close_blocking()),
+            Some(control_server) => control_server.stop_and_close_engine(|| engine.close_blocking()),
             None => engine.close_blocking(),
         }
     }
@@ -525,13 +525,13 @@ impl Broker {
     fn listen_on(&mut self, shard: usize, socket: OwnedFd) -> Result<(), StartError> {
         let (client, shared) = (self.engine.client(), Arc::clone(&self.shared));
         let (stop, stopped) = oneshot::channel();
-        self.stop_senders.push(stop);
+        self.listener_stop_senders.push(stop);
         let address = shared.listen;
         let started = self.engine.run_on_shard(shard, move |shard: ShardContext| async move {
             let poller = SocketPoller::start(&shard)?;
             let server = ShardServer::new(shard, client, poller, shared);
             if server.shard.index() == 0 {
-                listener::spawn_member_expiry_task(&server);
+                listener::spawn_group_member_expiry_task(&server);
             }
             listener::spawn_timeout_task(&server);
             listener::spawn_shutdown_task(&server, stopped);
@@ -547,7 +547,7 @@ impl Broker {
 mod tests {
     use std::sync::mpsc;
 
-    use corelog_testkit::broker::{Http, Metrics};
+    use corelog_testkit::broker::{BrokerHttpClient, Metrics};
 
     use super::*;
 
@@ -563,7 +563,7 @@ mod tests {
             ..Config::new(directory.path())
         })
         .unwrap();
-        let http = Http(broker.metrics().unwrap());
+        let http = BrokerHttpClient(broker.metrics().unwrap());
         let ((enter, entered), (release, released)) = (mpsc::channel(), mpsc::channel::<()>());
         let _stuck = broker.engine.run_on_shard(0, move |_| async move {
             enter.send(()).unwrap();
@@ -574,14 +574,14 @@ mod tests {
         assert_eq!(status, 200, "{text}");
         let names =
             ["corelog_broker_engine_up", "corelog_broker_stopping", "corelog_append_batches_total"];
-        let values = |metrics: Metrics| names.map(|name| metrics.find(name));
+        let values = |metrics: Metrics| names.map(|name| metrics.try_sum(name));
         assert_eq!(values(Metrics::parse(&text)), [Some(0.0), Some(0.0), None]);
         drop(release);
         assert_eq!(values(http.metrics()), [Some(1.0), Some(0.0), Some(0.0)]);
     }
 
     #[test]
-    fn the_runtime_is_ring_unless_another_is_chosen() {
+    fn the_engine_uses_the_configured_io_runtime_and_defaults_to_the_ring_runtime() {
         let directory = tempfile::tempdir().unwrap();
         let config = Config {
             shards: Some(1),

@@ -15,7 +15,7 @@ pub(crate) struct ClientRegistry {
     created_at: Instant,
     table: Mutex<ConnectionTable>,
     /// The number of logins so far, from which each login gets its session number.
-    session_count: AtomicU64,
+    last_session_number: AtomicU64,
 }
 
 #[derive(Default)]
@@ -23,16 +23,16 @@ struct ConnectionTable {
     connections: BTreeMap<u64, ConnectionEntry>,
     /// The connection on which each client id logged in most recently.
     latest_connection: HashMap<ClientId, u64>,
-    next_number: u64,
+    next_connection_number: u64,
 }
 
 struct ConnectionEntry {
     peer: SocketAddr,
     client: Option<ClientId>,
     /// The user's id. Valid only while `client` is set.
-    user: u32,
+    user_id: u32,
     /// The session number. Valid only while `client` is set.
-    session: u64,
+    session_number: u64,
     /// The groups that the connection has joined and not explicitly left. This includes groups from
     /// which it was removed without asking. A logout does not clear the set. To bound its size, a
     /// set with [`JOINED_GROUPS_MAX`] entries is treated as containing every group.
@@ -47,7 +47,7 @@ struct Liveness {
     /// The time of the last request, in seconds since the registry was created.
     last_active_secs: AtomicU64,
     /// Whether the client was silent for so long that its group memberships were ended.
-    is_stale: AtomicBool,
+    has_timed_out: AtomicBool,
     /// Whether the client has since logged in on another connection.
     is_fenced: AtomicBool,
 }
@@ -55,20 +55,20 @@ struct Liveness {
 /// A connection's entry in the registry. Dropping this removes the entry.
 pub(crate) struct Registration {
     clients: Arc<ClientRegistry>,
-    number: u64,
+    connection_number: u64,
     liveness: Arc<Liveness>,
 }
 
 /// The seconds of silence after which a group member is considered dead. Clients send a heartbeat
 /// every five seconds.
-const MEMBER_TIMEOUT_SECS: u64 = 36;
+const GROUP_MEMBER_TIMEOUT_SECS: u64 = 36;
 
 const JOINED_GROUPS_MAX: usize = 256;
 
 impl Default for ClientRegistry {
     fn default() -> Self {
         let (table, session_count) = (Mutex::default(), AtomicU64::new(0));
-        ClientRegistry { created_at: Instant::now(), table, session_count }
+        ClientRegistry { created_at: Instant::now(), table, last_session_number: session_count }
     }
 }
 
@@ -79,20 +79,20 @@ impl ClientRegistry {
         if table.connections.len() >= max {
             return None;
         }
-        let number = table.next_number;
-        table.next_number += 1;
+        let number = table.next_connection_number;
+        table.next_connection_number += 1;
         let liveness = Arc::new(Liveness::default());
-        liveness.last_active_secs.store(self.now(), Ordering::Relaxed);
+        liveness.last_active_secs.store(self.elapsed_secs(), Ordering::Relaxed);
         let entry = ConnectionEntry {
             peer,
             client: None,
-            user: 0,
-            session: 0,
+            user_id: 0,
+            session_number: 0,
             joined_groups: BTreeSet::new(),
             liveness: Arc::clone(&liveness),
         };
         table.connections.insert(number, entry);
-        Some(Registration { clients: Arc::clone(self), number, liveness })
+        Some(Registration { clients: Arc::clone(self), connection_number: number, liveness })
     }
 
     /// Expires the clients that have been silent for too long at `now`. `release` ends a client's
@@ -108,7 +108,7 @@ impl ClientRegistry {
     ) -> Vec<ClientId> {
         let is_silent = |entry: &ConnectionEntry| {
             now.saturating_sub(entry.liveness.last_active_secs.load(Ordering::Relaxed))
-                > MEMBER_TIMEOUT_SECS
+                > GROUP_MEMBER_TIMEOUT_SECS
         };
         let all = self.lock();
         let silent = all.connections.iter().filter(|(_, entry)| is_silent(entry));
@@ -126,7 +126,7 @@ impl ClientRegistry {
             // Silence on an old connection does not count if the client has since logged in on
             // another one.
             if table.latest_connection.get(&client) == Some(&number) && release(client) {
-                entry.liveness.is_stale.store(true, Ordering::Relaxed);
+                entry.liveness.has_timed_out.store(true, Ordering::Relaxed);
                 stale.push(client);
             }
         }
@@ -134,12 +134,12 @@ impl ClientRegistry {
     }
 
     /// The seconds since the registry was created.
-    pub(crate) fn now(&self) -> u64 {
+    pub(crate) fn elapsed_secs(&self) -> u64 {
         self.created_at.elapsed().as_secs()
     }
 
     /// Returns all connections, oldest first.
-    pub(crate) fn all(&self) -> Vec<(ClientInfo, Option<ClientId>)> {
+    pub(crate) fn list_connections(&self) -> Vec<(ClientInfo, Option<ClientId>)> {
         self.lock().connections.iter().map(|(number, entry)| entry.describe(*number)).collect()
     }
 
@@ -155,11 +155,11 @@ impl ClientRegistry {
         let table = self.lock();
         let entry =
             table.latest_connection.get(&client).and_then(|number| table.connections.get(number));
-        entry.is_some_and(|entry| (entry.user, entry.session) == (user, session))
+        entry.is_some_and(|entry| (entry.user_id, entry.session_number) == (user, session))
     }
 
     /// The number of open connections.
-    pub(crate) fn count(&self) -> usize {
+    pub(crate) fn connection_count(&self) -> usize {
         self.lock().connections.len()
     }
 
@@ -187,40 +187,40 @@ impl ConnectionEntry {
     fn describe(&self, number: u64) -> (ClientInfo, Option<ClientId>) {
         // The protocol's id is the low 32 bits of the connection number.
         let id = number as u32;
-        (ClientInfo { id, user: self.client.map(|_| self.user), peer: self.peer }, self.client)
+        (ClientInfo { id, user: self.client.map(|_| self.user_id), peer: self.peer }, self.client)
     }
 }
 
 impl Registration {
     /// The connection's id in the protocol.
     pub(crate) fn id(&self) -> u32 {
-        self.number as u32
+        self.connection_number as u32
     }
 
     /// Records a request from the client. Returns false, once, if the client's group memberships
     /// were ended since its previous request because it was silent for too long.
     pub(crate) fn record_activity(&self) -> bool {
-        self.liveness.last_active_secs.store(self.clients.now(), Ordering::Relaxed);
+        self.liveness.last_active_secs.store(self.clients.elapsed_secs(), Ordering::Relaxed);
         // Load before swapping: a swap would take the cache line away from other cores on every
         // request.
-        !self.liveness.is_stale.load(Ordering::Relaxed)
-            || !self.liveness.is_stale.swap(false, Ordering::Relaxed)
+        !self.liveness.has_timed_out.load(Ordering::Relaxed)
+            || !self.liveness.has_timed_out.swap(false, Ordering::Relaxed)
     }
 
     /// Records that `client` has logged in on this connection, and returns the session number. Any
     /// other connection with the same client id is fenced from now on.
     pub(crate) fn log_in(&self, client: ClientId, user: u32) -> u64 {
         let mut table = self.clients.lock();
-        let before = table.latest_connection.insert(client, self.number);
+        let before = table.latest_connection.insert(client, self.connection_number);
         let mut inherited = BTreeSet::new();
         if let Some(entry) = before.and_then(|number| table.connections.get(&number)) {
             entry.liveness.is_fenced.store(true, Ordering::Release);
             inherited.clone_from(&entry.joined_groups);
         }
         self.liveness.is_fenced.store(false, Ordering::Release);
-        let session = self.clients.session_count.fetch_add(1, Ordering::Relaxed) + 1;
-        if let Some(entry) = table.connections.get_mut(&self.number) {
-            (entry.client, entry.user, entry.session) = (Some(client), user, session);
+        let session = self.clients.last_session_number.fetch_add(1, Ordering::Relaxed) + 1;
+        if let Some(entry) = table.connections.get_mut(&self.connection_number) {
+            (entry.client, entry.user_id, entry.session_number) = (Some(client), user, session);
             inherited.into_iter().for_each(|group| entry.set_joined(group, true));
         }
         session
@@ -240,9 +240,9 @@ impl Registration {
     /// groups that it joins.
     pub(crate) fn log_out(&self, release: impl FnOnce(ClientId)) {
         let mut table = self.clients.lock();
-        let entry = table.connections.get_mut(&self.number);
+        let entry = table.connections.get_mut(&self.connection_number);
         let Some(client) = entry.and_then(|entry| entry.client.take()) else { return };
-        if table.latest_connection.get(&client) == Some(&self.number) {
+        if table.latest_connection.get(&client) == Some(&self.connection_number) {
             table.latest_connection.remove(&client);
             release(client);
         }
@@ -250,14 +250,14 @@ impl Registration {
 
     /// Runs `act` unless this connection is fenced. The table stays locked, so no login can fence
     /// it while `act` runs.
-    pub(crate) fn unless_fenced<T>(&self, act: impl FnOnce() -> T) -> Option<T> {
+    pub(crate) fn run_unless_fenced<T>(&self, act: impl FnOnce() -> T) -> Option<T> {
         let _table = self.clients.lock();
         (!self.is_fenced()).then(act)
     }
 
     /// Records that this connection has joined `group`, or has left it by its own request.
     pub(crate) fn set_joined(&self, group: GroupId, is_joined: bool) {
-        if let Some(entry) = self.clients.lock().connections.get_mut(&self.number) {
+        if let Some(entry) = self.clients.lock().connections.get_mut(&self.connection_number) {
             entry.set_joined(group, is_joined);
         }
     }
@@ -265,7 +265,7 @@ impl Registration {
     /// Runs `act` unless this connection, or the connection on which the client of `member` is
     /// logged in, has joined the group and not explicitly left it. No client can join a group while
     /// `act` runs.
-    pub(crate) fn unless_group_member<T>(
+    pub(crate) fn run_unless_group_member<T>(
         &self,
         member: Member,
         act: impl FnOnce() -> Option<T>,
@@ -273,7 +273,7 @@ impl Registration {
         let table = self.clients.lock();
         let is_outsider =
             |number| table.connections.get(number).is_some_and(|it| !it.has_joined(member.group));
-        (is_outsider(&self.number) && is_outsider(table.latest_connection.get(&member.client)?))
+        (is_outsider(&self.connection_number) && is_outsider(table.latest_connection.get(&member.client)?))
             .then(act)?
     }
 }
@@ -283,7 +283,7 @@ impl Drop for Registration {
         // The session has already logged out and ended its memberships, so there is nothing to
         // release.
         self.log_out(|_| ());
-        self.clients.lock().connections.remove(&self.number);
+        self.clients.lock().connections.remove(&self.connection_number);
     }
 }
 
@@ -300,10 +300,10 @@ mod tests {
     }
 
     /// Logs out, and returns the client whose memberships were released, if any.
-    fn released_by_logout(registration: &Registration) -> Option<ClientId> {
-        let mut gone = None;
-        registration.log_out(|client| gone = Some(client));
-        gone
+    fn log_out_and_get_released_client(registration: &Registration) -> Option<ClientId> {
+        let mut released = None;
+        registration.log_out(|client| released = Some(client));
+        released
     }
 
     #[test]
@@ -315,11 +315,11 @@ mod tests {
         assert!(!one.is_fenced());
         assert_eq!(other.log_in(me, 0), 2);
         assert!(one.is_fenced() && !other.is_fenced());
-        assert_eq!(released_by_logout(&one), None, "the client is still there, elsewhere");
-        assert_eq!(one.unless_fenced(|| 7), None);
-        assert_eq!(other.unless_fenced(|| 7), Some(7));
-        assert_eq!(released_by_logout(&other), Some(me));
-        assert_eq!(released_by_logout(&other), None, "once");
+        assert_eq!(log_out_and_get_released_client(&one), None, "the client is still there, elsewhere");
+        assert_eq!(one.run_unless_fenced(|| 7), None);
+        assert_eq!(other.run_unless_fenced(|| 7), Some(7));
+        assert_eq!(log_out_and_get_released_client(&other), Some(me));
+        assert_eq!(log_out_and_get_released_client(&other), None, "once");
         assert!(one.is_fenced(), "also when the other one has gone");
         one.log_in(me, 0);
         assert!(!one.is_fenced());
@@ -334,11 +334,11 @@ mod tests {
         member.log_in(ClientId(1), 0);
         other.log_in(ClientId(2), 0);
         let is_member = |client| client == ClientId(1);
-        let now = clients.now();
-        assert_eq!(clients.expire_silent_clients(now + MEMBER_TIMEOUT_SECS, is_member), []);
+        let now = clients.elapsed_secs();
+        assert_eq!(clients.expire_silent_clients(now + GROUP_MEMBER_TIMEOUT_SECS, is_member), []);
         assert!(member.record_activity());
         assert_eq!(
-            clients.expire_silent_clients(now + MEMBER_TIMEOUT_SECS + 2, is_member),
+            clients.expire_silent_clients(now + GROUP_MEMBER_TIMEOUT_SECS + 2, is_member),
             [ClientId(1)]
         );
         assert!(!member.record_activity() && member.record_activity());
@@ -352,7 +352,7 @@ mod tests {
         let (old, new) = (register(&clients), register(&clients));
         old.log_in(ClientId(1), 0);
         new.log_in(ClientId(1), 0);
-        let late = clients.now() + MEMBER_TIMEOUT_SECS + 2;
+        let late = clients.elapsed_secs() + GROUP_MEMBER_TIMEOUT_SECS + 2;
         new.liveness.last_active_secs.store(late, Ordering::Relaxed);
         assert_eq!(clients.expire_silent_clients(late, |_| true), []);
     }
@@ -371,7 +371,7 @@ mod tests {
                 scope.spawn(|| old.log_out(|_| is_member.store(false, Ordering::SeqCst)));
                 scope.spawn(|| {
                     new.log_in(me, 0);
-                    new.unless_fenced(|| is_member.store(true, Ordering::SeqCst)).unwrap();
+                    new.run_unless_fenced(|| is_member.store(true, Ordering::SeqCst)).unwrap();
                 });
             });
             assert!(is_member.load(Ordering::SeqCst));
@@ -383,11 +383,11 @@ mod tests {
         let clients = Arc::new(ClientRegistry::default());
         let (one, other) = (register(&clients), register(&clients));
         other.log_in(ClientId(3), 5);
-        let listed: Vec<_> = clients.all().iter().map(|(c, _)| (c.id, c.user)).collect();
+        let listed: Vec<_> = clients.list_connections().iter().map(|(c, _)| (c.id, c.user)).collect();
         assert_eq!(listed, [(0, None), (1, Some(5))]);
         assert!(clients.register(peer(), 2).is_none(), "two are enough");
         drop(one);
-        assert_eq!(clients.count(), 1);
+        assert_eq!(clients.connection_count(), 1);
         assert!(clients.find(0).is_none() && clients.find(1).is_some());
     }
 }

@@ -68,7 +68,7 @@ pub struct ClusterError(#[from] ClusterErrorKind);
 #[derive(Debug, thiserror::Error)]
 enum ClusterErrorKind {
     #[error("{0}")]
-    Options(&'static str),
+    InvalidOptions(&'static str),
     #[error(transparent)]
     Credentials(CredentialsError),
     #[error(
@@ -76,7 +76,7 @@ enum ClusterErrorKind {
          `corelog-broker backup` to run it as a single node",
         .0.display()
     )]
-    Member(PathBuf),
+    MemberWithoutClusterOptions(PathBuf),
     #[error("cannot start the cluster node: {0}")]
     Start(io::Error),
     #[error(transparent)]
@@ -85,14 +85,14 @@ enum ClusterErrorKind {
 
 impl ClusterError {
     pub(crate) fn member_not_configured(config: &Config) -> ClusterError {
-        ClusterErrorKind::Member(config.data.clone()).into()
+        ClusterErrorKind::MemberWithoutClusterOptions(config.data.clone()).into()
     }
 }
 
 impl ClusterOptions {
-    fn credentials(&self) -> Result<Credentials, ClusterErrorKind> {
+    fn load_credentials(&self) -> Result<Credentials, ClusterErrorKind> {
         let missing = "a cluster needs cluster_secret_file; create one with `head -c 32 /dev/urandom | base64`";
-        let secret = self.secret_file.as_ref().ok_or(ClusterErrorKind::Options(missing))?;
+        let secret = self.secret_file.as_ref().ok_or(ClusterErrorKind::InvalidOptions(missing))?;
         let credentials = Credentials::load(secret, self.tls_ca.as_deref())
             .map_err(ClusterErrorKind::Credentials)?;
         match &self.second_secret_file {
@@ -103,7 +103,7 @@ impl ClusterOptions {
 }
 
 /// Checks the cluster options of `config`. Returns the credentials, or `None` for a single node.
-pub(crate) fn check(config: &Config) -> Result<Option<Credentials>, ClusterError> {
+pub(crate) fn validate_and_load_credentials(config: &Config) -> Result<Option<Credentials>, ClusterError> {
     let options = &config.cluster;
     let is_wildcard = |address: SocketAddr| address.ip().is_unspecified();
     let problem = match options.listen {
@@ -133,9 +133,9 @@ pub(crate) fn check(config: &Config) -> Result<Option<Credentials>, ClusterError
         Some(_) if !(500..=60_000).contains(&options.election_timeout.as_millis()) => {
             "cluster_election_timeout must be from 500ms to 60s"
         }
-        Some(_) => return Ok(Some(options.credentials()?)),
+        Some(_) => return Ok(Some(options.load_credentials()?)),
     };
-    Err(ClusterErrorKind::Options(problem).into())
+    Err(ClusterErrorKind::InvalidOptions(problem).into())
 }
 
 fn node_options(config: &Config, addresses: Addresses, credentials: Credentials) -> Options {
@@ -149,7 +149,7 @@ fn node_options(config: &Config, addresses: Addresses, credentials: Credentials)
 
 /// Replaces a lost, damaged or outdated catalog with the leader's: see
 /// [`corelog_cluster::restore`]. Does nothing without `credentials`, that is, outside a cluster.
-pub(crate) fn restore(
+pub(crate) fn restore_catalog_from_leader(
     config: &Config,
     credentials: Option<Credentials>,
 ) -> Result<(), ClusterError> {
@@ -164,11 +164,11 @@ pub(crate) fn set_aside_damaged_credentials(data: &Path) {
     // The checksum of the `users` file does not cover its version field. An unknown version may
     // therefore be corruption, so it also counts as damage.
     let has_users: fn(&[u8]) -> bool = |bytes| users::file::decode(bytes).is_ok();
-    for (name, is_sound) in
-        [(users::file::NAME, has_users), (credentials::FILE_NAME, credentials::is_sound)]
+    for (name, is_valid) in
+        [(users::file::NAME, has_users), (credentials::FILE_NAME, credentials::is_well_formed)]
     {
         let is_damaged = match fs::read(data.join(name)) {
-            Ok(bytes) => !is_sound(&bytes),
+            Ok(bytes) => !is_valid(&bytes),
             Err(error) => Errno::from_io_error(&error) == Some(Errno::IO),
         };
         if is_damaged {
@@ -179,12 +179,12 @@ pub(crate) fn set_aside_damaged_credentials(data: &Path) {
 }
 
 /// The bound peer port and the credentials of a node that is started once the engine is open.
-pub(crate) struct PendingNode {
+pub(crate) struct UnstartedNode {
     pub(crate) listener: TcpListener,
     pub(crate) credentials: Credentials,
 }
 
-impl PendingNode {
+impl UnstartedNode {
     pub(crate) fn start(
         self,
         config: &Config,
@@ -193,7 +193,7 @@ impl PendingNode {
         tls: Option<Arc<Certificate>>,
         users: Arc<dyn Record>,
     ) -> Result<Node, ClusterError> {
-        let (PendingNode { listener, mut credentials }, cluster) = (self, &config.cluster);
+        let (UnstartedNode { listener, mut credentials }, cluster) = (self, &config.cluster);
         if let Some(certificate) = tls {
             credentials = credentials.with_certificate(move || certificate.config());
         }
@@ -217,9 +217,9 @@ pub fn administer(
     progress: impl FnMut(&str),
 ) -> Result<Status, ClusterError> {
     let address = options.peer_address.clone().or_else(|| Some(options.listen?.to_string()));
-    let address = address.ok_or(ClusterErrorKind::Options(
+    let address = address.ok_or(ClusterErrorKind::InvalidOptions(
         "name a running node with --cluster-listen or its --config",
     ))?;
-    let status = corelog_cluster::administer(&address, &options.credentials()?, action, progress);
+    let status = corelog_cluster::administer(&address, &options.load_credentials()?, action, progress);
     Ok(status.map_err(ClusterErrorKind::Command)?)
 }

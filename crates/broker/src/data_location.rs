@@ -7,25 +7,25 @@ use std::path::{Path, PathBuf};
 use crate::log::Events;
 
 /// Limits on the search for an existing data directory inside a new one.
-const DEPTH_MAX: usize = 3;
-const ENTRIES_MAX: usize = 1000;
+const SEARCH_DEPTH_MAX: usize = 3;
+const SEARCHED_ENTRIES_MAX: usize = 1000;
 
 /// Logs a warning if the existing directory `data` is on tmpfs, or is inside or above another data
 /// directory. `is_new` is true if it held no data before this start.
-pub(crate) fn check(data: &Path, is_new: bool) {
+pub(crate) fn warn_if_suspicious(data: &Path, is_new: bool) {
     let Ok(data) = data.canonicalize() else { return };
     if corelog::file_system_name(&data) == "tmpfs" {
-        Events::default().data_on_tmpfs(&data);
+        Events::default().log_data_on_tmpfs(&data);
     }
     // Report the outermost data directory. An inner one may be a cluster node's Raft log, which is
     // itself stored as a data directory.
     if let Some(existing) = data.ancestors().skip(1).filter(|dir| is_data_directory(dir)).last() {
-        Events::default().data_inside_existing(&data, existing);
+        Events::default().log_data_dir_inside_another(&data, existing);
     } else if is_new
         && !corelog_cluster::is_member(&data)
-        && let Some(existing) = find_below(&data)
+        && let Some(existing) = find_nested_data_directory(&data)
     {
-        Events::default().data_above_existing(&data, &existing);
+        Events::default().log_data_dir_contains_another(&data, &existing);
     }
 }
 
@@ -36,8 +36,8 @@ fn is_data_directory(dir: &Path) -> bool {
 }
 
 /// The nearest data directory below `root`. Unreadable directories are skipped.
-fn find_below(root: &Path) -> Option<PathBuf> {
-    let (mut queue, mut entries_left) = (VecDeque::from([(root.to_owned(), 1)]), ENTRIES_MAX);
+fn find_nested_data_directory(root: &Path) -> Option<PathBuf> {
+    let (mut queue, mut entries_left) = (VecDeque::from([(root.to_owned(), 1)]), SEARCHED_ENTRIES_MAX);
     while let Some((dir, depth)) = queue.pop_front() {
         for entry in fs::read_dir(dir).into_iter().flatten().map_while(Result::ok) {
             entries_left = entries_left.checked_sub(1)?;
@@ -45,7 +45,7 @@ fn find_below(root: &Path) -> Option<PathBuf> {
             if is_data_directory(&path) && path.canonicalize().is_ok_and(|target| target != root) {
                 return Some(path);
             }
-            if depth < DEPTH_MAX && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            if depth < SEARCH_DEPTH_MAX && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 queue.push_back((path, depth + 1));
             }
         }

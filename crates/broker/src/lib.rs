@@ -9,7 +9,7 @@
 //! | receive | `net::poller`, `net::socket`, `net::tls` | bytes are received once, into a buffer that the engine then takes over |
 //! | frame | `net::connection`, `wire::frame` | the 256-byte header is decoded, then the body is read; one frame at a time |
 //! | decode | `wire::operation`, `wire::command` | the body is decoded into a command |
-//! | authorize | `serve::rules`, `serve::access` | the command's rule is checked against the connection's user |
+//! | authorize | `serve::permission_rules`, `serve::access` | the command's rule is checked against the connection's user |
 //! | serve | `serve` | a batch is validated and sent to its owning shard; a poll returns views of that shard's memory |
 //! | reply | `wire::response`, `wire::status`, `net::socket` | the result or error is encoded; polled batches are sent without copying |
 //!

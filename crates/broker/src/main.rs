@@ -29,12 +29,12 @@ fn main() -> ExitCode {
     let code = configure_and_run(&mut unknown);
     // Report the unknown variables that were not logged because no logger was started.
     for variable in unknown {
-        warn(&variable);
+        print_warning(&variable);
     }
     code
 }
 
-fn configure_and_run(unknown: &mut Vec<UnknownVariable>) -> ExitCode {
+fn configure_and_run(unknown_variables: &mut Vec<UnknownVariable>) -> ExitCode {
     let settings = match config::read(std::env::args_os(), |name| std::env::var_os(name)) {
         Ok(settings) => settings,
         // This also prints the help and the version, to standard output and with status 0.
@@ -45,7 +45,7 @@ fn configure_and_run(unknown: &mut Vec<UnknownVariable>) -> ExitCode {
     // When the broker is about to serve, `serve` logs these warnings instead, so that they appear
     // in the configured log format.
     if !settings.serves() {
-        settings.warnings().iter().for_each(|why| warn(why));
+        settings.warnings().iter().for_each(|why| print_warning(why));
     }
     // These commands use only a few options and validate them on their own, so they skip the check
     // of the whole configuration.
@@ -62,13 +62,13 @@ fn configure_and_run(unknown: &mut Vec<UnknownVariable>) -> ExitCode {
     if settings.print {
         return print(&settings.printed());
     }
-    match run(settings, unknown) {
+    match run_command(settings, unknown_variables) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => exit_with_error(&*error, 1),
     }
 }
 
-fn warn(why: &dyn std::fmt::Display) {
+fn print_warning(why: &dyn std::fmt::Display) {
     let _ = writeln!(std::io::stderr(), "corelog-broker: warning: {why}");
 }
 
@@ -101,7 +101,7 @@ fn escape_control_chars(text: &dyn std::fmt::Display) -> String {
     out
 }
 
-fn rebuild(data: &Path, config: TopicConfig) -> Result<(), Box<dyn std::error::Error>> {
+fn run_rebuild_catalog(data: &Path, config: TopicConfig) -> Result<(), Box<dyn std::error::Error>> {
     if corelog_cluster::is_member(data) {
         let why = "this directory belongs to a cluster, whose leader restores the catalog; mount any \
                    missing volume and start the node, or else replace the node or restore a backup";
@@ -147,7 +147,7 @@ fn rebuild(data: &Path, config: TopicConfig) -> Result<(), Box<dyn std::error::E
     Ok(())
 }
 
-fn restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn std::error::Error>> {
+fn run_tier_restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn std::error::Error>> {
     let restored = match is_read_only {
         true => corelog_broker::restore_read_only(config)?,
         false => corelog_broker::restore(config)?,
@@ -162,15 +162,15 @@ fn restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn std::error
             Err(why) => format!("NOT RESTORED: {why}"),
         };
         lost += usize::from(log.is_err());
-        report(&format!("{partition}: {line}"));
+        print_report_line(&format!("{partition}: {line}"));
         if log.as_ref().is_ok_and(|log| log.is_manifest_rebuilt) {
-            report(&format!("{partition}: rebuilt from its objects, without consumer offsets"));
+            print_report_line(&format!("{partition}: rebuilt from its objects, without consumer offsets"));
         }
     }
-    report_placeholders(&restored.placeholder_streams);
-    report_unlisted(&restored.unlisted);
+    report_placeholder_streams(&restored.placeholder_streams);
+    report_orphaned_bucket_objects(&restored.unlisted);
     if restored.is_catalog_rebuilt {
-        report(
+        print_report_line(
             "The bucket's catalog is lost or damaged, so the partitions were found by their objects. Users, \
              names and retention are lost, and ids and partition counts may differ: set them with \
              `iggy stream update` and `iggy topic update`. If you have a backup, run \
@@ -185,7 +185,7 @@ fn restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn std::error
         }
     };
     let count = restored.partitions.len() - lost;
-    report(&format!(
+    print_report_line(&format!(
         "Restored {count} partitions. {outcome} Start the broker with the same --data and --tier."
     ));
     if lost > 0 {
@@ -194,37 +194,37 @@ fn restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn std::error
     Ok(())
 }
 
-fn take_over(
+fn run_tier_take_over(
     config: &Config,
     on_divergence: OnDivergence,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let taken = corelog_broker::take_over(config, on_divergence)?;
     for (partition, change) in &taken.changes {
-        report(&format!("{partition}: {change}"));
+        print_report_line(&format!("{partition}: {change}"));
     }
     for (previous, name) in &taken.renamed {
-        report(&format!(
+        print_report_line(&format!(
             "{previous:?} is now named {name:?}, because both sides had used its name."
         ));
     }
     for name in &taken.files {
-        report(&format!("Took the file {name:?} from the bucket."));
+        print_report_line(&format!("Took the file {name:?} from the bucket."));
     }
-    report_placeholders(&taken.placeholder_streams);
+    report_placeholder_streams(&taken.placeholder_streams);
     if taken.is_copy_overruled {
-        report(
+        print_report_line(
             "An unconfirmed copy last wrote to the bucket, so this directory keeps its own names, \
              retention, consumer offsets and users.",
         );
     }
-    report_unlisted(&taken.unlisted);
+    report_orphaned_bucket_objects(&taken.unlisted);
     if taken.changes.iter().any(|(_, change)| matches!(change, Adjustment::Extended(_))) {
-        report(
+        print_report_line(
             "The next start downloads the adopted messages, and logs that as repairs. Before starting \
              an older release, run this one until corelog_damaged_segments stays 0.",
         );
     }
-    report(&format!(
+    print_report_line(&format!(
         "This directory owns the bucket, with {} partitions. The former owner is fenced; stop it if it \
          runs. The offsets of messages that it had not uploaded will be used again. Start the broker \
          with the same --data and --tier.",
@@ -233,7 +233,7 @@ fn take_over(
     Ok(())
 }
 
-fn hand_over(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
+fn run_tier_hand_over(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
     let mut due = Instant::now();
     let done = corelog_broker::hand_over(config, |progress| {
         let HandOverProgress { verified, partitions, uploaded_bytes, downloaded_bytes, .. } =
@@ -248,12 +248,12 @@ fn hand_over(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
         }
     })?;
     if done.damaged_segments > 0 {
-        report(&format!(
+        print_report_line(&format!(
             "{} segments were already corrupt when they were uploaded.",
             done.damaged_segments
         ));
     }
-    report(&format!(
+    print_report_line(&format!(
         "The bucket has the catalog, the users, and the messages and consumer offsets of all {} \
          partitions. Leave this broker stopped, and run `corelog-broker tier restore` with the same \
          --tier and a new --data.",
@@ -264,29 +264,29 @@ fn hand_over(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
 
 /// Prints a line about a completed command. Write errors are ignored, because the command has
 /// already succeeded.
-fn report(line: &str) {
+fn print_report_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{}", escape_control_chars(&line));
 }
 
-fn report_placeholders(streams: &[u32]) {
+fn report_placeholder_streams(streams: &[u32]) {
     for stream in streams {
-        report(&format!(
+        print_report_line(&format!(
             "The new stream {stream} holds partitions that no catalog listed. Set names and retention \
              with `iggy stream update` and `iggy topic update`, and check the partition counts."
         ));
     }
 }
 
-fn report_unlisted(incarnations: &[u64]) {
+fn report_orphaned_bucket_objects(incarnations: &[u64]) {
     for incarnation in incarnations {
-        report(&format!(
+        print_report_line(&format!(
             "The objects under {incarnation}/ stay in the bucket, but no partition serves them. To read \
              them, copy that directory to an empty prefix and run `corelog-broker tier restore` from there."
         ));
     }
 }
 
-fn scrub(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
+fn run_scrub(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
     let ScrubReport { bytes, damaged, repaired, unchecked, .. } = corelog_broker::scrub(config)?;
     let outcome = if unchecked == 0 { "complete" } else { "incomplete" };
     let _ = writeln!(
@@ -310,12 +310,12 @@ fn confirm(question: &str) -> bool {
         && answer.trim().eq_ignore_ascii_case("yes")
 }
 
-fn run(
+fn run_command(
     mut settings: Settings,
-    unknown: &mut Vec<UnknownVariable>,
+    unknown_variables: &mut Vec<UnknownVariable>,
 ) -> Result<(), Box<dyn std::error::Error>> {
     if let Some(config) = settings.rebuild.take() {
-        return rebuild(&settings.broker.data, config);
+        return run_rebuild_catalog(&settings.broker.data, config);
     }
     if let Some(action) = &settings.cluster {
         let progress = |what: &str| eprintln!("corelog-broker: {}", escape_control_chars(&what));
@@ -325,32 +325,32 @@ fn run(
         return Ok(());
     }
     if settings.scrub {
-        return scrub(&settings.broker);
+        return run_scrub(&settings.broker);
     }
     if settings.restore {
-        return restore(&settings.broker, settings.read_only);
+        return run_tier_restore(&settings.broker, settings.read_only);
     }
     settings.broker.raise_soft_limits = true;
     settings.broker.trim_heap = true;
     if let Some(options) = &settings.losses {
         let confirm = || settings.yes || confirm("Give up these messages?");
-        return Ok(corelog_broker::resolve_losses(&settings.broker, options, report, confirm)?);
+        return Ok(corelog_broker::resolve_losses(&settings.broker, options, print_report_line, confirm)?);
     }
     if let Some(decision) = settings.tier_decision {
         let confirm = |effect: &str| settings.yes || confirm(effect);
-        return Ok(decision.record_confirmed(&settings.broker, confirm).map(report)?);
+        return Ok(decision.record_confirmed(&settings.broker, confirm).map(print_report_line)?);
     }
     if let Some(on_divergence) = settings.take_over {
-        return take_over(&settings.broker, on_divergence);
+        return run_tier_take_over(&settings.broker, on_divergence);
     }
     let log = log_to_stderr(settings.log_level, settings.log_format)?;
-    unknown.drain(..).for_each(|variable| variable.log());
+    unknown_variables.drain(..).for_each(|variable| variable.log());
     let back_up = if settings.self_contained { back_up_self_contained } else { back_up };
     let result = match &settings.backup {
         Some(to) => back_up(&settings.broker, to)
             .map(|report| println!("{}", escape_control_chars(&report)))
             .map_err(Into::into),
-        None if settings.hand_over => hand_over(&settings.broker),
+        None if settings.hand_over => run_tier_hand_over(&settings.broker),
         None => serve(settings),
     };
     log.finish();

@@ -4,10 +4,10 @@
 use crate::users::Permissions;
 use crate::wire::command::{
     self, ChangePassword, CreateGroup, CreateStream, CreateToken, CreateTopic, CreateUser,
-    DeleteSegments, Flush, GroupPath, Login, OffsetPath, PartitionsChange, PollMessages,
+    DeleteSegments, Flush, GroupPath, Login, ConsumerOffsetPath, CreateOrDeletePartitions, PollMessages,
     SendMessages, StoreOffset, TopicPath, UpdatePermissions, UpdateStream, UpdateTopic, UpdateUser,
 };
-use crate::wire::frame::{FRAME_MAX, HEADER_LEN, Request, frame_len};
+use crate::wire::frame::{FRAME_BYTES_MAX, HEADER_LEN, Request, frame_len};
 use crate::wire::response;
 
 /// Splits `bytes` into consecutive frames, and runs every command decoder on each body. Returns the
@@ -18,9 +18,9 @@ use crate::wire::response;
 pub fn take_apart(mut bytes: &[u8]) -> usize {
     let mut found = 0;
     while let Some((header, rest)) = bytes.split_first_chunk::<HEADER_LEN>() {
-        let Ok(len) = frame_len(header, FRAME_MAX) else { break };
+        let Ok(len) = frame_len(header, FRAME_BYTES_MAX) else { break };
         if let Ok(request) = Request::decode(header) {
-            assert_ne!(request.client, 0);
+            assert_ne!(request.client_id, 0);
         }
         let body_len = (len - HEADER_LEN).min(rest.len());
         let (body, remainder) = rest.split_at(body_len);
@@ -40,7 +40,7 @@ fn count_accepting_decoders(body: &[u8]) -> usize {
         UpdateTopic::decode(body).is_ok_and(|it| assert_valid_name(it.name)),
         CreateGroup::decode(body).is_ok_and(|it| assert_valid_name(it.name)),
         TopicPath::decode(body).is_ok(),
-        PartitionsChange::decode(body).is_ok(),
+        CreateOrDeletePartitions::decode(body).is_ok(),
         DeleteSegments::decode(body).is_ok(),
         GroupPath::decode(body).is_ok(),
         command::decode_stream_id(body).is_ok(),
@@ -48,14 +48,14 @@ fn count_accepting_decoders(body: &[u8]) -> usize {
     let others = [
         Login::decode(body)
             .is_ok_and(|it| assert_valid_name(it.sdk) && assert_valid_name(it.sdk_version)),
-        OffsetPath::decode(body).is_ok(),
-        OffsetPath::decode_delete(body).is_ok(),
+        ConsumerOffsetPath::decode(body).is_ok(),
+        ConsumerOffsetPath::decode_delete_request(body).is_ok(),
         StoreOffset::decode(body).is_ok(),
         PollMessages::decode(body).is_ok(),
         Flush::decode(body).is_ok(),
         SendMessages::decode(body).is_ok_and(|it| {
-            assert!(it.batch.start >= 4 && it.batch.end == body.len(), "{:?}", it.batch);
-            assert!(body.get(it.batch).is_some());
+            assert!(it.batch_range.start >= 4 && it.batch_range.end == body.len(), "{:?}", it.batch_range);
+            assert!(body.get(it.batch_range).is_some());
             true
         }),
     ];

@@ -14,16 +14,16 @@ pub(crate) fn stats(data: &Path, began: SystemTime) -> ServerStats {
     let io = ProcFields::read("/proc/self/io");
     let run_time = began.elapsed().unwrap_or_default();
     let uname = rustix::system::uname();
-    let (free_disk, total_disk) = disk_space(data);
+    let (free_disk, total_disk) = free_and_total_disk_bytes(data);
     let text = |text: &std::ffi::CStr| text.to_string_lossy().into_owned();
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
     ServerStats {
         pid: std::process::id(),
-        cpu: process_cpu_percent(run_time),
-        total_cpu: machine_cpu_percent(),
-        memory: status.kib_as_bytes("VmRSS"),
-        total_memory: memory.kib_as_bytes("MemTotal"),
-        available_memory: memory.kib_as_bytes("MemAvailable"),
+        process_cpu_percent: process_cpu_percent(run_time),
+        machine_cpu_percent: machine_cpu_percent(),
+        process_memory_bytes: status.kib_as_bytes("VmRSS"),
+        total_memory_bytes: memory.kib_as_bytes("MemTotal"),
+        available_memory_bytes: memory.kib_as_bytes("MemAvailable"),
         run_time_us: run_time.as_micros() as u64,
         start_time_us: since_epoch(began).as_micros() as u64,
         read_bytes: io.number("read_bytes"),
@@ -33,8 +33,8 @@ pub(crate) fn stats(data: &Path, began: SystemTime) -> ServerStats {
         os_version: quoted_value(&release, "VERSION_ID=").unwrap_or_default(),
         kernel: text(uname.release()),
         threads: status.number("Threads").try_into().unwrap_or(u32::MAX),
-        free_disk,
-        total_disk,
+        free_disk_bytes: free_disk,
+        total_disk_bytes: total_disk,
         ..ServerStats::default()
     }
 }
@@ -45,7 +45,7 @@ pub(crate) struct ProcessUsage {
     pub(crate) resident_bytes: u64,
     pub(crate) open_files: u64,
     pub(crate) open_files_max: u64,
-    pub(crate) start_seconds: f64,
+    pub(crate) start_time_unix_seconds: f64,
 }
 
 /// Returns the resource usage of this process, which started at `began`.
@@ -58,7 +58,7 @@ pub(crate) fn usage(began: SystemTime) -> ProcessUsage {
         // Exclude the descriptor that is used to list the directory.
         open_files: files.saturating_sub(1) as u64,
         open_files_max: limit.current.unwrap_or(u64::MAX),
-        start_seconds: since_epoch(began).as_secs_f64(),
+        start_time_unix_seconds: since_epoch(began).as_secs_f64(),
     }
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn since_epoch(time: SystemTime) -> Duration {
 }
 
 /// Free and total bytes of the file system that holds `data`.
-pub(crate) fn disk_space(data: &Path) -> (u64, u64) {
+pub(crate) fn free_and_total_disk_bytes(data: &Path) -> (u64, u64) {
     rustix::fs::statvfs(data)
         .map_or((0, 0), |fs| (fs.f_bavail * fs.f_frsize, fs.f_blocks * fs.f_frsize))
 }
@@ -145,8 +145,8 @@ mod tests {
     fn the_statistics_describe_the_current_process() {
         let stats = stats(Path::new("/"), SystemTime::now() - Duration::from_secs(1));
         assert_eq!(stats.pid, std::process::id());
-        assert!(stats.memory > 0 && stats.total_memory > stats.memory);
-        assert!(stats.threads > 0 && stats.total_disk >= stats.free_disk && stats.total_disk > 0);
+        assert!(stats.process_memory_bytes > 0 && stats.total_memory_bytes > stats.process_memory_bytes);
+        assert!(stats.threads > 0 && stats.total_disk_bytes >= stats.free_disk_bytes && stats.total_disk_bytes > 0);
         assert!(!stats.hostname.is_empty() && !stats.kernel.is_empty());
         let usage = usage(SystemTime::now());
         assert!(usage.resident_bytes > 0 && usage.open_files > 0 && usage.open_files_max > 0);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_found_by_their_whole_name() {
+    fn a_proc_file_field_is_matched_by_its_whole_name_and_not_by_a_prefix() {
         let fields = ProcFields("Threads:\t7\nThreadsMax: 9\nVmRSS:  12 kB\n".to_owned());
         assert_eq!((fields.number("Threads"), fields.number("Thread")), (7, 0));
         assert_eq!(fields.kib_as_bytes("VmRSS"), 12 * 1024);

@@ -8,7 +8,7 @@ pub(crate) const ROOT_ID: u32 = 0;
 pub(crate) const ROOT_NAME: &str = "iggy";
 
 /// The lengths that any user's password may have.
-pub(crate) const PASSWORD_BYTES: std::ops::RangeInclusive<usize> = 3..=100;
+pub(crate) const PASSWORD_LEN_RANGE: std::ops::RangeInclusive<usize> = 3..=100;
 
 /// The environment variable that holds the root password.
 pub const PASSWORD_VARIABLE: &str = "CORELOG_ROOT_PASSWORD";
@@ -33,7 +33,7 @@ impl RootPassword {
     pub fn new(password: impl Into<String>) -> Result<RootPassword, PasswordLength> {
         let password = password.into();
         let found = password.len();
-        if PASSWORD_BYTES.contains(&found) {
+        if PASSWORD_LEN_RANGE.contains(&found) {
             Ok(RootPassword(password))
         } else {
             Err(PasswordLength { found })

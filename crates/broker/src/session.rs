@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use crate::clients::Registration;
 use crate::deduplication::RecentWrites;
-use crate::limits::PollClaim;
-use crate::net::migration::Affinity;
+use crate::limits::PollMemoryReservation;
+use crate::net::migration::PartitionAffinity;
 use crate::users::{Principal, User};
 use crate::wire::operation::Operation;
 use corelog::consumers::{ClientId, ConsumerKey, Groups};
@@ -27,12 +27,12 @@ pub(crate) struct Session {
     /// The current login, if any.
     pub(crate) login: Option<ActiveLogin>,
     /// The round-robin position for the next group poll that names no partition.
-    pub(crate) poll_cursor: usize,
-    pub(crate) affinity: Affinity,
+    pub(crate) group_poll_partition_cursor: usize,
+    pub(crate) shard_affinity: PartitionAffinity,
     /// The memory that the current poll has reserved from the budget for oversized batches.
-    pub(crate) poll_claim: PollClaim,
+    pub(crate) poll_reservation: PollMemoryReservation,
     /// The set of topic option keys that the client understands.
-    pub(crate) option_keys: OptionKeys,
+    pub(crate) supported_option_keys: OptionKeys,
     /// The named consumer that this connection used last.
     pub(crate) last_consumer: Option<ConsumerKey>,
 }
@@ -51,10 +51,10 @@ impl Session {
             local,
             groups,
             login: None,
-            poll_cursor: 0,
-            affinity: Affinity::default(),
-            poll_claim: PollClaim::default(),
-            option_keys: OptionKeys::Both,
+            group_poll_partition_cursor: 0,
+            shard_affinity: PartitionAffinity::default(),
+            poll_reservation: PollMemoryReservation::default(),
+            supported_option_keys: OptionKeys::Both,
             last_consumer: None,
         }
     }
@@ -87,9 +87,9 @@ pub(crate) struct ActiveLogin {
     pub(crate) client: ClientId,
     /// The client whose group memberships this login uses. It equals `client`, unless the command
     /// ATTACH_CONSUMER_SESSION has attached this login to another client's session.
-    pub(crate) member_client: ClientId,
+    pub(crate) group_member_client: ClientId,
     /// The session number, which replies carry.
-    pub(crate) session: u64,
+    pub(crate) session_number: u64,
     pub(crate) principal: Principal,
     /// The recently applied writes, for detecting retries. `None` for a client that reuses request
     /// numbers.
@@ -106,8 +106,8 @@ impl ActiveLogin {
     ) -> ActiveLogin {
         ActiveLogin {
             client,
-            member_client: client,
-            session,
+            group_member_client: client,
+            session_number: session,
             principal,
             recent_writes,
             reply_cache: ReplyCache::default(),
@@ -115,21 +115,21 @@ impl ActiveLogin {
     }
 
     /// Looks up whether `change` was already applied, and its reply.
-    pub(crate) fn cached_outcome(&self, change: ChangeKey) -> CachedOutcome {
-        self.reply_cache.cached_outcome(change)
+    pub(crate) fn look_up_cached_reply(&self, change: MetadataRequestKey) -> ReplyCacheLookup {
+        self.reply_cache.look_up(change)
     }
 
     /// Caches the reply to `change`, for a retry.
-    pub(crate) fn cache_reply(&mut self, change: ChangeKey, reply: Arc<[u8]>) {
+    pub(crate) fn cache_reply(&mut self, change: MetadataRequestKey, reply: Arc<[u8]>) {
         self.reply_cache.cache_reply(change, reply);
     }
 }
 
 /// The identity of a request for a metadata change, by which a retry is recognised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ChangeKey {
+pub(crate) struct MetadataRequestKey {
     /// The request number that the client assigned.
-    pub(crate) number: u64,
+    pub(crate) request_number: u64,
     pub(crate) operation: Operation,
     /// The XXH3-64 hash of the request's body.
     pub(crate) body_hash: u64,
@@ -137,41 +137,41 @@ pub(crate) struct ChangeKey {
 
 /// Whether a change request was already applied.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum CachedOutcome {
+pub(crate) enum ReplyCacheLookup {
     /// The request is new.
-    New,
+    NewRequest,
     /// The request was applied, with this reply.
-    Applied(Arc<[u8]>),
+    AlreadyApplied(Arc<[u8]>),
     /// The request was applied, but its reply is no longer cached.
     ReplyExpired,
     /// A different request was applied under the same number.
-    NumberReused,
+    RequestNumberReused,
 }
 
 /// The replies to the most recent changes of one login. Request numbers increase.
 #[derive(Default)]
 struct ReplyCache {
-    highest_number: u64,
-    replies: VecDeque<(ChangeKey, Arc<[u8]>)>,
+    highest_request_number: u64,
+    replies: VecDeque<(MetadataRequestKey, Arc<[u8]>)>,
 }
 
 impl ReplyCache {
-    fn cached_outcome(&self, change: ChangeKey) -> CachedOutcome {
-        if change.number > self.highest_number {
-            return CachedOutcome::New;
+    fn look_up(&self, change: MetadataRequestKey) -> ReplyCacheLookup {
+        if change.request_number > self.highest_request_number {
+            return ReplyCacheLookup::NewRequest;
         }
-        match self.replies.iter().find(|(kept, _)| kept.number == change.number) {
-            Some((kept, reply)) if *kept == change => CachedOutcome::Applied(Arc::clone(reply)),
-            Some(_) => CachedOutcome::NumberReused,
-            None => CachedOutcome::ReplyExpired,
+        match self.replies.iter().find(|(kept, _)| kept.request_number == change.request_number) {
+            Some((kept, reply)) if *kept == change => ReplyCacheLookup::AlreadyApplied(Arc::clone(reply)),
+            Some(_) => ReplyCacheLookup::RequestNumberReused,
+            None => ReplyCacheLookup::ReplyExpired,
         }
     }
 
-    fn cache_reply(&mut self, change: ChangeKey, reply: Arc<[u8]>) {
+    fn cache_reply(&mut self, change: MetadataRequestKey, reply: Arc<[u8]>) {
         if self.replies.len() == CACHED_REPLIES_MAX {
             self.replies.pop_front();
         }
-        self.highest_number = self.highest_number.max(change.number);
+        self.highest_request_number = self.highest_request_number.max(change.request_number);
         self.replies.push_back((change, reply));
     }
 }
@@ -181,26 +181,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reply_cache_recognises_retried_changes() {
+    fn the_reply_cache_distinguishes_new_retried_expired_and_reused_request_numbers() {
         let change =
-            |number| ChangeKey { number, operation: Operation::CreateStream, body_hash: 7 };
+            |number| MetadataRequestKey { request_number: number, operation: Operation::CreateStream, body_hash: 7 };
         let mut changes = ReplyCache::default();
-        assert_eq!(changes.cached_outcome(change(1)), CachedOutcome::New);
+        assert_eq!(changes.look_up(change(1)), ReplyCacheLookup::NewRequest);
         for number in 1..=6_u8 {
             changes.cache_reply(change(number.into()), Arc::from([number]));
         }
-        assert_eq!(changes.cached_outcome(change(6)), CachedOutcome::Applied(Arc::from([6])));
-        assert_eq!(changes.cached_outcome(change(2)), CachedOutcome::Applied(Arc::from([2])));
-        assert_eq!(changes.cached_outcome(change(1)), CachedOutcome::ReplyExpired, "five are kept");
-        assert_eq!(changes.cached_outcome(change(7)), CachedOutcome::New);
+        assert_eq!(changes.look_up(change(6)), ReplyCacheLookup::AlreadyApplied(Arc::from([6])));
+        assert_eq!(changes.look_up(change(2)), ReplyCacheLookup::AlreadyApplied(Arc::from([2])));
+        assert_eq!(changes.look_up(change(1)), ReplyCacheLookup::ReplyExpired, "five are kept");
+        assert_eq!(changes.look_up(change(7)), ReplyCacheLookup::NewRequest);
         assert_eq!(
-            changes.cached_outcome(ChangeKey { body_hash: 8, ..change(6) }),
-            CachedOutcome::NumberReused
+            changes.look_up(MetadataRequestKey { body_hash: 8, ..change(6) }),
+            ReplyCacheLookup::RequestNumberReused
         );
         let operation = Operation::DeleteStream;
         assert_eq!(
-            changes.cached_outcome(ChangeKey { operation, ..change(6) }),
-            CachedOutcome::NumberReused
+            changes.look_up(MetadataRequestKey { operation, ..change(6) }),
+            ReplyCacheLookup::RequestNumberReused
         );
     }
 }

@@ -12,9 +12,9 @@ use corelog_cluster::Cluster;
 use crate::clients::ClientRegistry;
 use crate::credentials::Authenticator;
 use crate::health::{ConsumerNames, Health};
-use crate::limits::{Budgets, ClientsMay, OversizedBudget};
+use crate::limits::{PlannedBudgets, ClientsMay, OversizedBatchBudget};
 use crate::log::Events;
-use crate::net::migration::{MigratedConnections, MigrationQueue};
+use crate::net::migration::{MigrationQuotas, MigrationQueue};
 use crate::net::tls::Certificate;
 use crate::process_stats;
 use crate::scrape::ShardCounters;
@@ -25,26 +25,26 @@ pub(crate) struct SharedState {
     pub(crate) listen: SocketAddr,
     /// The `HOST:PORT` that clients are told to connect to, if it is configured.
     pub(crate) advertised_address: Option<String>,
-    pub(crate) data: PathBuf,
+    pub(crate) data_dir: PathBuf,
     pub(crate) authenticator: Authenticator,
     pub(crate) users: UserStore,
     pub(crate) tls: Option<Arc<Certificate>>,
     pub(crate) clients: Arc<ClientRegistry>,
     pub(crate) client_limits: ClientsMay,
     /// The maximum number of bytes that a poll returns, unless its first batch is longer.
-    pub(crate) poll_bytes: usize,
-    pub(crate) oversized: OversizedBudget,
+    pub(crate) max_poll_bytes: usize,
+    pub(crate) oversized_batch_budget: OversizedBatchBudget,
     pub(crate) started_at: SystemTime,
     pub(crate) events: Events,
     /// The counters of each shard.
     pub(crate) counters: Box<[ShardCounters]>,
     /// The number of topics that `/metrics` lists. `None` if metrics are disabled; traffic is then
     /// not counted.
-    pub(crate) metrics_topics: Option<usize>,
+    pub(crate) max_topics_in_metrics: Option<usize>,
     /// Each shard's queue of incoming migrated connections. It is set when the shard starts
     /// serving.
     pub(crate) migration_queues: Box<[OnceLock<MigrationQueue>]>,
-    pub(crate) migrated_connections: Arc<MigratedConnections>,
+    pub(crate) migration_quotas: Arc<MigrationQuotas>,
     pub(crate) health: Health,
     pub(crate) consumer_names: ConsumerNames,
     /// Whether tiering is enabled, so that a poll may have to wait for the object store.
@@ -55,12 +55,12 @@ pub(crate) struct SharedState {
     /// The handle of the cluster, or `None` on a single node.
     pub(crate) cluster: Option<Cluster>,
     /// When a connection was last closed to move its client to another node.
-    pub(crate) last_dismissal: Mutex<Option<Instant>>,
+    pub(crate) last_failover_disconnect_at: Mutex<Option<Instant>>,
     is_stopping: AtomicBool,
 }
 
 /// The broker's authentication, authorisation and TLS state.
-pub(crate) struct Security {
+pub(crate) struct SecurityState {
     pub(crate) authenticator: Authenticator,
     pub(crate) users: UserStore,
     pub(crate) tls: Option<Arc<Certificate>>,
@@ -71,35 +71,35 @@ impl SharedState {
     pub(crate) fn new(
         listen: SocketAddr,
         data: PathBuf,
-        Security { authenticator, users, tls }: Security,
+        SecurityState { authenticator, users, tls }: SecurityState,
         client_limits: ClientsMay,
-        Budgets { poll_bytes, oversized, .. }: Budgets,
+        PlannedBudgets { max_poll_bytes: poll_bytes, oversized, .. }: PlannedBudgets,
         shards: usize,
     ) -> SharedState {
         SharedState {
             listen,
             advertised_address: None,
-            data,
+            data_dir: data,
             authenticator,
             users,
             tls,
             clients: Arc::default(),
             client_limits,
-            poll_bytes,
-            oversized,
+            max_poll_bytes: poll_bytes,
+            oversized_batch_budget: oversized,
             started_at: SystemTime::now(),
             events: Events::default(),
             counters: (0..shards).map(|_| ShardCounters::default()).collect(),
-            metrics_topics: None,
+            max_topics_in_metrics: None,
             migration_queues: (0..shards).map(|_| OnceLock::new()).collect(),
-            migrated_connections: Arc::default(),
+            migration_quotas: Arc::default(),
             health: Health::default(),
             consumer_names: ConsumerNames::default(),
             is_tiered: false,
             tier_poll_timeout: Duration::ZERO,
             tier: None,
             cluster: None,
-            last_dismissal: Mutex::default(),
+            last_failover_disconnect_at: Mutex::default(),
             is_stopping: AtomicBool::new(false),
         }
     }
@@ -120,6 +120,6 @@ impl SharedState {
 
     /// The process statistics that GET_STATS reports.
     pub(crate) fn process_stats(&self) -> ServerStats {
-        process_stats::stats(&self.data, self.started_at)
+        process_stats::stats(&self.data_dir, self.started_at)
     }
 }

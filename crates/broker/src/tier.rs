@@ -55,8 +55,8 @@ impl TierOptions {
             // waits for the object store. With a zero timeout the engine returns at once, and the
             // connection releases the memory and retries.
             .read_timeout(Duration::ZERO)
-            .checked_file(users::file::NAME, users::file::is_sound)
-            .checked_file(credentials::FILE_NAME, credentials::is_sound);
+            .checked_file(users::file::NAME, users::file::is_undamaged)
+            .checked_file(credentials::FILE_NAME, credentials::is_well_formed);
         Ok(Some(self.cache_bytes.into_iter().fold(tier, Tier::cache_bytes)))
     }
 }

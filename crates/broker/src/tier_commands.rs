@@ -63,12 +63,12 @@ fn restore_with(
         let tier = config.tier.open()?.ok_or(RestoreError::NoTier)?;
         let restored = private_dir::create_and_fill(
             &config.data,
-            private_dir::MODE,
+            private_dir::DATA_DIR_MODE,
             engine::RestoreError::Io,
             || fill(&tier),
         )?;
         if config.journal_on_demand.is_none() {
-            auto_journal::mark(&config.data);
+            auto_journal::create_marker_file(&config.data);
         }
         Ok(restored)
     };

@@ -22,13 +22,13 @@ pub enum TierDecision {
     Discard,
 }
 
-pub(crate) fn has_bucket_record(data: &Path) -> bool {
+pub(crate) fn was_used_with_bucket(data: &Path) -> bool {
     [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|name| data.join(name).exists())
 }
 
 impl TierDecision {
     /// The name of the decision's marker in the data directory.
-    fn marker_name(self) -> &'static str {
+    fn marker_dir_name(self) -> &'static str {
         match self {
             TierDecision::Claim => "tier-claim",
             TierDecision::Confirm => "tier-confirm",
@@ -68,7 +68,7 @@ impl TierDecision {
             )));
         }
         let store = || {
-            if !has_bucket_record(data) && config.tier.location.is_none() {
+            if !was_used_with_bucket(data) && config.tier.location.is_none() {
                 return Err(io::Error::other(
                     "it has no record of a bucket; check --data, or add --tier",
                 ));
@@ -80,10 +80,10 @@ impl TierDecision {
                     .discard()
                     .map_err(io::Error::other);
             }
-            corelog::durable::create_dir(&data.join(self.marker_name()), 0o755)
+            corelog::durable::create_dir(&data.join(self.marker_dir_name()), 0o755)
                 .map_err(|it| it.source)
         };
-        let stored = offline::as_owner(config, store).map_err(io::Error::other)?;
+        let stored = offline::run_as_catalog_owner(config, store).map_err(io::Error::other)?;
         stored.map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", data.display()))
         })?;

@@ -9,43 +9,43 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::admin_action::{Action, AttemptOutcome};
-use crate::entry::{ApplyOutcome, ClusterLevel, Command};
-use crate::net::{Reply, Request, query_levels, request};
-use crate::shared_state::{RunningNode, Shared};
-use crate::store::WAITING_FOR_PEER;
+use crate::admin_action::{Action, AdminAttemptOutcome};
+use crate::entry::{ApplyOutcome, FeatureLevel, Command};
+use crate::net::{Reply, Request, query_feature_levels, request};
+use crate::shared_state::{RunningNode, SharedNodeState};
+use crate::store::WAITING_FOR_PEER_MESSAGE;
 use crate::{Addresses, Member, Role, Status, address_changes, monitor};
 
-const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+const COMMAND_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A learner becomes a voter when it lacks no more entries than this.
-const CAUGHT_UP_LAG_MAX: u64 = 1000;
+const CAUGHT_UP_LAG_ENTRIES_MAX: u64 = 1000;
 /// A learner that receives nothing for this long is considered stuck. The timeout is long because a
 /// learner can need minutes to create its partitions.
 const LEARNER_STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The result of one attempt at a command. The error is the reason for refusing the command.
-type AttemptResult = Result<AttemptOutcome, String>;
+type AttemptResult = Result<AdminAttemptOutcome, String>;
 
-pub(crate) async fn handle_command(shared: &Shared, action: Action, is_repeated: bool) -> Reply {
+pub(crate) async fn handle_command(shared: &SharedNodeState, action: Action, is_repeated: bool) -> Reply {
     if let (Action::Add(address), Some(node)) = (&action, shared.running()) {
-        address_changes::search_at(&node, address).await;
+        address_changes::probe_for_moved_member_at(&node, address).await;
     }
     let (status, node) = (shared.status(), shared.running());
     let leader = status.leader().filter(|leader| leader.id != status.id);
     let blocked = || {
-        Ok(AttemptOutcome::Blocked(
+        Ok(AdminAttemptOutcome::Blocked(
             status.problem.clone().unwrap_or_else(|| "no leader".to_owned()),
         ))
     };
     let attempt = match (action, node, leader) {
         (Action::Init, Some(node), _) if node.store.state().hard_state.cluster.is_none() => {
-            init(node).await
+            init_cluster(node).await
         }
         (Action::ForceInit, Some(node), _) if node.store.state().hard_state.cluster.is_some() => {
-            force_init(&node, &status)
+            force_init_cluster(&node, &status)
         }
         (Action::ForceInit, None, _)
-            if status.problem.iter().any(|it| it.contains(WAITING_FOR_PEER)) =>
+            if status.problem.iter().any(|it| it.contains(WAITING_FOR_PEER_MESSAGE)) =>
         {
             shared.is_force_init_requested.store(true, Ordering::Relaxed);
             blocked()
@@ -53,20 +53,20 @@ pub(crate) async fn handle_command(shared: &Shared, action: Action, is_repeated:
         (Action::Status, node, Some(_)) if is_repeated => report_status(node.as_deref(), &status),
         (_, node, Some(leader)) => {
             let address = node.and_then(|node| node.store.peers.address(leader.id));
-            Ok(AttemptOutcome::Redirect(address.unwrap_or_else(|| leader.addresses.peer.clone())))
+            Ok(AdminAttemptOutcome::Redirect(address.unwrap_or_else(|| leader.addresses.peer.clone())))
         }
         (_, Some(node), _) if node.store.state().hard_state.cluster.is_none() => {
-            Ok(AttemptOutcome::Outside(Status::clone(&status)))
+            Ok(AdminAttemptOutcome::Outside(Status::clone(&status)))
         }
         (Action::Status, node, _) => report_status(node.as_deref(), &status),
         (action, Some(node), _) if shared.is_serving() && status.role == Role::Leader => {
             let attempt = tokio::time::timeout(
-                2 * STEP_TIMEOUT,
+                2 * COMMAND_STEP_TIMEOUT,
                 execute_on_leader(&node, &status, action, is_repeated),
             )
             .await;
             attempt.unwrap_or_else(|_| {
-                Ok(AttemptOutcome::Blocked("the change has no majority".to_owned()))
+                Ok(AdminAttemptOutcome::Blocked("the change has no majority".to_owned()))
             })
         }
         _ => blocked(),
@@ -75,7 +75,7 @@ pub(crate) async fn handle_command(shared: &Shared, action: Action, is_repeated:
 }
 
 /// Returns the status. A node with a problem also reports where its log ends, so that an operator
-/// can choose the most current node for `force-init`. The applied index is unsuitable for that,
+/// can choose the most current node for `force-init_cluster`. The applied index is unsuitable for that,
 /// because a restart sets it back.
 fn report_status(node: Option<&RunningNode>, status: &Status) -> AttemptResult {
     let mut status = status.clone();
@@ -85,26 +85,26 @@ fn report_status(node: Option<&RunningNode>, status: &Status) -> AttemptResult {
         *problem +=
             &format!("; its log ends in term {} with entry {}", last.leader_id.term, last.index);
     }
-    Ok(AttemptOutcome::Done(status))
+    Ok(AdminAttemptOutcome::Done(status))
 }
 
-async fn init(node: Arc<RunningNode>) -> AttemptResult {
+async fn init_cluster(node: Arc<RunningNode>) -> AttemptResult {
     let _joining = node.join_lock.lock().await;
     if node.store.state().hard_state.cluster.is_none() {
         let bootstrapped = node.store.bootstrap(node.shared.options.addresses.clone()).await;
         bootstrapped.map_err(|error| format!("cannot initialise the cluster: {error}"))?;
-        node.restart.notify_one();
+        node.restart_signal.notify_one();
     }
-    Ok(AttemptOutcome::Blocked("the node is starting".to_owned()))
+    Ok(AdminAttemptOutcome::Blocked("the node is starting".to_owned()))
 }
 
-fn force_init(node: &RunningNode, status: &Status) -> AttemptResult {
-    let is_suspect = node.store.is_suspect();
+fn force_init_cluster(node: &RunningNode, status: &Status) -> AttemptResult {
+    let is_suspect = node.store.may_have_lost_entries();
     let is_alone = !is_suspect && monitor::is_sole_voter(&node.raft.metrics().borrow_watched());
     let has_leader =
         node.shared.is_serving() || status.leader().is_some_and(|it| it.id != status.id);
     if is_alone && node.shared.is_serving() {
-        return Ok(AttemptOutcome::Done(status.clone()));
+        return Ok(AdminAttemptOutcome::Done(status.clone()));
     } else if !is_alone && has_leader {
         return Err("the cluster has a leader; use `remove` or `replace`".to_owned());
     } else if !is_alone && node.started_at.elapsed() >= node.shared.options.election_timeout {
@@ -112,15 +112,15 @@ fn force_init(node: &RunningNode, status: &Status) -> AttemptResult {
             return Err("this node has not caught up from a snapshot; choose another".to_owned());
         }
         node.shared.is_force_init_requested.store(true, Ordering::Relaxed);
-        node.restart.notify_one();
+        node.restart_signal.notify_one();
     }
-    Ok(AttemptOutcome::Blocked("the node is starting".to_owned()))
+    Ok(AdminAttemptOutcome::Blocked("the node is starting".to_owned()))
 }
 
 /// Makes this node a member of `cluster`, unless that would destroy data.
 pub(crate) async fn handle_join(node: &RunningNode, cluster: u128) -> Reply {
     let _joining = node.join_lock.lock().await;
-    let (own, id) = node.store.identity();
+    let (own, id) = node.store.cluster_and_node_id();
     let catalog = &node.store.catalog;
     let joined = match own {
         Some(own) if own == cluster => Ok(()),
@@ -148,10 +148,10 @@ async fn execute_on_leader(
 ) -> AttemptResult {
     let (old, new) = match action {
         Action::Status | Action::Init | Action::ForceInit => {
-            return Ok(AttemptOutcome::Done(status.clone()));
+            return Ok(AdminAttemptOutcome::Done(status.clone()));
         }
-        Action::Upgrade => return upgrade(node, status).await,
-        Action::Amend(request) => return amend(node, status, &request).await,
+        Action::Upgrade => return upgrade_feature_level(node, status).await,
+        Action::Amend(request) => return amend_embedder_record(node, status, &request).await,
         Action::Add(new) => (None, Some(new)),
         Action::Remove(old) => (Some(old), None),
         Action::Replace(old, new) => (Some(old), Some(new)),
@@ -171,7 +171,7 @@ async fn execute_on_leader(
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 return Err(error.to_string());
             }
-            Err(error) => return Ok(AttemptOutcome::Blocked(error.to_string())),
+            Err(error) => return Ok(AdminAttemptOutcome::Blocked(error.to_string())),
         },
         None => None,
     };
@@ -191,14 +191,14 @@ async fn execute_on_leader(
         match member {
             Some(member) if member.addresses == *addresses => {
                 if member.role == Role::Learner && !has_caught_up(node, member) {
-                    return Ok(catch_up_outcome(node, member));
+                    return Ok(outcome_for_lagging_learner(node, member));
                 }
             }
             Some(member)
                 if !member.is_silent
                     && node.store.peers.address(*id).is_some_and(|it| it != addresses.peer) =>
             {
-                return Ok(AttemptOutcome::Blocked(format!(
+                return Ok(AdminAttemptOutcome::Blocked(format!(
                     "node {id} still answers at {}; never run a copy of a node's directory",
                     member.addresses.peer
                 )));
@@ -213,46 +213,46 @@ async fn execute_on_leader(
     change_voters(node, status, &old, new.map(|(id, _)| id)).await
 }
 
-async fn upgrade(node: &RunningNode, status: &Status) -> AttemptResult {
-    if status.level == ClusterLevel::HIGHEST as u32 {
-        return Ok(AttemptOutcome::Done(status.clone()));
+async fn upgrade_feature_level(node: &RunningNode, status: &Status) -> AttemptResult {
+    if status.level == FeatureLevel::HIGHEST as u32 {
+        return Ok(AdminAttemptOutcome::Done(status.clone()));
     }
     for Member { id, addresses: Addresses { peer, .. }, .. } in
         status.members.iter().filter(|it| it.id != status.id)
     {
-        match query_levels(&node.shared.options.credentials, peer).await {
-            Ok(levels) if levels.supported >= ClusterLevel::HIGHEST as u32 => {}
+        match query_feature_levels(&node.shared.options.credentials, peer).await {
+            Ok(levels) if levels.supported >= FeatureLevel::HIGHEST as u32 => {}
             Ok(_) => {
                 return Err(format!("node {id} at {peer} runs an older release; upgrade it first"));
             }
             Err(error) => {
-                return Ok(AttemptOutcome::Blocked(format!(
+                return Ok(AdminAttemptOutcome::Blocked(format!(
                     "cannot reach node {id} ({error}); start or remove it"
                 )));
             }
         }
     }
-    if node.store.state().level < ClusterLevel::HIGHEST {
+    if node.store.state().level < FeatureLevel::HIGHEST {
         let mut others = Vec::new();
         for id in node.store.peers.ids() {
             match node.store.peers.stored_ranges(id).await {
                 Ok(ranges) => others.extend(ranges),
-                Err(error) => return Ok(AttemptOutcome::Blocked(format!("node {id}: {error}"))),
+                Err(error) => return Ok(AdminAttemptOutcome::Blocked(format!("node {id}: {error}"))),
             }
         }
         let starts =
             node.store.initial_start_offsets(&others).await.map_err(|error| error.to_string())?;
         let _ = node.shared.propose(Command::Upgrade(starts)).await;
     }
-    Ok(AttemptOutcome::Blocked("the upgrade is not committed yet".to_owned()))
+    Ok(AdminAttemptOutcome::Blocked("the upgrade is not committed yet".to_owned()))
 }
 
-async fn amend(node: &RunningNode, status: &Status, request: &[u8]) -> AttemptResult {
-    let (version, state) = node.store.state().record.clone();
-    let amended = node.store.record.amend(&state, request).map_err(|error| error.to_string())?;
+async fn amend_embedder_record(node: &RunningNode, status: &Status, request: &[u8]) -> AttemptResult {
+    let (version, state) = node.store.state().versioned_embedder_state.clone();
+    let amended = node.store.embedder_state.amend(&state, request).map_err(|error| error.to_string())?;
     Ok(match node.shared.propose(Command::Record(version, amended.into())).await {
-        Ok(ApplyOutcome::Done) => AttemptOutcome::Done(status.clone()),
-        _ => AttemptOutcome::Blocked("the change is not committed yet".to_owned()),
+        Ok(ApplyOutcome::Done) => AdminAttemptOutcome::Done(status.clone()),
+        _ => AdminAttemptOutcome::Blocked("the change is not committed yet".to_owned()),
     })
 }
 
@@ -279,8 +279,8 @@ async fn change_voters(
     let configs = stored.membership().get_joint_config();
     let mut voters = configs.last().cloned().unwrap_or_default();
     if configs.len() > 1 {
-        if !voters.contains(&status.id) && monitor::hand_over(node, "it is being removed").await {
-            return Ok(AttemptOutcome::Blocked("the leader is handing over".to_owned()));
+        if !voters.contains(&status.id) && monitor::hand_over_leadership(node, "it is being removed").await {
+            return Ok(AdminAttemptOutcome::Blocked("the leader is handing over".to_owned()));
         }
         return Ok(commit_membership(node, ChangeMembers::ReplaceAllVoters(voters)).await);
     }
@@ -289,8 +289,8 @@ async fn change_voters(
     let is_current = |it: &Member| voters.contains(&it.id) == (it.role != Role::Learner);
     if configs.first() == Some(&voters) {
         return Ok(match stored == committed && status.members.iter().all(is_current) {
-            true => AttemptOutcome::Done(status.clone()),
-            false => AttemptOutcome::Blocked("the change is not committed yet".to_owned()),
+            true => AdminAttemptOutcome::Done(status.clone()),
+            false => AdminAttemptOutcome::Blocked("the change is not committed yet".to_owned()),
         });
     }
     let responsive = || status.members.iter().filter(|it| voters.contains(&it.id) && !it.is_silent);
@@ -298,8 +298,8 @@ async fn change_voters(
     // have all messages.
     let has_all_messages = |it: &&Member| {
         it.missing_messages == 0
-            && it.lag <= Some(CAUGHT_UP_LAG_MAX)
-            && !node.store.peers.is_exhausted(it.id)
+            && it.lag <= Some(CAUGHT_UP_LAG_ENTRIES_MAX)
+            && !node.store.peers.is_disk_exhausted(it.id)
     };
     let has_copies = 2 * responsive().filter(has_all_messages).count() > voters.len();
     let lacking =
@@ -307,18 +307,18 @@ async fn change_voters(
     if voters.is_empty() {
         return Err("the last voter cannot be removed".to_owned());
     } else if 2 * responsive().count() <= voters.len() {
-        return Ok(AttemptOutcome::Blocked(
+        return Ok(AdminAttemptOutcome::Blocked(
             "a majority of the remaining voters is unreachable".to_owned(),
         ));
     } else if let Some(Member { id, .. }) = lacking
         && old.iter().any(|it| !it.is_silent)
     {
-        return Ok(AttemptOutcome::Blocked(format!(
+        return Ok(AdminAttemptOutcome::Blocked(format!(
             "node {id} lacks messages; repeat this once it is ready"
         )));
-    } else if !voters.contains(&status.id) && monitor::hand_over(node, "it is being removed").await
+    } else if !voters.contains(&status.id) && monitor::hand_over_leadership(node, "it is being removed").await
     {
-        return Ok(AttemptOutcome::Blocked("the leader is handing over".to_owned()));
+        return Ok(AdminAttemptOutcome::Blocked("the leader is handing over".to_owned()));
     }
     // If the leader is being removed but found no follower to hand over to, it stays a voter in
     // this step. A later attempt removes it, once the new node is a voter.
@@ -331,15 +331,15 @@ async fn request_join(node: &RunningNode, from: u64, peer: String) -> io::Result
     let join = Request::Join { cluster: node.store.state().hard_state.cluster.unwrap_or_default() };
     let (credentials, level) = (&node.shared.options.credentials, node.store.state().level as u32);
     let joined = async {
-        if query_levels(credentials, &peer).await?.supported < level {
+        if query_feature_levels(credentials, &peer).await?.supported < level {
             let why = format!("its release is too old for a cluster of level {level}");
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
-        request(credentials, from, &peer, &join, STEP_TIMEOUT).await
+        request(credentials, from, &peer, &join, COMMAND_STEP_TIMEOUT).await
     };
     match joined.await {
         Ok((Reply::Joined { id, client }, _)) => Ok((id, Addresses { peer, client })),
-        Ok((Reply::Admin(AttemptOutcome::Blocked(why)), _)) => {
+        Ok((Reply::Admin(AdminAttemptOutcome::Blocked(why)), _)) => {
             Err(io::Error::other(format!("cannot add {peer}: {why}")))
         }
         Ok(_) => Err(crate::net::unexpected_message()),
@@ -347,19 +347,19 @@ async fn request_join(node: &RunningNode, from: u64, peer: String) -> io::Result
     }
 }
 
-fn catch_up_outcome(node: &RunningNode, &Member { id, is_silent, .. }: &Member) -> AttemptOutcome {
+fn outcome_for_lagging_learner(node: &RunningNode, &Member { id, is_silent, .. }: &Member) -> AdminAttemptOutcome {
     let peers = &node.store.peers;
     match peers.progress(id) {
-        _ if is_silent => AttemptOutcome::Blocked(format!("node {id} does not answer")),
+        _ if is_silent => AdminAttemptOutcome::Blocked(format!("node {id} does not answer")),
         Some((progress, advanced))
-            if peers.is_full(id) || advanced.elapsed() > LEARNER_STALL_TIMEOUT =>
+            if peers.is_disk_nearly_full(id) || advanced.elapsed() > LEARNER_STALL_TIMEOUT =>
         {
             let why = progress.problem.unwrap_or_else(|| "see the leader's log".to_owned());
-            AttemptOutcome::Blocked(format!(
+            AdminAttemptOutcome::Blocked(format!(
                 "node {id} cannot catch up ({why}). Fix that and repeat the command, or run `remove {id}`"
             ))
         }
-        _ => AttemptOutcome::Progress(format!("node {id} is catching up")),
+        _ => AdminAttemptOutcome::Progress(format!("node {id} is catching up")),
     }
 }
 
@@ -367,21 +367,21 @@ fn has_caught_up(node: &RunningNode, learner: &Member) -> bool {
     let metrics = node.raft.metrics();
     let matched =
         metrics.borrow_watched().replication.as_ref().and_then(|it| *it.get(&learner.id)?);
-    let has_log = matched.is_some() && !node.store.peers.is_exhausted(learner.id);
+    let has_log = matched.is_some() && !node.store.peers.is_disk_exhausted(learner.id);
     let keeps_up = learner.lag == Some(0)
-        || node.store.peers.report(learner.id).is_none_or(|it| it.is_fit_to_lead);
+        || node.store.peers.recent_report(learner.id).is_none_or(|it| it.is_fit_to_lead);
     has_log
         && keeps_up
         && !learner.is_silent
-        && learner.lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG_MAX)
+        && learner.lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG_ENTRIES_MAX)
 }
 
 async fn commit_membership(
     node: &RunningNode,
     change: ChangeMembers<u64, Addresses>,
-) -> AttemptOutcome {
+) -> AdminAttemptOutcome {
     match node.raft.change_membership(change, false).await {
-        Ok(_) => AttemptOutcome::Blocked("the members are changing".to_owned()),
-        Err(error) => AttemptOutcome::Blocked(error.to_string()),
+        Ok(_) => AdminAttemptOutcome::Blocked("the members are changing".to_owned()),
+        Err(error) => AdminAttemptOutcome::Blocked(error.to_string()),
     }
 }

@@ -34,7 +34,7 @@ pub enum Action {
 
 /// The outcome of one attempt to carry out a command.
 #[derive(Serialize, Deserialize)]
-pub(crate) enum AttemptOutcome {
+pub(crate) enum AdminAttemptOutcome {
     Done(Status),
     /// The client must repeat the command at this address.
     Redirect(String),

@@ -3,8 +3,8 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::admin_action::AttemptOutcome;
-use crate::net::{Reply, Request, query_levels, request, unexpected_message};
+use crate::admin_action::AdminAttemptOutcome;
+use crate::net::{Reply, Request, query_feature_levels, request, unexpected_message};
 use crate::{Action, Credentials, Status};
 
 /// A command is abandoned after this long without progress.
@@ -36,7 +36,7 @@ pub fn administer(
     let runtime = runtime.map_err(|error| failed(node, error.to_string()))?;
     let (mut address, mut since, mut last) = (node.to_owned(), Instant::now(), String::new());
     let (mut is_repeated, mut was_reached) = (false, false);
-    let levels_at = |address: &str| runtime.block_on(query_levels(credentials, address));
+    let levels_at = |address: &str| runtime.block_on(query_feature_levels(credentials, address));
     loop {
         let sent = Request::Admin { action: action.clone(), is_repeated };
         // `Init` reads every partition, so it gets a longer timeout.
@@ -62,7 +62,7 @@ pub fn administer(
             // A node closes its connections while it initialises, so retry.
             Err(error) if was_reached || (*action == Action::Init && is_disconnected(&error)) => {
                 let tried = std::mem::replace(&mut address, node.to_owned());
-                AttemptOutcome::Blocked(format!("cannot reach {tried}: {error}"))
+                AdminAttemptOutcome::Blocked(format!("cannot reach {tried}: {error}"))
             }
             Err(error) => {
                 let why = format!("no node answers on this cluster port ({error})");
@@ -71,7 +71,7 @@ pub fn administer(
         };
         was_reached = true;
         let why = match step {
-            AttemptOutcome::Done(mut status) => {
+            AdminAttemptOutcome::Done(mut status) => {
                 let levels = levels_at(&address).unwrap_or_default();
                 let missing = levels.missing_messages.unwrap_or_default();
                 for member in &mut status.members {
@@ -81,18 +81,18 @@ pub fn administer(
             }
             // The redirect led to a node that is not in the cluster: it has taken over the former
             // leader's address.
-            AttemptOutcome::Outside(_) if address != node => {
+            AdminAttemptOutcome::Outside(_) if address != node => {
                 (address, is_repeated) =
                     (node.to_owned(), is_repeated || *action == Action::Status);
                 "no leader is reachable".to_owned()
             }
-            AttemptOutcome::Outside(status) if *action == Action::Status => return Ok(status),
-            AttemptOutcome::Outside(_) => {
+            AdminAttemptOutcome::Outside(status) if *action == Action::Status => return Ok(status),
+            AdminAttemptOutcome::Outside(_) => {
                 let why =
                     "this node is in no cluster; send the command to a member, or run `init` first";
                 return Err(failed(node, why.to_owned()));
             }
-            AttemptOutcome::Redirect(leader) => {
+            AdminAttemptOutcome::Redirect(leader) => {
                 let is_first = address == node;
                 address = leader;
                 if is_first && since.elapsed() < NO_PROGRESS_TIMEOUT && address != node {
@@ -100,14 +100,14 @@ pub fn administer(
                 }
                 "no leader is reachable".to_owned()
             }
-            AttemptOutcome::Progress(what) => {
+            AdminAttemptOutcome::Progress(what) => {
                 if what != last {
                     progress(&what);
                 }
                 (since, last, is_repeated) = (Instant::now(), what.clone(), true);
                 what
             }
-            AttemptOutcome::Blocked(why) => {
+            AdminAttemptOutcome::Blocked(why) => {
                 is_repeated = true;
                 why
             }

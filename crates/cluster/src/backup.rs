@@ -9,13 +9,13 @@ use corelog::backup::Expected;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::shared_state::RunningNode;
-use crate::store::WAITING_FOR_PEER;
-use crate::store::backup::{ProcessState, backup_requirements};
+use crate::store::WAITING_FOR_PEER_MESSAGE;
+use crate::store::backup::{NodeCatchUpState, backup_requirements};
 use crate::{Cluster, Role};
 
 /// How long a backup waits for a running node to find a leader and apply the committed entries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns what a backup that begins after this call must contain, according to the cluster state
 /// in the data directory `data`.
@@ -23,13 +23,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// `client` is a client of the engine that has `data` open. `cluster` is the directory's cluster
 /// node, if one is running; this call then blocks for up to 10 s while the node catches up.
 pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster>) -> Expected {
-    let process = cluster.map(|cluster| ProcessState {
+    let process = cluster.map(|cluster| NodeCatchUpState {
         is_lagging: !wait_for_catch_up(cluster),
-        is_waiting_for_peer: cluster
+        awaits_log_confirmation_by_peer: cluster
             .status()
             .problem
             .as_ref()
-            .is_some_and(|it| it.contains(WAITING_FOR_PEER)),
+            .is_some_and(|it| it.contains(WAITING_FOR_PEER_MESSAGE)),
         is_receiving_snapshot: cluster.0.running().map(|node| node.store.is_receiving_snapshot()),
     });
     backup_requirements(data, client, &process.unwrap_or_default())
@@ -40,13 +40,13 @@ fn wait_for_catch_up(cluster: &Cluster) -> bool {
     while began.elapsed() < CATCH_UP_TIMEOUT {
         if let Some(node) = cluster.0.running() {
             goal = goal.or_else(|| commit_index(&node));
-            if node.store.identity().0.is_none() {
+            if node.store.cluster_and_node_id().0.is_none() {
                 return false;
             } else if goal.is_some_and(|goal| cluster.status().applied >= goal) {
                 return true;
             }
         }
-        thread::sleep(CHECK_INTERVAL);
+        thread::sleep(CATCH_UP_CHECK_INTERVAL);
     }
     false
 }

@@ -2,7 +2,7 @@
 //! openraft cannot change them.
 //!
 //! postcard is positional: fields and variants must keep their order, and new variants go last. Use
-//! this module with `#[serde(with = "crate::codec")]` or through [`Coded`]. `crates/README.md`
+//! this module with `#[serde(with = "crate::codec")]` or through [`ViaCodec`]. `crates/README.md`
 //! lists the encodings.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ pub(crate) trait Codec {
 /// A wrapper that makes serde encode a value through its `Codec`.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
-pub(crate) struct Coded<T: Codec>(#[serde(with = "self")] pub(crate) T);
+pub(crate) struct ViaCodec<T: Codec>(#[serde(with = "self")] pub(crate) T);
 
 pub(crate) fn serialize<T: Codec, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
     value.to_form().serialize(to)
@@ -95,27 +95,27 @@ macro_rules! codecs {
     )*};
 }
 
-type MaybeLogId = Coded<Option<LogId>>;
+type MaybeLogId = ViaCodec<Option<LogId>>;
 type Members = Membership<u64, Addresses>;
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Payload {
+pub(crate) enum EncodedEntryPayload {
     Blank,
     Command(Command),
-    Members(Coded<Members>),
+    Members(ViaCodec<Members>),
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum AppendRejection {
-    Conflict(Coded<LogId>),
-    HigherVote(Coded<Vote>),
+    Conflict(ViaCodec<LogId>),
+    HigherVote(ViaCodec<Vote>),
 }
 
 /// The serialised reason for rejecting a leadership transfer. Each variant holds the expected
 /// value, then the actual one.
 #[derive(Serialize, Deserialize)]
-pub(crate) enum TransferRejection {
-    Vote(Coded<Vote>, Coded<Vote>),
+pub(crate) enum LeaderTransferRejection {
+    Vote(ViaCodec<Vote>, ViaCodec<Vote>),
     Log(MaybeLogId, MaybeLogId),
 }
 
@@ -143,67 +143,67 @@ codecs! {
         (voters, nodes) => Membership::new(voters, nodes).unwrap_or_default();
     }
     // The string field is reserved, and always empty.
-    for<> SnapshotMeta as (MaybeLogId, MaybeLogId, Coded<Members>, String) {
+    for<> SnapshotMeta as (MaybeLogId, MaybeLogId, ViaCodec<Members>, String) {
         SnapshotMeta { last_log_id: last, last_membership: it } =>
-            (Coded(*last), Coded(*it.log_id()), Coded(it.membership().clone()), String::new());
-        (Coded(last_log_id), Coded(changed), Coded(members), _) =>
+            (ViaCodec(*last), ViaCodec(*it.log_id()), ViaCodec(it.membership().clone()), String::new());
+        (ViaCodec(last_log_id), ViaCodec(changed), ViaCodec(members), _) =>
             SnapshotMeta { last_log_id, last_membership: StoredMembershipOf::<Types>::new(changed, members) };
     }
-    for<> Entry as (Coded<LogId>, Payload) {
-        it => (Coded(it.log_id), match it.payload.clone() {
-            EntryPayload::Blank => Payload::Blank,
-            EntryPayload::Normal(command) => Payload::Command(command),
-            EntryPayload::Membership(members) => Payload::Members(Coded(members)),
+    for<> Entry as (ViaCodec<LogId>, EncodedEntryPayload) {
+        it => (ViaCodec(it.log_id), match it.payload.clone() {
+            EntryPayload::Blank => EncodedEntryPayload::Blank,
+            EntryPayload::Normal(command) => EncodedEntryPayload::Command(command),
+            EntryPayload::Membership(members) => EncodedEntryPayload::Members(ViaCodec(members)),
         });
-        (Coded(log_id), payload) => Entry { log_id, payload: match payload {
-            Payload::Blank => EntryPayload::Blank,
-            Payload::Command(command) => EntryPayload::Normal(command),
-            Payload::Members(members) => EntryPayload::Membership(members.0),
+        (ViaCodec(log_id), payload) => Entry { log_id, payload: match payload {
+            EncodedEntryPayload::Blank => EntryPayload::Blank,
+            EncodedEntryPayload::Command(command) => EntryPayload::Normal(command),
+            EncodedEntryPayload::Members(members) => EntryPayload::Membership(members.0),
         }};
     }
-    for<> AppendEntriesRequest<Types> as (Coded<Vote>, MaybeLogId, Vec<<Entry as Codec>::Form>, MaybeLogId) {
+    for<> AppendEntriesRequest<Types> as (ViaCodec<Vote>, MaybeLogId, Vec<<Entry as Codec>::Form>, MaybeLogId) {
         it => {
             let entries = it.entries.iter().map(Entry::to_form).collect();
-            (Coded(it.vote), Coded(it.prev_log_id), entries, Coded(it.leader_commit))
+            (ViaCodec(it.vote), ViaCodec(it.prev_log_id), entries, ViaCodec(it.leader_commit))
         };
-        (Coded(vote), Coded(prev_log_id), entries, Coded(leader_commit)) => {
+        (ViaCodec(vote), ViaCodec(prev_log_id), entries, ViaCodec(leader_commit)) => {
             let entries = entries.into_iter().map(Entry::from_form).collect();
             AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }
         };
     }
     for<> AppendError<Types> as AppendRejection {
         it => match *it {
-            Self::Conflict { log_id, hint: _ } => AppendRejection::Conflict(Coded(log_id)),
-            Self::HigherVote(vote) => AppendRejection::HigherVote(Coded(vote)),
+            Self::Conflict { log_id, hint: _ } => AppendRejection::Conflict(ViaCodec(log_id)),
+            Self::HigherVote(vote) => AppendRejection::HigherVote(ViaCodec(vote)),
         };
         form => match form {
-            AppendRejection::Conflict(Coded(log_id)) => Self::Conflict { log_id, hint: None },
-            AppendRejection::HigherVote(Coded(vote)) => Self::HigherVote(vote),
+            AppendRejection::Conflict(ViaCodec(log_id)) => Self::Conflict { log_id, hint: None },
+            AppendRejection::HigherVote(ViaCodec(vote)) => Self::HigherVote(vote),
         };
     }
     // The encoding omits which leader authorised a leadership transfer. The receiving voter fills
     // in the leader that it follows.
-    for<> VoteRequest<Types> as (Coded<Vote>, MaybeLogId, bool) {
-        it => (Coded(it.vote), Coded(it.last_log_id), it.leadership_transfer_from.is_some());
-        (Coded(vote), Coded(last_log_id), is_transfer) =>
+    for<> VoteRequest<Types> as (ViaCodec<Vote>, MaybeLogId, bool) {
+        it => (ViaCodec(it.vote), ViaCodec(it.last_log_id), it.leadership_transfer_from.is_some());
+        (ViaCodec(vote), ViaCodec(last_log_id), is_transfer) =>
             VoteRequest { vote, last_log_id, leadership_transfer_from: is_transfer.then_some(vote) };
     }
-    for<> VoteResponse<Types> as (Coded<Vote>, bool, MaybeLogId) {
-        it => (Coded(it.vote), it.vote_granted, Coded(it.last_log_id));
+    for<> VoteResponse<Types> as (ViaCodec<Vote>, bool, MaybeLogId) {
+        it => (ViaCodec(it.vote), it.vote_granted, ViaCodec(it.last_log_id));
         (vote, is_granted, last) => VoteResponse::new(vote.0, last.0, is_granted);
     }
-    for<> TransferLeaderRequest<Types> as (Coded<Vote>, u64, MaybeLogId) {
-        it => (Coded(*it.from_leader()), *it.to_node_id(), Coded(it.last_log_id().copied()));
+    for<> TransferLeaderRequest<Types> as (ViaCodec<Vote>, u64, MaybeLogId) {
+        it => (ViaCodec(*it.from_leader()), *it.to_node_id(), ViaCodec(it.last_log_id().copied()));
         (from, to, last) => TransferLeaderRequest::new(from.0, to, last.0);
     }
-    for<> TransferLeaderError<Types> as TransferRejection {
+    for<> TransferLeaderError<Types> as LeaderTransferRejection {
         it => match *it {
-            Self::VoteChanged { expected, actual } => TransferRejection::Vote(Coded(expected), Coded(actual)),
-            Self::LogNotFlushed { expected, actual } => TransferRejection::Log(Coded(expected), Coded(actual)),
+            Self::VoteChanged { expected, actual } => LeaderTransferRejection::Vote(ViaCodec(expected), ViaCodec(actual)),
+            Self::LogNotFlushed { expected, actual } => LeaderTransferRejection::Log(ViaCodec(expected), ViaCodec(actual)),
         };
         form => match form {
-            TransferRejection::Vote(Coded(expected), Coded(actual)) => Self::VoteChanged { expected, actual },
-            TransferRejection::Log(Coded(expected), Coded(actual)) => Self::LogNotFlushed { expected, actual },
+            LeaderTransferRejection::Vote(ViaCodec(expected), ViaCodec(actual)) => Self::VoteChanged { expected, actual },
+            LeaderTransferRejection::Log(ViaCodec(expected), ViaCodec(actual)) => Self::LogNotFlushed { expected, actual },
         };
     }
 }

@@ -23,21 +23,21 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const COALESCE_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest time that a new leader waits for its engine to accept all replicated offsets.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
-const CONCURRENT_CALLS_MAX: usize = 256;
+const CONCURRENT_ENGINE_CALLS_MAX: usize = 256;
 const OFFSETS_PER_ENTRY: usize = 1 << 16;
 
 /// Synchronises the offsets until the engine fails. It also marks a new leader as ready to serve.
-pub(crate) async fn synchronise(node: &RunningNode) -> io::Result<()> {
+pub(crate) async fn keep_offsets_in_sync(node: &RunningNode) -> io::Result<()> {
     let (mut proposed_at, mut settled_at) = (Instant::now(), Instant::now());
     loop {
         let is_due =
-            tokio::time::timeout(CHECK_INTERVAL, node.shared.offsets_due.notified()).await.is_ok();
+            tokio::time::timeout(CHECK_INTERVAL, node.shared.replicate_offsets_now.notified()).await.is_ok();
         let applied = node.store.state().applied.last_log_id.map(|last| last.leader_id);
         // Once a leader has applied an entry of its own term, it has applied the entries of all
         // earlier terms.
         let leader =
-            node.leadership().filter(|leader| Some(*leader) == applied && !node.store.is_suspect());
-        let ready = *lock(&node.ready_term);
+            node.leader_id_if_leading().filter(|leader| Some(*leader) == applied && !node.store.may_have_lost_entries());
+        let ready = *lock(&node.ready_to_serve_term);
         match leader.filter(|_| ready == leader) {
             Some(_) if !is_due && proposed_at.elapsed() < COALESCE_INTERVAL => {}
             Some(leader) => {
@@ -45,14 +45,14 @@ pub(crate) async fn synchronise(node: &RunningNode) -> io::Result<()> {
                 propose_changed_offsets(node, leader).await?;
             }
             None => {
-                *lock(&node.ready_term) = None;
+                *lock(&node.ready_to_serve_term) = None;
                 copy_replicated_to_engine(node).await?;
-                node.store.check_start_offsets().await?;
+                node.store.request_repair_of_missing_prefixes().await?;
                 // The engine rejects a consumer offset until the batch with that offset has reached
                 // the partition, so a new leader waits for that before it serves.
-                let is_settled = leader.is_none() || node.store.state().stale_offsets.is_empty();
+                let is_settled = leader.is_none() || node.store.state().stale_consumer_offsets.is_empty();
                 settled_at = if is_settled { Instant::now() } else { settled_at };
-                *lock(&node.ready_term) =
+                *lock(&node.ready_to_serve_term) =
                     leader.filter(|_| is_settled || settled_at.elapsed() > SYNC_TIMEOUT);
             }
         }
@@ -62,9 +62,9 @@ pub(crate) async fn synchronise(node: &RunningNode) -> io::Result<()> {
 async fn propose_changed_offsets(node: &RunningNode, leader: LeaderId) -> io::Result<()> {
     let changed: ChangedOffsets = std::mem::take(&mut *lock(&node.shared.changed_offsets));
     let (keys, mut offsets) = (changed.keys().copied().collect::<Vec<_>>(), Vec::new());
-    for keys in keys.chunks(CONCURRENT_CALLS_MAX) {
+    for keys in keys.chunks(CONCURRENT_ENGINE_CALLS_MAX) {
         let read = |&(partition, consumer): &(PartitionIncarnation, Consumer)| async move {
-            let found = call_if_current(node, partition, |client| async move {
+            let found = call_if_incarnation_exists(node, partition, |client| async move {
                 retry(|| client.offset(partition.id(), consumer.into())).await
             });
             io::Result::Ok(found.await?.map(|offset| (partition, consumer, offset)))
@@ -93,35 +93,35 @@ async fn copy_replicated_to_engine(node: &RunningNode) -> io::Result<()> {
         let mut state = node.store.state();
         // After a restart, the replicated offsets are rebuilt by reapplying the entries below
         // `until`. The engine's offsets are newer until that is done, so do not overwrite them.
-        if state.all_offsets_stale_until.is_some_and(|until| state.next_to_apply() < until) {
+        if state.resync_consumer_offsets_at_index.is_some_and(|until| state.next_to_apply() < until) {
             return Ok(());
         }
         let is_all_stale =
-            state.hard_state.cluster.is_some() && state.all_offsets_stale_until.take().is_some();
-        (std::mem::take(&mut state.stale_offsets), is_all_stale)
+            state.hard_state.cluster.is_some() && state.resync_consumer_offsets_at_index.take().is_some();
+        (std::mem::take(&mut state.stale_consumer_offsets), is_all_stale)
     };
     stale.extend(unreplicated.into_keys());
     let partitions = if is_all_stale { node.store.catalog.incarnations() } else { Vec::new() };
-    for partitions in partitions.chunks(CONCURRENT_CALLS_MAX) {
+    for partitions in partitions.chunks(CONCURRENT_ENGINE_CALLS_MAX) {
         let compare = partitions.iter().map(|(id, incarnation)| {
-            differing_offsets(node, PartitionIncarnation::new(*id, *incarnation))
+            find_out_of_sync_consumers(node, PartitionIncarnation::new(*id, *incarnation))
         });
         stale.extend(try_join_all(compare).await?.into_iter().flatten());
     }
-    for keys in stale.into_iter().collect::<Vec<_>>().chunks(CONCURRENT_CALLS_MAX) {
+    for keys in stale.into_iter().collect::<Vec<_>>().chunks(CONCURRENT_ENGINE_CALLS_MAX) {
         try_join_all(
-            keys.iter().map(|&(partition, consumer)| write_to_engine(node, partition, consumer)),
+            keys.iter().map(|&(partition, consumer)| write_offset_to_engine(node, partition, consumer)),
         )
         .await?;
     }
     Ok(())
 }
 
-async fn differing_offsets(
+async fn find_out_of_sync_consumers(
     node: &RunningNode,
     partition: PartitionIncarnation,
 ) -> io::Result<Vec<(PartitionIncarnation, Consumer)>> {
-    let found = call_if_current(node, partition, |client| async move {
+    let found = call_if_incarnation_exists(node, partition, |client| async move {
         retry(|| client.log(partition.id()).offsets()).await
     });
     let found: BTreeMap<Consumer, u64> = found
@@ -140,7 +140,7 @@ async fn differing_offsets(
         .collect())
 }
 
-async fn write_to_engine(
+async fn write_offset_to_engine(
     node: &RunningNode,
     partition: PartitionIncarnation,
     consumer: Consumer,
@@ -152,7 +152,7 @@ async fn write_to_engine(
         .partitions
         .get(&partition)
         .and_then(|progress| progress.consumer_offsets.get(&consumer).copied());
-    let put = call_if_current(node, partition, |client| async move {
+    let put = call_if_incarnation_exists(node, partition, |client| async move {
         let call = || match offset {
             Some(offset) => {
                 client.store_offset(partition.id(), consumer.into(), offset, Ack::Appended)
@@ -165,7 +165,7 @@ async fn write_to_engine(
             }
             // The batch with this offset has not reached the partition yet, so retry later.
             Err(OffsetError::Storage(OutOfRange { .. })) => {
-                node.store.state().stale_offsets.insert((partition, consumer));
+                node.store.state().stale_consumer_offsets.insert((partition, consumer));
                 Ok(())
             }
             result => result,
@@ -175,7 +175,7 @@ async fn write_to_engine(
 }
 
 /// Returns the result of `call`, or `None` if the partition was deleted or purged.
-async fn call_if_current<T, F>(
+async fn call_if_incarnation_exists<T, F>(
     node: &RunningNode,
     partition: PartitionIncarnation,
     call: impl Fn(Client) -> F,
@@ -185,14 +185,14 @@ where
 {
     loop {
         let client = node.store.client.pinned();
-        if !node.store.is_current(partition) {
+        if !node.store.is_current_incarnation(partition) {
             return Ok(None);
         }
         match call(client).await {
             Ok(result) => return Ok(Some(result)),
             // The catalog lists a partition before it is opened, so retry.
             Err(OffsetError::Unavailable(Unavailable::UnknownPartition(_))) => {}
-            Err(_) if !node.store.is_current(partition) => return Ok(None),
+            Err(_) if !node.store.is_current_incarnation(partition) => return Ok(None),
             Err(error) => return Err(io::Error::other(format!("{}: {error}", partition.id()))),
         }
         tokio::time::sleep(CHECK_INTERVAL).await;

@@ -26,7 +26,7 @@ use corelog::volumes::{Volume, Volumes};
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 
 use crate::net::IO_TIMEOUT;
-use crate::store::{BY_REFERENCE_BYTES_MIN, Store, WAL_DIRECTORY};
+use crate::store::{WAL_BYPASS_BATCH_BYTES_MIN, Store, WAL_DIRECTORY};
 use crate::sync::{lock, run_blocking};
 
 /// The free space to keep on each disk. The reserve is an eighth of the disk if that is less.
@@ -36,52 +36,52 @@ const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The remaining space of the node's fullest file system.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Capacity {
+pub(crate) struct RemainingSpace {
     /// A directory on a file system that is full.
-    pub(crate) full_dir: Option<PathBuf>,
+    pub(crate) dir_on_full_disk: Option<PathBuf>,
     /// The free bytes minus half of the reserve (the space to keep free); it can be negative. The
     /// next field is the same for a quarter of the reserve, below which the node stores no more
     /// batches.
-    bytes_until_exhausted: i64,
-    bytes_until_floor: i64,
+    bytes_above_half_reserve: i64,
+    bytes_above_quarter_reserve: i64,
 }
 
-fn reserve_bytes(volume: &Volume) -> u64 {
+fn bytes_to_keep_free(volume: &Volume) -> u64 {
     RESERVE_BYTES.min(volume.total_bytes / 8)
 }
 
-impl Capacity {
-    fn from_volumes(volumes: &[Volume]) -> Capacity {
+impl RemainingSpace {
+    fn from_volumes(volumes: &[Volume]) -> RemainingSpace {
         let free = |it: &Volume| i64::try_from(it.free_bytes).unwrap_or(i64::MAX);
         let above =
-            |part| volumes.iter().map(|it| free(it) - reserve_bytes(it) as i64 / part).min();
+            |part| volumes.iter().map(|it| free(it) - bytes_to_keep_free(it) as i64 / part).min();
         let [bytes_until_exhausted, bytes_until_floor] =
             [2, 4].map(|part| above(part).unwrap_or(i64::MAX));
-        let full = volumes.iter().find(|it| it.free_bytes < reserve_bytes(it));
-        Capacity {
-            full_dir: full.map(|it| it.path.clone()),
-            bytes_until_exhausted,
-            bytes_until_floor,
+        let full = volumes.iter().find(|it| it.free_bytes < bytes_to_keep_free(it));
+        RemainingSpace {
+            dir_on_full_disk: full.map(|it| it.path.clone()),
+            bytes_above_half_reserve: bytes_until_exhausted,
+            bytes_above_quarter_reserve: bytes_until_floor,
         }
     }
 
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.bytes_until_exhausted < 0
+        self.bytes_above_half_reserve < 0
     }
 
-    pub(crate) fn spare_bytes(&self) -> u64 {
-        if self.full_dir.is_some() { 0 } else { self.bytes_until_exhausted.max(0) as u64 }
+    pub(crate) fn bytes_available_for_appends(&self) -> u64 {
+        if self.dir_on_full_disk.is_some() { 0 } else { self.bytes_above_half_reserve.max(0) as u64 }
     }
 
-    /// Whether the node may store `bytes` from the leader. `is_needed_for_commit` means that the
+    /// Whether the node may store `bytes` from the leader. `is_node_needed_for_commit` means that the
     /// other nodes cannot commit without this one.
-    fn accepts(&self, bytes: u64, is_needed: bool) -> bool {
-        bytes == 0 || !self.is_exhausted() || (is_needed && bytes as i64 <= self.bytes_until_floor)
+    fn can_store(&self, bytes: u64, is_needed_for_commit: bool) -> bool {
+        bytes == 0 || !self.is_exhausted() || (is_needed_for_commit && bytes as i64 <= self.bytes_above_quarter_reserve)
     }
 
     fn consume(&mut self, bytes: u64) {
-        self.bytes_until_exhausted -= bytes as i64;
-        self.bytes_until_floor -= bytes as i64;
+        self.bytes_above_half_reserve -= bytes as i64;
+        self.bytes_above_quarter_reserve -= bytes as i64;
     }
 }
 
@@ -92,14 +92,14 @@ impl Capacity {
 /// appends that had completed before the measurement, plus the available bytes that it found.
 #[derive(Default)]
 pub(crate) struct DiskSpace {
-    capacity: Mutex<Capacity>,
-    pub(crate) is_needed_for_commit: AtomicBool,
+    remaining: Mutex<RemainingSpace>,
+    pub(crate) is_node_needed_for_commit: AtomicBool,
     /// The running total of the disk bytes of all admitted appends, including those in flight. The
     /// next field counts only the appends that have completed.
-    admitted_bytes: AtomicU64,
-    completed_bytes: AtomicU64,
-    own_limit: AtomicU64,
-    majority_limit: AtomicU64,
+    admitted_append_bytes: AtomicU64,
+    completed_append_bytes: AtomicU64,
+    local_append_bytes_limit: AtomicU64,
+    majority_append_bytes_limit: AtomicU64,
 }
 
 /// The disk space that is reserved for an append in flight. Dropping it counts the append as
@@ -108,48 +108,48 @@ pub(crate) struct SpaceReservation<'a>(&'a DiskSpace, u64);
 
 impl Drop for SpaceReservation<'_> {
     fn drop(&mut self) {
-        self.0.completed_bytes.fetch_add(self.1, Relaxed);
+        self.0.completed_append_bytes.fetch_add(self.1, Relaxed);
     }
 }
 
 /// Returns the disk space that a batch needs. A small batch is also stored in the Raft WAL, so it
 /// counts twice.
-fn disk_cost(len: usize) -> u64 {
-    if len < BY_REFERENCE_BYTES_MIN as usize { 2 * len as u64 } else { len as u64 }
+fn disk_bytes_for_batch(len: usize) -> u64 {
+    if len < WAL_BYPASS_BATCH_BYTES_MIN as usize { 2 * len as u64 } else { len as u64 }
 }
 
 /// Returns how high the running total of appended bytes may grow, given that `spare_bytes` of disk
 /// space were available when the total was `completed`. Returns 0 if no space was available.
-pub(crate) fn send_limit(completed: u64, spare_bytes: u64) -> u64 {
+pub(crate) fn cumulative_append_bytes_limit(completed: u64, spare_bytes: u64) -> u64 {
     if spare_bytes == 0 { 0 } else { completed.saturating_add(spare_bytes) }
 }
 
 impl DiskSpace {
-    pub(crate) fn capacity(&self) -> Capacity {
-        lock(&self.capacity).clone()
+    pub(crate) fn remaining(&self) -> RemainingSpace {
+        lock(&self.remaining).clone()
     }
 
-    pub(crate) fn set_majority_limit(&self, limit: u64) {
-        self.majority_limit.store(limit, Relaxed);
+    pub(crate) fn set_majority_append_bytes_limit(&self, limit: u64) {
+        self.majority_append_bytes_limit.store(limit, Relaxed);
     }
 
-    pub(crate) fn completed_bytes(&self) -> u64 {
-        self.completed_bytes.load(Relaxed)
+    pub(crate) fn completed_append_bytes(&self) -> u64 {
+        self.completed_append_bytes.load(Relaxed)
     }
 
     /// Reserves disk space for an append of `len` bytes, if this node and a majority have enough.
-    pub(crate) fn admit(&self, len: usize) -> Option<SpaceReservation<'_>> {
-        let limit = self.own_limit.load(Relaxed).min(self.majority_limit.load(Relaxed));
-        let add = |admitted| Some(admitted + disk_cost(len)).filter(|total| *total <= limit);
-        self.admitted_bytes
+    pub(crate) fn try_reserve_for_append(&self, len: usize) -> Option<SpaceReservation<'_>> {
+        let limit = self.local_append_bytes_limit.load(Relaxed).min(self.majority_append_bytes_limit.load(Relaxed));
+        let add = |admitted| Some(admitted + disk_bytes_for_batch(len)).filter(|total| *total <= limit);
+        self.admitted_append_bytes
             .fetch_update(Relaxed, Relaxed, add)
             .ok()
-            .map(|_| SpaceReservation(self, disk_cost(len)))
+            .map(|_| SpaceReservation(self, disk_bytes_for_batch(len)))
     }
 
-    pub(crate) fn admit_repair(&self, bytes: u64) -> bool {
-        let mut capacity = lock(&self.capacity);
-        let fits = bytes as i64 <= capacity.bytes_until_exhausted;
+    pub(crate) fn try_reserve_for_repair(&self, bytes: u64) -> bool {
+        let mut capacity = lock(&self.remaining);
+        let fits = bytes as i64 <= capacity.bytes_above_half_reserve;
         capacity.consume(if fits { bytes } else { 0 });
         fits
     }
@@ -158,8 +158,8 @@ impl DiskSpace {
     /// the same time as the leader's request.
     pub(crate) async fn wait_for_space(&self, bytes: u64) -> io::Result<()> {
         let try_take = || {
-            let mut capacity = lock(&self.capacity);
-            let fits = capacity.accepts(bytes, self.is_needed_for_commit.load(Relaxed));
+            let mut capacity = lock(&self.remaining);
+            let fits = capacity.can_store(bytes, self.is_node_needed_for_commit.load(Relaxed));
             capacity.consume(if fits { bytes } else { 0 });
             fits
         };
@@ -179,7 +179,7 @@ impl DiskSpace {
 pub(crate) struct DiskMonitor {
     volumes: Volumes,
     /// The ballast file of each volume. `None` means that the file system could not allocate it.
-    ballast: HashMap<PathBuf, Option<OwnedFd>>,
+    ballast_files: HashMap<PathBuf, Option<OwnedFd>>,
 }
 
 impl DiskMonitor {
@@ -188,7 +188,7 @@ impl DiskMonitor {
     pub(crate) fn new(data: &Path) -> DiskMonitor {
         let (dir, data) = (data.join(crate::DIRECTORY), data.to_owned());
         let volumes = Volumes::new(vec![data.clone(), dir.join(WAL_DIRECTORY)], vec![data, dir]);
-        DiskMonitor { volumes, ballast: HashMap::new() }
+        DiskMonitor { volumes, ballast_files: HashMap::new() }
     }
 
     pub(crate) async fn measure(
@@ -196,27 +196,27 @@ impl DiskMonitor {
         store: &Store,
         space: &DiskSpace,
     ) -> io::Result<DiskMonitor> {
-        let completed = space.completed_bytes();
+        let completed = space.completed_append_bytes();
         let measure = move || {
-            let (volumes, mut held) = (self.volumes.measure(), std::mem::take(&mut self.ballast));
+            let (volumes, mut held) = (self.volumes.measure(), std::mem::take(&mut self.ballast_files));
             for volume @ Volume { path, free_bytes, .. } in &volumes {
-                let quarter = reserve_bytes(volume) / 4;
+                let quarter = bytes_to_keep_free(volume) / 4;
                 let new = || allocate_ballast(path, BALLAST_BYTES_MAX.min(quarter)).ok();
                 let kept = held.remove(path).filter(|_| *free_bytes >= quarter);
                 let ballast = kept.or_else(|| (*free_bytes >= 5 * quarter).then(new));
-                self.ballast.extend(ballast.map(|it| (path.clone(), it)));
+                self.ballast_files.extend(ballast.map(|it| (path.clone(), it)));
             }
-            Ok((self, Capacity::from_volumes(&volumes)))
+            Ok((self, RemainingSpace::from_volumes(&volumes)))
         };
         let (monitor, mut capacity) = run_blocking(measure).await?;
-        capacity.consume(store.state().pending_partition_bytes());
-        space.own_limit.store(send_limit(completed, capacity.spare_bytes()), Relaxed);
-        *lock(&space.capacity) = capacity;
+        capacity.consume(store.state().bytes_not_yet_in_partitions());
+        space.local_append_bytes_limit.store(cumulative_append_bytes_limit(completed, capacity.bytes_available_for_appends()), Relaxed);
+        *lock(&space.remaining) = capacity;
         Ok(monitor)
     }
 
     /// Measures the free space periodically. Returns only on an error.
-    pub(crate) async fn watch(mut self, store: &Store, space: &DiskSpace) -> io::Result<()> {
+    pub(crate) async fn measure_periodically(mut self, store: &Store, space: &DiskSpace) -> io::Result<()> {
         loop {
             tokio::time::sleep(MEASURE_INTERVAL).await;
             self = self.measure(store, space).await?;
@@ -237,30 +237,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_needed_for_commit_stores_batches_down_to_a_quarter_of_its_reserve() {
+    fn a_follower_needed_for_commit_may_use_up_to_three_quarters_of_its_disk_reserve() {
         // The reserve is 100 bytes, and the batch has 10.
         let volume = |free_bytes| Volume { path: PathBuf::new(), free_bytes, total_bytes: 800 };
         for free in 0..200 {
-            let capacity = Capacity::from_volumes(&[800, free, 700].map(volume));
-            assert_eq!(capacity.spare_bytes() > 0, free >= 100);
-            let accepts = [false, true].map(|is_needed| capacity.accepts(10, is_needed));
+            let capacity = RemainingSpace::from_volumes(&[800, free, 700].map(volume));
+            assert_eq!(capacity.bytes_available_for_appends() > 0, free >= 100);
+            let accepts = [false, true].map(|is_needed| capacity.can_store(10, is_needed));
             assert_eq!(accepts, [free >= 50, free >= 35], "{free}");
         }
     }
 
     #[test]
-    fn a_send_counts_against_the_disk_space_limit_until_a_later_measurement_includes_it() {
-        let space = DiskSpace { own_limit: u64::MAX.into(), ..DiskSpace::default() };
-        let measure = |spare| space.set_majority_limit(send_limit(space.completed_bytes(), spare));
+    fn an_append_keeps_its_disk_reservation_until_free_space_is_measured_after_it_completes() {
+        let space = DiskSpace { local_append_bytes_limit: u64::MAX.into(), ..DiskSpace::default() };
+        let measure = |spare| space.set_majority_append_bytes_limit(cumulative_append_bytes_limit(space.completed_append_bytes(), spare));
         measure(1000);
-        let first = space.admit(300).unwrap();
+        let first = space.try_reserve_for_append(300).unwrap();
         measure(1000);
-        assert!(space.admit(300).is_none(), "the first is in flight");
+        assert!(space.try_reserve_for_append(300).is_none(), "the first is in flight");
         drop(first);
-        assert!(space.admit(300).is_none(), "the measurement is older than its completion");
+        assert!(space.try_reserve_for_append(300).is_none(), "the measurement is older than its completion");
         measure(1000);
-        assert!(space.admit(300).is_some());
+        assert!(space.try_reserve_for_append(300).is_some());
         measure(0);
-        assert!(space.admit(1).is_none());
+        assert!(space.try_reserve_for_append(1).is_none());
     }
 }

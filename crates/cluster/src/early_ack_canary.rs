@@ -4,11 +4,11 @@
 use openraft::impls::ProgressResponder;
 
 use crate::entry::{Command, UnstampedBatch, batch_of};
-use crate::shared::Shared;
+use crate::shared::SharedNodeState;
 
 /// With `CORELOG_CANARY=early-ack`, proposes `send` and returns its offset as soon as it is flushed
 /// locally, without waiting for a majority.
-pub(crate) async fn early_ack(shared: &Shared, send: &UnstampedBatch) -> Option<u64> {
+pub(crate) async fn ack_before_replication(shared: &SharedNodeState, send: &UnstampedBatch) -> Option<u64> {
     crate::canary::is_enabled("early-ack").then_some(())?;
     let node = shared.running().filter(|_| shared.is_serving())?;
     let first = node.store.state().last_log_id().map_or(0, |last| last.index + 1);

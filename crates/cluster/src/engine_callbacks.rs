@@ -15,23 +15,23 @@ use futures_util::future::join_all;
 use tokio::task::JoinSet;
 
 use crate::entry::PartitionIncarnation;
-use crate::net::peers::Query;
-use crate::shared_state::{RunningNode, Shared};
+use crate::net::peers::PeerQuery;
+use crate::shared_state::{RunningNode, SharedNodeState};
 use crate::store::{retry, verified_batches};
 use crate::sync::lock;
 
 /// A follower applies an entry slightly later than the leader, so a read waits this long for a
 /// lagging peer.
-const APPLY_WAIT: Duration = Duration::from_secs(1);
+const LAGGING_PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node's implementation of the engine's `Coordinator`. The reference is weak because the
 /// engine outlives the node. Once the node has stopped, the engine deletes and repairs nothing.
-pub(crate) struct NodeCoordinator(pub(crate) Weak<Shared>);
+pub(crate) struct NodeCoordinator(pub(crate) Weak<SharedNodeState>);
 
 impl Coordinator for NodeCoordinator {
     fn retention_due(&self, incarnation: u64) {
         if let Some(shared) = self.0.upgrade().filter(|shared| shared.is_serving()) {
-            let (due, signal) = &shared.retention_due;
+            let (due, signal) = &shared.incarnations_due_for_retention;
             lock(due).insert(incarnation);
             signal.notify_one();
         }
@@ -42,18 +42,18 @@ impl Coordinator for NodeCoordinator {
     }
 
     fn reserve_for_repair(&self, bytes: u64) -> bool {
-        self.0.upgrade().is_none_or(|shared| shared.space.admit_repair(bytes))
+        self.0.upgrade().is_none_or(|shared| shared.space.try_reserve_for_repair(bytes))
     }
 }
 
 struct PeerRepairSource {
-    shared: Weak<Shared>,
+    shared: Weak<SharedNodeState>,
     incarnation: u64,
 }
 
 impl PeerRepairSource {
     /// Runs `work` on the node's runtime.
-    fn spawn<T: Send + 'static, F: Future<Output = Result<T, SourceError>> + Send + 'static>(
+    fn spawn_on_node_runtime<T: Send + 'static, F: Future<Output = Result<T, SourceError>> + Send + 'static>(
         &self,
         work: impl FnOnce(Arc<RunningNode>, PartitionIncarnation) -> F + Send + 'static,
     ) -> Pin<Box<dyn Future<Output = Result<T, SourceError>>>> {
@@ -77,21 +77,21 @@ impl PeerRepairSource {
 
 impl RepairSource for PeerRepairSource {
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
-        self.spawn(move |node, partition| async move { read(&node, partition, offset).await })
+        self.spawn_on_node_runtime(move |node, partition| async move { fetch_committed_batches(&node, partition, offset).await })
     }
 
     fn accepted_loss(&self, offset: u64) -> AcceptedLoss {
-        self.spawn(move |node, partition| async move {
+        self.spawn_on_node_runtime(move |node, partition| async move {
             // While this node catches up, a member that it does not know yet may have the messages.
             if node.store.is_receiving_snapshot() || node.shared.status().members.is_empty() {
                 return Err(SourceError::Unavailable("this node is catching up".to_owned()));
             }
-            node.store.peers.accepted_loss(partition, offset).await
+            node.store.peers.find_offsets_accepted_as_lost(partition, offset).await
         })
     }
 }
 
-async fn read(
+async fn fetch_committed_batches(
     node: &RunningNode,
     partition: PartitionIncarnation,
     offset: u64,
@@ -99,29 +99,29 @@ async fn read(
     let (store, began) = (&node.store, Instant::now());
     // Only batches below this offset are fetched. Above it, the peers may have committed batches
     // that differ from the batches in this node's log.
-    let committed = store.with_progress(partition, |progress| progress.committed_end);
+    let committed = store.with_partition_progress(partition, |progress| progress.committed_end);
     if offset >= committed {
         return Err(SourceError::Behind);
     }
     let has_peers = !store.peers.ids().is_empty();
     loop {
-        match store.peers.read(&Query::Committed(partition, offset)).await {
+        match store.peers.fetch_batches(&PeerQuery::Committed(partition, offset)).await {
             Ok(bytes) => {
                 let wanted = verified_batches(bytes.clone())
                     .take_while(|(it, _)| it.base_offset < committed);
                 return Ok(bytes.slice(..wanted.map(|(_, batch)| batch.len()).sum::<usize>()));
             }
-            Err(_) if let Some(own) = store.quarantined_committed(partition, offset).await => {
+            Err(_) if let Some(own) = store.committed_batches_in_quarantine(partition, offset).await => {
                 return Ok(own.into_iter().flat_map(|(_, batch)| batch).collect());
             }
-            Err(SourceError::Behind) if has_peers && began.elapsed() < APPLY_WAIT => {}
+            Err(SourceError::Behind) if has_peers && began.elapsed() < LAGGING_PEER_TIMEOUT => {}
             Err(why) => return Err(why),
         }
-        tokio::time::sleep(APPLY_WAIT / 10).await;
+        tokio::time::sleep(LAGGING_PEER_TIMEOUT / 10).await;
     }
 }
 
-pub(crate) async fn replicate_loss(
+pub(crate) async fn replicate_accepted_data_loss(
     node: Arc<RunningNode>,
     id: PartitionId,
     offsets: Range<u64>,
@@ -132,8 +132,8 @@ pub(crate) async fn replicate_loss(
     gaps.retain(|gap| gap.start < offsets.end && offsets.start < gap.end);
     let peers: Vec<u64> = status.voters().map(|it| it.id).filter(|id| *id != status.id).collect();
     for gap in gaps {
-        let query = Query::AdoptLoss(PartitionIncarnation::new(id, incarnation), gap);
-        let results = join_all(peers.iter().map(|id| store.peers.query_loss(*id, &query))).await;
+        let query = PeerQuery::AdoptLoss(PartitionIncarnation::new(id, incarnation), gap);
+        let results = join_all(peers.iter().map(|id| store.peers.query_lost_offsets(*id, &query))).await;
         let failures: Vec<String> = results.into_iter().filter_map(Result::err).collect();
         if !failures.is_empty() && 2 * failures.len() >= status.voters().count() {
             return Err(io::Error::other(failures.join("; ")));

@@ -73,7 +73,7 @@ impl From<Consumer> for ConsumerKey {
 
 /// The end of a partition's log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LogEnd {
+pub(crate) struct PartitionLogEnd {
     pub(crate) offset: u64,
     /// The timestamp of the last batch.
     pub(crate) timestamp: u64,
@@ -85,7 +85,7 @@ pub(crate) struct LogEnd {
 pub(crate) struct Batch {
     pub(crate) partition: PartitionIncarnation,
     pub(crate) base: u64,
-    pub(crate) end: LogEnd,
+    pub(crate) end: PartitionLogEnd,
     pub(crate) len: u32,
     pub(crate) checksum: u64,
     /// Whether the entry was sent without the batch's bytes. At `FeatureLevel::One`, this implies
@@ -103,7 +103,7 @@ impl Batch {
         Batch {
             partition,
             base: header.base_offset,
-            end: LogEnd {
+            end: PartitionLogEnd {
                 offset: header.end_offset().unwrap_or(u64::MAX),
                 timestamp: header.base_timestamp,
             },
@@ -125,7 +125,7 @@ impl Batch {
 #[derive(Clone)]
 pub(crate) struct UnstampedBatch {
     pub(crate) partition: PartitionIncarnation,
-    pub(crate) admitted: Admitted,
+    pub(crate) validation_proof: Admitted,
     pub(crate) bytes: Vec<u8>,
 }
 
@@ -166,20 +166,20 @@ pub(crate) type StartOffsets = Vec<(PartitionIncarnation, u64)>;
 /// The cluster's feature version, which determines the commands and file formats that it may use.
 /// `docs/cluster.md` lists the guarantees of each level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ClusterLevel {
+pub(crate) enum FeatureLevel {
     #[default]
     One = 1,
     Two = 2,
 }
 
-impl ClusterLevel {
-    pub(crate) const HIGHEST: ClusterLevel = ClusterLevel::Two;
+impl FeatureLevel {
+    pub(crate) const HIGHEST: FeatureLevel = FeatureLevel::Two;
 
     /// Returns the lowest level that supports `entry`.
-    pub(crate) fn required_by(entry: &Entry) -> ClusterLevel {
+    pub(crate) fn required_by(entry: &Entry) -> FeatureLevel {
         match entry.payload {
-            EntryPayload::Normal(Command::Upgrade(_) | Command::Starts(_)) => ClusterLevel::Two,
-            _ => ClusterLevel::One,
+            EntryPayload::Normal(Command::Upgrade(_) | Command::Starts(_)) => FeatureLevel::Two,
+            _ => FeatureLevel::One,
         }
     }
 }

@@ -7,14 +7,14 @@ use openraft::raft::{AppendEntriesRequest, AppendResult};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::action::AttemptOutcome;
-use crate::codec::Coded;
+use crate::action::AdminAttemptOutcome;
+use crate::codec::ViaCodec;
 use crate::entry::{StartOffsets, Types, Vote, batch_of};
 use crate::net::frame::{Connection, Reader};
-use crate::net::peers::{Query, Response};
+use crate::net::peers::{PeerQuery, QueryResponse};
 use crate::net::{IO_TIMEOUT, Reply, Request};
 use crate::replicate::snapshot::{ResumeOffsets, SnapshotMessage};
-use crate::serve::read_append;
+use crate::serve::read_append_request;
 use crate::store::Checkpoint;
 
 /// Decodes `input` as the raw bytes of a connection, and as the body of every kind of message.
@@ -26,19 +26,19 @@ pub async fn receive(input: &[u8]) {
     // The unframed second copy of `input` serves as the batch bytes that follow an append request.
     let stream = [&encode_frame(input), input].concat();
     round_trip::<Request>(&stream).await;
-    round_trip::<Query>(&stream).await;
-    round_trip::<Response>(&stream).await;
-    round_trip::<Coded<AppendEntriesRequest<Types>>>(&stream).await;
-    round_trip::<Coded<AppendResult<Types>>>(&stream).await;
-    round_trip::<Coded<Vote>>(&stream).await;
+    round_trip::<PeerQuery>(&stream).await;
+    round_trip::<QueryResponse>(&stream).await;
+    round_trip::<ViaCodec<AppendEntriesRequest<Types>>>(&stream).await;
+    round_trip::<ViaCodec<AppendResult<Types>>>(&stream).await;
+    round_trip::<ViaCodec<Vote>>(&stream).await;
     round_trip::<Checkpoint>(&stream).await;
     round_trip::<Option<StartOffsets>>(&stream).await;
     round_trip::<ResumeOffsets>(&stream).await;
     round_trip::<SnapshotMessage>(&stream).await;
-    if let Some(Reply::Admin(AttemptOutcome::Done(status))) = round_trip(&stream).await {
+    if let Some(Reply::Admin(AdminAttemptOutcome::Done(status))) = round_trip(&stream).await {
         assert!(status.to_string().lines().count() > status.members.len());
     }
-    if let Ok(request) = read_append(&mut reader(&stream)).await {
+    if let Ok(request) = read_append_request(&mut reader(&stream)).await {
         for batch in request.entries.iter().filter_map(batch_of) {
             let received = batch.body.as_ref().map(|body| body.len() as u32);
             assert_eq!(received, (!batch.lacks_payload).then_some(batch.len));

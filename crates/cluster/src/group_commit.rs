@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
 
 /// With more producers than this, large groups form without waiting.
-const PRODUCERS_MAX: usize = 16;
-const TIMEOUT: Duration = Duration::from_millis(1);
-const BACKOFF_MAX: u32 = 4096;
+const AWAITED_PRODUCERS_MAX: usize = 16;
+const PRODUCER_WAIT_TIMEOUT: Duration = Duration::from_millis(1);
+const BACKOFF_ROUNDS_MAX: u32 = 4096;
 
 #[derive(Default)]
 pub(crate) struct GroupCommit {
@@ -20,17 +20,17 @@ pub(crate) struct GroupCommit {
     /// last timeout.
     peak_producers: usize,
     /// The number of upcoming replication rounds that start without waiting for more producers.
-    rounds_to_skip: u32,
+    no_wait_rounds_left: u32,
     /// For how many rounds waiting is suspended after a wait times out. Each timeout doubles this
     /// number, and each successful wait shrinks it.
-    backoff: u32,
+    backoff_rounds: u32,
 }
 
 impl GroupCommit {
     /// Returns the next round's requests, in order, or an empty list if the queue is closed.
     /// `outstanding` counts the requests that are queued or in flight. Only requests for which
     /// `may_wait` is true are delayed.
-    pub(crate) async fn next_round<T>(
+    pub(crate) async fn collect_next_group<T>(
         &mut self,
         queue: &mut Receiver<T>,
         outstanding: impl Fn() -> usize,
@@ -38,8 +38,8 @@ impl GroupCommit {
     ) -> Vec<T> {
         let mut group = Vec::new();
         queue.recv_many(&mut group, 256).await;
-        if self.rounds_to_skip > 0 {
-            self.rounds_to_skip -= 1;
+        if self.no_wait_rounds_left > 0 {
+            self.no_wait_rounds_left -= 1;
             return group;
         }
         self.peak_producers = self.peak_producers.max(outstanding());
@@ -52,13 +52,13 @@ impl GroupCommit {
                 group.push(request);
             }
         };
-        if self.peak_producers <= PRODUCERS_MAX
-            && tokio::time::timeout(TIMEOUT, gather()).await.is_ok()
+        if self.peak_producers <= AWAITED_PRODUCERS_MAX
+            && tokio::time::timeout(PRODUCER_WAIT_TIMEOUT, gather()).await.is_ok()
         {
-            self.backoff -= self.backoff.div_ceil(16);
+            self.backoff_rounds -= self.backoff_rounds.div_ceil(16);
         } else {
-            self.backoff = (2 * self.backoff + 16).min(BACKOFF_MAX);
-            (self.peak_producers, self.rounds_to_skip) = (0, self.backoff);
+            self.backoff_rounds = (2 * self.backoff_rounds + 16).min(BACKOFF_ROUNDS_MAX);
+            (self.peak_producers, self.no_wait_rounds_left) = (0, self.backoff_rounds);
         }
         group
     }
@@ -74,10 +74,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_round_waits_for_every_producer_but_never_delays_an_urgent_request() {
+    async fn a_group_commit_waits_for_every_producer_but_never_delays_an_urgent_request() {
         let ((sender, mut queue), mut commit) = (channel(8), GroupCommit::default());
         for round in [&[1, 2, 3][..], &[4, 0], &[0]] {
-            let mut next = pin!(commit.next_round(&mut queue, || 3, |request| *request > 0));
+            let mut next = pin!(commit.collect_next_group(&mut queue, || 3, |request| *request > 0));
             for request in round {
                 assert_eq!(next.as_mut().now_or_never(), None);
                 sender.try_send(*request).unwrap();
@@ -87,15 +87,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn rounds_rarely_wait_for_producers_that_send_no_further_request() {
-        for (producers, most) in [(1, 0), (2, 10), (PRODUCERS_MAX + 1, 0)] {
+    async fn group_commit_backs_off_from_waiting_for_producers_that_have_stopped_sending() {
+        for (producers, most) in [(1, 0), (2, 10), (AWAITED_PRODUCERS_MAX + 1, 0)] {
             let ((sender, mut queue), mut commit, mut waits) =
                 (channel(8), GroupCommit::default(), 0);
             for request in 0..2_000 {
                 // Renews tokio's cooperative budget. Exhausting it would look like a wait.
                 tokio::task::yield_now().await;
                 sender.try_send(request).unwrap();
-                let mut next = pin!(commit.next_round(&mut queue, || producers, |_| true));
+                let mut next = pin!(commit.collect_next_group(&mut queue, || producers, |_| true));
                 if next.as_mut().now_or_never().is_none() {
                     assert_eq!(next.await, [request]);
                     waits += 1;

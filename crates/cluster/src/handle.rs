@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::entry::{ApplyOutcome, Command, PartitionIncarnation, UnstampedBatch};
 use crate::error::{COMMAND_BYTES_MAX, WriteError};
-use crate::shared_state::Shared;
+use crate::shared_state::SharedNodeState;
 use crate::sync::lock;
 use crate::{Status, engine_callbacks, retention};
 
@@ -23,7 +23,7 @@ use crate::{Status, engine_callbacks, retention};
 /// futures work on any thread and runtime. Dropping a future does not cancel a change that was
 /// proposed.
 #[derive(Clone)]
-pub struct Cluster(pub(crate) Arc<Shared>);
+pub struct Cluster(pub(crate) Arc<SharedNodeState>);
 
 impl Cluster {
     /// True while this node is the leader, has applied the entries of all earlier terms, and holds
@@ -37,7 +37,7 @@ impl Cluster {
     /// node has acknowledged.
     pub fn status(&self) -> Arc<Status> {
         let mut status = self.0.status();
-        let finished = self.0.running().map_or(0, |node| node.store.state().last_finished_index);
+        let finished = self.0.running().map_or(0, |node| node.store.state().last_fully_applied_index);
         if finished > status.applied {
             let status = Arc::make_mut(&mut status);
             status.lag = status.lag.saturating_sub(finished - status.applied);
@@ -67,10 +67,10 @@ impl Cluster {
         let admitted = admit(batch)?;
         let node = self.0.running().ok_or(WriteError::NotAccepted)?;
         let append = pin!(async {
-            let _admission = self.0.space.admit(batch.len()).ok_or(WriteError::NotAccepted)?;
+            let _admission = self.0.space.try_reserve_for_append(batch.len()).ok_or(WriteError::NotAccepted)?;
             let send = UnstampedBatch {
                 partition: PartitionIncarnation::new(partition, incarnation),
-                admitted,
+                validation_proof: admitted,
                 bytes: batch.to_vec(),
             };
             #[cfg(feature = "canary")]
@@ -82,7 +82,7 @@ impl Cluster {
                 _ => Err(WriteError::UnknownPartition),
             }
         });
-        node.append_budget.run(batch.len(), append).await.unwrap_or(Err(WriteError::NotAccepted))
+        node.append_budget.run_with_reservation(batch.len(), append).await.unwrap_or(Err(WriteError::NotAccepted))
     }
 
     /// Returns the engine's catalog, set up to replicate its changes. A catalog change that fails
@@ -91,7 +91,7 @@ impl Cluster {
     /// [`WriteError::Unknown`].
     pub fn catalog(&self) -> Catalog {
         let shared = Arc::clone(&self.0);
-        self.0.client.catalog().proposing(move |proposal| match shared.proposals.try_reserve() {
+        self.0.client.catalog().proposing(move |proposal| match shared.catalog_proposals.try_reserve() {
             Ok(permit) if shared.is_serving() => permit.send(proposal),
             _ => proposal.refuse(ChangeError::Busy),
         })
@@ -108,9 +108,9 @@ impl Cluster {
         consumer: ConsumerKey,
     ) -> Result<(), WriteError> {
         let ((done, replicated), mut abandoned) =
-            (oneshot::channel(), self.0.writes_abandoned.subscribe());
+            (oneshot::channel(), self.0.abandon_writes_signal.subscribe());
         self.record_offset_change(partition, consumer, Some(done));
-        self.0.offsets_due.notify_one();
+        self.0.replicate_offsets_now.notify_one();
         tokio::select! {
             biased;
             result = replicated => result.map_err(|_| WriteError::Unknown),
@@ -193,13 +193,13 @@ impl Cluster {
         offsets: Range<u64>,
     ) -> io::Result<()> {
         let node = self.0.running().ok_or_else(|| io::Error::other("this node has paused"))?;
-        node.runtime.clone().spawn(engine_callbacks::replicate_loss(node, partition, offsets)).await?
+        node.runtime.clone().spawn(engine_callbacks::replicate_accepted_data_loss(node, partition, offsets)).await?
     }
 
     /// Returns the version of the [`Record`](crate::Record). Read the version before reading the
     /// state that a change is based on.
     pub fn record_version(&self) -> u64 {
-        self.0.running().map_or(0, |node| node.store.state().record.0)
+        self.0.running().map_or(0, |node| node.store.state().versioned_embedder_state.0)
     }
 
     /// Replaces the state of the [`Record`](crate::Record) on every node, if it still has

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::entry::{LeaderId, LogId};
 use crate::net::peers::{ApplyReport, NodeReport};
-use crate::timing::Timing;
+use crate::timing::ElectionTimeout;
 use crate::{Member, Role, Status};
 
 /// A node counts as catching up if it needs longer than this to apply a committed entry, or lags by
@@ -19,20 +19,20 @@ const LAG_TIME_MAX: Duration = Duration::from_secs(2);
 const LAG_BYTES_MAX: u64 = 64 << 20;
 /// A follower that has run out of disk space gives the other nodes this long to commit an entry
 /// without it.
-const COMMIT_WAIT: Duration = Duration::from_secs(1);
+const COMMIT_WITHOUT_THIS_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A leader stops serving if committing or applying its next entry makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-const SUSPECT_MESSAGE: &str = "this node is suspect: it may have lost entries, and does not vote until it has caught up \
+const MAY_HAVE_LOST_ENTRIES_MESSAGE: &str = "this node is suspect: it may have lost entries, and does not vote until it has caught up \
     with a leader. An election needs a running majority without this mark; if there can be none, run \
     `corelog-broker cluster force-init` on the most current node";
 const NO_CLUSTER_MESSAGE: &str = "this node is in no cluster; initialise it, or add it to one";
 const REMOVED_MESSAGE: &str =
     "this node was removed from its cluster; stop it, or `add` it again on a member";
 const DISK_FULL_MESSAGE: &str = "the disk is nearly full, so this node accepts no sends";
-pub(crate) const MAJORITY_FULL_MESSAGE: &str = "no reachable majority has disk space, so sends are refused; \
+pub(crate) const MAJORITY_DISK_FULL_MESSAGE: &str = "no reachable majority has disk space, so sends are refused; \
     delete or purge a topic, or add space to the nodes whose disks are nearly full";
-const MAJORITY_FULL_NO_QUORUM_MESSAGE: &str = "no reachable majority has disk space, so sends are refused, and so are \
+const MAJORITY_DISK_FULL_NO_QUORUM_MESSAGE: &str = "no reachable majority has disk space, so sends are refused, and so are \
     deletions; add space to the nodes whose disks are nearly full";
 
 /// The inputs of a health decision: the node's state at one moment.
@@ -41,37 +41,37 @@ pub(crate) struct NodeView {
     /// The node's status, without `problem`.
     pub(crate) status: Status,
     /// The reports of the reachable peers, by node id.
-    pub(crate) reports: BTreeMap<u64, NodeReport>,
-    pub(crate) applied_by_peers: BTreeMap<u64, ApplyReport>,
+    pub(crate) peer_reports: BTreeMap<u64, NodeReport>,
+    pub(crate) peer_apply_reports: BTreeMap<u64, ApplyReport>,
     /// This node's apply progress counter. See
-    /// [`Store::apply_steps`](crate::store::Store::apply_steps).
-    pub(crate) apply_steps: u64,
+    /// [`Store::apply_progress_counter`](crate::store::Store::apply_progress_counter).
+    pub(crate) apply_progress_counter: u64,
     /// The index of the last membership entry in this node's log.
     pub(crate) membership_index: u64,
-    pub(crate) is_joined: bool,
-    pub(crate) is_suspect: bool,
+    pub(crate) has_joined_cluster: bool,
+    pub(crate) may_have_lost_entries: bool,
     pub(crate) is_serving: bool,
     /// The leader that this node has voted for.
     pub(crate) voted_for: Option<LeaderId>,
-    pub(crate) applied: Option<LogId>,
+    pub(crate) last_applied: Option<LogId>,
     /// Whether the current leader has committed an entry of its own term, so that its commit index
     /// is up to date.
-    pub(crate) is_commit_known: bool,
+    pub(crate) is_commit_index_known: bool,
     pub(crate) is_receiving_snapshot: bool,
     /// Whether the node still has to check each partition for missing messages between its
     /// committed start offset and the first offset that is stored locally.
-    pub(crate) are_start_offsets_unchecked: bool,
+    pub(crate) needs_missing_prefix_check: bool,
     pub(crate) missing_messages: u64,
-    pub(crate) full_disk: Option<PathBuf>,
-    pub(crate) is_majority_full: bool,
-    pub(crate) has_uncommitted: bool,
+    pub(crate) dir_on_full_disk: Option<PathBuf>,
+    pub(crate) majority_lacks_disk_space: bool,
+    pub(crate) has_uncommitted_entries: bool,
     /// Whether a producer's append cannot be committed because a majority lacks disk space, while
     /// the other voters could elect a leader without this node.
-    pub(crate) has_blocked_send: bool,
+    pub(crate) has_append_blocked_on_space: bool,
     pub(crate) is_clock_wrong: bool,
-    pub(crate) awaits_backup: bool,
+    pub(crate) is_deletion_blocked_by_backup: bool,
     pub(crate) election_timeout: Duration,
-    pub(crate) round_trip: Duration,
+    pub(crate) peer_round_trip: Duration,
     pub(crate) vote_save_time: Duration,
 }
 
@@ -81,11 +81,11 @@ pub(crate) struct HealthDecision {
     pub(crate) problem: Option<String>,
     /// Whether the other nodes appear unable to commit without this node.
     pub(crate) is_needed_for_commit: bool,
-    pub(crate) should_clear_suspect: bool,
+    pub(crate) should_resume_voting: bool,
     /// The reason to hand over the leadership now, if any.
     pub(crate) handover_reason: Option<&'static str>,
     /// Whether this node leads, and its followers respond to heartbeats but store no entries.
-    pub(crate) is_stuck: bool,
+    pub(crate) is_replication_stalled: bool,
     pub(crate) should_step_down: bool,
 }
 
@@ -106,63 +106,63 @@ impl LagTimer {
 
 /// The state that is carried from one health decision to the next.
 #[derive(Default)]
-pub(crate) struct Health {
+pub(crate) struct HealthTracker {
     catch_up_timer: LagTimer,
     apply_timer: LagTimer,
     commit_timer: LagTimer,
     replication_timer: LagTimer,
     /// Each voter's apply progress counter at the last decision.
-    last_apply_steps: BTreeMap<u64, u64>,
+    last_apply_progress_by_voter: BTreeMap<u64, u64>,
     is_caught_up: bool,
     /// The entry that this node must apply before it votes again, if it may have lost entries. It
     /// is the last entry of the leader's log according to that leader's first report.
     catch_up_target: Option<LogId>,
 }
 
-impl Health {
+impl HealthTracker {
     pub(crate) fn decide(&mut self, view: &NodeView, now: Instant) -> HealthDecision {
         let Status { role, applied, lag, .. } = view.status;
         let (committed, leads) = (applied + lag, role == Role::Leader);
-        let last = view.voted_for.and_then(|leader| view.reports.get(&leader.node_id)?.last);
+        let last = view.voted_for.and_then(|leader| view.peer_reports.get(&leader.node_id)?.last);
         // Decide when a node that may have lost entries has all of them again. The node still has
         // its vote, so it knows the latest leader from which it can have accepted entries. That
         // leader's log contains every entry that the node had acknowledged and that may be
         // committed. So it is enough to apply up to the last entry that this leader reports.
         let mut reported = self.catch_up_target.into_iter().chain(last);
         self.catch_up_target = reported.find(|it| Some(it.leader_id) == view.voted_for);
-        let has_entries = self.catch_up_target.is_some() && view.applied >= self.catch_up_target;
+        let has_entries = self.catch_up_target.is_some() && view.last_applied >= self.catch_up_target;
 
-        self.note_progress(view);
+        self.reset_stall_timers_on_progress(view);
         let is_stalled =
             self.apply_timer.update(applied, committed.min(applied + 1), now) > STALL_TIMEOUT;
         let is_stalled = self.apply_timer.0.take_if(|_| is_stalled).is_some() && leads;
         let committing =
             self.commit_timer.update(committed, last.map_or(u64::MAX, |it| it.index), now);
-        let next = committed + u64::from(leads && view.has_uncommitted);
+        let next = committed + u64::from(leads && view.has_uncommitted_entries);
         let is_stuck = self.replication_timer.update(committed, next, now) > STALL_TIMEOUT
             && self.replication_timer.0.is_some();
-        let has_fit_successor = successor(&view.status, &view.reports).is_some_and(|it| it.1);
+        let has_fit_successor = choose_next_leader(&view.status, &view.peer_reports).is_some_and(|it| it.1);
         let reason_not_to_lead =
             view.reason_not_to_lead().filter(|_| view.is_serving && has_fit_successor);
         HealthDecision {
-            problem: view.problem(self.update_caught_up(view, now) || leads),
-            is_needed_for_commit: committing > COMMIT_WAIT && !leads && role != Role::None,
-            should_clear_suspect: view.is_suspect && has_entries && !view.is_receiving_snapshot,
+            problem: view.not_ready_reasons(self.update_caught_up(view, now) || leads),
+            is_needed_for_commit: committing > COMMIT_WITHOUT_THIS_NODE_TIMEOUT && !leads && role != Role::None,
+            should_resume_voting: view.may_have_lost_entries && has_entries && !view.is_receiving_snapshot,
             handover_reason: is_stalled.then_some("its disk is stalled").or(reason_not_to_lead),
-            is_stuck,
-            should_step_down: is_stuck && view.has_blocked_send,
+            is_replication_stalled: is_stuck,
+            should_step_down: is_stuck && view.has_append_blocked_on_space,
         }
     }
 
     /// Restarts the stall timers while a slow entry, such as the creation of many partitions, makes
     /// progress. A voter stores no further entries while it applies such an entry, so it also
     /// delays commits.
-    fn note_progress(&mut self, view: &NodeView) {
+    fn reset_stall_timers_on_progress(&mut self, view: &NodeView) {
         let own = view.status.id;
-        let peers = view.applied_by_peers.iter().map(|(id, it)| (*id, it.steps));
-        self.last_apply_steps.retain(|id, _| view.status.voters().any(|it| it.id == *id));
-        for (id, steps) in peers.chain([(own, view.apply_steps)]) {
-            if self.last_apply_steps.insert(id, steps).is_some_and(|before| before < steps) {
+        let peers = view.peer_apply_reports.iter().map(|(id, it)| (*id, it.steps));
+        self.last_apply_progress_by_voter.retain(|id, _| view.status.voters().any(|it| it.id == *id));
+        for (id, steps) in peers.chain([(own, view.apply_progress_counter)]) {
+            if self.last_apply_progress_by_voter.insert(id, steps).is_some_and(|before| before < steps) {
                 self.replication_timer.0 = None;
                 self.apply_timer.0.take_if(|_| id == own);
             }
@@ -171,7 +171,7 @@ impl Health {
 
     fn update_caught_up(&mut self, view: &NodeView, now: Instant) -> bool {
         let Status { applied, lag, lag_bytes, .. } = view.status;
-        let is_commit_known = view.is_commit_known && view.status.leader().is_some();
+        let is_commit_known = view.is_commit_index_known && view.status.leader().is_some();
         let delay = self.catch_up_timer.update(
             applied,
             if is_commit_known { applied + lag } else { 0 },
@@ -181,12 +181,12 @@ impl Health {
         self.is_caught_up = is_commit_known && has_reached_target && delay <= LAG_TIME_MAX;
         self.is_caught_up
             && (lag_bytes <= LAG_BYTES_MAX || lag == 0)
-            && !view.are_start_offsets_unchecked
+            && !view.needs_missing_prefix_check
     }
 }
 
 /// Returns the follower that should lead next, and whether it reports itself as fit to lead.
-pub(crate) fn successor(
+pub(crate) fn choose_next_leader(
     status: &Status,
     reports: &BTreeMap<u64, NodeReport>,
 ) -> Option<(u64, bool)> {
@@ -202,9 +202,9 @@ impl NodeView {
     /// Returns a reason why another node should lead instead of this one, if there is any.
     pub(crate) fn reason_not_to_lead(&self) -> Option<&'static str> {
         let all = [
-            (self.full_disk.is_some(), DISK_FULL_MESSAGE),
+            (self.dir_on_full_disk.is_some(), DISK_FULL_MESSAGE),
             (self.is_clock_wrong, "its clock differs from the majority's by more than 2 s"),
-            (self.awaits_backup, "a deletion waits for its backup"),
+            (self.is_deletion_blocked_by_backup, "a deletion waits for its backup"),
         ];
         all.into_iter().find_map(|(holds, why)| holds.then_some(why))
     }
@@ -212,7 +212,7 @@ impl NodeView {
     /// Whether this node was removed from the cluster. A removed node may never receive the entry
     /// that removes it, so the latest membership that a peer reports decides.
     fn is_removed(&self) -> bool {
-        let latest = self.applied_by_peers.values().max_by_key(|it| it.membership_index);
+        let latest = self.peer_apply_reports.values().max_by_key(|it| it.membership_index);
         let omits = |it: &ApplyReport| {
             it.membership_index >= self.membership_index
                 && !it.members.is_empty()
@@ -221,7 +221,7 @@ impl NodeView {
         latest.is_some_and(omits) && self.status.leader().is_none()
     }
 
-    fn problem(&self, keeps_up: bool) -> Option<String> {
+    fn not_ready_reasons(&self, keeps_up: bool) -> Option<String> {
         if self.is_removed() {
             return Some(REMOVED_MESSAGE.to_owned());
         }
@@ -229,7 +229,7 @@ impl NodeView {
         let has_quorum =
             if self.status.role == Role::Leader { self.is_serving } else { has_leader };
         let exclusion = match (self.status.role, has_quorum) {
-            (Role::None, _) if !self.is_joined => Some(NO_CLUSTER_MESSAGE),
+            (Role::None, _) if !self.has_joined_cluster => Some(NO_CLUSTER_MESSAGE),
             (Role::None, _) if self.status.members.is_empty() => {
                 Some("this node is waiting for its first snapshot")
             }
@@ -241,15 +241,15 @@ impl NodeView {
             }
         };
         let no_space =
-            if has_quorum { MAJORITY_FULL_MESSAGE } else { MAJORITY_FULL_NO_QUORUM_MESSAGE };
+            if has_quorum { MAJORITY_DISK_FULL_MESSAGE } else { MAJORITY_DISK_FULL_NO_QUORUM_MESSAGE };
         let own = [
-            self.is_suspect.then(|| SUSPECT_MESSAGE.to_owned()),
+            self.may_have_lost_entries.then(|| MAY_HAVE_LOST_ENTRIES_MESSAGE.to_owned()),
             exclusion.map(str::to_owned),
             self.slow_network_advice().or_else(|| self.slow_disk_advice()).filter(|_| !has_quorum),
-            self.full_disk
+            self.dir_on_full_disk
                 .as_ref()
                 .map(|at| format!("{DISK_FULL_MESSAGE}; add space to {}", at.display())),
-            self.is_majority_full.then(|| no_space.to_owned()),
+            self.majority_lacks_disk_space.then(|| no_space.to_owned()),
             (missing > 0)
                 .then(|| format!("this node has {missing} messages left to check or copy")),
         ];
@@ -266,7 +266,7 @@ impl NodeView {
         Member { id, addresses, .. }: &Member,
         has_quorum: bool,
     ) -> Option<String> {
-        let what = match self.reports.get(id) {
+        let what = match self.peer_reports.get(id) {
             None if has_quorum => "does not respond (start it, or `remove` it if it is lost)",
             None => "does not respond (start it, or `add` its new address)",
             Some(_) if has_quorum => return None,
@@ -280,24 +280,24 @@ impl NodeView {
     /// Returns a message with the cause and the remedy, if the network is too slow for the election
     /// timeout.
     pub(crate) fn slow_network_advice(&self) -> Option<String> {
-        self.timeout_advice("a round trip to a peer", self.round_trip, Timing::for_round_trip)
+        self.election_timeout_advice("a round trip to a peer", self.peer_round_trip, ElectionTimeout::for_round_trip)
     }
 
     /// Like `slow_network_advice`, for a slow disk. Returns `None` without a reachable majority,
     /// because no election is held then and the last measurement may be old.
     fn slow_disk_advice(&self) -> Option<String> {
-        let is_up = |it: &&Member| it.id == self.status.id || self.reports.contains_key(&it.id);
+        let is_up = |it: &&Member| it.id == self.status.id || self.peer_reports.contains_key(&it.id);
         let can_elect =
             2 * self.status.voters().filter(is_up).count() > self.status.voters().count();
-        self.timeout_advice("storing a vote", self.vote_save_time, Timing::for_vote_save_time)
+        self.election_timeout_advice("storing a vote", self.vote_save_time, ElectionTimeout::for_vote_save_time)
             .filter(|_| can_elect)
     }
 
-    fn timeout_advice(
+    fn election_timeout_advice(
         &self,
         what: &str,
         time: Duration,
-        needed: fn(Duration) -> Timing,
+        needed: fn(Duration) -> ElectionTimeout,
     ) -> Option<String> {
         let needed = Some(needed(time).0).filter(|it| *it > self.election_timeout)?;
         let (millis, seconds) = (time.as_millis(), needed.as_secs() + 1);

@@ -137,7 +137,7 @@ impl Options {
     pub const CHECKPOINT_EVERY: Duration = Duration::from_secs(30);
 
     /// The default of [`Options::election_timeout`].
-    pub const ELECTION_TIMEOUT: Duration = timing::Timing::DEFAULT.0;
+    pub const ELECTION_TIMEOUT: Duration = timing::ElectionTimeout::DEFAULT.0;
 
     /// Creates options with default values for all other fields.
     pub fn new(

@@ -10,38 +10,38 @@ use std::time::{Duration, Instant};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics};
 
-use crate::clock::{ClockBounds, now_us, reached_by_majority};
-use crate::entry::{ClusterLevel, Types, batch_of};
-use crate::health::{self, Health, NodeView};
+use crate::clock::{ClockBounds, now_us, highest_reached_by_majority};
+use crate::entry::{FeatureLevel, Types, batch_of};
+use crate::health::{self, HealthTracker, NodeView};
 use crate::shared_state::RunningNode;
 use crate::sync::lock;
 use crate::{Member, Role, Status, events, disk_space};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A checkpoint is also due after this many entries, or bytes of the Raft WAL.
-const CHECKPOINT_ENTRIES: u64 = 100_000;
-const CHECKPOINT_BYTES: usize = 128 << 20;
+const CHECKPOINT_AFTER_ENTRIES: u64 = 100_000;
+const CHECKPOINT_AFTER_BYTES: usize = 128 << 20;
 /// The longest checkpoint interval while a follower is out of disk space. Deletions can reach such
 /// a follower only through a snapshot.
 const LOW_SPACE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The error with which a leader steps down when no majority has disk space for its uncommitted
 /// appends. The other nodes can then elect a leader whose log lacks those appends.
-pub(crate) const BLOCKED_SEND_ERROR: &str = "no majority has disk space for its last sends";
+pub(crate) const APPEND_BLOCKED_ON_SPACE_ERROR: &str = "no majority has disk space for its last sends";
 
 type Metrics = RaftMetrics<Types>;
 
 /// Checks the node's state and acts on it, periodically. Runs until openraft stops or the leader
 /// must step down.
-pub(crate) async fn watch(node: &RunningNode) -> io::Result<()> {
+pub(crate) async fn monitor_node(node: &RunningNode) -> io::Result<()> {
     let (shared, began) = (&node.shared, Instant::now());
-    let (mut health, mut warned) = (Health::default(), LoggedWarnings::default());
+    let (mut health, mut warned) = (HealthTracker::default(), LoggedWarnings::default());
     let (mut last_served_at, mut clearing_suspect, mut is_stuck) = (began, None, false);
     let mut checkpoints = CheckpointScheduler {
-        requested_at: began,
-        last_index: None,
-        purge_index: 0,
-        restoring_followers: BTreeSet::new(),
+        last_requested_at: began,
+        last_checkpoint_index: None,
+        requested_purge_index: 0,
+        followers_in_snapshot_catch_up: BTreeSet::new(),
     };
     let installed = shared.status().snapshots;
     // Until openraft has served a request, its metrics may be placeholders without members.
@@ -49,32 +49,32 @@ pub(crate) async fn watch(node: &RunningNode) -> io::Result<()> {
     loop {
         let metrics: Metrics = node.raft.metrics().borrow_watched().clone();
         metrics.running_state.clone().map_err(io::Error::other)?;
-        track_peers(node, &metrics);
-        let limit = majority_space_limit(node, &metrics);
-        shared.space.set_majority_limit(limit);
-        shared.set_lease_end(lease_end(node, &metrics).filter(|_| !is_stuck));
-        node.raft.runtime_config().elect(!node.store.is_suspect());
+        update_peers_and_clock_bounds(node, &metrics);
+        let limit = majority_append_bytes_limit(node, &metrics);
+        shared.space.set_majority_append_bytes_limit(limit);
+        shared.set_lease_end(leader_lease_end(node, &metrics).filter(|_| !is_stuck));
+        node.raft.runtime_config().elect(!node.store.may_have_lost_entries());
         if shared.is_serving() {
             last_served_at = Instant::now();
         } else if last_served_at.elapsed() > shared.timing().unreachable_timeout() {
-            shared.writes_abandoned.send_replace(());
+            shared.abandon_writes_signal.send_replace(());
         }
         let view = collect_view(node, &metrics, limit == 0);
         let decision = health.decide(&view, Instant::now());
         node.is_fit_to_lead
             .store(view.reason_not_to_lead().is_none() && decision.problem.is_none(), Relaxed);
-        shared.space.is_needed_for_commit.store(decision.is_needed_for_commit, Relaxed);
-        is_stuck = decision.is_stuck;
-        warned.update(&view);
-        if decision.should_clear_suspect && clearing_suspect.is_none() {
+        shared.space.is_node_needed_for_commit.store(decision.is_needed_for_commit, Relaxed);
+        is_stuck = decision.is_replication_stalled;
+        warned.log_new_warnings(&view);
+        if decision.should_resume_voting && clearing_suspect.is_none() {
             let store = node.store.clone();
             clearing_suspect =
-                Some(tokio::spawn(async move { store.fail_on_error(store.clear_suspect().await) }));
+                Some(tokio::spawn(async move { store.stop_node_on_error(store.clear_lost_entries_flag().await) }));
         }
         if decision.should_step_down {
-            return Err(io::Error::other(BLOCKED_SEND_ERROR));
+            return Err(io::Error::other(APPEND_BLOCKED_ON_SPACE_ERROR));
         } else if let Some(why) = decision.handover_reason {
-            hand_over(node, why).await;
+            hand_over_leadership(node, why).await;
         }
         let snapshots = installed + node.store.state().snapshots_installed;
         let status = Status { snapshots, problem: decision.problem, ..view.status };
@@ -85,30 +85,30 @@ pub(crate) async fn watch(node: &RunningNode) -> io::Result<()> {
             .filter(|(id, _)| !is_unresponsive(node, &metrics, **id));
         let lowest_matched = matched.map(|(_, matched)| matched.map_or(0, |it| it.index)).min();
         node.store.evict_cached_batches(lowest_matched.unwrap_or(u64::MAX).min(status.applied) + 1);
-        checkpoints.update(node, &metrics, status.applied).await;
+        checkpoints.checkpoint_and_purge_if_due(node, &metrics, status.applied).await;
         publish_status(node, status);
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 struct CheckpointScheduler {
-    requested_at: Instant,
-    last_index: Option<u64>,
+    last_requested_at: Instant,
+    last_checkpoint_index: Option<u64>,
     /// The index of the last purge that was requested.
-    purge_index: u64,
+    requested_purge_index: u64,
     /// The followers that needed a snapshot, and have not yet replicated beyond the last
     /// checkpoint.
-    restoring_followers: BTreeSet<u64>,
+    followers_in_snapshot_catch_up: BTreeSet<u64>,
 }
 
 impl CheckpointScheduler {
-    async fn update(&mut self, node: &RunningNode, metrics: &Metrics, applied: u64) {
+    async fn checkpoint_and_purge_if_due(&mut self, node: &RunningNode, metrics: &Metrics, applied: u64) {
         let last = metrics.snapshot.map(|last| last.index);
         // The entries since the previous checkpoint are kept for followers that lag slightly.
         if let Some(upto) =
-            std::mem::replace(&mut self.last_index, last).filter(|before| Some(*before) != last)
+            std::mem::replace(&mut self.last_checkpoint_index, last).filter(|before| Some(*before) != last)
         {
-            self.purge(node, upto).await;
+            self.purge_raft_log(node, upto).await;
         }
         let entries = applied.saturating_sub(last.unwrap_or(0));
         // A snapshot transfer was interrupted, and normal log replication has since supplied the
@@ -117,15 +117,15 @@ impl CheckpointScheduler {
         let ends_staging = node.store.has_staged_batches() && !node.store.is_receiving_snapshot();
         let is_urgent = {
             let state = node.store.state();
-            entries >= CHECKPOINT_ENTRIES
+            entries >= CHECKPOINT_AFTER_ENTRIES
                 || ends_staging
-                || state.logged_bytes >= CHECKPOINT_BYTES
+                || state.wal_bytes_since_checkpoint >= CHECKPOINT_AFTER_BYTES
                 || state.checkpoint.as_ref().is_some_and(|stored| stored.level() < state.level)
         };
         let mut interval = node.shared.options.checkpoint_every;
-        if metrics.replication.iter().flatten().any(|(id, _)| node.store.peers.is_exhausted(*id)) {
+        if metrics.replication.iter().flatten().any(|(id, _)| node.store.peers.is_disk_exhausted(*id)) {
             interval = interval.min(LOW_SPACE_CHECKPOINT_INTERVAL);
-        } else if node.shared.space.capacity().full_dir.is_none()
+        } else if node.shared.space.remaining().dir_on_full_disk.is_none()
             && node.store.state().missing_messages > 0
         {
             // This node lacks some messages, so postpone the checkpoint, which would purge Raft
@@ -134,35 +134,35 @@ impl CheckpointScheduler {
             interval = Duration::MAX;
         }
         let is_due =
-            !self.awaits_follower(node, metrics) && self.requested_at.elapsed() >= interval;
+            !self.has_follower_in_snapshot_catch_up(node, metrics) && self.last_requested_at.elapsed() >= interval;
         if entries > 0 && (is_urgent || is_due) {
-            self.requested_at = Instant::now();
+            self.last_requested_at = Instant::now();
             let _ = node.raft.trigger().snapshot().await;
-        } else if let Some(last) = last.filter(|last| is_due && self.purge_index < *last) {
+        } else if let Some(last) = last.filter(|last| is_due && self.requested_purge_index < *last) {
             // Purge up to the last checkpoint, because an idle cluster takes no further checkpoint,
             // and a follower may lack the disk space to keep the entries.
-            self.purge(node, last).await;
+            self.purge_raft_log(node, last).await;
         }
     }
 
-    async fn purge(&mut self, node: &RunningNode, upto: u64) {
-        node.store.state().purge_overdue_below = std::mem::replace(&mut self.purge_index, upto);
+    async fn purge_raft_log(&mut self, node: &RunningNode, upto: u64) {
+        node.store.state().purge_overdue_below_index = std::mem::replace(&mut self.requested_purge_index, upto);
         let _ = node.raft.trigger().purge_log(upto).await;
     }
 
     /// True while a follower that responds is catching up from a snapshot. Further checkpoints
     /// would purge the entries that it needs next, so each slow transfer would make another
     /// transfer necessary.
-    fn awaits_follower(&mut self, node: &RunningNode, metrics: &Metrics) -> bool {
+    fn has_follower_in_snapshot_catch_up(&mut self, node: &RunningNode, metrics: &Metrics) -> bool {
         let followers = metrics.replication.iter().flatten().filter(|(id, matched)| {
             let was_restoring =
-                self.restoring_followers.contains(id) && **matched <= metrics.snapshot;
+                self.followers_in_snapshot_catch_up.contains(id) && **matched <= metrics.snapshot;
             (was_restoring || **matched < metrics.purged)
                 && !is_unresponsive(node, metrics, **id)
-                && !node.store.peers.is_exhausted(**id)
+                && !node.store.peers.is_disk_exhausted(**id)
         });
-        self.restoring_followers = followers.map(|(id, _)| *id).collect();
-        !self.restoring_followers.is_empty()
+        self.followers_in_snapshot_catch_up = followers.map(|(id, _)| *id).collect();
+        !self.followers_in_snapshot_catch_up.is_empty()
     }
 }
 
@@ -170,52 +170,52 @@ impl CheckpointScheduler {
 #[derive(Default)]
 struct LoggedWarnings {
     reason_not_to_lead: Option<&'static str>,
-    is_majority_full: bool,
+    majority_lacks_disk_space: bool,
     is_network_slow: bool,
     can_upgrade: bool,
 }
 
 impl LoggedWarnings {
-    fn update(&mut self, view: &NodeView) {
+    fn log_new_warnings(&mut self, view: &NodeView) {
         let (reason_not_to_lead, is_full, slow) =
-            (view.reason_not_to_lead(), view.is_majority_full, view.slow_network_advice());
+            (view.reason_not_to_lead(), view.majority_lacks_disk_space, view.slow_network_advice());
         if std::mem::replace(&mut self.reason_not_to_lead, reason_not_to_lead) != reason_not_to_lead
         {
-            reason_not_to_lead.into_iter().for_each(events::node_impaired);
+            reason_not_to_lead.into_iter().for_each(events::log_node_impaired);
         }
-        if !std::mem::replace(&mut self.is_majority_full, is_full) && is_full {
-            events::sends_refused(health::MAJORITY_FULL_MESSAGE);
+        if !std::mem::replace(&mut self.majority_lacks_disk_space, is_full) && is_full {
+            events::log_appends_refused(health::MAJORITY_DISK_FULL_MESSAGE);
         }
         if !std::mem::replace(&mut self.is_network_slow, slow.is_some()) {
-            slow.as_deref().into_iter().for_each(events::network_slow);
+            slow.as_deref().into_iter().for_each(events::log_network_slow);
         }
-        let (Status { level, members, .. }, highest) = (&view.status, ClusterLevel::HIGHEST as u32);
+        let (Status { level, members, .. }, highest) = (&view.status, FeatureLevel::HIGHEST as u32);
         let supporting =
-            1 + view.reports.values().filter(|it| it.supported_level >= highest).count();
+            1 + view.peer_reports.values().filter(|it| it.supported_level >= highest).count();
         let can_upgrade = *level < highest && view.is_serving && supporting == members.len();
         if !std::mem::replace(&mut self.can_upgrade, can_upgrade) && can_upgrade {
-            events::upgrade_available(highest);
+            events::log_upgrade_available(highest);
         }
     }
 }
 
 /// Updates the peers' addresses and the bounds on this node's clock.
-fn track_peers(node: &RunningNode, metrics: &Metrics) {
+fn update_peers_and_clock_bounds(node: &RunningNode, metrics: &Metrics) {
     let (peers, members, mut state) =
         (&node.store.peers, &metrics.membership_config, node.store.state());
     let addresses = members.nodes().map(|(id, addresses)| (*id, &addresses.peer)).collect();
-    peers.update((state.hard_state.cluster.unwrap_or_default(), metrics.id), &addresses);
-    let clocks = members.voter_ids().filter_map(|id| peers.clock_us(id)).collect();
+    peers.set_members((state.hard_state.cluster.unwrap_or_default(), metrics.id), &addresses);
+    let clocks = members.voter_ids().filter_map(|id| peers.estimated_clock_range_us(id)).collect();
     state.clock_bounds = ClockBounds::new(clocks, members.voter_ids().count());
 }
 
 /// Returns the highest value that a majority of every voter set has reached. `value_of` gives each
 /// voter's value.
-fn quorum_value<T: Ord>(metrics: &Metrics, value_of: impl Fn(u64) -> Option<T>) -> Option<T> {
+fn highest_reached_by_quorum<T: Ord>(metrics: &Metrics, value_of: impl Fn(u64) -> Option<T>) -> Option<T> {
     let configs = [&metrics.membership_config, &metrics.committed_membership_config];
     let sets = configs.into_iter().flat_map(|config| config.get_joint_config());
     let values = |voters: &BTreeSet<u64>| voters.iter().filter_map(|id| value_of(*id)).collect();
-    sets.map(|voters| reached_by_majority(values(voters), voters.len())).min()?
+    sets.map(|voters| highest_reached_by_majority(values(voters), voters.len())).min()?
 }
 
 /// On a leader, returns when it sent the last request that the node `id` has acknowledged.
@@ -226,32 +226,32 @@ fn last_acknowledged_at(metrics: &Metrics, id: u64) -> Option<Instant> {
 }
 
 /// Returns the end of the leader lease, until which this node may serve clients.
-fn lease_end(node: &RunningNode, metrics: &Metrics) -> Option<Instant> {
-    let leader = node.leadership()?;
+fn leader_lease_end(node: &RunningNode, metrics: &Metrics) -> Option<Instant> {
+    let leader = node.leader_id_if_leading()?;
     let is_ready =
-        *lock(&node.ready_term) == Some(leader) && *lock(&node.resigned_term) != Some(leader);
+        *lock(&node.ready_to_serve_term) == Some(leader) && *lock(&node.resigned_term) != Some(leader);
     // A leader that removes itself has no lease, because its successor does not wait for the lease
     // to expire.
     let stays = metrics.membership_config.voter_ids().any(|id| id == metrics.id);
-    let end = quorum_value(metrics, |id| {
-        Some(last_acknowledged_at(metrics, id)? + node.store.peers.lease(id))
+    let end = highest_reached_by_quorum(metrics, |id| {
+        Some(last_acknowledged_at(metrics, id)? + node.store.peers.leader_lease_granted_by(id))
     });
     end.filter(|_| is_ready && stays && metrics.vote.leader_id == leader)
 }
 
 /// Returns the highest cumulative total of appended bytes for which a majority of the voters has
 /// disk space. Only voters that currently follow this leader count.
-fn majority_space_limit(node: &RunningNode, metrics: &Metrics) -> u64 {
+fn majority_append_bytes_limit(node: &RunningNode, metrics: &Metrics) -> u64 {
     let peers = &node.store.peers;
     let granted = |id| {
-        last_acknowledged_at(metrics, id).filter(|sent| sent.elapsed() < peers.lease(id))?;
+        last_acknowledged_at(metrics, id).filter(|sent| sent.elapsed() < peers.leader_lease_granted_by(id))?;
         Some(
             peers
-                .details(id)
-                .map_or(u64::MAX, |(it, done)| disk_space::send_limit(done, it.spare_bytes)),
+                .details_and_append_bytes_at_request(id)
+                .map_or(u64::MAX, |(it, done)| disk_space::cumulative_append_bytes_limit(done, it.spare_bytes)),
         )
     };
-    quorum_value(metrics, granted).unwrap_or(u64::MAX)
+    highest_reached_by_quorum(metrics, granted).unwrap_or(u64::MAX)
 }
 
 pub(crate) fn is_sole_voter(metrics: &Metrics) -> bool {
@@ -311,47 +311,47 @@ fn status(node: &RunningNode, metrics: &Metrics) -> Status {
     };
     let leader = status.leader().map(|leader| leader.id);
     status.lag_bytes =
-        leader.and_then(|id| node.store.peers.report(id)).map_or(0, |it| it.ahead_bytes);
+        leader.and_then(|id| node.store.peers.recent_report(id)).map_or(0, |it| it.ahead_bytes);
     status
 }
 
 fn collect_view(node: &RunningNode, metrics: &Metrics, is_majority_full: bool) -> NodeView {
     let (status, is_receiving_snapshot) =
         (status(node, metrics), node.store.is_receiving_snapshot());
-    let apply_steps = node.store.apply_steps();
+    let apply_steps = node.store.apply_progress_counter();
     let (state, own_us) = (node.store.state(), now_us());
-    let uncommitted = state.slots.range(status.applied + status.lag + 1..).map(|it| &it.1.entry);
+    let uncommitted = state.entries_by_index.range(status.applied + status.lag + 1..).map(|it| &it.1.entry);
     let has_send = || uncommitted.clone().any(|it| batch_of(it).is_some());
-    let other_vote = |id| node.store.peers.report(id).filter(|it| !it.is_suspect).map(drop);
-    let level_allows_holes = state.level >= ClusterLevel::Two;
+    let other_vote = |id| node.store.peers.recent_report(id).filter(|it| !it.is_suspect).map(drop);
+    let level_allows_holes = state.level >= FeatureLevel::Two;
     let applied_by = |id| Some((id, node.store.peers.progress(id)?.0.applied?));
     NodeView {
         status,
-        reports: node.store.peers.reports(),
-        applied_by_peers: node.store.peers.ids().into_iter().filter_map(applied_by).collect(),
-        apply_steps,
+        peer_reports: node.store.peers.recent_reports(),
+        peer_apply_reports: node.store.peers.ids().into_iter().filter_map(applied_by).collect(),
+        apply_progress_counter: apply_steps,
         membership_index: metrics.membership_config.log_id().map_or(0, |it| it.index),
-        is_joined: state.hard_state.cluster.is_some(),
-        is_suspect: state.hard_state.is_suspect,
+        has_joined_cluster: state.hard_state.cluster.is_some(),
+        may_have_lost_entries: state.hard_state.is_suspect,
         is_serving: node.shared.is_serving(),
         voted_for: state.hard_state.vote.map(|vote| vote.leader_id),
-        applied: state.applied.last_log_id,
-        is_commit_known: metrics
+        last_applied: state.applied.last_log_id,
+        is_commit_index_known: metrics
             .cluster_committed
             .is_some_and(|it| it.leader_id == metrics.vote.leader_id),
         is_receiving_snapshot,
-        are_start_offsets_unchecked: state.are_start_offsets_unchecked && level_allows_holes,
+        needs_missing_prefix_check: state.needs_missing_prefix_check && level_allows_holes,
         missing_messages: state.missing_messages,
-        full_disk: node.shared.space.capacity().full_dir,
-        is_majority_full,
-        has_uncommitted: uncommitted.clone().next().is_some(),
-        has_blocked_send: is_majority_full
+        dir_on_full_disk: node.shared.space.remaining().dir_on_full_disk,
+        majority_lacks_disk_space: is_majority_full,
+        has_uncommitted_entries: uncommitted.clone().next().is_some(),
+        has_append_blocked_on_space: is_majority_full
             && has_send()
-            && quorum_value(metrics, other_vote).is_some(),
+            && highest_reached_by_quorum(metrics, other_vote).is_some(),
         is_clock_wrong: state.clock_bounds.is_some_and(|clock| clock.clamp_time(own_us) != own_us),
-        awaits_backup: state.awaits_backup,
+        is_deletion_blocked_by_backup: state.is_deletion_blocked_by_backup,
         election_timeout: node.shared.options.election_timeout,
-        round_trip: node.store.peers.round_trip(),
+        peer_round_trip: node.store.peers.farthest_peer_round_trip(),
         vote_save_time: state.vote_save_time,
     }
 }
@@ -359,31 +359,31 @@ fn collect_view(node: &RunningNode, metrics: &Metrics, is_majority_full: bool) -
 fn publish_status(node: &RunningNode, status: Status) {
     let (before, events) = (node.shared.status(), &node.shared.events);
     if status.role != before.role || (status.role == Role::Leader && status.term != before.term) {
-        events.role_changed(status.id, status.role, status.term);
+        events.log_role_changed(status.id, status.role, status.term);
     }
     let membership = |status: &Status| {
         status.members.iter().map(|it| (it.id, it.role == Role::Learner)).collect::<Vec<_>>()
     };
     if membership(&status) != membership(&before) {
         let learners = status.members.iter().filter(|it| it.role == Role::Learner).count();
-        events.members_changed(status.members.len() - learners, learners);
+        events.log_members_changed(status.members.len() - learners, learners);
     }
     *lock(&node.shared.status) = Arc::new(status);
 }
 
-pub(crate) fn successor(node: &RunningNode) -> Option<(u64, bool)> {
-    health::successor(&node.shared.status(), &node.store.peers.reports())
+pub(crate) fn choose_next_leader(node: &RunningNode) -> Option<(u64, bool)> {
+    health::choose_next_leader(&node.shared.status(), &node.store.peers.recent_reports())
 }
 
-/// Replicates the consumer offsets, and requests that openraft make the [`successor`] the leader.
+/// Replicates the consumer offsets, and requests that openraft make the [`choose_next_leader`] the leader.
 /// Returns false if this node is not the leader or has no successor.
-pub(crate) async fn hand_over(node: &RunningNode, why: &str) -> bool {
-    node.shared.offsets_due.notify_one();
+pub(crate) async fn hand_over_leadership(node: &RunningNode, why: &str) -> bool {
+    node.shared.replicate_offsets_now.notify_one();
     tokio::time::sleep(CHECK_INTERVAL).await;
-    let Some((leader, (next, _))) = node.leadership().zip(successor(node)) else { return false };
+    let Some((leader, (next, _))) = node.leader_id_if_leading().zip(choose_next_leader(node)) else { return false };
     // Stop serving first, because the successor does not wait for this node's lease to expire.
     *lock(&node.resigned_term) = Some(leader);
     node.shared.set_lease_end(None);
-    events::handing_over(next, why);
+    events::log_leadership_handover(next, why);
     node.raft.trigger().transfer_leader(next).await.is_ok()
 }

@@ -18,9 +18,9 @@ use crate::engine_callbacks::NodeCoordinator;
 use crate::entry::{ApplyOutcome, Command};
 use crate::error::COMMAND_BYTES_MAX;
 use crate::net::peers::Peers;
-use crate::replicate::peer::Network;
+use crate::replicate::peer::PeerClientFactory;
 use crate::serve::accept_all;
-use crate::shared_state::{Raft, RunningNode, Shared};
+use crate::shared_state::{Raft, RunningNode, SharedNodeState};
 use crate::disk_space::DiskMonitor;
 use crate::store::{Store, open_wal};
 use crate::sync::lock;
@@ -32,7 +32,7 @@ use crate::{
 const RESTART_DELAY_MIN: Duration = Duration::from_millis(500);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(8);
 /// The maximum number of queued catalog changes.
-const PROPOSALS_MAX: usize = 256;
+const QUEUED_CATALOG_PROPOSALS_MAX: usize = 256;
 
 /// A running node. Dropping it stops the node; do that before closing the engine.
 #[must_use = "dropping the node stops it"]
@@ -50,10 +50,10 @@ enum RequestedState {
 }
 
 struct NodeThread {
-    shared: Arc<Shared>,
-    record: Arc<dyn Record>,
+    shared: Arc<SharedNodeState>,
+    embedder_state: Arc<dyn Record>,
     listener: TcpListener,
-    proposals: mpsc::Receiver<Proposal>,
+    catalog_proposals: mpsc::Receiver<Proposal>,
     requested_state: watch::Receiver<RequestedState>,
 }
 
@@ -77,7 +77,7 @@ impl Node {
         if options.credentials.lacks_certificate() {
             return Err(io::Error::other("a node that uses TLS needs a certificate"));
         }
-        crate::timing::Timing(options.election_timeout).raft_config()?;
+        crate::timing::ElectionTimeout(options.election_timeout).raft_config()?;
         listener.set_nonblocking(true)?;
         let dir = options.data.join(DIRECTORY);
         // The directory is private because the Raft WAL holds the embedding application's `Record`,
@@ -85,16 +85,16 @@ impl Node {
         durable::create_dir(&dir, 0o700)?;
         let wal = open_wal(&dir, &options)?;
         let ((propose, proposals), (requested_state, state_receiver)) =
-            (mpsc::channel(PROPOSALS_MAX), watch::channel(RequestedState::Run));
-        let shared = Arc::new(Shared::new(options, client, propose));
+            (mpsc::channel(QUEUED_CATALOG_PROPOSALS_MAX), watch::channel(RequestedState::Run));
+        let shared = Arc::new(SharedNodeState::new(options, client, propose));
         if !canary::is_enabled("local-retention") {
             shared.client.set_coordinator(Arc::new(NodeCoordinator(Arc::downgrade(&shared))));
         }
         let thread = NodeThread {
             shared: Arc::clone(&shared),
-            record,
+            embedder_state: record,
             listener,
-            proposals,
+            catalog_proposals: proposals,
             requested_state: state_receiver,
         };
         let thread = thread::Builder::new()
@@ -115,7 +115,7 @@ impl Node {
         self.requested_state.send_replace(RequestedState::Resign);
         let can_hand_over = |status: &Status| {
             status.role == Role::Leader
-                && self.cluster.0.running().is_some_and(|node| monitor::successor(&node).is_some())
+                && self.cluster.0.running().is_some_and(|node| monitor::choose_next_leader(&node).is_some())
         };
         let is_electing =
             |status: &Status| status.role == Role::Follower && status.leader().is_none();
@@ -146,8 +146,8 @@ impl NodeThread {
         let (mut wal, mut pause) = (Some(wal), RESTART_DELAY_MIN);
         while *self.requested_state.borrow() != RequestedState::Stop {
             let began = Instant::now();
-            let ended = catch_unwind(AssertUnwindSafe(|| self.run_once(wal.take())));
-            self.end_run();
+            let ended = catch_unwind(AssertUnwindSafe(|| self.recover_and_run(wal.take())));
+            self.clean_up_after_run();
             let error = match ended {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => error.to_string(),
@@ -158,12 +158,12 @@ impl NodeThread {
             } else {
                 RESTART_DELAY_MAX.min(2 * pause)
             };
-            if error == monitor::BLOCKED_SEND_ERROR {
+            if error == monitor::APPEND_BLOCKED_ON_SPACE_ERROR {
                 // This node has the longest log and would win again, so pause until the others have
                 // held their election.
                 pause = 4 * self.shared.options.election_timeout;
             }
-            self.shared.events.node_paused(&error, pause);
+            self.shared.events.log_node_paused(&error, pause);
             // Keep the list of members, so that clients can still learn which other nodes to try.
             let mut status = Status::clone(&self.shared.status());
             status.members.iter_mut().for_each(|it| it.is_silent = it.role == Role::Leader);
@@ -171,7 +171,7 @@ impl NodeThread {
             status.problem = Some(format!("this node has paused: {error}"));
             *lock(&self.shared.status) = Arc::new(status);
             if self
-                .with_listener(async |_| {
+                .run_while_accepting_peers(async |_| {
                     tokio::time::sleep(pause).await;
                     Ok(())
                 })
@@ -184,7 +184,7 @@ impl NodeThread {
 
     /// Runs `work` on a new runtime that also serves the cluster port, until `work` ends or the
     /// node stops. All tasks end with the runtime.
-    fn with_listener(
+    fn run_while_accepting_peers(
         &mut self,
         work: impl AsyncFnOnce(&mut NodeThread) -> io::Result<()>,
     ) -> io::Result<()> {
@@ -208,19 +208,19 @@ impl NodeThread {
 
     /// Recovers the store and runs the node until it fails, stops or restarts. After `Ok`, the next
     /// run starts without a pause.
-    fn run_once(&mut self, wal: Option<Engine>) -> io::Result<()> {
+    fn recover_and_run(&mut self, wal: Option<Engine>) -> io::Result<()> {
         // Reset the flag first, so that a failed run does not leave the `force-init` request to a
         // later run.
         let is_force_init = self.shared.is_force_init_requested.swap(false, Ordering::Relaxed);
         let dir = self.shared.options.data.join(DIRECTORY);
         let wal = wal.map_or_else(|| open_wal(&dir, &self.shared.options), Ok)?;
-        self.with_listener(async |this| {
+        self.run_while_accepting_peers(async |this| {
             let shared = Arc::clone(&this.shared);
             let peers = Peers::new(shared.options.credentials.clone(), shared.timing());
-            let (client, record) = (shared.client.clone(), Arc::clone(&this.record));
+            let (client, record) = (shared.client.clone(), Arc::clone(&this.embedder_state));
             let store =
                 Store::open(client, wal.client(), &dir, record, peers, is_force_init).await?;
-            if is_force_init && store.is_receiving_snapshot() && !store.is_suspect() {
+            if is_force_init && store.is_receiving_snapshot() && !store.may_have_lost_entries() {
                 return Err(io::Error::other(
                     "it has not caught up from a snapshot; choose another",
                 ));
@@ -229,43 +229,43 @@ impl NodeThread {
             }
             let disk_monitor =
                 DiskMonitor::new(&shared.options.data).measure(&store, &shared.space).await?;
-            store.count_missing().await?;
+            store.recount_missing_messages().await?;
             let node = Arc::new(start_raft(shared, store).await?);
             *lock(&node.shared.running) = Some(Arc::clone(&node));
             tokio::select! {
                 biased;
                 why = node.store.wait_for_failure() => Err(io::Error::other(why)),
-                () = node.restart.notified() => Ok(()),
-                result = consumer_offsets::synchronise(&node) => result,
-                result = monitor::watch(&node) => result,
-                result = disk_monitor.watch(&node.store, &node.shared.space) => result,
-                result = peer_reports::count_missing(&node) => result,
-                () = peer_reports::collect(&node) => Ok(()),
-                () = address_changes::search(&node) => Ok(()),
-                () = address_changes::commit_changes(&node) => Ok(()),
-                () = retention::run(&node) => Ok(()),
-                () = propose_catalog_changes(&node, &mut this.proposals) => Ok(()),
+                () = node.restart_signal.notified() => Ok(()),
+                result = consumer_offsets::keep_offsets_in_sync(&node) => result,
+                result = monitor::monitor_node(&node) => result,
+                result = disk_monitor.measure_periodically(&node.store, &node.shared.space) => result,
+                result = peer_reports::count_missing_messages_periodically(&node) => result,
+                () = peer_reports::poll_peer_reports(&node) => Ok(()),
+                () = address_changes::probe_for_moved_members(&node) => Ok(()),
+                () = address_changes::commit_address_changes(&node) => Ok(()),
+                () = retention::propose_due_deletions(&node) => Ok(()),
+                () = propose_catalog_changes(&node, &mut this.catalog_proposals) => Ok(()),
                 () = resign_on_request(&node, &mut this.requested_state) => Ok(()),
             }
         })
     }
 
     /// Fails all requests that were still pending when `recover_and_run` returned.
-    fn end_run(&mut self) {
+    fn clean_up_after_run(&mut self) {
         self.shared.set_lease_end(None);
         let ended = lock(&self.shared.running).take();
         ended.into_iter().for_each(|node| node.append_budget.close());
         lock(&self.shared.changed_offsets).clear();
-        self.shared.writes_abandoned.send_replace(());
-        while let Ok(proposal) = self.proposals.try_recv() {
+        self.shared.abandon_writes_signal.send_replace(());
+        while let Ok(proposal) = self.catalog_proposals.try_recv() {
             proposal.refuse(ChangeError::Busy);
         }
     }
 }
 
-pub(crate) async fn start_raft(shared: Arc<Shared>, store: Store) -> io::Result<RunningNode> {
-    let (id, config) = (store.identity().1, shared.timing().raft_config()?);
-    let network = Network { shared: Arc::clone(&shared), store: store.clone() };
+pub(crate) async fn start_raft(shared: Arc<SharedNodeState>, store: Store) -> io::Result<RunningNode> {
+    let (id, config) = (store.cluster_and_node_id().1, shared.timing().raft_config()?);
+    let network = PeerClientFactory { shared: Arc::clone(&shared), store: store.clone() };
     let raft = Raft::new(id, config, network, store.clone(), store.clone()).await;
     Ok(RunningNode::new(shared, raft.map_err(io::Error::other)?, store))
 }
@@ -273,7 +273,7 @@ pub(crate) async fn start_raft(shared: Arc<Shared>, store: Store) -> io::Result<
 /// Plans and proposes changes of the catalog, one at a time.
 async fn propose_catalog_changes(node: &RunningNode, proposals: &mut mpsc::Receiver<Proposal>) {
     while let Some(proposal) = proposals.recv().await {
-        let (shared, _planning) = (&node.shared, node.planning_lock.lock().await);
+        let (shared, _planning) = (&node.shared, node.catalog_and_deletion_lock.lock().await);
         if !shared.is_serving() {
             proposal.refuse(ChangeError::Busy);
             continue;
@@ -303,8 +303,8 @@ async fn resign_on_request(
         requested_state.wait_for(|requested_state| *requested_state != RequestedState::Run).await;
     loop {
         if node.shared.is_serving() {
-            monitor::hand_over(node, "it is stopping").await;
+            monitor::hand_over_leadership(node, "it is stopping").await;
         }
-        tokio::time::sleep(node.shared.timing().heartbeat()).await;
+        tokio::time::sleep(node.shared.timing().heartbeat_interval()).await;
     }
 }

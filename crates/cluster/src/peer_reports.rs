@@ -8,23 +8,23 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
 use crate::clock::now_us;
-use crate::entry::ClusterLevel;
-use crate::net::peers::{ApplyReport, NodeReport, ProgressReport, ReportDetails, Response};
+use crate::entry::FeatureLevel;
+use crate::net::peers::{ApplyReport, NodeReport, ProgressReport, NodeReportDetails, QueryResponse};
 use crate::shared_state::RunningNode;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(400);
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const PEER_LIST_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Missing messages are counted this often, and ten times as often while there are any.
-const COUNT_INTERVAL: Duration = Duration::from_secs(2);
+const MISSING_MESSAGE_COUNT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns this node's report for a peer that has applied the entries below `applied`.
-pub(crate) fn report(node: &RunningNode, applied: u64) -> Response {
+pub(crate) fn build_own_report(node: &RunningNode, applied: u64) -> QueryResponse {
     let (is_receiving, capacity) =
-        (node.store.is_receiving_snapshot(), node.shared.space.capacity());
-    let steps = node.store.apply_steps();
-    let (leader, status, state) = (node.leadership(), node.shared.status(), node.store.state());
+        (node.store.is_receiving_snapshot(), node.shared.space.remaining());
+    let steps = node.store.apply_progress_counter();
+    let (leader, status, state) = (node.leader_id_if_leading(), node.shared.status(), node.store.state());
     let report = NodeReport {
-        supported_level: ClusterLevel::HIGHEST as u32,
+        supported_level: FeatureLevel::HIGHEST as u32,
         clock_us: now_us(),
         election_timeout_ms: node.shared.options.election_timeout.as_millis() as u64,
         is_suspect: state.hard_state.is_suspect,
@@ -38,8 +38,8 @@ pub(crate) fn report(node: &RunningNode, applied: u64) -> Response {
         .take_while(|_| is_receiving)
         .map(|progress| progress.committed_end);
     let membership = &state.applied.last_membership;
-    let details = ReportDetails {
-        spare_bytes: capacity.spare_bytes(),
+    let details = NodeReportDetails {
+        spare_bytes: capacity.bytes_available_for_appends(),
         is_exhausted: capacity.is_exhausted(),
         client: node.shared.options.addresses.client.clone(),
         progress: Some(ProgressReport {
@@ -53,35 +53,35 @@ pub(crate) fn report(node: &RunningNode, applied: u64) -> Response {
             }),
         }),
     };
-    Response::Report(report, Some(details))
+    QueryResponse::Report(report, Some(details))
 }
 
 /// Periodically refreshes the peers' reports. Never returns.
-pub(crate) async fn collect(node: &RunningNode) {
+pub(crate) async fn poll_peer_reports(node: &RunningNode) {
     let mut requests = HashMap::<u64, JoinHandle<()>>::new();
     loop {
         requests.retain(|_, task| !task.is_finished());
         for id in node.store.peers.ids() {
             let (store, applied) = (node.store.clone(), node.store.state().next_to_apply());
-            let completed = node.shared.space.completed_bytes();
+            let completed = node.shared.space.completed_append_bytes();
             requests.entry(id).or_insert_with(|| {
                 tokio::spawn(async move {
-                    store.peers.refresh(id, applied, completed).await;
+                    store.peers.refresh_report(id, applied, completed).await;
                     tokio::time::sleep(REPORT_INTERVAL).await;
                 })
             });
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep(PEER_LIST_CHECK_INTERVAL).await;
     }
 }
 
 /// Periodically counts the messages that this node lacks. Runs until the engine fails.
-pub(crate) async fn count_missing(node: &RunningNode) -> io::Result<()> {
+pub(crate) async fn count_missing_messages_periodically(node: &RunningNode) -> io::Result<()> {
     let mut counted = Instant::now();
     loop {
-        tokio::time::sleep(COUNT_INTERVAL / 10).await;
-        if counted.elapsed() > COUNT_INTERVAL || node.store.state().missing_messages > 0 {
-            node.store.count_missing().await?;
+        tokio::time::sleep(MISSING_MESSAGE_COUNT_INTERVAL / 10).await;
+        if counted.elapsed() > MISSING_MESSAGE_COUNT_INTERVAL || node.store.state().missing_messages > 0 {
+            node.store.recount_missing_messages().await?;
             counted = Instant::now();
         }
     }

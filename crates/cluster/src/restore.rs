@@ -15,11 +15,11 @@ use openraft::async_runtime::WatchReceiver;
 
 use crate::net::{IO_TIMEOUT, Reply, Request, request, unexpected_message};
 use crate::shared_state::RunningNode;
-use crate::store::{StoredHistory, mark_lost};
+use crate::store::{StoredClusterMetadata, mark_partition_data_lost};
 use crate::{DIRECTORY, Options, events};
 
 /// A node waits this many election timeouts for a leader.
-const LEADER_WAIT_TIMEOUTS: u32 = 20;
+const LEADER_WAIT_IN_ELECTION_TIMEOUTS: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Replaces a member's lost, damaged or outdated catalog with the leader's, and recreates its lost
@@ -36,19 +36,19 @@ pub fn restore(options: &Options) -> io::Result<()> {
     let replica = crate::is_member(&options.data).then(|| OfflineReplica::open(&options.data));
     let Some(Ok(mut replica)) = replica else { return Ok(()) };
     let dir = options.data.join(DIRECTORY);
-    let Some(mut history) = StoredHistory::checkpointed(&dir) else { return Ok(()) };
-    let is_usable = replica.applied() >= history.catalog_applied;
+    let Some(mut history) = StoredClusterMetadata::load_from_checkpoint(&dir) else { return Ok(()) };
+    let is_usable = replica.applied() >= history.catalog_applied_index;
     let needs_catalog = !is_usable || replica.has_newer_directory();
     if !needs_catalog && replica.lost_partitions().is_empty() {
         return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(history.add_entries(&dir, options))?;
-    if history.members.keys().all(|id| *id == history.id) {
+    runtime.block_on(history.update_from_raft_log(&dir, options))?;
+    if history.members.keys().all(|id| *id == history.node_id) {
         return Ok(());
     }
     if needs_catalog {
-        events::waiting_for_catalog();
+        events::log_waiting_for_catalog();
         let export = match runtime.block_on(fetch_catalog(options, &history)) {
             // No leader has responded, but the local catalog is usable. The only sign that it is
             // outdated is a partition directory that it does not list, which may be a stray one.
@@ -58,12 +58,12 @@ pub fn restore(options: &Options) -> io::Result<()> {
         };
         let rows: Vec<&[u8]> = history.catalog_rows.iter().map(|rows| &rows[..]).collect();
         replica.replace_catalog(&export, &rows).map_err(io::Error::other)?;
-        events::state_repaired("the catalog");
+        events::log_state_file_repaired("the catalog");
     }
     for (id, incarnation) in replica.lost_partitions() {
-        mark_lost(&dir, incarnation)?;
+        mark_partition_data_lost(&dir, incarnation)?;
         if replica.recreate(id).is_ok() {
-            events::state_repaired(&format!("the directory of {id}"));
+            events::log_state_file_repaired(&format!("the directory of {id}"));
         }
     }
     Ok(())
@@ -75,16 +75,16 @@ pub fn restore(options: &Options) -> io::Result<()> {
 /// # Errors
 /// The record cannot be written.
 pub fn expect_empty_partition(data: &Path, incarnation: u64) -> io::Result<()> {
-    mark_lost(&data.join(DIRECTORY), incarnation)
+    mark_partition_data_lost(&data.join(DIRECTORY), incarnation)
 }
 
 /// Requests the leader's catalog at every member's recorded address. That includes the address
 /// recorded for this node, because the leader may have moved to it.
-async fn fetch_catalog(options: &Options, history: &StoredHistory) -> io::Result<Vec<u8>> {
-    let (began, wanted) = (Instant::now(), Request::Catalog { cluster: history.cluster });
+async fn fetch_catalog(options: &Options, history: &StoredClusterMetadata) -> io::Result<Vec<u8>> {
+    let (began, wanted) = (Instant::now(), Request::Catalog { cluster: history.cluster_id });
     let request_catalog = async |address| match request(
         &options.credentials,
-        history.id,
+        history.node_id,
         address,
         &wanted,
         IO_TIMEOUT,
@@ -94,7 +94,7 @@ async fn fetch_catalog(options: &Options, history: &StoredHistory) -> io::Result
         (Reply::Catalog(export), _) => Ok(export),
         _ => Err(unexpected_message()),
     };
-    while began.elapsed() < LEADER_WAIT_TIMEOUTS * options.election_timeout {
+    while began.elapsed() < LEADER_WAIT_IN_ELECTION_TIMEOUTS * options.election_timeout {
         let requests = history.members.values().map(|it| request_catalog(&it.peer).boxed_local());
         if let Ok((export, _)) = select_ok(requests).await {
             return Ok(export);

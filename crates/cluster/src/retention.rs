@@ -7,32 +7,32 @@ use corelog::replication::{Deletion, PlannedStart};
 use futures_util::future::join_all;
 
 use crate::WriteError;
-use crate::clock::{now_us, reached_by_majority};
-use crate::entry::{ApplyOutcome, ClusterLevel, Command, PartitionIncarnation};
+use crate::clock::{now_us, highest_reached_by_majority};
+use crate::entry::{ApplyOutcome, FeatureLevel, Command, PartitionIncarnation};
 use crate::shared_state::RunningNode;
 use crate::store::retry;
 use crate::sync::lock;
 
 /// Partitions whose retention becomes due within this time share one log entry.
 const COALESCE_DELAY: Duration = Duration::from_millis(20);
-const CONCURRENT_PLANS_MAX: usize = 256;
+const CONCURRENT_DELETION_PLANS_MAX: usize = 256;
 /// The number of attempts at a requested deletion. An attempt fails until the consumer offsets that
 /// allow the deletion are replicated.
 const DELETE_ATTEMPTS: usize = 20;
 
 /// Proposes deletions for the partitions whose retention is due. Never returns. Failures are
 /// ignored, because the engine repeats its notification until a partition's start offset has moved.
-pub(crate) async fn run(node: &RunningNode) {
-    let (due, signal) = &node.shared.retention_due;
+pub(crate) async fn propose_due_deletions(node: &RunningNode) {
+    let (due, signal) = &node.shared.incarnations_due_for_retention;
     loop {
         signal.notified().await;
         tokio::time::sleep(COALESCE_DELAY).await;
         let (due, mut partitions) = (std::mem::take(&mut *lock(due)), node.store.partitions());
         partitions.retain(|partition| due.contains(&partition.incarnation()));
         // If the voters agree on no time, nothing expires by age, but size limits still apply.
-        let deletion = Deletion::Retention { now_us: agreed_time_us(node).unwrap_or(0) };
-        for partitions in partitions.chunks(CONCURRENT_PLANS_MAX) {
-            let _planning = node.planning_lock.lock().await;
+        let deletion = Deletion::Retention { now_us: majority_clock_time_us(node).unwrap_or(0) };
+        for partitions in partitions.chunks(CONCURRENT_DELETION_PLANS_MAX) {
+            let _planning = node.catalog_and_deletion_lock.lock().await;
             let (planned_at, level) = {
                 let state = node.store.state();
                 (state.next_to_apply(), state.level)
@@ -43,7 +43,7 @@ pub(crate) async fn run(node: &RunningNode) {
             .await;
             let plans: Vec<_> = plans.into_iter().flatten().flatten().collect();
             let entries =
-                plans.chunks(if level == ClusterLevel::One { 1 } else { CONCURRENT_PLANS_MAX });
+                plans.chunks(if level == FeatureLevel::One { 1 } else { CONCURRENT_DELETION_PLANS_MAX });
             join_all(
                 entries
                     .map(|plans| node.shared.propose(Command::Delete(planned_at, plans.to_vec()))),
@@ -60,7 +60,7 @@ pub(crate) async fn delete_segments(
     count: u32,
 ) -> Result<(), WriteError> {
     for _ in 0..DELETE_ATTEMPTS {
-        let planning = node.planning_lock.lock().await;
+        let planning = node.catalog_and_deletion_lock.lock().await;
         let (planned_at, client) = (node.store.state().next_to_apply(), node.store.client.pinned());
         let Some(plan) = plan_deletion(node, partition, Deletion::Oldest(count)).await? else {
             return Ok(());
@@ -72,7 +72,7 @@ pub(crate) async fn delete_segments(
             let _ = client.trim_to(partition.id(), plan.1.offset).await;
             return Ok(());
         }
-        node.shared.offsets_due.notify_one();
+        node.shared.replicate_offsets_now.notify_one();
         tokio::time::sleep(COALESCE_DELAY).await;
     }
     Err(WriteError::NotAccepted)
@@ -90,11 +90,11 @@ async fn plan_deletion(
 
 /// Returns the time that the clocks of a majority have reached. Nodes that support only feature
 /// level 1 report no clock.
-fn agreed_time_us(node: &RunningNode) -> Option<u64> {
+fn majority_clock_time_us(node: &RunningNode) -> Option<u64> {
     let (status, peers) = (node.shared.status(), &node.store.peers);
     let clocks = status.voters().filter_map(|voter| match voter.id == status.id {
         true => Some(now_us()),
-        false => peers.report(voter.id).and(peers.clock_us(voter.id)).map(|clock| clock.start),
+        false => peers.recent_report(voter.id).and(peers.estimated_clock_range_us(voter.id)).map(|clock| clock.start),
     });
-    reached_by_majority(clocks.collect(), status.voters().count())
+    highest_reached_by_majority(clocks.collect(), status.voters().count())
 }

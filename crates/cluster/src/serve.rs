@@ -13,14 +13,14 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::admin_action::AttemptOutcome;
-use crate::codec::Coded;
-use crate::entry::{ClusterLevel, Types, batch_of, batch_of_mut};
+use crate::admin_action::AdminAttemptOutcome;
+use crate::codec::ViaCodec;
+use crate::entry::{FeatureLevel, Types, batch_of, batch_of_mut};
 use crate::net::frame::{Connection, Reader, with_timeout};
-use crate::net::peers::{Query, Response};
-use crate::net::{IDLE_TIMEOUT, IO_TIMEOUT, LevelInfo, RaftCall, Reply, Request};
+use crate::net::peers::{PeerQuery, QueryResponse};
+use crate::net::{IDLE_TIMEOUT, IO_TIMEOUT, FeatureLevelInfo, RaftCall, Reply, Request};
 use crate::replicate::snapshot;
-use crate::shared_state::{RunningNode, Shared};
+use crate::shared_state::{RunningNode, SharedNodeState};
 use crate::{admin, peer_reports, restore};
 
 /// The limits on connections that have not authenticated yet, and on authenticated ones.
@@ -28,7 +28,7 @@ const HANDSHAKES_MAX: usize = 16;
 const CONNECTIONS_MAX: usize = 32;
 
 /// Accepts connections until the runtime shuts down.
-pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
+pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<SharedNodeState>) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut handshakes = VecDeque::<JoinHandle<()>>::new();
     loop {
@@ -54,14 +54,14 @@ pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
                     let _permit = permit;
                     handle_connection(connection, &shared).await
                 })),
-                (Ok(_), Err(_)) => shared.events.peer_refused(from, &"too many connections"),
-                (Err(error), _) => shared.events.peer_refused(from, &error),
+                (Ok(_), Err(_)) => shared.events.log_peer_refused(from, &"too many connections"),
+                (Err(error), _) => shared.events.log_peer_refused(from, &error),
             }
         }));
     }
 }
 
-async fn handle_connection(mut connection: Connection, shared: &Arc<Shared>) -> io::Result<()> {
+async fn handle_connection(mut connection: Connection, shared: &Arc<SharedNodeState>) -> io::Result<()> {
     let request = match connection.reader.receive(IO_TIMEOUT).await {
         Err(newer) if newer.kind() == io::ErrorKind::Unsupported => {
             return connection
@@ -76,22 +76,22 @@ async fn handle_connection(mut connection: Connection, shared: &Arc<Shared>) -> 
         (Request::Admin { action, is_repeated }, _) => {
             admin::handle_command(shared, action, is_repeated).await
         }
-        (Request::Levels, _) => Reply::Levels(LevelInfo {
+        (Request::Levels, _) => Reply::Levels(FeatureLevelInfo {
             current: shared.status().level,
-            supported: ClusterLevel::HIGHEST as u32,
+            supported: FeatureLevel::HIGHEST as u32,
             missing_messages: Some(
                 shared.status().members.iter().map(|it| (it.id, it.missing_messages)).collect(),
             ),
         }),
-        (Request::Join { .. }, None) => Reply::Admin(AttemptOutcome::Blocked(problem())),
+        (Request::Join { .. }, None) => Reply::Admin(AdminAttemptOutcome::Blocked(problem())),
         (_, None) => Reply::Refused(problem()),
         (Request::Join { cluster }, Some(node)) => admin::handle_join(&node, cluster).await,
         (Request::Locate(addresses), Some(node)) => {
-            node.store.peers.locate(&addresses).await;
+            node.store.peers.probe_for_unreachable_peers(&addresses).await;
             Reply::Accepted
         }
         (Request::Catalog { cluster }, Some(node)) => restore::export_catalog(&node, cluster).await,
-        (Request::Raft { cluster, target, call }, Some(node)) => match node.store.identity() {
+        (Request::Raft { cluster, target, call }, Some(node)) => match node.store.cluster_and_node_id() {
             (_, id) if id != target => Reply::Refused(format!(
                 "node {id} is at this address now; mount the data of node {target}, `add` it at its new address, or `replace` it if its data is lost"
             )),
@@ -111,7 +111,7 @@ async fn handle_raft_call(
 ) -> io::Result<()> {
     let reply = match call {
         RaftCall::Vote(_) | RaftCall::PreVote(_) | RaftCall::Transfer(_)
-            if node.store.is_suspect() =>
+            if node.store.may_have_lost_entries() =>
         {
             Reply::Refused("the node may have lost entries, and does not vote".to_owned())
         }
@@ -139,9 +139,9 @@ async fn handle_raft_call(
         }
         RaftCall::Snapshot | RaftCall::SnapshotWithStarts => {
             let level = if matches!(call, RaftCall::Snapshot) {
-                ClusterLevel::One
+                FeatureLevel::One
             } else {
-                ClusterLevel::Two
+                FeatureLevel::Two
             };
             connection.writer.send(&Reply::Accepted, &[], IO_TIMEOUT).await?;
             return snapshot::receive(connection, node, level).await;
@@ -159,8 +159,8 @@ async fn handle_appends(
     let (is_open, closed) = oneshot::channel::<()>();
     let state = (reader, is_open, Arc::clone(node));
     let requests = stream::unfold(state, |(mut reader, is_open, node)| async {
-        let mut request = read_append(&mut reader).await.ok()?;
-        await_space(&node, &mut request).await.ok()?;
+        let mut request = read_append_request(&mut reader).await.ok()?;
+        wait_for_disk_space(&node, &mut request).await.ok()?;
         Some((request, (reader, is_open, node)))
     });
     // Stop when the leader closes the connection. Otherwise, timed-out heartbeats would hold their
@@ -169,9 +169,9 @@ async fn handle_appends(
     while let Some(response) = responses.next().await {
         let response = response.map_err(io::Error::other)?;
         if response.is_ok() {
-            node.shared.heard_leader();
+            node.shared.record_leader_contact();
         }
-        writer.send(&Coded(response), &[], IO_TIMEOUT).await?;
+        writer.send(&ViaCodec(response), &[], IO_TIMEOUT).await?;
     }
     Ok(())
 }
@@ -181,13 +181,13 @@ async fn handle_appends(
 /// A leader searches for the end of this follower's log with requests that repeat entries or leave
 /// a gap. Such requests must not wait, because the deletions that free space arrive only after the
 /// search.
-async fn await_space(
+async fn wait_for_disk_space(
     node: &RunningNode,
     request: &mut AppendEntriesRequest<Types>,
 ) -> io::Result<()> {
     let space = &node.shared.space;
     let has_batch = request.entries.iter().any(|entry| batch_of(entry).is_some());
-    let is_exhausted = has_batch && space.capacity().is_exhausted();
+    let is_exhausted = has_batch && space.remaining().is_exhausted();
     if is_exhausted {
         let empty = AppendEntriesRequest { entries: Vec::new(), ..*request };
         if node.raft.append_entries(empty).await.map_err(io::Error::other)?.is_err() {
@@ -199,7 +199,7 @@ async fn await_space(
     for entry in &request.entries {
         let Some(batch) = batch_of(entry).filter(|it| !it.lacks_payload) else { continue };
         let needed = match is_exhausted {
-            true => node.store.bytes_to_append(entry.log_id, batch).await?,
+            true => node.store.disk_bytes_needed_for_entry(entry.log_id, batch).await?,
             // Twice the batch's length is an upper bound, which the next measurement of free space
             // corrects.
             false => 2 * u64::from(batch.len),
@@ -217,26 +217,26 @@ async fn handle_queries(
         let query = reader.receive(*IDLE_TIMEOUT).await?;
         let respond = async {
             Ok(match query {
-                Query::Report(applied) => peer_reports::report(node, applied),
-                Query::Committed(partition, offset) => {
-                    node.store.serve_committed(partition, offset).await
+                PeerQuery::Report(applied) => peer_reports::build_own_report(node, applied),
+                PeerQuery::Committed(partition, offset) => {
+                    node.store.serve_committed_batches(partition, offset).await
                 }
-                Query::AcceptedLoss(partition, offset) => {
-                    node.store.serve_accepted_loss(partition, offset).await
+                PeerQuery::AcceptedLoss(partition, offset) => {
+                    node.store.serve_offsets_accepted_as_lost(partition, offset).await
                 }
-                Query::AdoptLoss(partition, offsets) => {
-                    node.store.adopt_loss(partition, offsets).await
+                PeerQuery::AdoptLoss(partition, offsets) => {
+                    node.store.record_offsets_accepted_as_lost(partition, offsets).await
                 }
-                Query::StoredRanges => Response::StoredRanges(node.store.stored_ranges().await?),
-                Query::Batch(index, batch) => node.store.serve_batch(index, &batch).await,
+                PeerQuery::StoredRanges => QueryResponse::StoredRanges(node.store.stored_ranges().await?),
+                PeerQuery::Batch(index, batch) => node.store.serve_batch(index, &batch).await,
             })
         };
         writer.send(&with_timeout(IO_TIMEOUT, respond).await?, &[], IO_TIMEOUT).await?;
     }
 }
 
-pub(crate) async fn read_append(reader: &mut Reader) -> io::Result<AppendEntriesRequest<Types>> {
-    let Coded::<AppendEntriesRequest<Types>>(mut request) = reader.receive(*IDLE_TIMEOUT).await?;
+pub(crate) async fn read_append_request(reader: &mut Reader) -> io::Result<AppendEntriesRequest<Types>> {
+    let ViaCodec::<AppendEntriesRequest<Types>>(mut request) = reader.receive(*IDLE_TIMEOUT).await?;
     for batch in request.entries.iter_mut().filter_map(batch_of_mut).filter(|it| !it.lacks_payload)
     {
         batch.body = Some(reader.read_batch(batch.len).await?);

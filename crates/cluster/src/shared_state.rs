@@ -19,7 +19,7 @@ use crate::group_commit::GroupCommit;
 use crate::disk_space::DiskSpace;
 use crate::store::Store;
 use crate::sync::lock;
-use crate::timing::Timing;
+use crate::timing::ElectionTimeout;
 use crate::{Options, Status, WriteError};
 
 pub(crate) type Raft = openraft::Raft<Types, Store>;
@@ -30,91 +30,91 @@ pub(crate) type ChangedOffsets =
     HashMap<(PartitionIncarnation, Consumer), Vec<oneshot::Sender<()>>>;
 
 /// An append of at most this many bytes may be delayed for group commit.
-const SMALL_SEND_BYTES: usize = 16 << 10;
+const GROUP_COMMIT_APPEND_BYTES_MAX: usize = 16 << 10;
 
 type QueuedWrite = (Command, LeaderId, ProgressResponder<Types, ClientWriteResult<Types>>);
 
 /// The state that outlives the node's internal restarts, such as after a storage error.
-pub(crate) struct Shared {
+pub(crate) struct SharedNodeState {
     pub(crate) options: Options,
     pub(crate) client: Client,
     pub(crate) events: Events,
-    pub(crate) proposals: mpsc::Sender<Proposal>,
+    pub(crate) catalog_proposals: mpsc::Sender<Proposal>,
     pub(crate) changed_offsets: Mutex<ChangedOffsets>,
     /// Signalled when the offsets in `changed_offsets` should be replicated without delay.
-    pub(crate) offsets_due: Notify,
+    pub(crate) replicate_offsets_now: Notify,
     /// The incarnations of the partitions whose retention is due, and a signal that the set is not
     /// empty.
-    pub(crate) retention_due: (Mutex<HashSet<u64>>, Notify),
+    pub(crate) incarnations_due_for_retention: (Mutex<HashSet<u64>>, Notify),
     pub(crate) space: DiskSpace,
     /// Set by `force-init`: the next run turns this node into a new single-node cluster.
     pub(crate) is_force_init_requested: AtomicBool,
     /// Signalled when callers should stop waiting for their writes in flight.
-    pub(crate) writes_abandoned: watch::Sender<()>,
+    pub(crate) abandon_writes_signal: watch::Sender<()>,
     pub(crate) status: Mutex<Arc<Status>>,
     pub(crate) running: Mutex<Option<Arc<RunningNode>>>,
     started_at: Instant,
     /// The end of the leader lease. This field and the next are microseconds since `started_at`.
     lease_end_us: AtomicU64,
-    heard_leader: AtomicU64,
+    last_leader_contact_us: AtomicU64,
 }
 
 /// The state of one run of the node. A run lasts from a recovery until the next error, restart or
 /// shutdown.
 pub(crate) struct RunningNode {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedNodeState>,
     pub(crate) raft: Raft,
     pub(crate) store: Store,
     /// The term in which this node is the leader and has applied all entries of earlier terms.
-    pub(crate) ready_term: Mutex<Option<LeaderId>>,
+    pub(crate) ready_to_serve_term: Mutex<Option<LeaderId>>,
     /// The term in which this node has begun to hand over the leadership.
     pub(crate) resigned_term: Mutex<Option<LeaderId>>,
     /// Signalled to end this run without an error, so that the next run starts at once.
-    pub(crate) restart: Notify,
+    pub(crate) restart_signal: Notify,
     /// Held while the node bootstraps or joins a cluster.
     pub(crate) join_lock: tokio::sync::Mutex<()>,
     /// Held from computing a catalog change or a segment deletion until its proposal has completed.
     /// Both are computed from the current state, which a concurrent one would make outdated.
-    pub(crate) planning_lock: tokio::sync::Mutex<()>,
+    pub(crate) catalog_and_deletion_lock: tokio::sync::Mutex<()>,
     /// Whether this node is ready, and knows of no reason why another node should lead instead.
     pub(crate) is_fit_to_lead: AtomicBool,
     pub(crate) append_budget: AppendBudget,
     pub(crate) runtime: tokio::runtime::Handle,
     /// The queue of proposals. Each caller of [`RunningNode::write`] holds a clone of the sender,
     /// so that the callers can be counted.
-    writes: mpsc::Sender<QueuedWrite>,
+    write_queue: mpsc::Sender<QueuedWrite>,
     pub(crate) started_at: Instant,
 }
 
-impl Shared {
+impl SharedNodeState {
     pub(crate) fn new(
         options: Options,
         client: Client,
         proposals: mpsc::Sender<Proposal>,
-    ) -> Shared {
+    ) -> SharedNodeState {
         let status =
             Status { problem: Some("the node is recovering".to_owned()), ..Status::default() };
-        Shared {
+        SharedNodeState {
             options,
             client,
             events: Events::default(),
-            proposals,
+            catalog_proposals: proposals,
             changed_offsets: Mutex::default(),
-            offsets_due: Notify::new(),
-            retention_due: Default::default(),
+            replicate_offsets_now: Notify::new(),
+            incarnations_due_for_retention: Default::default(),
             space: DiskSpace::default(),
             is_force_init_requested: AtomicBool::new(false),
-            writes_abandoned: watch::Sender::new(()),
+            abandon_writes_signal: watch::Sender::new(()),
             status: Mutex::new(Arc::new(status)),
             running: Mutex::default(),
             started_at: Instant::now(),
             lease_end_us: AtomicU64::new(0),
-            heard_leader: AtomicU64::new(0),
+            last_leader_contact_us: AtomicU64::new(0),
         }
     }
 
-    pub(crate) fn timing(&self) -> Timing {
-        Timing(self.options.election_timeout)
+    pub(crate) fn timing(&self) -> ElectionTimeout {
+        ElectionTimeout(self.options.election_timeout)
     }
 
     pub(crate) fn running(&self) -> Option<Arc<RunningNode>> {
@@ -138,19 +138,19 @@ impl Shared {
             .store(end.map_or(0, |end| self.micros_since_start(end)), Ordering::Release);
     }
 
-    pub(crate) fn heard_leader(&self) {
-        self.heard_leader.store(self.micros_since_start(Instant::now()), Ordering::Relaxed);
+    pub(crate) fn record_leader_contact(&self) {
+        self.last_leader_contact_us.store(self.micros_since_start(Instant::now()), Ordering::Relaxed);
     }
 
     pub(crate) fn has_heard_leader_since(&self, since: Instant) -> bool {
-        self.heard_leader.load(Ordering::Relaxed) > self.micros_since_start(since)
+        self.last_leader_contact_us.load(Ordering::Relaxed) > self.micros_since_start(since)
     }
 
     /// Proposes `command` if this node is the serving leader, and waits until it is applied here.
     pub(crate) async fn propose(&self, command: Command) -> Result<ApplyOutcome, WriteError> {
-        let mut abandoned = self.writes_abandoned.subscribe();
+        let mut abandoned = self.abandon_writes_signal.subscribe();
         let node = self.running().filter(|_| self.is_serving()).ok_or(WriteError::NotAccepted)?;
-        let leader = (*lock(&node.ready_term)).ok_or(WriteError::NotAccepted)?;
+        let leader = (*lock(&node.ready_to_serve_term)).ok_or(WriteError::NotAccepted)?;
         tokio::select! {
             biased;
             result = node.write(command, leader) => result,
@@ -160,7 +160,7 @@ impl Shared {
 }
 
 impl RunningNode {
-    pub(crate) fn new(shared: Arc<Shared>, raft: Raft, store: Store) -> RunningNode {
+    pub(crate) fn new(shared: Arc<SharedNodeState>, raft: Raft, store: Store) -> RunningNode {
         let (ready_term, resigned_term, restart, join_lock, planning_lock, is_fit_to_lead) =
             Default::default();
         let (runtime, started_at) = (tokio::runtime::Handle::current(), Instant::now());
@@ -170,21 +170,21 @@ impl RunningNode {
             shared,
             raft,
             store,
-            ready_term,
+            ready_to_serve_term: ready_term,
             resigned_term,
-            restart,
+            restart_signal: restart,
             join_lock,
-            planning_lock,
+            catalog_and_deletion_lock: planning_lock,
             is_fit_to_lead,
             append_budget: AppendBudget::new(runtime.clone()),
             runtime,
-            writes,
+            write_queue: writes,
             started_at,
         }
     }
 
     /// Returns the leader id, which includes the term, if this node is the leader.
-    pub(crate) fn leadership(&self) -> Option<LeaderId> {
+    pub(crate) fn leader_id_if_leading(&self) -> Option<LeaderId> {
         Some(self.raft.as_leader().ok()?.to_committed_leader_id())
     }
 
@@ -192,8 +192,8 @@ impl RunningNode {
     /// A follower that runs an older release and has a full disk acknowledges the entries of
     /// earlier terms without storing their batches.
     fn may_be_under_replicated(&self, leader: LeaderId) -> bool {
-        let is_current = self.shared.is_serving() && *lock(&self.ready_term) == Some(leader);
-        !is_current && self.store.peers.ids().into_iter().any(|id| self.store.peers.is_full(id))
+        let is_current = self.shared.is_serving() && *lock(&self.ready_to_serve_term) == Some(leader);
+        !is_current && self.store.peers.ids().into_iter().any(|id| self.store.peers.is_disk_nearly_full(id))
     }
 
     /// Proposes `command` in the term of `leader`, and waits until it is applied or discarded here.
@@ -203,7 +203,7 @@ impl RunningNode {
         leader: LeaderId,
     ) -> Result<ApplyOutcome, WriteError> {
         let (responder, response) = ProgressResponder::complete_only();
-        let (writes, is_send) = (self.writes.clone(), matches!(command, Command::Send(_)));
+        let (writes, is_send) = (self.write_queue.clone(), matches!(command, Command::Send(_)));
         writes.send((command, leader, responder)).await.map_err(|_| WriteError::NotAccepted)?;
         match response.await {
             Ok(Ok(_)) if is_send && self.may_be_under_replicated(leader) => {
@@ -224,10 +224,10 @@ async fn submit_writes(
 ) {
     let mut group_commit = GroupCommit::default();
     let outstanding = || writers.strong_count().saturating_sub(1);
-    let is_small = |write: &QueuedWrite| matches!(&write.0, Command::Send(send) if send.bytes.len() <= SMALL_SEND_BYTES);
+    let is_small = |write: &QueuedWrite| matches!(&write.0, Command::Send(send) if send.bytes.len() <= GROUP_COMMIT_APPEND_BYTES_MAX);
     while !queue.is_closed() {
         for (command, leader, responder) in
-            group_commit.next_round(&mut queue, outstanding, is_small).await
+            group_commit.collect_next_group(&mut queue, outstanding, is_small).await
         {
             if raft.write(command).with_leader(leader).responder(responder).await.is_err() {
                 return;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::entry::{Addresses, ClusterLevel};
+use crate::entry::{Addresses, FeatureLevel};
 
 /// A node's role in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,7 +111,7 @@ impl fmt::Display for Status {
         }
         match self.level {
             0 => writeln!(f)?,
-            level if level < ClusterLevel::HIGHEST as u32 => writeln!(
+            level if level < FeatureLevel::HIGHEST as u32 => writeln!(
                 f,
                 " Level {level}; run `corelog-broker cluster upgrade` once every node has this release."
             )?,

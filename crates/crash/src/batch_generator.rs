@@ -15,7 +15,7 @@ use corelog_io::sim::Rng;
 /// with low write thresholds, and fills a large part of the smallest segment (1 MiB).
 const DEFAULT_MAX_BATCH_BYTES: usize = 300 << 10;
 /// The earliest origin timestamp of any message, in microseconds since the Unix epoch.
-const ORIGIN_US: u64 = 1_700_000_000_000_000;
+const MIN_ORIGIN_TIMESTAMP_US: u64 = 1_700_000_000_000_000;
 
 /// Identifies a batch within a partition. The same key always has the same bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -97,7 +97,7 @@ impl BatchGenerator {
         for (place, len) in self.payload_lengths(&mut random).into_iter().enumerate() {
             payload.clear();
             fill_payload(&mut random, &mut payload, len);
-            let origin = ORIGIN_US + random.below(1 << 30);
+            let origin = MIN_ORIGIN_TIMESTAMP_US + random.below(1 << 30);
             let message = Message::new(&payload).id(key.message_id(place as u32));
             let message = message.origin_timestamp(origin);
             let number = HeaderValue::Uint64(key.number);
@@ -115,7 +115,7 @@ impl BatchGenerator {
             0..=4 => (1, 200),
             5..=8 => (random.between(1, 20), 1_000),
             9..=10 => (random.between(100, 400), 40),
-            11..=12 => return vec![boundary_payload_len(random)],
+            11..=12 => return vec![payload_len_near_sector_boundary(random)],
             13 => (random.between(1, 8), 8 << 10),
             14 => (random.between(1, 3), self.max_batch_bytes as u64 / 3),
             _ => (1, self.max_batch_bytes as u64),
@@ -129,7 +129,7 @@ impl BatchGenerator {
     ///
     /// # Errors
     /// A [`Mismatch`] that describes the difference.
-    pub fn identify(
+    pub fn identify_and_verify(
         &self,
         partition: PartitionId,
         bytes: &[u8],
@@ -168,7 +168,7 @@ impl BatchGenerator {
 
 /// Returns a payload length that makes a one-message batch end within two bytes of a block or
 /// sector boundary.
-fn boundary_payload_len(random: &mut Rng) -> usize {
+fn payload_len_near_sector_boundary(random: &mut Rng) -> usize {
     let unit = random.pick(&[512, 4096]);
     let end = unit * random.between(1, 8) + random.below(5) - 2;
     (end as usize).saturating_sub(BATCH_HEADER_LEN + FRAME_HEADER_LEN)
@@ -198,10 +198,10 @@ mod tests {
 
     use super::*;
 
-    const P: PartitionId = PartitionId::new(0, 1, 2);
+    const PARTITION: PartitionId = PartitionId::new(0, 1, 2);
 
     /// Returns the batch with its header stamped, as the engine would store it.
-    fn stamped(bytes: &[u8]) -> Vec<u8> {
+    fn with_stamped_header(bytes: &[u8]) -> Vec<u8> {
         let mut admitted = corelog_format::admit(bytes).expect("our batches are admitted");
         let mut stored = bytes.to_vec();
         stored[..BATCH_HEADER_LEN].copy_from_slice(&admitted.stamp(2, 17, 1_000));
@@ -211,22 +211,22 @@ mod tests {
     #[test]
     fn a_batch_depends_only_on_seed_partition_and_key() {
         let (generator, key) = (BatchGenerator::new(7), BatchKey::new(3, 1, 4));
-        assert_eq!(generator.batch(P, key), generator.batch(P, key));
+        assert_eq!(generator.batch(PARTITION, key), generator.batch(PARTITION, key));
         let others = [
-            BatchGenerator::new(8).batch(P, key),
+            BatchGenerator::new(8).batch(PARTITION, key),
             generator.batch(PartitionId::new(0, 1, 3), key),
-            generator.batch(P, BatchKey::new(3, 1, 5)),
-            generator.batch(P, BatchKey::new(3, 2, 4)),
-            generator.batch(P, BatchKey::new(4, 1, 4)),
+            generator.batch(PARTITION, BatchKey::new(3, 1, 5)),
+            generator.batch(PARTITION, BatchKey::new(3, 2, 4)),
+            generator.batch(PARTITION, BatchKey::new(4, 1, 4)),
         ];
-        assert!(others.iter().all(|other| *other != generator.batch(P, key)));
+        assert!(others.iter().all(|other| *other != generator.batch(PARTITION, key)));
     }
 
     #[test]
     fn batch_sizes_cover_small_large_and_sector_boundary_cases() {
         let generator = BatchGenerator::new(1);
         let lens: Vec<usize> =
-            (0..400).map(|nth| generator.batch(P, BatchKey::new(0, 0, nth)).len()).collect();
+            (0..400).map(|nth| generator.batch(PARTITION, BatchKey::new(0, 0, nth)).len()).collect();
         assert!(lens.iter().any(|len| *len < 400));
         assert!(lens.iter().any(|len| *len > 200 << 10));
         assert!(lens.iter().all(|len| *len < 320 << 10));
@@ -236,34 +236,34 @@ mod tests {
     }
 
     #[test]
-    fn identify_accepts_a_generated_batch_and_rejects_any_changed_byte() {
+    fn verification_accepts_a_generated_batch_and_rejects_any_changed_byte() {
         let generator = BatchGenerator::new(1);
         for nth in 0..40 {
             let key = BatchKey::new(0, 0, nth);
-            let stored = stamped(&generator.batch(P, key));
-            let recognised = generator.identify(P, &stored).expect("nothing was changed");
+            let stored = with_stamped_header(&generator.batch(PARTITION, key));
+            let recognised = generator.identify_and_verify(PARTITION, &stored).expect("nothing was changed");
             assert_eq!((recognised.key, recognised.header.base_offset), (key, 17));
         }
-        let stored = stamped(&generator.batch(P, BatchKey::new(0, 0, 0)));
+        let stored = with_stamped_header(&generator.batch(PARTITION, BatchKey::new(0, 0, 0)));
         for at in 0..stored.len() {
             let mut changed = stored.clone();
             changed[at] ^= 0x10;
-            assert!(generator.identify(P, &changed).is_err(), "byte {at} was changed");
+            assert!(generator.identify_and_verify(PARTITION, &changed).is_err(), "byte {at} was changed");
         }
     }
 
     /// These batches have valid checksums, but are not the ones that were submitted.
     #[test]
-    fn identify_rejects_valid_batches_of_another_seed_or_partition() {
+    fn verification_rejects_valid_batches_of_another_seed_or_partition() {
         let key = BatchKey::new(0, 0, 0);
-        let other = stamped(&BatchGenerator::new(2).batch(P, key));
+        let other = with_stamped_header(&BatchGenerator::new(2).batch(PARTITION, key));
         let mismatch =
-            BatchGenerator::new(1).identify(P, &other).expect_err("it is another seed's");
+            BatchGenerator::new(1).identify_and_verify(PARTITION, &other).expect_err("it is another seed's");
         assert!(mismatch.expected.contains("number: 0"), "{mismatch:?}");
-        let here = stamped(&BatchGenerator::new(1).batch(P, key));
+        let here = with_stamped_header(&BatchGenerator::new(1).batch(PARTITION, key));
         let there = PartitionId::new(0, 1, 3);
         let mismatch =
-            BatchGenerator::new(1).identify(there, &here).expect_err("it is of partition 2");
+            BatchGenerator::new(1).identify_and_verify(there, &here).expect_err("it is of partition 2");
         assert!(mismatch.found.contains("partition 2"), "{mismatch:?}");
     }
 }

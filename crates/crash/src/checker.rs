@@ -17,7 +17,7 @@ use crate::setup::{JournalStats, Setup};
 /// The producer id of the batches that the checker itself appends.
 const CHECKER_PRODUCER_ID: u32 = u32::MAX;
 /// The maximum number of bytes requested per poll.
-const POLL_BYTES: usize = 1 << 20;
+const MAX_POLL_BYTES: usize = 1 << 20;
 /// How long to wait for the directory's lock. A killed process holds it until the kernel has
 /// completed the process's last I/O.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,22 +33,22 @@ pub struct CheckOptions {
     pub check_appends: bool,
     /// If set, the engine is closed and reopened with this setup (but never lazily), and must serve
     /// the same data.
-    pub reopen: Option<Setup>,
+    pub reopen_setup: Option<Setup>,
 }
 
 /// The statistics of a successful check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CheckStats {
     /// The number of batches read after the first startup.
-    pub batches: u64,
+    pub batches_read: u64,
     /// The number of partitions in which recovery found batches above the durable mark.
-    pub recovered: u64,
+    pub recovered_partitions: u64,
     /// The number of bytes of torn writes that recovery truncated.
     pub truncated_bytes: u64,
     /// The number of files moved to quarantine.
-    pub quarantined: u64,
+    pub quarantined_files: u64,
     /// The number of batches replayed from a journal.
-    pub replayed: u64,
+    pub replayed_batches: u64,
 }
 
 /// Returns limits small enough for many engines to run on one machine.
@@ -117,12 +117,12 @@ pub fn check_directory_with_progress(
     options: CheckOptions,
     on_progress: &mut dyn FnMut(&History),
 ) -> Result<CheckStats, Violation> {
-    let engine = open(history, dir, options.setup)?;
+    let engine = open_engine(history, dir, options.setup)?;
     let mut stats = check_startup_reports(history, &engine)?;
     let client = engine.client();
     let served = served_partitions(history, &client)?;
     for id in &served {
-        stats.batches += check_partition(history, &client, *id)?;
+        stats.batches_read += check_partition(history, &client, *id)?;
     }
     check_operator_stream(history, &client)?;
     check_no_damage_reported(history)?;
@@ -131,9 +131,9 @@ pub fn check_directory_with_progress(
         check_appends(history, &client, &served, on_progress)?;
         on_progress(history);
     }
-    close(history, engine)?;
-    if let Some(setup) = options.reopen {
-        let engine = open(history, dir, setup.eager())?;
+    close_engine(history, engine)?;
+    if let Some(setup) = options.reopen_setup {
+        let engine = open_engine(history, dir, setup.with_eager_opening())?;
         if let Some((id, opened)) = engine.opened().not_clean.first() {
             let found = format!("{opened:?}");
             let violation = history.violation("a clean startup after a clean shutdown", found);
@@ -145,7 +145,7 @@ pub fn check_directory_with_progress(
             check_partition(history, &engine.client(), *id)?;
         }
         check_operator_stream(history, &engine.client())?;
-        close(history, engine)?;
+        close_engine(history, engine)?;
     }
     check_no_damage_reported(history)?;
     Ok(stats)
@@ -153,10 +153,10 @@ pub fn check_directory_with_progress(
 
 fn check_no_damage_reported(history: &History) -> Result<(), Violation> {
     let violation = |event| Err(history.violation("no corruption after a crash", event));
-    damage_events::take_reported().map_or(Ok(()), violation)
+    damage_events::take_first_report().map_or(Ok(()), violation)
 }
 
-fn open(history: &History, dir: &Path, setup: Setup) -> Result<Engine, Violation> {
+fn open_engine(history: &History, dir: &Path, setup: Setup) -> Result<Engine, Violation> {
     let opened = open_after_crash(&setup.apply(small_engine(dir, setup.shards)));
     opened.map_err(|error| history.violation("an engine that opens after a crash", error))
 }
@@ -164,8 +164,8 @@ fn open(history: &History, dir: &Path, setup: Setup) -> Result<Engine, Violation
 /// Checks the startup's reports: a crash must not corrupt a partition, make it read-only or prevent
 /// it from opening.
 fn check_startup_reports(history: &History, engine: &Engine) -> Result<CheckStats, Violation> {
-    let replayed = JournalStats::at_startup(engine).replayed;
-    let mut stats = CheckStats { replayed, ..CheckStats::default() };
+    let replayed = JournalStats::at_startup(engine).replayed_batches;
+    let mut stats = CheckStats { replayed_batches: replayed, ..CheckStats::default() };
     for (id, opened) in &engine.opened().not_clean {
         let in_partition = |violation| Violation { partition: Some(*id), ..violation };
         let report = opened.as_ref().map_err(|error| {
@@ -176,9 +176,9 @@ fn check_startup_reports(history: &History, engine: &Engine) -> Result<CheckStat
                 history.violation("no corruption after a crash", format!("{report:?}")),
             ));
         }
-        stats.recovered += u64::from(report.recovered_batches > 0);
+        stats.recovered_partitions += u64::from(report.recovered_batches > 0);
         stats.truncated_bytes += report.cut_bytes;
-        stats.quarantined += report.quarantined.len() as u64;
+        stats.quarantined_files += report.quarantined.len() as u64;
     }
     Ok(stats)
 }
@@ -190,7 +190,7 @@ fn served_partitions(history: &History, client: &Client) -> Result<Vec<Partition
     for id in history.partitions() {
         match client.watermarks_blocking(id) {
             Ok(_) => served.push(id),
-            Err(PollError::UnknownPartition(_)) if history.known_end(id) == 0 => {}
+            Err(PollError::UnknownPartition(_)) if history.known_end_offset(id) == 0 => {}
             Err(error) => {
                 let violation = history.violation("a partition that is served", error);
                 return Err(Violation { partition: Some(id), ..violation });
@@ -229,7 +229,7 @@ fn check_partition(
     let mut verifier = history.verify_log(id, marks.start())?;
     loop {
         let next = verifier.next_offset();
-        let polled = client.poll_blocking(id, Poll::offset(next).max_bytes(POLL_BYTES));
+        let polled = client.poll_blocking(id, Poll::offset(next).max_bytes(MAX_POLL_BYTES));
         let records = polled.map_err(|error| read_violation(Some(next), &error))?;
         if records.is_empty() {
             return verifier.finish(marks.appended());
@@ -260,31 +260,31 @@ fn check_appends(
         calls.push((partition, client.append(partition, batch, level)));
     }
     for (partition, call) in calls {
-        let end = history.known_end(partition);
+        let end = history.known_end_offset(partition);
         let violation = |expected: &str, found: &dyn fmt::Display| Violation {
             partition: Some(partition),
             offset: Some(end),
             ..history.violation(expected, found)
         };
-        let works = "a successful, readable append after startup";
-        let appended = call.wait().map_err(|error| violation(works, &error))?;
+        let expected_success = "a successful, readable append after startup";
+        let appended = call.wait().map_err(|error| violation(expected_success, &error))?;
         if appended.base_offset != end {
             let found = format!("the response {appended:?}");
             return Err(violation("the next offset for the first new batch", &found));
         }
         let records = client.poll_blocking(partition, Poll::offset(end));
-        let records = records.map_err(|error| violation(works, &error))?;
+        let records = records.map_err(|error| violation(expected_success, &error))?;
         let first = records.batches().next().and_then(Result::ok);
-        let first = first.map(|batch| history.generator().identify(partition, batch.bytes()));
+        let first = first.map(|batch| history.generator().identify_and_verify(partition, batch.bytes()));
         match first {
             Some(Ok(stored)) if stored.key == key && stored.header.base_offset == end => {}
-            other => return Err(violation(works, &format!("{other:?}"))),
+            other => return Err(violation(expected_success, &format!("{other:?}"))),
         }
         history.record_event(&Event::Acked { partition, key, level, appended })?;
     }
     Ok(())
 }
 
-fn close(history: &History, engine: Engine) -> Result<(), Violation> {
+fn close_engine(history: &History, engine: Engine) -> Result<(), Violation> {
     engine.close_blocking().map_err(|error| history.violation("a clean shutdown", error))
 }

@@ -9,24 +9,24 @@ use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-static FIRST_DAMAGE: Mutex<Option<String>> = Mutex::new(None);
+static FIRST_DAMAGE_REPORT: Mutex<Option<String>> = Mutex::new(None);
 
 /// Installs the global subscriber that captures damage events.
 ///
 /// # Panics
 /// If the process already has a subscriber.
 pub fn install_subscriber() {
-    tracing::subscriber::set_global_default(DamageSubscriber).expect("a process listens once");
+    tracing::subscriber::set_global_default(DamageEventSubscriber).expect("a process listens once");
 }
 
 /// Returns the first damage that recovery has reported since the last call.
-pub fn take_reported() -> Option<String> {
-    FIRST_DAMAGE.lock().unwrap_or_else(PoisonError::into_inner).take()
+pub fn take_first_report() -> Option<String> {
+    FIRST_DAMAGE_REPORT.lock().unwrap_or_else(PoisonError::into_inner).take()
 }
 
-struct DamageSubscriber;
+struct DamageEventSubscriber;
 
-impl Subscriber for DamageSubscriber {
+impl Subscriber for DamageEventSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         metadata.target() == "corelog::damage"
     }
@@ -39,7 +39,7 @@ impl Subscriber for DamageSubscriber {
             event.record(&mut |field: &Field, value: &dyn Debug| {
                 let _ = write!(text, " {field}={value:?}");
             });
-            FIRST_DAMAGE.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(text);
+            FIRST_DAMAGE_REPORT.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(text);
         }
     }
 

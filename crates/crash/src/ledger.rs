@@ -31,16 +31,16 @@ use crate::setup::JournalStats;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// The engine is about to be opened.
-    Opening,
+    EngineOpening,
     /// The end of a partition's log after recovery, before this run has appended anything.
     Recovered {
         /// The partition.
         partition: PartitionId,
         /// The offset after the last message.
-        end: u64,
+        end_offset: u64,
     },
     /// The engine is open, and the workload may start.
-    Opened,
+    EngineOpened,
     /// A batch is about to be submitted. From now on it may be stored.
     Submitted {
         /// The target partition.
@@ -75,43 +75,43 @@ pub enum Event {
         /// The batch's key.
         key: BatchKey,
     },
-    /// A flush or a watermark confirmed that everything below `end` has reached `level`.
-    LevelReached {
+    /// A flush or a watermark confirmed that everything below `end_offset` has reached `level`.
+    AckLevelReached {
         /// The partition.
         partition: PartitionId,
         /// The offset after the last message that has reached `level`.
-        end: u64,
+        end_offset: u64,
         /// The acknowledgement level that was reached.
         level: Ack,
     },
-    /// A poll has served everything below `end`.
-    Served {
+    /// A poll has served everything below `end_offset`.
+    PollServed {
         /// The partition.
         partition: PartitionId,
         /// The offset after the last message that was served.
-        end: u64,
+        end_offset: u64,
     },
     /// The simulated operator is about to request an administrative change.
-    Changing(Change),
+    ChangeRequested(Change),
     /// The operator's change was acknowledged.
-    Changed {
+    ChangeAcked {
         /// The change.
         change: Change,
         /// For a trim, the first retained offset afterwards. Otherwise 0.
-        start: u64,
+        start_offset_after_trim: u64,
     },
     /// A snapshot of the operator's stream after startup, before this run has changed it. It is
     /// checked against the history.
-    StreamObserved(StreamSnapshot),
+    SnapshotObserved(StreamSnapshot),
     /// A snapshot of the simulated operator's stream, exported from another process's `History`.
     /// The history that records this event accepts the snapshot as its state without checking it.
-    StreamImported(StreamSnapshot),
+    SnapshotImported(StreamSnapshot),
     /// An increase of the journal counters. It is only used for statistics.
-    Journaled(JournalStats),
+    JournalStatsDelta(JournalStats),
     /// The engine is about to be closed.
-    Closing,
+    EngineClosing,
     /// The engine has shut down cleanly.
-    Closed,
+    EngineClosed,
     /// The process under test detected a violation itself.
     Violation(String),
 }
@@ -121,7 +121,7 @@ pub enum Event {
 pub struct Entry {
     /// The time in microseconds since the Unix epoch. It is taken before a request is sent, or
     /// after a response arrives.
-    pub at_us: u64,
+    pub timestamp_us: u64,
     /// What happened.
     pub event: Event,
 }
@@ -153,7 +153,7 @@ impl Event {
     /// # Errors
     /// The write's I/O error.
     pub fn write(self, out: &mut impl Write) -> io::Result<()> {
-        let line = format!("{}\n", Entry { at_us: now_us(), event: self });
+        let line = format!("{}\n", Entry { timestamp_us: now_us(), event: self });
         out.write_all(line.as_bytes())
     }
 
@@ -180,8 +180,8 @@ impl Ledger {
 
     /// Returns the entries up to `at_us`, against which a crash at that time must be checked.
     #[must_use]
-    pub fn until(&self, at_us: u64) -> Ledger {
-        let entries = self.entries.iter().filter(|entry| entry.at_us <= at_us).cloned().collect();
+    pub fn entries_until(&self, at_us: u64) -> Ledger {
+        let entries = self.entries.iter().filter(|entry| entry.timestamp_us <= at_us).cloned().collect();
         Ledger { entries }
     }
 }
@@ -189,10 +189,10 @@ impl Ledger {
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (of, name) = (partition_name, level_name);
-        write!(f, "{} ", self.at_us)?;
+        write!(f, "{} ", self.timestamp_us)?;
         match &self.event {
-            Event::Opening => f.write_str("opening"),
-            Event::Opened => f.write_str("opened"),
+            Event::EngineOpening => f.write_str("opening"),
+            Event::EngineOpened => f.write_str("opened"),
             Event::Submitted { partition, key, level } => {
                 let (level, BatchKey { producer, number }) = (name(*level), key);
                 write!(f, "offered {} {producer} {number} {level}", of(partition))
@@ -209,22 +209,22 @@ impl fmt::Display for Entry {
             Event::Failed { partition, key: BatchKey { producer, number } } => {
                 write!(f, "failed {} {producer} {number}", of(partition))
             }
-            Event::LevelReached { partition, end, level } => {
+            Event::AckLevelReached { partition, end_offset: end, level } => {
                 write!(f, "reached {} {end} {}", of(partition), name(*level))
             }
-            Event::Recovered { partition, end } => {
+            Event::Recovered { partition, end_offset: end } => {
                 write!(f, "recovered {} {end}", of(partition))
             }
-            Event::Served { partition, end } => write!(f, "served {} {end}", of(partition)),
-            Event::Changing(change) => write!(f, "changing {change}"),
-            Event::Changed { change, start } => write!(f, "changed {start} {change}"),
-            Event::StreamObserved(found) => write!(f, "found{}", format_snapshot(found)),
-            Event::StreamImported(found) => write!(f, "told{}", format_snapshot(found)),
-            Event::Journaled(JournalStats { batches, laps, replayed }) => {
+            Event::PollServed { partition, end_offset: end } => write!(f, "served {} {end}", of(partition)),
+            Event::ChangeRequested(change) => write!(f, "changing {change}"),
+            Event::ChangeAcked { change, start_offset_after_trim: start } => write!(f, "changed {start} {change}"),
+            Event::SnapshotObserved(found) => write!(f, "found{}", format_snapshot(found)),
+            Event::SnapshotImported(found) => write!(f, "told{}", format_snapshot(found)),
+            Event::JournalStatsDelta(JournalStats { journaled_batches: batches, wraparounds: laps, replayed_batches: replayed }) => {
                 write!(f, "journaled {batches} {laps} {replayed}")
             }
-            Event::Closing => f.write_str("closing"),
-            Event::Closed => f.write_str("closed"),
+            Event::EngineClosing => f.write_str("closing"),
+            Event::EngineClosed => f.write_str("closed"),
             Event::Violation(what) => write!(f, "broken {}", what.replace('\n', " | ")),
         }
     }
@@ -234,38 +234,38 @@ impl FromStr for Entry {
     type Err = InvalidEntry;
 
     fn from_str(line: &str) -> Result<Entry, InvalidEntry> {
-        parse(line).ok_or_else(|| InvalidEntry { line: line.to_owned() })
+        parse_entry(line).ok_or_else(|| InvalidEntry { line: line.to_owned() })
     }
 }
 
-fn parse(line: &str) -> Option<Entry> {
+fn parse_entry(line: &str) -> Option<Entry> {
     let (at_us, rest) = line.split_once(' ')?;
     let at_us = at_us.parse().ok()?;
     let (verb, rest) = rest.split_once(' ').unwrap_or((rest, ""));
     if verb == "broken" {
-        return Some(Entry { at_us, event: Event::Violation(rest.to_owned()) });
+        return Some(Entry { timestamp_us: at_us, event: Event::Violation(rest.to_owned()) });
     }
     let mut words = rest.split(' ').filter(|word| !word.is_empty());
     let event = match verb {
-        "opening" => Event::Opening,
-        "opened" => Event::Opened,
-        "closing" => Event::Closing,
-        "closed" => Event::Closed,
-        "changing" => Event::Changing(Change::parse(&mut words)?),
+        "opening" => Event::EngineOpening,
+        "opened" => Event::EngineOpened,
+        "closing" => Event::EngineClosing,
+        "closed" => Event::EngineClosed,
+        "changing" => Event::ChangeRequested(Change::parse(&mut words)?),
         "changed" => {
             let start = words.next()?.parse().ok()?;
-            Event::Changed { change: Change::parse(&mut words)?, start }
+            Event::ChangeAcked { change: Change::parse(&mut words)?, start_offset_after_trim: start }
         }
         "journaled" => {
             let mut number = || words.next()?.parse().ok();
             let (batches, laps, replayed) = (number()?, number()?, number()?);
-            Event::Journaled(JournalStats { batches, laps, replayed })
+            Event::JournalStatsDelta(JournalStats { journaled_batches: batches, wraparounds: laps, replayed_batches: replayed })
         }
-        "found" => Event::StreamObserved(parse_snapshot(&mut words)?),
-        "told" => Event::StreamImported(parse_snapshot(&mut words)?),
-        _ => parse_partition_event(verb, partition(words.next()?)?, &mut words)?,
+        "found" => Event::SnapshotObserved(parse_snapshot(&mut words)?),
+        "told" => Event::SnapshotImported(parse_snapshot(&mut words)?),
+        _ => parse_partition_event(verb, parse_partition_id(words.next()?)?, &mut words)?,
     };
-    words.next().is_none().then_some(Entry { at_us, event })
+    words.next().is_none().then_some(Entry { timestamp_us: at_us, event })
 }
 
 /// Parses the rest of a line whose event refers to a partition.
@@ -274,26 +274,26 @@ fn parse_partition_event<'a>(
     partition: PartitionId,
     words: &mut impl Iterator<Item = &'a str>,
 ) -> Option<Event> {
-    fn number<'a, T: FromStr>(words: &mut impl Iterator<Item = &'a str>) -> Option<T> {
+    fn parse_next<'a, T: FromStr>(words: &mut impl Iterator<Item = &'a str>) -> Option<T> {
         words.next()?.parse().ok()
     }
     if let "recovered" | "served" | "reached" = verb {
-        let end = number(words)?;
+        let end = parse_next(words)?;
         return match verb {
-            "recovered" => Some(Event::Recovered { partition, end }),
-            "served" => Some(Event::Served { partition, end }),
-            _ => Some(Event::LevelReached { partition, end, level: level(words.next()?)? }),
+            "recovered" => Some(Event::Recovered { partition, end_offset: end }),
+            "served" => Some(Event::PollServed { partition, end_offset: end }),
+            _ => Some(Event::AckLevelReached { partition, end_offset: end, level: parse_ack_level(words.next()?)? }),
         };
     }
-    let key = BatchKey { producer: number(words)?, number: number(words)? };
+    let key = BatchKey { producer: parse_next(words)?, number: parse_next(words)? };
     match verb {
-        "offered" => Some(Event::Submitted { partition, key, level: level(words.next()?)? }),
+        "offered" => Some(Event::Submitted { partition, key, level: parse_ack_level(words.next()?)? }),
         "refused" => Some(Event::Refused { partition, key }),
         "failed" => Some(Event::Failed { partition, key }),
         "acked" => {
-            let level = level(words.next()?)?;
-            let (base_offset, message_count) = (number(words)?, number(words)?);
-            let appended = Appended { base_offset, message_count, base_timestamp: number(words)? };
+            let level = parse_ack_level(words.next()?)?;
+            let (base_offset, message_count) = (parse_next(words)?, parse_next(words)?);
+            let appended = Appended { base_offset, message_count, base_timestamp: parse_next(words)? };
             Some(Event::Acked { partition, key, level, appended })
         }
         _ => None,
@@ -306,7 +306,7 @@ pub(crate) fn partition_name(id: &PartitionId) -> String {
 }
 
 /// Parses the output of [`partition_name`]. Returns `None` if `word` is invalid.
-pub(crate) fn partition(word: &str) -> Option<PartitionId> {
+pub(crate) fn parse_partition_id(word: &str) -> Option<PartitionId> {
     let mut ids = word.split('/').map(|id| id.parse().ok());
     let id = PartitionId::new(ids.next()??, ids.next()??, ids.next()??);
     ids.next().is_none().then_some(id)
@@ -322,7 +322,7 @@ pub(crate) fn level_name(level: Ack) -> &'static str {
 }
 
 /// Parses the output of [`level_name`]. Returns `None` if `word` is invalid.
-pub(crate) fn level(word: &str) -> Option<Ack> {
+pub(crate) fn parse_ack_level(word: &str) -> Option<Ack> {
     [Ack::Appended, Ack::Written, Ack::Durable].into_iter().find(|level| level_name(*level) == word)
 }
 
@@ -335,22 +335,22 @@ mod tests {
         let appended = Appended { base_offset: 17, base_timestamp: 99, message_count: 2 };
         let level = Ack::Durable;
         vec![
-            Event::Opening,
-            Event::Recovered { partition, end: 17 },
-            Event::Opened,
+            Event::EngineOpening,
+            Event::Recovered { partition, end_offset: 17 },
+            Event::EngineOpened,
             Event::Submitted { partition, key, level: Ack::Appended },
             Event::Acked { partition, key, level: Ack::Written, appended },
             Event::Refused { partition, key },
             Event::Failed { partition, key },
-            Event::LevelReached { partition, end: 19, level },
-            Event::Served { partition, end: 19 },
-            Event::Changing(Change::PurgeTopic { topic: 3 }),
-            Event::Changed { change: Change::Trim { partition, count: 1 }, start: 17 },
-            Event::StreamObserved(StreamSnapshot::default()),
-            Event::StreamImported(StreamSnapshot::default()),
-            Event::Journaled(JournalStats { batches: 9, laps: 2, replayed: 4 }),
-            Event::Closing,
-            Event::Closed,
+            Event::AckLevelReached { partition, end_offset: 19, level },
+            Event::PollServed { partition, end_offset: 19 },
+            Event::ChangeRequested(Change::PurgeTopic { topic: 3 }),
+            Event::ChangeAcked { change: Change::Trim { partition, count: 1 }, start_offset_after_trim: 17 },
+            Event::SnapshotObserved(StreamSnapshot::default()),
+            Event::SnapshotImported(StreamSnapshot::default()),
+            Event::JournalStatsDelta(JournalStats { journaled_batches: 9, wraparounds: 2, replayed_batches: 4 }),
+            Event::EngineClosing,
+            Event::EngineClosed,
             Event::Violation("it said 1, not 2".to_owned()),
         ]
     }
@@ -382,8 +382,8 @@ mod tests {
     }
 
     #[test]
-    fn until_returns_the_entries_up_to_the_given_time() {
-        let entries = (0..5).map(|at_us| Entry { at_us, event: Event::Opened }).collect();
-        assert_eq!(Ledger { entries }.until(2).entries.len(), 3);
+    fn filtering_a_ledger_by_time_keeps_the_entries_up_to_and_including_that_time() {
+        let entries = (0..5).map(|at_us| Entry { timestamp_us: at_us, event: Event::EngineOpened }).collect();
+        assert_eq!(Ledger { entries }.entries_until(2).entries.len(), 3);
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | [`content`] | generates batches from a seed, so that the expected bytes need not be stored |
+//! | [`batch_generator`] | generates batches from a seed, so that the expected bytes need not be stored |
 //! | [`ledger`] | a log of submissions and acknowledgements, written by a process that may be killed |
 //! | [`history`] | the checker's model and rules; it does not use the engine |
 //! | [`changes`] | a workload that changes topics, stores offsets and deletes segments, and snapshots of the result |

@@ -35,6 +35,6 @@ pub fn chosen() -> Runtime {
 }
 
 /// Returns the `--runtime` flag that makes a child process use the same runtime.
-pub fn flag() -> String {
+pub fn command_line_flag() -> String {
     format!("--runtime={}", chosen())
 }

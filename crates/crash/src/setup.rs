@@ -12,9 +12,9 @@ use crate::batch_generator::BatchGenerator;
 use crate::ledger::Event;
 
 /// Journal sizes small enough to wrap around within a short run. One size is not a power of two.
-const JOURNAL_BYTES: [usize; 5] = [256 << 10, 256 << 10, 256 << 10, 300 << 10, 1 << 20];
+const JOURNAL_SIZE_CHOICES: [usize; 5] = [256 << 10, 256 << 10, 256 << 10, 300 << 10, 1 << 20];
 /// How often a process that may be killed reports its journal counters.
-const REPORT_INTERVAL: Duration = Duration::from_millis(5);
+const JOURNAL_STATS_REPORT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The options that may differ from one life to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::Args)]
@@ -32,20 +32,20 @@ pub struct Setup {
 
 impl Setup {
     /// Returns a setup without a journal or lazy opening.
-    pub const fn plain(shards: usize) -> Setup {
+    pub const fn without_journal(shards: usize) -> Setup {
         Setup { shards, journal_bytes: None, lazy: false }
     }
 
     /// Returns a random setup. Four in five have journals.
     pub fn random(random: &mut Rng) -> Setup {
         let shards = random.between(1, 3) as usize;
-        let journal_bytes = Some(random.pick(&JOURNAL_BYTES)).filter(|_| !random.once_in(5));
+        let journal_bytes = Some(random.pick(&JOURNAL_SIZE_CHOICES)).filter(|_| !random.once_in(5));
         Setup { shards, journal_bytes, lazy: random.once_in(3) }
     }
 
     /// Turns lazy opening off, so that the startup's report covers every partition.
     #[must_use]
-    pub fn eager(self) -> Setup {
+    pub fn with_eager_opening(self) -> Setup {
         Setup { lazy: false, ..self }
     }
 
@@ -70,7 +70,7 @@ impl Setup {
 
 /// Returns the batch generator for `seed` in a run with journals. A large batch makes its partition
 /// bypass the journal for a second, so three seeds in four generate only small batches.
-pub fn generator_for_journals(seed: u64) -> BatchGenerator {
+pub fn batch_generator_for_journal_runs(seed: u64) -> BatchGenerator {
     BatchGenerator::new(seed)
         .max_batch_bytes([4 << 10, 30 << 10, 4 << 10, 150 << 10][(seed % 4) as usize])
 }
@@ -79,11 +79,11 @@ pub fn generator_for_journals(seed: u64) -> BatchGenerator {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct JournalStats {
     /// The number of batches written to a journal.
-    pub batches: u64,
+    pub journaled_batches: u64,
     /// The number of times that a journal wrapped around.
-    pub laps: u64,
+    pub wraparounds: u64,
     /// The number of batches that recovery replayed from a journal.
-    pub replayed: u64,
+    pub replayed_batches: u64,
 }
 
 impl JournalStats {
@@ -92,27 +92,27 @@ impl JournalStats {
     pub fn at_startup(engine: &Engine) -> JournalStats {
         let reports = engine.opened().not_clean.iter().filter_map(|(_, one)| one.as_ref().ok());
         let replayed = reports.map(|report| report.replayed_batches).sum();
-        JournalStats { replayed, ..JournalStats::default() }
+        JournalStats { replayed_batches: replayed, ..JournalStats::default() }
     }
 
     /// Returns the journal counters of a running engine, or `None` if the query fails.
     pub fn current(client: &Client) -> Option<JournalStats> {
         let mut used = JournalStats::default();
         for journal in client.totals_blocking().ok()?.shards.iter().filter_map(|one| one.journal) {
-            used.batches += journal.batches;
-            used.laps += journal.bytes_written.checked_div(journal.capacity_bytes).unwrap_or(0);
+            used.journaled_batches += journal.batches;
+            used.wraparounds += journal.bytes_written.checked_div(journal.capacity_bytes).unwrap_or(0);
         }
         Some(used)
     }
 
     /// Prints each increase of the counters to the ledger, until `should_stop` returns true.
-    pub fn report(client: &Client, should_stop: impl Fn() -> bool) {
+    pub fn report_periodically(client: &Client, should_stop: impl Fn() -> bool) {
         let mut reported = JournalStats::default();
         while !should_stop() {
-            thread::sleep(REPORT_INTERVAL);
+            thread::sleep(JOURNAL_STATS_REPORT_INTERVAL);
             if let Some(now) = JournalStats::current(client).filter(|now| *now != reported) {
-                let (batches, laps) = (now.batches - reported.batches, now.laps - reported.laps);
-                Event::Journaled(JournalStats { batches, laps, replayed: 0 }).print();
+                let (batches, laps) = (now.journaled_batches - reported.journaled_batches, now.wraparounds - reported.wraparounds);
+                Event::JournalStatsDelta(JournalStats { journaled_batches: batches, wraparounds: laps, replayed_batches: 0 }).print();
                 reported = now;
             }
         }
@@ -121,15 +121,15 @@ impl JournalStats {
 
 impl AddAssign for JournalStats {
     fn add_assign(&mut self, other: JournalStats) {
-        self.batches += other.batches;
-        self.laps += other.laps;
-        self.replayed += other.replayed;
+        self.journaled_batches += other.journaled_batches;
+        self.wraparounds += other.wraparounds;
+        self.replayed_batches += other.replayed_batches;
     }
 }
 
 impl fmt::Display for JournalStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let JournalStats { batches, laps, replayed } = self;
+        let JournalStats { journaled_batches: batches, wraparounds: laps, replayed_batches: replayed } = self;
         write!(f, "{batches} batches journaled in {laps} laps, {replayed} batches replayed")
     }
 }
@@ -142,7 +142,7 @@ mod tests {
     fn random_setups_cover_every_combination_of_options() {
         let all: Vec<Setup> = (0..500).map(|seed| Setup::random(&mut Rng::new(seed))).collect();
         for shards in 1..=3 {
-            for journal_bytes in JOURNAL_BYTES.map(Some).into_iter().chain([None]) {
+            for journal_bytes in JOURNAL_SIZE_CHOICES.map(Some).into_iter().chain([None]) {
                 for lazy in [false, true] {
                     let setup = Setup { shards, journal_bytes, lazy };
                     assert!(all.contains(&setup), "{setup:?}");

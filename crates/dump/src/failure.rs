@@ -30,7 +30,7 @@ pub(crate) enum Failure {
          engine; run the command again",
         EscapedPath(.path)
     )]
-    Shrank {
+    FileShrank {
         path: PathBuf,
         /// The length of the file when it was opened.
         old_len: u64,
@@ -46,7 +46,7 @@ pub(crate) enum Failure {
     },
     /// An object store cannot be set up or read.
     #[error("{}", EscapedPath(Path::new(.0)))]
-    Store(String),
+    ObjectStore(String),
     /// Standard input cannot be read.
     #[error("cannot read standard input: {0}")]
     Stdin(#[source] io::Error),
@@ -80,13 +80,13 @@ impl Failure {
             Failure::UnusablePath { path, why } => {
                 Failure::UnusablePath { path: path.clone(), why: why.clone() }
             }
-            Failure::Shrank { path, old_len, new_len } => {
-                Failure::Shrank { path: path.clone(), old_len: *old_len, new_len: *new_len }
+            Failure::FileShrank { path, old_len, new_len } => {
+                Failure::FileShrank { path: path.clone(), old_len: *old_len, new_len: *new_len }
             }
             Failure::PipeCommand { command, why } => {
                 Failure::PipeCommand { command: command.clone(), why: why.clone() }
             }
-            Failure::Store(why) => Failure::Store(why.clone()),
+            Failure::ObjectStore(why) => Failure::ObjectStore(why.clone()),
             Failure::Stdin(source) => Failure::Stdin(copy_error(source)),
             Failure::Stdout(source) => Failure::Stdout(copy_error(source)),
         }
@@ -97,9 +97,9 @@ impl Failure {
         match self {
             Failure::Io { path, .. }
             | Failure::UnusablePath { path, .. }
-            | Failure::Shrank { path, .. } => Some(path),
+            | Failure::FileShrank { path, .. } => Some(path),
             Failure::PipeCommand { .. }
-            | Failure::Store(_)
+            | Failure::ObjectStore(_)
             | Failure::Stdin(_)
             | Failure::Stdout(_) => None,
         }

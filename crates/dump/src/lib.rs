@@ -37,9 +37,9 @@ pub fn main() -> ExitCode {
     // clap exits here: with code 2 for a usage error, and with 0 for --help and --version.
     let matches = Args::command().get_matches();
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let warnings = match Invocation::new(&matches).check() {
+    let warnings = match Invocation::new(&matches).check_arguments() {
         Ok(warnings) => warnings,
-        Err(failure) => return session::failed(&failure),
+        Err(failure) => return session::report_fatal_failure(&failure),
     };
     warnings.iter().for_each(|warning| session::print_to_stderr(warning));
     let job = commands::job::Job::resolve(args);

@@ -18,10 +18,10 @@ use crate::source::discover::Segment;
 const EXIT_CLEAN: u8 = 0;
 const EXIT_DAMAGE: u8 = 1;
 const EXIT_FAILED: u8 = 2;
-const EXIT_REFUSED: u8 = 3;
+const EXIT_CHANGE_REFUSED: u8 = 3;
 
 /// The maximum number of printed diagnostics that are remembered in order to suppress duplicates.
-const REMEMBERED_MESSAGES_MAX: usize = 100_000;
+const DEDUPLICATED_DIAGNOSTICS_MAX: usize = 100_000;
 
 /// The output streams, options and results of one run of `corelog-dump`.
 pub(crate) struct Session {
@@ -32,17 +32,17 @@ pub(crate) struct Session {
     /// How text output is styled.
     pub(crate) style: Style,
     /// A cache of the journal directories that were read, by path.
-    pub(crate) journals: HashMap<PathBuf, Rc<Journals>>,
+    pub(crate) journal_cache: HashMap<PathBuf, Rc<Journals>>,
     /// If set, collects the missing offsets of each partition, which then do not count as damage.
-    pub(crate) gaps: Option<HashMap<PathBuf, HashSet<Range<u64>>>>,
+    pub(crate) offset_gaps_by_partition: Option<HashMap<PathBuf, HashSet<Range<u64>>>>,
     damage_found: bool,
-    failed: bool,
-    refused: bool,
-    has_warned_of_lossy_payload: bool,
+    has_failed: bool,
+    has_refused_change: bool,
+    has_warned_of_non_utf8_payload: bool,
     /// Collects failure messages in a silent session. `None` if they are printed immediately.
-    failures: Option<Vec<String>>,
+    collected_failures: Option<Vec<String>>,
     /// The messages printed so far. `None` unless duplicates are being suppressed.
-    printed_messages: Option<HashSet<String>>,
+    printed_diagnostics: Option<HashSet<String>>,
 }
 
 impl Session {
@@ -53,7 +53,7 @@ impl Session {
     /// Creates a session that prints nothing and collects its failures.
     pub(crate) fn silent(access: AccessOptions) -> Session {
         let session = Session::with_output(Box::new(io::sink()), access, Style::default());
-        Session { failures: Some(Vec::new()), ..session }
+        Session { collected_failures: Some(Vec::new()), ..session }
     }
 
     fn with_output(out: Box<dyn Write>, access: AccessOptions, style: Style) -> Session {
@@ -64,20 +64,20 @@ impl Session {
             out,
             access,
             style,
-            journals,
-            gaps: None,
+            journal_cache: journals,
+            offset_gaps_by_partition: None,
             damage_found,
-            failed,
-            refused,
-            has_warned_of_lossy_payload: false,
-            failures: None,
-            printed_messages: None,
+            has_failed: failed,
+            has_refused_change: refused,
+            has_warned_of_non_utf8_payload: false,
+            collected_failures: None,
+            printed_diagnostics: None,
         }
     }
 
     /// Returns the failure messages that a silent session has collected.
-    pub(crate) fn failures(self) -> Vec<String> {
-        self.failures.unwrap_or_default()
+    pub(crate) fn into_failure_messages(self) -> Vec<String> {
+        self.collected_failures.unwrap_or_default()
     }
 
     /// Runs `work` and returns the exit code: 2 if any operation failed, else 3 if a change was
@@ -96,12 +96,12 @@ impl Session {
             }
             Err(failure) => {
                 drop(self.out.into_parts());
-                return failed(&failure);
+                return report_fatal_failure(&failure);
             }
         }
-        ExitCode::from(match (self.failed, self.refused, self.damage_found) {
+        ExitCode::from(match (self.has_failed, self.has_refused_change, self.damage_found) {
             (true, ..) => EXIT_FAILED,
-            (_, true, _) => EXIT_REFUSED,
+            (_, true, _) => EXIT_CHANGE_REFUSED,
             (.., true) => EXIT_DAMAGE,
             _ => EXIT_CLEAN,
         })
@@ -109,42 +109,42 @@ impl Session {
 
     /// Lets the command run to its end if the reader closes the pipe. Call it before any output.
     pub(crate) fn ignore_closed_pipe(&mut self) {
-        *self.out.get_mut() = Box::new(DiscardIfClosed(io::stdout().lock()));
+        *self.out.get_mut() = Box::new(IgnoreBrokenPipe(io::stdout().lock()));
     }
 
     /// From now on, prints each message only once.
-    pub(crate) fn suppress_repeats(&mut self) {
-        self.printed_messages.get_or_insert_default();
+    pub(crate) fn suppress_duplicate_diagnostics(&mut self) {
+        self.printed_diagnostics.get_or_insert_default();
     }
 
     /// Whether the exit code is still 0.
     pub(crate) fn is_clean(&self) -> bool {
-        !(self.failed || self.refused || self.damage_found)
+        !(self.has_failed || self.has_refused_change || self.damage_found)
     }
 
     pub(crate) fn has_failed(&self) -> bool {
-        self.failed
+        self.has_failed
     }
 
     /// Records that damage was found, for the exit code.
-    pub(crate) fn damage_found(&mut self) {
+    pub(crate) fn record_damage(&mut self) {
         self.damage_found = true;
     }
 
     /// Records that the partition in `dir` lacks these offsets.
     pub(crate) fn record_gap(&mut self, dir: &Path, offsets: &Range<u64>) {
-        match &mut self.gaps {
+        match &mut self.offset_gaps_by_partition {
             Some(gaps) => gaps.entry(dir.to_owned()).or_default().extend([offsets.clone()]),
-            None => self.damage_found(),
+            None => self.record_damage(),
         }
     }
 
     /// Warns about the first JSON row whose `payload` differs from the stored bytes.
-    pub(crate) fn warn_if_lossy(&mut self, row: RowStatus) -> Result<(), Failure> {
+    pub(crate) fn warn_if_payload_is_not_utf8(&mut self, row: RowStatus) -> Result<(), Failure> {
         match row {
-            RowStatus::Lossy { offset } if !self.has_warned_of_lossy_payload => {
-                self.has_warned_of_lossy_payload = true;
-                self.report(format_args!(
+            RowStatus::InvalidUtf8Replaced { offset } if !self.has_warned_of_non_utf8_payload => {
+                self.has_warned_of_non_utf8_payload = true;
+                self.print_diagnostic(format_args!(
                     "warning: --payload text: the payload at offset {offset} is not UTF-8; such \
                      messages have U+FFFD in \"payload\" and their exact bytes in \"payload_base64\""
                 ))
@@ -154,26 +154,26 @@ impl Session {
     }
 
     /// Reports that a change was refused, and records that for the exit code.
-    pub(crate) fn refuse(&mut self, why: impl std::fmt::Display) -> Result<(), Failure> {
-        self.refused = true;
-        if let Some(failures) = &mut self.failures {
+    pub(crate) fn report_refused_change(&mut self, why: impl std::fmt::Display) -> Result<(), Failure> {
+        self.has_refused_change = true;
+        if let Some(failures) = &mut self.collected_failures {
             failures.push(why.to_string());
         }
-        self.report(why)
+        self.print_diagnostic(why)
     }
 
     /// Prints a message on standard error. Standard output is flushed first, to keep the two in
     /// order.
-    pub(crate) fn report(&mut self, message: impl std::fmt::Display) -> Result<(), Failure> {
-        if let Some(printed) = &mut self.printed_messages {
-            if printed.len() == REMEMBERED_MESSAGES_MAX {
+    pub(crate) fn print_diagnostic(&mut self, message: impl std::fmt::Display) -> Result<(), Failure> {
+        if let Some(printed) = &mut self.printed_diagnostics {
+            if printed.len() == DEDUPLICATED_DIAGNOSTICS_MAX {
                 printed.clear();
             }
             if !printed.insert(message.to_string()) {
                 return Ok(());
             }
         }
-        if self.failures.is_none() {
+        if self.collected_failures.is_none() {
             let flushed = self.out.flush();
             print_to_stderr(&message);
             flushed?;
@@ -181,40 +181,40 @@ impl Session {
         Ok(())
     }
 
-    /// Like [`Session::fail`], except that a segment that retention has deleted since it was listed
+    /// Like [`Session::report_failure`], except that a segment that retention has deleted since it was listed
     /// causes only a notice.
-    pub(crate) fn fail_segment(
+    pub(crate) fn report_segment_failure(
         &mut self,
         segment: &Segment,
         failure: Failure,
     ) -> Result<(), Failure> {
         if segment.has_vanished(&failure) {
-            return self.report(format_args!(
+            return self.print_diagnostic(format_args!(
                 "{}: deleted after it was listed",
                 EscapedPath(&segment.path)
             ));
         }
-        self.fail(failure)
+        self.report_failure(failure)
     }
 
     /// Reports and records a failure, so that the command can continue with other files. A failure
     /// to write standard output is returned instead, which ends the command.
-    pub(crate) fn fail(&mut self, failure: Failure) -> Result<(), Failure> {
+    pub(crate) fn report_failure(&mut self, failure: Failure) -> Result<(), Failure> {
         if let Failure::Stdout(_) = failure {
             return Err(failure);
         }
-        self.failed = true;
-        if let Some(failures) = &mut self.failures {
+        self.has_failed = true;
+        if let Some(failures) = &mut self.collected_failures {
             failures.push(failure.to_string());
         }
-        self.report(&failure)
+        self.print_diagnostic(&failure)
     }
 }
 
 /// A writer that discards its output once the reader has closed the pipe.
-struct DiscardIfClosed<W>(W);
+struct IgnoreBrokenPipe<W>(W);
 
-impl<W: Write> Write for DiscardIfClosed<W> {
+impl<W: Write> Write for IgnoreBrokenPipe<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self.0.write(bytes) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(bytes.len()),
@@ -231,7 +231,7 @@ impl<W: Write> Write for DiscardIfClosed<W> {
 }
 
 /// Reports a failure that ends the program, and returns its exit code.
-pub(crate) fn failed(failure: &Failure) -> ExitCode {
+pub(crate) fn report_fatal_failure(failure: &Failure) -> ExitCode {
     print_to_stderr(failure);
     ExitCode::from(EXIT_FAILED)
 }

@@ -16,18 +16,18 @@ use corelog::{
 };
 
 const PARTITIONS: u32 = 4;
-const BATCHES: u64 = 50;
+const BATCHES_PER_PARTITION: u64 = 50;
 
 fn main() -> Result<()> {
     let temporary = tempfile::Builder::new().prefix(".embed-").tempdir_in(".")?;
     let dir = std::env::args_os().nth(1).map_or_else(|| temporary.path().into(), PathBuf::from);
-    let messages = run(&dir)?;
+    let messages = run_example(&dir)?;
     println!("{messages} messages there and back, on the shards that own them");
     Ok(())
 }
 
 /// Returns the number of messages that were read back.
-pub(crate) fn run(dir: &Path) -> Result<u64> {
+pub(crate) fn run_example(dir: &Path) -> Result<u64> {
     let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(2).open()?;
     let config = TopicConfig { partitions: PARTITIONS, ..TopicConfig::default() };
     let partitions = engine.client().catalog().ensure_topic("shop", "orders", config).wait()?;
@@ -35,7 +35,7 @@ pub(crate) fn run(dir: &Path) -> Result<u64> {
     // A broker would accept connections here. The closure moves to the shard, and its future stays there.
     let start = |index| {
         let partitions = partitions.clone();
-        engine.run_on_shard(index, |shard| serve(shard, partitions))
+        engine.run_on_shard(index, |shard| serve_owned_partitions(shard, partitions))
     };
     let shards: Vec<_> = (0..engine.shards()).map(start).collect();
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
@@ -48,7 +48,7 @@ pub(crate) fn run(dir: &Path) -> Result<u64> {
 }
 
 /// Runs one task per partition that this shard owns.
-async fn serve(shard: ShardContext, partitions: Vec<PartitionId>) -> Result<u64> {
+async fn serve_owned_partitions(shard: ShardContext, partitions: Vec<PartitionId>) -> Result<u64> {
     let own = partitions.into_iter().filter(|id| shard.owns(*id));
     let tasks: Vec<_> =
         own.map(|id| shard.spawn_joinable(produce_and_consume(shard.clone(), id))).collect();
@@ -62,7 +62,7 @@ async fn serve(shard: ShardContext, partitions: Vec<PartitionId>) -> Result<u64>
 async fn produce_and_consume(shard: ShardContext, id: PartitionId) -> Result<u64> {
     let start = shard.watermarks(id).await?.appended();
     let mut in_flight = Vec::new();
-    for number in 0..BATCHES {
+    for number in 0..BATCHES_PER_PARTITION {
         let batch = BatchBuilder::build([Message::new(format!("order {number}").as_bytes())])?;
         // `send` waits for queue capacity but not for the acknowledgement, so several batches can
         // share one disk write.
@@ -72,7 +72,7 @@ async fn produce_and_consume(shard: ShardContext, id: PartitionId) -> Result<u64
         acknowledgement.await?;
     }
     let mut next = start;
-    while next < start + BATCHES {
+    while next < start + BATCHES_PER_PARTITION {
         // The records refer to the shard's buffers, which can be sent without a copy.
         next = shard.poll(id, Poll::offset(next)).await?.next_offset();
     }

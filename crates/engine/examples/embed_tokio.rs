@@ -13,19 +13,19 @@ use corelog::machine::Runtime;
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 
 const BATCHES: u64 = 100;
-const MESSAGES: u64 = 10;
+const MESSAGES_PER_BATCH: u64 = 10;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let temporary = tempfile::Builder::new().prefix(".embed-").tempdir_in(".")?;
     let dir = std::env::args_os().nth(1).map_or_else(|| temporary.path().into(), PathBuf::from);
-    let bytes = run(dir).await?;
-    println!("{} messages there and back, {bytes} bytes of payload", BATCHES * MESSAGES);
+    let bytes = run_example(dir).await?;
+    println!("{} messages there and back, {bytes} bytes of payload", BATCHES * MESSAGES_PER_BATCH);
     Ok(())
 }
 
 /// Runs the example, and returns the number of payload bytes that were read back.
-pub(crate) async fn run(dir: PathBuf) -> Result<usize, Box<dyn Error + Send + Sync>> {
+pub(crate) async fn run_example(dir: PathBuf) -> Result<usize, Box<dyn Error + Send + Sync>> {
     // Opening the engine blocks, so it must not run on a thread of the async runtime.
     let open = move || Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open();
     let engine = tokio::task::spawn_blocking(open).await??;
@@ -46,7 +46,7 @@ async fn produce(
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let mut batch = BatchBuilder::new();
     for number in 0..BATCHES {
-        for message in 0..MESSAGES {
+        for message in 0..MESSAGES_PER_BATCH {
             batch.push(Message::new(format!("message {message} of batch {number}").as_bytes()))?;
         }
         client.append(partition, batch.finish()?, Ack::Written).await?;
@@ -60,7 +60,7 @@ async fn consume(
     partition: PartitionId,
 ) -> Result<usize, Box<dyn Error + Send + Sync>> {
     let (mut tail, mut bytes) = (client.tail(partition, Poll::first()), 0);
-    for _ in 0..BATCHES * MESSAGES {
+    for _ in 0..BATCHES * MESSAGES_PER_BATCH {
         bytes += tail.next().await.ok_or("the engine was closed")??.payload().len();
     }
     Ok(bytes)

@@ -16,13 +16,13 @@ fn main() -> Result<()> {
     let (Some(source), Some(mirror)) = (dirs.next(), dirs.next()) else {
         return Err("usage: mirror SOURCE_DIR MIRROR_DIR".into());
     };
-    let end = run(source.as_ref(), mirror.as_ref())?;
+    let end = run_example(source.as_ref(), mirror.as_ref())?;
     println!("both logs end at offset {end}");
     Ok(())
 }
 
 /// Appends to the source, brings the mirror up to date and returns the end of both logs.
-pub(crate) fn run(source_dir: &Path, mirror_dir: &Path) -> Result<u64> {
+pub(crate) fn run_example(source_dir: &Path, mirror_dir: &Path) -> Result<u64> {
     let source = Engine::builder(source_dir).runtime(Runtime::best_available()).shards(1).open()?;
     let mirror = Engine::builder(mirror_dir)
         .runtime(Runtime::best_available())

@@ -21,22 +21,22 @@ use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, Top
 pub(crate) type BoxedError = Box<dyn Error + Send + Sync>;
 
 /// The environment variable that marks the child process, which writes and then aborts.
-const CHILD_VARIABLE: &str = "CORELOG_EXAMPLE_VICTIM";
+const CHILD_PROCESS_ENV_VAR: &str = "CORELOG_EXAMPLE_VICTIM";
 
 fn main() -> Result<(), BoxedError> {
     let temporary = tempfile::Builder::new().prefix(".recover-").tempdir_in(".")?;
     let given = std::env::args_os().nth(1).map(PathBuf::from);
     let dir = given.clone().unwrap_or_else(|| temporary.path().into());
-    if std::env::var_os(CHILD_VARIABLE).is_some() {
+    if std::env::var_os(CHILD_PROCESS_ENV_VAR).is_some() {
         return write_and_abort(&dir);
     }
     if given.is_none() {
         let mut child = Command::new(std::env::current_exe()?);
-        let exit_status = child.arg(&dir).env(CHILD_VARIABLE, "1").status()?;
+        let exit_status = child.arg(&dir).env(CHILD_PROCESS_ENV_VAR, "1").status()?;
         println!("the writer has ended: {exit_status}");
     }
-    let summary = run(&dir)?;
-    println!("{} messages, {} places stepped over", summary.messages, summary.damaged.len());
+    let summary = recover_and_read_all(&dir)?;
+    println!("{} messages, {} places stepped over", summary.messages, summary.damage_errors.len());
     Ok(())
 }
 
@@ -58,11 +58,11 @@ fn write_and_abort(dir: &Path) -> Result<(), BoxedError> {
 #[derive(Debug, Default)]
 pub(crate) struct ReadSummary {
     pub(crate) messages: u64,
-    pub(crate) damaged: Vec<(PartitionId, PollError)>,
+    pub(crate) damage_errors: Vec<(PartitionId, PollError)>,
 }
 
 /// Opens `dir`, prints the recovery report and reads every partition.
-pub(crate) fn run(dir: &Path) -> Result<ReadSummary, BoxedError> {
+pub(crate) fn recover_and_read_all(dir: &Path) -> Result<ReadSummary, BoxedError> {
     let engine = Engine::builder(dir)
         .runtime(Runtime::best_available())
         .on_progress(|progress| {
@@ -121,7 +121,7 @@ fn read_partition(
                     _ => return Err(error.into()),
                 };
                 println!("{partition}: {error}");
-                summary.damaged.push((partition, error));
+                summary.damage_errors.push((partition, error));
                 match resume {
                     Some(offset) => poll = Poll::offset(offset),
                     None => return Ok(()),

@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         eprintln!("usage: replay FILE.log");
         return ExitCode::from(2);
     };
-    match std::fs::read(&path).map_err(Box::from).and_then(|segment| replay(&segment)) {
+    match std::fs::read(&path).map_err(Box::from).and_then(|segment| replay_and_list_differences(&segment)) {
         Ok(differences) if differences.is_empty() => ExitCode::SUCCESS,
         Ok(differences) => {
             differences.iter().for_each(|difference| eprintln!("{difference}"));
@@ -44,7 +44,7 @@ fn main() -> ExitCode {
 }
 
 /// Appends the segment's batches, polls them back and returns the differences.
-fn replay(segment: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
+fn replay_and_list_differences(segment: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
     let source = SourceSegment::read(segment)?;
     let dir = tempfile::Builder::new().prefix(".replay-").tempdir_in(".")?;
     let engine = Engine::builder(dir.path()).runtime(Runtime::best_available()).shards(1).open()?;
@@ -56,21 +56,21 @@ fn replay(segment: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
     client.flush_blocking(PARTITION, Ack::Durable)?;
     let append_time = start.elapsed();
     let start = Instant::now();
-    let stored = poll(&client)?;
+    let stored = poll_all_batches(&client)?;
     let poll_time = start.elapsed();
     engine.close_blocking()?;
 
     let bytes = source.batches.iter().map(Bytes::len).sum();
     println!("{} batches, {} messages, {bytes} bytes", source.batches.len(), source.messages);
-    if source.renumbered > 0 {
+    if source.batches_with_renumbered_offsets > 0 {
         println!(
             "{} batches had other offset deltas than 0, 1, 2, ..: renumbered",
-            source.renumbered
+            source.batches_with_renumbered_offsets
         );
     }
     println!("append (until durable): {}", format_throughput(bytes, append_time));
     println!("poll: {}", format_throughput(bytes, poll_time));
-    let differences = compare(&source, &stored)?;
+    let differences = list_differences(&source, &stored)?;
     if differences.is_empty() {
         println!("every frame came back byte for byte");
     }
@@ -81,18 +81,18 @@ fn replay(segment: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
 struct SourceSegment {
     batches: Vec<Bytes>,
     messages: u64,
-    renumbered: usize,
+    batches_with_renumbered_offsets: usize,
 }
 
 impl SourceSegment {
     fn read(segment: &[u8]) -> Result<SourceSegment, Box<dyn Error>> {
-        let mut source = SourceSegment { batches: Vec::new(), messages: 0, renumbered: 0 };
+        let mut source = SourceSegment { batches: Vec::new(), messages: 0, batches_with_renumbered_offsets: 0 };
         let expect = Expect { time_may_go_back: true, ..Expect::default() };
         for step in scan(segment, segment.len() as u64, expect) {
             match step {
                 Step::Batch { batch, findings, .. } => {
                     source.messages += u64::from(batch.header().message_count);
-                    source.renumbered += usize::from(findings.deltas_not_index);
+                    source.batches_with_renumbered_offsets += usize::from(findings.deltas_not_index);
                     source.batches.push(batch.to_appendable().into());
                 }
                 Step::Torn { at, why } | Step::Corrupt { at, why } => {
@@ -120,7 +120,7 @@ fn append(client: &Client, batches: &[Bytes]) -> Result<(), AppendError> {
 }
 
 /// Returns all stored batches.
-fn poll(client: &Client) -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
+fn poll_all_batches(client: &Client) -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
     let (mut stored, mut next) = (Vec::new(), 0);
     loop {
         let records = client.poll_blocking(PARTITION, Poll::offset(next).max_bytes(POLL_BYTES))?;
@@ -135,7 +135,7 @@ fn poll(client: &Client) -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
 }
 
 /// Describes the differences between the sent and the stored batches. Stops after about ten.
-fn compare(source: &SourceSegment, stored: &[Vec<u8>]) -> Result<Vec<String>, Box<dyn Error>> {
+fn list_differences(source: &SourceSegment, stored: &[Vec<u8>]) -> Result<Vec<String>, Box<dyn Error>> {
     let mut differences = Vec::new();
     if stored.len() != source.batches.len() {
         differences.push(format!(

@@ -26,19 +26,19 @@ const READER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
 fn main() -> Result<(), BoxedError> {
     let temporary = tempfile::Builder::new().prefix(".tail-").tempdir_in(".")?;
     let dir = std::env::args_os().nth(1).map_or_else(|| temporary.path().into(), PathBuf::from);
-    for line in run(&dir)? {
+    for line in run_example(&dir)? {
         println!("{line}");
     }
     Ok(())
 }
 
 /// Runs the example, and returns the lines that were read.
-pub(crate) fn run(dir: &Path) -> Result<Vec<String>, BoxedError> {
+pub(crate) fn run_example(dir: &Path) -> Result<Vec<String>, BoxedError> {
     let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
     let client = engine.client();
     client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?;
     let writer = client.clone();
-    let writing = thread::spawn(move || write(&writer));
+    let writing = thread::spawn(move || produce_messages(&writer));
     let mut lines = Vec::new();
     for record in client.tail_blocking(PARTITION, Poll::next(READER)).take(MESSAGES as usize) {
         let record = record?;
@@ -52,7 +52,7 @@ pub(crate) fn run(dir: &Path) -> Result<Vec<String>, BoxedError> {
 }
 
 /// Appends one message every few milliseconds.
-fn write(client: &Client) -> Result<(), BoxedError> {
+fn produce_messages(client: &Client) -> Result<(), BoxedError> {
     let mut batch = BatchBuilder::new();
     for number in 0..MESSAGES {
         batch.push(Message::new(format!("order {number}").as_bytes()))?;

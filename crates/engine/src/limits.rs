@@ -18,7 +18,7 @@ pub(crate) const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// The pause before the engine retries one of its own requests that failed with `Busy`.
 pub(crate) const BUSY_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// The highest value that any limit may have.
-const MAX: usize = 1 << 40;
+const LIMIT_VALUE_MAX: usize = 1 << 40;
 const WRITE_BYTES_MIN: usize = 4 * MIB;
 
 /// An engine's resource limits, fixed when it opens. At a limit, a request fails with `Busy`,
@@ -122,8 +122,8 @@ impl Default for Limits {
             client_bytes_in_flight: client.bytes_in_flight,
             openings: shard.openings,
             file_threads: 2,
-            group_members: groups.members,
-            group_partitions: groups.partitions,
+            group_members: groups.members_max,
+            group_partitions: groups.partitions_max,
             group_patience: groups.reassignment_timeout,
             lease_patience: Duration::from_secs(2),
         }
@@ -132,7 +132,7 @@ impl Default for Limits {
 
 /// Returns the buffer size needed to read the largest batch. The batch may begin and end in the
 /// middle of a block, and the pool allocates only powers of two.
-pub(crate) fn largest_read_bytes() -> usize {
+pub(crate) fn largest_read_buffer_bytes() -> usize {
     (BATCH_BYTES_MAX as usize + 2 * BLOCK).next_power_of_two()
 }
 
@@ -170,7 +170,7 @@ impl Limits {
         let (cache, lease, writes) = (self.cache_bytes, self.lease_bytes, self.write_bytes_min());
         if self.write_bytes < writes && writes > WRITE_BYTES_MIN {
             let allowed = format!(
-                "a value from {writes} to {MAX}, the sum of cache_bytes ({cache}), lease_bytes \
+                "a value from {writes} to {LIMIT_VALUE_MAX}, the sum of cache_bytes ({cache}), lease_bytes \
                  ({lease}) and twice single_write_bytes ({single}); or lower those"
             );
             return refused("write_bytes", self.write_bytes, allowed);
@@ -198,16 +198,16 @@ impl Limits {
             "polls_in_flight",
         ];
         for (option, value, min) in ranges {
-            let max = if preallocated.contains(&option) { 1 << 20 } else { MAX };
+            let max = if preallocated.contains(&option) { 1 << 20 } else { LIMIT_VALUE_MAX };
             if !(min..=max).contains(&value) {
                 return refused(option, value, format!("a value from {min} to {max}"));
             }
         }
         let reads = self.read_bytes_min();
-        if !(reads..=MAX).contains(&self.read_bytes) {
-            let largest = largest_read_bytes();
+        if !(reads..=LIMIT_VALUE_MAX).contains(&self.read_bytes) {
+            let largest = largest_read_buffer_bytes();
             let allowed = format!(
-                "a value from {reads} to {MAX}, the sum of twice lease_bytes ({lease}) and the \
+                "a value from {reads} to {LIMIT_VALUE_MAX}, the sum of twice lease_bytes ({lease}) and the \
                  larger of cache_bytes ({cache}) and a poll of the largest batch ({largest}); or \
                  lower those limits"
             );
@@ -236,7 +236,7 @@ impl Limits {
     /// never be returned, occupy at most twice `lease_bytes`, and the cache evicts only down to its
     /// own limit.
     pub(crate) fn read_bytes_min(&self) -> usize {
-        let wanted = largest_read_bytes().max(self.cache_bytes);
+        let wanted = largest_read_buffer_bytes().max(self.cache_bytes);
         wanted.saturating_add(self.lease_bytes.saturating_mul(2))
     }
 
@@ -249,11 +249,11 @@ impl Limits {
         }
     }
 
-    pub(crate) fn shared_limits(&self) -> SharedLimits {
+    pub(crate) fn shared_storage_limits(&self) -> SharedLimits {
         let shared = SharedLimits::default();
         // Polls that hold buffers while they wait for more must leave enough memory to read the
         // largest batch. Otherwise that read and those polls would deadlock.
-        let others = largest_read_bytes() + 2 * self.lease_bytes + self.cache_bytes;
+        let others = largest_read_buffer_bytes() + 2 * self.lease_bytes + self.cache_bytes;
         SharedLimits {
             held_bytes: self.read_bytes.saturating_sub(others).min(shared.held_bytes),
             cache_bytes: self.cache_bytes,
@@ -280,8 +280,8 @@ impl Limits {
     pub(crate) fn group_limits(&self) -> GroupLimits {
         GroupLimits {
             // A member's id in its group is a u32.
-            members: self.group_members.min(u32::MAX as usize),
-            partitions: self.group_partitions,
+            members_max: self.group_members.min(u32::MAX as usize),
+            partitions_max: self.group_partitions,
             reassignment_timeout: self.group_patience.min(FOREVER),
         }
     }

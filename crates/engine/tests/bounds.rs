@@ -27,14 +27,14 @@ const SHARDS: usize = 2;
 const PARTITIONS: u32 = 2000;
 /// A small number of partitions whose load is enough to reach every limit.
 const WARM_UP_PARTITIONS: u32 = 32;
-const ACTIVE_FILES: usize = 100;
-const OPEN_FILES: usize = 50;
+const ACTIVE_SEGMENT_FILES_MAX: usize = 100;
+const READ_HANDLES_MAX: usize = 50;
 const MAX_CONCURRENT_OPENS: usize = 16;
-const APPENDS_IN_FLIGHT: usize = 64;
-const POLLS_IN_FLIGHT: usize = 48;
+const APPENDS_IN_FLIGHT_MAX: usize = 64;
+const POLLS_IN_FLIGHT_MAX: usize = 48;
 
 fn builder(dir: &Path) -> EngineBuilder {
-    let builder = Engine::builder(dir).runtime(chosen::runtime());
+    let builder = Engine::builder(dir).runtime(chosen::runtime_under_test());
     builder.shards(SHARDS).pin(false).limits(limits())
 }
 
@@ -46,18 +46,18 @@ fn limits() -> Limits {
         cache_bytes: 4 << 20,
         lease_bytes: 4 << 20,
         leases: 256,
-        active_files: ACTIVE_FILES,
-        open_files: OPEN_FILES,
+        active_files: ACTIVE_SEGMENT_FILES_MAX,
+        open_files: READ_HANDLES_MAX,
         openings: MAX_CONCURRENT_OPENS,
-        appends_in_flight: APPENDS_IN_FLIGHT,
+        appends_in_flight: APPENDS_IN_FLIGHT_MAX,
         append_bytes_in_flight: 1 << 20,
-        polls_in_flight: POLLS_IN_FLIGHT,
+        polls_in_flight: POLLS_IN_FLIGHT_MAX,
         ..Limits::default()
     }
 }
 
 /// Excludes the descriptor that is opened to list `/proc/self/fd`.
-fn open_descriptors() -> usize {
+fn open_descriptor_count() -> usize {
     fs::read_dir("/proc/self/fd").expect("Linux tells it").count() - 1
 }
 
@@ -65,7 +65,7 @@ fn open_descriptors() -> usize {
 struct DescriptorSampler {
     should_stop: Arc<AtomicBool>,
     thread: Option<thread::JoinHandle<()>>,
-    peak: Arc<AtomicUsize>,
+    peak_descriptors: Arc<AtomicUsize>,
 }
 
 impl DescriptorSampler {
@@ -74,17 +74,17 @@ impl DescriptorSampler {
         let (stop_flag, shared_peak) = (Arc::clone(&should_stop), Arc::clone(&peak));
         let thread = thread::spawn(move || {
             while !stop_flag.load(Ordering::Relaxed) {
-                shared_peak.fetch_max(open_descriptors(), Ordering::Relaxed);
+                shared_peak.fetch_max(open_descriptor_count(), Ordering::Relaxed);
                 thread::sleep(Duration::from_millis(2));
             }
         });
-        DescriptorSampler { should_stop, thread: Some(thread), peak }
+        DescriptorSampler { should_stop, thread: Some(thread), peak_descriptors: peak }
     }
 
-    fn stop(mut self) -> usize {
+    fn stop_and_return_peak(mut self) -> usize {
         self.should_stop.store(true, Ordering::Relaxed);
         self.thread.take().expect("taken once").join().expect("it only counts");
-        self.peak.load(Ordering::Relaxed)
+        self.peak_descriptors.load(Ordering::Relaxed)
     }
 }
 
@@ -92,7 +92,7 @@ fn partition_id(topic: u32, partition: u32) -> PartitionId {
     PartitionId::new(0, topic, partition)
 }
 
-fn batch(tag: u32) -> Bytes {
+fn tagged_batch(tag: u32) -> Bytes {
     let mut builder = BatchBuilder::new();
     builder.push(Message::new(&[tag as u8; 3000]).id(tag.into())).expect("it is small");
     builder.finish().expect("there is a message").into()
@@ -107,7 +107,7 @@ fn flood_with_appends(client: &Client, topic: u32, partitions: u32, rounds: u32)
         for partition in 0..partitions {
             loop {
                 let call =
-                    client.append(partition_id(topic, partition), batch(round), Ack::Written);
+                    client.append(partition_id(topic, partition), tagged_batch(round), Ack::Written);
                 match call.refusal() {
                     None => break calls.push_back(call),
                     Some(AppendError::Busy) => busy += 1,
@@ -150,7 +150,7 @@ fn flood_with_long_polls(client: &Client, topic: u32, partitions: u32) -> usize 
         let poll = Poll::offset(1 << 40).max_wait(Duration::from_secs(3600));
         client.poll(partition_id(topic, number % partitions), poll)
     };
-    let calls: Vec<_> = (0..4 * (POLLS_IN_FLIGHT * SHARDS) as u32).map(start_poll).collect();
+    let calls: Vec<_> = (0..4 * (POLLS_IN_FLIGHT_MAX * SHARDS) as u32).map(start_poll).collect();
     let refused = calls.iter().filter_map(|call| call.refusal()).inspect(|refusal| {
         assert!(matches!(refusal, PollError::Busy), "{refusal}");
     });
@@ -171,8 +171,8 @@ fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     let dir = parent.path().join("bounds");
     // Allow for the append and read handles, and for the descriptors of the runtime. A file briefly
     // counts twice while it is being opened or closed.
-    let others = open_descriptors() + 64;
-    let max_descriptors = others + SHARDS * (ACTIVE_FILES + OPEN_FILES + 4 * MAX_CONCURRENT_OPENS);
+    let others = open_descriptor_count() + 64;
+    let max_descriptors = others + SHARDS * (ACTIVE_SEGMENT_FILES_MAX + READ_HANDLES_MAX + 4 * MAX_CONCURRENT_OPENS);
     let maximum = getrlimit(Resource::Nofile).maximum;
     // This limit is too low for one descriptor per partition.
     let current = Some(max_descriptors as u64 + 100);
@@ -196,7 +196,7 @@ fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     let busy = flood_with_appends(&client, 1, PARTITIONS, 3);
     assert!(busy > 0, "the limit of appends in flight was not met");
     let refused = flood_with_long_polls(&client, 1, PARTITIONS);
-    assert!(refused >= 2 * POLLS_IN_FLIGHT * SHARDS, "only {refused} of the polls were refused");
+    assert!(refused >= 2 * POLLS_IN_FLIGHT_MAX * SHARDS, "only {refused} of the polls were refused");
     // The accepted long polls were dropped, so their slots become free again.
     verify_topic(&client, 1, PARTITIONS, 3);
     let grown = resident_bytes().saturating_sub(before);
@@ -205,9 +205,9 @@ fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     assert!(grown < u64::from(PARTITIONS) * (20 << 10), "{} KiB more", grown >> 10);
     let stats = client.stats_blocking().expect("it is open");
     let active: Vec<_> = stats.shards.iter().map(|shard| shard.active_handles).collect();
-    assert!(active.iter().all(|handles| *handles <= ACTIVE_FILES), "{active:?}");
+    assert!(active.iter().all(|handles| *handles <= ACTIVE_SEGMENT_FILES_MAX), "{active:?}");
     let open: Vec<_> = stats.shards.iter().map(|shard| shard.open_handles).collect();
-    assert!(open.iter().all(|handles| *handles <= OPEN_FILES), "{open:?}");
+    assert!(open.iter().all(|handles| *handles <= READ_HANDLES_MAX), "{open:?}");
     engine.close_blocking().expect("everything is closed in order");
 
     let engine = builder(&dir).open();
@@ -216,6 +216,6 @@ fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened().not_clean);
     verify_topic(&engine.client(), 1, PARTITIONS, 3);
     engine.close_blocking().expect("nothing was in the way");
-    let seen = sampler.stop();
+    let seen = sampler.stop_and_return_peak();
     assert!(seen <= max_descriptors, "{seen} descriptors, {max_descriptors} allowed");
 }

@@ -15,7 +15,7 @@ fn partitions_release_their_memory_after_a_burst() {
     let parent = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target is writable");
     let dir = parent.path().join("bursts");
     let limits = Limits { active_files: 4, cache_bytes: 4 << 20, ..Limits::default() };
-    let builder = Engine::builder(&dir).runtime(chosen::runtime()).shards(1);
+    let builder = Engine::builder(&dir).runtime(chosen::runtime_under_test()).shards(1);
     let engine = builder.limits(limits).open().expect("it is new");
     let (client, config) = (engine.client(), TopicConfig { partitions: 500, ..Default::default() });
     client.catalog().create_stream("only").wait().expect("it is new");

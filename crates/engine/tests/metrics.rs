@@ -14,13 +14,13 @@ use metrics::{
     SharedString, Unit,
 };
 
-type Series = (String, Vec<(String, String)>);
+type SeriesNameAndLabels = (String, Vec<(String, String)>);
 
 /// A metrics recorder that stores all descriptions and values.
 #[derive(Default)]
 struct TestRecorder {
-    described: Mutex<BTreeMap<String, Option<Unit>>>,
-    values: Mutex<BTreeMap<Series, Arc<SeriesValue>>>,
+    unit_by_metric_name: Mutex<BTreeMap<String, Option<Unit>>>,
+    values: Mutex<BTreeMap<SeriesNameAndLabels, Arc<SeriesValue>>>,
 }
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ struct SeriesValue {
     counter: AtomicU64,
     gauge: Mutex<Option<f64>>,
     samples: Mutex<Vec<f64>>,
-    kind: OnceLock<&'static str>,
+    metric_kind: OnceLock<&'static str>,
 }
 
 impl CounterFn for SeriesValue {
@@ -63,16 +63,16 @@ impl HistogramFn for SeriesValue {
 
 impl TestRecorder {
     fn register(&self, key: &Key, kind: &'static str) -> Arc<SeriesValue> {
-        assert!(self.described.lock().unwrap().contains_key(key.name()), "{key:?}");
+        assert!(self.unit_by_metric_name.lock().unwrap().contains_key(key.name()), "{key:?}");
         let labels = key.labels().map(|label| (label.key().into(), label.value().into())).collect();
         let mut values = self.values.lock().unwrap();
         let value = values.entry((key.name().to_owned(), labels)).or_default();
-        assert_eq!(*value.kind.get_or_init(|| kind), kind, "{key:?}");
+        assert_eq!(*value.metric_kind.get_or_init(|| kind), kind, "{key:?}");
         Arc::clone(value)
     }
 
     fn describe(&self, key: KeyName, unit: Option<Unit>) {
-        let before = self.described.lock().unwrap().insert(key.as_str().to_owned(), unit);
+        let before = self.unit_by_metric_name.lock().unwrap().insert(key.as_str().to_owned(), unit);
         assert!(before.is_none(), "{key:?} was described before");
     }
 
@@ -121,11 +121,11 @@ impl Recorder for TestRecorder {
 const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 const SHARD_LABEL: (&str, &str) = ("shard", "0");
 
-fn open(name: &str) -> (Engine, Client) {
-    open_with(name, false)
+fn open_engine_without_journal(name: &str) -> (Engine, Client) {
+    open_engine(name, false)
 }
 
-fn open_with(name: &str, journal: bool) -> (Engine, Client) {
+fn open_engine(name: &str, journal: bool) -> (Engine, Client) {
     let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("metrics").join(name);
     if dir.exists() {
         std::fs::remove_dir_all(&dir).unwrap();
@@ -140,7 +140,7 @@ fn open_with(name: &str, journal: bool) -> (Engine, Client) {
     (engine, client)
 }
 
-fn append(client: &Client, messages: u32) -> u64 {
+fn append_and_count_bytes(client: &Client, messages: u32) -> u64 {
     let mut batch = BatchBuilder::new();
     (0..messages).for_each(|_| batch.push(Message::new(b"hello")).unwrap());
     let batch = batch.finish().unwrap();
@@ -162,19 +162,19 @@ fn documented_metrics() -> BTreeSet<[String; 3]> {
 
 #[test]
 fn the_operations_guide_lists_exactly_the_published_metrics() {
-    let (engine, client) = open_with("listed", true);
+    let (engine, client) = open_engine("listed", true);
     let _scrubber = corelog::repair::Scrubber::start(&client, Default::default()).unwrap();
-    append(&client, 1);
+    append_and_count_bytes(&client, 1);
     let (recorder, mut publisher) = (TestRecorder::default(), Publisher::new().partitions());
     let stats = client.stats_blocking().unwrap();
     metrics::with_local_recorder(&recorder, || publisher.publish(&stats));
-    let row = |((name, labels), value): (&Series, &Arc<SeriesValue>)| {
+    let row = |((name, labels), value): (&SeriesNameAndLabels, &Arc<SeriesValue>)| {
         let labels: Vec<_> = labels.iter().map(|(key, _)| key.as_str()).collect();
-        [name.clone(), value.kind.get().unwrap().to_string(), labels.join(", ")]
+        [name.clone(), value.metric_kind.get().unwrap().to_string(), labels.join(", ")]
     };
     let rows: BTreeSet<_> = recorder.values.lock().unwrap().iter().map(row).collect();
     assert_eq!(rows, documented_metrics());
-    let described = recorder.described.lock().unwrap();
+    let described = recorder.unit_by_metric_name.lock().unwrap();
     for [name, kind, _] in rows {
         assert_eq!(name.ends_with("_total"), kind == "counter", "{name}");
         let unit = described[&name].unwrap();
@@ -187,7 +187,7 @@ fn the_operations_guide_lists_exactly_the_published_metrics() {
 
 #[test]
 fn publishing_records_only_the_changes_since_the_previous_publication() {
-    let (engine, client) = open("new");
+    let (engine, client) = open_engine_without_journal("new");
     let (recorder, mut publisher) = (TestRecorder::default(), Publisher::new());
     let mut publish = || {
         let totals = client.totals_blocking().unwrap();
@@ -196,11 +196,11 @@ fn publishing_records_only_the_changes_since_the_previous_publication() {
     publish();
     assert_eq!(recorder.counter("corelog_append_messages_total", &[SHARD_LABEL]), 0, "it is there");
     assert!(!recorder.values.lock().unwrap().keys().any(|(name, _)| name.contains("_partition_")));
-    let mut bytes = append(&client, 3);
+    let mut bytes = append_and_count_bytes(&client, 3);
     publish();
     publish();
     assert_eq!(recorder.counter("corelog_append_messages_total", &[SHARD_LABEL]), 3);
-    bytes += append(&client, 2);
+    bytes += append_and_count_bytes(&client, 2);
     drop(client.poll_blocking(PARTITION, Poll::first()).unwrap());
     publish();
     assert_eq!(recorder.counter("corelog_append_batches_total", &[SHARD_LABEL]), 2);
@@ -215,13 +215,13 @@ fn publishing_records_only_the_changes_since_the_previous_publication() {
     let times = times.samples.lock().unwrap().clone();
     assert_eq!(times.len(), 2, "each time once");
     assert!(times.iter().all(|time| (1e-7..60.0).contains(time)), "{times:?}");
-    assert_eq!(recorder.described.lock().unwrap()["corelog_append_seconds"], Some(Unit::Seconds));
+    assert_eq!(recorder.unit_by_metric_name.lock().unwrap()["corelog_append_seconds"], Some(Unit::Seconds));
     engine.close_blocking().unwrap();
 }
 
 #[test]
 fn journal_metrics_show_its_usage_and_drain_lag() {
-    let (engine, client) = open_with("journal", true);
+    let (engine, client) = open_engine("journal", true);
     let (recorder, mut publisher) = (TestRecorder::default(), Publisher::new());
     let mut publish = || {
         let totals = client.totals_blocking().unwrap();
@@ -233,7 +233,7 @@ fn journal_metrics_show_its_usage_and_drain_lag() {
     assert_eq!(recorder.gauge("corelog_journal_capacity_bytes"), f64::from(1 << 20));
     assert_eq!(recorder.gauge("corelog_journal_drain_lag_seconds"), 0.0);
     let began = Instant::now();
-    let bytes = append(&client, 3) + append(&client, 2);
+    let bytes = append_and_count_bytes(&client, 3) + append_and_count_bytes(&client, 2);
     let lag = || {
         publish();
         recorder.gauge("corelog_journal_drain_lag_seconds")
@@ -252,7 +252,7 @@ fn journal_metrics_show_its_usage_and_drain_lag() {
 
 #[test]
 fn without_a_journal_no_journal_metrics_are_published() {
-    let (engine, client) = open("plain");
+    let (engine, client) = open_engine_without_journal("plain");
     let mut totals = client.totals_blocking().unwrap();
     engine.close_blocking().unwrap();
     let (recorder, mut publisher) = (TestRecorder::default(), Publisher::new());
@@ -274,7 +274,7 @@ fn without_a_journal_no_journal_metrics_are_published() {
 fn counters_never_decrease_across_a_purge_or_a_new_engine() {
     let recorder = TestRecorder::default();
     for run in 1..=2 {
-        let (engine, client) = open("lives");
+        let (engine, client) = open_engine_without_journal("lives");
         let mut publisher = Publisher::new().label("engine", "a").partitions();
         let mut publish = || {
             let stats = client.stats_blocking().unwrap();
@@ -282,13 +282,13 @@ fn counters_never_decrease_across_a_purge_or_a_new_engine() {
         };
         let labels = [("engine", "a"), SHARD_LABEL];
         let of_partition = [("engine", "a"), ("stream", "0"), ("topic", "0"), ("partition", "0")];
-        append(&client, 4);
+        append_and_count_bytes(&client, 4);
         publish();
         assert_eq!(recorder.counter("corelog_append_messages_total", &labels), 5 * run - 1);
         // A purge starts a new incarnation of the partition, whose counts start at 0.
         client.catalog().purge_topic(0, 0).wait().unwrap();
         publish();
-        append(&client, 1);
+        append_and_count_bytes(&client, 1);
         publish();
         assert_eq!(recorder.counter("corelog_append_messages_total", &labels), 5 * run);
         let name = "corelog_partition_append_messages_total";
@@ -296,6 +296,6 @@ fn counters_never_decrease_across_a_purge_or_a_new_engine() {
         let offset = recorder.series("corelog_partition_appended_offset", &of_partition);
         assert_eq!(*offset.gauge.lock().unwrap(), Some(1.0));
         engine.close_blocking().unwrap();
-        recorder.described.lock().unwrap().clear();
+        recorder.unit_by_metric_name.lock().unwrap().clear();
     }
 }

@@ -16,44 +16,44 @@ use std::time::Duration;
 use corelog_format::{
     Batch, BatchBuilder, FormatError, HeaderValue, Message, UnverifiedBatch, admit, admit_with,
 };
-use timing::{Case, Measurement, measure};
+use timing::{BenchmarkCase, Measurement, measure};
 
 /// The total size of the batches that a cold-cache benchmark cycles through. It must exceed the
 /// last-level CPU cache.
-const COLD_BYTES: usize = 256 * 1024 * 1024;
+const COLD_WORKING_SET_BYTES: usize = 256 * 1024 * 1024;
 
 struct BatchShape {
     name: &'static str,
-    messages: u32,
-    payload: usize,
-    headers: bool,
+    message_count: u32,
+    payload_bytes: usize,
+    has_user_headers: bool,
 }
 
 const SHAPES: [BatchShape; 5] = [
-    BatchShape { name: "1000 x 1 KB frames", messages: 1000, payload: 1024 - 48, headers: false },
-    BatchShape { name: "1000 x 100 B frames", messages: 1000, payload: 52, headers: false },
-    BatchShape { name: "1000 x 100 B payloads", messages: 1000, payload: 100, headers: false },
-    BatchShape { name: "1000 x 1 KB + 2 headers", messages: 1000, payload: 1000, headers: true },
-    BatchShape { name: "1 x 1 KB frame", messages: 1, payload: 1024 - 48, headers: false },
+    BatchShape { name: "1000 x 1 KB frames", message_count: 1000, payload_bytes: 1024 - 48, has_user_headers: false },
+    BatchShape { name: "1000 x 100 B frames", message_count: 1000, payload_bytes: 52, has_user_headers: false },
+    BatchShape { name: "1000 x 100 B payloads", message_count: 1000, payload_bytes: 100, has_user_headers: false },
+    BatchShape { name: "1000 x 1 KB + 2 headers", message_count: 1000, payload_bytes: 1000, has_user_headers: true },
+    BatchShape { name: "1 x 1 KB frame", message_count: 1, payload_bytes: 1024 - 48, has_user_headers: false },
 ];
 
 fn main() {
     for shape in &SHAPES {
         let batch = build_batch(shape);
-        report(shape, "hot", &measure(cases(&[&batch]), Duration::from_micros(500)));
-        let copies = (COLD_BYTES / batch.len()).clamp(1, 50_000);
+        print_measurements(shape, "hot", &measure(benchmark_cases(&[&batch]), Duration::from_micros(500)));
+        let copies = (COLD_WORKING_SET_BYTES / batch.len()).clamp(1, 50_000);
         let cold: Vec<Vec<u8>> = vec![batch; copies];
         let cold: Vec<&Vec<u8>> = cold.iter().collect();
-        report(shape, "cold", &measure(cases(&cold), Duration::from_millis(1)));
+        print_measurements(shape, "cold", &measure(benchmark_cases(&cold), Duration::from_millis(1)));
     }
 }
 
 fn build_batch(shape: &BatchShape) -> Vec<u8> {
-    let payload: Vec<u8> = (0..shape.payload).map(|i| (i * 7) as u8).collect();
+    let payload: Vec<u8> = (0..shape.payload_bytes).map(|i| (i * 7) as u8).collect();
     let headers = [("trace", HeaderValue::Uint64(7)), ("source", HeaderValue::String("sensor-17"))];
-    let headers = if shape.headers { &headers[..] } else { &[] };
+    let headers = if shape.has_user_headers { &headers[..] } else { &[] };
     let mut builder = BatchBuilder::new();
-    for i in 0..shape.messages {
+    for i in 0..shape.message_count {
         let message = Message::new(&payload).id(u128::from(i)).origin_timestamp(u64::from(i));
         builder.push(message.headers(headers)).expect("the shapes fit into a batch");
     }
@@ -64,7 +64,7 @@ fn build_batch(shape: &BatchShape) -> Vec<u8> {
 type BatchOperation = Box<dyn FnMut(&[u8])>;
 
 /// Returns the benchmark cases for one shape. Each case cycles through `batches`.
-fn cases<'a>(batches: &[&'a Vec<u8>]) -> Vec<Case<'a>> {
+fn benchmark_cases<'a>(batches: &[&'a Vec<u8>]) -> Vec<BenchmarkCase<'a>> {
     let mut scratch = Vec::new();
     let mut admit_reusing_scratch = move |bytes: &[u8]| {
         let admitted = admit_with(bytes, std::mem::take(&mut scratch)).expect("a good batch");
@@ -91,7 +91,7 @@ fn cases<'a>(batches: &[&'a Vec<u8>]) -> Vec<Case<'a>> {
                 work(black_box(batches[index].as_slice()));
                 cursor.set((index + 1) % batches.len());
             };
-            Case { name: name.to_string(), bytes, run: Box::new(run) }
+            BenchmarkCase { name: name.to_string(), bytes_per_call: bytes, run: Box::new(run) }
         })
         .collect()
 }
@@ -109,10 +109,10 @@ fn read_all_bytes(bytes: &[u8]) -> u64 {
     words.iter().fold(0, |all, word| all ^ u64::from_le_bytes(*word))
 }
 
-fn report(shape: &BatchShape, cache_state: &str, measurements: &[Measurement]) {
-    println!("{}, {cache_state}, batch of {} bytes", shape.name, measurements[0].bytes);
+fn print_measurements(shape: &BatchShape, cache_state: &str, measurements: &[Measurement]) {
+    println!("{}, {cache_state}, batch of {} bytes", shape.name, measurements[0].bytes_per_call);
     for case in measurements {
-        let m_frames_per_s = f64::from(shape.messages) * 1000.0 / case.median_ns;
+        let m_frames_per_s = f64::from(shape.message_count) * 1000.0 / case.median_ns;
         println!("  {:<14} {} {m_frames_per_s:>8.2} M frames/s", case.name, case.summary());
     }
 }

@@ -12,16 +12,16 @@ use std::cell::Cell;
 use std::hint::black_box;
 use std::time::Duration;
 
-use timing::{Case, measure};
+use timing::{BenchmarkCase, measure};
 
-const LENGTHS: [usize; 19] = [
+const INPUT_LENGTHS: [usize; 19] = [
     40, 48, 64, 100, 128, 144, 160, 192, 240, 241, 256, 384, 512, 1024, 2048, 4096, 16_384, 65_528,
     65_536,
 ];
 
-type Hash = fn(&[u8]) -> u64;
+type HashFn = fn(&[u8]) -> u64;
 
-const IMPLEMENTATIONS: [(&str, Hash); 3] = [
+const IMPLEMENTATIONS: [(&str, HashFn); 3] = [
     ("checksum::xxh3", corelog_format::checksum::xxh3),
     ("xxhash-rust", xxhash_rust::xxh3::xxh3_64),
     ("twox-hash", twox_hash::XxHash3_64::oneshot),
@@ -29,8 +29,8 @@ const IMPLEMENTATIONS: [(&str, Hash); 3] = [
 
 fn main() {
     let input: Vec<u8> = (0..65_536 + 64).map(|i: u32| (i.wrapping_mul(31) >> 3) as u8).collect();
-    for length in LENGTHS {
-        let cases = IMPLEMENTATIONS.iter().map(|&(name, hash)| case(name, hash, &input, length));
+    for length in INPUT_LENGTHS {
+        let cases = IMPLEMENTATIONS.iter().map(|&(name, hash)| hash_benchmark_case(name, hash, &input, length));
         println!("{length} bytes");
         for measurement in measure(cases.collect(), Duration::from_micros(500)) {
             println!("  {:<14} {}", measurement.name, measurement.summary());
@@ -38,11 +38,11 @@ fn main() {
     }
 }
 
-fn case<'a>(name: &str, hash: Hash, input: &'a [u8], length: usize) -> Case<'a> {
+fn hash_benchmark_case<'a>(name: &str, hash: HashFn, input: &'a [u8], length: usize) -> BenchmarkCase<'a> {
     let last = Cell::new(0);
     let run = move || {
         let from = (last.get() & 7) as usize;
         last.set(hash(black_box(&input[from..from + length])));
     };
-    Case { name: name.to_string(), bytes: length, run: Box::new(run) }
+    BenchmarkCase { name: name.to_string(), bytes_per_call: length, run: Box::new(run) }
 }

@@ -54,38 +54,38 @@ const BUFFER_BYTES: usize = 44 + 8 * 58;
 /// initialising the streaming hasher's 0.5 KiB of state.
 pub(crate) struct BufferedXxh3 {
     buffer: [u8; BUFFER_BYTES],
-    filled: usize,
+    buffered_len: usize,
     stream: Option<Xxh3>,
 }
 
 impl BufferedXxh3 {
     #[inline]
     pub(crate) fn new() -> Self {
-        BufferedXxh3 { buffer: [0; BUFFER_BYTES], filled: 0, stream: None }
+        BufferedXxh3 { buffer: [0; BUFFER_BYTES], buffered_len: 0, stream: None }
     }
 
     /// Appends a piece.
     #[inline]
     pub(crate) fn push<const N: usize>(&mut self, piece: &[u8; N]) {
         const { assert!(N <= BUFFER_BYTES) };
-        if self.filled + N > BUFFER_BYTES {
+        if self.buffered_len + N > BUFFER_BYTES {
             self.flush_to_stream();
         }
-        self.buffer[self.filled..self.filled + N].copy_from_slice(piece);
-        self.filled += N;
+        self.buffer[self.buffered_len..self.buffered_len + N].copy_from_slice(piece);
+        self.buffered_len += N;
     }
 
     #[cold]
     fn flush_to_stream(&mut self) {
         let stream = self.stream.get_or_insert_with(Xxh3::new);
-        stream.update(&self.buffer[..self.filled]);
-        self.filled = 0;
+        stream.update(&self.buffer[..self.buffered_len]);
+        self.buffered_len = 0;
     }
 
     /// The hash of everything pushed.
     pub(crate) fn finish(mut self) -> u64 {
         if self.stream.is_none() {
-            return xxh3(&self.buffer[..self.filled]);
+            return xxh3(&self.buffer[..self.buffered_len]);
         }
         self.flush_to_stream();
         self.stream.map_or(0, |stream| stream.digest())

@@ -26,14 +26,14 @@ impl ClockRecord {
     /// # Errors
     /// The errors of `Manifest::pick`.
     pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(ClockRecord, Slot)>, SlotError> {
-        slots::pick(slot_a, slot_b)
+        slots::decode_newer_slot(slot_a, slot_b)
     }
 }
 
 impl SlotRecord for ClockRecord {
     const NAME: &'static str = "clock record";
     const MAGIC: [u8; 8] = *b"CLOGCLCK";
-    const RESERVED: Field = at::RESERVED;
+    const ZERO_PADDING: Field = at::RESERVED;
 
     fn sequence(&self) -> u64 {
         self.sequence
@@ -44,6 +44,6 @@ impl SlotRecord for ClockRecord {
     }
 
     fn decode_fields(slot: &[u8; SLOT_LEN], sequence: u64) -> Self {
-        ClockRecord { sequence, ceiling_us: at::CEILING_US.u64(slot) }
+        ClockRecord { sequence, ceiling_us: at::CEILING_US.get_u64(slot) }
     }
 }

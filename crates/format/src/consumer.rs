@@ -43,7 +43,7 @@ impl<'a> Consumer<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
-        let kind = match reader.u8("consumer kind")? {
+        let kind = match reader.read_u8("consumer kind")? {
             1 => ConsumerKind::Consumer,
             2 => ConsumerKind::ConsumerGroup,
             other => {

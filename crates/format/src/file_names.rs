@@ -60,7 +60,7 @@ impl QuarantineKind {
     pub fn parse(name: &str) -> Option<(u64, QuarantineKind)> {
         let (offset, rest) = name.split_at(name.find('.')?);
         let kind = match rest {
-            ALTERED_EXTENSION => QuarantineKind::Altered,
+            ALTERED_TAIL_EXTENSION => QuarantineKind::Altered,
             _ if rest.starts_with(FileKind::Log.extension()) => QuarantineKind::Batches,
             _ => QuarantineKind::Other,
         };
@@ -68,18 +68,18 @@ impl QuarantineKind {
     }
 }
 
-const ALTERED_EXTENSION: &str = ".altered";
+const ALTERED_TAIL_EXTENSION: &str = ".altered";
 
 /// Returns the file name for the copy of an altered tail (one with damage that a crash cannot
 /// explain). `offset` is where the log ends without that tail.
 pub fn altered_file_name(offset: u64) -> String {
-    format!("{offset:0OFFSET_DIGITS$}{ALTERED_EXTENSION}")
+    format!("{offset:0OFFSET_DIGITS$}{ALTERED_TAIL_EXTENSION}")
 }
 
 /// Returns the file name prefix of older copies of altered tails at `offset` (see
 /// [`altered_file_name`]). A dot and a number follow the prefix.
 pub fn earlier_altered_stem(offset: u64) -> String {
-    segment_file_name(offset) + ALTERED_EXTENSION
+    segment_file_name(offset) + ALTERED_TAIL_EXTENSION
 }
 
 /// The type of a segment file.

@@ -3,8 +3,8 @@
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind, Name};
 
-const NUMERIC: u8 = 1;
-const STRING: u8 = 2;
+const KIND_NUMERIC: u8 = 1;
+const KIND_STRING: u8 = 2;
 
 /// A numeric id or a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -27,12 +27,12 @@ impl<'a> Identifier<'a> {
     }
 
     pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
-        match reader.u8("identifier kind")? {
-            NUMERIC => {
+        match reader.read_u8("identifier kind")? {
+            KIND_NUMERIC => {
                 reader.expect_length(4, "identifier length")?;
-                reader.u32("identifier value").map(Identifier::Numeric)
+                reader.read_u32("identifier value").map(Identifier::Numeric)
             }
-            STRING => Name::read(reader).map(Identifier::String),
+            KIND_STRING => Name::read(reader).map(Identifier::String),
             other => {
                 let kind = FormatErrorKind::UnknownCode { found: u64::from(other) };
                 Err(reader.error_before_cursor(1, "identifier kind", kind))
@@ -44,11 +44,11 @@ impl<'a> Identifier<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Identifier::Numeric(id) => {
-                out.extend_from_slice(&[NUMERIC, 4]);
+                out.extend_from_slice(&[KIND_NUMERIC, 4]);
                 out.extend_from_slice(&id.to_le_bytes());
             }
             Identifier::String(name) => {
-                out.push(STRING);
+                out.push(KIND_STRING);
                 name.encode(out);
             }
         }

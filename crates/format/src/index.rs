@@ -30,9 +30,9 @@ impl IndexEntry {
     /// Decodes an entry. This cannot fail.
     pub fn decode(record: &[u8; INDEX_ENTRY_LEN]) -> Self {
         IndexEntry {
-            base_offset: at::BASE_OFFSET.u64(record),
-            base_timestamp: at::BASE_TIMESTAMP.u64(record),
-            position: at::POSITION.u64(record),
+            base_offset: at::BASE_OFFSET.get_u64(record),
+            base_timestamp: at::BASE_TIMESTAMP.get_u64(record),
+            position: at::POSITION.get_u64(record),
         }
     }
 }

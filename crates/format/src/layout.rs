@@ -15,7 +15,7 @@ pub struct Field {
     pub size: usize,
     /// The field's name in `docs/format.md` and in errors.
     pub name: &'static str,
-    /// How the bytes are read: `u8`, `u16`, `u32`, `u64`, `u128` (all little-endian) or `bytes`.
+    /// How the bytes are read: `u8`, `u16`, `get_u32`, `get_u64`, `get_u128` (all little-endian) or `bytes`.
     pub kind: &'static str,
     /// The field's one-line description in `docs/format.md`.
     pub meaning: &'static str,
@@ -40,21 +40,21 @@ impl Field {
     /// Reads a u32 field. `record` is a fixed-size array with the whole record, so it cannot be too
     /// short.
     #[inline(always)]
-    pub(crate) fn u32<const N: usize>(&self, record: &[u8; N]) -> u32 {
+    pub(crate) fn get_u32<const N: usize>(&self, record: &[u8; N]) -> u32 {
         debug_assert!(self.kind == "u32" && self.end() <= N);
         le::get_u32(record, self.at)
     }
 
     /// Reads a u64 field.
     #[inline(always)]
-    pub(crate) fn u64<const N: usize>(&self, record: &[u8; N]) -> u64 {
+    pub(crate) fn get_u64<const N: usize>(&self, record: &[u8; N]) -> u64 {
         debug_assert!(self.kind == "u64" && self.end() <= N);
         le::get_u64(record, self.at)
     }
 
     /// Reads a u128 field.
     #[inline(always)]
-    pub(crate) fn u128<const N: usize>(&self, record: &[u8; N]) -> u128 {
+    pub(crate) fn get_u128<const N: usize>(&self, record: &[u8; N]) -> u128 {
         debug_assert!(self.kind == "u128" && self.end() <= N);
         le::get_u128(record, self.at)
     }

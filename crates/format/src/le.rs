@@ -3,7 +3,7 @@
 use crate::{FormatError, FormatErrorKind};
 
 /// Returns the `N` bytes at position `at`, or a `Truncated` error for `field`.
-pub(crate) fn array<const N: usize>(
+pub(crate) fn read_array<const N: usize>(
     bytes: &[u8],
     at: usize,
     field: &'static str,
@@ -47,16 +47,16 @@ fn get_array<const N: usize, const W: usize>(record: &[u8; N], at: usize) -> [u8
 }
 
 /// Reads the u8 at position `at`.
-pub(crate) fn u8(bytes: &[u8], at: usize, field: &'static str) -> Result<u8, FormatError> {
-    array::<1>(bytes, at, field).map(|b| b[0])
+pub(crate) fn read_u8(bytes: &[u8], at: usize, field: &'static str) -> Result<u8, FormatError> {
+    read_array::<1>(bytes, at, field).map(|b| b[0])
 }
 
 /// Reads the u32 at position `at`.
-pub(crate) fn u32(bytes: &[u8], at: usize, field: &'static str) -> Result<u32, FormatError> {
-    array(bytes, at, field).map(u32::from_le_bytes)
+pub(crate) fn read_u32(bytes: &[u8], at: usize, field: &'static str) -> Result<u32, FormatError> {
+    read_array(bytes, at, field).map(u32::from_le_bytes)
 }
 
 /// Reads the u64 at position `at`.
-pub(crate) fn u64(bytes: &[u8], at: usize, field: &'static str) -> Result<u64, FormatError> {
-    array(bytes, at, field).map(u64::from_le_bytes)
+pub(crate) fn read_u64(bytes: &[u8], at: usize, field: &'static str) -> Result<u64, FormatError> {
+    read_array(bytes, at, field).map(u64::from_le_bytes)
 }

@@ -89,25 +89,25 @@ impl TieredManifest {
     /// # Errors
     /// The errors of `Manifest::pick`.
     pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(Self, Slot)>, ManifestError> {
-        slots::pick(slot_a, slot_b)
+        slots::decode_newer_slot(slot_a, slot_b)
     }
 }
 
 impl SlotRecord for TieredManifest {
     const NAME: &'static str = "manifest";
     const MAGIC: [u8; 8] = *b"CLOGMANI";
-    const RESERVED: Field = at::RESERVED;
+    const ZERO_PADDING: Field = at::RESERVED;
 
-    fn reserved(version: u32) -> Option<Field> {
+    fn zero_padding_for_version(version: u32) -> Option<Field> {
         match version {
-            slots::VERSION => Some(at::RESERVED),
+            slots::DEFAULT_VERSION => Some(at::RESERVED),
             TIERED_VERSION => Some(at::RESERVED_V2),
             _ => None,
         }
     }
 
     fn version(&self) -> u32 {
-        if self.log_start < self.local.first_offset { TIERED_VERSION } else { slots::VERSION }
+        if self.log_start < self.local.first_offset { TIERED_VERSION } else { slots::DEFAULT_VERSION }
     }
 
     fn sequence(&self) -> u64 {
@@ -131,18 +131,18 @@ impl SlotRecord for TieredManifest {
     fn decode_fields(slot: &[u8; SLOT_LEN], sequence: u64) -> Self {
         let local = Manifest {
             sequence,
-            incarnation: at::INCARNATION.u64(slot),
-            first_offset: at::FIRST_OFFSET.u64(slot),
-            adopted_end: at::ADOPTED_END.u64(slot),
+            incarnation: at::INCARNATION.get_u64(slot),
+            first_offset: at::FIRST_OFFSET.get_u64(slot),
+            adopted_end: at::ADOPTED_END.get_u64(slot),
             mark: Mark {
-                segment: at::MARK_SEGMENT.u64(slot),
-                position: at::MARK_POSITION.u64(slot),
-                next_offset: at::MARK_NEXT_OFFSET.u64(slot),
-                last_timestamp: at::MARK_LAST_TIMESTAMP.u64(slot),
+                segment: at::MARK_SEGMENT.get_u64(slot),
+                position: at::MARK_POSITION.get_u64(slot),
+                next_offset: at::MARK_NEXT_OFFSET.get_u64(slot),
+                last_timestamp: at::MARK_LAST_TIMESTAMP.get_u64(slot),
             },
         };
-        let log_start = match slot_header::VERSION.u32(slot) {
-            TIERED_VERSION => at::LOG_START.u64(slot).min(local.first_offset),
+        let log_start = match slot_header::VERSION.get_u32(slot) {
+            TIERED_VERSION => at::LOG_START.get_u64(slot).min(local.first_offset),
             _ => local.first_offset,
         };
         TieredManifest { local, log_start }

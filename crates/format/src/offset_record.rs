@@ -46,12 +46,12 @@ impl OffsetRecord {
             return Err(FormatError::new(OFFSET_RECORD_LEN as u64, "offset_record", kind));
         }
         let expected = checksum::xxh3(&record[..at::OFFSET.end()]);
-        let found = at::CHECKSUM.u64(record);
+        let found = at::CHECKSUM.get_u64(record);
         if expected != found {
             let kind = FormatErrorKind::Checksum { expected, found };
             return Err(FormatError::new(at::CHECKSUM.at as u64, at::CHECKSUM.name, kind));
         }
-        Ok(OffsetRecord { offset: at::OFFSET.u64(record) })
+        Ok(OffsetRecord { offset: at::OFFSET.get_u64(record) })
     }
 }
 

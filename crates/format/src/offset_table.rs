@@ -2,10 +2,10 @@
 //! in two slots, but the slot size depends on the number of entries.
 
 use crate::layout::{offset_entry as entry, offset_table as at, slot_header as head};
-use crate::slots::{SLOT_LEN, Slot, SlotContents, SlotError, VERSION, choose_newer};
+use crate::slots::{SLOT_LEN, Slot, SlotContents, SlotError, DEFAULT_VERSION, choose_newer};
 use crate::{ConsumerKind, FormatError, FormatErrorKind, checksum};
 
-const NAME: &str = "offset table";
+const RECORD_NAME: &str = "offset table";
 const MAGIC: [u8; 8] = *b"CLOGOFFS";
 
 /// The maximum number of entries in a table, which fills a slot of 16 MiB.
@@ -35,7 +35,7 @@ pub struct OffsetEntry {
 }
 
 impl OffsetEntry {
-    fn key(&self) -> (u8, u32) {
+    fn sort_key(&self) -> (u8, u32) {
         (self.kind.code(), self.id)
     }
 }
@@ -55,11 +55,11 @@ impl OffsetTable {
     /// returns.
     pub fn encode(&self, slot: &mut [u8]) {
         let (len, need) = (slot.len(), Self::slot_len(self.entries.len()));
-        assert!(len >= need && is_slot_len(len), "{len} bytes for {need}");
+        assert!(len >= need && is_valid_slot_len(len), "{len} bytes for {need}");
         let (fixed, entries) = slot.split_first_chunk_mut::<{ at::LEN }>().expect("4,096 or more");
         fixed.fill(0);
         fixed[head::MAGIC.at..head::MAGIC.end()].copy_from_slice(&MAGIC);
-        head::VERSION.put_u32(fixed, VERSION);
+        head::VERSION.put_u32(fixed, DEFAULT_VERSION);
         head::SEQUENCE.put_u64(fixed, self.sequence);
         at::INCARNATION.put_u64(fixed, self.incarnation);
         at::ENTRIES.put_u32(fixed, self.entries.len() as u32);
@@ -84,7 +84,7 @@ impl OffsetTable {
     pub fn pick(file: &[u8]) -> Result<Option<(OffsetTable, Slot, usize)>, SlotError> {
         let (a, b) = file.split_at(file.len() / 2);
         let newer =
-            choose_newer(NAME, |table: &OffsetTable| table.sequence, read_slot(a)?, read_slot(b)?)?;
+            choose_newer(RECORD_NAME, |table: &OffsetTable| table.sequence, read_slot(a)?, read_slot(b)?)?;
         Ok(newer.map(|(table, slot)| (table, slot, a.len())))
     }
 
@@ -99,7 +99,7 @@ impl OffsetTable {
     }
 }
 
-fn is_slot_len(len: usize) -> bool {
+fn is_valid_slot_len(len: usize) -> bool {
     len.is_multiple_of(SLOT_LEN) && len.is_power_of_two()
 }
 
@@ -112,9 +112,9 @@ fn read_slot(slot: &[u8]) -> Result<SlotContents<OffsetTable>, SlotError> {
         Ok(fixed) => fixed,
         Err(why) => return Ok(SlotContents::Damaged(why)),
     };
-    let found = head::VERSION.u32(fixed);
-    if found != VERSION {
-        return Err(SlotError::UnknownVersion { record: NAME, found });
+    let found = head::VERSION.get_u32(fixed);
+    if found != DEFAULT_VERSION {
+        return Err(SlotError::UnknownVersion { record: RECORD_NAME, found });
     }
     Ok(match decode_table(slot, fixed) {
         Ok(table) => SlotContents::Valid(table),
@@ -122,26 +122,26 @@ fn read_slot(slot: &[u8]) -> Result<SlotContents<OffsetTable>, SlotError> {
     })
 }
 
-fn error(at: usize, field: &'static str, kind: FormatErrorKind) -> FormatError {
+fn field_error(at: usize, field: &'static str, kind: FormatErrorKind) -> FormatError {
     FormatError::new(at as u64, field, kind)
 }
 
 /// Verifies a slot's length, magic and checksum, and returns its fixed part.
 fn verify_slot(slot: &[u8]) -> Result<&[u8; at::LEN], FormatError> {
-    let Some(fixed) = slot.first_chunk::<{ at::LEN }>().filter(|_| is_slot_len(slot.len())) else {
+    let Some(fixed) = slot.first_chunk::<{ at::LEN }>().filter(|_| is_valid_slot_len(slot.len())) else {
         let kind = FormatErrorKind::Truncated { needed: SLOT_LEN as u64, have: slot.len() as u64 };
-        return Err(error(0, "slot", kind));
+        return Err(field_error(0, "slot", kind));
     };
     if fixed[head::MAGIC.at..head::MAGIC.end()] != MAGIC {
         let (expected, found) = (u64::from_le_bytes(MAGIC), crate::le::get_u64(fixed, 0));
         let kind = FormatErrorKind::Mismatch { expected, found };
-        return Err(error(head::MAGIC.at, head::MAGIC.name, kind));
+        return Err(field_error(head::MAGIC.at, head::MAGIC.name, kind));
     }
     let expected = checksum::xxh3(&slot[head::CHECKSUM.end()..]);
-    let found = head::CHECKSUM.u64(fixed);
+    let found = head::CHECKSUM.get_u64(fixed);
     if expected != found {
         let kind = FormatErrorKind::Checksum { expected, found };
-        return Err(error(head::CHECKSUM.at, head::CHECKSUM.name, kind));
+        return Err(field_error(head::CHECKSUM.at, head::CHECKSUM.name, kind));
     }
     Ok(fixed)
 }
@@ -149,47 +149,47 @@ fn verify_slot(slot: &[u8]) -> Result<&[u8; at::LEN], FormatError> {
 /// Decodes the table in a slot whose checksum is valid. Values that a correct writer never produces
 /// still count as damage.
 fn decode_table(slot: &[u8], fixed: &[u8; at::LEN]) -> Result<OffsetTable, FormatError> {
-    let not_zero = |at: usize, name, found| error(at, name, FormatErrorKind::NotZero { found });
-    let reserved = head::RESERVED.u32(fixed);
+    let not_zero = |at: usize, name, found| field_error(at, name, FormatErrorKind::NotZero { found });
+    let reserved = head::RESERVED.get_u32(fixed);
     if reserved != 0 {
         return Err(not_zero(head::RESERVED.at, head::RESERVED.name, reserved as u8));
     }
-    let slot_bytes = u64::from(at::SLOT_BYTES.u32(fixed));
+    let slot_bytes = u64::from(at::SLOT_BYTES.get_u32(fixed));
     if slot_bytes != slot.len() as u64 {
         let kind = FormatErrorKind::Mismatch { expected: slot.len() as u64, found: slot_bytes };
-        return Err(error(at::SLOT_BYTES.at, at::SLOT_BYTES.name, kind));
+        return Err(field_error(at::SLOT_BYTES.at, at::SLOT_BYTES.name, kind));
     }
     let (records, _) = slot[at::LEN..].as_chunks::<{ entry::LEN }>();
-    let count = at::ENTRIES.u32(fixed) as usize;
+    let count = at::ENTRIES.get_u32(fixed) as usize;
     let Some((used, free)) = records.split_at_checked(count) else {
         let max = records.len() as u64;
         let kind = FormatErrorKind::OutOfRange { found: count as u64, min: 0, max };
-        return Err(error(at::ENTRIES.at, at::ENTRIES.name, kind));
+        return Err(field_error(at::ENTRIES.at, at::ENTRIES.name, kind));
     };
     let position = |number: usize| at::LEN + number * entry::LEN;
     let mut entries: Vec<OffsetEntry> = Vec::with_capacity(count);
     for (number, record) in used.iter().enumerate() {
-        let code = entry::KIND.u32(record);
+        let code = entry::KIND.get_u32(record);
         let kind = match code {
             1 => ConsumerKind::Consumer,
             2 => ConsumerKind::ConsumerGroup,
             found => {
                 let kind = FormatErrorKind::UnknownCode { found: u64::from(found) };
-                return Err(error(position(number), entry::KIND.name, kind));
+                return Err(field_error(position(number), entry::KIND.name, kind));
             }
         };
         let stored =
-            OffsetEntry { kind, id: entry::ID.u32(record), offset: entry::OFFSET.u64(record) };
-        if entries.last().is_some_and(|last| last.key() >= stored.key()) {
+            OffsetEntry { kind, id: entry::ID.get_u32(record), offset: entry::OFFSET.get_u64(record) };
+        if entries.last().is_some_and(|last| last.sort_key() >= stored.sort_key()) {
             let kind = FormatErrorKind::DuplicateKey;
-            return Err(error(position(number), entry::ID.name, kind));
+            return Err(field_error(position(number), entry::ID.name, kind));
         }
         entries.push(stored);
     }
     if let Some(number) = free.iter().position(|record| *record != [0; entry::LEN]) {
         return Err(not_zero(position(count + number), "entry", 1));
     }
-    let (sequence, incarnation) = (head::SEQUENCE.u64(fixed), at::INCARNATION.u64(fixed));
+    let (sequence, incarnation) = (head::SEQUENCE.get_u64(fixed), at::INCARNATION.get_u64(fixed));
     Ok(OffsetTable { sequence, incarnation, entries })
 }
 
@@ -197,7 +197,7 @@ fn decode_table(slot: &[u8], fixed: &[u8; at::LEN]) -> Result<OffsetTable, Forma
 mod tests {
     use super::*;
 
-    fn table(sequence: u64, count: u32) -> OffsetTable {
+    fn sample_table(sequence: u64, count: u32) -> OffsetTable {
         let consumer = |id: u32| OffsetEntry {
             kind: ConsumerKind::Consumer,
             id: id * 3,
@@ -209,7 +209,7 @@ mod tests {
         OffsetTable { sequence, incarnation: 9, entries }
     }
 
-    fn slot(table: &OffsetTable, len: usize) -> Vec<u8> {
+    fn encode_slot(table: &OffsetTable, len: usize) -> Vec<u8> {
         let mut slot = vec![0xAA; len];
         table.encode(&mut slot);
         slot
@@ -225,13 +225,13 @@ mod tests {
 
     #[test]
     fn pick_returns_the_newer_valid_slot() {
-        let (old, new) = (table(4, 3), table(5, 250));
+        let (old, new) = (sample_table(4, 3), sample_table(5, 250));
         for (a, b, picked) in [(&old, &new, Slot::B), (&new, &old, Slot::A)] {
-            let file = [slot(a, 4096), slot(b, 4096)].concat();
+            let file = [encode_slot(a, 4096), encode_slot(b, 4096)].concat();
             let found = OffsetTable::pick(&file).unwrap();
             assert_eq!(found, Some((new.clone(), picked, 4096)));
         }
-        let one = [slot(&new, 8192), vec![0; 8192]].concat();
+        let one = [encode_slot(&new, 8192), vec![0; 8192]].concat();
         assert_eq!(OffsetTable::pick(&one).unwrap(), Some((new.clone(), Slot::A, 8192)));
         assert_eq!(OffsetTable::pick(&[0; 8192]).unwrap(), None);
         assert_eq!(OffsetTable::pick(&[]).unwrap(), None);
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_torn_slot_falls_back_to_the_other_slot() {
-        let (old, new) = (slot(&table(4, 200), 4096), slot(&table(5, 201), 4096));
+        let (old, new) = (encode_slot(&sample_table(4, 200), 4096), encode_slot(&sample_table(5, 201), 4096));
         for torn_at in (0..4096).step_by(512).skip(1) {
             let torn = [&new[..torn_at], &old[torn_at..]].concat();
             let found = OffsetTable::pick(&[&old[..], &torn[..]].concat()).unwrap().unwrap();
@@ -252,7 +252,7 @@ mod tests {
     /// Flips each bit of the fixed part, the entries and the first unused entry, one at a time.
     #[test]
     fn every_flipped_bit_is_detected() {
-        let good = slot(&table(1, 5), 4096);
+        let good = encode_slot(&sample_table(1, 5), 4096);
         for bit in 0..8 * (at::LEN + 7 * entry::LEN) {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
@@ -275,14 +275,14 @@ mod tests {
             (4095, 1),
         ];
         for (position, value) in changes {
-            let mut bad = slot(&table(1, 5), 4096);
+            let mut bad = encode_slot(&sample_table(1, 5), 4096);
             bad[position] = value;
             let sum = checksum::xxh3(&bad[head::CHECKSUM.end()..]);
             bad[8..16].copy_from_slice(&sum.to_le_bytes());
             let error = OffsetTable::pick(&[bad, vec![0; 4096]].concat()).unwrap_err();
             assert!(matches!(error, SlotError::BothDamaged { .. }), "byte {position}: {error}");
         }
-        let mut newer = slot(&table(1, 5), 4096);
+        let mut newer = encode_slot(&sample_table(1, 5), 4096);
         newer[head::VERSION.at] = 2;
         let sum = checksum::xxh3(&newer[head::CHECKSUM.end()..]);
         newer[8..16].copy_from_slice(&sum.to_le_bytes());

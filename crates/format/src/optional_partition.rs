@@ -24,12 +24,12 @@ impl OptionalPartition {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
-        let flag = reader.u8("optional partition flag")?;
+        let flag = reader.read_u8("optional partition flag")?;
         if flag > 1 {
             let kind = FormatErrorKind::UnknownCode { found: u64::from(flag) };
             return Err(reader.error_before_cursor(1, "optional partition flag", kind));
         }
-        let id = reader.u32("partition_id")?;
+        let id = reader.read_u32("partition_id")?;
         if flag == 0 && id != 0 {
             let kind = FormatErrorKind::Mismatch { expected: 0, found: u64::from(id) };
             return Err(reader.error_before_cursor(4, "partition_id", kind));

@@ -1,7 +1,7 @@
 //! The options block at the end of create and update commands. It is encoded like user headers, but
 //! its keys must be unique, and its size and number of entries are limited.
 
-use crate::tlv::Pairs;
+use crate::tlv::KeyValuePairs;
 use crate::user_headers::{key_text, put_pair};
 use crate::{FormatError, FormatErrorKind, HeaderValue};
 
@@ -15,7 +15,7 @@ pub const OPTIONS_BYTES_MAX: usize = 100_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OptionsBlock<'a> {
     bytes: &'a [u8],
-    entries: usize,
+    entry_count: usize,
 }
 
 impl<'a> OptionsBlock<'a> {
@@ -29,21 +29,21 @@ impl<'a> OptionsBlock<'a> {
         }
         let mut keys = [("", 0_usize); OPTIONS_ENTRIES_MAX];
         let mut entries = 0;
-        for pair in Pairs::new(bytes) {
+        for pair in KeyValuePairs::new(bytes) {
             let (key, _) = pair?;
             let Some(slot) = keys.get_mut(entries) else {
                 return Err(limit_error(
-                    key.at,
+                    key.position,
                     "options entries",
                     entries + 1,
                     OPTIONS_ENTRIES_MAX,
                 ));
             };
-            *slot = (key_text(&key)?, key.data_at());
+            *slot = (key_text(&key)?, key.data_position());
             entries += 1;
         }
         match first_duplicate_position(&mut keys[..entries]) {
-            None => Ok(OptionsBlock { bytes, entries }),
+            None => Ok(OptionsBlock { bytes, entry_count: entries }),
             Some(at) => Err(FormatError::new(at as u64, "key", FormatErrorKind::DuplicateKey)),
         }
     }
@@ -55,17 +55,17 @@ impl<'a> OptionsBlock<'a> {
 
     /// Number of entries.
     pub const fn len(&self) -> usize {
-        self.entries
+        self.entry_count
     }
 
     /// Whether the block has no entries.
     pub const fn is_empty(&self) -> bool {
-        self.entries == 0
+        self.entry_count == 0
     }
 
     /// Keys and values in order.
     pub fn iter(&self) -> impl Iterator<Item = (&'a str, HeaderValue<'a>)> + use<'a> {
-        Pairs::new(self.bytes).map(|pair| {
+        KeyValuePairs::new(self.bytes).map(|pair| {
             let (key, value) = pair.expect("decode checked the structure of every pair");
             let key = key_text(&key).expect("decode checked that every key is a string");
             (key, HeaderValue::from_parts(value.kind, value.data))
@@ -99,13 +99,13 @@ fn limit_error(at: usize, field: &'static str, found: usize, max: usize) -> Form
 #[derive(Debug, Default, Clone)]
 pub struct OptionsBuilder {
     block: Vec<u8>,
-    entries: usize,
+    entry_count: usize,
 }
 
 impl OptionsBuilder {
     /// An empty block.
     pub const fn new() -> Self {
-        OptionsBuilder { block: Vec::new(), entries: 0 }
+        OptionsBuilder { block: Vec::new(), entry_count: 0 }
     }
 
     /// Adds an entry.
@@ -116,19 +116,19 @@ impl OptionsBuilder {
     /// block is then unchanged.
     pub fn push(&mut self, key: &str, value: HeaderValue<'_>) -> Result<(), FormatError> {
         let at = self.block.len();
-        if self.entries == OPTIONS_ENTRIES_MAX {
-            return Err(limit_error(at, "options entries", self.entries + 1, OPTIONS_ENTRIES_MAX));
+        if self.entry_count == OPTIONS_ENTRIES_MAX {
+            return Err(limit_error(at, "options entries", self.entry_count + 1, OPTIONS_ENTRIES_MAX));
         }
         if self.block().get(key).is_some() {
             return Err(FormatError::new(at as u64, "key", FormatErrorKind::DuplicateKey));
         }
         put_pair(&mut self.block, OPTIONS_BYTES_MAX, key, &value)?;
-        self.entries += 1;
+        self.entry_count += 1;
         Ok(())
     }
 
     /// The block so far.
     pub fn block(&self) -> OptionsBlock<'_> {
-        OptionsBlock { bytes: &self.block, entries: self.entries }
+        OptionsBlock { bytes: &self.block, entry_count: self.entry_count }
     }
 }

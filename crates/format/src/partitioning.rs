@@ -3,9 +3,9 @@
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind};
 
-const BALANCED: u8 = 1;
-const PARTITION_ID: u8 = 2;
-const MESSAGES_KEY: u8 = 3;
+const KIND_BALANCED: u8 = 1;
+const KIND_PARTITION_ID: u8 = 2;
+const KIND_MESSAGES_KEY: u8 = 3;
 
 /// How `SendMessages` picks the target partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -51,16 +51,16 @@ impl<'a> Partitioning<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, FormatError> {
-        match reader.u8("partitioning kind")? {
-            BALANCED => {
+        match reader.read_u8("partitioning kind")? {
+            KIND_BALANCED => {
                 reader.expect_length(0, "partitioning length")?;
                 Ok(Partitioning::Balanced)
             }
-            PARTITION_ID => {
+            KIND_PARTITION_ID => {
                 reader.expect_length(4, "partitioning length")?;
-                reader.u32("partition_id").map(Partitioning::PartitionId)
+                reader.read_u32("partition_id").map(Partitioning::PartitionId)
             }
-            MESSAGES_KEY => {
+            KIND_MESSAGES_KEY => {
                 let key = reader.length_prefixed_bytes("partitioning length", "messages key")?;
                 Ok(Partitioning::MessagesKey(MessagesKey(key)))
             }
@@ -74,14 +74,14 @@ impl<'a> Partitioning<'a> {
     /// Appends the encoding to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Partitioning::Balanced => out.extend_from_slice(&[BALANCED, 0]),
+            Partitioning::Balanced => out.extend_from_slice(&[KIND_BALANCED, 0]),
             Partitioning::PartitionId(id) => {
-                out.extend_from_slice(&[PARTITION_ID, 4]);
+                out.extend_from_slice(&[KIND_PARTITION_ID, 4]);
                 out.extend_from_slice(&id.to_le_bytes());
             }
             Partitioning::MessagesKey(key) => {
                 let length = u8::try_from(key.0.len()).expect("a messages key is 1..=255 bytes");
-                out.extend_from_slice(&[MESSAGES_KEY, length]);
+                out.extend_from_slice(&[KIND_MESSAGES_KEY, length]);
                 out.extend_from_slice(key.0);
             }
         }

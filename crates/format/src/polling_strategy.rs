@@ -68,12 +68,12 @@ impl PollingStrategy {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, FormatError> {
-        let code = reader.u8("polling strategy kind")?;
+        let code = reader.read_u8("polling strategy kind")?;
         let Some(kind) = PollingKind::from_code(code) else {
             let kind = FormatErrorKind::UnknownCode { found: u64::from(code) };
             return Err(reader.error_before_cursor(1, "polling strategy kind", kind));
         };
-        Ok(PollingStrategy { kind, value: reader.u64("polling strategy value")? })
+        Ok(PollingStrategy { kind, value: reader.read_u64("polling strategy value")? })
     }
 
     /// Appends the encoding to `out`.

@@ -7,7 +7,7 @@ use crate::{FormatError, FormatErrorKind, le};
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
     bytes: &'a [u8],
-    at: usize,
+    position: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -31,36 +31,36 @@ impl<'a> Reader<'a> {
         bytes: &'a [u8],
         read: impl FnOnce(&mut Self) -> Result<T, FormatError>,
     ) -> Result<(T, usize), FormatError> {
-        let mut reader = Reader { bytes, at: 0 };
+        let mut reader = Reader { bytes, position: 0 };
         let value = read(&mut reader)?;
-        Ok((value, reader.at))
+        Ok((value, reader.position))
     }
 
-    pub(crate) fn u8(&mut self, field: &'static str) -> Result<u8, FormatError> {
-        let value = le::u8(self.bytes, self.at, field)?;
-        self.at += 1;
+    pub(crate) fn read_u8(&mut self, field: &'static str) -> Result<u8, FormatError> {
+        let value = le::read_u8(self.bytes, self.position, field)?;
+        self.position += 1;
         Ok(value)
     }
 
-    pub(crate) fn u32(&mut self, field: &'static str) -> Result<u32, FormatError> {
-        let value = le::u32(self.bytes, self.at, field)?;
-        self.at += 4;
+    pub(crate) fn read_u32(&mut self, field: &'static str) -> Result<u32, FormatError> {
+        let value = le::read_u32(self.bytes, self.position, field)?;
+        self.position += 4;
         Ok(value)
     }
 
-    pub(crate) fn u64(&mut self, field: &'static str) -> Result<u64, FormatError> {
-        let value = le::u64(self.bytes, self.at, field)?;
-        self.at += 8;
+    pub(crate) fn read_u64(&mut self, field: &'static str) -> Result<u64, FormatError> {
+        let value = le::read_u64(self.bytes, self.position, field)?;
+        self.position += 8;
         Ok(value)
     }
 
     /// Reads the next `len` bytes.
-    pub(crate) fn bytes(&mut self, len: u64, field: &'static str) -> Result<&'a [u8], FormatError> {
-        let rest = &self.bytes[self.at..];
+    pub(crate) fn read_bytes(&mut self, len: u64, field: &'static str) -> Result<&'a [u8], FormatError> {
+        let rest = &self.bytes[self.position..];
         let kind = FormatErrorKind::Truncated { needed: len, have: rest.len() as u64 };
         let bytes = usize::try_from(len).ok().and_then(|len| rest.get(..len));
-        let bytes = bytes.ok_or(FormatError::new(self.at as u64, field, kind))?;
-        self.at += bytes.len();
+        let bytes = bytes.ok_or(FormatError::new(self.position as u64, field, kind))?;
+        self.position += bytes.len();
         Ok(bytes)
     }
 
@@ -70,7 +70,7 @@ impl<'a> Reader<'a> {
         expected: u8,
         field: &'static str,
     ) -> Result<(), FormatError> {
-        let found = self.u8(field)?;
+        let found = self.read_u8(field)?;
         if found != expected {
             let (expected, found) = (u64::from(expected), u64::from(found));
             return Err(self.error_before_cursor(
@@ -88,12 +88,12 @@ impl<'a> Reader<'a> {
         length_field: &'static str,
         field: &'static str,
     ) -> Result<&'a [u8], FormatError> {
-        let length = usize::from(self.u8(length_field)?);
+        let length = usize::from(self.read_u8(length_field)?);
         if length == 0 {
             let kind = FormatErrorKind::OutOfRange { found: 0, min: 1, max: 255 };
             return Err(self.error_before_cursor(1, length_field, kind));
         }
-        let rest = &self.bytes[self.at..];
+        let rest = &self.bytes[self.position..];
         let Some(value) = rest.get(..length) else {
             let (needed, have) = (length as u64, rest.len() as u64);
             return Err(self.error_before_cursor(
@@ -102,7 +102,7 @@ impl<'a> Reader<'a> {
                 FormatErrorKind::Truncated { needed, have },
             ));
         };
-        self.at += length;
+        self.position += length;
         Ok(value)
     }
 
@@ -124,6 +124,6 @@ impl<'a> Reader<'a> {
         field: &'static str,
         kind: FormatErrorKind,
     ) -> FormatError {
-        FormatError::new((self.at - back) as u64, field, kind)
+        FormatError::new((self.position - back) as u64, field, kind)
     }
 }

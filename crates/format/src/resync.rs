@@ -149,23 +149,23 @@ impl Anchor {
 /// the budget, the caller must stop the search and report that.
 #[derive(Debug, Clone)]
 pub struct SearchBudget {
-    remaining: u64,
+    remaining_bytes: u64,
 }
 
 impl SearchBudget {
     /// The budget of a file of `len` bytes.
     pub fn of_file(len: u64) -> Self {
-        SearchBudget { remaining: len.saturating_mul(4).saturating_add(BATCH_BYTES_MAX) }
+        SearchBudget { remaining_bytes: len.saturating_mul(4).saturating_add(BATCH_BYTES_MAX) }
     }
 
     /// Deducts `bytes` from the budget, but at least the size of a batch header.
     pub fn charge(&mut self, bytes: u64) {
-        self.remaining = self.remaining.saturating_sub(bytes.max(BATCH_HEADER_LEN as u64));
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(bytes.max(BATCH_HEADER_LEN as u64));
     }
 
     /// Whether the budget is exhausted, so that the search must stop.
     pub fn is_used_up(&self) -> bool {
-        self.remaining == 0
+        self.remaining_bytes == 0
     }
 }
 
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn may_follow_requires_missing_offsets_that_fit_in_the_lost_bytes() {
+    fn a_batch_can_follow_damage_only_if_the_missing_messages_fit_in_the_damaged_bytes() {
         let one = (BATCH_HEADER_LEN + FRAME_HEADER_LEN) as u64;
         for (lost, base, may) in [
             (0, 10, true),
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn candidates_are_classified_by_partition_offset_and_distance() {
+    fn headers_found_after_damage_are_classified_by_partition_offset_and_bytes_skipped() {
         let mut builder = BatchBuilder::new();
         builder.push(Message::new(b"x")).unwrap();
         let mut header = BatchHeader::parse(&builder.finish().unwrap()).unwrap();
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_length_charges_still_exhaust_the_search_budget() {
+    fn repeatedly_charging_zero_bytes_still_exhausts_the_header_search_budget() {
         let mut budget = SearchBudget::of_file(0);
         for _ in 0..BATCH_BYTES_MAX / BATCH_HEADER_LEN as u64 {
             assert!(!budget.is_used_up());

@@ -54,7 +54,7 @@ pub enum Step<'a> {
 }
 
 /// The maximum window that is requested while skipping zeros. Shorter windows also work.
-const ZEROS_WINDOW_BYTES: u64 = 256 * 1024;
+const ZERO_SKIP_WINDOW_BYTES: u64 = 256 * 1024;
 
 /// A scan over a segment's bytes.
 ///
@@ -83,8 +83,8 @@ const ZEROS_WINDOW_BYTES: u64 = 256 * 1024;
 pub struct Scan {
     position: u64,
     file_len: u64,
-    durable_to: u64,
-    expect: Expect,
+    durable_position: u64,
+    next_batch_expectations: Expect,
     verify_level: VerifyLevel,
     state: ScanState,
 }
@@ -93,29 +93,29 @@ pub struct Scan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum VerifyLevel {
     /// No checksums.
-    Layout,
+    LayoutOnly,
     /// Only the batch checksum, which covers the header and the stored frame checksums.
-    Batch,
+    BatchChecksum,
     /// The batch checksum and every frame checksum.
-    All,
+    AllChecksums,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum ScanState {
     /// `position` is at a batch boundary: a batch, zeros or the end of the file come next.
-    Batches,
+    AtBatchBoundary,
     /// The scan is skipping zeros. All bytes from `start_position` up to the scan's current
     /// position are zero.
-    Zeros {
-        from: u64,
+    SkippingZeros {
+        start_position: u64,
     },
     /// The scan has stopped at damage. Like `Ended`, this state is final.
     Damaged {
-        at: u64,
-        why: FormatError,
+        position: u64,
+        cause: FormatError,
     },
     Ended {
-        at: u64,
+        position: u64,
     },
 }
 
@@ -125,7 +125,7 @@ enum ParseOutcome<'a> {
     NeedBytes(u64),
     Zeros,
     Damage(FormatError),
-    End,
+    EndOfFile,
 }
 
 impl Scan {
@@ -136,17 +136,17 @@ impl Scan {
         Scan {
             position: start,
             file_len,
-            durable_to,
-            expect,
-            verify_level: VerifyLevel::All,
-            state: ScanState::Batches,
+            durable_position: durable_to,
+            next_batch_expectations: expect,
+            verify_level: VerifyLevel::AllChecksums,
+            state: ScanState::AtBatchBoundary,
         }
     }
 
     /// Disables checksum verification. Only the layout and the continuity of the log are checked.
     #[must_use]
     pub fn layout_only(mut self) -> Self {
-        self.verify_level = VerifyLevel::Layout;
+        self.verify_level = VerifyLevel::LayoutOnly;
         self
     }
 
@@ -154,7 +154,7 @@ impl Scan {
     /// The frames are not hashed, so damage to their contents is not detected.
     #[must_use]
     pub fn batch_checksum_only(mut self) -> Self {
-        self.verify_level = VerifyLevel::Batch;
+        self.verify_level = VerifyLevel::BatchChecksum;
         self
     }
 
@@ -166,7 +166,7 @@ impl Scan {
     /// Skips to `to`, the end of a file system hole, if the scan is passing over zeros. It has no
     /// effect otherwise, and never moves backwards.
     pub fn pass_hole(&mut self, to: u64) {
-        if let ScanState::Zeros { .. } = self.state {
+        if let ScanState::SkippingZeros { .. } = self.state {
             self.position = to.clamp(self.position, self.file_len.max(self.position));
         }
     }
@@ -178,22 +178,22 @@ impl Scan {
         let left = self.file_len.saturating_sub(self.position);
         let window = clip_to_file(window, left);
         match self.state {
-            ScanState::Batches => self.next_batch(window, left),
-            ScanState::Zeros { from } => self.skip_zeros(window, left, from),
-            ScanState::Damaged { at, why } => self.stop_at_damage(at, why),
-            ScanState::Ended { at } => Step::End { at },
+            ScanState::AtBatchBoundary => self.next_batch(window, left),
+            ScanState::SkippingZeros { start_position: from } => self.skip_zeros(window, left, from),
+            ScanState::Damaged { position: at, cause: why } => self.stop_at_damage(at, why),
+            ScanState::Ended { position: at } => Step::End { at },
         }
     }
 
-    fn next_batch<'a>(&mut self, window: &'a [u8], left: u64) -> Step<'a> {
-        match parse_window(window, left, self.verify_level) {
+    fn next_batch<'a>(&mut self, window: &'a [u8], file_bytes_left: u64) -> Step<'a> {
+        match parse_window(window, file_bytes_left, self.verify_level) {
             ParseOutcome::NeedBytes(len) => Step::NeedBytes { len },
-            ParseOutcome::Zeros => self.skip_zeros(window, left, self.position),
-            ParseOutcome::End => self.stop_at_end(self.position),
+            ParseOutcome::Zeros => self.skip_zeros(window, file_bytes_left, self.position),
+            ParseOutcome::EndOfFile => self.stop_at_end(self.position),
             ParseOutcome::Damage(why) => {
                 self.stop_at_damage(self.position, why.inside(self.position))
             }
-            ParseOutcome::Batch(batch) => match self.expect.check(batch.header()) {
+            ParseOutcome::Batch(batch) => match self.next_batch_expectations.check_continuity(batch.header()) {
                 Ok(time_went_back) => self.accept_batch(batch, time_went_back),
                 Err(why) => self.stop_at_damage(self.position, why.inside(self.position)),
             },
@@ -204,7 +204,7 @@ impl Scan {
         let at = self.position;
         let header = batch.header();
         self.position += header.batch_length;
-        self.expect.advance_past(header);
+        self.next_batch_expectations.advance_past(header);
         let findings = Findings {
             deltas_not_index: !batch.deltas_are_index(),
             time_went_back,
@@ -215,44 +215,44 @@ impl Scan {
 
     /// Skips a run of zeros that began at `from`. The zeros mark the end of the log only if no data
     /// follows them.
-    fn skip_zeros<'a>(&mut self, window: &'a [u8], left: u64, from: u64) -> Step<'a> {
+    fn skip_zeros<'a>(&mut self, window: &'a [u8], file_bytes_left: u64, from: u64) -> Step<'a> {
         if let Some(index) = first_nonzero(window) {
             let kind = FormatErrorKind::NotZero { found: window[index] };
             let at = self.position + index as u64;
             return self.stop_at_damage(from, FormatError::new(at, "zero_tail", kind));
         }
         self.position += window.len() as u64;
-        let left = left - window.len() as u64;
+        let left = file_bytes_left - window.len() as u64;
         if left == 0 {
             return self.stop_at_end(from);
         }
-        self.state = ScanState::Zeros { from };
-        Step::NeedBytes { len: left.min(ZEROS_WINDOW_BYTES) }
+        self.state = ScanState::SkippingZeros { start_position: from };
+        Step::NeedBytes { len: left.min(ZERO_SKIP_WINDOW_BYTES) }
     }
 
     /// Ends the scan at `at`. Reports corruption if the durable position is beyond `at`.
     fn stop_at_end<'a>(&mut self, at: u64) -> Step<'a> {
-        let durable_to = if self.durable_to == u64::MAX { self.file_len } else { self.durable_to };
+        let durable_to = if self.durable_position == u64::MAX { self.file_len } else { self.durable_position };
         if at < durable_to {
             let kind = FormatErrorKind::Truncated { needed: durable_to - at, have: 0 };
             return self.stop_at_damage(at, FormatError::new(at, "batch_header", kind));
         }
-        self.state = ScanState::Ended { at };
+        self.state = ScanState::Ended { position: at };
         Step::End { at }
     }
 
     fn stop_at_damage<'a>(&mut self, at: u64, why: FormatError) -> Step<'a> {
-        self.state = ScanState::Damaged { at, why };
-        if at < self.durable_to { Step::Corrupt { at, why } } else { Step::Torn { at, why } }
+        self.state = ScanState::Damaged { position: at, cause: why };
+        if at < self.durable_position { Step::Corrupt { at, why } } else { Step::Torn { at, why } }
     }
 }
 
 /// Parses a window that begins at a batch boundary.
-fn parse_window(window: &[u8], left: u64, verify_level: VerifyLevel) -> ParseOutcome<'_> {
+fn parse_window(window: &[u8], file_bytes_left: u64, verify_level: VerifyLevel) -> ParseOutcome<'_> {
     let have = window.len() as u64;
-    let header_need = left.min(BATCH_HEADER_LEN as u64);
-    if left == 0 {
-        return ParseOutcome::End;
+    let header_need = file_bytes_left.min(BATCH_HEADER_LEN as u64);
+    if file_bytes_left == 0 {
+        return ParseOutcome::EndOfFile;
     }
     if have < header_need {
         return ParseOutcome::NeedBytes(header_need);
@@ -264,10 +264,10 @@ fn parse_window(window: &[u8], left: u64, verify_level: VerifyLevel) -> ParseOut
     }
     let header = match BatchHeader::parse(window) {
         Ok(header) => header,
-        Err(why) => return classify_rejected_header(window, left, why),
+        Err(why) => return classify_rejected_header(window, file_bytes_left, why),
     };
-    if header.batch_length > left {
-        let kind = FormatErrorKind::Truncated { needed: header.batch_length, have: left };
+    if header.batch_length > file_bytes_left {
+        let kind = FormatErrorKind::Truncated { needed: header.batch_length, have: file_bytes_left };
         let field = batch_header::BATCH_LENGTH;
         return ParseOutcome::Damage(FormatError::new(field.at as u64, field.name, kind));
     }
@@ -275,9 +275,9 @@ fn parse_window(window: &[u8], left: u64, verify_level: VerifyLevel) -> ParseOut
         return ParseOutcome::NeedBytes(header.batch_length);
     }
     let verified = UnverifiedBatch::split_first(window).and_then(|(batch, _)| match verify_level {
-        VerifyLevel::Layout => batch.verify_layout(),
-        VerifyLevel::Batch => batch.verify_batch_checksum(),
-        VerifyLevel::All => batch.verify_stored(),
+        VerifyLevel::LayoutOnly => batch.verify_layout(),
+        VerifyLevel::BatchChecksum => batch.verify_batch_checksum(),
+        VerifyLevel::AllChecksums => batch.verify_stored(),
     });
     match verified {
         Ok(batch) => ParseOutcome::Batch(batch),
@@ -287,8 +287,8 @@ fn parse_window(window: &[u8], left: u64, verify_level: VerifyLevel) -> ParseOut
 
 /// Distinguishes a batch of a newer format from damage, after its header was rejected with `why`.
 #[cold]
-fn classify_rejected_header(window: &[u8], left: u64, why: FormatError) -> ParseOutcome<'_> {
-    let header = BatchHeader::parse_any(window).ok().filter(|header| header.batch_length <= left);
+fn classify_rejected_header(window: &[u8], file_bytes_left: u64, why: FormatError) -> ParseOutcome<'_> {
+    let header = BatchHeader::parse_any(window).ok().filter(|header| header.batch_length <= file_bytes_left);
     let Some(header) = header else { return ParseOutcome::Damage(why) };
     match window.get(..header.batch_length as usize) {
         Some(batch) => {
@@ -298,8 +298,8 @@ fn classify_rejected_header(window: &[u8], left: u64, why: FormatError) -> Parse
     }
 }
 
-fn clip_to_file(window: &[u8], left: u64) -> &[u8] {
-    match usize::try_from(left) {
+fn clip_to_file(window: &[u8], file_bytes_left: u64) -> &[u8] {
+    match usize::try_from(file_bytes_left) {
         Ok(left) if left < window.len() => &window[..left],
         _ => window,
     }
@@ -308,11 +308,11 @@ fn clip_to_file(window: &[u8], left: u64) -> &[u8] {
 /// Index of the first byte that is not zero. Preallocated files end in megabytes of zeros, so whole chunks
 /// are OR-ed, which the compiler turns into vector code.
 pub fn first_nonzero(bytes: &[u8]) -> Option<usize> {
-    const CHUNK: usize = 256;
-    for (index, chunk) in bytes.chunks(CHUNK).enumerate() {
+    const CHUNK_BYTES: usize = 256;
+    for (index, chunk) in bytes.chunks(CHUNK_BYTES).enumerate() {
         if chunk.iter().fold(0, |all, byte| all | byte) != 0 {
             let inside = chunk.iter().position(|&byte| byte != 0)?;
-            return Some(index * CHUNK + inside);
+            return Some(index * CHUNK_BYTES + inside);
         }
     }
     None

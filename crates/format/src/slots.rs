@@ -12,7 +12,7 @@ use crate::{FormatError, FormatErrorKind, checksum};
 pub const SLOT_LEN: usize = 4096;
 
 /// The format version of a record, unless its type overrides `SlotRecord::version`.
-pub(crate) const VERSION: u32 = 1;
+pub(crate) const DEFAULT_VERSION: u32 = 1;
 
 /// One of the two copies of a record in its file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -80,16 +80,16 @@ pub(crate) trait SlotRecord: Sized {
     /// The magic number in the first eight bytes of each slot.
     const MAGIC: [u8; 8];
     /// The zero padding between the record's last field and the end of the slot.
-    const RESERVED: Field;
+    const ZERO_PADDING: Field;
 
     /// Returns the zero padding of a slot of `version`, or `None` if that version is unknown.
-    fn reserved(version: u32) -> Option<Field> {
-        (version == VERSION).then_some(Self::RESERVED)
+    fn zero_padding_for_version(version: u32) -> Option<Field> {
+        (version == DEFAULT_VERSION).then_some(Self::ZERO_PADDING)
     }
 
     /// The oldest version that can hold this record.
     fn version(&self) -> u32 {
-        VERSION
+        DEFAULT_VERSION
     }
 
     fn sequence(&self) -> u64;
@@ -101,7 +101,7 @@ pub(crate) trait SlotRecord: Sized {
 
 /// Encodes `record` as a slot.
 pub(crate) fn encode<R: SlotRecord>(record: &R) -> [u8; SLOT_LEN] {
-    const { assert!(R::RESERVED.at <= 512, "a slot's content stands in its first sector") };
+    const { assert!(R::ZERO_PADDING.at <= 512, "a slot's content stands in its first sector") };
     let mut slot = [0; SLOT_LEN];
     slot[at::MAGIC.at..at::MAGIC.end()].copy_from_slice(&R::MAGIC);
     at::VERSION.put_u32(&mut slot, record.version());
@@ -113,7 +113,7 @@ pub(crate) fn encode<R: SlotRecord>(record: &R) -> [u8; SLOT_LEN] {
 }
 
 /// Returns the newer valid record of two slots, or `None` if neither slot was ever written.
-pub(crate) fn pick<R: SlotRecord>(a: &[u8], b: &[u8]) -> Result<Option<(R, Slot)>, SlotError> {
+pub(crate) fn decode_newer_slot<R: SlotRecord>(a: &[u8], b: &[u8]) -> Result<Option<(R, Slot)>, SlotError> {
     choose_newer(R::NAME, R::sequence, read_slot::<R>(a)?, read_slot::<R>(b)?)
 }
 
@@ -175,13 +175,13 @@ fn read_slot<R: SlotRecord>(bytes: &[u8]) -> Result<SlotContents<R>, SlotError> 
     if let Err(why) = check_magic_and_checksum::<R>(slot) {
         return Ok(SlotContents::Damaged(why));
     }
-    let found = at::VERSION.u32(slot);
+    let found = at::VERSION.get_u32(slot);
     let reserved =
-        R::reserved(found).ok_or(SlotError::UnknownVersion { record: R::NAME, found })?;
+        R::zero_padding_for_version(found).ok_or(SlotError::UnknownVersion { record: R::NAME, found })?;
     if let Err(why) = check_zeros(slot, &at::RESERVED).and_then(|()| check_zeros(slot, &reserved)) {
         return Ok(SlotContents::Damaged(why));
     }
-    Ok(SlotContents::Valid(R::decode_fields(slot, at::SEQUENCE.u64(slot))))
+    Ok(SlotContents::Valid(R::decode_fields(slot, at::SEQUENCE.get_u64(slot))))
 }
 
 fn check_magic_and_checksum<R: SlotRecord>(slot: &[u8; SLOT_LEN]) -> Result<(), FormatError> {
@@ -194,7 +194,7 @@ fn check_magic_and_checksum<R: SlotRecord>(slot: &[u8; SLOT_LEN]) -> Result<(), 
         return Err(FormatError::new(at::MAGIC.at as u64, at::MAGIC.name, kind));
     }
     let expected = checksum::xxh3(&slot[at::CHECKSUM.end()..]);
-    let found = at::CHECKSUM.u64(slot);
+    let found = at::CHECKSUM.get_u64(slot);
     if expected != found {
         let kind = FormatErrorKind::Checksum { expected, found };
         return Err(FormatError::new(at::CHECKSUM.at as u64, at::CHECKSUM.name, kind));

@@ -18,7 +18,7 @@ pub(crate) const FIELD_DATA_LEN_MAX: usize = 255;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Field<'a> {
     /// Byte position of the field's kind in the block.
-    pub(crate) at: usize,
+    pub(crate) position: usize,
     /// The kind code, never zero.
     pub(crate) kind: u8,
     /// 1..=255 bytes.
@@ -28,12 +28,12 @@ pub(crate) struct Field<'a> {
 impl Field<'_> {
     /// Byte position just after the field.
     fn end(&self) -> usize {
-        self.at + FIELD_HEADER_LEN + self.data.len()
+        self.position + FIELD_HEADER_LEN + self.data.len()
     }
 
     /// Byte position of the field's data.
-    pub(crate) fn data_at(&self) -> usize {
-        self.at + FIELD_HEADER_LEN
+    pub(crate) fn data_position(&self) -> usize {
+        self.position + FIELD_HEADER_LEN
     }
 }
 
@@ -62,44 +62,44 @@ pub(crate) fn check_structure(bytes: &[u8]) -> Result<u32, FormatError> {
 /// Iterates over the key-value pairs of a block, checking each as it is reached. Iteration ends
 /// after an error.
 #[derive(Debug, Clone)]
-pub(crate) struct Pairs<'a> {
+pub(crate) struct KeyValuePairs<'a> {
     bytes: &'a [u8],
-    at: usize,
+    position: usize,
 }
 
-impl<'a> Pairs<'a> {
+impl<'a> KeyValuePairs<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Pairs { bytes, at: 0 }
+        KeyValuePairs { bytes, position: 0 }
     }
 }
 
-impl<'a> Iterator for Pairs<'a> {
+impl<'a> Iterator for KeyValuePairs<'a> {
     type Item = Result<(Field<'a>, Field<'a>), FormatError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let start = self.at;
+        let start = self.position;
         if start == self.bytes.len() {
             return None;
         }
         // Move to the end first, so that iteration stops if either field is invalid.
-        self.at = self.bytes.len();
+        self.position = self.bytes.len();
         let Some(key) = field_at(self.bytes, start) else {
             return Some(Err(structure_error(self.bytes, start, 0)));
         };
         let Some(value) = field_at(self.bytes, key.end()) else {
             return Some(Err(structure_error(self.bytes, key.end(), 1)));
         };
-        self.at = value.end();
+        self.position = value.end();
         Some(Ok((key, value)))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         let shortest_pair = 2 * (FIELD_HEADER_LEN + 1);
-        (0, Some((self.bytes.len() - self.at).div_ceil(shortest_pair)))
+        (0, Some((self.bytes.len() - self.position).div_ceil(shortest_pair)))
     }
 }
 
-impl FusedIterator for Pairs<'_> {}
+impl FusedIterator for KeyValuePairs<'_> {}
 
 /// Appends a field to `out`. Fails and leaves `out` unchanged if the data is not 1..=255 bytes
 /// long. The caller must pass a non-zero `kind`.
@@ -134,7 +134,7 @@ fn field_at(bytes: &[u8], at: usize) -> Option<Field<'_>> {
         return None;
     }
     let data = rest[FIELD_HEADER_LEN..].get(..length)?;
-    Some(Field { at, kind, data })
+    Some(Field { position: at, kind, data })
 }
 
 /// Returns the error for the invalid field at `at`. `fields` is the number of valid fields before
@@ -180,52 +180,52 @@ fn structure_error(bytes: &[u8], at: usize, fields: usize) -> FormatError {
 mod tests {
     use super::*;
 
-    fn field(kind: u8, data: &[u8]) -> Vec<u8> {
+    fn encode_field(kind: u8, data: &[u8]) -> Vec<u8> {
         let mut bytes = vec![kind];
         bytes.extend_from_slice(&(data.len() as u32).to_le_bytes());
         bytes.extend_from_slice(data);
         bytes
     }
 
-    /// Validates a block with both `check_structure` and `Pairs`, asserts that they agree, and
+    /// Validates a block with both `check_structure` and `KeyValuePairs`, asserts that they agree, and
     /// returns the result.
-    fn validate_both_ways(bytes: &[u8]) -> Result<u32, FormatError> {
+    fn count_pairs_with_both_parsers(bytes: &[u8]) -> Result<u32, FormatError> {
         let checked = check_structure(bytes);
-        let walked = Pairs::new(bytes).try_fold(0_u32, |pairs, pair| pair.map(|_| pairs + 1));
+        let walked = KeyValuePairs::new(bytes).try_fold(0_u32, |pairs, pair| pair.map(|_| pairs + 1));
         assert_eq!(checked, walked);
         checked
     }
 
     #[test]
     fn valid_blocks_return_their_number_of_pairs() {
-        assert_eq!(validate_both_ways(&[]), Ok(0));
-        let pair = [field(2, b"k"), field(200, &[7; 255])].concat();
-        assert_eq!(validate_both_ways(&pair), Ok(1));
-        assert_eq!(validate_both_ways(&pair.repeat(40)), Ok(40));
+        assert_eq!(count_pairs_with_both_parsers(&[]), Ok(0));
+        let pair = [encode_field(2, b"k"), encode_field(200, &[7; 255])].concat();
+        assert_eq!(count_pairs_with_both_parsers(&pair), Ok(1));
+        assert_eq!(count_pairs_with_both_parsers(&pair.repeat(40)), Ok(40));
     }
 
     #[test]
     fn each_structural_error_reports_its_field_and_position() {
         use FormatErrorKind::{KeyWithoutValue, OutOfRange, Truncated, UnknownCode};
         let out = |found| OutOfRange { found, min: 1, max: 255 };
-        let key = field(2, b"key");
+        let key = encode_field(2, b"key");
         let cases: &[(&[u8], u64, &str, FormatErrorKind)] = &[
-            (&field(0, b"key"), 0, "key kind", UnknownCode { found: 0 }),
+            (&encode_field(0, b"key"), 0, "key kind", UnknownCode { found: 0 }),
             (&[2], 1, "key length", Truncated { needed: 4, have: 0 }),
             (&[2, 1, 0, 0], 1, "key length", Truncated { needed: 4, have: 3 }),
-            (&field(2, b""), 1, "key length", out(0)),
-            (&field(2, &[0; 256]), 1, "key length", out(256)),
+            (&encode_field(2, b""), 1, "key length", out(0)),
+            (&encode_field(2, &[0; 256]), 1, "key length", out(256)),
             (&[2, 255, 255, 255, 255], 1, "key length", out(u64::from(u32::MAX))),
             (&[2, 9, 0, 0, 0, 1], 5, "key", Truncated { needed: 9, have: 1 }),
             (&key, 8, "value", KeyWithoutValue),
-            (&[&key[..], &field(0, b"v")].concat(), 8, "value kind", UnknownCode { found: 0 }),
+            (&[&key[..], &encode_field(0, b"v")].concat(), 8, "value kind", UnknownCode { found: 0 }),
             (&[&key[..], &[3]].concat(), 9, "value length", Truncated { needed: 4, have: 0 }),
-            (&[&key[..], &field(3, b"")].concat(), 9, "value length", out(0)),
+            (&[&key[..], &encode_field(3, b"")].concat(), 9, "value length", out(0)),
             (&[&key[..], &[3, 2, 0, 0, 0]].concat(), 13, "value", Truncated { needed: 2, have: 0 }),
         ];
         for (bytes, at, name, kind) in cases {
             assert_eq!(
-                validate_both_ways(bytes),
+                count_pairs_with_both_parsers(bytes),
                 Err(FormatError::new(*at, name, *kind)),
                 "{bytes:?}"
             );
@@ -234,8 +234,8 @@ mod tests {
 
     #[test]
     fn iteration_ends_after_an_error() {
-        let bytes = [field(2, b"k"), field(3, b"v"), field(0, b"k"), field(3, b"v")].concat();
-        let mut pairs = Pairs::new(&bytes);
+        let bytes = [encode_field(2, b"k"), encode_field(3, b"v"), encode_field(0, b"k"), encode_field(3, b"v")].concat();
+        let mut pairs = KeyValuePairs::new(&bytes);
         assert!(pairs.next().is_some_and(|pair| pair.is_ok()));
         assert!(pairs.next().is_some_and(|pair| pair.is_err()));
         assert!(pairs.next().is_none());

@@ -7,7 +7,7 @@
 
 use std::iter::FusedIterator;
 
-use crate::tlv::{self, Field, Pairs};
+use crate::tlv::{self, Field, KeyValuePairs};
 use crate::{FormatError, FormatErrorKind, HeaderKind, HeaderValue};
 
 /// The maximum size of a block built by [`UserHeadersBuilder`], which matches the limit of the Iggy
@@ -26,7 +26,7 @@ impl<'a> UserHeaders<'a> {
     /// Decodes all of `bytes`, which may be empty. Checks the structure, and that every key is a
     /// string.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, FormatError> {
-        for pair in Pairs::new(bytes) {
+        for pair in KeyValuePairs::new(bytes) {
             key_text(&pair?.0)?;
         }
         Ok(UserHeaders { bytes })
@@ -56,7 +56,7 @@ impl<'a> UserHeaders<'a> {
 
     /// Iterates over the keys and values in order. Positions in errors are relative to the block.
     pub fn iter(&self) -> UserHeadersIter<'a> {
-        UserHeadersIter { pairs: Pairs::new(self.bytes) }
+        UserHeadersIter { pairs: KeyValuePairs::new(self.bytes) }
     }
 
     /// Like `iter`, but yields each key as a `HeaderValue`, for tools that display keys of any
@@ -66,7 +66,7 @@ impl<'a> UserHeaders<'a> {
     ) -> impl Iterator<Item = Result<(HeaderValue<'a>, HeaderValue<'a>), FormatError>> + use<'a>
     {
         let value = |field: Field<'a>| HeaderValue::from_parts(field.kind, field.data);
-        Pairs::new(self.bytes).map(move |pair| pair.map(|(k, v)| (value(k), value(v))))
+        KeyValuePairs::new(self.bytes).map(move |pair| pair.map(|(k, v)| (value(k), value(v))))
     }
 
     /// Appends the encoding to `out`.
@@ -88,7 +88,7 @@ impl<'a> IntoIterator for UserHeaders<'a> {
 /// continues. A malformed block yields an error and ends it.
 #[derive(Debug, Clone)]
 pub struct UserHeadersIter<'a> {
-    pairs: Pairs<'a>,
+    pairs: KeyValuePairs<'a>,
 }
 
 impl<'a> Iterator for UserHeadersIter<'a> {
@@ -113,10 +113,10 @@ impl FusedIterator for UserHeadersIter<'_> {}
 pub(crate) fn key_text<'a>(key: &Field<'a>) -> Result<&'a str, FormatError> {
     if key.kind != HeaderKind::String.code() {
         let kind = FormatErrorKind::KeyNotString { found: key.kind };
-        return Err(FormatError::new(key.at as u64, "key kind", kind));
+        return Err(FormatError::new(key.position as u64, "key kind", kind));
     }
     std::str::from_utf8(key.data)
-        .map_err(|_| FormatError::new(key.data_at() as u64, "key", FormatErrorKind::NotUtf8))
+        .map_err(|_| FormatError::new(key.data_position() as u64, "key", FormatErrorKind::NotUtf8))
 }
 
 /// Appends a key and a value to `block`. Fails and leaves it unchanged if they are invalid or it

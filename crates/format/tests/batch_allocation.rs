@@ -12,7 +12,7 @@ use corelog_format::{
 use counting::measure_allocations;
 
 /// Returns a valid batch with the given number of 100-byte messages.
-fn batch(messages: u32) -> Vec<u8> {
+fn build_batch(messages: u32) -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     push_messages(&mut builder, messages);
     builder.finish().expect("not empty")
@@ -25,13 +25,13 @@ fn push_messages(builder: &mut BatchBuilder, messages: u32) {
 }
 
 /// Returns batches whose length and count fields are false, including maximum and boundary values.
-fn batches_with_false_lengths() -> Vec<Vec<u8>> {
+fn batches_with_forged_lengths() -> Vec<Vec<u8>> {
     let lengths = [0, 255, 1 << 20, 64 << 20, 0x7fff_ffff, 0xffff_ffff, 1 << 63, u64::MAX];
     let counts = [0, 1, 10, 0x7fff_ffff, u32::MAX];
     let mut all = Vec::new();
     for (length, count) in lengths.into_iter().flat_map(|l| counts.map(|c| (l, c))) {
         for keep_real_length in [false, true] {
-            let mut bytes = batch(3);
+            let mut bytes = build_batch(3);
             if !keep_real_length {
                 bytes[32..40].copy_from_slice(&length.to_le_bytes());
             }
@@ -40,7 +40,7 @@ fn batches_with_false_lengths() -> Vec<Vec<u8>> {
         }
     }
     for field in [32, 36] {
-        let mut bytes = batch(3);
+        let mut bytes = build_batch(3);
         bytes[256 + field..256 + field + 4].copy_from_slice(&u32::MAX.to_le_bytes());
         all.push(bytes);
     }
@@ -48,8 +48,8 @@ fn batches_with_false_lengths() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn false_lengths_and_counts_cause_no_large_allocation() {
-    for bytes in batches_with_false_lengths() {
+fn forged_length_and_count_fields_cause_no_large_allocation() {
+    for bytes in batches_with_forged_lengths() {
         let admitting = measure_allocations(|| assert!(admit(black_box(&bytes)).is_err()));
         // At most one allocation is allowed, and it is bounded by the real input size.
         assert!(admitting.count <= 1 && admitting.bytes <= bytes.len() as u64, "{admitting:?}");
@@ -68,7 +68,7 @@ fn false_lengths_and_counts_cause_no_large_allocation() {
 
 #[test]
 fn reading_a_batch_allocates_nothing() {
-    let bytes = batch(500);
+    let bytes = build_batch(500);
     let reading = measure_allocations(|| {
         for _ in 0..3 {
             let batch = UnverifiedBatch::new(&bytes).and_then(UnverifiedBatch::verify);
@@ -81,8 +81,8 @@ fn reading_a_batch_allocates_nothing() {
 }
 
 #[test]
-fn admit_allocates_once_and_not_at_all_with_a_reused_buffer() {
-    let bytes = batch(500);
+fn validating_a_batch_allocates_once_or_not_at_all_with_a_reused_buffer() {
+    let bytes = build_batch(500);
     let mut scratch = Vec::new();
     let fresh = measure_allocations(|| {
         let mut admitted = admit(&bytes).expect("a good batch");
@@ -99,7 +99,7 @@ fn admit_allocates_once_and_not_at_all_with_a_reused_buffer() {
 }
 
 #[test]
-fn a_builder_allocates_once_per_batch_and_never_with_finish_into() {
+fn a_reused_builder_allocates_once_per_batch_or_not_at_all_with_a_reused_output_buffer() {
     let mut builder = BatchBuilder::new();
     push_messages(&mut builder, 300);
     black_box(builder.finish().expect("not empty"));

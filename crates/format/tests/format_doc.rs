@@ -48,7 +48,7 @@ fn documented_field_tables_match_the_code() {
 }
 
 #[test]
-fn every_marked_table_in_the_document_is_checked() {
+fn every_field_table_in_the_format_document_has_a_layout_in_the_code() {
     for line in DOCUMENT.lines().filter(|line| line.starts_with("<!-- fields:")) {
         let checked = TABLES.iter().any(|(name, _)| line == format!("<!-- fields: {name} -->"));
         assert!(checked, "{line} names no table of layout.rs");

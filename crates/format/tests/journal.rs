@@ -9,23 +9,23 @@ use corelog_format::{
 };
 use corelog_io::sim::Rng;
 
-use crate::batches::fixtures::stamped;
+use crate::batches::fixtures::stamp_batch;
 
 const RING_SIZE: u64 = 256 << 10;
-const BLOCK: u64 = 4096;
+const BLOCK_BYTES: u64 = 4096;
 const GROUP_HEADER_LEN: u64 = 28;
 const RECORD_HEADER_LEN: u64 = 48;
 
 /// A batch of one message, whose offset identifies it in a scan.
-fn batch(offset: u64, payload: &[u8]) -> Vec<u8> {
-    stamped(BatchBuilder::build([Message::new(payload)]).unwrap(), 0, offset, offset + 1)
+fn build_batch(offset: u64, payload: &[u8]) -> Vec<u8> {
+    stamp_batch(BatchBuilder::build([Message::new(payload)]).unwrap(), 0, offset, offset + 1)
 }
 
 #[derive(Clone)]
 struct Ring {
     head: JournalHead,
     bytes: Vec<u8>,
-    end: u64,
+    end_position: u64,
     next_offset: u64,
 }
 
@@ -42,37 +42,37 @@ impl Ring {
             shards,
             is_closed,
         };
-        Ring { head, bytes: vec![0; RING_SIZE as usize], end: start, next_offset: 0 }
+        Ring { head, bytes: vec![0; RING_SIZE as usize], end_position: start, next_offset: 0 }
     }
 
     /// Creates a ring with three one-block groups of two records each. The head marks the first
     /// `synced_groups` groups as synced.
-    fn with_three_groups(synced: u64) -> Ring {
+    fn with_three_groups(synced_groups: u64) -> Ring {
         let mut ring = Ring::starting_at(0);
-        (0..3).for_each(|_| ring.push(&[b"first", b"other"], 0));
-        ring.head.synced = synced * BLOCK;
+        (0..3).for_each(|_| ring.append_group(&[b"first", b"other"], 0));
+        ring.head.synced = synced_groups * BLOCK_BYTES;
         ring
     }
 
     /// Appends a group whose header has the given `synced` position.
-    fn push(&mut self, payloads: &[&[u8]], synced: u64) {
+    fn append_group(&mut self, payloads: &[&[u8]], synced: u64) {
         let mut group = vec![0; GROUP_HEADER_LEN as usize];
         for payload in payloads {
-            let batch = batch(self.next_offset, payload);
+            let batch = build_batch(self.next_offset, payload);
             let header = BatchHeader::parse(&batch).unwrap();
-            group.extend(self.head.record_header(self.end + group.len() as u64, 7, &header));
+            group.extend(self.head.record_header(self.end_position + group.len() as u64, 7, &header));
             group.extend(batch);
             self.next_offset += 1;
         }
         let len = group.len();
         group[..GROUP_HEADER_LEN as usize]
-            .copy_from_slice(&self.head.group_header(self.end, len as u32, synced));
-        group.resize(len.next_multiple_of(BLOCK as usize), 0);
-        self.put(self.end, &group);
-        self.end = self.head.next_group(self.end + len as u64);
+            .copy_from_slice(&self.head.group_header(self.end_position, len as u32, synced));
+        group.resize(len.next_multiple_of(BLOCK_BYTES as usize), 0);
+        self.write_at(self.end_position, &group);
+        self.end_position = self.head.next_group(self.end_position + len as u64);
     }
 
-    fn put(&mut self, position: u64, bytes: &[u8]) {
+    fn write_at(&mut self, position: u64, bytes: &[u8]) {
         self.bytes[(position % RING_SIZE) as usize..][..bytes.len()].copy_from_slice(bytes);
     }
 
@@ -100,32 +100,32 @@ fn lost_ranges(scan: &JournalScan) -> Vec<(u64, u64)> {
 const RECORD_LEN: u64 = RECORD_HEADER_LEN + 256 + 48 + 5;
 
 #[test]
-fn every_record_is_found_with_its_batch() {
+fn scanning_an_intact_journal_returns_every_record_with_its_batch() {
     let ring = Ring::with_three_groups(3);
     let scan = ring.scan();
     assert_eq!(intact_and_damaged_offsets(&scan), (vec![0, 1, 2, 3, 4, 5], vec![]));
-    assert_eq!((lost_ranges(&scan), scan.synced, scan.end), (vec![], 3 * BLOCK, 3 * BLOCK));
+    assert_eq!((lost_ranges(&scan), scan.synced, scan.end), (vec![], 3 * BLOCK_BYTES, 3 * BLOCK_BYTES));
     let record = &scan.records[3];
-    assert_eq!((record.position, record.incarnation), (BLOCK + GROUP_HEADER_LEN + RECORD_LEN, 7));
+    assert_eq!((record.position, record.incarnation), (BLOCK_BYTES + GROUP_HEADER_LEN + RECORD_LEN, 7));
     assert_eq!((record.base_timestamp, record.message_count), (4, 1));
-    assert_eq!(ring.bytes[record.batch.clone()], batch(3, b"other"));
+    assert_eq!(ring.bytes[record.batch.clone()], build_batch(3, b"other"));
     assert_eq!(Ring::starting_at(0).scan(), JournalScan::default());
 }
 
 #[test]
-fn a_torn_write_is_not_reported_as_lost() {
+fn an_incomplete_write_above_the_synced_position_is_reported_as_torn_and_not_lost() {
     // Writes may reach the disk in any order. Here the last group was written, but the previous one
     // was not.
     let mut ring = Ring::with_three_groups(1);
-    ring.put(BLOCK, &[0; BLOCK as usize]);
+    ring.write_at(BLOCK_BYTES, &[0; BLOCK_BYTES as usize]);
     let scan = ring.scan();
     assert_eq!(
         (intact_and_damaged_offsets(&scan), lost_ranges(&scan), scan.synced),
-        ((vec![0, 1, 4, 5], vec![]), vec![], BLOCK)
+        ((vec![0, 1, 4, 5], vec![]), vec![], BLOCK_BYTES)
     );
-    assert_eq!((scan.torn_from, Ring::with_three_groups(1).scan().torn_from), (BLOCK, 3 * BLOCK));
+    assert_eq!((scan.torn_from, Ring::with_three_groups(1).scan().torn_from), (BLOCK_BYTES, 3 * BLOCK_BYTES));
     let mut ring = Ring::with_three_groups(2);
-    ring.put(2 * BLOCK + 512, &[0; 512]);
+    ring.write_at(2 * BLOCK_BYTES + 512, &[0; 512]);
     let scan = ring.scan();
     assert_eq!(
         (intact_and_damaged_offsets(&scan), lost_ranges(&scan)),
@@ -136,47 +136,47 @@ fn a_torn_write_is_not_reported_as_lost() {
 }
 
 #[test]
-fn a_flipped_synced_byte_is_detected_and_other_groups_survive() {
+fn a_bit_flip_in_a_synced_record_group_is_detected_and_other_groups_stay_readable() {
     let (ring, len) = (Ring::with_three_groups(3), GROUP_HEADER_LEN + 2 * RECORD_LEN);
     for at in 0..len {
-        let scan = ring.clone().with_flipped_bit(BLOCK + at).scan();
+        let scan = ring.clone().with_flipped_bit(BLOCK_BYTES + at).scan();
         let expected = match at
             .checked_sub(GROUP_HEADER_LEN)
             .map(|at| (at / RECORD_LEN, at % RECORD_LEN < RECORD_HEADER_LEN))
         {
-            None => ((vec![0, 1, 4, 5], vec![]), vec![(BLOCK, 2 * BLOCK)]),
+            None => ((vec![0, 1, 4, 5], vec![]), vec![(BLOCK_BYTES, 2 * BLOCK_BYTES)]),
             Some((0, true)) => {
-                ((vec![0, 1, 4, 5], vec![]), vec![(BLOCK + GROUP_HEADER_LEN, BLOCK + len)])
+                ((vec![0, 1, 4, 5], vec![]), vec![(BLOCK_BYTES + GROUP_HEADER_LEN, BLOCK_BYTES + len)])
             }
             Some((0, false)) => ((vec![0, 1, 3, 4, 5], vec![2]), vec![]),
             Some((_, true)) => (
                 (vec![0, 1, 2, 4, 5], vec![]),
-                vec![(BLOCK + GROUP_HEADER_LEN + RECORD_LEN, BLOCK + len)],
+                vec![(BLOCK_BYTES + GROUP_HEADER_LEN + RECORD_LEN, BLOCK_BYTES + len)],
             ),
             Some((_, false)) => ((vec![0, 1, 2, 4, 5], vec![3]), vec![]),
         };
         assert_eq!((intact_and_damaged_offsets(&scan), lost_ranges(&scan)), expected, "byte {at}");
     }
     assert_eq!(
-        ring.clone().with_flipped_bit(BLOCK + len).scan(),
+        ring.clone().with_flipped_bit(BLOCK_BYTES + len).scan(),
         ring.scan(),
         "padding is not data"
     );
 }
 
 #[test]
-fn a_later_group_advances_the_synced_position_beyond_the_head() {
-    let mut ring = Ring::with_three_groups(0).with_flipped_bit(BLOCK);
+fn a_higher_synced_position_in_a_group_header_overrides_the_one_in_the_file_header() {
+    let mut ring = Ring::with_three_groups(0).with_flipped_bit(BLOCK_BYTES);
     assert_eq!(lost_ranges(&ring.scan()), []);
-    ring.push(&[b"late"], 3 * BLOCK);
+    ring.append_group(&[b"late"], 3 * BLOCK_BYTES);
     let scan = ring.scan();
-    assert_eq!((lost_ranges(&scan), scan.synced), (vec![(BLOCK, 2 * BLOCK)], 3 * BLOCK));
+    assert_eq!((lost_ranges(&scan), scan.synced), (vec![(BLOCK_BYTES, 2 * BLOCK_BYTES)], 3 * BLOCK_BYTES));
 }
 
 #[test]
-fn a_damaged_last_group_is_reported_as_lost() {
-    let scan = Ring::with_three_groups(3).with_flipped_bit(2 * BLOCK).scan();
-    assert_eq!((lost_ranges(&scan), scan.end), (vec![(2 * BLOCK, 3 * BLOCK)], 2 * BLOCK));
+fn a_damaged_last_record_group_is_reported_as_lost_if_it_was_synced() {
+    let scan = Ring::with_three_groups(3).with_flipped_bit(2 * BLOCK_BYTES).scan();
+    assert_eq!((lost_ranges(&scan), scan.end), (vec![(2 * BLOCK_BYTES, 3 * BLOCK_BYTES)], 2 * BLOCK_BYTES));
 }
 
 #[test]
@@ -187,15 +187,15 @@ fn records_from_before_a_wrap_around_or_another_journal_are_ignored() {
         ..Ring::starting_at(RING_SIZE)
     };
     assert_eq!(ring.scan().records, []);
-    ring.push(&[b"first"], RING_SIZE);
+    ring.append_group(&[b"first"], RING_SIZE);
     let scan = ring.scan();
     assert_eq!(
         (intact_and_damaged_offsets(&scan), lost_ranges(&scan), scan.end),
-        ((vec![100], vec![]), vec![], RING_SIZE + BLOCK)
+        ((vec![100], vec![]), vec![], RING_SIZE + BLOCK_BYTES)
     );
     // Only the headers were written, and they are followed by a stale valid batch of the same
     // length.
-    ring.put(RING_SIZE + GROUP_HEADER_LEN + RECORD_HEADER_LEN, &batch(0, b"first"));
+    ring.write_at(RING_SIZE + GROUP_HEADER_LEN + RECORD_HEADER_LEN, &build_batch(0, b"first"));
     assert_eq!(intact_and_damaged_offsets(&ring.scan()), (vec![], vec![100]));
 
     let mut other = Ring::with_three_groups(0);
@@ -204,15 +204,15 @@ fn records_from_before_a_wrap_around_or_another_journal_are_ignored() {
 }
 
 #[test]
-fn a_group_embedded_in_a_payload_is_ignored() {
+fn journal_records_embedded_in_a_message_payload_are_ignored() {
     // The payload embeds a complete group with the correct position, aligned to the second block.
     let with_embedded_group = |salt: u64| {
-        let mut inner = Ring { next_offset: 666, ..Ring::starting_at(BLOCK) };
+        let mut inner = Ring { next_offset: 666, ..Ring::starting_at(BLOCK_BYTES) };
         inner.head.salt = salt;
-        inner.push(&[b"forged"], BLOCK);
+        inner.append_group(&[b"forged"], BLOCK_BYTES);
         let begins = (GROUP_HEADER_LEN + RECORD_HEADER_LEN + 256 + 48) as usize;
         let mut ring = Ring::starting_at(0);
-        ring.push(&[&inner.bytes[begins..2 * BLOCK as usize - 100]], 0);
+        ring.append_group(&[&inner.bytes[begins..2 * BLOCK_BYTES as usize - 100]], 0);
         ring
     };
     let salt = Ring::starting_at(0).head.salt;
@@ -229,57 +229,57 @@ fn a_group_embedded_in_a_payload_is_ignored() {
 #[test]
 fn the_scan_wraps_around_the_end_of_the_ring() {
     // The last 16 blocks of the ring are too small for the largest record, and are skipped.
-    let start = 3 * RING_SIZE - 18 * BLOCK;
+    let start = 3 * RING_SIZE - 18 * BLOCK_BYTES;
     let mut ring = Ring::starting_at(start);
-    (0..4).for_each(|_| ring.push(&[b"first"], start));
-    ring.head.synced = ring.end;
+    (0..4).for_each(|_| ring.append_group(&[b"first"], start));
+    ring.head.synced = ring.end_position;
     let scan = ring.scan();
     let groups: Vec<_> =
         scan.records.iter().map(|record| record.position - GROUP_HEADER_LEN).collect();
-    assert_eq!(groups, [start, start + BLOCK, 3 * RING_SIZE, 3 * RING_SIZE + BLOCK]);
+    assert_eq!(groups, [start, start + BLOCK_BYTES, 3 * RING_SIZE, 3 * RING_SIZE + BLOCK_BYTES]);
     assert_eq!(
         (intact_and_damaged_offsets(&scan), lost_ranges(&scan)),
         ((vec![0, 1, 2, 3], vec![]), vec![])
     );
-    let scan = ring.with_flipped_bit(start + BLOCK).scan();
+    let scan = ring.with_flipped_bit(start + BLOCK_BYTES).scan();
     assert_eq!(
         (intact_and_damaged_offsets(&scan).0, lost_ranges(&scan)),
-        (vec![0, 2, 3], vec![(start + BLOCK, 3 * RING_SIZE)])
+        (vec![0, 2, 3], vec![(start + BLOCK_BYTES, 3 * RING_SIZE)])
     );
 }
 
 #[test]
 fn a_closed_journal_is_scanned_only_from_start_to_synced() {
     let mut ring = Ring::with_three_groups(2);
-    (ring.head.start, ring.head.is_closed) = (BLOCK, true);
+    (ring.head.start, ring.head.is_closed) = (BLOCK_BYTES, true);
     assert_eq!(intact_and_damaged_offsets(&ring.scan()), (vec![2, 3], vec![]));
-    assert!(!ring.head.is_empty() && JournalHead { start: 2 * BLOCK, ..ring.head }.is_empty());
+    assert!(!ring.head.is_empty() && JournalHead { start: 2 * BLOCK_BYTES, ..ring.head }.is_empty());
 }
 
 #[test]
-fn an_unreadable_block_is_lost_if_it_could_hold_a_group() {
+fn an_unreadable_block_is_reported_as_lost_only_if_it_could_hold_records() {
     let scan_without = |block: u64| {
         let mut ring = Ring::with_three_groups(0);
-        ring.put(block * BLOCK, &[0xff; BLOCK as usize]);
-        lost_ranges(&scan_journal(&ring.head, &ring.bytes, &[block * BLOCK]))
+        ring.write_at(block * BLOCK_BYTES, &[0xff; BLOCK_BYTES as usize]);
+        lost_ranges(&scan_journal(&ring.head, &ring.bytes, &[block * BLOCK_BYTES]))
     };
-    assert_eq!(scan_without(1), [(BLOCK, 2 * BLOCK)]);
-    assert_eq!(scan_without(3), [(3 * BLOCK, 4 * BLOCK)], "the next group's place");
+    assert_eq!(scan_without(1), [(BLOCK_BYTES, 2 * BLOCK_BYTES)]);
+    assert_eq!(scan_without(3), [(3 * BLOCK_BYTES, 4 * BLOCK_BYTES)], "the next group's place");
     assert_eq!(scan_without(9), [], "beyond a readable end");
 
     let mut ring = Ring::starting_at(0);
-    ring.push(&[&[1; 9000]], 0);
-    ring.put(BLOCK, &[0xff; BLOCK as usize]);
-    let scan = scan_journal(&ring.head, &ring.bytes, &[BLOCK]);
+    ring.append_group(&[&[1; 9000]], 0);
+    ring.write_at(BLOCK_BYTES, &[0xff; BLOCK_BYTES as usize]);
+    let scan = scan_journal(&ring.head, &ring.bytes, &[BLOCK_BYTES]);
     assert_eq!(intact_and_damaged_offsets(&scan), (vec![], vec![0]));
     assert!(scan.records[0].position < scan.synced, "it does not pass for torn");
 }
 
 #[test]
-fn groups_missing_from_a_truncated_file_are_reported_as_lost() {
+fn records_missing_from_a_truncated_file_are_reported_as_lost() {
     let ring = Ring::with_three_groups(0);
-    let scan = scan_journal(&ring.head, &ring.bytes[..BLOCK as usize], &[]);
-    assert_eq!((intact_and_damaged_offsets(&scan).0, scan.lost[0].start), (vec![0, 1], BLOCK));
+    let scan = scan_journal(&ring.head, &ring.bytes[..BLOCK_BYTES as usize], &[]);
+    assert_eq!((intact_and_damaged_offsets(&scan).0, scan.lost[0].start), (vec![0, 1], BLOCK_BYTES));
 }
 
 #[test]
@@ -287,29 +287,29 @@ fn arbitrary_bytes_and_lengths_never_panic() {
     let mut random = Rng::new(27);
     let noise = random.bytes(RING_SIZE as usize);
     for round in 0..500 {
-        let start = random.below(1 << 40) * BLOCK;
+        let start = random.below(1 << 40) * BLOCK_BYTES;
         let mut ring = Ring::starting_at(start);
         if round % 2 == 0 {
             ring.bytes.clone_from(&noise);
         }
-        ring.head.synced += random.below(2 * RING_SIZE / BLOCK) * BLOCK;
+        ring.head.synced += random.below(2 * RING_SIZE / BLOCK_BYTES) * BLOCK_BYTES;
         ring.head.is_closed = random.below(4) == 0;
         assert!(ring.head.is_plausible());
         // Write headers with valid checksums and random contents.
         for _ in 0..20 {
-            let position = start + random.below(RING_SIZE / BLOCK) * BLOCK;
+            let position = start + random.below(RING_SIZE / BLOCK_BYTES) * BLOCK_BYTES;
             let mut any = || random.next_u64() >> random.below(64);
-            ring.put(position, &ring.head.group_header(position, any() as u32, any()));
-            let mut header = BatchHeader::parse(&batch(0, b"")).unwrap();
+            ring.write_at(position, &ring.head.group_header(position, any() as u32, any()));
+            let mut header = BatchHeader::parse(&build_batch(0, b"")).unwrap();
             (header.batch_length, header.base_offset) = (any(), !any());
             header.message_count = any() as u32;
-            ring.put(
+            ring.write_at(
                 position + GROUP_HEADER_LEN,
                 &ring.head.record_header(position + GROUP_HEADER_LEN, 1, &header),
             );
         }
         let len = if round % 3 == 0 { random.below(RING_SIZE) } else { RING_SIZE } as usize;
-        let unreadable = [random.below(RING_SIZE / BLOCK) * BLOCK];
+        let unreadable = [random.below(RING_SIZE / BLOCK_BYTES) * BLOCK_BYTES];
         let scan = scan_journal(&ring.head, &ring.bytes[..len], &unreadable);
         assert!(scan.records.is_sorted_by(|a, b| a.position < b.position));
         assert!(scan.records.iter().all(|record| !record.is_intact));
@@ -319,16 +319,16 @@ fn arbitrary_bytes_and_lengths_never_panic() {
 }
 
 #[test]
-fn the_newer_valid_head_is_picked_and_impossible_values_are_implausible() {
+fn the_newer_valid_file_header_is_used_and_out_of_range_header_fields_are_detected() {
     let old = Ring::with_three_groups(2).head;
-    let new = JournalHead { sequence: 2, start: BLOCK, shards: 3, is_closed: true, ..old };
+    let new = JournalHead { sequence: 2, start: BLOCK_BYTES, shards: 3, is_closed: true, ..old };
     let picked = |b: &[u8]| JournalHead::pick(&old.encode(), b).unwrap().unwrap().0;
     assert_eq!((picked(&new.encode()), picked(&[7; 4096])), (new, old));
     for implausible in [
         JournalHead { size: 0, ..old },
         JournalHead { size: RING_SIZE + 1, ..old },
         JournalHead { size: 8 << 30, ..old },
-        JournalHead { start: 3 * BLOCK, ..old },
+        JournalHead { start: 3 * BLOCK_BYTES, ..old },
         JournalHead { synced: 3 * RING_SIZE, ..old },
         JournalHead { start: 1 << 63, synced: 1 << 63, ..old },
         JournalHead { shards: 0, ..old },

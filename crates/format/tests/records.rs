@@ -8,7 +8,7 @@ use corelog_format::{
 
 const ZEROS: [u8; SLOT_LEN] = [0; SLOT_LEN];
 
-fn manifest(sequence: u64) -> Manifest {
+fn sample_manifest(sequence: u64) -> Manifest {
     Manifest {
         sequence,
         incarnation: 0x0102,
@@ -42,7 +42,7 @@ fn hex(bytes: &[u8]) -> String {
 /// Pins the exact bytes of version 1, which future releases must be able to read.
 #[test]
 fn the_version_1_manifest_encoding_is_stable() {
-    let slot = manifest(3).encode();
+    let slot = sample_manifest(3).encode();
     let expected = [
         "434c4f474d414e49",
         "475b5365a2b430dc",
@@ -57,8 +57,8 @@ fn the_version_1_manifest_encoding_is_stable() {
     ];
     assert_eq!(hex(&slot[..80]), expected.concat());
     assert_eq!(slot[80..], ZEROS[80..]);
-    assert_eq!(Manifest::pick(&slot, &[]), Ok(Some((manifest(3), Slot::A))));
-    let adopted = Manifest { adopted_end: 0x0304, ..manifest(3) };
+    assert_eq!(Manifest::pick(&slot, &[]), Ok(Some((sample_manifest(3), Slot::A))));
+    let adopted = Manifest { adopted_end: 0x0304, ..sample_manifest(3) };
     let slot = adopted.encode();
     assert_eq!((hex(&slot[80..88]), &slot[88..]), ("0403000000000000".into(), &ZEROS[88..]));
     assert_eq!(Manifest::pick(&slot, &[]), Ok(Some((adopted, Slot::A))));
@@ -100,13 +100,13 @@ fn pick_returns_the_slot_with_the_higher_sequence() {
         (u64::MAX, 0, Slot::A),
         (0, u64::MAX, Slot::B),
     ] {
-        let picked = Manifest::pick(&manifest(a).encode(), &manifest(b).encode());
-        assert_eq!(picked, Ok(Some((manifest(a.max(b)), slot))));
+        let picked = Manifest::pick(&sample_manifest(a).encode(), &sample_manifest(b).encode());
+        assert_eq!(picked, Ok(Some((sample_manifest(a.max(b)), slot))));
     }
     assert_eq!((Slot::A.position(), Slot::B.position()), (0, 4096));
     assert_eq!((Slot::A.other(), Slot::B.other()), (Slot::B, Slot::A));
-    let only_b = Manifest::pick(&ZEROS, &manifest(4).encode());
-    assert_eq!(only_b, Ok(Some((manifest(4), Slot::B))));
+    let only_b = Manifest::pick(&ZEROS, &sample_manifest(4).encode());
+    assert_eq!(only_b, Ok(Some((sample_manifest(4), Slot::B))));
 }
 
 /// Interrupts the write of the newer slot after each possible number of bytes. Either the other
@@ -114,7 +114,7 @@ fn pick_returns_the_slot_with_the_higher_sequence() {
 /// rest is zero in both versions.
 #[test]
 fn a_torn_slot_falls_back_to_the_other() {
-    let (old, older, new) = (manifest(8), manifest(7).encode(), manifest(9).encode());
+    let (old, older, new) = (sample_manifest(8), sample_manifest(7).encode(), sample_manifest(9).encode());
     for written in 0..=SLOT_LEN {
         let mut torn = older;
         torn[..written].copy_from_slice(&new[..written]);
@@ -122,7 +122,7 @@ fn a_torn_slot_falls_back_to_the_other() {
             .expect("slot B is whole")
             .expect("slot B was written");
         if torn == new {
-            assert_eq!((picked, slot), (manifest(9), Slot::A), "{written} bytes");
+            assert_eq!((picked, slot), (sample_manifest(9), Slot::A), "{written} bytes");
         } else {
             assert_eq!((picked, slot), (old, Slot::B), "{written} bytes");
         }
@@ -132,17 +132,17 @@ fn a_torn_slot_falls_back_to_the_other() {
 
 #[test]
 fn every_flipped_bit_of_a_slot_is_detected() {
-    let (good, older) = (manifest(9).encode(), manifest(8).encode());
+    let (good, older) = (sample_manifest(9).encode(), sample_manifest(8).encode());
     for bit in 0..SLOT_LEN * 8 {
         let mut bad = good;
         bad[bit / 8] ^= 1 << (bit % 8);
         let picked = Manifest::pick(&older, &bad);
-        assert_eq!(picked, Ok(Some((manifest(8), Slot::A))), "bit {bit}");
+        assert_eq!(picked, Ok(Some((sample_manifest(8), Slot::A))), "bit {bit}");
     }
 }
 
 #[track_caller]
-fn expect_both_damaged(a: &[u8], b: &[u8]) -> [(u64, &'static str, Kind); 2] {
+fn expect_errors_of_both_slots(a: &[u8], b: &[u8]) -> [(u64, &'static str, Kind); 2] {
     match Manifest::pick(a, b) {
         Err(SlotError::BothDamaged { record: "manifest", faults }) => {
             faults.map(|fault| (fault.at, fault.field, fault.kind))
@@ -153,24 +153,24 @@ fn expect_both_damaged(a: &[u8], b: &[u8]) -> [(u64, &'static str, Kind); 2] {
 
 #[test]
 fn two_damaged_slots_give_an_error_with_both_causes() {
-    let good = manifest(9).encode();
+    let good = sample_manifest(9).encode();
     let (mut magic, mut sum, mut tail) = (good, good, good);
     magic[0] = b'X';
     sum[40] ^= 1;
     tail[100] = 5;
     recompute_checksum(&mut tail);
-    let faults = expect_both_damaged(&magic, &sum);
+    let faults = expect_errors_of_both_slots(&magic, &sum);
     assert_eq!((faults[0].0, faults[0].1), (0, "magic"));
     assert_eq!((faults[1].0, faults[1].1), (8, "checksum"));
     assert!(matches!(faults[1].2, Kind::Checksum { .. }));
 
     let long = [&good[..], &[0]].concat();
-    let faults = expect_both_damaged(&long, &tail);
+    let faults = expect_errors_of_both_slots(&long, &tail);
     assert_eq!(faults[0].2, Kind::Trailing { extra: 1 });
     assert_eq!(faults[1], (100, "reserved", Kind::NotZero { found: 5 }));
 
     // One slot was never written and the other is unreadable, so the record is lost.
-    let faults = expect_both_damaged(&good[..100], &ZEROS);
+    let faults = expect_errors_of_both_slots(&good[..100], &ZEROS);
     assert_eq!(faults[0].2, Kind::Truncated { needed: 4096, have: 100 });
     assert_eq!(faults[1].2, Kind::Truncated { needed: 4096, have: 0 });
     let message = Manifest::pick(&magic, &sum).expect_err("both damaged").to_string();
@@ -180,15 +180,15 @@ fn two_damaged_slots_give_an_error_with_both_causes() {
 #[test]
 fn a_record_of_another_type_is_rejected_by_its_magic() {
     let clock = ClockRecord { sequence: 1, ceiling_us: 5 }.encode();
-    assert_eq!(expect_both_damaged(&clock, &clock)[0].1, "magic");
-    let error = ClockRecord::pick(&manifest(1).encode(), &[]).expect_err("a manifest");
+    assert_eq!(expect_errors_of_both_slots(&clock, &clock)[0].1, "magic");
+    let error = ClockRecord::pick(&sample_manifest(1).encode(), &[]).expect_err("a manifest");
     assert!(error.to_string().contains("clock record"), "{error}");
 }
 
 /// If a newer release wrote one slot, the other slot may be out of date and must not be used.
 #[test]
 fn an_unknown_version_is_rejected_even_if_the_other_slot_is_valid() {
-    let (old, new) = (manifest(8).encode(), manifest(9).encode());
+    let (old, new) = (sample_manifest(8).encode(), sample_manifest(9).encode());
     for version in [0, 3, 77, u32::MAX] {
         let unknown = with_version(new, version);
         for (a, b) in [(&old, &unknown), (&unknown, &old), (&unknown, &ZEROS), (&unknown, &unknown)]
@@ -199,6 +199,6 @@ fn an_unknown_version_is_rejected_even_if_the_other_slot_is_valid() {
         // The version of a damaged slot is ignored.
         let mut damaged = unknown;
         damaged[4000] = 1;
-        assert_eq!(Manifest::pick(&old, &damaged), Ok(Some((manifest(8), Slot::A))));
+        assert_eq!(Manifest::pick(&old, &damaged), Ok(Some((sample_manifest(8), Slot::A))));
     }
 }

@@ -9,7 +9,7 @@ use corelog_format::{
     TieredManifest, admit, checksum,
 };
 
-fn manifest() -> RemoteManifest {
+fn sample_manifest() -> RemoteManifest {
     let segment = |base| RemoteSegment {
         base,
         end: base + 5,
@@ -50,7 +50,7 @@ fn records_round_trip_and_reject_changed_or_missing_bytes() {
     let owner = Owner { id: 7, sequence: 8, is_claimed: true };
     type DecodeAndCompare<'a> = &'a dyn Fn(&[u8]) -> Result<bool, ObjectError>;
     let records: [(Vec<u8>, DecodeAndCompare<'_>); 3] = [
-        (manifest().encode(), &|bytes| Ok(RemoteManifest::decode(bytes, 3)? == manifest())),
+        (sample_manifest().encode(), &|bytes| Ok(RemoteManifest::decode(bytes, 3)? == sample_manifest())),
         (catalog.encode(), &|bytes| Ok(RemoteCatalog::decode(bytes)? == catalog)),
         (owner.encode(), &|bytes| Ok(Owner::decode(bytes)? == owner)),
     ];
@@ -78,15 +78,15 @@ fn records_round_trip_and_reject_changed_or_missing_bytes() {
 
 #[test]
 fn a_manifest_of_another_partition_or_with_overlapping_segments_is_refused() {
-    assert!(RemoteManifest::decode(&manifest().encode(), 4).is_err());
-    let mut overlapping = manifest();
+    assert!(RemoteManifest::decode(&sample_manifest().encode(), 4).is_err());
+    let mut overlapping = sample_manifest();
     overlapping.segments[1].base = 9;
     assert!(RemoteManifest::decode(&overlapping.encode(), 3).is_err());
 }
 
 #[test]
-fn only_segment_keys_have_a_generation() {
-    let key = manifest().segments[0].key(3, FileKind::Index);
+fn a_generation_is_parsed_only_from_well_formed_segment_object_keys() {
+    let key = sample_manifest().segments[0].key(3, FileKind::Index);
     assert_eq!((&*key, generation_of_key(&key)), ("3/00000000000000000005-9-2.index", Some(9)));
     for other in
         ["3/manifest", "catalog", "3/5-9.log", "3/5-9-2-1.log", "3/5-9-2.log.gz", "3/a/5-9-2.log"]
@@ -96,7 +96,7 @@ fn only_segment_keys_have_a_generation() {
 }
 
 #[test]
-fn a_manifest_has_version_2_only_while_its_log_begins_in_the_bucket() {
+fn a_manifest_is_encoded_as_version_2_only_if_its_oldest_offsets_are_not_local() {
     let mark = Mark { segment: 9, next_offset: 9, ..Mark::default() };
     let local = Manifest { sequence: 1, incarnation: 1, first_offset: 9, adopted_end: 0, mark };
     for (log_start, version) in [(0, 2), (8, 2), (9, 1)] {
@@ -112,7 +112,7 @@ fn a_manifest_has_version_2_only_while_its_log_begins_in_the_bucket() {
 
 /// Returns a segment of eight one-message batches, and an index with an entry for every second
 /// batch.
-fn segment() -> (Vec<u8>, Vec<IndexEntry>) {
+fn sample_segment_and_index() -> (Vec<u8>, Vec<IndexEntry>) {
     let (mut log, mut index) = (Vec::new(), Vec::new());
     for offset in 0..8 {
         let batch = BatchBuilder::build([Message::new(&vec![7; 50 * offset as usize])]).unwrap();
@@ -152,7 +152,7 @@ fn verified_offsets(log: &[u8], len: usize, index: &[IndexEntry], chunk: usize) 
 
 #[test]
 fn a_flipped_bit_loses_exactly_one_batch_for_any_chunk_size() {
-    let (log, index) = segment();
+    let (log, index) = sample_segment_and_index();
     for at in 0..log.len() {
         let mut damaged = log.clone();
         damaged[at] ^= 1 << (at % 8);
@@ -166,8 +166,8 @@ fn a_flipped_bit_loses_exactly_one_batch_for_any_chunk_size() {
 }
 
 #[test]
-fn a_walk_resumes_only_at_a_batch_that_reaches_the_next_index_entry() {
-    let (mut log, index) = segment();
+fn a_batch_found_after_damage_is_dropped_if_it_does_not_end_at_the_next_indexed_batch() {
+    let (mut log, index) = sample_segment_and_index();
     let (at, next) = (index[2].position as usize, index[3].position as usize);
     let header_of_5 = at + 256 + 48 + 200;
     log[at..header_of_5].fill(0);
@@ -181,7 +181,7 @@ fn a_walk_resumes_only_at_a_batch_that_reaches_the_next_index_entry() {
 }
 
 #[test]
-fn a_walk_does_not_resume_inside_an_intact_message() {
+fn the_search_after_damage_ignores_a_batch_embedded_in_an_intact_message() {
     let stamped = |offset, payloads: &[&[u8]]| {
         let batch = BatchBuilder::build(payloads.iter().map(|it| Message::new(it))).unwrap();
         [&admit(&batch).unwrap().stamp(1, offset, offset + 1)[..], &batch[256..]].concat()
@@ -193,8 +193,8 @@ fn a_walk_does_not_resume_inside_an_intact_message() {
 }
 
 #[test]
-fn a_walk_does_not_wait_for_more_bytes_after_a_damaged_frame() {
-    let (mut log, _) = segment();
+fn batches_after_a_damaged_frame_are_reported_without_waiting_for_more_input() {
+    let (mut log, _) = sample_segment_and_index();
     log[300] ^= 1;
     let mut found = Vec::new();
     Walk::new(1, 0..u64::MAX, 0..u64::MAX, Vec::new()).feed(&log, &mut |it| found.push(it));

@@ -9,7 +9,7 @@ use corelog_format::{
 
 /// The combined size of a batch header and its first frame header. If both are destroyed, only a
 /// search can find the next batch.
-const BOTH_HEADERS_LEN: usize = BATCH_HEADER_LEN + FRAME_HEADER_LEN;
+const BATCH_AND_FRAME_HEADER_LEN: usize = BATCH_HEADER_LEN + FRAME_HEADER_LEN;
 
 fn stamped_batch(offset: u64, payload: &[u8]) -> Vec<u8> {
     let mut batch = BatchBuilder::build([Message::new(payload)]).unwrap();
@@ -18,14 +18,14 @@ fn stamped_batch(offset: u64, payload: &[u8]) -> Vec<u8> {
     batch
 }
 
-fn batches(offsets: Range<u64>) -> Vec<u8> {
+fn build_batches(offsets: Range<u64>) -> Vec<u8> {
     offsets.flat_map(|offset| stamped_batch(offset, &vec![7; 90 * offset as usize])).collect()
 }
 
 /// Runs a `Walk` over `log`, which should hold the offsets `0..end`. Asserts that each offset is
 /// reported, in a batch or as lost, and that the result is the same for every chunk size in
 /// `chunks`.
-fn walk(log: &[u8], end: u64, hints: &[IndexEntry], chunks: &[usize]) -> Vec<Found> {
+fn verify_segment_in_chunks(log: &[u8], end: u64, hints: &[IndexEntry], chunks: &[usize]) -> Vec<Found> {
     let in_chunks = |len| {
         let mut found = Vec::new();
         let mut walk = Walk::new(1, 0..end, 0..log.len() as u64, hints.to_vec());
@@ -54,29 +54,29 @@ fn lost_ranges(found: &[Found]) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn a_walk_gives_the_same_result_for_any_chunk_size() {
-    let intact = batches(0..12);
+fn verifying_a_damaged_segment_gives_the_same_result_for_any_chunk_size() {
+    let intact = build_batches(0..12);
     let hint =
-        IndexEntry { base_offset: 6, base_timestamp: 7, position: batches(0..6).len() as u64 };
+        IndexEntry { base_offset: 6, base_timestamp: 7, position: build_batches(0..6).len() as u64 };
     for at in (0..intact.len()).step_by(61) {
-        for (len, byte) in [(1, 0xff), (BOTH_HEADERS_LEN, 0), (700, 0xa5), (5_000, 0)] {
+        for (len, byte) in [(1, 0xff), (BATCH_AND_FRAME_HEADER_LEN, 0), (700, 0xa5), (5_000, 0)] {
             let mut log = intact.clone();
             log[at..intact.len().min(at + len)].fill(byte);
             log[at * 7 % intact.len()] ^= 1;
             // Append zeros, as in a preallocated file.
             log.resize(intact.len() + at % 3 * 200, 0);
             for hints in [&[][..], &[hint]] {
-                walk(&log, 12, hints, &[1, 47, 255, 256, 257, 4_096, at + 1]);
+                verify_segment_in_chunks(&log, 12, hints, &[1, 47, 255, 256, 257, 4_096, at + 1]);
             }
         }
     }
 }
 
 #[test]
-fn a_search_without_an_index_reaches_the_end_of_a_long_segment() {
+fn all_batches_after_damage_in_a_long_segment_are_found_without_an_index() {
     let (payload, end) = (vec![7; 1 << 20], (BATCH_BYTES_MAX >> 20) + 8);
-    for zeroed in [BATCH_HEADER_LEN, BOTH_HEADERS_LEN] {
-        let len = end * (BOTH_HEADERS_LEN + payload.len()) as u64;
+    for zeroed in [BATCH_HEADER_LEN, BATCH_AND_FRAME_HEADER_LEN] {
+        let len = end * (BATCH_AND_FRAME_HEADER_LEN + payload.len()) as u64;
         let (mut walk, mut found) = (Walk::new(1, 0..end, 0..len, Vec::new()), Vec::new());
         for offset in 0..end {
             let mut batch = stamped_batch(offset, &payload);
@@ -100,14 +100,14 @@ fn a_search_without_an_index_reaches_the_end_of_a_long_segment() {
 /// Zeroes the headers of batch 1, whose payload contains batches with the `embedded` offsets
 /// followed by `padding`. Asserts that only batch 1 is lost and that no embedded batch is reported.
 fn assert_embedded_batches_are_skipped(embedded: Range<u64>, padding: &[u8]) {
-    let payload = [&[7; 2_000][..], &batches(embedded.clone()), padding].concat();
-    let intact = [batches(0..1), stamped_batch(1, &payload), batches(2..6)].concat();
-    for zeroed in [BATCH_HEADER_LEN, BOTH_HEADERS_LEN] {
+    let payload = [&[7; 2_000][..], &build_batches(embedded.clone()), padding].concat();
+    let intact = [build_batches(0..1), stamped_batch(1, &payload), build_batches(2..6)].concat();
+    for zeroed in [BATCH_HEADER_LEN, BATCH_AND_FRAME_HEADER_LEN] {
         let mut log = intact.clone();
-        log[batches(0..1).len()..][..zeroed].fill(0);
-        let found = walk(&log, 6, &[], &[1, 300]);
+        log[build_batches(0..1).len()..][..zeroed].fill(0);
+        let found = verify_segment_in_chunks(&log, 6, &[], &[1, 300]);
         assert_eq!(lost_ranges(&found), [(1, 2)], "{embedded:?}");
-        assert_eq!(found[2..], walk(&intact, 6, &[], &[])[2..], "{embedded:?}");
+        assert_eq!(found[2..], verify_segment_in_chunks(&intact, 6, &[], &[])[2..], "{embedded:?}");
     }
 }
 
@@ -125,7 +125,7 @@ fn zeros_inside_a_payload_are_not_mistaken_for_the_segment_end() {
 }
 
 #[test]
-fn embedded_batches_beyond_the_last_offset_do_not_end_the_search() {
+fn batches_inside_a_payload_that_pass_the_end_offset_do_not_hide_later_real_batches() {
     assert_embedded_batches_are_skipped(4..8, &[]);
 }
 
@@ -139,12 +139,12 @@ fn cpu_seconds() -> u64 {
 /// Each false header declares a frame of 8 MiB. Verifying all of them would hash half a tebibyte.
 #[test]
 fn many_false_headers_do_not_stall_the_search() {
-    let mut log = stamped_batch(1, &vec![7; 8 << 20])[..BOTH_HEADERS_LEN].repeat(100_000);
+    let mut log = stamped_batch(1, &vec![7; 8 << 20])[..BATCH_AND_FRAME_HEADER_LEN].repeat(100_000);
     let hint = IndexEntry { base_offset: 2, base_timestamp: 3, position: log.len() as u64 };
-    log.extend(batches(2..6));
+    log.extend(build_batches(2..6));
     let before = cpu_seconds();
-    assert_eq!(lost_ranges(&walk(&log, 6, &[hint], &[4_096])), [(0, 2)]);
-    walk(&log, 6, &[], &[]);
+    assert_eq!(lost_ranges(&verify_segment_in_chunks(&log, 6, &[hint], &[4_096])), [(0, 2)]);
+    verify_segment_in_chunks(&log, 6, &[], &[]);
     let used = cpu_seconds() - before;
     assert!(used < 30, "{used} s of CPU time");
 }

@@ -19,9 +19,9 @@ pub struct BufPool {
 
 #[derive(Debug)]
 struct Budget {
-    limit: Cell<usize>,
-    used: Cell<usize>,
-    peak: Cell<usize>,
+    limit_bytes: Cell<usize>,
+    used_bytes: Cell<usize>,
+    peak_bytes: Cell<usize>,
 }
 
 impl BufPool {
@@ -29,9 +29,9 @@ impl BufPool {
     pub fn new(limit: usize) -> Self {
         BufPool {
             budget: Rc::new(Budget {
-                limit: Cell::new(limit),
-                used: Cell::new(0),
-                peak: Cell::new(0),
+                limit_bytes: Cell::new(limit),
+                used_bytes: Cell::new(0),
+                peak_bytes: Cell::new(0),
             }),
         }
     }
@@ -48,35 +48,35 @@ impl BufPool {
 
     /// Like [`BufPool::alloc`], but fills the buffer with `byte`.
     pub(crate) fn alloc_filled(&self, len: usize, byte: u8) -> Option<AlignedBuf> {
-        let used = self.budget.used.get().checked_add(len)?;
-        if used > self.budget.limit.get() {
+        let used = self.budget.used_bytes.get().checked_add(len)?;
+        if used > self.budget.limit_bytes.get() {
             return None;
         }
-        self.budget.used.set(used);
-        self.budget.peak.set(self.budget.peak.get().max(used));
+        self.budget.used_bytes.set(used);
+        self.budget.peak_bytes.set(self.budget.peak_bytes.get().max(used));
         Some(AlignedBuf { memory: AlignedMemory::new(len, byte, Some(Rc::clone(&self.budget))) })
     }
 
     /// Changes the limit. Existing buffers are not affected.
     pub fn set_limit(&self, limit: usize) {
-        self.budget.limit.set(limit);
+        self.budget.limit_bytes.set(limit);
     }
 
     /// The number of bytes in use.
     pub fn used(&self) -> usize {
-        self.budget.used.get()
+        self.budget.used_bytes.get()
     }
 
     /// The highest number of bytes that were in use at the same time.
     pub fn peak(&self) -> usize {
-        self.budget.peak.get()
+        self.budget.peak_bytes.get()
     }
 }
 
 /// An allocation, and the position of the block-aligned window within it.
 struct AlignedMemory {
     bytes: Vec<u8>,
-    start: usize,
+    aligned_start: usize,
     len: usize,
     budget: Option<Rc<Budget>>,
 }
@@ -90,18 +90,18 @@ impl AlignedMemory {
         let bytes = vec![byte; len + BLOCK];
         // The vector never grows, so its memory never moves and the window stays aligned.
         let start = bytes.as_ptr().addr().next_multiple_of(BLOCK) - bytes.as_ptr().addr();
-        AlignedMemory { bytes, start, len, budget }
+        AlignedMemory { bytes, aligned_start: start, len, budget }
     }
 
-    fn window(&self) -> &[u8] {
-        &self.bytes[self.start..self.start + self.len]
+    fn aligned_slice(&self) -> &[u8] {
+        &self.bytes[self.aligned_start..self.aligned_start + self.len]
     }
 }
 
 impl Drop for AlignedMemory {
     fn drop(&mut self) {
         if let Some(budget) = &self.budget {
-            budget.used.set(budget.used.get() - self.len);
+            budget.used_bytes.set(budget.used_bytes.get() - self.len);
         }
     }
 }
@@ -123,13 +123,13 @@ impl AlignedBuf {
 
 impl AsRef<[u8]> for AlignedBuf {
     fn as_ref(&self) -> &[u8] {
-        self.memory.window()
+        self.memory.aligned_slice()
     }
 }
 
 impl AsMut<[u8]> for AlignedBuf {
     fn as_mut(&mut self) -> &mut [u8] {
-        let AlignedMemory { bytes, start, len, .. } = &mut self.memory;
+        let AlignedMemory { bytes, aligned_start: start, len, .. } = &mut self.memory;
         &mut bytes[*start..*start + *len]
     }
 }
@@ -171,7 +171,7 @@ impl AlignedBytes {
 
 impl AsRef<[u8]> for AlignedBytes {
     fn as_ref(&self) -> &[u8] {
-        &self.memory.window()[..self.len]
+        &self.memory.aligned_slice()[..self.len]
     }
 }
 

@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_remedy_matches_the_error_code() {
+    fn each_os_error_code_gives_the_matching_advice_for_the_operator() {
         for (errno, remedy) in [
             (5, "check the disk"),
             (12, "free memory"),

@@ -15,59 +15,59 @@ use std::time::Duration;
 
 /// The maximum time that a thread busy-polls for a response or an I/O completion. The next constant
 /// limits how long a shard busy-polls for a new request after it has responded.
-const RESPONSE_POLL_NS: u64 = 400_000;
-const REQUEST_POLL_NS: u64 = 50_000;
+const RESPONSE_BUSY_POLL_LIMIT_NS: u64 = 400_000;
+const REQUEST_BUSY_POLL_LIMIT_NS: u64 = 50_000;
 /// How long a polling thread spins before it yields the CPU.
 const YIELD_INTERVAL_NS: u64 = 2_000;
 /// The assumed cost of a sleep and a wake-up.
 const WAKE_UP_COST_NS: i64 = 30_000;
 /// If more time than this passes between two checks of the polling loop, the thread is assumed to
 /// have been preempted.
-const PREEMPTION_GAP_NS: u64 = 200_000;
+const PREEMPTION_THRESHOLD_NS: u64 = 200_000;
 /// A thread's polling credit at first and after each pause. The credit grows by the time that
 /// polling saves, and shrinks by the time that it wastes. When it runs out, the thread pauses
 /// polling.
-const INITIAL_CREDIT_NS: i64 = 300_000;
-const CREDIT_MAX_NS: i64 = 10_000_000;
+const INITIAL_POLLING_CREDIT_NS: i64 = 300_000;
+const POLLING_CREDIT_MAX_NS: i64 = 10_000_000;
 /// The bounds of the pause during which a thread does not poll after its credit has run out. The
 /// pause doubles each time, until the credit reaches its maximum again.
-const PAUSE_MIN_NS: u64 = 8_000_000;
-const PAUSE_MAX_NS: u64 = 2_000_000_000;
+const POLLING_PAUSE_MIN_NS: u64 = 8_000_000;
+const POLLING_PAUSE_MAX_NS: u64 = 2_000_000_000;
 /// When a thread has wasted more time on polling than its credit allowed, it pauses polling for at
 /// least the excess times this factor, up to `POLLING_PAUSE_MAX_NS`.
-const PAUSE_TO_DEBT_RATIO: u64 = 100;
+const PAUSE_NS_PER_OVERSPENT_NS: u64 = 100;
 
 thread_local! {
-    static POLLING_ACCOUNT: Cell<PollingAccount> = const { Cell::new(PollingAccount::NEW) };
+    static POLLING_ACCOUNT: Cell<BusyPollBudget> = const { Cell::new(BusyPollBudget::INITIAL) };
 }
 
 #[derive(Clone, Copy)]
-struct PollingAccount {
+struct BusyPollBudget {
     credit_ns: i64,
     paused_until_ns: u64,
     next_pause_ns: u64,
 }
 
-impl PollingAccount {
-    const NEW: PollingAccount = PollingAccount {
-        credit_ns: INITIAL_CREDIT_NS,
+impl BusyPollBudget {
+    const INITIAL: BusyPollBudget = BusyPollBudget {
+        credit_ns: INITIAL_POLLING_CREDIT_NS,
         paused_until_ns: 0,
-        next_pause_ns: PAUSE_MIN_NS,
+        next_pause_ns: POLLING_PAUSE_MIN_NS,
     };
 
-    fn with_gain(self, gain_ns: i64, now_ns: u64) -> PollingAccount {
+    fn with_credit_change(self, gain_ns: i64, now_ns: u64) -> BusyPollBudget {
         match self.credit_ns.saturating_add(gain_ns) {
-            debt_ns @ ..=0 => PollingAccount {
-                credit_ns: INITIAL_CREDIT_NS,
+            debt_ns @ ..=0 => BusyPollBudget {
+                credit_ns: INITIAL_POLLING_CREDIT_NS,
                 paused_until_ns: now_ns
                     + debt_ns
                         .unsigned_abs()
-                        .saturating_mul(PAUSE_TO_DEBT_RATIO)
-                        .clamp(self.next_pause_ns, PAUSE_MAX_NS),
-                next_pause_ns: (2 * self.next_pause_ns).min(PAUSE_MAX_NS),
+                        .saturating_mul(PAUSE_NS_PER_OVERSPENT_NS)
+                        .clamp(self.next_pause_ns, POLLING_PAUSE_MAX_NS),
+                next_pause_ns: (2 * self.next_pause_ns).min(POLLING_PAUSE_MAX_NS),
             },
-            CREDIT_MAX_NS.. => PollingAccount { credit_ns: CREDIT_MAX_NS, ..PollingAccount::NEW },
-            credit_ns => PollingAccount { credit_ns, ..self },
+            POLLING_CREDIT_MAX_NS.. => BusyPollBudget { credit_ns: POLLING_CREDIT_MAX_NS, ..BusyPollBudget::INITIAL },
+            credit_ns => BusyPollBudget { credit_ns, ..self },
         }
     }
 }
@@ -105,16 +105,16 @@ impl Scheduler {
     /// Begins a period of polling, or returns `None` if polling is paused on this thread.
     pub fn begin(&self, expected: Expected) -> Option<PollingPeriod<'_>> {
         let (limit_ns, is_forced) = match expected {
-            Expected::Response => (RESPONSE_POLL_NS, false),
-            Expected::Request => (REQUEST_POLL_NS, false),
+            Expected::Response => (RESPONSE_BUSY_POLL_LIMIT_NS, false),
+            Expected::Request => (REQUEST_BUSY_POLL_LIMIT_NS, false),
             Expected::Anything(time) => (time.as_nanos().try_into().unwrap_or(u64::MAX), true),
         };
         let now_ns = (self.ticks)();
         let wait = PollingPeriod {
             scheduler: self,
             limit_ns,
-            is_forced,
-            counts_polling_time: false,
+            is_user_configured: is_forced,
+            deducts_polling_time_from_credit: false,
             began_ns: now_ns,
             last_check_ns: now_ns,
         };
@@ -128,10 +128,10 @@ pub struct PollingPeriod<'a> {
     limit_ns: u64,
     /// Whether the user configured this polling. If so, it never yields the CPU and does not affect
     /// the thread's credit.
-    is_forced: bool,
+    is_user_configured: bool,
     /// Whether the polling time counts as a cost. If so, polling pays off only if it is shorter
     /// than a sleep and a wake-up.
-    counts_polling_time: bool,
+    deducts_polling_time_from_credit: bool,
     began_ns: u64,
     last_check_ns: u64,
 }
@@ -139,7 +139,7 @@ pub struct PollingPeriod<'a> {
 impl PollingPeriod<'_> {
     /// Deducts all the time spent in this period from the thread's polling credit.
     pub fn charged(self) -> Self {
-        PollingPeriod { counts_polling_time: true, ..self }
+        PollingPeriod { deducts_polling_time_from_credit: true, ..self }
     }
 
     /// Polls until the period ends, and returns whether polling saved time compared with sleeping.
@@ -159,10 +159,10 @@ impl PollingPeriod<'_> {
             let now_ns = (self.scheduler.ticks)();
             let gap_ns = now_ns.saturating_sub(std::mem::replace(&mut self.last_check_ns, now_ns));
             let polled_ns = now_ns.saturating_sub(self.began_ns);
-            let gain_ns = if gap_ns > PREEMPTION_GAP_NS && !self.is_forced {
+            let gain_ns = if gap_ns > PREEMPTION_THRESHOLD_NS && !self.is_user_configured {
                 -(gap_ns as i64)
             } else if is_done() {
-                if self.counts_polling_time {
+                if self.deducts_polling_time_from_credit {
                     WAKE_UP_COST_NS - polled_ns as i64
                 } else {
                     WAKE_UP_COST_NS
@@ -171,7 +171,7 @@ impl PollingPeriod<'_> {
                 // Polling until the limit wasted CPU time but added no latency, so only a quarter
                 // of that time is deducted from the thread's polling credit.
                 -(self.limit_ns as i64 / 4)
-            } else if self.is_forced || now_ns < *yield_ns.get_or_insert(now_ns + YIELD_INTERVAL_NS)
+            } else if self.is_user_configured || now_ns < *yield_ns.get_or_insert(now_ns + YIELD_INTERVAL_NS)
             {
                 std::hint::spin_loop();
                 continue;
@@ -179,8 +179,8 @@ impl PollingPeriod<'_> {
                 (self.scheduler.yield_cpu)();
                 return None;
             };
-            if !self.is_forced {
-                POLLING_ACCOUNT.set(POLLING_ACCOUNT.get().with_gain(gain_ns, now_ns));
+            if !self.is_user_configured {
+                POLLING_ACCOUNT.set(POLLING_ACCOUNT.get().with_credit_change(gain_ns, now_ns));
             }
             return Some(gain_ns > 0);
         }

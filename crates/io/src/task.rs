@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn wrappers_store_the_task_only_once() {
+    fn wrapping_a_future_in_combinators_does_not_double_its_size() {
         let big = || async {
             let buf = [0_u8; 10_000];
             pending::<()>().await;
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn then_passes_the_output_to_the_callback() {
+    fn the_completion_callback_receives_the_tasks_output() {
         let received = Rc::new(Cell::new(0));
         let sink = Rc::clone(&received);
         assert_eq!(poll_once(pin!(then(async { 7 }, move |end| sink.set(end)))), Poll::Ready(()));
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn caught_returns_a_panic_as_an_error() {
+    fn the_panic_catching_wrapper_returns_a_panic_as_an_error() {
         assert_eq!(poll_once(pin!(caught(async { 7 }, panic_message))), Poll::Ready(Ok(7)));
         let panics = caught(async { panic!("in the task") }, panic_message);
         let result: Poll<Result<(), String>> = poll_once(pin!(panics));
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn caught_drops_the_task_as_soon_as_it_completes() {
+    fn the_panic_catching_wrapper_drops_its_task_as_soon_as_it_completes() {
         let held = Rc::new(());
         let hold = Rc::clone(&held);
         let mut task = pin!(caught(

@@ -64,18 +64,18 @@ impl Drop for ObservedOperation {
 /// A shard's observer, and the state of the task that checks for hung operations.
 pub(crate) struct IoMonitor {
     pub(crate) observer: Rc<dyn IoObserver>,
-    is_checking: Cell<bool>,
+    is_hang_check_running: Cell<bool>,
     is_stopped: Cell<bool>,
 }
 
 impl IoMonitor {
     pub(crate) fn new(observer: Rc<dyn IoObserver>) -> Rc<IoMonitor> {
-        Rc::new(IoMonitor { observer, is_checking: Cell::new(false), is_stopped: Cell::new(false) })
+        Rc::new(IoMonitor { observer, is_hang_check_running: Cell::new(false), is_stopped: Cell::new(false) })
     }
 
     /// Reports the start of an operation, and starts the task that checks for hung operations
     /// unless it is already running.
-    pub(crate) fn begin(
+    pub(crate) fn begin_operation(
         self: &Rc<Self>,
         runtime: Runtime,
         op: IoOp,
@@ -83,7 +83,7 @@ impl IoMonitor {
         position: Option<u64>,
     ) -> ObservedOperation {
         let operation = ObservedOperation::begin(Rc::clone(&self.observer), op, path, position);
-        if !self.is_stopped.get() && !self.is_checking.replace(true) {
+        if !self.is_stopped.get() && !self.is_hang_check_running.replace(true) {
             runtime.queue_task(then(catch_panic(Rc::clone(self).check_for_hangs(runtime)), drop));
         }
         operation
@@ -106,7 +106,7 @@ impl IoMonitor {
             });
             slept_or_stopped.await;
             if self.is_stopped.get() || !self.observer.report_hangs() {
-                return self.is_checking.set(false);
+                return self.is_hang_check_running.set(false);
             }
         }
     }

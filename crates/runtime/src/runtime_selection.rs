@@ -50,7 +50,7 @@ impl Runtime {
     ///
     /// A shortage of memory or descriptors causes no fallback; opening the engine reports it.
     pub fn best_available() -> Runtime {
-        Runtime::best_supported(uring::check)
+        Runtime::best_supported(uring::check_io_uring_support)
     }
 
     fn best_supported(check: impl Fn(Runtime) -> Result<(), UringError>) -> Runtime {

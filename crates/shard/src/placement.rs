@@ -52,7 +52,7 @@ mod tests {
     /// the mapping is not stored, but it would surprise users who rely on it to serve each
     /// connection on the core that owns its partition.
     #[test]
-    fn owners_are_the_same_in_every_version() {
+    fn the_mapping_from_partitions_to_shards_matches_its_golden_values() {
         let golden = [
             ((0, 0, 0), 7, 3),
             ((0, 0, 1), 7, 4),

@@ -1,8 +1,8 @@
 //! Request latency sampling, and the observer that receives latencies and events.
 //!
 //! Reading the clock costs about 25 ns, while a poll of the tail buffer takes only a microsecond. A
-//! thread whose requests are less than [`BUSY_GAP_NS`] apart therefore times only one in
-//! [`SAMPLE_EVERY`] of them; other threads time every request. Each sample is weighted by the
+//! thread whose requests are less than [`BUSY_REQUEST_INTERVAL_NS`] apart therefore times only one in
+//! [`REQUESTS_PER_SAMPLE_WHEN_BUSY`] of them; other threads time every request. Each sample is weighted by the
 //! number of requests that it represents. Exact request counts are kept elsewhere.
 
 use std::cell::Cell;
@@ -15,9 +15,9 @@ use crate::error::PartitionFailure;
 use crate::placement::PartitionId;
 
 /// A busy thread times one request out of this many.
-const SAMPLE_EVERY: u32 = 8;
+const REQUESTS_PER_SAMPLE_WHEN_BUSY: u32 = 8;
 /// A thread counts as busy if its requests are less than this many nanoseconds apart.
-const BUSY_GAP_NS: u64 = 20_000;
+const BUSY_REQUEST_INTERVAL_NS: u64 = 20_000;
 
 /// A monotonic clock in nanoseconds, with an arbitrary origin. It is called from all threads.
 pub type Ticks = fn() -> u64;
@@ -78,50 +78,50 @@ pub trait Observer: 'static {
 }
 
 /// The start time of a sampled request, shifted left by one bit. The lowest bit is set if the
-/// sample represents [`SAMPLE_EVERY`] requests.
+/// sample represents [`REQUESTS_PER_SAMPLE_WHEN_BUSY`] requests.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SampledStart(NonZeroU64);
+pub(crate) struct SampledStartTime(NonZeroU64);
 
-impl SampledStart {
+impl SampledStartTime {
     fn time_ns(self) -> u64 {
         self.0.get() >> 1
     }
 
-    fn weight(self) -> u32 {
-        if self.0.get() & 1 == 1 { SAMPLE_EVERY } else { 1 }
+    fn requests_represented(self) -> u32 {
+        if self.0.get() & 1 == 1 { REQUESTS_PER_SAMPLE_WHEN_BUSY } else { 1 }
     }
 }
 
 /// Reports latencies and events to the shard's observer. Without an observer it does nothing.
 #[derive(Clone)]
 pub(crate) struct EventReporter {
-    ticks: Option<Ticks>,
+    clock: Option<Ticks>,
     observer: Option<Rc<dyn Observer>>,
 }
 
 /// Measures the latency of a sampled request, on its shard.
 pub(crate) struct RequestTimer {
-    sampled_start: SampledStart,
+    sampled_start: SampledStartTime,
     reporter: EventReporter,
 }
 
 impl EventReporter {
     pub(crate) fn new(ticks: Option<Ticks>, observer: Option<Rc<dyn Observer>>) -> Self {
-        EventReporter { ticks, observer }
+        EventReporter { clock: ticks, observer }
     }
 
     /// Returns a timer for the request, or `None` if the request is not sampled.
-    pub(crate) fn timer(&self, sampled_start: Option<SampledStart>) -> Option<RequestTimer> {
+    pub(crate) fn timer(&self, sampled_start: Option<SampledStartTime>) -> Option<RequestTimer> {
         sampled_start.map(|sampled_start| RequestTimer { sampled_start, reporter: self.clone() })
     }
 
     /// Reports the time that has elapsed since `sampled_start`.
-    pub(crate) fn report_latency(&self, what: Took, sampled_start: SampledStart) {
-        if let (Some(ticks), Some(observer)) = (self.ticks, &self.observer) {
+    pub(crate) fn report_latency(&self, what: Took, sampled_start: SampledStartTime) {
+        if let (Some(ticks), Some(observer)) = (self.clock, &self.observer) {
             observer.took_weighted(
                 what,
                 ticks().saturating_sub(sampled_start.time_ns()),
-                sampled_start.weight(),
+                sampled_start.requests_represented(),
             );
         }
     }
@@ -166,40 +166,40 @@ impl corelog_storage::Observer for PartitionObserver {
 
 /// Decides which requests of a thread are timed.
 #[derive(Debug, Clone, Copy)]
-struct Sampler {
+struct LatencySampler {
     /// The time of the last sample.
     last_sample_ns: u64,
     /// The number of requests that are skipped between the last sample and the next.
-    skips_total: u32,
+    requests_between_samples: u32,
     /// The number of requests still to skip before the next sample.
-    skips_left: u32,
+    requests_until_next_sample: u32,
 }
 
 thread_local! {
-    static SAMPLER: Cell<Sampler> = const { Cell::new(Sampler { last_sample_ns: 0, skips_total: 0, skips_left: 0 }) };
+    static SAMPLER: Cell<LatencySampler> = const { Cell::new(LatencySampler { last_sample_ns: 0, requests_between_samples: 0, requests_until_next_sample: 0 }) };
 }
 
 /// Returns the current time if this thread's next request is to be timed, otherwise `None`.
-pub(crate) fn sampled_start(ticks: Option<Ticks>) -> Option<SampledStart> {
+pub(crate) fn start_time_if_sampled(ticks: Option<Ticks>) -> Option<SampledStartTime> {
     let ticks = ticks?;
     SAMPLER.with(|cell| {
         let mut sampler = cell.get();
         let sampled_start = sampler.sample(ticks);
         cell.set(sampler);
-        sampled_start.map(SampledStart)
+        sampled_start.map(SampledStartTime)
     })
 }
 
-impl Sampler {
+impl LatencySampler {
     fn sample(&mut self, ticks: impl FnOnce() -> u64) -> Option<NonZeroU64> {
-        if self.skips_left > 0 {
-            self.skips_left -= 1;
+        if self.requests_until_next_sample > 0 {
+            self.requests_until_next_sample -= 1;
             return None;
         }
         let now = ticks();
-        let gap_ns = now.saturating_sub(self.last_sample_ns) / u64::from(self.skips_total + 1);
-        let skips_total = if gap_ns < BUSY_GAP_NS { SAMPLE_EVERY - 1 } else { 0 };
-        *self = Sampler { last_sample_ns: now, skips_total, skips_left: skips_total };
+        let gap_ns = now.saturating_sub(self.last_sample_ns) / u64::from(self.requests_between_samples + 1);
+        let skips_total = if gap_ns < BUSY_REQUEST_INTERVAL_NS { REQUESTS_PER_SAMPLE_WHEN_BUSY - 1 } else { 0 };
+        *self = LatencySampler { last_sample_ns: now, requests_between_samples: skips_total, requests_until_next_sample: skips_total };
         NonZeroU64::new(now << 1 | u64::from(skips_total > 0))
     }
 }
@@ -211,19 +211,19 @@ mod tests {
     #[test]
     fn sample_weights_add_up_to_the_request_count_at_high_and_low_rates() {
         let (mut now, mut sampler) =
-            (1 << 40, Sampler { last_sample_ns: 0, skips_total: 0, skips_left: 0 });
-        for gap_ns in [10, 10 * BUSY_GAP_NS, 10] {
+            (1 << 40, LatencySampler { last_sample_ns: 0, requests_between_samples: 0, requests_until_next_sample: 0 });
+        for gap_ns in [10, 10 * BUSY_REQUEST_INTERVAL_NS, 10] {
             let samples = (0..8000).filter_map(|_| {
                 now += gap_ns;
                 sampler.sample(|| now)
             });
-            let total: u32 = samples.map(|sample| SampledStart(sample).weight()).sum();
-            assert!(total.abs_diff(8000) < SAMPLE_EVERY, "{total}");
+            let total: u32 = samples.map(|sample| SampledStartTime(sample).requests_represented()).sum();
+            assert!(total.abs_diff(8000) < REQUESTS_PER_SAMPLE_WHEN_BUSY, "{total}");
         }
     }
 
     /// Issues `requests` requests, `gap_ns` nanoseconds apart, and returns how many were timed.
-    fn count_samples(sampler: &mut Sampler, now: &mut u64, requests: u64, gap_ns: u64) -> u64 {
+    fn count_samples(sampler: &mut LatencySampler, now: &mut u64, requests: u64, gap_ns: u64) -> u64 {
         let mut timed = 0;
         for _ in 0..requests {
             *now += gap_ns;
@@ -235,19 +235,19 @@ mod tests {
     #[test]
     fn all_requests_are_timed_at_a_low_rate_and_one_in_eight_at_a_high_rate() {
         let (mut now, mut sampler) =
-            (1 << 40, Sampler { last_sample_ns: 0, skips_total: 0, skips_left: 0 });
-        assert_eq!(count_samples(&mut sampler, &mut now, 1000, BUSY_GAP_NS), 1000);
-        let high_rate_samples = count_samples(&mut sampler, &mut now, 8000, BUSY_GAP_NS - 1);
+            (1 << 40, LatencySampler { last_sample_ns: 0, requests_between_samples: 0, requests_until_next_sample: 0 });
+        assert_eq!(count_samples(&mut sampler, &mut now, 1000, BUSY_REQUEST_INTERVAL_NS), 1000);
+        let high_rate_samples = count_samples(&mut sampler, &mut now, 8000, BUSY_REQUEST_INTERVAL_NS - 1);
         assert!((1000..=1001).contains(&high_rate_samples), "{high_rate_samples}");
         // The sampler notices the lower rate only at its next sample.
-        let low_rate_samples = count_samples(&mut sampler, &mut now, 1000, BUSY_GAP_NS);
+        let low_rate_samples = count_samples(&mut sampler, &mut now, 1000, BUSY_REQUEST_INTERVAL_NS);
         assert!((1000 - 7..=1000).contains(&low_rate_samples), "{low_rate_samples}");
-        assert_eq!(count_samples(&mut sampler, &mut now, 1000, BUSY_GAP_NS), 1000);
+        assert_eq!(count_samples(&mut sampler, &mut now, 1000, BUSY_REQUEST_INTERVAL_NS), 1000);
     }
 
     #[test]
     fn without_a_clock_nothing_is_timed() {
-        assert!(sampled_start(None).is_none());
-        assert!(sampled_start(Some(|| 7)).is_some());
+        assert!(start_time_if_sampled(None).is_none());
+        assert!(start_time_if_sampled(Some(|| 7)).is_some());
     }
 }

@@ -65,7 +65,7 @@ mod sync {
     /// only if its own fences are sufficient.
     pub(crate) struct Queue<T> {
         items: Mutex<std::collections::VecDeque<T>>,
-        waiting: AtomicUsize,
+        item_count: AtomicUsize,
         depth: usize,
     }
 
@@ -131,7 +131,7 @@ impl Wake for Parker {
 /// A mailbox that only counts its messages. It uses only release and acquire ordering, which is
 /// weaker than the real queue, so the protocol must rely on its own fences.
 struct Mailbox {
-    waiting: AtomicUsize,
+    queued_messages: AtomicUsize,
     sleep: wake::SleepState,
 }
 
@@ -149,7 +149,7 @@ impl Mailbox {
         self.waiting.load(Ordering::Acquire) == 0
     }
 
-    /// Mimics `Receiver::ready_or` on an executor. Returns when `wanted` messages have arrived.
+    /// Mimics `Receiver::wait_for_message_or` on an executor. Returns when `wanted` messages have arrived.
     fn drain(&self, wanted: usize) {
         let parker = Arc::new(Parker(Notify::new()));
         let waker = Waker::from(Arc::clone(&parker));
@@ -170,7 +170,7 @@ impl Mailbox {
 
 /// Checks that a receiver gets `messages` messages from each of `count` sending threads.
 /// `preemptions` bounds how often a thread is interrupted (`None` explores all interleavings).
-fn check_senders(count: usize, messages: usize, preemptions: Option<usize>) {
+fn check_all_messages_are_received(count: usize, messages: usize, preemptions: Option<usize>) {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = preemptions;
     model.check(move || {
@@ -194,12 +194,12 @@ fn check_senders(count: usize, messages: usize, preemptions: Option<usize>) {
 
 #[test]
 fn no_wake_is_lost_with_one_sender() {
-    check_senders(1, 2, Some(4));
+    check_all_messages_are_received(1, 2, Some(4));
 }
 
 #[test]
 fn no_wake_is_lost_with_two_senders() {
-    check_senders(2, 1, Some(3));
+    check_all_messages_are_received(2, 1, Some(3));
 }
 
 /// A sleeping receiver is woken by exactly one of two concurrent senders.
@@ -217,9 +217,9 @@ fn exactly_one_sender_wakes_a_sleeping_receiver() {
 }
 
 /// A task on a shard that waits for a response. It is notified when its waker is called.
-struct Task(Notify);
+struct TaskWaker(Notify);
 
-impl Wake for Task {
+impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
         self.0.notify();
     }
@@ -235,7 +235,7 @@ fn check_remote_wakes(tasks: usize, drains: usize, depth: usize) {
         let sleep = Arc::new(wake::SleepState::new());
         let wake_queue =
             loom::sync::Arc::new(remote_wake::RemoteWakeQueue::new(depth, Arc::clone(&sleep)));
-        let tasks: Vec<_> = (0..tasks).map(|_| Arc::new(Task(Notify::new()))).collect();
+        let tasks: Vec<_> = (0..tasks).map(|_| Arc::new(TaskWaker(Notify::new()))).collect();
         let wakers: Vec<_> = tasks.iter().map(|task| Waker::from(Arc::clone(task))).collect();
         let other = loom::sync::Arc::clone(&wake_queue);
         let thread = loom::thread::spawn(move || {
@@ -279,15 +279,15 @@ fn the_responding_thread_wakes_the_task_if_the_wake_queue_is_full() {
 }
 
 /// A free stack over plain slots. Each slot has a flag that detects a second holder.
-struct Slots {
+struct SlotPool {
     stack: free::FreeStack,
-    links: Vec<AtomicU32>,
-    held: Vec<AtomicBool>,
+    next_free_slots: Vec<AtomicU32>,
+    is_slot_taken: Vec<AtomicBool>,
 }
 
-impl Slots {
+impl SlotPool {
     fn new(count: u32) -> Self {
-        let slots = Slots {
+        let slots = SlotPool {
             stack: free::FreeStack::new(),
             links: (0..count).map(|_| AtomicU32::new(0)).collect(),
             held: (0..count).map(|_| AtomicBool::new(false)).collect(),
@@ -319,7 +319,7 @@ fn a_slot_is_never_held_by_two_threads_or_lost() {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = Some(3);
     model.check(|| {
-        let slots = loom::sync::Arc::new(Slots::new(SLOTS));
+        let slots = loom::sync::Arc::new(SlotPool::new(SLOTS));
         let other = loom::sync::Arc::clone(&slots);
         let thread = loom::thread::spawn(move || {
             let (first, second) = (other.take(), other.take());
@@ -337,7 +337,7 @@ fn a_slot_is_never_held_by_two_threads_or_lost() {
 /// Models a race of `ReplyTable::start_call` with `ReplyTable::fail_all`: the request must be
 /// either refused or failed.
 #[test]
-fn closing_misses_no_slot_of_a_growing_slab() {
+fn a_call_that_grows_the_reply_slab_during_a_close_is_not_left_waiting() {
     loom::model(|| {
         let slab = slab::Slab::<sync::Mutex<bool>>::new(1);
         slab.take().unwrap();

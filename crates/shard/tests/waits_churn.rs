@@ -28,7 +28,7 @@ fn expired_and_cancelled_long_polls_leak_no_memory_or_tasks() {
     sim.run(async {
         let shards = start_with_partitions(&sim, 1, 10).await;
         let client = shards.client(&ClientLimits::default());
-        let mut settled = 0;
+        let mut baseline_kib = 0;
         for round in 0..ROUNDS {
             let max_wait = match round % 2 {
                 0 => Duration::from_millis(1),
@@ -51,12 +51,12 @@ fn expired_and_cancelled_long_polls_leak_no_memory_or_tasks() {
                 sim.platform().clock().sleep(Duration::from_millis(2)).await;
             }
             if round == ROUNDS / 4 {
-                settled = resident_kib();
+                baseline_kib = resident_kib();
             }
         }
         let stats = shards.stats(0).await.unwrap();
         assert_eq!((stats.polls_in_flight, stats.tasks, client.in_flight()), (0, 0, (0, 0)));
-        let grown = resident_kib().saturating_sub(settled);
+        let grown = resident_kib().saturating_sub(baseline_kib);
         // A leak of 16 bytes per poll would amount to 4.6 MiB.
         assert!(
             grown < 3 << 10,

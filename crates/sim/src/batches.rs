@@ -6,7 +6,7 @@ use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::Rng;
 
 /// Bytes before the first frame of a batch.
-const HEADER_LEN: usize = 256;
+const BATCH_HEADER_LEN: usize = 256;
 
 /// The size limits of a partition's generated batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl ProducerBatch {
         let max_bytes =
             if rng.chance(1, sizes.large_one_in) { sizes.max_bytes * 16 } else { sizes.max_bytes };
         let max_payload_len = (max_bytes / count as u64).max(1);
-        let mut builder = BatchBuilder::with_capacity(HEADER_LEN);
+        let mut builder = BatchBuilder::with_capacity(BATCH_HEADER_LEN);
         let mut payload = Vec::new();
         let mut frame_ends = Vec::with_capacity(count);
         for index in 0..count {
@@ -50,7 +50,7 @@ impl ProducerBatch {
                 .id(message_id(number, index))
                 .origin_timestamp(1_000 + rng.below(1_000));
             builder.push(message).expect("far below the limits of a batch");
-            frame_ends.push(builder.batch_length() - HEADER_LEN);
+            frame_ends.push(builder.batch_length() - BATCH_HEADER_LEN);
         }
         let bytes = builder.finish().expect("at least one message").into();
         ProducerBatch { bytes, frame_ends }
@@ -63,12 +63,12 @@ impl ProducerBatch {
     /// Returns the bytes of the frames `from..to`, as they were sent.
     pub(crate) fn frames(&self, from: usize, to: usize) -> &[u8] {
         let start = if from == 0 { 0 } else { self.frame_ends[from - 1] };
-        &self.bytes[HEADER_LEN + start..HEADER_LEN + self.frame_ends[to - 1]]
+        &self.bytes[BATCH_HEADER_LEN + start..BATCH_HEADER_LEN + self.frame_ends[to - 1]]
     }
 
     /// The header as it was sent.
     pub(crate) fn header(&self) -> &[u8] {
-        &self.bytes[..HEADER_LEN]
+        &self.bytes[..BATCH_HEADER_LEN]
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use crate::{Failure, Probes, Scenario};
+use crate::{Failure, CoverageCounts, Scenario};
 
 /// Which seeds to run, and until when.
 #[derive(Debug, Clone)]
@@ -12,22 +12,22 @@ pub struct Campaign {
     /// The first seed.
     pub first_seed: u64,
     /// The maximum number of seeds.
-    pub count: u64,
+    pub seeds_max: u64,
     /// No seed is started after this deadline.
     pub deadline: Option<Instant>,
     /// The number of threads.
     pub threads: usize,
     /// The number of most recent events that a failure report includes.
-    pub events_shown: usize,
+    pub events_in_failure_report: usize,
 }
 
 /// The result of a campaign.
 #[derive(Debug, Default)]
 pub struct CampaignResult {
     /// The number of seeds that finished.
-    pub seeds: u64,
+    pub finished_seeds: u64,
     /// The rare states that the passing seeds reached.
-    pub probes: Probes,
+    pub probes: CoverageCounts,
     /// The lowest of the seeds that failed before all threads had stopped.
     pub failure: Option<Box<Failure>>,
 }
@@ -43,10 +43,10 @@ impl Campaign {
         let next = AtomicU64::new(self.first_seed);
         let stop = AtomicBool::new(false);
         let outcome = Mutex::new(CampaignResult {
-            probes: Probes::new(scenario),
+            probes: CoverageCounts::new(scenario),
             ..CampaignResult::default()
         });
-        let end = self.first_seed.saturating_add(self.count);
+        let end = self.first_seed.saturating_add(self.seeds_max);
         std::thread::scope(|scope| {
             for _ in 0..self.threads.max(1) {
                 scope.spawn(|| {
@@ -57,9 +57,9 @@ impl Campaign {
                         if seed >= end {
                             break;
                         }
-                        let result = scenario.run_after(|| {}, seed, self.events_shown);
+                        let result = scenario.run_with_thread_setup(|| {}, seed, self.events_in_failure_report);
                         let mut outcome = outcome.lock().expect("nobody panics with it");
-                        outcome.seeds += 1;
+                        outcome.finished_seeds += 1;
                         match result {
                             Ok(report) => outcome.probes.merge(&report.probes),
                             Err(failure) => {

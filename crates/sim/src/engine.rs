@@ -10,7 +10,7 @@ use corelog_storage::{OpenDamage, OpenReport, Place, Shared};
 
 use crate::file_damage;
 use crate::handle::{
-    ControlFailure, DirectPartition, IoCause, PartitionHandle, classify_close_error,
+    AdminOperationError, ShardlessPartition, IoCause, PartitionHandle, classify_close_error,
     classify_control_error, classify_open_error, classify_reopen_error,
 };
 use crate::journals::Journals;
@@ -22,7 +22,7 @@ use crate::world::World;
 /// The shards, shared resources and journals of one process.
 pub(crate) struct Engine {
     /// The caches and limits that the partitions without a shard have in common.
-    shared: Shared<corelog_io::sim::SimPlatform>,
+    shared_resources: Shared<corelog_io::sim::SimPlatform>,
     shards: Shards,
     client: Client,
     contexts: Vec<ShardContext<corelog_io::sim::SimPlatform, CopyOut>>,
@@ -30,17 +30,17 @@ pub(crate) struct Engine {
 }
 
 /// Marks a partition as being opened until the guard is dropped.
-struct OpeningGuard<'a>(&'a Cell<bool>);
+struct OpenInProgressGuard<'a>(&'a Cell<bool>);
 
-impl<'a> OpeningGuard<'a> {
+impl<'a> OpenInProgressGuard<'a> {
     fn begin(world: &'a World, partition: usize) -> Self {
         let opening = &world.partitions[partition].is_opening;
         opening.set(true);
-        OpeningGuard(opening)
+        OpenInProgressGuard(opening)
     }
 }
 
-impl Drop for OpeningGuard<'_> {
+impl Drop for OpenInProgressGuard<'_> {
     fn drop(&mut self) {
         self.0.set(false);
     }
@@ -50,7 +50,7 @@ pub(crate) fn partition_dir(partition: usize) -> PathBuf {
     PathBuf::from(format!("/streams/0/topics/{partition}/partitions/{partition}"))
 }
 
-fn location(world: &World, partition: usize) -> Place {
+fn partition_location(world: &World, partition: usize) -> Place {
     Place {
         root: PathBuf::from("/"),
         dir: partition_dir(partition),
@@ -86,7 +86,7 @@ impl Engine {
         shared.set_sync_interval(world.sync_interval);
         Rc::new(Engine {
             journals: Journals::new(world, setup, &shared, shards.clone()),
-            shared,
+            shared_resources: shared,
             client: shards.client(&params.client_limits),
             shards,
             contexts,
@@ -95,7 +95,7 @@ impl Engine {
 
     /// Returns the bytes held by all caches, or `None` if a shard is too busy to respond.
     pub(crate) async fn cached_bytes(&self) -> Option<usize> {
-        let mut bytes = self.shared.cached_bytes();
+        let mut bytes = self.shared_resources.cached_bytes();
         for index in 0..self.shards.count() {
             bytes += self.shards.stats(index).await.ok()?.cached_bytes;
         }
@@ -103,44 +103,44 @@ impl Engine {
     }
 
     /// Opens a partition and checks the recovered state against the oracle.
-    pub(crate) async fn open(&self, world: &World, partition: usize) -> Result<(), ControlFailure> {
-        let _opening = OpeningGuard::begin(world, partition);
+    pub(crate) async fn open_partition(&self, world: &World, partition: usize) -> Result<(), AdminOperationError> {
+        let _opening = OpenInProgressGuard::begin(world, partition);
         prepare_oracle_for_open(world, partition);
         // A newly opened partition has no retention rule until it is sent one again.
         world.partitions[partition].has_retention_rule.set(false);
-        let mut opened = self.open_once(world, partition).await;
-        if let Err(ControlFailure::OtherIncarnation(found)) = opened
+        let mut opened = self.try_open_partition(world, partition).await;
+        if let Err(AdminOperationError::OtherIncarnation(found)) = opened
             && found < incarnation(world, partition)
         {
             // A crash interrupted a purge and left the old directory in place.
             move_to_trash(world, partition, found).await?;
-            opened = self.open_once(world, partition).await;
+            opened = self.try_open_partition(world, partition).await;
         }
         let (handle, report) = opened.inspect_err(|error| {
             world.log_event(&format!("p{partition} open: {error:?}"));
         })?;
-        self.finish_open(world, partition, handle, &report).await;
+        self.check_recovery_and_publish_handle(world, partition, handle, &report).await;
         Ok(())
     }
 
-    async fn open_once(
+    async fn try_open_partition(
         &self,
         world: &World,
         partition: usize,
-    ) -> Result<(PartitionHandle, OpenReport), ControlFailure> {
+    ) -> Result<(PartitionHandle, OpenReport), AdminOperationError> {
         let params = world.params.partition(partition);
-        let (place, config) = (location(world, partition), params.config.clone());
+        let (place, config) = (partition_location(world, partition), params.config.clone());
         match params.access_path {
             AccessPath::Direct => {
-                let shared = self.shared.clone();
-                let opened = match self.journals.direct.clone() {
+                let shared = self.shared_resources.clone();
+                let opened = match self.journals.shardless_journal.clone() {
                     Some(journal) => {
-                        DirectPartition::open_journaled(shared, journal, place, config).await
+                        ShardlessPartition::open_journaled(shared, journal, place, config).await
                     }
-                    None => DirectPartition::open(shared, place, config).await,
+                    None => ShardlessPartition::open(shared, place, config).await,
                 };
                 let opened = opened.map_err(|error| classify_open_error(&error));
-                opened.map(|(log, report)| (PartitionHandle::Direct(log), report))
+                opened.map(|(log, report)| (PartitionHandle::Shardless(log), report))
             }
             AccessPath::Client | AccessPath::Producer | AccessPath::Context => self
                 .shards
@@ -153,31 +153,31 @@ impl Engine {
 
     /// Reopens a poisoned partition in place. Returns `Refused` if the caller must close and open
     /// it instead.
-    pub(crate) async fn reopen(
+    pub(crate) async fn reopen_partition(
         &self,
         world: &World,
         partition: usize,
-    ) -> Result<(), ControlFailure> {
-        let _opening = OpeningGuard::begin(world, partition);
+    ) -> Result<(), AdminOperationError> {
+        let _opening = OpenInProgressGuard::begin(world, partition);
         let part = &world.partitions[partition];
         part.close_attempts.set(part.close_attempts.get() + 1);
-        let handle = part.handle.borrow_mut().take().ok_or(ControlFailure::Refused)?;
+        let handle = part.handle.borrow_mut().take().ok_or(AdminOperationError::Refused)?;
         let reopened = match &handle {
-            PartitionHandle::Direct(log) => {
+            PartitionHandle::Shardless(log) => {
                 // Close first, because the durable mark can advance until then.
                 // `prepare_oracle_for_open` needs its final value to decide which damage recovery
                 // may truncate.
                 let _ = log.close().await;
                 prepare_oracle_for_open(world, partition);
                 let reopened = log.reopen().await.map_err(|error| classify_reopen_error(&error));
-                reopened.map(|(log, report)| (PartitionHandle::Direct(log), report))
+                reopened.map(|(log, report)| (PartitionHandle::Shardless(log), report))
             }
             // With injected damage, the oracle must read the durable mark between the close and the
             // open, to know what recovery may truncate. A shard does both in one request, so make
             // the caller close and open separately.
             _ if world.params.faults.bit_flips || world.params.faults.bad_writes => {
                 *part.handle.borrow_mut() = Some(handle);
-                return Err(ControlFailure::Refused);
+                return Err(AdminOperationError::Refused);
             }
             _ => loop {
                 match self
@@ -186,9 +186,9 @@ impl Engine {
                     .await
                     .map_err(|error| classify_control_error(&error))
                 {
-                    Err(ControlFailure::Busy) => world.sleep_us(500).await,
+                    Err(AdminOperationError::Busy) => world.sleep_us(500).await,
                     result => {
-                        world.hit(Probe::ReopenedOnShard);
+                        world.record_coverage(Probe::ReopenedOnShard);
                         break result.map(|report| (handle, report));
                     }
                 }
@@ -197,15 +197,15 @@ impl Engine {
         let (handle, report) = reopened.inspect_err(|error| {
             world.log_event(&format!("p{partition} reopen: {error:?}"));
         })?;
-        world.hit(Probe::ReopenedInPlace);
-        world.hit_if(report.replayed_batches > 0, Probe::ReplayedInPlace);
-        self.finish_open(world, partition, handle, &report).await;
+        world.record_coverage(Probe::ReopenedInPlace);
+        world.record_coverage_if(report.replayed_batches > 0, Probe::ReplayedInPlace);
+        self.check_recovery_and_publish_handle(world, partition, handle, &report).await;
         Ok(())
     }
 
     /// Checks the recovered state against the oracle, then makes the handle available to the
     /// actors.
-    async fn finish_open(
+    async fn check_recovery_and_publish_handle(
         &self,
         world: &World,
         partition: usize,
@@ -213,7 +213,7 @@ impl Engine {
         report: &OpenReport,
     ) {
         world.log_event(&format!("p{partition} open: {}", summarize_report(report)));
-        hit_open_probes(world, report);
+        record_recovery_coverage(world, report);
         let marks = loop {
             // A request through a client may fail with `Busy`.
             match handle.watermarks().await {
@@ -225,33 +225,33 @@ impl Engine {
         check_reported_damage(world, partition, report);
         let part = &world.partitions[partition];
         if part.had_read_faults.take() {
-            part.oracle.borrow_mut().infer_skipped_bytes(marks.appended(), &report.earlier_damage);
+            part.oracle.borrow_mut().infer_damage_skipped_by_recovery(marks.appended(), &report.earlier_damage);
         }
         // The consumer offsets file has two slots. Recovery treats one that it cannot read as
         // damaged, so after an injected read error it may recover other offsets than were last
         // stored.
         let had_read_errors = world.injected_faults.borrow().has_errors_in(IoOp::Read);
         let checked =
-            part.oracle.borrow_mut().record_open(marks, had_read_errors, world.latest_us());
+            part.oracle.borrow_mut().record_open(marks, had_read_errors, world.update_highest_clock_us());
         // The reset makes the oracle forget earlier consumer offsets, so it must come after
         // `record_open` has checked the log's start: the previous process may have deleted segments
         // that only those offsets allowed it to delete.
         if !part.has_retention_rule.get() {
-            part.oracle.borrow_mut().reset_consumer_barrier();
+            part.oracle.borrow_mut().reset_slowest_consumer_bound();
         }
         match checked {
             Ok(losses) => {
                 if losses.lost_batches > 0 {
-                    world.hit(Probe::AcknowledgedBatchLost);
+                    world.record_coverage(Probe::AcknowledgedBatchLost);
                 }
-                if losses.lowered_offsets > 0 {
-                    world.hit(Probe::OffsetLowered);
+                if losses.lowered_consumer_offsets > 0 {
+                    world.record_coverage(Probe::OffsetLowered);
                 }
             }
             Err(violation) => world.fail(format!("partition {partition}: {violation}")),
         }
         part.poisoned.set(false);
-        part.full.set(false);
+        part.saw_storage_full.set(false);
         part.read_only.set(report.read_only);
         *part.handle.borrow_mut() = Some(handle);
     }
@@ -260,38 +260,38 @@ impl Engine {
         let id = partition_id(partition);
         match access_path {
             AccessPath::Context => {
-                PartitionHandle::Context(self.contexts[self.shards.owner(id)].clone(), id)
+                PartitionHandle::ShardContext(self.contexts[self.shards.owner(id)].clone(), id)
             }
             _ => PartitionHandle::Client(self.client.clone(), id),
         }
     }
 
     /// Closes a partition. If that succeeds, all earlier appends are durable.
-    pub(crate) async fn close(
+    pub(crate) async fn close_partition(
         &self,
         world: &World,
         partition: usize,
-    ) -> Result<(), ControlFailure> {
+    ) -> Result<(), AdminOperationError> {
         let part = &world.partitions[partition];
         let Some(handle) = part.handle.borrow_mut().take() else {
-            return Err(ControlFailure::Refused);
+            return Err(AdminOperationError::Refused);
         };
         part.close_attempts.set(part.close_attempts.get() + 1);
         // Count the calls before the first attempt. Appends submitted during a retry may or may not
         // precede the close.
-        let calls = part.oracle.borrow().calls();
+        let calls = part.oracle.borrow().append_call_count();
         let result = match handle {
-            PartitionHandle::Direct(log) => {
+            PartitionHandle::Shardless(log) => {
                 log.close().await.map_err(|error| classify_close_error(&error))
             }
-            PartitionHandle::Client(..) | PartitionHandle::Context(..) => loop {
+            PartitionHandle::Client(..) | PartitionHandle::ShardContext(..) => loop {
                 match self
                     .shards
                     .close(partition_id(partition))
                     .await
                     .map_err(|error| classify_control_error(&error))
                 {
-                    Err(ControlFailure::Busy) => world.sleep_us(500).await,
+                    Err(AdminOperationError::Busy) => world.sleep_us(500).await,
                     result => break result,
                 }
             },
@@ -324,9 +324,9 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
     let expects_damage = oracle.borrow().expects_damage();
     if report.damage.first() == Some(&OpenDamage::Manifest)
         && world.injected_faults.borrow().has_errors_in(IoOp::Remove)
-        && let Some((first, _)) = crate::file_damage::segments(world, partition).into_iter().min()
+        && let Some((first, _)) = crate::file_damage::segment_offsets_and_lengths(world, partition).into_iter().min()
     {
-        oracle.borrow_mut().allow_start_at(first);
+        oracle.borrow_mut().lower_start_offset_to(first);
     }
     for damage in &report.damage {
         match damage {
@@ -334,7 +334,7 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
             OpenDamage::Unreadable { segment, position }
                 if world.injected_faults.borrow().has_errors_in(IoOp::Read) =>
             {
-                world.hit(Probe::Unreadable);
+                world.record_coverage(Probe::Unreadable);
                 oracle.borrow_mut().record_damage(*segment, *position..u64::MAX);
             }
             // Each of these files stores its content in two slots. If injected errors make both
@@ -348,14 +348,14 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
                 if report.damage[0] == OpenDamage::Manifest
                     && oracle.borrow().may_be_trimmed(*offset) =>
             {
-                oracle.borrow_mut().record_lost_start(*offset);
+                oracle.borrow_mut().record_start_lost_with_manifest(*offset);
             }
             // The partition's creation failed halfway, leaving no log and a manifest that could not
             // be read. The missing segment never held a message.
             OpenDamage::MissingSegment { offset }
                 if report.damage[0] == OpenDamage::Manifest
                     && world.injected_faults.borrow().has_errors_in(IoOp::Read)
-                    && oracle.borrow().known_end() <= *offset => {}
+                    && oracle.borrow().known_end_offset() <= *offset => {}
             // A torn tail is reported as corruption if recovery could not read the bytes after it,
             // or the manifest with the durable mark. Recovery then cannot prove that truncating is
             // safe.
@@ -367,7 +367,7 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
             {
                 oracle.borrow_mut().record_damage(*segment, *position..u64::MAX);
             }
-            OpenDamage::Journal if world.partitions[partition].has_unaccepted_loss.get() => {}
+            OpenDamage::Journal if world.partitions[partition].is_blocked_by_journal_loss.get() => {}
             OpenDamage::JournaledBatches { start, end } if expects_damage => {
                 oracle.borrow_mut().record_replay_gap(*start..*end);
             }
@@ -400,11 +400,11 @@ fn has_unreadable_bytes_after(
 
 /// Updates the oracle with the incarnation, and with the damage that the coming recovery may find.
 fn prepare_oracle_for_open(world: &World, partition: usize) {
-    file_damage::update_oracles(world);
+    file_damage::report_disk_state_to_oracles(world);
     let mut oracle = world.partitions[partition].oracle.borrow_mut();
     oracle.set_incarnation(world.partitions[partition].incarnation.get());
     if oracle.expects_damage() {
-        oracle.prepare_for_open(file_damage::durable_mark(world, partition).unwrap_or_default());
+        oracle.update_first_truncatable_offset(file_damage::durable_mark(world, partition).unwrap_or_default());
     }
 }
 
@@ -418,46 +418,46 @@ fn summarize_report(report: &OpenReport) -> String {
     )
 }
 
-fn hit_open_probes(world: &World, report: &OpenReport) {
-    world.hit_if(report.replayed_batches > 0, Probe::Replayed);
+fn record_recovery_coverage(world: &World, report: &OpenReport) {
+    world.record_coverage_if(report.replayed_batches > 0, Probe::Replayed);
     let is_stray = |path: &PathBuf| path.to_string_lossy().contains(".journal-");
-    world.hit_if(report.quarantined.iter().any(is_stray), Probe::JournaledBatchQuarantined);
+    world.record_coverage_if(report.quarantined.iter().any(is_stray), Probe::JournaledBatchQuarantined);
     let is_gap = |damage: &OpenDamage| matches!(damage, OpenDamage::JournaledBatches { .. });
-    world.hit_if(report.damage.iter().any(is_gap), Probe::JournalGap);
+    world.record_coverage_if(report.damage.iter().any(is_gap), Probe::JournalGap);
     if report.cut_bytes > 0 {
-        world.hit(Probe::TornTailTruncated);
+        world.record_coverage(Probe::TornTailTruncated);
     }
     if !report.quarantined.is_empty() {
-        world.hit(Probe::Quarantined);
+        world.record_coverage(Probe::Quarantined);
     }
     if report.damage.iter().any(|damage| matches!(damage, OpenDamage::Corrupt { .. })) {
-        world.hit(Probe::CorruptionAtRecovery);
+        world.record_coverage(Probe::CorruptionAtRecovery);
     }
 }
 
 /// Fails the run unless an injected fault explains the error. Returns true if the caller may retry.
-pub(crate) fn check_control_failure(
+pub(crate) fn check_failure_has_injected_cause(
     world: &World,
     partition: usize,
     operation: &str,
-    error: &ControlFailure,
+    error: &AdminOperationError,
 ) -> bool {
     let allowed = match error {
-        ControlFailure::Io(cause) | ControlFailure::RemovalFailed(_, cause) => {
+        AdminOperationError::Io(cause) | AdminOperationError::RemovalFailed(_, cause) => {
             world.injected_faults.borrow().explains_error(*cause)
-                || is_concurrent_bit_flip(world, partition, *cause)
+                || is_bit_flip_during_recovery(world, partition, *cause)
         }
-        ControlFailure::Poisoned(cause) => world.may_poison(partition, *cause),
-        ControlFailure::Refused | ControlFailure::Busy => true,
+        AdminOperationError::Poisoned(cause) => world.may_poison(partition, *cause),
+        AdminOperationError::Refused | AdminOperationError::Busy => true,
         // `Locked` is never valid, because a close releases the lock before it returns.
-        ControlFailure::Locked | ControlFailure::OtherIncarnation(_) | ControlFailure::Bug(_) => {
+        AdminOperationError::Locked | AdminOperationError::OtherIncarnation(_) | AdminOperationError::Bug(_) => {
             false
         }
     };
     match (operation, error) {
-        ("open", ControlFailure::Io(_)) => world.hit(Probe::OpenError),
-        ("close", ControlFailure::Io(_) | ControlFailure::Poisoned(_)) => {
-            world.hit(Probe::CloseError)
+        ("open", AdminOperationError::Io(_)) => world.record_coverage(Probe::OpenError),
+        ("close", AdminOperationError::Io(_) | AdminOperationError::Poisoned(_)) => {
+            world.record_coverage(Probe::CloseError)
         }
         _ => {}
     }
@@ -468,7 +468,7 @@ pub(crate) fn check_control_failure(
 }
 
 /// Whether recovery failed because a bit flipped between two of its reads of the same bytes.
-fn is_concurrent_bit_flip(world: &World, partition: usize, cause: IoCause) -> bool {
+fn is_bit_flip_during_recovery(world: &World, partition: usize, cause: IoCause) -> bool {
     let mismatch = IoCause { op: IoOp::Read, errno: None, kind: std::io::ErrorKind::Other };
     cause == mismatch && world.partitions[partition].oracle.borrow().expects_damage()
 }

@@ -15,7 +15,7 @@ use crate::probes::Probe;
 use crate::world::World;
 
 /// Returns the first offset and path of each of a partition's files of one kind.
-fn files(world: &World, partition: usize, kind: FileKind) -> Vec<(u64, PathBuf)> {
+fn files_with_first_offsets(world: &World, partition: usize, kind: FileKind) -> Vec<(u64, PathBuf)> {
     let dir = partition_dir(partition);
     let of_partition = world
         .sim
@@ -31,25 +31,25 @@ fn files(world: &World, partition: usize, kind: FileKind) -> Vec<(u64, PathBuf)>
 }
 
 /// First offsets and lengths of a partition's segments.
-pub(crate) fn segments(world: &World, partition: usize) -> Vec<(u64, u64)> {
-    let logs = files(world, partition, FileKind::Log).into_iter();
+pub(crate) fn segment_offsets_and_lengths(world: &World, partition: usize) -> Vec<(u64, u64)> {
+    let logs = files_with_first_offsets(world, partition, FileKind::Log).into_iter();
     let len = |path: PathBuf| world.sim.disk().contents(path).map_or(0, |bytes| bytes.len());
     logs.map(|(first, path)| (first, len(path) as u64)).collect()
 }
 
 /// Reports to the oracles which segments exist, and which bytes lost or misdirected writes have
 /// damaged.
-pub(crate) fn update_oracles(world: &World) {
+pub(crate) fn report_disk_state_to_oracles(world: &World) {
     for partition in 0..world.partitions.len() {
-        let logs = files(world, partition, FileKind::Log);
+        let logs = files_with_first_offsets(world, partition, FileKind::Log);
         if logs.len() > 1 {
-            world.hit(Probe::SegmentRolled);
+            world.record_coverage(Probe::SegmentRolled);
         }
         let segments: BTreeSet<u64> = logs.into_iter().map(|(first, _)| first).collect();
-        world.partitions[partition].oracle.borrow_mut().set_segments(segments);
+        world.partitions[partition].oracle.borrow_mut().set_segment_first_offsets(segments);
     }
     for harm in world.sim.disk().take_harm() {
-        world.hit(Probe::WriteLostOrMisdirected);
+        world.record_coverage(Probe::WriteLostOrMisdirected);
         let name = harm.path.file_name().and_then(|name| name.to_str());
         let Some((segment, FileKind::Log)) = name.and_then(parse_file_name) else { continue };
         let Some(partition) = (0..world.partitions.len())
@@ -72,8 +72,8 @@ pub(crate) fn durable_mark(world: &World, partition: usize) -> Option<Mark> {
 
 /// Flips a random bit of a random log file.
 pub(crate) fn flip_log_bit(world: &World, partition: usize, rng: &mut Rng) {
-    update_oracles(world);
-    let logs = files(world, partition, FileKind::Log);
+    report_disk_state_to_oracles(world);
+    let logs = files_with_first_offsets(world, partition, FileKind::Log);
     if logs.is_empty() || !world.params.partition(partition).config.verify_reads {
         return;
     }
@@ -87,7 +87,7 @@ pub(crate) fn flip_log_bit(world: &World, partition: usize, rng: &mut Rng) {
         world.log_event(&format!(
             "p{partition} bit {bit} of byte {byte} of segment {segment} flips"
         ));
-        world.hit(Probe::BitFlipped);
+        world.record_coverage(Probe::BitFlipped);
         let part = &world.partitions[partition];
         let mut oracle = part.oracle.borrow_mut();
         oracle.record_damage(*segment, byte..byte + 1);
@@ -100,9 +100,9 @@ pub(crate) fn flip_log_bit(world: &World, partition: usize, rng: &mut Rng) {
 /// Corrupts or deletes index files. Called after a simulated process has crashed, before the next
 /// one starts.
 pub(crate) fn corrupt_indexes(world: &World, rng: &mut Rng) {
-    update_oracles(world);
+    report_disk_state_to_oracles(world);
     for partition in 0..world.partitions.len() {
-        let logs = files(world, partition, FileKind::Log);
+        let logs = files_with_first_offsets(world, partition, FileKind::Log);
         let last = logs.last().map(|(segment, _)| *segment);
         for (segment, log) in logs {
             // The last segment's index matters most, because recovery reads it.
@@ -150,7 +150,7 @@ fn corrupt_index(
         "p{partition} the index of {segment} is bent ({how}), {} bytes",
         after.len()
     ));
-    world.hit(Probe::IndexCorrupted);
+    world.record_coverage(Probe::IndexCorrupted);
     disk.put(path, &after).expect("a file beside the log");
 }
 

@@ -23,7 +23,7 @@ use corelog_storage::{
 use crate::oracle::{CorruptionReport, PollBounds, PollResponse};
 
 /// A partition that is used directly, without a shard.
-pub(crate) type DirectPartition = Partition<SimPlatform, ResponseSlot>;
+pub(crate) type ShardlessPartition = Partition<SimPlatform, ResponseSlot>;
 
 type BoxedFuture<T> = Pin<Box<dyn Future<Output = T>>>;
 
@@ -81,7 +81,7 @@ pub(crate) enum PollOutcome {
 
 /// The reason why an open, a close or a trim failed.
 #[derive(Debug)]
-pub(crate) enum ControlFailure {
+pub(crate) enum AdminOperationError {
     Io(IoCause),
     /// A trim has moved the start to this offset, but could not remove every file.
     RemovalFailed(u64, IoCause),
@@ -98,10 +98,10 @@ pub(crate) enum ControlFailure {
 
 /// Receives the result of an append to a partition that is used without a shard.
 #[derive(Clone, Default)]
-pub(crate) struct ResponseSlot(Rc<RefCell<SlotState>>);
+pub(crate) struct ResponseSlot(Rc<RefCell<ResponseSlotState>>);
 
 #[derive(Default)]
-struct SlotState {
+struct ResponseSlotState {
     response: Option<Result<Appended, AppendError>>,
     is_resolved: bool,
     waker: Option<Waker>,
@@ -138,16 +138,16 @@ impl ResponseSlot {
 /// A handle to a partition through one of its APIs. Clones refer to the same partition.
 #[derive(Clone)]
 pub(crate) enum PartitionHandle {
-    Direct(DirectPartition),
+    Shardless(ShardlessPartition),
     Client(Client, PartitionId),
-    Context(ShardContext<SimPlatform, CopyOut>, PartitionId),
+    ShardContext(ShardContext<SimPlatform, CopyOut>, PartitionId),
 }
 
 impl PartitionHandle {
     /// Submits the append immediately, and returns a future of its result.
     pub(crate) fn append(&self, bytes: Bytes, ack: Ack) -> BoxedFuture<AppendOutcome<Appended>> {
         match self {
-            PartitionHandle::Direct(log) => {
+            PartitionHandle::Shardless(log) => {
                 let batch = match AdmittedBatch::admit(bytes) {
                     Ok(batch) => batch,
                     Err(error) => {
@@ -163,7 +163,7 @@ impl PartitionHandle {
                 let call = client.append(*id, bytes, ack);
                 Box::pin(async move { classify_shard_append(call.await) })
             }
-            PartitionHandle::Context(context, id) => {
+            PartitionHandle::ShardContext(context, id) => {
                 let call = context.append(*id, bytes, ack);
                 Box::pin(async move { classify_shard_append(call.await) })
             }
@@ -181,7 +181,7 @@ impl PartitionHandle {
     /// Submits the flush immediately, and returns a future of its result.
     pub(crate) fn flush(&self, ack: Ack) -> BoxedFuture<AppendOutcome<()>> {
         match self {
-            PartitionHandle::Direct(log) => {
+            PartitionHandle::Shardless(log) => {
                 let flush = log.flush(ack);
                 Box::pin(async move { classify_append(flush.await) })
             }
@@ -189,7 +189,7 @@ impl PartitionHandle {
                 let flush = client.flush(*id, ack);
                 Box::pin(async move { classify_shard_append(flush.await) })
             }
-            PartitionHandle::Context(context, id) => {
+            PartitionHandle::ShardContext(context, id) => {
                 let flush = context.flush(*id, ack);
                 Box::pin(async move { classify_shard_append(flush.await) })
             }
@@ -198,11 +198,11 @@ impl PartitionHandle {
 
     pub(crate) async fn poll(&self, query: PollQuery) -> PollOutcome {
         let records = match self {
-            PartitionHandle::Direct(log) => {
+            PartitionHandle::Shardless(log) => {
                 return classify_poll(log.poll(query).await.map(response_from_polled));
             }
             PartitionHandle::Client(client, id) => client.poll(*id, query).await,
-            PartitionHandle::Context(context, id) => context.poll(*id, query).await,
+            PartitionHandle::ShardContext(context, id) => context.poll(*id, query).await,
         };
         classify_shard_poll(records)
     }
@@ -210,9 +210,9 @@ impl PartitionHandle {
     /// Returns the log's watermarks, or `None` if the request fails.
     pub(crate) async fn watermarks(&self) -> Option<Watermarks> {
         match self {
-            PartitionHandle::Direct(log) => Some(log.watermarks()),
+            PartitionHandle::Shardless(log) => Some(log.watermarks()),
             PartitionHandle::Client(client, id) => client.watermarks(*id).await.ok(),
-            PartitionHandle::Context(context, id) => context.watermarks(*id).await.ok(),
+            PartitionHandle::ShardContext(context, id) => context.watermarks(*id).await.ok(),
         }
     }
 
@@ -230,7 +230,7 @@ impl PartitionHandle {
             false => (marks.written(), marks.appended()),
         };
         let required_end = match self {
-            PartitionHandle::Direct(log) if !has_faults => log.readable_end(),
+            PartitionHandle::Shardless(log) if !has_faults => log.readable_end(),
             _ => required_end,
         };
         PollBounds { start: marks.start(), required_end, allowed_end }
@@ -336,45 +336,45 @@ fn classify_shard_poll(result: Result<Records, corelog_shard::PollError>) -> Pol
     }
 }
 
-pub(crate) fn classify_open_error(error: &OpenError) -> ControlFailure {
+pub(crate) fn classify_open_error(error: &OpenError) -> AdminOperationError {
     match error {
-        OpenError::Io(error) => ControlFailure::Io(error.into()),
-        OpenError::Locked { .. } => ControlFailure::Locked,
-        OpenError::OtherIncarnation { found, .. } => ControlFailure::OtherIncarnation(*found),
-        other => ControlFailure::Bug(other.to_string()),
+        OpenError::Io(error) => AdminOperationError::Io(error.into()),
+        OpenError::Locked { .. } => AdminOperationError::Locked,
+        OpenError::OtherIncarnation { found, .. } => AdminOperationError::OtherIncarnation(*found),
+        other => AdminOperationError::Bug(other.to_string()),
     }
 }
 
-pub(crate) fn classify_reopen_error(error: &ReopenError) -> ControlFailure {
+pub(crate) fn classify_reopen_error(error: &ReopenError) -> AdminOperationError {
     match error {
         ReopenError::Open(error) => classify_open_error(error),
-        ReopenError::NotPoisoned | ReopenError::Closed => ControlFailure::Refused,
-        other => ControlFailure::Bug(other.to_string()),
+        ReopenError::NotPoisoned | ReopenError::Closed => AdminOperationError::Refused,
+        other => AdminOperationError::Bug(other.to_string()),
     }
 }
 
-pub(crate) fn classify_close_error(error: &CloseError) -> ControlFailure {
+pub(crate) fn classify_close_error(error: &CloseError) -> AdminOperationError {
     match error {
-        CloseError::Poisoned(fault) => ControlFailure::Poisoned((&fault.error).into()),
-        CloseError::Io(error) => ControlFailure::Io(error.into()),
-        CloseError::Closed => ControlFailure::Refused,
-        other => ControlFailure::Bug(other.to_string()),
+        CloseError::Poisoned(fault) => AdminOperationError::Poisoned((&fault.error).into()),
+        CloseError::Io(error) => AdminOperationError::Io(error.into()),
+        CloseError::Closed => AdminOperationError::Refused,
+        other => AdminOperationError::Bug(other.to_string()),
     }
 }
 
 /// Classifies the error of a control request to a shard, such as an open or a close.
-pub(crate) fn classify_control_error(error: &ControlError) -> ControlFailure {
+pub(crate) fn classify_control_error(error: &ControlError) -> AdminOperationError {
     match error {
         ControlError::Close(error) => classify_close_error(error),
         ControlError::Journal(error) => classify_open_error(error),
         ControlError::Unavailable(Unavailable::PartitionFailed(failure)) => match &failure.reason {
             FailureReason::Open(error) => classify_open_error(error),
-            other => ControlFailure::Bug(format!("{other:?}")),
+            other => AdminOperationError::Bug(format!("{other:?}")),
         },
-        ControlError::Unavailable(Unavailable::Busy) => ControlFailure::Busy,
+        ControlError::Unavailable(Unavailable::Busy) => AdminOperationError::Busy,
         ControlError::InUse(_) | ControlError::NotPoisoned(_) | ControlError::Unavailable(_) => {
-            ControlFailure::Refused
+            AdminOperationError::Refused
         }
-        other => ControlFailure::Bug(other.to_string()),
+        other => AdminOperationError::Bug(other.to_string()),
     }
 }

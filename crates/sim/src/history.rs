@@ -7,27 +7,27 @@ use corelog_io::sim::Event;
 
 /// The events of one run.
 pub(crate) struct History {
-    recent: VecDeque<String>,
-    recent_max: usize,
+    recent_events: VecDeque<String>,
+    recent_events_max: usize,
     hash: u64,
-    count: u64,
+    event_count: u64,
 }
 
 impl History {
     /// Creates a history that keeps the text of the last `recent_max` events.
     pub(crate) fn new(recent_max: usize) -> Self {
-        History { recent: VecDeque::new(), recent_max, hash: 0xcbf2_9ce4_8422_2325, count: 0 }
+        History { recent_events: VecDeque::new(), recent_events_max: recent_max, hash: 0xcbf2_9ce4_8422_2325, event_count: 0 }
     }
 
     /// Records one event. `at_us` is virtual time.
     pub(crate) fn record(&mut self, at_us: u64, event: &str) {
         let line = format!("{:>11.3} ms  {event}", at_us as f64 / 1_000.0);
         self.hash_bytes(line.as_bytes());
-        self.count += 1;
-        if self.recent.len() >= self.recent_max.max(1) {
-            self.recent.pop_front();
+        self.event_count += 1;
+        if self.recent_events.len() >= self.recent_events_max.max(1) {
+            self.recent_events.pop_front();
         }
-        self.recent.push_back(line);
+        self.recent_events.push_back(line);
     }
 
     /// Adds the disk operations to the hash.
@@ -57,14 +57,14 @@ impl History {
         self.hash
     }
 
-    pub(crate) fn count(&self) -> u64 {
-        self.count
+    pub(crate) fn event_count(&self) -> u64 {
+        self.event_count
     }
 
     /// Returns the most recent events, one per line.
     pub(crate) fn format_recent(&self) -> String {
         let mut out = String::new();
-        for line in &self.recent {
+        for line in &self.recent_events {
             let _ = writeln!(out, "{line}");
         }
         out

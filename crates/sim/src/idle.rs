@@ -11,21 +11,21 @@ use crate::world::World;
 
 /// How long the engine is left idle before it is checked. This is long enough for a shard to run
 /// three retention passes, and exceeds every `flush_after` that the simulator configures.
-const IDLE_US: u64 = 3_000_000;
+const IDLE_WAIT_US: u64 = 3_000_000;
 /// A retention pass that takes longer than this is overdue.
 const RETENTION_PASS_MAX_US: u64 = 1_500_000;
 
 /// Waits until the engine is idle, then checks memory, retention and disk space.
 pub(crate) async fn check_idle_state(world: &World, engine: &Engine) {
-    world.sleep_us(IDLE_US).await;
-    check_memory(world, engine).await;
+    world.sleep_us(IDLE_WAIT_US).await;
+    check_caches_within_budget(world, engine).await;
     for partition in 0..world.partitions.len() {
         check_retention(world, partition).await;
     }
-    check_disk_space(world).await;
+    check_no_disk_space_leaked(world).await;
 }
 
-async fn check_memory(world: &World, engine: &Engine) {
+async fn check_caches_within_budget(world: &World, engine: &Engine) {
     let Some(cached) = engine.cached_bytes().await else { return };
     let (buffers, read) = (world.sim.disk().buffers(), world.sim.disk().read_bytes_held());
     let cache_limit = world.params.limits.cache_bytes * (world.params.shards + 1);
@@ -35,7 +35,7 @@ async fn check_memory(world: &World, engine: &Engine) {
         ));
     }
     if buffers.peak() + BLOCK > world.params.pool_bytes {
-        world.hit(Probe::BufferPoolExhausted);
+        world.record_coverage(Probe::BufferPoolExhausted);
     }
 }
 
@@ -47,8 +47,8 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     let rule = world.params.partition(partition).retention;
     let known = part.oracle.borrow().observed_bounds();
     if !rule.keeps_all() {
-        part.oracle.borrow_mut().reset_consumer_barrier();
-        if matches!(handle, PartitionHandle::Direct(_)) {
+        part.oracle.borrow_mut().reset_slowest_consumer_bound();
+        if matches!(handle, PartitionHandle::Shardless(_)) {
             // Give the oracle the rule before calling `apply_retention`. A crash may interrupt that
             // call after it has deleted segments, and the oracle must then accept the log's new
             // start.
@@ -67,11 +67,11 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
         return;
     }
     let was_rule_applied = part.has_retention_rule.get() || passes > 0;
-    let segments = file_damage::segments(world, partition);
+    let segments = file_damage::segment_offsets_and_lengths(world, partition);
     // Ignore segments beyond the log's end, which are created in advance.
     let mut segments: Vec<_> =
         segments.into_iter().filter(|(first, _)| *first <= marks.appended()).collect();
-    if !world.injected_faults.borrow().has_errors()
+    if !world.injected_faults.borrow().has_io_errors()
         && segments.first().is_some_and(|(first, _)| *first != marks.start())
     {
         world.fail(format!(
@@ -83,11 +83,11 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     segments.retain(|(first, _)| *first >= marks.start());
     // A failed segment roll may leave an empty file for the next segment. Appends that go to the
     // journal do not complete the roll, so that file is not the active segment and is ignored.
-    if world.params.uses_journals && world.injected_faults.borrow().has_faults() {
+    if world.params.uses_journals && world.injected_faults.borrow().has_errors_or_shortages() {
         segments.pop_if(|(_, len)| *len == 0);
     }
     let now_us = world.platform().clock().now_us().saturating_sub(RETENTION_PASS_MAX_US);
-    if was_rule_applied && let Some(first) = part.oracle.borrow().overdue_segment(&segments, now_us)
+    if was_rule_applied && let Some(first) = part.oracle.borrow().segment_overdue_for_deletion(&segments, now_us)
     {
         world.fail(format!(
             "partition {partition}: segment {first} should have gone by {rule:?}, of {segments:?}"
@@ -97,7 +97,7 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
 
 /// Checks that no deleted file still occupies space, which would mean that a handle to it was not
 /// closed.
-async fn check_disk_space(world: &World) {
+async fn check_no_disk_space_leaked(world: &World) {
     let disk = world.sim.disk();
     let (used, file_bytes) = (disk.used(), disk.named_bytes());
     if used != file_bytes {

@@ -11,15 +11,15 @@ use crate::handle::IoCause;
 use crate::params::Params;
 
 /// With a buffer pool smaller than this, a wait for a buffer may time out.
-const SMALL_POOL_BYTES: usize = 1 << 20;
+const SUFFICIENT_BUFFER_POOL_BYTES: usize = 1 << 20;
 
 /// The faults that were injected into the current process.
 #[derive(Debug, Default)]
 pub(crate) struct InjectedFaults {
     /// The operation is an `IoOp` cast to `u8`.
-    injected: BTreeSet<(i32, u8)>,
+    errno_and_op_pairs: BTreeSet<(i32, u8)>,
     /// Disk space was limited.
-    pub(crate) may_be_full: bool,
+    pub(crate) disk_may_be_full: bool,
     /// The number of file descriptors was limited.
     pub(crate) may_lack_descriptors: bool,
     /// The buffer pool was small from the start, or was shrunk.
@@ -33,7 +33,7 @@ impl InjectedFaults {
     pub(crate) fn from_params(params: &Params) -> Self {
         // In a small pool, a request that waits for a buffer can starve because other requests take
         // each freed buffer first. It then times out after a second.
-        let may_lack_buffers = params.pool_bytes < SMALL_POOL_BYTES;
+        let may_lack_buffers = params.pool_bytes < SUFFICIENT_BUFFER_POOL_BYTES;
         InjectedFaults {
             may_lack_buffers,
             has_journals: params.uses_journals,
@@ -43,51 +43,51 @@ impl InjectedFaults {
 
     /// Records that `op` was made to fail with `errno`.
     pub(crate) fn record_error(&mut self, op: IoOp, errno: i32) {
-        self.injected.insert((errno, op as u8));
+        self.errno_and_op_pairs.insert((errno, op as u8));
     }
 
     /// Whether any operation was made to fail.
-    pub(crate) fn has_errors(&self) -> bool {
-        !self.injected.is_empty()
+    pub(crate) fn has_io_errors(&self) -> bool {
+        !self.errno_and_op_pairs.is_empty()
     }
 
     /// Whether any error or resource shortage was injected.
-    pub(crate) fn has_faults(&self) -> bool {
-        self.has_errors() || self.may_be_full || self.may_lack_descriptors || self.may_lack_buffers
+    pub(crate) fn has_errors_or_shortages(&self) -> bool {
+        self.has_io_errors() || self.disk_may_be_full || self.may_lack_descriptors || self.may_lack_buffers
     }
 
     /// Whether `op` was made to fail.
     pub(crate) fn has_errors_in(&self, op: IoOp) -> bool {
-        self.injected.iter().any(|(_, of)| *of == op as u8)
+        self.errno_and_op_pairs.iter().any(|(_, of)| *of == op as u8)
     }
 
-    fn injected(&self, cause: IoCause) -> bool {
+    fn was_injected(&self, cause: IoCause) -> bool {
         // Opening a partition reports a failure to open its lock file as `Lock`.
         let op = if cause.op == IoOp::Lock { IoOp::Open } else { cause.op };
-        cause.errno.is_some_and(|errno| self.injected.contains(&(errno, op as u8)))
+        cause.errno.is_some_and(|errno| self.errno_and_op_pairs.contains(&(errno, op as u8)))
     }
 
     /// Whether an append may fail with `StorageFull`.
-    pub(crate) fn may_be_full(&self, cause: IoCause) -> bool {
-        self.may_be_full || (cause.errno == Some(errno::ENOSPC) && self.injected(cause))
+    pub(crate) fn explains_storage_full(&self, cause: IoCause) -> bool {
+        self.disk_may_be_full || (cause.errno == Some(errno::ENOSPC) && self.was_injected(cause))
     }
 
     /// Whether this error may poison a partition. Only an injected error may: a full disk or a lack
     /// of descriptors or buffers is detected before an offset is assigned.
     pub(crate) fn explains_poisoning(&self, cause: IoCause) -> bool {
-        self.injected(cause)
+        self.was_injected(cause)
     }
 
     /// Whether an open, a close, a segment roll or a poll may fail with this error.
     pub(crate) fn explains_error(&self, cause: IoCause) -> bool {
         let descriptors = self.may_lack_descriptors && cause.errno == Some(errno::EMFILE);
-        let full = self.may_be_full && cause.errno == Some(errno::ENOSPC);
+        let full = self.disk_may_be_full && cause.errno == Some(errno::ENOSPC);
         let buffers = self.may_lack_buffers && cause.kind == ErrorKind::WouldBlock;
         // Recovery normally skips unreadable bytes of a segment. If batches from the journal must
         // be replayed at that position, it fails instead, with a read error that has no errno.
         let blocks_replay = self.has_journals
             && self.has_errors_in(IoOp::Read)
             && cause == IoCause { op: IoOp::Read, errno: None, kind: ErrorKind::Other };
-        self.injected(cause) || descriptors || full || buffers || blocks_replay
+        self.was_injected(cause) || descriptors || full || buffers || blocks_replay
     }
 }

@@ -14,28 +14,28 @@ use crate::probes::Probe;
 use crate::world::World;
 
 /// The records that injected damage has destroyed, by journal number.
-pub(crate) type LostRecords = BTreeMap<u32, Vec<JournalRecord>>;
+pub(crate) type LostRecordsByJournal = BTreeMap<u32, Vec<JournalRecord>>;
 
 fn parse_head(bytes: &[u8]) -> Option<JournalHead> {
     let (a, b) = bytes.get(..JOURNAL_RING_AT as usize)?.split_at(SLOT_LEN);
     JournalHead::pick(a, b).ok()?.map(|(head, _)| head).filter(JournalHead::is_plausible)
 }
 
-fn scan(world: &World, number: u32) -> Option<JournalScan> {
+fn scan_journal_file(world: &World, number: u32) -> Option<JournalScan> {
     let bytes = world.sim.disk().contents(path(number)).ok()?;
     Some(scan_journal(&parse_head(&bytes)?, &bytes[JOURNAL_RING_AT as usize..], &[]))
 }
 
 /// True if the journal was closed and needs no replay.
-pub(crate) fn is_empty(world: &World, number: u32) -> bool {
+pub(crate) fn is_journal_empty(world: &World, number: u32) -> bool {
     let bytes = world.sim.disk().contents(path(number)).unwrap_or_default();
     parse_head(&bytes).is_some_and(|head| head.is_empty())
 }
 
 /// Flips a bit in a record or in the head of a journal that holds batches, or deletes the file.
 pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
-    let catalog = world.journal_ledger.catalog.borrow().clone();
-    let scans = catalog.into_iter().filter_map(|number| Some((number, scan(world, number)?)));
+    let catalog = world.journal_state.journal_numbers_in_catalog.borrow().clone();
+    let scans = catalog.into_iter().filter_map(|number| Some((number, scan_journal_file(world, number)?)));
     let scans: Vec<_> = scans.filter(|(_, scan)| !scan.records.is_empty()).collect();
     if scans.is_empty() {
         return;
@@ -54,7 +54,7 @@ pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
         _ => vec![rng.between(start, end - 1)],
     };
     world.log_event(&format!("journal {number} is damaged at {bytes:?}"));
-    world.hit(Probe::JournalDamaged);
+    world.record_coverage(Probe::JournalDamaged);
     let disk = world.sim.disk();
     if bytes.is_empty() {
         disk.delete(path(*number)).expect("it was read");
@@ -62,11 +62,11 @@ pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
     for byte in bytes {
         disk.flip_bit(path(*number), byte, rng.below(8) as u8).expect("it was read");
     }
-    let after = scan(world, *number).unwrap_or_default();
+    let after = scan_journal_file(world, *number).unwrap_or_default();
     let lost_records =
         before.records.iter().filter(|old| old.is_intact && !after.records.contains(old));
     world
-        .journal_ledger
+        .journal_state
         .lost_records
         .borrow_mut()
         .entry(*number)
@@ -76,10 +76,10 @@ pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
 
 /// Reports to the oracles which batches a journal has lost. Call it before the replay. Returns true
 /// if the journal was damaged.
-pub(crate) fn report_losses(world: &World, number: u32) -> bool {
-    let now = scan(world, number);
+pub(crate) fn report_losses_to_oracles(world: &World, number: u32) -> bool {
+    let now = scan_journal_file(world, number);
     let (has_head, now) = (now.is_some(), now.unwrap_or_default());
-    let all_lost_records = world.journal_ledger.lost_records.borrow();
+    let all_lost_records = world.journal_state.lost_records.borrow();
     let lost_records = all_lost_records.get(&number);
     for (partition, part) in world.partitions.iter().enumerate() {
         let incarnation_id = incarnation(world, partition);
@@ -91,7 +91,7 @@ pub(crate) fn report_losses(world: &World, number: u32) -> bool {
             .iter()
             .skip(1)
             .any(|record| record.position < now.synced && !ends.contains(&record.base_offset));
-        world.hit_if(has_gap && lost_records.is_none(), Probe::WritePathSwitched);
+        world.record_coverage_if(has_gap && lost_records.is_none(), Probe::WritePathSwitched);
         let Some(lost_records) = lost_records else { continue };
         let mut oracle = part.oracle.borrow_mut();
         oracle.set_incarnation(world.partitions[partition].incarnation.get());
@@ -100,14 +100,14 @@ pub(crate) fn report_losses(world: &World, number: u32) -> bool {
             // Damage to the records of the last sync before a crash is indistinguishable from a
             // torn write.
             if record.position >= now.torn_from && has_head {
-                oracle.allow_end_at_journal_loss();
+                oracle.allow_log_end_at_journal_loss();
             }
         }
         // Once the journal has lost records to damage, recovery cannot tell whether another gap is
         // damage too or only a torn write. Unsynced batches may then be missing from the middle of
         // the log.
         if let Some(end) = ends.last().filter(|_| !now.lost.is_empty()) {
-            oracle.allow_torn_journal_below(*end);
+            oracle.allow_unsynced_batch_loss_below(*end);
         }
     }
     lost_records.is_some()

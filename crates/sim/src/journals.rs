@@ -20,31 +20,31 @@ use corelog_shard::{ControlError, Shards, Unavailable};
 use corelog_storage::{Journal, JournalConfig, JournalNotice, JournalStats, Recovered, Shared};
 
 use crate::actors::lift_faults;
-use crate::engine::{check_control_failure, incarnation, partition_id};
-use crate::handle::{ControlFailure, classify_control_error, classify_open_error};
-use crate::journal_damage::{self, LostRecords};
+use crate::engine::{check_failure_has_injected_cause, incarnation, partition_id};
+use crate::handle::{AdminOperationError, classify_control_error, classify_open_error};
+use crate::journal_damage::{self, LostRecordsByJournal};
 use crate::params::{AccessPath, ProcessSetup};
 use crate::probes::Probe;
 use crate::world::World;
 
-const DIR: &str = "/journal";
+const JOURNAL_DIR: &str = "/journal";
 /// The file number of the journal that the partitions without a shard share.
-const DIRECT_JOURNAL: u32 = 9;
+const SHARDLESS_JOURNAL_NUMBER: u32 = 9;
 /// The virtual time within which the journals must accept batches again after all faults have
 /// ended.
-const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(30);
+const JOURNAL_RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The simulator's record of the journals, which survives a crash.
 #[derive(Default)]
-pub(crate) struct JournalLedger {
+pub(crate) struct PersistentJournalState {
     /// The numbers of the journals that are in use.
-    pub(crate) catalog: RefCell<BTreeSet<u32>>,
+    pub(crate) journal_numbers_in_catalog: RefCell<BTreeSet<u32>>,
     /// The shard count of the process that created the journals.
     shard_count: Cell<usize>,
     /// The records that injected damage has destroyed.
-    pub(crate) lost_records: RefCell<LostRecords>,
+    pub(crate) lost_records: RefCell<LostRecordsByJournal>,
     /// The previous process's journal files are being removed and new ones created.
-    pub(crate) is_replacing: Cell<bool>,
+    pub(crate) is_replacing_old_files: Cell<bool>,
 }
 
 pub(crate) struct Journals {
@@ -52,43 +52,43 @@ pub(crate) struct Journals {
     shards: Shards,
     /// The journal of the partitions without a shard. `None` if this process has journaling
     /// disabled and finds no old journals.
-    pub(crate) direct: Option<Journal<SimPlatform>>,
-    is_replaced: Cell<bool>,
+    pub(crate) shardless_journal: Option<Journal<SimPlatform>>,
+    are_old_files_replaced: Cell<bool>,
 }
 
 pub(crate) fn path(number: u32) -> PathBuf {
-    Path::new(DIR).join(journal_file_name(number))
+    Path::new(JOURNAL_DIR).join(journal_file_name(number))
 }
 
 /// Returns the numbers of the journal files on disk.
-pub(crate) fn files(world: &World) -> BTreeSet<u32> {
+pub(crate) fn journal_numbers_on_disk(world: &World) -> BTreeSet<u32> {
     let number = |path: &PathBuf| parse_journal_file_name(path.file_name()?.to_str()?);
     world.sim.disk().files().iter().filter_map(number).collect()
 }
 
 /// Returns the number of the journal that a partition uses with the given shard count.
-fn journal_of(world: &World, partition: usize, shards: usize) -> u32 {
+fn journal_number_for_partition(world: &World, partition: usize, shards: usize) -> u32 {
     match world.params.partition(partition).access_path {
-        AccessPath::Direct => DIRECT_JOURNAL,
+        AccessPath::Direct => SHARDLESS_JOURNAL_NUMBER,
         _ => partition_id(partition).owner(shards) as u32,
     }
 }
 
 /// Repeats a request while the shard responds with `Busy`.
-async fn retry_while_busy<T, F>(world: &World, call: impl Fn() -> F) -> Result<T, ControlFailure>
+async fn retry_while_busy<T, F>(world: &World, call: impl Fn() -> F) -> Result<T, AdminOperationError>
 where
     F: Future<Output = Result<T, ControlError>>,
 {
     loop {
         match call().await.map_err(|error| classify_control_error(&error)) {
-            Err(ControlFailure::Busy) => world.sleep_us(500).await,
+            Err(AdminOperationError::Busy) => world.sleep_us(500).await,
             result => return result,
         }
     }
 }
 
-fn io_failure(error: IoError) -> ControlFailure {
-    ControlFailure::Io((&error).into())
+fn io_failure(error: IoError) -> AdminOperationError {
+    AdminOperationError::Io((&error).into())
 }
 
 impl Journals {
@@ -101,30 +101,30 @@ impl Journals {
         let weak = Rc::downgrade(world);
         let observer = move |notice: &JournalNotice<'_>| {
             weak.upgrade()
-                .inspect(|world| world.log_event(&format!("journal {DIRECT_JOURNAL}: {notice:?}")));
+                .inspect(|world| world.log_event(&format!("journal {SHARDLESS_JOURNAL_NUMBER}: {notice:?}")));
         };
         let is_used = setup.journal_bytes.is_some()
-            || !files(world).is_empty()
-            || !world.journal_ledger.catalog.borrow().is_empty();
+            || !journal_numbers_on_disk(world).is_empty()
+            || !world.journal_state.journal_numbers_in_catalog.borrow().is_empty();
         let direct = is_used.then(|| Journal::new(shared.clone(), observer));
-        Journals { setup, shards, direct, is_replaced: Cell::new(!is_used) }
+        Journals { setup, shards, shardless_journal: direct, are_old_files_replaced: Cell::new(!is_used) }
     }
 
     /// Returns the numbers of the journals that this process creates.
-    fn numbers(&self) -> impl Iterator<Item = u32> + use<> {
-        (0..self.setup.shards as u32).chain([DIRECT_JOURNAL])
+    fn journal_numbers(&self) -> impl Iterator<Item = u32> + use<> {
+        (0..self.setup.shards as u32).chain([SHARDLESS_JOURNAL_NUMBER])
     }
 
     /// Reads the old journals and passes their batches to the shards that own the partitions.
     /// Unless `accepts_loss` is set, each partition that may have lost batches refuses appends.
-    pub(crate) async fn restore(&self, world: &World, accepts_loss: bool) {
-        let Some(direct) = &self.direct else { return };
-        let catalog = world.journal_ledger.catalog.borrow().clone();
+    pub(crate) async fn load_batches_for_replay(&self, world: &World, accepts_loss: bool) {
+        let Some(direct) = &self.shardless_journal else { return };
+        let catalog = world.journal_state.journal_numbers_in_catalog.borrow().clone();
         let mut replays = vec![Vec::new(); self.setup.shards];
-        for number in &files(world) | &catalog {
-            let Some(mut recovered) = self.read(world, direct, number).await else { return };
+        for number in &journal_numbers_on_disk(world) | &catalog {
+            let Some(mut recovered) = self.read_journal_file(world, direct, number).await else { return };
             let is_lost = recovered.loss.is_some() || recovered.is_absent;
-            let was_damaged = journal_damage::report_losses(world, number);
+            let was_damaged = journal_damage::report_losses_to_oracles(world, number);
             let is_lost = is_lost && catalog.contains(&number);
             world.log_event(&format!(
                 "journal {number}: absent {}, {} damaged, loss {:?}",
@@ -136,26 +136,26 @@ impl Journals {
             for (partition, part) in world.partitions.iter().enumerate() {
                 let incarnation_id = incarnation(world, partition);
                 let is_affected = is_lost
-                    && journal_of(world, partition, world.journal_ledger.shard_count.get())
+                    && journal_number_for_partition(world, partition, world.journal_state.shard_count.get())
                         == number
                     && (recovered.is_absent || recovered.may_have_lost(incarnation_id));
                 let mut replay = recovered.replays.remove(&incarnation_id).unwrap_or_default();
                 if is_affected {
-                    part.oracle.borrow_mut().allow_end_at_journal_loss();
+                    part.oracle.borrow_mut().allow_log_end_at_journal_loss();
                 }
                 if is_affected && !accepts_loss {
                     let why = IoError::new(IoOp::Read, path(number), io::Error::other("in doubt"));
                     replay = replay.in_doubt(Arc::new(why));
-                    part.has_unaccepted_loss.set(true);
+                    part.is_blocked_by_journal_loss.set(true);
                 }
-                let now = journal_of(world, partition, self.setup.shards);
+                let now = journal_number_for_partition(world, partition, self.setup.shards);
                 if replay.batches() > 0 {
                     world.log_event(&format!("p{partition} has {} to replay", replay.batches()));
-                    world.hit_if(now != number, Probe::ReplayedOnOtherShard);
-                    world.hit_if(self.setup.journal_bytes.is_none(), Probe::ReplayedWithJournalOff);
+                    world.record_coverage_if(now != number, Probe::ReplayedOnOtherShard);
+                    world.record_coverage_if(self.setup.journal_bytes.is_none(), Probe::ReplayedWithJournalOff);
                 }
                 match now {
-                    DIRECT_JOURNAL => direct.restore(incarnation_id, replay),
+                    SHARDLESS_JOURNAL_NUMBER => direct.restore(incarnation_id, replay),
                     shard => replays[shard as usize].push((incarnation_id, replay)),
                 }
             }
@@ -168,7 +168,7 @@ impl Journals {
 
     /// Reads a journal file, retrying after each error as an operator would by restarting the
     /// engine.
-    async fn read(
+    async fn read_journal_file(
         &self,
         world: &World,
         direct: &Journal<SimPlatform>,
@@ -178,7 +178,7 @@ impl Journals {
             let failures = world.sim.disk().failures(IoOp::Read);
             let shard = number as usize % self.setup.shards;
             let read = match number {
-                DIRECT_JOURNAL => {
+                SHARDLESS_JOURNAL_NUMBER => {
                     direct.read(&path(number)).await.map_err(|error| classify_open_error(&error))
                 }
                 _ => {
@@ -192,10 +192,10 @@ impl Journals {
                     if (read.loss.is_some() || read.damaged_batches > 0)
                         && world.sim.disk().failures(IoOp::Read) > failures =>
                 {
-                    world.hit(Probe::JournalUnreadable);
+                    world.record_coverage(Probe::JournalUnreadable);
                 }
                 Ok(read) => return Some(read),
-                Err(error) if check_control_failure(world, 0, "reading a journal", &error) => {}
+                Err(error) if check_failure_has_injected_cause(world, 0, "reading a journal", &error) => {}
                 Err(_) => break,
             }
             if tries == 3 {
@@ -206,9 +206,9 @@ impl Journals {
     }
 
     /// Discards the journaled batches of a partition that was closed and purged.
-    pub(crate) async fn forget(&self, world: &World, partition: usize, incarnation_id: u64) {
-        let Some(direct) = &self.direct else { return };
-        if journal_of(world, partition, self.setup.shards) == DIRECT_JOURNAL {
+    pub(crate) async fn discard_purged_batches(&self, world: &World, partition: usize, incarnation_id: u64) {
+        let Some(direct) = &self.shardless_journal else { return };
+        if journal_number_for_partition(world, partition, self.setup.shards) == SHARDLESS_JOURNAL_NUMBER {
             return direct.forget(incarnation_id);
         }
         while matches!(
@@ -220,7 +220,7 @@ impl Journals {
     }
 
     async fn stats(&self, world: &World) -> Vec<JournalStats> {
-        let mut all = Vec::from_iter(self.direct.as_ref().map(Journal::stats));
+        let mut all = Vec::from_iter(self.shardless_journal.as_ref().map(Journal::stats));
         for shard in 0..self.setup.shards {
             let totals = retry_while_busy(world, || self.shards.totals(shard)).await;
             all.extend(totals.ok().and_then(|totals| totals.journal));
@@ -228,56 +228,56 @@ impl Journals {
         all
     }
 
-    pub(crate) fn is_replaced(&self) -> bool {
-        self.is_replaced.get()
+    pub(crate) fn are_old_files_replaced(&self) -> bool {
+        self.are_old_files_replaced.get()
     }
 
     /// Replaces the old journal files once their batches are in the segments. Appends continue
     /// meanwhile.
     pub(crate) async fn replace_when_drained(&self, world: &World, mut rng: Rng) {
-        while !self.is_replaced() && !world.has_failed() {
+        while !self.are_old_files_replaced() && !world.has_failed() {
             if self.stats(world).await.iter().any(|stats| stats.replays > 0) {
-                world.hit(Probe::ReplayPending);
+                world.record_coverage(Probe::ReplayPending);
             } else {
-                world.journal_ledger.is_replacing.set(true);
-                let replaced = self.replace(world, &mut rng).await;
-                world.journal_ledger.is_replacing.set(false);
+                world.journal_state.is_replacing_old_files.set(true);
+                let replaced = self.replace_old_files(world, &mut rng).await;
+                world.journal_state.is_replacing_old_files.set(false);
                 world.log_event(&format!("the journals are replaced: {replaced:?}"));
-                let Err(error) = replaced else { return self.is_replaced.set(true) };
-                check_control_failure(world, 0, "replacing the journals", &error);
+                let Err(error) = replaced else { return self.are_old_files_replaced.set(true) };
+                check_failure_has_injected_cause(world, 0, "replacing the journals", &error);
             }
             world.sleep_us(20_000).await;
         }
     }
 
-    async fn replace(&self, world: &World, rng: &mut Rng) -> Result<(), ControlFailure> {
-        let (disk, dir) = (world.platform().disk(), Path::new(DIR));
-        world.journal_ledger.catalog.borrow_mut().clear();
+    async fn replace_old_files(&self, world: &World, rng: &mut Rng) -> Result<(), AdminOperationError> {
+        let (disk, dir) = (world.platform().disk(), Path::new(JOURNAL_DIR));
+        world.journal_state.journal_numbers_in_catalog.borrow_mut().clear();
         disk.create_dir(dir).await.map_err(io_failure)?;
         if let Err(error) = disk.sync_dir(Path::new("/")).await {
             let _ = disk.remove_dir(dir).await;
             return Err(io_failure(error));
         }
-        for number in files(world) {
+        for number in journal_numbers_on_disk(world) {
             disk.remove(&path(number)).await.map_err(io_failure)?;
         }
         disk.sync_dir(dir).await.map_err(io_failure)?;
-        world.journal_ledger.lost_records.take();
-        let (Some(bytes), Some(direct)) = (self.setup.journal_bytes, &self.direct) else {
+        world.journal_state.lost_records.take();
+        let (Some(bytes), Some(direct)) = (self.setup.journal_bytes, &self.shardless_journal) else {
             return Ok(());
         };
-        for number in self.numbers() {
+        for number in self.journal_numbers() {
             let mut config = JournalConfig::new(path(number), bytes, rng.next_u64());
             config.shards = self.setup.shards as u32;
             config.direct_partitions = self.setup.journal_threshold;
             let create = || self.shards.create_journal(number as usize, config.clone());
             match number {
-                DIRECT_JOURNAL => direct.create(&config).await.map_err(io_failure)?,
+                SHARDLESS_JOURNAL_NUMBER => direct.create(&config).await.map_err(io_failure)?,
                 _ => retry_while_busy(world, create).await?,
             }
         }
-        world.journal_ledger.catalog.replace(self.numbers().collect());
-        world.journal_ledger.shard_count.set(self.setup.shards);
+        world.journal_state.journal_numbers_in_catalog.replace(self.journal_numbers().collect());
+        world.journal_state.shard_count.set(self.setup.shards);
         direct.start();
         if self.setup.is_journal_automatic {
             direct.automate(|| {});
@@ -296,52 +296,52 @@ impl Journals {
 
     /// Counts `Probe::JournalStalled` for each journal that has stopped accepting batches without
     /// an I/O error.
-    pub(crate) async fn probe_stalls(&self, world: &World) {
+    pub(crate) async fn record_stall_coverage(&self, world: &World) {
         for stats in self.stats(world).await {
             let is_stalled = !stats.is_active && stats.batches > 0 && stats.faults == 0;
-            world.hit_if(is_stalled, Probe::JournalStalled);
+            world.record_coverage_if(is_stalled, Probe::JournalStalled);
         }
     }
 
     /// Checks that, within a bounded time, the old files are replaced and every journal accepts
     /// batches. Call it once all faults have ended and no partition is poisoned.
     pub(crate) async fn check_recovered(&self, world: &World) {
-        if self.direct.is_none() {
+        if self.shardless_journal.is_none() {
             return;
         }
         let is_on = self.setup.journal_bytes.is_some();
         let is_healthy =
             |stats: &JournalStats| stats.is_active == is_on && stats.waiting_partitions == 0;
         let recovery = async {
-            while !self.is_replaced() || !self.stats(world).await.iter().all(is_healthy) {
+            while !self.are_old_files_replaced() || !self.stats(world).await.iter().all(is_healthy) {
                 world.sleep_us(100_000).await;
             }
         };
-        let has_recovered = world.timeout(ACTIVATION_TIMEOUT, recovery).await.is_some();
+        let has_recovered = world.timeout(JOURNAL_RECOVERY_TIMEOUT, recovery).await.is_some();
         for stats in self.stats(world).await {
             if !has_recovered && (stats.replays > 0 || !is_healthy(&stats)) {
                 world.fail(format!(
-                    "a journal has not recovered in {ACTIVATION_TIMEOUT:?}: {stats:?}"
+                    "a journal has not recovered in {JOURNAL_RECOVERY_TIMEOUT:?}: {stats:?}"
                 ));
             }
             if stats.backlog_bytes > stats.capacity_bytes {
                 world.fail(format!("the backlogs exceed their journal: {stats:?}"));
             }
-            world.hit_if(stats.bytes_written > stats.capacity_bytes, Probe::JournalWrapped);
-            world.hit_if(stats.faults > 0, Probe::JournalRepaired);
-            world.hit_if(stats.waits > 0, Probe::JournalFull);
+            world.record_coverage_if(stats.bytes_written > stats.capacity_bytes, Probe::JournalWrapped);
+            world.record_coverage_if(stats.faults > 0, Probe::JournalRepaired);
+            world.record_coverage_if(stats.waits > 0, Probe::JournalFull);
         }
         if !has_recovered {
-            world.fail(format!("the old journals are not replaced in {ACTIVATION_TIMEOUT:?}"));
+            world.fail(format!("the old journals are not replaced in {JOURNAL_RECOVERY_TIMEOUT:?}"));
         }
     }
 
     /// Closes the journal of the partitions without a shard.
     pub(crate) async fn close(&self, world: &World) {
-        if let Some(direct) = &self.direct
+        if let Some(direct) = &self.shardless_journal
             && let Err(error) = direct.close().await
         {
-            check_control_failure(world, 0, "closing a journal", &io_failure(error));
+            check_failure_has_injected_cause(world, 0, "closing a journal", &io_failure(error));
         }
     }
 }

@@ -53,12 +53,12 @@ fn main() -> ExitCode {
     };
     let campaign = Campaign {
         first_seed: args.seed.unwrap_or(args.from),
-        count: args.count.unwrap_or(count),
+        seeds_max: args.count.unwrap_or(count),
         deadline: args
             .minutes
             .map(|minutes| begin + Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9))),
         threads: args.threads.unwrap_or(cpus),
-        events_shown: args.events,
+        events_in_failure_report: args.events,
     };
     let scenario = match (args.replica, args.journal) {
         (true, _) => Scenario::Replica,
@@ -66,7 +66,7 @@ fn main() -> ExitCode {
         _ if args.tier => Scenario::Tier,
         _ => Scenario::Storage,
     };
-    let CampaignResult { seeds, probes, failure } = campaign.run_scenario(scenario);
+    let CampaignResult { finished_seeds: seeds, probes, failure } = campaign.run_scenario(scenario);
     print!("{probes}");
     let seconds = begin.elapsed().as_secs_f64();
     println!("{seeds} seeds in {seconds:.0} s, {:.1} per second", seeds as f64 / seconds);

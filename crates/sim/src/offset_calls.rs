@@ -5,12 +5,12 @@ use corelog_shard::{ControlError, Follow, Unavailable};
 use corelog_storage::{Ack, ConsumerKey, OffsetError, Policy, Retention, TrimError, Trimmed};
 
 use crate::handle::{
-    ControlFailure, IoCause, PartitionHandle, classify_control_error, open_failure_cause,
+    AdminOperationError, IoCause, PartitionHandle, classify_control_error, open_failure_cause,
 };
 
 /// The result of reading, storing or deleting a consumer offset.
 #[derive(Debug, Clone)]
-pub(crate) enum OffsetOutcome<T> {
+pub(crate) enum ConsumerOffsetOutcome<T> {
     Ok(T),
     /// The offset is not in the log. Nothing was changed.
     OutOfRange,
@@ -38,12 +38,12 @@ impl PartitionHandle {
         consumer: ConsumerKey,
         offset: Option<u64>,
         ack: Ack,
-    ) -> OffsetOutcome<()> {
+    ) -> ConsumerOffsetOutcome<()> {
         match (self, offset) {
-            (PartitionHandle::Direct(log), Some(offset)) => {
+            (PartitionHandle::Shardless(log), Some(offset)) => {
                 classify_offset_result(log.store_offset(consumer, offset, ack).await)
             }
-            (PartitionHandle::Direct(log), None) => {
+            (PartitionHandle::Shardless(log), None) => {
                 classify_offset_result(log.delete_offset(consumer, ack).await)
             }
             (PartitionHandle::Client(client, id), Some(offset)) => {
@@ -52,45 +52,45 @@ impl PartitionHandle {
             (PartitionHandle::Client(client, id), None) => {
                 classify_shard_offset_result(client.delete_offset(*id, consumer, ack).await)
             }
-            (PartitionHandle::Context(context, id), Some(offset)) => {
+            (PartitionHandle::ShardContext(context, id), Some(offset)) => {
                 classify_shard_offset_result(context.store_offset(*id, consumer, offset, ack).await)
             }
-            (PartitionHandle::Context(context, id), None) => {
+            (PartitionHandle::ShardContext(context, id), None) => {
                 classify_shard_offset_result(context.delete_offset(*id, consumer, ack).await)
             }
         }
     }
 
-    pub(crate) async fn stored_offset(&self, consumer: ConsumerKey) -> OffsetOutcome<Option<u64>> {
+    pub(crate) async fn stored_offset(&self, consumer: ConsumerKey) -> ConsumerOffsetOutcome<Option<u64>> {
         match self {
-            PartitionHandle::Direct(log) => classify_offset_result(log.consumer_offset(consumer)),
+            PartitionHandle::Shardless(log) => classify_offset_result(log.consumer_offset(consumer)),
             PartitionHandle::Client(client, id) => {
                 classify_shard_offset_result(client.offset(*id, consumer).await)
             }
-            PartitionHandle::Context(context, id) => {
+            PartitionHandle::ShardContext(context, id) => {
                 classify_shard_offset_result(context.offset(*id, consumer).await)
             }
         }
     }
 
     /// Trims the start of the log. Returns `None` for a partition on a shard.
-    pub(crate) async fn trim(&self, up_to: u64) -> Option<Result<Trimmed, ControlFailure>> {
-        let PartitionHandle::Direct(log) = self else { return None };
+    pub(crate) async fn trim(&self, up_to: u64) -> Option<Result<Trimmed, AdminOperationError>> {
+        let PartitionHandle::Shardless(log) = self else { return None };
         Some(log.trim(up_to).await.map_err(|error| classify_trim_error(&error)))
     }
 
     /// Deletes up to `count` of the oldest sealed segments, stopping at messages that a consumer
     /// has not read.
-    pub(crate) async fn delete_segments(&self, count: u32) -> Result<Trimmed, ControlFailure> {
+    pub(crate) async fn delete_segments(&self, count: u32) -> Result<Trimmed, AdminOperationError> {
         let result = match self {
-            PartitionHandle::Direct(log) => {
+            PartitionHandle::Shardless(log) => {
                 return log
                     .delete_segments(count)
                     .await
                     .map_err(|error| classify_trim_error(&error));
             }
             PartitionHandle::Client(client, id) => client.delete_segments(*id, count).await,
-            PartitionHandle::Context(context, id) => {
+            PartitionHandle::ShardContext(context, id) => {
                 context.client().delete_segments(*id, count).await
             }
         };
@@ -105,17 +105,17 @@ impl PartitionHandle {
     pub(crate) async fn apply_retention(
         &self,
         rule: Retention,
-    ) -> Option<Result<Trimmed, ControlFailure>> {
-        let PartitionHandle::Direct(log) = self else { return None };
+    ) -> Option<Result<Trimmed, AdminOperationError>> {
+        let PartitionHandle::Shardless(log) = self else { return None };
         Some(log.retain(rule).await.map_err(|error| classify_trim_error(&error)))
     }
 
     /// Sets the partition's policy, unless its shard is busy.
     pub(crate) fn set_policy(&self, policy: Policy) {
         let (client, id) = match self {
-            PartitionHandle::Direct(log) => return log.set_policy(policy),
+            PartitionHandle::Shardless(log) => return log.set_policy(policy),
             PartitionHandle::Client(client, id) => (client, id),
-            PartitionHandle::Context(context, id) => (context.client(), id),
+            PartitionHandle::ShardContext(context, id) => (context.client(), id),
         };
         let _ = client.shards().set_policy(*id, policy);
     }
@@ -124,14 +124,14 @@ impl PartitionHandle {
     /// caller must retry.
     pub(crate) fn send_topic_settings(&self, follow: &Follow) -> bool {
         match self {
-            PartitionHandle::Direct(log) => {
+            PartitionHandle::Shardless(log) => {
                 log.keep_groups(&follow.groups, follow.next_group);
                 true
             }
             PartitionHandle::Client(client, id) => {
                 client.shards().follow(*id, follow.clone()).is_ok()
             }
-            PartitionHandle::Context(context, id) => {
+            PartitionHandle::ShardContext(context, id) => {
                 context.client().shards().follow(*id, follow.clone()).is_ok()
             }
         }
@@ -139,55 +139,55 @@ impl PartitionHandle {
 
     /// Sends a request and waits for the response, so that all earlier notifications have been
     /// handled or the partition is closed. Returns false if the shard was busy.
-    pub(crate) async fn round_trip(&self) -> bool {
+    pub(crate) async fn wait_for_earlier_requests(&self) -> bool {
         let response = match self {
-            PartitionHandle::Direct(_) => return true,
+            PartitionHandle::Shardless(_) => return true,
             PartitionHandle::Client(client, id) => client.watermarks(*id).await,
-            PartitionHandle::Context(context, id) => context.client().watermarks(*id).await,
+            PartitionHandle::ShardContext(context, id) => context.client().watermarks(*id).await,
         };
         !matches!(response, Err(corelog_shard::PollError::Busy))
     }
 }
 
-fn classify_trim_error(error: &TrimError) -> ControlFailure {
+fn classify_trim_error(error: &TrimError) -> AdminOperationError {
     match error {
-        TrimError::Manifest(error) => ControlFailure::Io(error.into()),
-        TrimError::Remove { start, error } => ControlFailure::RemovalFailed(*start, error.into()),
-        TrimError::Poisoned(fault) => ControlFailure::Poisoned((&fault.error).into()),
-        TrimError::Closed => ControlFailure::Refused,
-        other => ControlFailure::Bug(other.to_string()),
+        TrimError::Manifest(error) => AdminOperationError::Io(error.into()),
+        TrimError::Remove { start, error } => AdminOperationError::RemovalFailed(*start, error.into()),
+        TrimError::Poisoned(fault) => AdminOperationError::Poisoned((&fault.error).into()),
+        TrimError::Closed => AdminOperationError::Refused,
+        other => AdminOperationError::Bug(other.to_string()),
     }
 }
 
-fn classify_offset_result<T>(result: Result<T, OffsetError>) -> OffsetOutcome<T> {
+fn classify_offset_result<T>(result: Result<T, OffsetError>) -> ConsumerOffsetOutcome<T> {
     match result {
-        Ok(value) => OffsetOutcome::Ok(value),
-        Err(OffsetError::OutOfRange { .. }) => OffsetOutcome::OutOfRange,
-        Err(OffsetError::NothingStored) => OffsetOutcome::NothingStored,
-        Err(OffsetError::TooMany { .. }) => OffsetOutcome::TooManyConsumers,
-        Err(OffsetError::Unreadable(error)) => OffsetOutcome::Unreadable(error.as_ref().into()),
-        Err(OffsetError::Io(error)) => OffsetOutcome::NotDurable((&error).into()),
-        Err(OffsetError::Closed) => OffsetOutcome::Closed,
-        Err(other) => OffsetOutcome::Bug(other.to_string()),
+        Ok(value) => ConsumerOffsetOutcome::Ok(value),
+        Err(OffsetError::OutOfRange { .. }) => ConsumerOffsetOutcome::OutOfRange,
+        Err(OffsetError::NothingStored) => ConsumerOffsetOutcome::NothingStored,
+        Err(OffsetError::TooMany { .. }) => ConsumerOffsetOutcome::TooManyConsumers,
+        Err(OffsetError::Unreadable(error)) => ConsumerOffsetOutcome::Unreadable(error.as_ref().into()),
+        Err(OffsetError::Io(error)) => ConsumerOffsetOutcome::NotDurable((&error).into()),
+        Err(OffsetError::Closed) => ConsumerOffsetOutcome::Closed,
+        Err(other) => ConsumerOffsetOutcome::Bug(other.to_string()),
     }
 }
 
 fn classify_shard_offset_result<T>(
     result: Result<T, corelog_shard::OffsetError>,
-) -> OffsetOutcome<T> {
+) -> ConsumerOffsetOutcome<T> {
     use corelog_shard::OffsetError as E;
     match result {
-        Ok(value) => OffsetOutcome::Ok(value),
+        Ok(value) => ConsumerOffsetOutcome::Ok(value),
         Err(E::Storage(error)) => classify_offset_result(Err(error)),
-        Err(E::Unavailable(Unavailable::Busy)) => OffsetOutcome::Busy,
-        Err(E::Unavailable(Unavailable::UnknownPartition(_))) => OffsetOutcome::UnknownPartition,
-        Err(E::Unavailable(Unavailable::Closed)) => OffsetOutcome::Closed,
+        Err(E::Unavailable(Unavailable::Busy)) => ConsumerOffsetOutcome::Busy,
+        Err(E::Unavailable(Unavailable::UnknownPartition(_))) => ConsumerOffsetOutcome::UnknownPartition,
+        Err(E::Unavailable(Unavailable::Closed)) => ConsumerOffsetOutcome::Closed,
         Err(E::Unavailable(Unavailable::PartitionFailed(failure))) => {
             match open_failure_cause(&failure.reason) {
-                Some(cause) => OffsetOutcome::Unopened(cause),
-                None => OffsetOutcome::Bug(failure.to_string()),
+                Some(cause) => ConsumerOffsetOutcome::Unopened(cause),
+                None => ConsumerOffsetOutcome::Bug(failure.to_string()),
             }
         }
-        Err(other) => OffsetOutcome::Bug(other.to_string()),
+        Err(other) => ConsumerOffsetOutcome::Bug(other.to_string()),
     }
 }

@@ -24,7 +24,7 @@ macro_rules! probes {
             /// The probes of [`Scenario::Replica`].
             pub const REPLICA: &[Probe] = &[$(Probe::$replica,)*];
             /// The probes that only [`Scenario::Journal`] reaches.
-            pub const JOURNAL: &[Probe] = &[$(Probe::$journal,)*];
+            pub const JOURNAL_PATH: &[Probe] = &[$(Probe::$journal,)*];
             /// The probes of [`Scenario::Tier`].
             pub const TIER: &[Probe] = &[$(Probe::$tier,)*];
 
@@ -172,17 +172,17 @@ probes! {
 
 /// The number of times that each probe was reached.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Probes {
+pub struct CoverageCounts {
     scenario: Scenario,
     counts: BTreeMap<Probe, u64>,
 }
 
-impl Probes {
+impl CoverageCounts {
     pub(crate) fn new(scenario: Scenario) -> Self {
-        Probes { scenario, counts: BTreeMap::new() }
+        CoverageCounts { scenario, counts: BTreeMap::new() }
     }
 
-    fn required(&self) -> &'static [Probe] {
+    fn required_probes(&self) -> &'static [Probe] {
         match self.scenario {
             Scenario::Storage => Probe::ALL,
             Scenario::Replica => Probe::REPLICA,
@@ -191,12 +191,12 @@ impl Probes {
         }
     }
 
-    pub(crate) fn hit(&mut self, probe: Probe) {
+    pub(crate) fn record_reached(&mut self, probe: Probe) {
         *self.counts.entry(probe).or_default() += 1;
     }
 
     /// Adds the counts of another run.
-    pub fn merge(&mut self, other: &Probes) {
+    pub fn merge(&mut self, other: &CoverageCounts) {
         for (probe, count) in &other.counts {
             *self.counts.entry(*probe).or_default() += count;
         }
@@ -208,14 +208,14 @@ impl Probes {
     }
 
     /// Returns the scenario's probes that were never reached.
-    pub fn missed(&self) -> Vec<Probe> {
-        self.required().iter().copied().filter(|probe| self.count(*probe) == 0).collect()
+    pub fn unreached_probes(&self) -> Vec<Probe> {
+        self.required_probes().iter().copied().filter(|probe| self.count(*probe) == 0).collect()
     }
 }
 
-impl fmt::Display for Probes {
+impl fmt::Display for CoverageCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for probe in self.required() {
+        for probe in self.required_probes() {
             writeln!(f, "{:>9}  {}", self.count(*probe), probe.what())?;
         }
         Ok(())

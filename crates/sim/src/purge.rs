@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use corelog_io::{Disk, IoError, Platform};
 
-use crate::engine::{Engine, check_control_failure, incarnation, partition_dir};
-use crate::handle::ControlFailure;
+use crate::engine::{Engine, check_failure_has_injected_cause, incarnation, partition_dir};
+use crate::handle::AdminOperationError;
 use crate::probes::Probe;
 use crate::world::World;
 
-const TRASH: &str = "/trash";
+const TRASH_DIR: &str = "/trash";
 
 /// Purges a partition. If a crash interrupts the purge at any point, the next open completes it.
 pub(crate) async fn purge(world: &World, engine: &Engine, partition: usize) {
@@ -22,21 +22,21 @@ pub(crate) async fn purge(world: &World, engine: &Engine, partition: usize) {
     let (old_incarnation, next) = (incarnation(world, partition), part.incarnation.get() + 1);
     part.incarnation.set(next);
     world.log_event(&format!("p{partition} is to be emptied: life {next} begins"));
-    if let Err(error) = engine.close(world, partition).await {
-        check_control_failure(world, partition, "close", &error);
+    if let Err(error) = engine.close_partition(world, partition).await {
+        check_failure_has_injected_cause(world, partition, "close", &error);
     }
-    engine.journals.forget(world, partition, old_incarnation).await;
+    engine.journals.discard_purged_batches(world, partition, old_incarnation).await;
     if let Err(error) = move_to_trash(world, partition, old_incarnation).await {
-        check_control_failure(world, partition, "move", &error);
+        check_failure_has_injected_cause(world, partition, "move", &error);
     }
     while !world.has_failed() {
-        match engine.open(world, partition).await {
+        match engine.open_partition(world, partition).await {
             Ok(()) => break,
-            Err(error) => check_control_failure(world, partition, "open", &error),
+            Err(error) => check_failure_has_injected_cause(world, partition, "open", &error),
         };
         world.sleep_us(5_000).await;
     }
-    world.hit(Probe::Purged);
+    world.record_coverage(Probe::Purged);
     part.is_reopening.set(false);
     empty_trash(world).await;
 }
@@ -46,10 +46,10 @@ pub(crate) async fn move_to_trash(
     world: &World,
     partition: usize,
     incarnation_id: u64,
-) -> Result<(), ControlFailure> {
+) -> Result<(), AdminOperationError> {
     let moved = rename_into_trash(world, partition, incarnation_id).await;
     world.log_event(&format!("p{partition} life {incarnation_id} goes to the trash: {moved:?}"));
-    moved.map_err(|error| ControlFailure::Io((&error).into()))
+    moved.map_err(|error| AdminOperationError::Io((&error).into()))
 }
 
 async fn rename_into_trash(
@@ -57,7 +57,7 @@ async fn rename_into_trash(
     partition: usize,
     incarnation_id: u64,
 ) -> Result<(), IoError> {
-    let (disk, trash) = (world.platform().disk(), Path::new(TRASH));
+    let (disk, trash) = (world.platform().disk(), Path::new(TRASH_DIR));
     let from = partition_dir(partition);
     disk.create_dir(trash).await?;
     disk.sync_dir(Path::new("/")).await?;
@@ -73,11 +73,11 @@ async fn rename_into_trash(
 pub(crate) async fn empty_trash(world: &World) {
     let disk = world.sim.disk();
     let trashed: Vec<PathBuf> =
-        disk.files().into_iter().filter(|path| path.starts_with(TRASH)).collect();
+        disk.files().into_iter().filter(|path| path.starts_with(TRASH_DIR)).collect();
     // As in the engine, make the renames durable before removing any file.
     let sources =
         (0..world.partitions.len()).filter_map(|at| Some(partition_dir(at).parent()?.to_owned()));
-    for dir in sources.chain([TRASH.into()]) {
+    for dir in sources.chain([TRASH_DIR.into()]) {
         if trashed.is_empty() || disk.sync_dir(&dir).await.is_err_and(|error| !error.is_not_found())
         {
             return;

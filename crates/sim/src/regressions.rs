@@ -12,7 +12,7 @@ use crate::batches::{BatchSizes, ProducerBatch};
 use crate::engine::Engine;
 use crate::file_damage;
 use crate::idle::check_retention;
-use crate::offset_calls::OffsetOutcome;
+use crate::offset_calls::ConsumerOffsetOutcome;
 use crate::oracle::{Crash, OffsetValue};
 use crate::params::{AccessPath, FaultParams, Params};
 use crate::world::World;
@@ -27,13 +27,13 @@ fn world_with_sealed_segments() -> (Rc<World>, impl Fn(&Rc<World>)) {
     part.access_path = AccessPath::Direct;
     part.config = LogConfig { segment_bytes: SEGMENT_BYTES_MIN, ..LogConfig::default() };
     part.retention = Retention { expiry: None, sealed_bytes: Some(1) };
-    let (setup, world) = (params.random_setup(rng), World::new(1, params, 0));
+    let (setup, world) = (params.random_process_setup(rng), World::new(1, params, 0));
     let (sim, oracle) = (&world.sim, &world.partitions[0].oracle);
     let open = move |world: &Rc<World>| {
-        world.sim.run(async { Engine::start(world, setup).open(world, 0).await.unwrap() });
+        world.sim.run(async { Engine::start(world, setup).open_partition(world, 0).await.unwrap() });
     };
     open(&world);
-    while file_damage::segments(&world, 0).len() < 4 {
+    while file_damage::segment_offsets_and_lengths(&world, 0).len() < 4 {
         let sizes = BatchSizes { max_messages: 1, max_bytes: 10_000, large_one_in: 1 };
         let batch = ProducerBatch::random(oracle.borrow().next_batch_number() as u64, sizes, rng);
         let (bytes, batch_number) =
@@ -46,7 +46,7 @@ fn world_with_sealed_segments() -> (Rc<World>, impl Fn(&Rc<World>)) {
 }
 
 /// Panics if the oracle rejects a crash during the retention pass that ends a run.
-pub fn a_crash_may_interrupt_the_final_retention_pass() {
+pub fn check_crash_during_retention_pass() {
     let (world, open) = world_with_sealed_segments();
     let (sim, oracle) = (&world.sim, &world.partitions[0].oracle);
     sim.disk().inject(Fault::halt().of(IoOp::Remove).on(".log"));
@@ -55,13 +55,13 @@ pub fn a_crash_may_interrupt_the_final_retention_pass() {
     oracle.borrow_mut().record_crash(Crash::Kill);
     open(&world);
     assert_eq!(world.take_failure(), None);
-    assert!(oracle.borrow().start() > 0, "the pass has moved the start");
+    assert!(oracle.borrow().start_offset() > 0, "the pass has moved the start");
 }
 
 /// A deletion advances the log's start but fails to remove the files, and a consumer then stores an
 /// offset below the new start. Panics if the oracle mistakes this for a deletion of unread
 /// messages.
-pub fn a_deletion_that_fails_to_remove_files_still_moves_the_start() {
+pub fn check_failed_deletion_advances_log_start() {
     let (world, consumer) = (world_with_sealed_segments().0, consumer_key(0));
     let oracle = &world.partitions[0].oracle;
     world.sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Remove).on(".log"));
@@ -70,10 +70,10 @@ pub fn a_deletion_that_fails_to_remove_files_still_moves_the_start() {
         delete_segments(&world, 0, || u32::MAX).await;
         let attempt = oracle.borrow_mut().record_offset_attempt(consumer, OffsetValue::At(0), 0);
         let stored = world.handle(0).unwrap().store_offset(consumer, Some(0), Ack::Durable).await;
-        assert!(matches!(stored, OffsetOutcome::Ok(())), "{stored:?}");
+        assert!(matches!(stored, ConsumerOffsetOutcome::Ok(())), "{stored:?}");
         oracle.borrow_mut().record_offset_stored(consumer, attempt, true);
         delete_segments(&world, 0, || u32::MAX).await;
     });
     assert_eq!(world.take_failure(), None);
-    assert!(oracle.borrow().start() > 1, "the first deletion has passed the consumer's offset");
+    assert!(oracle.borrow().start_offset() > 1, "the first deletion has passed the consumer's offset");
 }

@@ -14,10 +14,10 @@ use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::Ack;
 
 use crate::actors::{
-    ActorSet, inject_recovery_faults, lift_faults, read_all, record_append_outcome, reopen,
+    ActorSet, inject_recovery_faults, lift_faults, read_and_check_whole_log, record_append_outcome, reopen,
 };
 use crate::batches::ProducerBatch;
-use crate::engine::{Engine, check_control_failure};
+use crate::engine::{Engine, check_failure_has_injected_cause};
 use crate::file_damage;
 use crate::handle::AppendOutcome;
 use crate::idle;
@@ -26,7 +26,7 @@ use crate::journal_damage;
 use crate::journals;
 use crate::oracle::Crash;
 use crate::params::Params;
-use crate::probes::{Probe, Probes};
+use crate::probes::{Probe, CoverageCounts};
 use crate::purge;
 use crate::replica;
 use crate::world::World;
@@ -36,7 +36,7 @@ use crate::world::World;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum number of failed disk operations in a failure report.
-const FAILED_OPERATIONS_SHOWN: usize = 8;
+const REPORTED_DISK_FAILURES_MAX: usize = 8;
 
 /// The limit on consecutive failed attempts to open a partition. Faults are lifted after the first
 /// few.
@@ -62,7 +62,7 @@ impl Scenario {
     ///
     /// # Errors
     /// As [`run`].
-    pub fn run_after(
+    pub fn run_with_thread_setup(
         self,
         prepare: impl FnOnce() + Send + 'static,
         seed: u64,
@@ -87,11 +87,11 @@ impl Scenario {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     /// A hash of all events. The same seed gives the same hash.
-    pub hash: u64,
+    pub history_hash: u64,
     /// The number of events.
-    pub events: u64,
+    pub event_count: u64,
     /// Rare states that were reached.
-    pub probes: Probes,
+    pub probes: CoverageCounts,
 }
 
 /// A violated guarantee, with the information needed to reproduce it.
@@ -108,7 +108,7 @@ pub struct Failure {
     /// The run's parameters.
     pub params: String,
     /// A hash of all events up to the failure.
-    pub hash: u64,
+    pub history_hash: u64,
 }
 
 impl fmt::Display for Failure {
@@ -134,19 +134,19 @@ impl std::error::Error for Failure {}
 /// The first violated guarantee, or the first panic of storage, shard or the simulated disk, with
 /// the last `events` events before it.
 pub fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
-    run_after(|| {}, seed, events)
+    run_with_thread_setup(|| {}, seed, events)
 }
 
 /// [`run`], after `prepare` has run on the simulation's thread.
 ///
 /// # Errors
 /// As [`run`].
-pub fn run_after(
+pub fn run_with_thread_setup(
     prepare: impl FnOnce() + Send + 'static,
     seed: u64,
     events: usize,
 ) -> Result<Report, Box<Failure>> {
-    Scenario::Storage.run_after(prepare, seed, events)
+    Scenario::Storage.run_with_thread_setup(prepare, seed, events)
 }
 
 fn run_on_this_thread(
@@ -161,33 +161,33 @@ fn run_on_this_thread(
     };
     let world = World::new(rng.next_u64(), params, events);
     let result = catch_unwind(AssertUnwindSafe(|| run_processes(&world, &mut rng)));
-    let failed = failed_operations(&world);
+    let failed = format_failed_disk_operations(&world);
     world.hash_disk_trace();
     let panicked = result.err().map(|payload| panic_message(payload.as_ref()));
     // Task panics are included in the report, because they often cause the violation.
     let tasks: Vec<String> = world.sim.take_panics().iter().map(|p| p.message.clone()).collect();
     match world.take_failure().or(panicked) {
         None => {
-            Ok(Report { hash: world.hash(), events: world.event_count(), probes: world.probes() })
+            Ok(Report { history_hash: world.history_hash(), event_count: world.event_count(), probes: world.probes() })
         }
         Some(mut violation) => {
             for task in tasks {
                 violation += &format!("\n  a task panicked: {task}");
             }
             let params = format!("{:#?}", world.params);
-            let (history, hash) = (world.format_recent_events() + &failed, world.hash());
-            Err(Box::new(Failure { scenario, seed, violation, history, params, hash }))
+            let (history, hash) = (world.format_recent_events() + &failed, world.history_hash());
+            Err(Box::new(Failure { scenario, seed, violation, history, params, history_hash: hash }))
         }
     }
 }
 
 /// Formats the most recent failed disk operations. They often explain a failure, and the actors do
 /// not log them.
-fn failed_operations(world: &World) -> String {
+fn format_failed_disk_operations(world: &World) -> String {
     let trace = world.sim.disk().trace();
     let failed: Vec<&Event> = trace.iter().filter(|event| event.errno.is_some()).collect();
     let mut out = String::new();
-    for event in failed.iter().rev().take(FAILED_OPERATIONS_SHOWN).rev() {
+    for event in failed.iter().rev().take(REPORTED_DISK_FAILURES_MAX).rev() {
         let Event { op, path, at, len, errno, .. } = event;
         let (at, errno) = (at.unwrap_or(0), errno.unwrap_or(0));
         let _ = writeln!(out, "disk: {op:?} of {} at {at}, {len} bytes: {errno}", path.display());
@@ -213,21 +213,21 @@ fn run_processes(world: &Rc<World>, rng: &mut Rng) {
     *world.injected_faults.borrow_mut() = InjectedFaults::from_params(&world.params);
     let mut last = rng.fork();
     let ended = world.sim.run_until_halt(u64::MAX / 2, async {
-        world.unless_failed(run_last_process(world, &mut last)).await
+        world.run_until_failure(run_final_fault_free_process(world, &mut last)).await
     });
     assert!(ended.is_some(), "nothing halts the last life");
 }
 
 /// The point at which a process ends.
-enum ProcessEnd {
-    Completion,
+enum CrashPoint {
+    AfterWorkload,
     /// After the given number of task polls.
-    AtStep(u64),
+    AfterTaskPolls(u64),
     /// When the n-th operation of a given kind on a matching file begins.
-    AtOperation(Fault),
+    AtDiskOperation(Fault),
 }
 
-impl ProcessEnd {
+impl CrashPoint {
     /// Chooses the end of a process with journals. Such a process takes more steps to start, and
     /// can also crash in a journal operation.
     fn random_journaled(rng: &mut Rng) -> Self {
@@ -240,9 +240,9 @@ impl ProcessEnd {
         ];
         let (op, file, max_nth) = ops[rng.index(ops.len())];
         match rng.below(8) {
-            0..3 => ProcessEnd::random(rng),
-            3 | 4 => ProcessEnd::AtStep(rng.between(200, 8_000)),
-            _ => ProcessEnd::AtOperation(
+            0..3 => CrashPoint::random(rng),
+            3 | 4 => CrashPoint::AfterTaskPolls(rng.between(200, 8_000)),
+            _ => CrashPoint::AtDiskOperation(
                 Fault::halt().of(op).on(file).from_nth(rng.between(1, max_nth)),
             ),
         }
@@ -250,9 +250,9 @@ impl ProcessEnd {
 
     fn random(rng: &mut Rng) -> Self {
         match rng.below(8) {
-            0 | 1 => ProcessEnd::Completion,
-            2..5 => ProcessEnd::AtStep(rng.between(1, 200)),
-            5 => ProcessEnd::AtStep(rng.between(1, 20_000)),
+            0 | 1 => CrashPoint::AfterWorkload,
+            2..5 => CrashPoint::AfterTaskPolls(rng.between(1, 200)),
+            5 => CrashPoint::AfterTaskPolls(rng.between(1, 20_000)),
             _ => {
                 let ops = [
                     (IoOp::Write, ".log", 100),
@@ -270,7 +270,7 @@ impl ProcessEnd {
                 ];
                 let (op, file, max_nth) = ops[rng.index(ops.len())];
                 let nth = rng.between(1, max_nth);
-                ProcessEnd::AtOperation(Fault::halt().of(op).on(file).from_nth(nth))
+                CrashPoint::AtDiskOperation(Fault::halt().of(op).on(file).from_nth(nth))
             }
         }
     }
@@ -279,25 +279,25 @@ impl ProcessEnd {
 /// Runs one process, crashes it, and injects the damage that occurs between processes.
 fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
     let end = if world.params.uses_journals {
-        ProcessEnd::random_journaled(rng)
+        CrashPoint::random_journaled(rng)
     } else {
-        ProcessEnd::random(rng)
+        CrashPoint::random(rng)
     };
     let steps = match &end {
-        ProcessEnd::AtStep(steps) => *steps,
+        CrashPoint::AfterTaskPolls(steps) => *steps,
         // A safety limit for a process that never finishes. `RESPONSE_TIMEOUT` normally expires
         // first.
         _ => 5_000_000,
     };
     let halt = match end {
-        ProcessEnd::AtOperation(fault) => Some(world.sim.disk().inject(fault)),
+        CrashPoint::AtDiskOperation(fault) => Some(world.sim.disk().inject(fault)),
         _ => None,
     };
-    world.winding_down.set(false);
+    world.actors_should_stop.set(false);
     let opened = Cell::new(false);
     let mut inner = rng.fork();
     let ended = world.sim.run_until_halt(steps, async {
-        world.unless_failed(run_process(world, &opened, &mut inner)).await
+        world.run_until_failure(run_process(world, &opened, &mut inner)).await
     });
     if world.has_failed() {
         return;
@@ -307,15 +307,15 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
     let how = if ended.is_some() { "in order" } else { "in the middle" };
     world.log_event(&format!("the life ends {how}, then {crash:?}"));
     if ended.is_none() {
-        hit_crash_probes(world, opened.get());
+        record_crash_coverage(world, opened.get());
     }
     match crash {
         Crash::Kill => {
-            world.hit(Probe::Kill);
+            world.record_coverage(Probe::Kill);
             world.sim.disk().process_kill(rng.next_u64());
         }
         Crash::PowerCut => {
-            world.hit(Probe::PowerCut);
+            world.record_coverage(Probe::PowerCut);
             world.sim.disk().power_cut(rng.next_u64());
         }
     }
@@ -325,14 +325,14 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
     for part in &world.partitions {
         *part.handle.borrow_mut() = None;
         part.is_reopening.set(false);
-        part.has_unaccepted_loss.set(false);
+        part.is_blocked_by_journal_loss.set(false);
         part.had_read_faults.set(world.injected_faults.borrow().has_errors_in(IoOp::Read));
         let mut oracle = part.oracle.borrow_mut();
         if world.is_fault_free() {
             oracle.mark_old_offsets_durable(now_us);
         }
         if part.incarnation.get() > oracle.incarnation() {
-            world.hit(Probe::CrashInPurge);
+            world.record_coverage(Probe::CrashInPurge);
         }
         oracle.record_crash(crash);
     }
@@ -347,7 +347,7 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
     if world.params.faults.journal_damage && rng.chance(3, 4) {
         journal_damage::damage_journal(world, rng);
     }
-    world.latest_us();
+    world.update_highest_clock_us();
     if rng.chance(1, 2) {
         world.sim.clock().step(rng.below(4_000_000) as i64 - 2_000_000);
     }
@@ -358,9 +358,9 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
 }
 
 /// Counts a coverage probe for each kind of operation that was in flight at a crash.
-fn hit_crash_probes(world: &World, opened: bool) {
+fn record_crash_coverage(world: &World, opened: bool) {
     if !opened {
-        world.hit(Probe::CrashInOpen);
+        world.record_coverage(Probe::CrashInOpen);
     }
     let trace = world.sim.disk().trace();
     let in_flight = |op: IoOp, file: &str| {
@@ -371,7 +371,7 @@ fn hit_crash_probes(world: &World, opened: bool) {
     };
     let hit_if = |is: bool, probe: Probe| {
         if is {
-            world.hit(probe);
+            world.record_coverage(probe);
         }
     };
     hit_if(in_flight(IoOp::Write, ".log") > 0, Probe::CrashInWrite);
@@ -385,7 +385,7 @@ fn hit_crash_probes(world: &World, opened: bool) {
     hit_if(in_flight(IoOp::Allocate, ".log") > 0, Probe::CrashInAllocation);
     hit_if(in_flight(IoOp::Write, ".journal") > 0, Probe::CrashInJournalWrite);
     hit_if(in_flight(IoOp::Sync, ".journal") > 0, Probe::CrashInJournalSync);
-    hit_if(world.journal_ledger.is_replacing.take(), Probe::CrashInReplacement);
+    hit_if(world.journal_state.is_replacing_old_files.take(), Probe::CrashInReplacement);
 }
 
 /// The body of a process: opens the partitions, runs the actors, winds down, checks everything
@@ -396,18 +396,18 @@ async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
     if rng.chance(1, 2) {
         purge::empty_trash(world).await;
     }
-    engine.journals.restore(world, world.params.uses_journals && rng.chance(1, 2)).await;
+    engine.journals.load_batches_for_replay(world, world.params.uses_journals && rng.chance(1, 2)).await;
     if !open_all(world, &engine).await {
         return;
     }
     opened.set(true);
-    if world.partitions.iter().any(|part| part.has_unaccepted_loss.get()) {
-        return run_with_unaccepted_loss(world, &engine, rng).await;
+    if world.partitions.iter().any(|part| part.is_blocked_by_journal_loss.get()) {
+        return check_read_only_after_journal_loss(world, &engine, rng).await;
     }
     replace_journals(world, &engine, rng).await;
     for partition in 0..world.partitions.len() {
         if rng.chance(3, 4) {
-            read_all(world, partition, rng).await;
+            read_and_check_whole_log(world, partition, rng).await;
         }
     }
     let actors = ActorSet::spawn_all(world, &engine, rng);
@@ -415,16 +415,16 @@ async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
         world.params.partitions.iter().map(|p| p.appends * (p.max_pause_us + 300)).max();
     let mut remaining_us = max_duration_us.unwrap_or(0).min(3_000_000);
     // Operators and readers never finish by themselves, so the wait has a time limit.
-    while actors.running() > 0 && remaining_us > 0 {
+    while actors.running_count() > 0 && remaining_us > 0 {
         let step = remaining_us.min(5_000);
         world.sleep_us(step).await;
         remaining_us -= step;
     }
-    if !wind_down(world, &engine, &actors, rng).await {
+    if !stop_actors_and_check_liveness(world, &engine, &actors, rng).await {
         return;
     }
     for partition in 0..world.partitions.len() {
-        read_all(world, partition, rng).await;
+        read_and_check_whole_log(world, partition, rng).await;
     }
     idle::check_idle_state(world, &engine).await;
     if rng.chance(1, 2) {
@@ -433,7 +433,7 @@ async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
 }
 
 fn start_engine(world: &Rc<World>, rng: &mut Rng) -> Rc<Engine> {
-    let setup = world.params.random_setup(rng);
+    let setup = world.params.random_process_setup(rng);
     if world.params.uses_journals {
         world.log_event(&format!("{setup:?}"));
     }
@@ -442,7 +442,7 @@ fn start_engine(world: &Rc<World>, rng: &mut Rng) -> Rc<Engine> {
 
 /// Starts replacing the journals in the background. Most processes wait briefly for it to finish.
 async fn replace_journals(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng) {
-    if engine.journals.is_replaced() {
+    if engine.journals.are_old_files_replaced() {
         return;
     }
     let (task_world, task_engine, fork) = (Rc::clone(world), Rc::clone(engine), rng.fork());
@@ -451,7 +451,7 @@ async fn replace_journals(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng)
         .spawn()
         .spawn(async move { task_engine.journals.replace_when_drained(&task_world, fork).await });
     for _ in 0..if rng.chance(3, 4) { 40 } else { 0 } {
-        if !engine.journals.is_replaced() {
+        if !engine.journals.are_old_files_replaced() {
             world.sleep_us(5_000).await;
         }
     }
@@ -459,10 +459,10 @@ async fn replace_journals(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng)
 
 /// The body of a process that starts with a damaged journal, without the operator's consent to
 /// continue despite lost batches. Checks that the affected partitions are read-only.
-async fn run_with_unaccepted_loss(world: &Rc<World>, engine: &Engine, rng: &mut Rng) {
+async fn check_read_only_after_journal_loss(world: &Rc<World>, engine: &Engine, rng: &mut Rng) {
     for (partition, part) in world.partitions.iter().enumerate() {
-        read_all(world, partition, rng).await;
-        let Some(handle) = world.handle(partition).filter(|_| part.has_unaccepted_loss.get())
+        read_and_check_whole_log(world, partition, rng).await;
+        let Some(handle) = world.handle(partition).filter(|_| part.is_blocked_by_journal_loss.get())
         else {
             continue;
         };
@@ -472,7 +472,7 @@ async fn run_with_unaccepted_loss(world: &Rc<World>, engine: &Engine, rng: &mut 
             rng,
         );
         match handle.append(batch.bytes, Ack::Durable).await {
-            AppendOutcome::Poisoned(_) => world.hit(Probe::RefusedAfterJournalLoss),
+            AppendOutcome::Poisoned(_) => world.record_coverage(Probe::RefusedAfterJournalLoss),
             AppendOutcome::Busy => {}
             other => {
                 world.fail(format!("partition {partition} is in doubt, but answers {other:?}"))
@@ -489,8 +489,8 @@ async fn run_with_unaccepted_loss(world: &Rc<World>, engine: &Engine, rng: &mut 
 async fn open_all(world: &World, engine: &Engine) -> bool {
     for partition in 0..world.partitions.len() {
         let mut tries = 0;
-        while let Err(error) = engine.open(world, partition).await {
-            if !check_control_failure(world, partition, "open", &error) {
+        while let Err(error) = engine.open_partition(world, partition).await {
+            if !check_failure_has_injected_cause(world, partition, "open", &error) {
                 return false;
             }
             tries += 1;
@@ -509,26 +509,26 @@ async fn open_all(world: &World, engine: &Engine) -> bool {
 
 /// Lifts all faults and stops new requests. Checks that outstanding requests complete in bounded
 /// time, and that appends then succeed.
-async fn wind_down(
+async fn stop_actors_and_check_liveness(
     world: &Rc<World>,
     engine: &Rc<Engine>,
     actors: &ActorSet,
     rng: &mut Rng,
 ) -> bool {
-    world.winding_down.set(true);
+    world.actors_should_stop.set(true);
     if world.params.uses_journals && rng.chance(3, 4) {
         // Long enough for a full journal to stall, and for drains to be retried.
         world.sleep_us(5_000_000).await;
-        engine.journals.probe_stalls(world).await;
+        engine.journals.record_stall_coverage(world).await;
     }
     lift_faults(world);
     let all = async {
-        while actors.running() > 0 {
+        while actors.running_count() > 0 {
             world.sleep_us(1_000).await;
         }
     };
     if world.timeout(RESPONSE_TIMEOUT, all).await.is_none() {
-        let left = actors.running();
+        let left = actors.running_count();
         world.fail(format!("{left} actors wait for an answer {RESPONSE_TIMEOUT:?} after the end"));
         return false;
     }
@@ -575,8 +575,8 @@ async fn append_until_success(
 
 async fn close_all(world: &World, engine: &Engine) {
     for partition in 0..world.partitions.len() {
-        if let Err(error) = engine.close(world, partition).await {
-            check_control_failure(world, partition, "close", &error);
+        if let Err(error) = engine.close_partition(world, partition).await {
+            check_failure_has_injected_cause(world, partition, "close", &error);
         }
     }
     engine.shut_down(world).await;
@@ -584,23 +584,23 @@ async fn close_all(world: &World, engine: &Engine) {
 
 /// Runs a final process without faults. All guaranteed data must be present, and appends and closes
 /// must succeed.
-async fn run_last_process(world: &Rc<World>, rng: &mut Rng) {
+async fn run_final_fault_free_process(world: &Rc<World>, rng: &mut Rng) {
     let engine = start_engine(world, rng);
-    world.winding_down.set(true);
-    engine.journals.restore(world, true).await;
+    world.actors_should_stop.set(true);
+    engine.journals.load_batches_for_replay(world, true).await;
     if !open_all(world, &engine).await {
         return;
     }
     replace_journals(world, &engine, rng).await;
     for partition in 0..world.partitions.len() {
-        read_all(world, partition, rng).await;
+        read_and_check_whole_log(world, partition, rng).await;
         append_until_success(world, &engine, partition, rng).await;
-        read_all(world, partition, rng).await;
+        read_and_check_whole_log(world, partition, rng).await;
     }
     engine.journals.check_recovered(world).await;
     close_all(world, &engine).await;
-    let mut files = journals::files(world).into_iter();
-    if let Some(number) = files.find(|number| !journal_damage::is_empty(world, *number)) {
+    let mut files = journals::journal_numbers_on_disk(world).into_iter();
+    if let Some(number) = files.find(|number| !journal_damage::is_journal_empty(world, *number)) {
         world.fail(format!("journal {number} is not empty after a clean close"));
     }
     world.platform().spawn().yield_now().await;

@@ -15,10 +15,10 @@ use corelog_storage::Watermarks;
 use crate::handle::{IoCause, PartitionHandle};
 use crate::history::History;
 use crate::injected_faults::InjectedFaults;
-use crate::journals::JournalLedger;
+use crate::journals::PersistentJournalState;
 use crate::oracle::{ObservedBounds, Oracle, Violation};
 use crate::params::{FaultParams, Params};
-use crate::probes::{Probe, Probes};
+use crate::probes::{Probe, CoverageCounts};
 
 /// The simulator's state for one partition.
 pub(crate) struct PartitionState {
@@ -40,7 +40,7 @@ pub(crate) struct PartitionState {
     /// An append or flush has failed with `Poisoned` since the partition was opened.
     pub(crate) poisoned: Cell<bool>,
     /// An append has failed with `StorageFull` since the partition was opened.
-    pub(crate) full: Cell<bool>,
+    pub(crate) saw_storage_full: Cell<bool>,
     /// Read errors were injected into the previous process. Its recovery may have skipped
     /// unreadable bytes and crashed before reporting that.
     pub(crate) had_read_faults: Cell<bool>,
@@ -48,7 +48,7 @@ pub(crate) struct PartitionState {
     pub(crate) read_only: Cell<bool>,
     /// A damaged journal may have lost the partition's last batches, and the operator has not
     /// accepted the loss.
-    pub(crate) has_unaccepted_loss: Cell<bool>,
+    pub(crate) is_blocked_by_journal_loss: Cell<bool>,
 }
 
 /// The shared state of one run.
@@ -57,19 +57,19 @@ pub(crate) struct World {
     pub(crate) params: Params,
     pub(crate) partitions: Vec<PartitionState>,
     pub(crate) injected_faults: RefCell<InjectedFaults>,
-    pub(crate) journal_ledger: JournalLedger,
+    pub(crate) journal_state: PersistentJournalState,
     /// When set, actors start no new requests.
-    pub(crate) winding_down: Cell<bool>,
+    pub(crate) actors_should_stop: Cell<bool>,
     history: RefCell<History>,
-    probes: RefCell<Probes>,
+    probes: RefCell<CoverageCounts>,
     failure: RefCell<Option<Violation>>,
     main: RefCell<Option<Waker>>,
     /// Whether the operator actor makes segments roll by age, and has the retention size limit
     /// applied whenever a segment is sealed.
-    pub(crate) eager_retention: bool,
+    pub(crate) rolls_by_age_and_trims_on_seal: bool,
     pub(crate) sync_interval: Option<std::time::Duration>,
     /// The highest time that the clock has ever shown.
-    latest_us: Cell<u64>,
+    highest_clock_us: Cell<u64>,
 }
 
 impl World {
@@ -89,13 +89,13 @@ impl World {
             incarnation: Cell::new(1),
             has_retention_rule: Cell::new(false),
             poisoned: Cell::new(false),
-            full: Cell::new(false),
+            saw_storage_full: Cell::new(false),
             had_read_faults: Cell::new(false),
             read_only: Cell::new(false),
-            has_unaccepted_loss: Cell::new(false),
+            is_blocked_by_journal_loss: Cell::new(false),
         };
         Rc::new(World {
-            eager_retention: seed.is_multiple_of(2),
+            rolls_by_age_and_trims_on_seal: seed.is_multiple_of(2),
             // The interval is short so that timed syncs coincide with faults. Most seeds have no
             // interval, which keeps more data unsynced.
             sync_interval: seed.is_multiple_of(5).then(|| std::time::Duration::from_millis(40)),
@@ -103,13 +103,13 @@ impl World {
             partitions: params.partitions.iter().enumerate().map(part).collect(),
             params,
             injected_faults: RefCell::default(),
-            journal_ledger: JournalLedger::default(),
-            winding_down: Cell::new(false),
+            journal_state: PersistentJournalState::default(),
+            actors_should_stop: Cell::new(false),
             history: RefCell::new(History::new(recent_max)),
             probes: RefCell::default(),
             failure: RefCell::default(),
             main: RefCell::default(),
-            latest_us: Cell::new(0),
+            highest_clock_us: Cell::new(0),
         })
     }
 
@@ -130,9 +130,9 @@ impl World {
 
     /// Updates and returns the highest time that the clock has ever shown. Must be called before
     /// the clock is stepped.
-    pub(crate) fn latest_us(&self) -> u64 {
-        self.latest_us.set(self.latest_us.get().max(self.sim.clock().now_us()));
-        self.latest_us.get()
+    pub(crate) fn update_highest_clock_us(&self) -> u64 {
+        self.highest_clock_us.set(self.highest_clock_us.get().max(self.sim.clock().now_us()));
+        self.highest_clock_us.get()
     }
 
     /// Whether `cause` is a valid reason for the partition to be poisoned. That includes a recovery
@@ -142,7 +142,7 @@ impl World {
         let part = &self.partitions[partition];
         injected_faults.explains_poisoning(cause)
             || part.read_only.get() && injected_faults.explains_error(cause)
-            || part.has_unaccepted_loss.get() && cause.op == IoOp::Read && cause.errno.is_none()
+            || part.is_blocked_by_journal_loss.get() && cause.op == IoOp::Read && cause.errno.is_none()
     }
 
     /// Whether the run has no faults other than crashes and corrupt indexes, and enough buffers.
@@ -160,17 +160,17 @@ impl World {
         marks: Watermarks,
         known: ObservedBounds,
     ) -> bool {
-        let before = self.partitions[partition].oracle.borrow().start();
+        let before = self.partitions[partition].oracle.borrow().start_offset();
         if marks.start() != before {
             self.log_event(&format!("p{partition} reports {marks:?}, requested after {known:?}"));
         }
-        let latest_us = self.latest_us();
+        let latest_us = self.update_highest_clock_us();
         let checked = self.partitions[partition]
             .oracle
             .borrow_mut()
             .check_watermarks(marks, known, latest_us);
         if marks.start() > before && self.partitions[partition].has_retention_rule.get() {
-            self.hit(Probe::RetentionAdvancedStart);
+            self.record_coverage(Probe::RetentionAdvancedStart);
         }
         if let Err(violation) = &checked {
             self.fail(format!("partition {partition}: {violation}"));
@@ -178,26 +178,26 @@ impl World {
         checked.is_ok()
     }
 
-    pub(crate) fn hit(&self, probe: Probe) {
-        self.probes.borrow_mut().hit(probe);
+    pub(crate) fn record_coverage(&self, probe: Probe) {
+        self.probes.borrow_mut().record_reached(probe);
     }
 
-    pub(crate) fn hit_if(&self, is_reached: bool, probe: Probe) {
+    pub(crate) fn record_coverage_if(&self, is_reached: bool, probe: Probe) {
         if is_reached {
-            self.hit(probe);
+            self.record_coverage(probe);
         }
     }
 
-    pub(crate) fn probes(&self) -> Probes {
+    pub(crate) fn probes(&self) -> CoverageCounts {
         self.probes.borrow().clone()
     }
 
-    pub(crate) fn hash(&self) -> u64 {
+    pub(crate) fn history_hash(&self) -> u64 {
         self.history.borrow().hash()
     }
 
     pub(crate) fn event_count(&self) -> u64 {
-        self.history.borrow().count()
+        self.history.borrow().event_count()
     }
 
     pub(crate) fn format_recent_events(&self) -> String {
@@ -222,7 +222,7 @@ impl World {
     }
 
     /// Runs `body`, but returns `None` as soon as any task reports a failure.
-    pub(crate) async fn unless_failed<T>(&self, body: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn run_until_failure<T>(&self, body: impl Future<Output = T>) -> Option<T> {
         let mut body = pin!(body);
         poll_fn(|cx| {
             if self.has_failed() {
@@ -243,7 +243,7 @@ impl World {
     }
 
     /// Sleeps for up to `max_us`. A third of the calls do not sleep at all.
-    pub(crate) async fn pause(&self, rng: &mut Rng, max_us: u64) {
+    pub(crate) async fn sleep_randomly(&self, rng: &mut Rng, max_us: u64) {
         if rng.chance(2, 3) {
             self.sleep_us(rng.below(max_us + 1)).await;
         }

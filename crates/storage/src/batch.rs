@@ -52,10 +52,10 @@ impl Scratch {
         free_buffers.pop().unwrap_or_default()
     }
 
-    fn return_buffer(&self, memory: Vec<u8>) {
+    fn return_buffer(&self, buffer: Vec<u8>) {
         let mut free_buffers = self.free_buffers.lock().unwrap_or_else(PoisonError::into_inner);
-        if free_buffers.len() < FREE_BUFFERS_MAX && memory.capacity() <= FREE_BUFFER_BYTES_MAX {
-            free_buffers.push(memory);
+        if free_buffers.len() < FREE_BUFFERS_MAX && buffer.capacity() <= FREE_BUFFER_BYTES_MAX {
+            free_buffers.push(buffer);
         }
     }
 }
@@ -66,7 +66,7 @@ impl Scratch {
 pub struct AdmittedBatch {
     admitted: Admitted,
     bytes: Bytes,
-    scratch: Option<Scratch>,
+    scratch_pool: Option<Scratch>,
     is_stamped: bool,
     required_position: Option<Position>,
 }
@@ -90,7 +90,7 @@ impl AdmittedBatch {
         Ok(AdmittedBatch {
             admitted,
             bytes,
-            scratch: None,
+            scratch_pool: None,
             is_stamped: false,
             required_position: None,
         })
@@ -104,7 +104,7 @@ impl AdmittedBatch {
         }
         let admitted = admit_with(&bytes, scratch.take_buffer())?;
         let scratch = Some(scratch.clone());
-        Ok(AdmittedBatch { admitted, bytes, scratch, is_stamped: false, required_position: None })
+        Ok(AdmittedBatch { admitted, bytes, scratch_pool: scratch, is_stamped: false, required_position: None })
     }
 
     /// Encodes `messages` as one batch, hashing each only once. It uses `scratch` like
@@ -116,7 +116,7 @@ impl AdmittedBatch {
         let (bytes, admitted) = build_admitted(messages, || scratch.take_buffer())?;
         let (scratch, bytes) =
             (Admitted::needs_scratch(&bytes).then(|| scratch.clone()), bytes.into());
-        Ok(AdmittedBatch { admitted, bytes, scratch, is_stamped: false, required_position: None })
+        Ok(AdmittedBatch { admitted, bytes, scratch_pool: scratch, is_stamped: false, required_position: None })
     }
 
     /// The batch's bytes as they were admitted, without the offset and timestamp that the log
@@ -179,7 +179,7 @@ impl AdmittedBatch {
         assert!(self.allows_offset(base_offset), "the condition was checked");
         let header = self.admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
         let fields = *self.admitted.header();
-        if let Some(scratch) = self.scratch {
+        if let Some(scratch) = self.scratch_pool {
             scratch.return_buffer(self.admitted.into_scratch());
         }
         (header, fields, self.bytes)

@@ -4,7 +4,7 @@
 //!
 //! 1. Data is deleted only when the retention policy, the consumer offsets and the ownership of the
 //!    bucket are known to be up to date. A restored backup assigns no offset until it has been
-//!    compared with its bucket. `tier::permit` applies this rule.
+//!    compared with its bucket. `tier::deletion_permit` applies this rule.
 //! 2. A log is not reported as ready while it may lack messages, or may hold messages that conflict
 //!    with those in the bucket.
 //! 3. No loss is accepted while another copy may have the messages.
@@ -227,12 +227,12 @@ impl ConditionSet {
         ConditionSet(if holds { self.0 | bit } else { self.0 & !bit })
     }
 
-    pub(crate) fn holds(self, condition: Condition) -> bool {
+    pub(crate) fn contains(self, condition: Condition) -> bool {
         self.0 & 1 << condition as u16 != 0
     }
 
     fn iter(self) -> impl Iterator<Item = Condition> {
-        Condition::ALL.iter().copied().filter(move |it| self.holds(*it))
+        Condition::ALL.iter().copied().filter(move |it| self.contains(*it))
     }
 
     /// The most severe condition that holds. Use it for reporting only, because a less severe
@@ -242,9 +242,9 @@ impl ConditionSet {
     }
 
     /// The most severe of the conditions that come with a [`Fault`](crate::Fault).
-    pub(crate) fn fault_condition(self) -> Option<Condition> {
+    pub(crate) fn most_severe_fault_condition(self) -> Option<Condition> {
         use Condition::{DirectoryLost, JournalLost, Poisoned};
-        [DirectoryLost, JournalLost, Poisoned].into_iter().find(|it| self.holds(*it))
+        [DirectoryLost, JournalLost, Poisoned].into_iter().find(|it| self.contains(*it))
     }
 
     pub(crate) fn verdict(self, operation: Operation) -> Verdict {
@@ -269,7 +269,7 @@ impl PartitionStatus {
     /// Sets whether `condition` holds, and wakes the waiters if that is a change. Only
     /// `Inner::set_condition` may call this.
     pub(crate) fn set(&self, condition: Condition, holds: bool) {
-        if self.holds(condition) != holds {
+        if self.has_condition(condition) != holds {
             self.conditions.update(|it| it.with(condition, holds));
             self.changed.raise();
         }
@@ -279,8 +279,8 @@ impl PartitionStatus {
         self.conditions.get()
     }
 
-    pub(crate) fn holds(&self, condition: Condition) -> bool {
-        self.conditions().holds(condition)
+    pub(crate) fn has_condition(&self, condition: Condition) -> bool {
+        self.conditions().contains(condition)
     }
 
     pub(crate) fn verdict(&self, operation: Operation) -> Verdict {
@@ -294,7 +294,7 @@ impl PartitionStatus {
 
     /// Fails with the condition that refuses `operation`. An operation that only has to wait
     /// passes.
-    pub(crate) fn check(&self, operation: Operation) -> Result<(), Condition> {
+    pub(crate) fn check_not_refused(&self, operation: Operation) -> Result<(), Condition> {
         match self.verdict(operation) {
             Verdict::Proceed | Verdict::Wait(_) => Ok(()),
             Verdict::Fail(condition) => Err(condition),
@@ -303,7 +303,7 @@ impl PartitionStatus {
 
     /// Waits until `operation` is allowed or refused. Also returns if `Operation::Maintain` is not
     /// allowed, because the bucket is then not read and the wait might never end.
-    pub(crate) async fn wait_until_decided(&self, operation: Operation) {
+    pub(crate) async fn wait_until_allowed_or_refused(&self, operation: Operation) {
         while matches!(self.verdict(operation), Verdict::Wait(_))
             && self.allows(Operation::Maintain)
         {
@@ -313,7 +313,7 @@ impl PartitionStatus {
 
     /// Waits until `operation` is refused.
     pub(crate) async fn wait_until_refused(&self, operation: Operation) {
-        while self.check(operation).is_ok() {
+        while self.check_not_refused(operation).is_ok() {
             self.changed.wait().await;
         }
     }

@@ -176,8 +176,8 @@ mod tests {
 
     #[test]
     fn validation_checks_both_limits_of_each_option_and_names_it() {
-        type Setter = fn(&mut LogConfig, u64);
-        let options: &[(&str, Setter, u64, u64)] = &[
+        type OptionSetter = fn(&mut LogConfig, u64);
+        let options: &[(&str, OptionSetter, u64, u64)] = &[
             ("segment_size", |c, v| c.segment_bytes = v, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX),
             (
                 "messages_required_to_save",

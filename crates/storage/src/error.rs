@@ -214,12 +214,12 @@ impl PollError {
     /// Returns false for bytes that are corrupt, unreadable or truncated inside a batch.
     pub fn is_hole(&self) -> bool {
         let PollError::Corrupt { why, .. } = self else { return false };
-        why.field == MISSING_SEGMENT_FIELD || why.kind == SEGMENT_ENDED_EARLY
+        why.field == MISSING_SEGMENT_ERROR_FIELD || why.kind == SEGMENT_ENDED_EARLY
     }
 }
 
 /// The `field` of the `FormatError` that reports a missing segment.
-pub(crate) const MISSING_SEGMENT_FIELD: &str = "first_offset";
+pub(crate) const MISSING_SEGMENT_ERROR_FIELD: &str = "first_offset";
 /// The error for a file that ends between two batches, before the next segment begins.
 pub(crate) const SEGMENT_ENDED_EARLY: FormatErrorKind =
     FormatErrorKind::Truncated { needed: 1, have: 0 };

@@ -7,7 +7,7 @@ use crate::signal::Signal;
 
 pub(crate) struct Semaphore {
     free_units: Cell<usize>,
-    released: Rc<Signal>,
+    units_released: Rc<Signal>,
 }
 
 /// Units acquired from a semaphore. They are released when this is dropped.
@@ -15,14 +15,14 @@ pub(crate) struct SemaphorePermit(Rc<Semaphore>, usize);
 
 impl Semaphore {
     pub(crate) fn new(units: usize) -> Rc<Self> {
-        Rc::new(Semaphore { free_units: Cell::new(units), released: Rc::default() })
+        Rc::new(Semaphore { free_units: Cell::new(units), units_released: Rc::default() })
     }
 
     /// Waits until `units` are free, and acquires them. `units` must not exceed the semaphore's
     /// total.
     pub(crate) async fn acquire(self: &Rc<Self>, units: usize) -> SemaphorePermit {
         while self.free_units.get() < units {
-            self.released.wait().await;
+            self.units_released.wait().await;
         }
         self.free_units.update(|free| free - units);
         SemaphorePermit(Rc::clone(self), units)
@@ -32,7 +32,7 @@ impl Semaphore {
 impl Drop for SemaphorePermit {
     fn drop(&mut self) {
         self.0.free_units.update(|free| free + self.1);
-        self.0.released.raise();
+        self.0.units_released.raise();
     }
 }
 
@@ -47,7 +47,7 @@ impl Default for TaskTracker {
 
 impl TaskTracker {
     /// Counts a task as running until the returned permit is dropped.
-    pub(crate) fn begin(&self) -> SemaphorePermit {
+    pub(crate) fn begin_task(&self) -> SemaphorePermit {
         self.0.free_units.update(|free| free - 1);
         SemaphorePermit(Rc::clone(&self.0), 1)
     }

@@ -20,7 +20,7 @@ struct SignalState {
     /// The id of the most recently created waiter.
     last_waiter_id: u64,
     /// The waiters' ids and wakers, with at most one entry per live [`SignalWait`].
-    wakers: Vec<(u64, Waker)>,
+    wakers_by_waiter_id: Vec<(u64, Waker)>,
 }
 
 impl Signal {
@@ -28,18 +28,18 @@ impl Signal {
     pub(crate) fn raise(&self) {
         let mut state = self.inner.borrow_mut();
         state.raise_count += 1;
-        if state.wakers.is_empty() {
+        if state.wakers_by_waiter_id.is_empty() {
             return;
         }
-        let mut wakers = std::mem::take(&mut state.wakers);
+        let mut wakers = std::mem::take(&mut state.wakers_by_waiter_id);
         drop(state);
         for (_, waker) in wakers.drain(..) {
             waker.wake();
         }
         // Put the emptied vector back, so that repeated raises do not allocate.
         let mut state = self.inner.borrow_mut();
-        if state.wakers.is_empty() {
-            state.wakers = wakers;
+        if state.wakers_by_waiter_id.is_empty() {
+            state.wakers_by_waiter_id = wakers;
         }
     }
 
@@ -71,9 +71,9 @@ impl Future for SignalWait {
         if state.raise_count != self.initial_raise_count {
             return Poll::Ready(());
         }
-        match state.wakers.iter_mut().find(|(waiter_id, _)| *waiter_id == self.waiter_id) {
+        match state.wakers_by_waiter_id.iter_mut().find(|(waiter_id, _)| *waiter_id == self.waiter_id) {
             Some((_, waker)) => waker.clone_from(cx.waker()),
-            None => state.wakers.push((self.waiter_id, cx.waker().clone())),
+            None => state.wakers_by_waiter_id.push((self.waiter_id, cx.waker().clone())),
         }
         Poll::Pending
     }
@@ -83,9 +83,9 @@ impl Drop for SignalWait {
     fn drop(&mut self) {
         let mut state = self.signal.inner.borrow_mut();
         if let Some(index) =
-            state.wakers.iter().position(|(waiter_id, _)| *waiter_id == self.waiter_id)
+            state.wakers_by_waiter_id.iter().position(|(waiter_id, _)| *waiter_id == self.waiter_id)
         {
-            let waker = state.wakers.swap_remove(index);
+            let waker = state.wakers_by_waiter_id.swap_remove(index);
             // Release the borrow first, because dropping a waker may run the task's code.
             drop(state);
             drop(waker);
@@ -102,13 +102,13 @@ pub(crate) fn run_with_deadline<T>(
     let work = Box::pin(work);
     async {
         let mut result = None;
-        first_of(async { result = Some(work.await) }, deadline).await;
+        wait_for_either(async { result = Some(work.await) }, deadline).await;
         result
     }
 }
 
 /// Completes when either future completes, and drops the other.
-pub(crate) async fn first_of(one: impl Future<Output = ()>, other: impl Future<Output = ()>) {
+pub(crate) async fn wait_for_either(one: impl Future<Output = ()>, other: impl Future<Output = ()>) {
     let (mut one, mut other) = (pin!(one), pin!(other));
     poll_fn(|cx| match one.as_mut().poll(cx) {
         Poll::Pending => other.as_mut().poll(cx),
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_raise_before_the_first_poll_completes_the_wait() {
+    fn a_wait_completes_if_the_signal_is_raised_before_its_first_poll() {
         let signal = Rc::new(Signal::default());
         let mut wait = pin!(signal.wait());
         signal.raise();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_raise_wakes_each_waiter_once() {
+    fn raising_the_signal_wakes_each_waiter_once() {
         let signal = Rc::new(Signal::default());
         let count = Arc::new(WakeCounter(AtomicUsize::new(0)));
         let waker = Waker::from(Arc::clone(&count));

@@ -39,7 +39,7 @@ impl Watermarks {
     }
 
     /// The watermark of an acknowledgement level.
-    pub(crate) fn for_level(&self, level: Ack) -> u64 {
+    pub(crate) fn for_ack_level(&self, level: Ack) -> u64 {
         match level {
             Ack::Appended => self.appended,
             Ack::Written => self.written,
@@ -51,7 +51,7 @@ impl Watermarks {
     /// happen because completions of segment I/O and of journal I/O both raise these watermarks.
     pub(crate) fn raise(&mut self, level: Ack, to: u64) {
         match level {
-            _ if to <= self.for_level(level) => {}
+            _ if to <= self.for_ack_level(level) => {}
             Ack::Durable => self.set_durable(to),
             _ => self.set_written(to),
         }

@@ -10,7 +10,7 @@ use crate::wait::until;
 ///
 /// Background work, such as a drain, may move data from a file that is not copied yet to a file
 /// that already is. The copy is therefore repeated until it still equals the source afterwards.
-pub fn copy_at_one_moment(from: &Path, to: &Path) {
+pub fn copy_consistent_snapshot(from: &Path, to: &Path) {
     let copy = || {
         let _ = fs::remove_dir_all(to);
         [("cp", "-aT"), ("diff", "-rq")].map(|(program, flags)| {

@@ -16,8 +16,8 @@ mod seccomp;
 pub mod small_disk;
 pub mod wait;
 
-pub use test_sampling::{campaign_cases, campaign_part, campaign_seeds, campaign_size};
-pub use dir_snapshot::copy_at_one_moment;
+pub use test_sampling::{sampled_or_all_cases, selected_sample_index, sampled_or_all_seeds, sample_or_full_size};
+pub use dir_snapshot::copy_consistent_snapshot;
 pub use seccomp::{deny_on_this_thread, without_io_uring};
 
 /// The name of the runtime for tests that work on any runtime: `CORELOG_TEST_RUNTIME`, or ring.

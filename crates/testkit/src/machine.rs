@@ -8,22 +8,22 @@ use std::process::Command;
 
 /// The environment variable that tells the re-executed program that it already has its own mount
 /// namespace.
-const IN_NAMESPACE_ENV: &str = "CORELOG_POWERCUT_APART";
+const IN_MOUNT_NAMESPACE_ENV_VAR: &str = "CORELOG_POWERCUT_APART";
 
 /// A failure of the test environment, which implies nothing about the engine.
 #[derive(Debug, thiserror::Error)]
-#[error("the test harness could not {doing}: {what}")]
-pub struct Trouble {
+#[error("the test harness could not {action}: {reason}")]
+pub struct HarnessError {
     /// The action that was attempted.
-    pub doing: String,
+    pub action: String,
     /// The error, and the remedy if one is known.
-    pub what: String,
+    pub reason: String,
 }
 
-impl Trouble {
+impl HarnessError {
     /// Describes an `error` that occurred when the action `verb` was applied to `path`.
-    pub fn new(verb: &str, path: &Path, error: &dyn fmt::Display) -> Trouble {
-        Trouble { doing: format!("{verb} {}", path.display()), what: error.to_string() }
+    pub fn new(verb: &str, path: &Path, error: &dyn fmt::Display) -> HarnessError {
+        HarnessError { action: format!("{verb} {}", path.display()), reason: error.to_string() }
     }
 }
 
@@ -31,14 +31,14 @@ impl Trouble {
 ///
 /// # Errors
 /// If it cannot be started or fails. The error includes its standard error.
-pub fn run(command: &mut Command) -> Result<String, Trouble> {
+pub fn run(command: &mut Command) -> Result<String, HarnessError> {
     let doing = format!("run {command:?}");
     match command.output() {
-        Err(error) => Err(Trouble { doing, what: error.to_string() }),
+        Err(error) => Err(HarnessError { action: doing, reason: error.to_string() }),
         Ok(done) if done.status.success() => Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
         Ok(done) => {
             let stderr = String::from_utf8_lossy(&done.stderr);
-            Err(Trouble { doing, what: format!("{}: {}", done.status, stderr.trim()) })
+            Err(HarnessError { action: doing, reason: format!("{}: {}", done.status, stderr.trim()) })
         }
     }
 }
@@ -48,9 +48,9 @@ pub fn run(command: &mut Command) -> Result<String, Trouble> {
 ///
 /// # Errors
 /// If a requirement is missing. The error includes the remedy.
-pub fn check(programs: &[&str]) -> Result<(), Trouble> {
+pub fn check_power_cut_prerequisites(programs: &[&str]) -> Result<(), HarnessError> {
     let trouble = |what: &str| {
-        Err(Trouble { doing: "simulate a power cut".to_owned(), what: what.to_owned() })
+        Err(HarnessError { action: "simulate a power cut".to_owned(), reason: what.to_owned() })
     };
     if !rustix::process::geteuid().is_root() {
         return trouble(
@@ -79,16 +79,16 @@ pub fn check(programs: &[&str]) -> Result<(), Trouble> {
 ///
 /// # Errors
 /// If the program cannot be re-executed through `unshare`.
-pub fn apart() -> Result<(), Trouble> {
-    if std::env::var_os(IN_NAMESPACE_ENV).is_some() {
+pub fn reexec_in_mount_namespace() -> Result<(), HarnessError> {
+    if std::env::var_os(IN_MOUNT_NAMESPACE_ENV_VAR).is_some() {
         return Ok(());
     }
     let program = std::env::current_exe();
-    let trouble = |error: io::Error| Trouble {
-        doing: "start in a private mount namespace".to_owned(),
-        what: error.to_string(),
+    let trouble = |error: io::Error| HarnessError {
+        action: "start in a private mount namespace".to_owned(),
+        reason: error.to_string(),
     };
     let mut unshare = Command::new("unshare");
     unshare.args(["--mount", "--propagation", "private", "--"]).arg(program.map_err(trouble)?);
-    Err(trouble(unshare.args(std::env::args_os().skip(1)).env(IN_NAMESPACE_ENV, "1").exec()))
+    Err(trouble(unshare.args(std::env::args_os().skip(1)).env(IN_MOUNT_NAMESPACE_ENV_VAR, "1").exec()))
 }

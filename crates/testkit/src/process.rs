@@ -3,7 +3,7 @@
 use std::env;
 use std::process::Command;
 
-/// Set in the process that [`runs_alone`] starts.
+/// Set in the process that [`rerun_test_in_own_process`] starts.
 const IS_CHILD_ENV: &str = "CORELOG_TEST_ALONE";
 
 /// Runs the test with the full path `test_name` alone in a child process. Returns true in the
@@ -12,12 +12,12 @@ const IS_CHILD_ENV: &str = "CORELOG_TEST_ALONE";
 ///
 /// # Panics
 /// If the test fails or does not exist.
-pub fn runs_alone(name: &str) -> bool {
+pub fn rerun_test_in_own_process(test_name: &str) -> bool {
     if env::var_os(IS_CHILD_ENV).is_some() {
         return true;
     }
     let child = Command::new(env::current_exe().expect("the test binary has a path"))
-        .args([name, "--exact", "--nocapture"])
+        .args([test_name, "--exact", "--nocapture"])
         .env(IS_CHILD_ENV, "1")
         .output()
         .expect("the test binary starts");

@@ -10,29 +10,29 @@ use rustix::mount::UnmountFlags;
 use crate::wait::until;
 
 /// A guard that unmounts its file systems and detaches their loop device when it is dropped.
-pub struct Mounted {
+pub struct MountGuard {
     /// Each mount point and the command that mounts it, in the order of mounting.
-    mounts: Vec<(PathBuf, Vec<String>)>,
-    device: Option<String>,
+    mount_points_and_commands: Vec<(PathBuf, Vec<String>)>,
+    loop_device: Option<String>,
 }
 
-impl Mounted {
+impl MountGuard {
     /// Runs `command` with `point` as its last argument.
     fn mount(&mut self, command: &[&str], point: &Path) {
         fs::create_dir_all(point).expect("the target is writable");
         run(Command::new(command[0]).args(&command[1..]).arg(point));
-        self.mounts.push((point.to_owned(), command.iter().map(ToString::to_string).collect()));
+        self.mount_points_and_commands.push((point.to_owned(), command.iter().map(ToString::to_string).collect()));
     }
 
     /// Unmounts everything and mounts it again, which replays the file system's journal. Waits for
     /// files that the kernel has not closed yet.
     pub fn remount(&self) {
-        for (point, _) in self.mounts.iter().rev() {
+        for (point, _) in self.mount_points_and_commands.iter().rev() {
             let unmount = || rustix::mount::unmount(point, UnmountFlags::empty());
-            let obstacle = || unmount().err().map(|error| (error, open_files(point)));
+            let obstacle = || unmount().err().map(|error| (error, files_open_under(point)));
             until("an unmount", obstacle, Option::is_none);
         }
-        for (point, command) in &self.mounts {
+        for (point, command) in &self.mount_points_and_commands {
             run(Command::new(&command[0]).args(&command[1..]).arg(point));
         }
     }
@@ -40,18 +40,18 @@ impl Mounted {
     /// Shuts down the ext4 or XFS on the loop device without a flush, so that unsynced data is
     /// lost.
     pub fn cut_power(&self) {
-        run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.mounts[0].0));
+        run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.mount_points_and_commands[0].0));
     }
 
     /// Aborts the journal of the ext4 on the loop device. It is then read-only, as after an error, until
-    /// [`Mounted::remount`].
-    pub fn abort(&self) {
-        run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.mounts[0].0));
+    /// [`MountGuard::remount`].
+    pub fn abort_ext4_journal(&self) {
+        run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.mount_points_and_commands[0].0));
     }
 
     /// The numbers of reads, writes and flushes that the loop device has completed.
-    pub fn requests(&self) -> [u64; 3] {
-        let name = self.device.as_ref().expect("there is a loop device").replace("/dev/", "");
+    pub fn read_write_flush_counts(&self) -> [u64; 3] {
+        let name = self.loop_device.as_ref().expect("there is a loop device").replace("/dev/", "");
         let stat = fs::read_to_string(format!("/sys/block/{name}/stat")).expect("there is /sys");
         let fields: Vec<_> = stat.split_whitespace().collect();
         [0, 4, 15].map(|field| fields[field].parse().expect("it is a counter"))
@@ -59,19 +59,19 @@ impl Mounted {
 }
 
 /// Files below `point` that this process has open.
-fn open_files(point: &Path) -> Vec<PathBuf> {
+fn files_open_under(point: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir("/proc/self/fd").expect("there is /proc");
     let links = entries.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
     links.filter(|path| path.starts_with(point)).collect()
 }
 
-impl Drop for Mounted {
+impl Drop for MountGuard {
     fn drop(&mut self) {
         // Unmount lazily, because a failed test may still have files open.
-        for (point, _) in self.mounts.iter().rev() {
+        for (point, _) in self.mount_points_and_commands.iter().rev() {
             let _ = Command::new("umount").arg("-l").arg(point).status();
         }
-        if let Some(device) = &self.device {
+        if let Some(device) = &self.loop_device {
             let _ = Command::new("losetup").arg("-d").arg(device).status();
         }
     }
@@ -86,20 +86,20 @@ pub fn run(command: &mut Command) -> String {
 }
 
 /// Creates an ext4 of `mib` MiB under `dir`. Returns its mount point and guard.
-pub fn ext4(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
-    let (point, mounted) = on_sectors(dir, "ext4", &["-m", "0"], mib, 512);
+pub fn mount_ext4(dir: &Path, mib: u64) -> (PathBuf, MountGuard) {
+    let (point, mounted) = mount_with_sector_size(dir, "ext4", &["-m", "0"], mib, 512);
     (point, mounted)
 }
 
 /// Creates a file system of type `kind` and `mib` MiB under `dir`, on a device with sectors of
 /// `sector` bytes. `options` are passed to mkfs. Returns its mount point and guard.
-pub fn on_sectors(
+pub fn mount_with_sector_size(
     dir: &Path,
     kind: &str,
     options: &[&str],
     mib: u64,
     sector: u32,
-) -> (PathBuf, Mounted) {
+) -> (PathBuf, MountGuard) {
     let (image, point) = (dir.join("image"), dir.join("disk"));
     fs::create_dir_all(dir).expect("the target is writable");
     let file = File::create(&image).expect("the image can be created");
@@ -107,32 +107,32 @@ pub fn on_sectors(
     let size = sector.to_string();
     let mut losetup = Command::new("losetup");
     let device = run(losetup.args(["--find", "--show", "--sector-size", &size]).arg(&image));
-    let mut mounted = Mounted { mounts: Vec::new(), device: Some(device.clone()) };
+    let mut mounted = MountGuard { mount_points_and_commands: Vec::new(), loop_device: Some(device.clone()) };
     run(Command::new(format!("mkfs.{kind}")).arg("-q").args(options).arg(&device));
     mounted.mount(&["mount", "-t", kind, &device], &point);
     (point, mounted)
 }
 
 /// Mounts a tmpfs under `dir`. Returns its mount point and guard.
-pub fn tmpfs(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
-    let (point, mut mounted) = (dir.join("disk"), Mounted { mounts: Vec::new(), device: None });
+pub fn mount_tmpfs(dir: &Path, mib: u64) -> (PathBuf, MountGuard) {
+    let (point, mut mounted) = (dir.join("disk"), MountGuard { mount_points_and_commands: Vec::new(), loop_device: None });
     mounted.mount(&["mount", "-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"], &point);
     (point, mounted)
 }
 
 /// Mounts an overlayfs on a new ext4 under `dir`. Returns its mount point, and a guard for both
 /// mounts.
-pub fn overlay(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
-    overlay_on_ext4(dir, mib, &["mount", "-t", "overlay", "overlay"])
+pub fn mount_overlay(dir: &Path, mib: u64) -> (PathBuf, MountGuard) {
+    mount_overlay_on_ext4(dir, mib, &["mount", "-t", "overlay", "overlay"])
 }
 
-/// Like [`overlay`], with fuse-overlayfs.
-pub fn fuse_overlay(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
-    overlay_on_ext4(dir, mib, &["fuse-overlayfs"])
+/// Like [`mount_overlay`], with fuse-overlayfs.
+pub fn mount_fuse_overlay(dir: &Path, mib: u64) -> (PathBuf, MountGuard) {
+    mount_overlay_on_ext4(dir, mib, &["fuse-overlayfs"])
 }
 
-fn overlay_on_ext4(dir: &Path, mib: u64, command: &[&str]) -> (PathBuf, Mounted) {
-    let (below, mut mounted) = on_sectors(dir, "ext4", &["-m", "0", "-O", "has_journal"], mib, 512);
+fn mount_overlay_on_ext4(dir: &Path, mib: u64, command: &[&str]) -> (PathBuf, MountGuard) {
+    let (below, mut mounted) = mount_with_sector_size(dir, "ext4", &["-m", "0", "-O", "has_journal"], mib, 512);
     let layers = ["lower", "upper", "work"].map(|name| {
         fs::create_dir(below.join(name)).expect("it is writable");
         format!("{name}dir={}", below.join(name).display())
@@ -144,7 +144,7 @@ fn overlay_on_ext4(dir: &Path, mib: u64, command: &[&str]) -> (PathBuf, Mounted)
 }
 
 /// Creates the file `path` and writes to it until its file system is full.
-pub fn fill(path: &Path) {
+pub fn fill_free_space(path: &Path) {
     let mut file = File::create(path).expect("the file system has an inode left");
     for chunk in [1 << 20, 4096] {
         let bytes = vec![1; chunk];
@@ -156,6 +156,6 @@ pub fn fill(path: &Path) {
 
 /// Makes `file` immutable, or mutable again. The kernel then refuses writes even through handles
 /// that are already open.
-pub fn refuse_writes(file: &Path, refuse: bool) {
-    run(Command::new("chattr").arg(if refuse { "+i" } else { "-i" }).arg(file));
+pub fn set_immutable(file: &Path, immutable: bool) {
+    run(Command::new("chattr").arg(if immutable { "+i" } else { "-i" }).arg(file));
 }

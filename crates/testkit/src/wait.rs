@@ -5,11 +5,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// How long [`until`] waits. Only a failing test waits this long, so no test depends on the value.
-pub const LIMIT: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The bounds of the pause between two observations, which grows with the time waited.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Calls `observe` until `accept` holds for its result, and returns that result.
 ///
@@ -17,14 +17,14 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// that a failure shows the actual state.
 ///
 /// # Panics
-/// After [`LIMIT`], with `what` and the last observation.
+/// After [`WAIT_TIMEOUT`], with `what` and the last observation.
 #[track_caller]
 pub fn until<T: Debug>(
     what: &str,
     observe: impl FnMut() -> T,
     accept: impl FnMut(&T) -> bool,
 ) -> T {
-    match within(LIMIT, observe, accept) {
+    match poll_with_timeout(WAIT_TIMEOUT, observe, accept) {
         Ok(seen) => seen,
         Err(last) => panic!("{}", timeout_message(what, &last)),
     }
@@ -34,7 +34,7 @@ pub fn until<T: Debug>(
 ///
 /// # Errors
 /// On a timeout, the last observation. That observation began after `limit` had passed.
-pub fn within<T>(
+pub fn poll_with_timeout<T>(
     limit: Duration,
     mut observe: impl FnMut() -> T,
     mut accept: impl FnMut(&T) -> bool,
@@ -51,14 +51,14 @@ pub fn within<T>(
         if waited >= limit {
             return Err(seen);
         }
-        thread::sleep((waited / 8).clamp(PAUSE_MIN, PAUSE_MAX));
+        thread::sleep((waited / 8).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL));
     }
 }
 
 /// Formats the timeout message. Line breaks are unescaped, because most observations are logs.
 fn timeout_message(what: &str, last: &dyn Debug) -> String {
     let last = format!("{last:?}").replace("\\n", "\n");
-    format!("timed out after {LIMIT:?} waiting for: {what}\nlast seen: {last}")
+    format!("timed out after {WAIT_TIMEOUT:?} waiting for: {what}\nlast seen: {last}")
 }
 
 #[cfg(test)]
@@ -66,14 +66,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_accepted_observation_is_returned() {
+    fn waiting_returns_the_first_value_that_meets_the_condition() {
         let mut numbers = 0..;
         assert_eq!(until("three", || numbers.next().unwrap(), |number| *number >= 3), 3);
     }
 
     #[test]
     fn a_timeout_reports_the_last_observation() {
-        let last = within(Duration::ZERO, || "one\ntwo", |_| false).unwrap_err();
+        let last = poll_with_timeout(Duration::ZERO, || "one\ntwo", |_| false).unwrap_err();
         assert!(timeout_message("three", &last).ends_with("for: three\nlast seen: \"one\ntwo\""));
     }
 }

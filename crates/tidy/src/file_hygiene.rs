@@ -25,12 +25,12 @@ pub(crate) fn ignored_tests(source: &Source) -> Vec<Finding> {
     let tokens = source.tokens();
     let ignored = (0..tokens.len()).filter(|i| starts_with_pattern(&tokens[*i..], "# [ ignore"));
     let what = "ignored test; fix it or remove it";
-    ignored.map(|i| Finding::new(&source.path, source.line(tokens[i].at), what)).collect()
+    ignored.map(|i| Finding::new(&source.path, source.line_number_at(tokens[i].byte_position), what)).collect()
 }
 
 /// Machine-specific folders, and the hosts of package registries, which the repository must not
 /// name. The strings are split so that this file does not match them.
-const MACHINE_PATHS: &[&str] = &[
+const MACHINE_SPECIFIC_PATHS: &[&str] = &[
     concat!("/wo", "rk/"),
     concat!("/fa", "rm/"),
     concat!("/ho", "me/"),
@@ -53,7 +53,7 @@ pub(crate) fn machine_paths_and_hosts(path: &str, text: &str) -> Vec<Finding> {
     let inner = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '}' | ')' | '>');
     let mut findings = Vec::new();
     for (i, line) in text.lines().enumerate() {
-        for pattern in MACHINE_PATHS {
+        for pattern in MACHINE_SPECIFIC_PATHS {
             let outer = |(at, _): &(usize, &str)| !line[..*at].ends_with(inner);
             if line.match_indices(pattern).any(|found| outer(&found)) {
                 findings.push(Finding::new(
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn machine_paths_and_registry_hosts_are_reported() {
-        for pattern in MACHINE_PATHS.iter().chain(REGISTRY_HOSTS) {
+        for pattern in MACHINE_SPECIFIC_PATHS.iter().chain(REGISTRY_HOSTS) {
             assert_eq!(
                 line_numbers(&machine_paths_and_hosts("a.md", &format!("a\nsee \"{pattern}x\"\n"))),
                 [2],

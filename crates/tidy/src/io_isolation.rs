@@ -43,7 +43,7 @@ pub(crate) fn direct_os_calls(source: &Source) -> Vec<Finding> {
         {
             let what =
                 format!("{} bypasses corelog-io and the simulator", { pattern.replace(' ', "") });
-            findings.push(Finding::new(&source.path, source.line(token.at), what));
+            findings.push(Finding::new(&source.path, source.line_number_at(token.byte_position), what));
         }
     }
     findings
@@ -51,7 +51,7 @@ pub(crate) fn direct_os_calls(source: &Source) -> Vec<Finding> {
 
 /// Checks that only the modules that own a partition's directory or a journal's file create,
 /// rename, remove or sync directory entries.
-pub(crate) fn misplaced_directory_changes(source: &Source) -> Vec<Finding> {
+pub(crate) fn dir_changes_outside_allowed_modules(source: &Source) -> Vec<Finding> {
     let file = source.path.strip_prefix("crates/storage/src/");
     if source.is_test()
         || file.is_none_or(|file| file.starts_with("dir/") || file == "journal/file.rs")
@@ -73,11 +73,11 @@ pub(crate) fn misplaced_directory_changes(source: &Source) -> Vec<Finding> {
     let changes = (0..tokens.len())
         .filter(|i| calls.iter().any(|call| starts_with_pattern(&tokens[*i..], call)));
     let what = "only PartitionDir may create, rename, remove or sync a name";
-    changes.map(|i| Finding::new(&source.path, source.line(tokens[i].at), what)).collect()
+    changes.map(|i| Finding::new(&source.path, source.line_number_at(tokens[i].byte_position), what)).collect()
 }
 
 /// Checks that recovery's survey phase never writes, and that its planning phase does no I/O.
-pub(crate) fn recovery_phase_violations(source: &Source) -> Vec<Finding> {
+pub(crate) fn forbidden_io_in_recovery_phases(source: &Source) -> Vec<Finding> {
     let forbidden: &[&str] = match source.path.strip_prefix("crates/storage/src/recover/") {
         Some(file) if file.starts_with("plan/") => &["async", "Platform"],
         Some(file) if file.starts_with("survey/") => &[
@@ -104,13 +104,13 @@ pub(crate) fn recovery_phase_violations(source: &Source) -> Vec<Finding> {
     let found = non_test_code.tokens().into_iter().filter(|token| forbidden.contains(&token.text));
     found
         .map(|token| {
-            Finding::new(&source.path, source.line(token.at), "this belongs to recovery's executor")
+            Finding::new(&source.path, source.line_number_at(token.byte_position), "this belongs to recovery's executor")
         })
         .collect()
 }
 
 /// Checks that storage reads file lengths only in [`FILE_LENGTH_READERS`].
-pub(crate) fn unlisted_length_reads(source: &Source) -> Vec<Finding> {
+pub(crate) fn disallowed_file_length_reads(source: &Source) -> Vec<Finding> {
     let path = source.path.as_str();
     let Some(file) = path.strip_prefix("crates/storage/src/") else { return vec![] };
     let in_folder = |reader: &&str| reader.ends_with('/') && file.starts_with(reader);
@@ -126,7 +126,7 @@ pub(crate) fn unlisted_length_reads(source: &Source) -> Vec<Finding> {
     let what = "a file's length is not the end of its data; see FILE_LENGTH_READERS";
     length_reads
         .skip(allowed)
-        .map(|(_, token)| Finding::new(path, source.line(token.at), what))
+        .map(|(_, token)| Finding::new(path, source.line_number_at(token.byte_position), what))
         .collect()
 }
 
@@ -147,24 +147,24 @@ mod tests {
     }
 
     #[test]
-    fn a_file_change_outside_the_owning_module_is_reported() {
+    fn file_system_changes_in_modules_that_may_not_make_them_are_reported() {
         let text = "async fn f() {\ndisk.remove(p).await;\nx.disk().sync_dir(p).await;\ndir.sync().await; }";
         let source = |file| Source::new(&format!("crates/storage/src/{file}"), text);
-        assert_eq!(line_numbers(&misplaced_directory_changes(&source("partition/a.rs"))), [2, 3]);
-        assert!(misplaced_directory_changes(&source("dir/a.rs")).is_empty());
-        assert_eq!(line_numbers(&recovery_phase_violations(&source("recover/plan/a.rs"))), [1]);
+        assert_eq!(line_numbers(&dir_changes_outside_allowed_modules(&source("partition/a.rs"))), [2, 3]);
+        assert!(dir_changes_outside_allowed_modules(&source("dir/a.rs")).is_empty());
+        assert_eq!(line_numbers(&forbidden_io_in_recovery_phases(&source("recover/plan/a.rs"))), [1]);
         assert_eq!(
-            line_numbers(&recovery_phase_violations(&source("recover/survey/a.rs"))),
+            line_numbers(&forbidden_io_in_recovery_phases(&source("recover/survey/a.rs"))),
             [2, 4]
         );
-        assert!(recovery_phase_violations(&source("recover/execute/a.rs")).is_empty());
+        assert!(forbidden_io_in_recovery_phases(&source("recover/execute/a.rs")).is_empty());
     }
 
     #[test]
-    fn a_file_length_read_in_an_unlisted_module_is_reported() {
+    fn reading_a_files_length_outside_the_allowlisted_modules_is_reported() {
         let length_read = "async fn end(f: &F) { f\n.len()\n.await }\n";
         let check = |path: &str, text: &str| {
-            unlisted_length_reads(&Source::new(&format!("crates/storage/{path}"), text)).len()
+            disallowed_file_length_reads(&Source::new(&format!("crates/storage/{path}"), text)).len()
         };
         assert_eq!(check("src/recover/scan.rs", &length_read.repeat(3)), 0);
         assert_eq!(check("src/dir/segment.rs", length_read), 0);

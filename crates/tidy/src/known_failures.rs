@@ -7,7 +7,7 @@ use crate::source::{Source, starts_with_pattern};
 pub(crate) const KNOWN_FAILURES_PAGE: &str = "crates/storage/tests/known-failures.md";
 
 /// The folder that test paths are relative to, unless they start at the repository root.
-const DEFAULT_DIR: &str = "crates/storage/tests/storage/";
+const DEFAULT_TEST_DIR: &str = "crates/storage/tests/storage/";
 
 /// Reports each named test that is not in `sources`, and a page that names none.
 pub(crate) fn missing_tests(text: &str, sources: &[Source]) -> Vec<Finding> {
@@ -32,7 +32,7 @@ fn test_exists(test: &str, sources: &[Source]) -> bool {
     let starts_at_root = ["crates/", "benches/"].iter().any(|top| file.starts_with(top));
     let path = match starts_at_root {
         true => file.to_owned(),
-        false => format!("{DEFAULT_DIR}{file}"),
+        false => format!("{DEFAULT_TEST_DIR}{file}"),
     };
     let Some(source) = sources.iter().find(|source| source.path == path) else { return false };
     let tokens = source.tokens();
@@ -53,9 +53,9 @@ mod tests {
     use crate::finding::line_numbers;
 
     #[test]
-    fn a_name_that_is_not_a_test_is_reported() {
+    fn a_known_failures_entry_that_names_no_existing_test_is_reported() {
         let sources = [
-            Source::new(&format!("{DEFAULT_DIR}a.rs"), "fn helper() {} #[test] fn one() { two() }"),
+            Source::new(&format!("{DEFAULT_TEST_DIR}a.rs"), "fn helper() {} #[test] fn one() { two() }"),
             Source::new("crates/x/b.rs", "#[test] #[should_panic] fn two() {} fn three() {}"),
         ];
         let check = |text: &str| line_numbers(&missing_tests(text, &sources));

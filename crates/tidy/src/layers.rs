@@ -82,7 +82,7 @@ pub(crate) const LAYERED_CRATES: &[(&str, &[&str])] = &[
 
 /// Reports every use of a higher layer in the crate at `src`. Also reports modules in `order` that
 /// do not exist, and module folders that `order` omits.
-pub(crate) fn check(src: &str, order: &[&str], sources: &[Source]) -> Vec<Finding> {
+pub(crate) fn layering_violations(src: &str, order: &[&str], sources: &[Source]) -> Vec<Finding> {
     let files: Vec<_> = sources
         .iter()
         .filter(|source| !source.is_test())
@@ -107,11 +107,11 @@ pub(crate) fn check(src: &str, order: &[&str], sources: &[Source]) -> Vec<Findin
         }
         let depth = file.trim_end_matches("/mod").split('/').count();
         let non_test_code = source.without_test_items();
-        for name in crate_root_segments(&non_test_code.tokens(), depth) {
+        for name in names_used_from_crate_root(&non_test_code.tokens(), depth) {
             let used = exports.get(name.text).map_or(name.text, String::as_str);
             if layer(used) > layer(own) {
                 let what = format!("{own} may not use {used}, which is a higher layer");
-                findings.push(Finding::new(&source.path, source.line(name.at), what));
+                findings.push(Finding::new(&source.path, source.line_number_at(name.byte_position), what));
             }
         }
     }
@@ -139,7 +139,7 @@ fn reexports(lib: &Source) -> HashMap<String, String> {
 
 /// Returns `x` for every path `crate::x`, and for every path that reaches the crate root through
 /// `depth` repetitions of `super::`. A group such as `crate::{x, y}` yields each of its entries.
-fn crate_root_segments<'a>(tokens: &[Token<'a>], depth: usize) -> Vec<Token<'a>> {
+fn names_used_from_crate_root<'a>(tokens: &[Token<'a>], depth: usize) -> Vec<Token<'a>> {
     let supers = vec!["super : :"; depth].join(" ");
     let mut names = Vec::new();
     for i in 0..tokens.len() {
@@ -177,7 +177,7 @@ mod tests {
             Source::new("src/high/other.rs", ""),
             Source::new(&format!("src/{file}"), text),
         ];
-        line_numbers(&check("src/", &["low", "high"], &sources))
+        line_numbers(&layering_violations("src/", &["low", "high"], &sources))
     }
 
     #[test]
@@ -211,8 +211,8 @@ mod tests {
     }
 
     #[test]
-    fn unlisted_and_nonexistent_modules_are_reported() {
+    fn a_module_missing_from_the_layer_list_or_listed_but_nonexistent_is_reported() {
         assert_eq!(reported_lines("unlisted/a.rs", ""), [1]);
-        assert_eq!(check("src/", &["gone"], &[]).len(), 1);
+        assert_eq!(layering_violations("src/", &["gone"], &[]).len(), 1);
     }
 }

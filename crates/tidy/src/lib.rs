@@ -58,7 +58,7 @@ fn modules_import_only_from_lower_layers() {
     assert_no_findings(
         layers::LAYERED_CRATES
             .iter()
-            .flat_map(|(src, order)| layers::check(src, order, &REPOSITORY.sources)),
+            .flat_map(|(src, order)| layers::layering_violations(src, order, &REPOSITORY.sources)),
     );
 }
 
@@ -69,13 +69,13 @@ fn storage_and_shard_make_no_direct_os_calls() {
 
 #[test]
 fn only_designated_modules_modify_partition_files() {
-    check_every_source(io_isolation::misplaced_directory_changes);
-    check_every_source(io_isolation::recovery_phase_violations);
+    check_every_source(io_isolation::dir_changes_outside_allowed_modules);
+    check_every_source(io_isolation::forbidden_io_in_recovery_phases);
 }
 
 #[test]
-fn file_lengths_are_read_only_in_listed_modules() {
-    check_every_source(io_isolation::unlisted_length_reads);
+fn only_allowlisted_storage_modules_query_file_lengths() {
+    check_every_source(io_isolation::disallowed_file_length_reads);
 }
 
 #[test]
@@ -108,11 +108,11 @@ fn tests_sleep_only_in_listed_files() {
 
 #[test]
 fn tests_start_the_broker_only_through_the_launcher() {
-    check_every_source(test_conventions::starts_outside_launcher);
+    check_every_source(test_conventions::broker_starts_outside_launcher);
 }
 
 #[test]
-fn no_file_names_a_machine_path_or_a_registry_host() {
+fn no_file_contains_a_machine_specific_path_or_a_package_registry_host() {
     check_every_source(|source| file_hygiene::machine_paths_and_hosts(&source.path, &source.text));
     assert_no_findings(
         REPOSITORY
@@ -132,7 +132,7 @@ fn markdown_links_resolve() {
 }
 
 #[test]
-fn tests_named_for_known_failures_exist() {
+fn every_test_listed_on_the_known_failures_page_exists() {
     assert_no_findings(known_failures::missing_tests(
         document(known_failures::KNOWN_FAILURES_PAGE),
         &REPOSITORY.sources,

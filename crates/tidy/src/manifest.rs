@@ -81,7 +81,7 @@ fn parse<'a>(path: &str, text: &'a str) -> DeValue<'a> {
     DeValue::Table(table.into_inner())
 }
 
-fn get<'a, 'i>(value: &'a DeValue<'i>, keys: &[&str]) -> Option<&'a DeValue<'i>> {
+fn get_nested<'a, 'i>(value: &'a DeValue<'i>, keys: &[&str]) -> Option<&'a DeValue<'i>> {
     keys.iter().try_fold(value, |value, key| value.get(*key).map(Spanned::get_ref))
 }
 
@@ -94,12 +94,12 @@ struct Dependency<'a> {
 
 /// The dependencies of every kind and target, and those that a workspace declares.
 fn declared_dependencies<'a>(manifest: &'a DeValue<'_>, text: &str) -> Vec<Dependency<'a>> {
-    let targets = get(manifest, &["target"]).and_then(DeValue::as_table);
+    let targets = get_nested(manifest, &["target"]).and_then(DeValue::as_table);
     let targets = targets.into_iter().flatten().map(|(_, target)| target.get_ref());
     let mut found = Vec::new();
-    for scope in targets.chain([manifest]).chain(get(manifest, &["workspace"])) {
+    for scope in targets.chain([manifest]).chain(get_nested(manifest, &["workspace"])) {
         for kind in ["dependencies", "build-dependencies", "dev-dependencies"] {
-            let table = get(scope, &[kind]).and_then(DeValue::as_table);
+            let table = get_nested(scope, &[kind]).and_then(DeValue::as_table);
             found.extend(table.into_iter().flatten().map(|(name, value)| Dependency {
                 name: name.get_ref(),
                 line: text[..name.span().start].matches('\n').count() + 1,
@@ -120,7 +120,7 @@ pub(crate) fn forbidden_dependencies(path: &str, text: &str) -> Vec<Finding> {
     let mut findings: Vec<_> = renamed
         .map(|d| Finding::new(path, d.line, format!("{} is renamed; use the package name", d.name)))
         .collect();
-    let Some(package) = get(&manifest, &["package", "name"]).and_then(DeValue::as_str) else {
+    let Some(package) = get_nested(&manifest, &["package", "name"]).and_then(DeValue::as_str) else {
         return findings;
     };
     // A fuzz crate may use the crate that it tests, and that crate's allowed dependencies.
@@ -149,7 +149,7 @@ pub(crate) fn forbidden_dependencies(path: &str, text: &str) -> Vec<Finding> {
 /// unsafe code.
 pub(crate) fn missing_workspace_lints(path: &str, text: &str) -> Vec<Finding> {
     let manifest = parse(path, text);
-    let inherits = get(&manifest, &["lints", "workspace"]).and_then(DeValue::as_bool);
+    let inherits = get_nested(&manifest, &["lints", "workspace"]).and_then(DeValue::as_bool);
     if inherits == Some(true) || manifest.get("workspace").is_some() {
         return vec![];
     }
@@ -162,40 +162,40 @@ mod tests {
     use crate::finding::line_numbers;
 
     /// The lines reported in the manifest of `corelog-{name}`. `tables` starts on line 3.
-    fn check(name: &str, tables: &str) -> Vec<usize> {
+    fn reported_lines(name: &str, tables: &str) -> Vec<usize> {
         let text = format!("[package]\nname = \"corelog-{name}\"\n{tables}");
         line_numbers(&forbidden_dependencies("x/Cargo.toml", &text))
     }
 
     #[test]
     fn an_upward_dependency_is_reported() {
-        assert!(check("shard", "[dependencies]\ncorelog-io.workspace = true").is_empty());
-        assert!(check("io", "[dev-dependencies]\ncorelog.workspace = true").is_empty());
+        assert!(reported_lines("shard", "[dependencies]\ncorelog-io.workspace = true").is_empty());
+        assert!(reported_lines("io", "[dev-dependencies]\ncorelog.workspace = true").is_empty());
         for table in ["dependencies", "build-dependencies", "target.'cfg(unix)'.dependencies"] {
-            assert_eq!(check("io", &format!("[{table}]\ncorelog.workspace = true")), [4]);
+            assert_eq!(reported_lines("io", &format!("[{table}]\ncorelog.workspace = true")), [4]);
         }
-        assert_eq!(check("io", "[dependencies.corelog]\nversion = '1'"), [3]);
-        assert_eq!(check("unlisted", ""), [1]);
+        assert_eq!(reported_lines("io", "[dependencies.corelog]\nversion = '1'"), [3]);
+        assert_eq!(reported_lines("unlisted", ""), [1]);
     }
 
     #[test]
-    fn a_heavy_dependency_in_another_crate_is_reported() {
-        assert!(check("dump", "[dependencies]\nredb = '1'\nlight = '1'").is_empty());
-        assert_eq!(check("io", "[dependencies]\nredb.workspace = true"), [4]);
-        assert_eq!(check("io", "[dev-dependencies]\nredb = '1'"), [4]);
+    fn a_restricted_dependency_in_a_crate_not_allowed_to_use_it_is_reported() {
+        assert!(reported_lines("dump", "[dependencies]\nredb = '1'\nlight = '1'").is_empty());
+        assert_eq!(reported_lines("io", "[dependencies]\nredb.workspace = true"), [4]);
+        assert_eq!(reported_lines("io", "[dev-dependencies]\nredb = '1'"), [4]);
     }
 
     #[test]
     fn a_fuzz_crate_has_the_same_restrictions_as_the_crate_it_tests() {
         let allowed = "[dependencies]\ncorelog-shard = '1'\ncorelog-io = '1'";
-        assert!(check("shard-fuzz", allowed).is_empty());
-        assert_eq!(check("shard-fuzz", "[dependencies]\ncorelog = '1'"), [4]);
+        assert!(reported_lines("shard-fuzz", allowed).is_empty());
+        assert_eq!(reported_lines("shard-fuzz", "[dependencies]\ncorelog = '1'"), [4]);
     }
 
     #[test]
     fn a_renamed_dependency_is_reported() {
-        assert_eq!(check("io", "[dependencies]\nlight = { package = 'redb' }"), [4]);
-        assert_eq!(check("io", "[dependencies.light]\npackage = 'redb'"), [3]);
+        assert_eq!(reported_lines("io", "[dependencies]\nlight = { package = 'redb' }"), [4]);
+        assert_eq!(reported_lines("io", "[dependencies.light]\npackage = 'redb'"), [3]);
         let workspace = "[workspace.dependencies]\nlight = { package = 'redb' }";
         assert_eq!(line_numbers(&forbidden_dependencies("Cargo.toml", workspace)), [2]);
     }

@@ -42,7 +42,7 @@ pub(crate) fn broken_links(
             continue;
         }
         let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
-        let file = if file.is_empty() { Some(path.into()) } else { resolve(path, file) };
+        let file = if file.is_empty() { Some(path.into()) } else { resolve_relative_link(path, file) };
         let Some(file) = file.filter(|file| file == path || exists(file)) else {
             findings.push(Finding::new(path, line, format!("broken link: {target}")));
             continue;
@@ -64,7 +64,7 @@ fn link_targets(line: &str) -> impl Iterator<Item = &str> {
 
 /// Resolves `target`, a link in the document `path`, to a path from the repository root. Returns
 /// `None` if it leaves the repository.
-fn resolve(path: &str, target: &str) -> Option<String> {
+fn resolve_relative_link(path: &str, target: &str) -> Option<String> {
     let mut parts: Vec<&str> = path.split('/').collect();
     parts.pop();
     for part in target.split('/') {

@@ -7,14 +7,14 @@ pub(crate) struct Source {
     /// The unmodified contents.
     pub(crate) text: String,
     /// The text with comments and the insides of string and char literals turned into spaces.
-    pub(crate) code: String,
+    pub(crate) stripped_code: String,
 }
 
 /// A word or a single punctuation mark of the code, and its byte position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Token<'a> {
     pub(crate) text: &'a str,
-    pub(crate) at: usize,
+    pub(crate) byte_position: usize,
 }
 
 impl Source {
@@ -25,25 +25,25 @@ impl Source {
             let (kind, end) = next_span(text, at);
             match kind {
                 SpanKind::Code => {}
-                SpanKind::Comment => blank(&mut code[at..end]),
+                SpanKind::Comment => replace_with_spaces(&mut code[at..end]),
                 SpanKind::Literal => {
-                    blank(&mut code[at..end]);
+                    replace_with_spaces(&mut code[at..end]);
                     // Keep a quote at each end, so that a literal is not mistaken for white space.
                     (code[at], code[end - 1]) = (b'"', b'"');
                 }
             }
             at = end;
         }
-        Source { path: path.into(), text: text.into(), code: utf8(code) }
+        Source { path: path.into(), text: text.into(), stripped_code: utf8(code) }
     }
 
     /// The line number of a byte position, from 1.
-    pub(crate) fn line(&self, at: usize) -> usize {
+    pub(crate) fn line_number_at(&self, at: usize) -> usize {
         self.text.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count() + 1
     }
 
     pub(crate) fn tokens(&self) -> Vec<Token<'_>> {
-        tokens(&self.code)
+        tokens(&self.stripped_code)
     }
 
     /// Whether the whole file is compiled only for tests, examples, fuzzing or benchmarks.
@@ -56,7 +56,7 @@ impl Source {
 
     /// The same file without the items that are compiled for tests only.
     pub(crate) fn without_test_items(&self) -> Source {
-        let mut code = self.code.clone().into_bytes();
+        let mut code = self.stripped_code.clone().into_bytes();
         let tokens = self.tokens();
         for start in 0..tokens.len() {
             if !is_cfg_test(&tokens[start..]) {
@@ -64,9 +64,9 @@ impl Source {
             }
             // `mod tests { .. }` ends at its brace, `use x;` and `mod tests;` at the semicolon.
             let end = item_body_range(&tokens, start).map_or(tokens.len() - 1, |(_, end)| end);
-            blank(&mut code[tokens[start].at..=tokens[end].at]);
+            replace_with_spaces(&mut code[tokens[start].byte_position..=tokens[end].byte_position]);
         }
-        Source { path: self.path.clone(), text: self.text.clone(), code: utf8(code) }
+        Source { path: self.path.clone(), text: self.text.clone(), stripped_code: utf8(code) }
     }
 }
 
@@ -109,13 +109,13 @@ fn is_cfg_test(tokens: &[Token<'_>]) -> bool {
 fn tokens(code: &str) -> Vec<Token<'_>> {
     let (mut found, mut at) = (Vec::new(), 0);
     while let Some(first) = code[at..].chars().next() {
-        let len = if is_word(first) {
-            code[at..].find(|c| !is_word(c)).unwrap_or(code.len() - at)
+        let len = if is_identifier_char(first) {
+            code[at..].find(|c| !is_identifier_char(c)).unwrap_or(code.len() - at)
         } else {
             first.len_utf8()
         };
         if !first.is_whitespace() {
-            found.push(Token { text: &code[at..at + len], at });
+            found.push(Token { text: &code[at..at + len], byte_position: at });
         }
         at += len;
     }
@@ -135,14 +135,14 @@ fn next_span(text: &str, at: usize) -> (SpanKind, usize) {
         (SpanKind::Comment, at + rest.find('\n').unwrap_or(rest.len()))
     } else if rest.starts_with("/*") {
         (SpanKind::Comment, at + block_comment_len(rest))
-    } else if let Some(len) = literal_len(rest, text[..at].ends_with(is_word)) {
+    } else if let Some(len) = literal_len(rest, text[..at].ends_with(is_identifier_char)) {
         (SpanKind::Literal, at + len)
     } else {
         (SpanKind::Code, at + rest.chars().next().map_or(1, char::len_utf8))
     }
 }
 
-fn is_word(c: char) -> bool {
+fn is_identifier_char(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
@@ -214,7 +214,7 @@ fn block_comment_len(rest: &str) -> usize {
     rest.len()
 }
 
-fn blank(bytes: &mut [u8]) {
+fn replace_with_spaces(bytes: &mut [u8]) {
     bytes.iter_mut().filter(|byte| **byte != b'\n').for_each(|byte| *byte = b' ');
 }
 
@@ -226,17 +226,17 @@ fn utf8(bytes: Vec<u8>) -> String {
 mod tests {
     use super::*;
 
-    fn code(text: &str) -> String {
-        Source::new("x.rs", text).code
+    fn strip_comments_and_literals(text: &str) -> String {
+        Source::new("x.rs", text).stripped_code
     }
 
     #[test]
-    fn comments_and_literals_are_blank_in_the_code() {
-        assert_eq!(code("a // fn\nb"), "a      \nb");
-        assert_eq!(code("a /* x /* y */ z */ b"), "a                   b");
-        assert_eq!(code(r#"f("}\"{", '{')"#), r#"f("    ", " ")"#);
-        assert_eq!(code(r##"f(r#"}"{"#, br"\")"##), r##"f("      ", "   ")"##);
-        assert_eq!(code("f(b'{', b\"{\", '\\'', 'ä')"), "f(\"  \", \"  \", \"  \", \"  \")");
+    fn comments_and_literal_contents_are_replaced_with_spaces() {
+        assert_eq!(strip_comments_and_literals("a // fn\nb"), "a      \nb");
+        assert_eq!(strip_comments_and_literals("a /* x /* y */ z */ b"), "a                   b");
+        assert_eq!(strip_comments_and_literals(r#"f("}\"{", '{')"#), r#"f("    ", " ")"#);
+        assert_eq!(strip_comments_and_literals(r##"f(r#"}"{"#, br"\")"##), r##"f("      ", "   ")"##);
+        assert_eq!(strip_comments_and_literals("f(b'{', b\"{\", '\\'', 'ä')"), "f(\"  \", \"  \", \"  \", \"  \")");
     }
 
     #[test]
@@ -244,9 +244,9 @@ mod tests {
         for text in
             ["fn f<'a>(x: &'a str) -> &'a str { x }", "r#type + 1", "var + barb", "'a: loop {}"]
         {
-            assert_eq!(code(text), text);
+            assert_eq!(strip_comments_and_literals(text), text);
         }
-        assert_eq!(code(r#"attr"x""#), r#"attr" ""#, "a prefix begins a word");
+        assert_eq!(strip_comments_and_literals(r#"attr"x""#), r#"attr" ""#, "a prefix begins a word");
     }
 
     #[test]
@@ -261,7 +261,7 @@ mod tests {
     #[test]
     fn byte_positions_map_to_line_numbers() {
         let source = Source::new("x.rs", "a\nb\n\nc");
-        let lines: Vec<_> = source.tokens().iter().map(|token| source.line(token.at)).collect();
+        let lines: Vec<_> = source.tokens().iter().map(|token| source.line_number_at(token.byte_position)).collect();
         assert_eq!(lines, [1, 2, 4]);
     }
 }

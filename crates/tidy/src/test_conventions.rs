@@ -29,7 +29,7 @@ pub(crate) const ALLOWED_SLEEPS: &[(&str, usize, &str)] = &[
     ("crates/crash/tests/system/hostile/running.rs", 1, "a write that is held for a while"),
     ("crates/runtime/src/fs/file_threads/tests.rs", 1, "jobs that take a little time"),
     ("crates/engine/tests/real/statistics.rs", 1, "a caller below the sampling rate"),
-    ("crates/tier/tests/tier/procedures/gated.rs", 1, "a slow object store"),
+    ("crates/tier/tests/tier/procedures/fault_injection.rs", 1, "a slow object store"),
     // No assertion in these depends on the length of the pause.
     ("crates/broker/tests/broker/tier.rs", 2, "selects the step that a kill interrupts"),
     ("crates/broker/tests/system/matrix/trial.rs", 1, "a damaged node runs for many grace periods"),
@@ -37,7 +37,7 @@ pub(crate) const ALLOWED_SLEEPS: &[(&str, usize, &str)] = &[
 ];
 
 /// Calls that pause in real time, as token patterns. A timeout of less than a second is a pause too.
-const PAUSE_CALLS: &[&str] = &[
+const SLEEP_CALL_PATTERNS: &[&str] = &[
     "sleep (",
     "sleep_until (",
     "park_timeout (",
@@ -52,7 +52,7 @@ const SIMULATED_CRATES: &[&str] =
     &["crates/io/", "crates/shard/", "crates/sim/", "crates/storage/"];
 
 /// The only file that may name the broker's executable.
-const LAUNCHER: &str = "crates/broker/tests/support/launch.rs";
+const BROKER_LAUNCHER_PATH: &str = "crates/broker/tests/support/launch.rs";
 
 /// Checks that each test file contains exactly as many pauses as `allowed` lists for it.
 pub(crate) fn unexpected_sleeps(
@@ -63,12 +63,12 @@ pub(crate) fn unexpected_sleeps(
     for source in sources.iter().filter(|source| allowed.iter().all(|it| it.0 != source.path)) {
         let what = format!("a test sleeps; use corelog_testkit::wait::until, or see {}", file!());
         findings.extend(
-            pause_lines(source).iter().map(|line| Finding::new(&source.path, *line, &what)),
+            lines_with_test_sleeps(source).iter().map(|line| Finding::new(&source.path, *line, &what)),
         );
     }
     for (path, count, _) in allowed {
         let source = sources.iter().find(|source| source.path == *path);
-        let lines = source.map(pause_lines).unwrap_or_default();
+        let lines = source.map(lines_with_test_sleeps).unwrap_or_default();
         if lines.len() != *count {
             let what = format!("{} allows {count} sleep(s), found on lines {lines:?}", file!());
             findings.push(Finding::new(path, 1, what));
@@ -78,9 +78,9 @@ pub(crate) fn unexpected_sleeps(
 }
 
 /// The lines on which the test code of `source` pauses.
-fn pause_lines(source: &Source) -> Vec<usize> {
+fn lines_with_test_sleeps(source: &Source) -> Vec<usize> {
     let first_word = |pattern: &&'static str| pattern.split(' ').next().unwrap_or(pattern);
-    if !PAUSE_CALLS.iter().map(first_word).any(|word| source.code.contains(word)) {
+    if !SLEEP_CALL_PATTERNS.iter().map(first_word).any(|word| source.stripped_code.contains(word)) {
         return vec![];
     }
     let path = &source.path;
@@ -89,7 +89,7 @@ fn pause_lines(source: &Source) -> Vec<usize> {
         || path.starts_with("crates/testkit/");
     let (tokens, non_test_code) = (source.tokens(), source.without_test_items());
     let is_test =
-        |token: &Token<'_>| is_all_test || non_test_code.code.as_bytes()[token.at] == b' ';
+        |token: &Token<'_>| is_all_test || non_test_code.stripped_code.as_bytes()[token.byte_position] == b' ';
     let is_simulated = SIMULATED_CRATES.iter().any(|folder| path.starts_with(folder));
     let is_pause = |i: &usize| {
         let rest = &tokens[*i..];
@@ -97,10 +97,10 @@ fn pause_lines(source: &Source) -> Vec<usize> {
             return starts_with_pattern(rest, "thread : : sleep") || imports_sleep(rest);
         }
         let is_definition = *i > 0 && tokens[i - 1].text == "fn";
-        !is_definition && PAUSE_CALLS.iter().any(|pattern| starts_with_pattern(rest, pattern))
+        !is_definition && SLEEP_CALL_PATTERNS.iter().any(|pattern| starts_with_pattern(rest, pattern))
     };
     let found = (0..tokens.len()).filter(is_pause).map(|i| tokens[i]).filter(is_test);
-    found.map(|token| source.line(token.at)).collect()
+    found.map(|token| source.line_number_at(token.byte_position)).collect()
 }
 
 /// Whether the tokens begin with `thread::{..}` and that group has `sleep`.
@@ -109,13 +109,13 @@ fn imports_sleep(tokens: &[Token<'_>]) -> bool {
     starts_with_pattern(tokens, "thread : : {") && group.any(|token| token.text == "sleep")
 }
 
-/// Checks that only [`LAUNCHER`] names the broker's executable, and only once.
-pub(crate) fn starts_outside_launcher(source: &Source) -> Vec<Finding> {
+/// Checks that only [`BROKER_LAUNCHER_PATH`] names the broker's executable, and only once.
+pub(crate) fn broker_starts_outside_launcher(source: &Source) -> Vec<Finding> {
     // The string is split so that this file does not match it.
     let uses = source.text.match_indices(concat!("CARGO_BIN_EXE_", "corelog-broker"));
-    let what = format!("start the broker through {LAUNCHER}");
-    let others = uses.skip(usize::from(source.path == LAUNCHER));
-    others.map(|(at, _)| Finding::new(&source.path, source.line(at), &what)).collect()
+    let what = format!("start the broker through {BROKER_LAUNCHER_PATH}");
+    let others = uses.skip(usize::from(source.path == BROKER_LAUNCHER_PATH));
+    others.map(|(at, _)| Finding::new(&source.path, source.line_number_at(at), &what)).collect()
 }
 
 #[cfg(test)]
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_in_test_code_is_reported() {
+    fn a_real_time_sleep_in_test_code_is_reported() {
         for pause in [
             "std::thread::sleep(d);",
             "sleep(d);",
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listed_sleep_count_must_match_exactly() {
+    fn a_file_with_more_or_fewer_sleeps_than_its_allowlist_entry_is_reported() {
         let sources = [Source::new("a/tests/b.rs", "sleep(d); sleep(d);")];
         let findings =
             |path, count| unexpected_sleeps(&sources, &[(path, count, "a reason")]).len();
@@ -167,9 +167,9 @@ mod tests {
     #[test]
     fn starting_the_broker_outside_the_launcher_is_reported() {
         let text = concat!("env!(\"CARGO_BIN_EXE_", "corelog-broker\")\n").repeat(2);
-        assert_eq!(line_numbers(&starts_outside_launcher(&Source::new(LAUNCHER, &text))), [2]);
+        assert_eq!(line_numbers(&broker_starts_outside_launcher(&Source::new(BROKER_LAUNCHER_PATH, &text))), [2]);
         assert_eq!(
-            line_numbers(&starts_outside_launcher(&Source::new("crates/broker/tests/a.rs", &text))),
+            line_numbers(&broker_starts_outside_launcher(&Source::new("crates/broker/tests/a.rs", &text))),
             [1, 2]
         );
     }

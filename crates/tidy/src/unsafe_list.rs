@@ -9,14 +9,14 @@ use crate::source::{Source, starts_with_pattern};
 const SAFE_CRATES: &[&str] = &["format", "storage", "shard", "engine"];
 
 /// The line of a file's first unsafe code, or of an attribute that allows it.
-pub(crate) fn first_unsafe(source: &Source) -> Option<usize> {
+pub(crate) fn first_unsafe_line(source: &Source) -> Option<usize> {
     let tokens = source.tokens();
     let found = tokens.iter().enumerate().find(|(i, token)| {
         let allow_patterns = ["allow ( unsafe_code", "expect ( unsafe_code"];
         token.text == "unsafe"
             || allow_patterns.iter().any(|pattern| starts_with_pattern(&tokens[*i..], pattern))
     });
-    found.map(|(_, token)| source.line(token.at))
+    found.map(|(_, token)| source.line_number_at(token.byte_position))
 }
 
 /// The files named in the first column of the tables of docs/unsafe.md.
@@ -32,7 +32,7 @@ pub(crate) fn list_mismatches(sources: &[Source], document: &str) -> Vec<Finding
     let mut findings = Vec::new();
     let mut seen = BTreeSet::new();
     for source in sources {
-        let Some(line) = first_unsafe(source) else { continue };
+        let Some(line) = first_unsafe_line(source) else { continue };
         seen.insert(source.path.clone());
         if !listed.contains(&source.path) {
             findings.push(Finding::new(
@@ -66,34 +66,34 @@ pub(crate) fn missing_forbid_attribute(source: &Source) -> Vec<Finding> {
 mod tests {
     use super::*;
 
-    const LIST: &str =
+    const SAMPLE_UNSAFE_DOC: &str =
         "# Unsafe\n\n| file | contract |\n| --- | --- |\n| `a.rs` | `b.rs` helps |\n";
 
-    fn check(files: &[(&str, &str)]) -> Vec<String> {
+    fn reported_paths(files: &[(&str, &str)]) -> Vec<String> {
         let sources: Vec<_> = files.iter().map(|(path, text)| Source::new(path, text)).collect();
-        list_mismatches(&sources, LIST).into_iter().map(|finding| finding.path).collect()
+        list_mismatches(&sources, SAMPLE_UNSAFE_DOC).into_iter().map(|finding| finding.path).collect()
     }
 
     #[test]
     fn a_list_that_matches_the_sources_passes() {
-        assert!(check(&[("a.rs", "unsafe { f() }"), ("c.rs", "// unsafe\n\"unsafe\"")]).is_empty());
+        assert!(reported_paths(&[("a.rs", "unsafe { f() }"), ("c.rs", "// unsafe\n\"unsafe\"")]).is_empty());
         assert!(
-            check(&[("a.rs", "unsafe impl X {}"), ("c.rs", "#![deny(unsafe_code)]")]).is_empty()
+            reported_paths(&[("a.rs", "unsafe impl X {}"), ("c.rs", "#![deny(unsafe_code)]")]).is_empty()
         );
     }
 
     #[test]
-    fn unsafe_code_without_a_row_is_reported() {
+    fn unsafe_code_in_a_file_missing_from_the_documented_list_is_reported() {
         for text in
             ["unsafe fn f() {}", "#[expect(unsafe_code)]", "#![allow(unsafe_code, reason = \"x\")]"]
         {
-            assert_eq!(check(&[("a.rs", "unsafe {}"), ("b.rs", text)]), ["b.rs"], "{text}");
+            assert_eq!(reported_paths(&[("a.rs", "unsafe {}"), ("b.rs", text)]), ["b.rs"], "{text}");
         }
     }
 
     #[test]
-    fn a_row_without_unsafe_code_is_reported() {
-        assert_eq!(check(&[("a.rs", "fn f() {}")]), ["docs/unsafe.md"]);
+    fn a_listed_file_without_unsafe_code_is_reported() {
+        assert_eq!(reported_paths(&[("a.rs", "fn f() {}")]), ["docs/unsafe.md"]);
     }
 
     #[test]

@@ -26,7 +26,7 @@ const SEGMENTS: u64 = 10;
 const MESSAGES_PER_BATCH: u64 = 248;
 const BATCH_BYTES: u64 = 256 << 10;
 const BATCHES: u64 = SEGMENTS * SEGMENT_BYTES / BATCH_BYTES;
-const MEGABYTES: f64 = (SEGMENTS * SEGMENT_BYTES) as f64 / 1e6;
+const TOTAL_MEGABYTES: f64 = (SEGMENTS * SEGMENT_BYTES) as f64 / 1e6;
 const ROUNDS: usize = 5;
 
 fn main() {
@@ -37,7 +37,7 @@ fn main() {
         std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).all(|arg| arg == name)
     };
     let bench = Bench {
-        endpoint,
+        s3_endpoint: endpoint,
         random_bytes: std::iter::repeat_with(|| fastrand::u8(..)).take(8 << 20).collect(),
     };
     if wanted("memory") {
@@ -45,11 +45,11 @@ fn main() {
     }
     if wanted("speed") {
         let rounds: Vec<[f64; 3]> =
-            (0..ROUNDS).map(|round| bench.measure_throughput(round % 2 == 0)).collect();
+            (0..ROUNDS).map(|round| bench.measure_throughput_ratios(round % 2 == 0)).collect();
         for (at, name) in
             ["upload / plain", "read / streamed", "read / in ranges"].into_iter().enumerate()
         {
-            summarize(name, rounds.iter().map(|round| round[at]).collect());
+            print_median_and_range(name, rounds.iter().map(|round| round[at]).collect());
         }
     }
     if wanted("hang") {
@@ -57,7 +57,7 @@ fn main() {
     }
 }
 
-fn summarize(name: &str, mut ratios: Vec<f64>) {
+fn print_median_and_range(name: &str, mut ratios: Vec<f64>) {
     ratios.sort_by(f64::total_cmp);
     let (least, most) = (ratios[0], ratios[ratios.len() - 1]);
     println!("{name}: median {:.2} ({least:.2} to {most:.2})", ratios[ratios.len() / 2]);
@@ -73,7 +73,7 @@ fn stats(client: &Client) -> TierStats {
     client.totals_blocking().unwrap().shards[0].tier.unwrap()
 }
 
-fn until(mut condition: impl FnMut() -> bool) {
+fn wait_until(mut condition: impl FnMut() -> bool) {
     while !condition() {
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -89,7 +89,7 @@ fn temp_dir() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
-fn open(dir: &Path, tier: Option<Tier>) -> (Engine, Client) {
+fn open_engine(dir: &Path, tier: Option<Tier>) -> (Engine, Client) {
     let builder = Engine::builder(dir).shards(1).pin(true).runtime(Runtime::best_available());
     let engine = tier.into_iter().fold(builder, corelog::EngineBuilder::tier).open().unwrap();
     let client = engine.client();
@@ -101,7 +101,7 @@ fn open(dir: &Path, tier: Option<Tier>) -> (Engine, Client) {
 }
 
 struct Bench {
-    endpoint: String,
+    s3_endpoint: String,
     /// Incompressible payloads.
     random_bytes: Bytes,
 }
@@ -128,7 +128,7 @@ impl Bench {
     }
 
     /// Polls 1 MiB at a time. If `should_verify` is set, it also checks every payload.
-    fn read(&self, client: &Client, batches: std::ops::Range<u64>, verifies: bool) {
+    fn poll_batches(&self, client: &Client, batches: std::ops::Range<u64>, should_verify: bool) {
         let (mut next, end) =
             (batches.start * MESSAGES_PER_BATCH, batches.end * MESSAGES_PER_BATCH);
         while next < end {
@@ -140,25 +140,25 @@ impl Bench {
                 }
                 records => records.unwrap(),
             };
-            for (offset, record) in (next..).zip(records.iter()).take_while(|_| verifies) {
+            for (offset, record) in (next..).zip(records.iter()).take_while(|_| should_verify) {
                 assert!(record.unwrap().payload() == self.payload(offset));
             }
             next = records.next_offset();
         }
     }
 
-    fn empty_bucket(&self, client: &Client) {
+    fn delete_uploaded_data(&self, client: &Client) {
         client.catalog().delete_stream("bench").wait().unwrap();
         let status = || client.totals_blocking().unwrap().tier.unwrap();
-        until(|| status().is_current && status().ended_partitions == 0);
+        wait_until(|| status().is_current && status().ended_partitions == 0);
     }
 
     /// Measures memory while a topic ten times its local limit is written and read back, by one
     /// reader and by many.
     fn measure_memory(&self) {
         let (dir, prefix) = (temp_dir(), fastrand::u64(..));
-        let tier = || Some(self.tier(&self.endpoint, prefix).local_bytes(SEGMENT_BYTES));
-        let (mut engine, mut client) = open(dir.path(), tier());
+        let tier = || Some(self.tier(&self.s3_endpoint, prefix).local_bytes(SEGMENT_BYTES));
+        let (mut engine, mut client) = open_engine(dir.path(), tier());
         let tenths = || (0..10).map(|tenth| tenth * BATCHES / 10..(tenth + 1) * BATCHES / 10);
         let measured = |work: &dyn Fn(_)| -> Vec<u64> {
             tenths().map(work).map(|()| resident_mib()).collect()
@@ -168,21 +168,21 @@ impl Bench {
             measured(&|part| self.append(&client, part))
         );
         self.append(&client, BATCHES..BATCHES + 1);
-        until(|| stats(&client).evicted_segments == SEGMENTS - 1);
+        wait_until(|| stats(&client).evicted_segments == SEGMENTS - 1);
         println!(
             "MiB resident per tenth read: {:?}",
-            measured(&|part| self.read(&client, part, true))
+            measured(&|part| self.poll_batches(&client, part, true))
         );
         let evicted = BATCHES / SEGMENTS * (SEGMENTS - 1);
         for readers in [16, 160, 1_600] {
             engine.close_blocking().unwrap();
-            (engine, client) = open(dir.path(), tier());
+            (engine, client) = open_engine(dir.path(), tier());
             let (client, run) =
                 (&client, |reader| reader * evicted / readers..(reader + 1) * evicted / readers);
             let took = time_in_seconds(|| {
                 std::thread::scope(|scope| {
                     (0..readers).for_each(|reader| {
-                        drop(scope.spawn(move || self.read(client, run(reader), true)))
+                        drop(scope.spawn(move || self.poll_batches(client, run(reader), true)))
                     });
                 });
             });
@@ -194,25 +194,25 @@ impl Bench {
                 resident_mib()
             );
         }
-        self.empty_bucket(&client);
+        self.delete_uploaded_data(&client);
     }
 
     /// Returns the ratios of the upload and sequential read throughput to those of plain
     /// `object_store`.
-    fn measure_throughput(&self, is_plain_first: bool) -> [f64; 3] {
-        let first = is_plain_first.then(|| self.measure_baseline());
+    fn measure_throughput_ratios(&self, is_baseline_first: bool) -> [f64; 3] {
+        let first = is_baseline_first.then(|| self.measure_raw_store_throughput());
         let dir = temp_dir();
-        let (engine, client) = open(dir.path(), None);
+        let (engine, client) = open_engine(dir.path(), None);
         self.append(&client, 0..BATCHES + 1);
         engine.close_blocking().unwrap();
         let (_engine, client) =
-            open(dir.path(), Some(self.tier(&self.endpoint, fastrand::u64(..)).local_bytes(0)));
-        until(|| client.totals_blocking().unwrap().tier.unwrap().is_current);
+            open_engine(dir.path(), Some(self.tier(&self.s3_endpoint, fastrand::u64(..)).local_bytes(0)));
+        wait_until(|| client.totals_blocking().unwrap().tier.unwrap().is_current);
         let upload =
-            MEGABYTES / time_in_seconds(|| until(|| stats(&client).evicted_segments == SEGMENTS));
-        let read = MEGABYTES / time_in_seconds(|| self.read(&client, 0..BATCHES, false));
-        self.empty_bucket(&client);
-        let [put, streamed, ranged] = first.unwrap_or_else(|| self.measure_baseline());
+            TOTAL_MEGABYTES / time_in_seconds(|| wait_until(|| stats(&client).evicted_segments == SEGMENTS));
+        let read = TOTAL_MEGABYTES / time_in_seconds(|| self.poll_batches(&client, 0..BATCHES, false));
+        self.delete_uploaded_data(&client);
+        let [put, streamed, ranged] = first.unwrap_or_else(|| self.measure_raw_store_throughput());
         println!(
             "MB/s: upload {upload:.0}, plain {put:.0}; read {read:.0}, plain {streamed:.0} streamed, {ranged:.0} in ranges"
         );
@@ -221,10 +221,10 @@ impl Bench {
 
     /// Measures plain `object_store` in MB/s: uploads from memory in 8 MiB parts (four at a time),
     /// whole-object GETs, and ranged GETs (four at a time).
-    fn measure_baseline(&self) -> [f64; 3] {
+    fn measure_raw_store_throughput(&self) -> [f64; 3] {
         let builder = AmazonS3Builder::new()
             .with_bucket_name("test")
-            .with_endpoint(&self.endpoint)
+            .with_endpoint(&self.s3_endpoint)
             .with_allow_http(true);
         let store = builder
             .with_access_key_id(CREDENTIALS[0].1)
@@ -237,7 +237,7 @@ impl Bench {
         let keys: Vec<object_store::path::Path> =
             (0..SEGMENTS).map(|key| format!("{prefix}/{key}").into()).collect();
         let rate = |work: &dyn Fn(&object_store::path::Path)| {
-            MEGABYTES / time_in_seconds(|| keys.iter().for_each(work))
+            TOTAL_MEGABYTES / time_in_seconds(|| keys.iter().for_each(work))
         };
         // Upload real batches, as in a segment, because a server's speed may depend on the content.
         let part: Bytes =
@@ -270,15 +270,15 @@ impl Bench {
     fn measure_with_hung_store(&self) {
         let dir = temp_dir();
         let (engine, client) =
-            open(dir.path(), Some(self.tier(&self.endpoint, fastrand::u64(..)).local_bytes(0)));
+            open_engine(dir.path(), Some(self.tier(&self.s3_endpoint, fastrand::u64(..)).local_bytes(0)));
         let mut end = SEGMENT_BYTES / BATCH_BYTES + 1;
         self.append(&client, 0..end);
-        until(|| stats(&client).evicted_segments == 1);
+        wait_until(|| stats(&client).evicted_segments == 1);
         engine.close_blocking().unwrap();
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", silent.local_addr().unwrap());
         let mut run = |hangs: bool| {
-            let (_engine, client) = open(
+            let (_engine, client) = open_engine(
                 dir.path(),
                 hangs.then(|| self.tier(&endpoint, 0).read_timeout(Duration::MAX)),
             );
@@ -289,7 +289,7 @@ impl Bench {
             end = batches.end;
             [
                 time_in_seconds(|| self.append(&client, batches.clone())),
-                time_in_seconds(|| self.read(&client, batches.clone(), false)),
+                time_in_seconds(|| self.poll_batches(&client, batches.clone(), false)),
             ]
         };
         let mut pair = |is_first| [run(is_first), run(!is_first)];
@@ -298,7 +298,7 @@ impl Bench {
         for (at, name) in ["appends", "local polls"].into_iter().enumerate() {
             let ratio =
                 |(hung, times): &(usize, [[f64; 2]; 2])| times[1 - hung][at] / times[*hung][at];
-            summarize(&format!("{name}, hanging / no store"), rounds.iter().map(ratio).collect());
+            print_median_and_range(&format!("{name}, hanging / no store"), rounds.iter().map(ratio).collect());
         }
     }
 }

@@ -19,16 +19,16 @@ use crate::location::{Location, LocationKind, OpenError};
 use crate::{directory, s3};
 
 /// The maximum length of the cause in an error message, in characters.
-const CAUSE_CHARS_MAX: usize = 400;
+const ERROR_CAUSE_CHARS_MAX: usize = 400;
 
 pub(crate) struct Backend {
-    pub(crate) name: String,
+    pub(crate) location_name: String,
     objects: Arc<dyn ObjectStore>,
     prefix: Path,
     /// The root path, if the store is a local directory.
-    root: Option<PathBuf>,
+    local_root_dir: Option<PathBuf>,
     opened_at: SystemTime,
-    secrets: Vec<String>,
+    secrets_to_redact: Vec<String>,
     /// The S3 reader, if the store is a bucket.
     downloader: Option<Downloader>,
 }
@@ -45,7 +45,7 @@ impl Backend {
             LocationKind::S3(bucket) => {
                 let (client, secrets) = s3::build_client(bucket, variables, retries)?;
                 (
-                    Arc::new(downloader.insert(client).pooled.clone()),
+                    Arc::new(downloader.insert(client).pooled_client.clone()),
                     bucket.prefix.clone(),
                     None,
                     secrets,
@@ -65,21 +65,21 @@ impl Backend {
             }
         };
         Ok(Backend {
-            name: location.name(),
+            location_name: location.url_without_parameters(),
             objects,
             prefix,
-            root,
+            local_root_dir: root,
             opened_at: SystemTime::now(),
-            secrets,
+            secrets_to_redact: secrets,
             downloader,
         })
     }
 
     pub(crate) fn is_directory(&self) -> bool {
-        self.root.is_some()
+        self.local_root_dir.is_some()
     }
 
-    fn path(&self, key: &str) -> Path {
+    fn object_path(&self, key: &str) -> Path {
         self.prefix.parts().chain(Path::from(key).parts()).collect()
     }
 
@@ -91,14 +91,14 @@ impl Backend {
         };
         StoreError::new(
             kind,
-            format!("cannot {verb} {}/{key}: {}", self.name, describe_error(error, &self.secrets)),
+            format!("cannot {verb} {}/{key}: {}", self.location_name, describe_error(error, &self.secrets_to_redact)),
         )
     }
 
     pub(crate) async fn get(&self, key: &str) -> Result<(Bytes, Version), Error> {
-        let path = self.path(key);
+        let path = self.object_path(key);
         let object = match &self.downloader {
-            Some(downloader) => downloader.open(&path, None).await?,
+            Some(downloader) => downloader.start_hedged_get(&path, None).await?,
             None => self.objects.get(&path).await?,
         };
         if object.meta.size > WHOLE_OBJECT_BYTES_MAX {
@@ -109,23 +109,23 @@ impl Backend {
         }
         let e_tag = object.meta.e_tag.clone();
         let bytes = match &self.downloader {
-            Some(downloader) => downloader.read(&path, object).await?,
+            Some(downloader) => downloader.read_body(&path, object).await?,
             None => object.bytes().await?,
         };
-        let version = self.version(&bytes, e_tag)?;
+        let version = self.object_version(&bytes, e_tag)?;
         Ok((bytes, version))
     }
 
     /// Returns an object's version. For a local file this is a hash of the content, because its
     /// ETag consists of inode, time and length, which can all repeat.
-    fn version(&self, bytes: &[u8], e_tag: Option<String>) -> Result<Version, Error> {
-        let version = if self.root.is_some() { Some(format!("{:x}", xxh3(bytes))) } else { e_tag };
+    fn object_version(&self, bytes: &[u8], e_tag: Option<String>) -> Result<Version, Error> {
+        let version = if self.local_root_dir.is_some() { Some(format!("{:x}", xxh3(bytes))) } else { e_tag };
         version.map(Version).ok_or_else(|| generic_error("the server sent no ETag"))
     }
 
     pub(crate) async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Bytes, Error> {
-        let path = self.path(key);
-        match self.read(&path, range.clone()).await {
+        let path = self.object_path(key);
+        match self.read_range(&path, range.clone()).await {
             // The backend refuses a range that begins at or after the end of the object. Return no
             // bytes instead.
             Err(error @ Error::Generic { .. })
@@ -138,23 +138,23 @@ impl Backend {
         }
     }
 
-    async fn read(&self, path: &Path, range: Range<u64>) -> Result<Bytes, Error> {
+    async fn read_range(&self, path: &Path, range: Range<u64>) -> Result<Bytes, Error> {
         match &self.downloader {
             Some(downloader) => {
-                downloader.read(path, downloader.open(path, Some(range)).await?).await
+                downloader.read_body(path, downloader.start_hedged_get(path, Some(range)).await?).await
             }
             None => self.objects.get_range(path, range).await,
         }
     }
 
     pub(crate) async fn put(&self, key: &str, bytes: Bytes) -> Result<(), Error> {
-        let is_record = directory::is_record(key);
+        let is_record = directory::is_metadata_key(key);
         let lock = move |root: &FilePath, object: &FilePath| {
             directory::check_mounted(root)?;
-            is_record.then(|| directory::lock(object)).transpose()
+            is_record.then(|| directory::lock_parent_dir(object)).transpose()
         };
-        let _lock = self.run_if_directory(key, lock).await?;
-        self.objects.put(&self.path(key), bytes.into()).await.map(drop)
+        let _lock = self.run_if_local_store(key, lock).await?;
+        self.objects.put(&self.object_path(key), bytes.into()).await.map(drop)
     }
 
     pub(crate) async fn put_if(
@@ -168,20 +168,20 @@ impl Backend {
                 "it is too long to be read back; use larger segments or shorter retention",
             ));
         }
-        if self.root.is_none() {
+        if self.local_root_dir.is_none() {
             let update = |Version(e_tag)| {
                 PutMode::Update(UpdateVersion { e_tag: Some(e_tag), version: None })
             };
             let mode = expected.map_or(PutMode::Create, update);
-            let written = self.objects.put_opts(&self.path(key), bytes.into(), mode.into()).await?;
-            return self.version(&[], written.e_tag);
+            let written = self.objects.put_opts(&self.object_path(key), bytes.into(), mode.into()).await?;
+            return self.object_version(&[], written.e_tag);
         }
         let is_at_top = !key.contains('/');
         let lock = move |root: &FilePath, object: &FilePath| {
-            if is_at_top { directory::create(root) } else { directory::check_mounted(root) }?;
-            directory::lock(object)
+            if is_at_top { directory::create_store_root(root) } else { directory::check_mounted(root) }?;
+            directory::lock_parent_dir(object)
         };
-        let _lock = self.run_if_directory(key, lock).await?;
+        let _lock = self.run_if_local_store(key, lock).await?;
         let stored = match self.get(key).await {
             Err(Error::NotFound { .. }) => None,
             stored => Some(stored?.1),
@@ -192,52 +192,52 @@ impl Backend {
                 source: "it has changed".into(),
             });
         }
-        let version = self.version(&bytes, None)?;
-        self.run_if_directory(key, |root, _| directory::check_mounted(root)).await?;
-        self.objects.put(&self.path(key), bytes.into()).await.map(|_| version)
+        let version = self.object_version(&bytes, None)?;
+        self.run_if_local_store(key, |root, _| directory::check_mounted(root)).await?;
+        self.objects.put(&self.object_path(key), bytes.into()).await.map(|_| version)
     }
 
-    pub(crate) async fn upload(&self, key: &str) -> Result<Box<dyn MultipartUpload>, Error> {
-        self.run_if_directory(key, |root, _| directory::check_mounted(root)).await?;
-        self.objects.put_multipart(&self.path(key)).await
+    pub(crate) async fn start_multipart_upload(&self, key: &str) -> Result<Box<dyn MultipartUpload>, Error> {
+        self.run_if_local_store(key, |root, _| directory::check_mounted(root)).await?;
+        self.objects.put_multipart(&self.object_path(key)).await
     }
 
-    pub(crate) async fn remove_unfinished(&self, generation: u64) -> Result<(), Error> {
+    pub(crate) async fn remove_unfinished_writes(&self, generation: u64) -> Result<(), Error> {
         let opened = self.opened_at;
-        self.run_if_directory("", move |root, _| {
-            directory::remove_unfinished(root, generation, opened)
+        self.run_if_local_store("", move |root, _| {
+            directory::remove_unfinished_writes(root, generation, opened)
         })
         .await
         .map(drop)
     }
 
     pub(crate) async fn delete(&self, key: &str) -> Result<(), Error> {
-        match self.objects.delete(&self.path(key)).await {
+        match self.objects.delete(&self.object_path(key)).await {
             Err(Error::NotFound { .. }) => Ok(()),
             result => result,
         }
     }
 
     pub(crate) async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, Error> {
-        if let Some(objects) = self.run_if_directory(directory, directory::list).await? {
+        if let Some(objects) = self.run_if_local_store(directory, directory::list_keys_and_sizes).await? {
             return Ok(objects);
         }
         let skipped = self.prefix.as_ref().len();
         let relative = |path: &Path| {
             path.as_ref().get(skipped..).unwrap_or_default().trim_start_matches('/').to_owned()
         };
-        let listed = self.objects.list(Some(&self.path(directory)));
+        let listed = self.objects.list(Some(&self.object_path(directory)));
         listed.map_ok(|object| (relative(&object.location), object.size)).try_collect().await
     }
 
     /// If the store is a local directory, calls `work` with the root and the path of `key` on a
     /// thread that may block. Otherwise returns `None`.
-    async fn run_if_directory<T: Send + 'static>(
+    async fn run_if_local_store<T: Send + 'static>(
         &self,
         key: &str,
         work: impl FnOnce(&FilePath, &FilePath) -> io::Result<T> + Send + 'static,
     ) -> Result<Option<T>, Error> {
-        let Some((root, object)) = self.root.as_ref().map(|root| (root.clone(), root.join(key)))
+        let Some((root, object)) = self.local_root_dir.as_ref().map(|root| (root.clone(), root.join(key)))
         else {
             return Ok(None);
         };
@@ -277,7 +277,7 @@ pub(crate) fn describe_error(error: &Error, secrets: &[String]) -> String {
         .map_or(&*text, |(_, rest)| rest);
     text.chars()
         .map(|char| if char.is_control() { ' ' } else { char })
-        .take(CAUSE_CHARS_MAX)
+        .take(ERROR_CAUSE_CHARS_MAX)
         .collect()
 }
 
@@ -286,11 +286,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_description_has_no_secret_reply_body_or_control_character() {
+    fn error_descriptions_omit_secrets_response_bodies_and_control_characters() {
         let reply = "status 403\n for hunter2: <?xml?><Error><Code>SignatureDoesNotMatch</Code>\
                      <CanonicalRequest>x-amz-security-token:temporary</CanonicalRequest></Error>";
         let text = describe_error(&generic_error(reply), &["hunter2".to_owned()]);
         assert_eq!(text, "status 403  for (hidden): SignatureDoesNotMatch");
-        assert_eq!(describe_error(&generic_error("x".repeat(1 << 20)), &[]).len(), CAUSE_CHARS_MAX);
+        assert_eq!(describe_error(&generic_error("x".repeat(1 << 20)), &[]).len(), ERROR_CAUSE_CHARS_MAX);
     }
 }

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-/// The buffer lengths that are pooled. A pooled buffer's capacity is a multiple of `CAPACITY_STEP`.
+/// The buffer lengths that are pooled. A pooled buffer's capacity is a multiple of `CAPACITY_STEP_BYTES`.
 const POOLED_LENGTHS: std::ops::RangeInclusive<usize> = 2 << 20..=6 << 20;
-const CAPACITY_STEP: usize = 512 << 10;
+const CAPACITY_STEP_BYTES: usize = 512 << 10;
 const IDLE_BUFFERS_MAX: usize = 4;
 
 /// A pool of idle buffers, oldest first.
@@ -20,7 +20,7 @@ impl BufferPool {
         if !POOLED_LENGTHS.contains(&len) {
             return Vec::with_capacity(len);
         }
-        let (mut idle, capacity) = (self.idle_buffers(), len.next_multiple_of(CAPACITY_STEP));
+        let (mut idle, capacity) = (self.idle_buffers(), len.next_multiple_of(CAPACITY_STEP_BYTES));
         match idle.iter().rposition(|buffer| buffer.capacity() == capacity) {
             Some(at) => idle.remove(at),
             None => Vec::with_capacity(capacity),

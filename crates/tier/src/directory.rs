@@ -14,7 +14,7 @@ use corelog_format::tier::{
 
 /// Creates the store's directory durably. Only its owner may access it, because the catalog may
 /// hold password hashes.
-pub(crate) fn create(root: &Path) -> io::Result<()> {
+pub(crate) fn create_store_root(root: &Path) -> io::Result<()> {
     if root.is_dir() {
         return Ok(());
     }
@@ -38,7 +38,7 @@ pub(crate) fn check_mounted(root: &Path) -> io::Result<()> {
 
 /// Locks the directory that contains `object` until the returned file is dropped. This excludes
 /// other conditional writes and metadata writes in that directory, also by other processes.
-pub(crate) fn lock(object: &Path) -> io::Result<File> {
+pub(crate) fn lock_parent_dir(object: &Path) -> io::Result<File> {
     let dir = object.parent().ok_or(io::ErrorKind::InvalidInput)?;
     match fs::create_dir(dir) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -61,7 +61,7 @@ fn is_number(text: &str) -> bool {
 
 /// Whether `key` names one of Corelog's metadata objects, such as a catalog or manifest, as opposed
 /// to a log or an index. Metadata objects are written only under [`lock_parent_dir`].
-pub(crate) fn is_record(key: &str) -> bool {
+pub(crate) fn is_metadata_key(key: &str) -> bool {
     let Some((directory, name)) = key.split_once('/') else {
         let is_numbered = |prefix: &str| key.strip_prefix(prefix).is_some_and(is_number);
         return key == CATALOG_KEY || is_numbered("catalog-kept-") || is_numbered("probe-");
@@ -77,11 +77,11 @@ pub(crate) fn is_record(key: &str) -> bool {
 
 /// Returns the final key of a temporary file. `LocalFileSystem` names such a file by appending `#`
 /// and a number to the key.
-fn target_of_temporary(key: &str) -> Option<&str> {
+fn final_key_of_temp_file(key: &str) -> Option<&str> {
     key.split_once('#').filter(|(_, number)| is_number(number)).map(|(target, _)| target)
 }
 
-fn error_at(path: &Path, error: &io::Error) -> io::Error {
+fn add_path_to_error(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
@@ -100,27 +100,27 @@ fn walk(
         Err(error) if error.kind() == io::ErrorKind::NotADirectory && dir.is_file() => {
             return Ok(());
         }
-        entries => entries.map_err(|error| error_at(dir, &error))?,
+        entries => entries.map_err(|error| add_path_to_error(dir, &error))?,
     };
     for entry in entries {
-        let path = entry.map_err(|error| error_at(dir, &error))?.path();
+        let path = entry.map_err(|error| add_path_to_error(dir, &error))?.path();
         let Some(key) = path.strip_prefix(root).ok().and_then(Path::to_str) else { continue };
         if is_number(key) {
             walk(root, &path, visit)?;
         }
-        visit(key, &path).map_err(|error| error_at(&path, &error))?;
+        visit(key, &path).map_err(|error| add_path_to_error(&path, &error))?;
     }
     Ok(())
 }
 
 /// The keys and lengths of the objects in `dir`. A failure to `stat` an entry is an error only if
 /// the entry is named like an object that Corelog writes.
-pub(crate) fn list(root: &Path, dir: &Path) -> io::Result<Vec<(String, u64)>> {
+pub(crate) fn list_keys_and_sizes(root: &Path, dir: &Path) -> io::Result<Vec<(String, u64)>> {
     let mut objects = Vec::new();
     walk(root, dir, &mut |key, path| {
-        let is_ours = || is_record(key) || generation_of_key(key).is_some();
+        let is_ours = || is_metadata_key(key) || generation_of_key(key).is_some();
         match fs::metadata(path) {
-            Ok(file) if file.is_file() && target_of_temporary(key).is_none() => {
+            Ok(file) if file.is_file() && final_key_of_temp_file(key).is_none() => {
                 objects.push((key.to_owned(), file.len()));
             }
             Err(error) if error.kind() != io::ErrorKind::NotFound && is_ours() => {
@@ -136,13 +136,13 @@ pub(crate) fn list(root: &Path, dir: &Path) -> io::Result<Vec<(String, u64)>> {
 /// Removes the temporary files of interrupted writes. The caller must own the bucket. `generation`
 /// is the number of its current run, and `opened` is when it opened the store. A file that cannot
 /// be removed is left for the next startup.
-pub(crate) fn remove_unfinished(
+pub(crate) fn remove_unfinished_writes(
     root: &Path,
     generation: u64,
     opened: SystemTime,
 ) -> io::Result<()> {
     walk(root, root, &mut |key, path| {
-        let Some(target) = target_of_temporary(key) else { return Ok(()) };
+        let Some(target) = final_key_of_temp_file(key) else { return Ok(()) };
         // Keep files that were modified since the store was opened, even if their key has an
         // earlier generation: this run may be rewriting the index of a segment that an earlier run
         // uploaded.
@@ -150,8 +150,8 @@ pub(crate) fn remove_unfinished(
             || fs::metadata(path).and_then(|file| file.modified()).is_ok_and(|at| at < opened);
         if generation_of_key(target).is_some_and(|of| of < generation) && is_old() {
             let _ = fs::remove_file(path);
-        } else if is_record(target)
-            && let Ok(_lock) = lock(path)
+        } else if is_metadata_key(target)
+            && let Ok(_lock) = lock_parent_dir(path)
         {
             // A writer holds the lock until it has renamed its temporary file. So a temporary file
             // that still exists once the lock is acquired was abandoned.

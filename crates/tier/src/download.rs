@@ -18,40 +18,40 @@ use crate::buffers::BufferPool;
 
 /// The time without data after which a connection is suspected to be dead. It doubles each time
 /// that a read resumes.
-const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+const INITIAL_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time without data after which a read fails.
 const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of hedged (duplicate) requests in flight. Each has its own connection.
-const HEDGES_MAX: usize = 8;
+const HEDGED_REQUESTS_MAX: usize = 8;
 
 pub(crate) struct Downloader {
-    pub(crate) pooled: AmazonS3,
+    pub(crate) pooled_client: AmazonS3,
     /// A client that never reuses connections, for retries. When one pooled connection is dead, the
     /// other idle ones often are too.
-    unpooled: AmazonS3,
-    hedges: Semaphore,
+    unpooled_client: AmazonS3,
+    hedged_request_permits: Semaphore,
     buffers: BufferPool,
 }
 
 impl Downloader {
     pub(crate) fn new(pooled: AmazonS3, unpooled: AmazonS3) -> Self {
-        let hedges = Semaphore::new(HEDGES_MAX);
-        Downloader { pooled, unpooled, hedges, buffers: BufferPool::default() }
+        let hedges = Semaphore::new(HEDGED_REQUESTS_MAX);
+        Downloader { pooled_client: pooled, unpooled_client: unpooled, hedged_request_permits: hedges, buffers: BufferPool::default() }
     }
 
     /// Waits for the response headers. A slow request is hedged with a second one but not
     /// cancelled, because the server may only be slow.
-    pub(crate) async fn open(
+    pub(crate) async fn start_hedged_get(
         &self,
         path: &Path,
         range: Option<Range<u64>>,
     ) -> Result<GetResult, Error> {
         let options = GetOptions::new().with_range(range);
-        let first = self.pooled.get_opts(path, options.clone());
+        let first = self.pooled_client.get_opts(path, options.clone());
         let second = pin!(async {
-            sleep(STALL_TIMEOUT).await;
-            let _permit = self.hedges.acquire().await;
-            self.unpooled.get_opts(path, options).await
+            sleep(INITIAL_STALL_TIMEOUT).await;
+            let _permit = self.hedged_request_permits.acquire().await;
+            self.unpooled_client.get_opts(path, options).await
         });
         let either = async {
             match select(first, second).await {
@@ -64,11 +64,11 @@ impl Downloader {
     }
 
     /// Reads the body of `object`.
-    pub(crate) async fn read(&self, path: &Path, object: GetResult) -> Result<Bytes, Error> {
+    pub(crate) async fn read_body(&self, path: &Path, object: GetResult) -> Result<Bytes, Error> {
         let (range, e_tag) = (object.range.clone(), object.meta.e_tag.clone());
         let len = (range.end - range.start) as usize;
         let (mut buffer, mut body) = (self.buffers.take(len), object.into_stream());
-        let mut stall = STALL_TIMEOUT;
+        let mut stall = INITIAL_STALL_TIMEOUT;
         loop {
             match timeout(stall, body.try_next()).await {
                 Ok(Ok(Some(chunk))) if buffer.len() + chunk.len() <= len => {
@@ -88,7 +88,7 @@ impl Downloader {
                     drop(body);
                     let rest = range.start + buffer.len() as u64..range.end;
                     let rest =
-                        self.unpooled.get_opts(path, GetOptions::new().with_range(Some(rest)));
+                        self.unpooled_client.get_opts(path, GetOptions::new().with_range(Some(rest)));
                     let rest =
                         timeout(STALL_TIMEOUT_MAX, rest).await.map_err(|_| stall_error())??;
                     if rest.meta.e_tag != e_tag {
@@ -111,6 +111,6 @@ mod tests {
 
     #[test]
     fn two_stall_timeouts_fit_into_the_default_timeout_of_a_poll() {
-        assert!(2 * STALL_TIMEOUT < Duration::from_secs(10));
+        assert!(2 * INITIAL_STALL_TIMEOUT < Duration::from_secs(10));
     }
 }

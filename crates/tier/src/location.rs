@@ -56,7 +56,7 @@ pub enum OpenError {
     Client(String),
 }
 
-const KEYS_IN_URL_MESSAGE: &str =
+const CREDENTIALS_IN_URL_MESSAGE: &str =
     "it must not contain keys; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead";
 
 impl Location {
@@ -69,7 +69,7 @@ impl Location {
     }
 
     /// The URL without its parameters.
-    pub(crate) fn name(&self) -> String {
+    pub(crate) fn url_without_parameters(&self) -> String {
         match &self.kind {
             LocationKind::Directory(path) => path.display().to_string(),
             LocationKind::S3(bucket) => {
@@ -90,7 +90,7 @@ impl FromStr for Location {
         let kind = match Url::parse(text) {
             _ if text.starts_with(['/', '.']) => LocationKind::Directory(text.into()),
             _ if text.contains('@') && !text.starts_with("file:") => {
-                return Err(OpenError::Url(KEYS_IN_URL_MESSAGE));
+                return Err(OpenError::Url(CREDENTIALS_IN_URL_MESSAGE));
             }
             Ok(url) if url.scheme() == "s3" => LocationKind::S3(parse_bucket(&url)?),
             Ok(url)
@@ -138,7 +138,7 @@ pub(crate) fn parse_endpoint(text: &str) -> Result<String, OpenError> {
     let url = Url::parse(text.trim()).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
     match url.ok_or(OpenError::Url("the endpoint must begin with http:// or https://"))? {
         url if text.contains('@') || url.query().is_some() || url.fragment().is_some() => {
-            Err(OpenError::Url(KEYS_IN_URL_MESSAGE))
+            Err(OpenError::Url(CREDENTIALS_IN_URL_MESSAGE))
         }
         url => Ok(url.into()),
     }
@@ -163,7 +163,7 @@ mod tests {
             ("s3://logs", "s3://logs"),
             ("S3://logs/a/b/?region=eu-1&endpoint=http://127.0.0.1:9", "s3://logs/a/b"),
         ] {
-            assert_eq!(text.parse::<Location>().unwrap().name(), name);
+            assert_eq!(text.parse::<Location>().unwrap().url_without_parameters(), name);
         }
     }
 

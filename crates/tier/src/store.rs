@@ -18,36 +18,36 @@ use tokio::time::timeout;
 use crate::backend::{Backend, generic_error};
 use crate::location::{Location, OpenError};
 use crate::upload::PartUploader;
-use crate::upload_window::Window;
+use crate::upload_window::UploadWindow;
 
 /// The maximum number of requests in flight, each with a connection. Reads for polls have their own
 /// limit, so they do not wait for uploads.
-pub(crate) const READS_MAX: usize = 24;
-pub(crate) const WRITES_MAX: usize = 24;
+pub(crate) const READS_IN_FLIGHT_MAX: usize = 24;
+pub(crate) const WRITES_IN_FLIGHT_MAX: usize = 24;
 /// The maximum number of threads for TLS and request signing. There is one per CPU, and each hashes
 /// about 1.5 GB/s.
 const THREADS_MAX: usize = 8;
 /// The base timeout of a request. Time for transferring its bytes is added to it.
-const BASE_TIMEOUT: Duration = Duration::from_secs(60);
+const BASE_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The lowest speed at which a request does not time out, in bytes per second.
-const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
+const TRANSFER_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 /// The size that is assumed when computing the timeout of a request whose size is unknown: a
 /// listing, the read of a whole object, or the completion of a multipart upload.
-pub(crate) const ASSUMED_TRANSFER_BYTES: u64 = 4 << 20;
+pub(crate) const UNKNOWN_TRANSFER_BYTES_ESTIMATE: u64 = 4 << 20;
 /// Uploads below this length bypass the [`UploadWindow`]. The window estimates the bandwidth from
 /// the duration of uploads, and that of a small upload reflects only the latency.
-const WINDOWED_BYTES_MIN: usize = 64 << 10;
+const THROTTLED_UPLOAD_BYTES_MIN: usize = 64 << 10;
 /// How long a request may wait for a connection. It also limits the wait for space in the upload
 /// window, but that wait is extended for as long as other uploads keep succeeding.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(200);
 
 /// The number of retries of a request to S3. It is small, because the engine also retries.
-const RETRIES: usize = 2;
-const TOOL_RETRIES: usize = 50;
+const DEFAULT_S3_RETRIES: usize = 2;
+const CLI_TOOL_S3_RETRIES: usize = 50;
 
 /// The kind of a request, and the number of bytes that it transfers.
 #[derive(Clone, Copy)]
-pub(crate) enum Transfer {
+pub(crate) enum TransferBytes {
     /// A read for a poll.
     Fetch(u64),
     /// The upload of a segment, an index or one part of a multipart upload.
@@ -55,30 +55,30 @@ pub(crate) enum Transfer {
     Other(u64),
 }
 
-impl Transfer {
+impl TransferBytes {
     fn timeout(self) -> Duration {
         let bytes = match self {
-            Transfer::Fetch(bytes) | Transfer::Other(bytes) => bytes,
-            Transfer::Upload(bytes) => bytes as u64,
+            TransferBytes::Fetch(bytes) | TransferBytes::Other(bytes) => bytes,
+            TransferBytes::Upload(bytes) => bytes as u64,
         };
-        BASE_TIMEOUT + Duration::from_secs(bytes.min(WHOLE_OBJECT_BYTES_MAX) / BYTES_PER_SECOND_MIN)
+        BASE_REQUEST_TIMEOUT + Duration::from_secs(bytes.min(WHOLE_OBJECT_BYTES_MAX) / TRANSFER_BYTES_PER_SECOND_MIN)
     }
 }
 
 /// An object store. Clones share its threads, which end with the last of them.
 #[derive(Clone)]
 pub struct Store {
-    inner: Arc<Inner>,
+    inner: Arc<SharedState>,
 }
 
-struct Inner {
+struct SharedState {
     backend: Arc<Backend>,
     runtime: Handle,
     read_permits: Arc<Semaphore>,
     write_permits: Arc<Semaphore>,
-    window: Arc<Window>,
+    upload_window: Arc<UploadWindow>,
     /// Dropping this sender stops the runtime's threads.
-    _stop: tokio::sync::oneshot::Sender<()>,
+    _stop_runtime_on_drop: tokio::sync::oneshot::Sender<()>,
 }
 
 impl Store {
@@ -101,7 +101,7 @@ impl Store {
     /// # Errors
     /// See [`OpenError`].
     pub fn open_retrying(url: &str) -> Result<Store, OpenError> {
-        Store::start(url, environment(), TOOL_RETRIES)
+        Store::start(url, environment(), CLI_TOOL_S3_RETRIES)
     }
 
     /// As [`Store::open`], with `variables` in place of the environment.
@@ -113,7 +113,7 @@ impl Store {
         variables: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
     ) -> Result<Store, OpenError> {
         let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
-        Store::start(url, variables, RETRIES)
+        Store::start(url, variables, DEFAULT_S3_RETRIES)
     }
 
     fn start(
@@ -130,7 +130,7 @@ impl Store {
         // write.
         builder
             .enable_all()
-            .max_blocking_threads(2 * (READS_MAX + WRITES_MAX))
+            .max_blocking_threads(2 * (READS_IN_FLIGHT_MAX + WRITES_IN_FLIGHT_MAX))
             .thread_name("corelog-tier");
         let (runtime, (stop, stopped)) =
             (builder.build().map_err(failed)?, tokio::sync::oneshot::channel());
@@ -141,46 +141,46 @@ impl Store {
         };
         thread::Builder::new().name("corelog-tier".to_owned()).spawn(run).map_err(failed)?;
         let (read_permits, write_permits) =
-            (Semaphore::new(READS_MAX).into(), Semaphore::new(WRITES_MAX).into());
-        let window = Arc::new(Window::new());
+            (Semaphore::new(READS_IN_FLIGHT_MAX).into(), Semaphore::new(WRITES_IN_FLIGHT_MAX).into());
+        let window = Arc::new(UploadWindow::new());
         Ok(Store {
-            inner: Arc::new(Inner {
+            inner: Arc::new(SharedState {
                 backend,
                 runtime: handle,
                 read_permits,
                 write_permits,
-                window,
-                _stop: stop,
+                upload_window: window,
+                _stop_runtime_on_drop: stop,
             }),
         })
     }
 
     /// Starts `work` on the store's threads. `verb` and `key` describe it in an error.
-    pub(crate) fn request<T, F>(
+    pub(crate) fn spawn_request<T, F>(
         &self,
         verb: &'static str,
         key: &str,
-        transfer: Transfer,
+        transfer: TransferBytes,
         work: impl FnOnce(Arc<Backend>, String) -> F + Send + 'static,
     ) -> Request<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, object_store::Error>> + Send,
     {
-        let Inner { backend, runtime, read_permits, write_permits, .. } = &*self.inner;
-        let permits = Arc::clone(if matches!(transfer, Transfer::Fetch(_)) {
+        let SharedState { backend, runtime, read_permits, write_permits, .. } = &*self.inner;
+        let permits = Arc::clone(if matches!(transfer, TransferBytes::Fetch(_)) {
             read_permits
         } else {
             write_permits
         });
-        let window = Arc::clone(&self.inner.window);
+        let window = Arc::clone(&self.inner.upload_window);
         let ((done, result), backend, key) =
             (oneshot::channel(), Arc::clone(backend), key.to_owned());
         runtime.spawn(async move {
             let failed = |error| backend.store_error(verb, &key, &error);
             let timeout_error = || Err(failed(generic_error("timed out")));
             let slot = match transfer {
-                Transfer::Upload(bytes @ WINDOWED_BYTES_MIN..) => {
+                TransferBytes::Upload(bytes @ THROTTLED_UPLOAD_BYTES_MIN..) => {
                     let Some(slot) = window.reserve(bytes, QUEUE_TIMEOUT).await else {
                         return drop(done.send(timeout_error()));
                     };
@@ -194,7 +194,7 @@ impl Store {
             let mut work = pin!(work(Arc::clone(&backend), key.clone()));
             let outcome = timeout(transfer.timeout(), &mut work).await;
             if let Some(slot) = slot {
-                slot.finish(matches!(outcome, Ok(Ok(_))));
+                slot.finish_and_resize_window(matches!(outcome, Ok(Ok(_))));
             }
             let has_timed_out = outcome.is_err();
             let _ = done
@@ -228,37 +228,37 @@ fn worker_thread_count() -> usize {
 
 impl ObjectStore for Store {
     fn location(&self) -> &str {
-        &self.inner.backend.name
+        &self.inner.backend.location_name
     }
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
-        self.request("read", key, Transfer::Other(ASSUMED_TRANSFER_BYTES), async |backend, key| {
+        self.spawn_request("read", key, TransferBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE), async |backend, key| {
             backend.get(&key).await
         })
     }
 
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
-        let transfer = Transfer::Fetch(range.end.saturating_sub(range.start));
-        self.request("fetch", key, transfer, async |backend, key| {
+        let transfer = TransferBytes::Fetch(range.end.saturating_sub(range.start));
+        self.spawn_request("fetch", key, transfer, async |backend, key| {
             backend.get_range(&key, range).await
         })
     }
 
     fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
-        let transfer = Transfer::Upload(bytes.len());
-        self.request("write", key, transfer, async |backend, key| backend.put(&key, bytes).await)
+        let transfer = TransferBytes::Upload(bytes.len());
+        self.spawn_request("write", key, transfer, async |backend, key| backend.put(&key, bytes).await)
     }
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
-        let (expected, transfer) = (expected.cloned(), Transfer::Other(bytes.len() as u64));
-        self.request("write", key, transfer, async |backend, key| {
+        let (expected, transfer) = (expected.cloned(), TransferBytes::Other(bytes.len() as u64));
+        self.spawn_request("write", key, transfer, async |backend, key| {
             backend.put_if(&key, bytes, expected).await
         })
     }
 
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
-        let begun = self.request("write", key, Transfer::Other(0), async |backend, key| {
-            backend.upload(&key).await
+        let begun = self.spawn_request("write", key, TransferBytes::Other(0), async |backend, key| {
+            backend.start_multipart_upload(&key).await
         });
         let (store, key) = (self.clone(), key.to_owned());
         Box::pin(async move {
@@ -267,26 +267,26 @@ impl ObjectStore for Store {
     }
 
     fn delete(&self, key: &str) -> Request<()> {
-        self.request("delete", key, Transfer::Other(0), async |backend, key| {
+        self.spawn_request("delete", key, TransferBytes::Other(0), async |backend, key| {
             backend.delete(&key).await
         })
     }
 
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
-        self.request(
+        self.spawn_request(
             "list",
             directory,
-            Transfer::Other(ASSUMED_TRANSFER_BYTES),
+            TransferBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
             async |backend, key| backend.list(&key).await,
         )
     }
 
     fn remove_unfinished(&self, generation: u64) -> Request<()> {
-        self.request(
+        self.spawn_request(
             "clean",
             "",
-            Transfer::Other(ASSUMED_TRANSFER_BYTES),
-            async move |backend, _| backend.remove_unfinished(generation).await,
+            TransferBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
+            async move |backend, _| backend.remove_unfinished_writes(generation).await,
         )
     }
 }
@@ -311,12 +311,12 @@ mod tests {
         let start = |_| {
             let running = Arc::clone(&running);
             // Block this thread, as hashing does, until all requests have started.
-            store.request("write", "key", Transfer::Upload(0), async move |_, _| {
+            store.spawn_request("write", "key", TransferBytes::Upload(0), async move |_, _| {
                 let (mut count, changed) = (running.0.lock().unwrap(), &running.1);
                 *count += 1;
                 changed.notify_all();
                 Ok(*changed
-                    .wait_timeout_while(count, BASE_TIMEOUT / 3, |it| *it < worker_thread_count())
+                    .wait_timeout_while(count, BASE_REQUEST_TIMEOUT / 3, |it| *it < worker_thread_count())
                     .unwrap()
                     .0)
             })

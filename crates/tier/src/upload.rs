@@ -4,7 +4,7 @@ use bytes::Bytes;
 use corelog_io::store::{Request, Upload};
 use object_store::MultipartUpload;
 
-use crate::store::{ASSUMED_TRANSFER_BYTES, Store, Transfer};
+use crate::store::{UNKNOWN_TRANSFER_BYTES_ESTIMATE, Store, TransferBytes};
 
 pub(crate) struct PartUploader {
     store: Store,
@@ -21,18 +21,18 @@ impl PartUploader {
 
 impl Upload for PartUploader {
     fn part(&mut self, bytes: Bytes) -> Request<()> {
-        let transfer = Transfer::Upload(bytes.len());
+        let transfer = TransferBytes::Upload(bytes.len());
         // `put_part` assigns the part number now, and its future sends the part later.
         let part = self.upload.as_mut().expect("finishing consumes it").put_part(bytes.into());
-        self.store.request("write", &self.key, transfer, |_, _| part)
+        self.store.spawn_request("write", &self.key, transfer, |_, _| part)
     }
 
     fn finish(mut self: Box<Self>) -> Request<()> {
         let mut upload = self.upload.take().expect("finishing consumes it");
-        self.store.request(
+        self.store.spawn_request(
             "write",
             &self.key,
-            Transfer::Other(ASSUMED_TRANSFER_BYTES),
+            TransferBytes::Other(UNKNOWN_TRANSFER_BYTES_ESTIMATE),
             async move |_, _| {
                 let completed = upload.complete().await.map(drop);
                 if completed.is_err() {
@@ -47,7 +47,7 @@ impl Upload for PartUploader {
 impl Drop for PartUploader {
     fn drop(&mut self) {
         if let Some(mut upload) = self.upload.take() {
-            drop(self.store.request("abort", &self.key, Transfer::Other(0), async move |_, _| {
+            drop(self.store.spawn_request("abort", &self.key, TransferBytes::Other(0), async move |_, _| {
                 upload.abort().await
             }));
         }

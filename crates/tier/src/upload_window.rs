@@ -9,13 +9,13 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
 /// How long a request should take when the window is full.
-const TARGET_DURATION: Duration = Duration::from_secs(20);
+const TARGET_REQUEST_DURATION: Duration = Duration::from_secs(20);
 /// The size of the window before any speed was measured.
-const INITIAL_BYTES: usize = 32 << 20;
+const INITIAL_WINDOW_BYTES: usize = 32 << 20;
 
-pub(crate) struct Window {
+pub(crate) struct UploadWindow {
     /// Admits requests in arrival order.
-    queue: Mutex<()>,
+    admission_order_lock: Mutex<()>,
     state: watch::Sender<WindowState>,
 }
 
@@ -24,36 +24,36 @@ struct WindowState {
     limit_bytes: usize,
     bytes_in_flight: usize,
     requests_in_flight: u32,
-    successes: u64,
+    successful_requests: u64,
     /// The time that requests have spent in flight, summed over all requests, up to
     /// `request_time_updated_at`. Its growth during an interval, divided by the interval's length,
     /// is the average number of concurrent requests.
-    busy_time: Duration,
-    counted_until: Option<Instant>,
+    total_request_time: Duration,
+    request_time_updated_at: Option<Instant>,
 }
 
 impl WindowState {
-    fn update_busy_time(&mut self, now: Instant) {
-        let since = self.counted_until.replace(now).unwrap_or(now);
-        self.busy_time += (now - since) * self.requests_in_flight;
+    fn update_total_request_time(&mut self, now: Instant) {
+        let since = self.request_time_updated_at.replace(now).unwrap_or(now);
+        self.total_request_time += (now - since) * self.requests_in_flight;
     }
 }
 
 /// A request's reservation in the window, which is released on drop.
-pub(crate) struct WindowSlot<'a> {
-    window: &'a Window,
+pub(crate) struct WindowReservation<'a> {
+    window: &'a UploadWindow,
     bytes: usize,
-    began: Instant,
-    busy_time_at_start: Duration,
+    started_at: Instant,
+    total_request_time_at_start: Duration,
 }
 
-impl Window {
+impl UploadWindow {
     pub(crate) fn new() -> Self {
         let state = watch::Sender::new(WindowState {
-            limit_bytes: INITIAL_BYTES,
+            limit_bytes: INITIAL_WINDOW_BYTES,
             ..WindowState::default()
         });
-        Window { queue: Mutex::new(()), state }
+        UploadWindow { admission_order_lock: Mutex::new(()), state }
     }
 
     /// Waits until `bytes` fit into the window, or nothing else is in flight. Returns `None` if no
@@ -62,53 +62,53 @@ impl Window {
         &self,
         bytes: usize,
         stall_timeout: Duration,
-    ) -> Option<WindowSlot<'_>> {
+    ) -> Option<WindowReservation<'_>> {
         let mut admitted = std::pin::pin!(async {
-            let _first = self.queue.lock().await;
+            let _first = self.admission_order_lock.lock().await;
             let fits = |state: &WindowState| {
                 state.requests_in_flight == 0 || state.bytes_in_flight + bytes <= state.limit_bytes
             };
             drop(self.state.subscribe().wait_for(fits).await);
             self.state.send_modify(|state| {
-                state.update_busy_time(Instant::now());
+                state.update_total_request_time(Instant::now());
                 state.bytes_in_flight += bytes;
                 state.requests_in_flight += 1;
             });
-            let busy_time_at_start = self.state.borrow().busy_time;
-            WindowSlot { window: self, bytes, began: Instant::now(), busy_time_at_start }
+            let busy_time_at_start = self.state.borrow().total_request_time;
+            WindowReservation { window: self, bytes, started_at: Instant::now(), total_request_time_at_start: busy_time_at_start }
         });
         loop {
-            let successes = self.state.borrow().successes;
+            let successes = self.state.borrow().successful_requests;
             let slot = timeout(stall_timeout, &mut admitted).await.ok();
-            if slot.is_some() || self.state.borrow().successes == successes {
+            if slot.is_some() || self.state.borrow().successful_requests == successes {
                 return slot;
             }
         }
     }
 }
 
-impl WindowSlot<'_> {
+impl WindowReservation<'_> {
     /// Resizes the window from this request's speed. It assumes that concurrent requests had the
     /// same speed.
-    pub(crate) fn finish(self, has_succeeded: bool) {
-        let took = self.began.elapsed();
+    pub(crate) fn finish_and_resize_window(self, has_succeeded: bool) {
+        let took = self.started_at.elapsed();
         self.window.state.send_modify(|state| {
-            state.update_busy_time(self.began + took);
-            let concurrency = (state.busy_time - self.busy_time_at_start).div_duration_f64(took);
+            state.update_total_request_time(self.started_at + took);
+            let concurrency = (state.total_request_time - self.total_request_time_at_start).div_duration_f64(took);
             let limit =
-                (self.bytes as f64 * concurrency * TARGET_DURATION.div_duration_f64(took)) as usize;
+                (self.bytes as f64 * concurrency * TARGET_REQUEST_DURATION.div_duration_f64(took)) as usize;
             // A request can fail quickly on a slow link too, so a failure never enlarges the
             // window.
             state.limit_bytes = if has_succeeded { limit } else { limit.min(state.limit_bytes) };
-            state.successes += u64::from(has_succeeded);
+            state.successful_requests += u64::from(has_succeeded);
         });
     }
 }
 
-impl Drop for WindowSlot<'_> {
+impl Drop for WindowReservation<'_> {
     fn drop(&mut self) {
         self.window.state.send_modify(|state| {
-            state.update_busy_time(Instant::now());
+            state.update_total_request_time(Instant::now());
             state.bytes_in_flight -= self.bytes;
             state.requests_in_flight -= 1;
         });
@@ -122,18 +122,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_window_follows_the_speed_of_the_link() {
-        let window = Window::new();
+    async fn the_limit_on_upload_bytes_in_flight_adapts_to_the_measured_network_speed() {
+        let window = UploadWindow::new();
         let enter = || window.reserve(8 << 20, Duration::from_millis(1));
         for (concurrency, seconds, has_succeeded, parts) in
             [(4, 33.6, true, 2), (1, 0.1, false, 2), (2, 6.2, true, 6), (6, 188.0, false, 1)]
         {
             let slots = join_all((0..concurrency).map(|_| enter())).await;
             let began = Instant::now() - Duration::from_secs_f64(seconds);
-            window.state.send_modify(|state| state.counted_until = Some(began));
+            window.state.send_modify(|state| state.request_time_updated_at = Some(began));
             for mut slot in slots.into_iter().map(Option::unwrap) {
-                slot.began = began;
-                slot.finish(has_succeeded);
+                slot.started_at = began;
+                slot.finish_and_resize_window(has_succeeded);
             }
             let slots = join_all((0..24).map(|_| enter())).await;
             assert_eq!(slots.iter().flatten().count(), parts, "after {seconds} s");

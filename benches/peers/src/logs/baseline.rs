@@ -13,17 +13,17 @@ use ::corelog::format::{BatchBuilder, UnverifiedBatch};
 use rustix::fs::{Advice, OFlags, fadvise};
 
 use super::corelog::messages;
-use super::plain_file::{BLOCK, with_padded_copy, write_zeros};
+use super::plain_file::{BLOCK_BYTES, with_padded_copy, write_zeros};
 use super::{Log, RecordSink};
 use crate::BoxError;
-use crate::workload::{Class, Workload};
+use crate::workload::{WorkloadClass, Workload};
 
-struct Baseline {
+struct PlainFileBaseline {
     file: File,
     is_durable: bool,
 }
 
-pub(super) fn open(dir: &Path, class: Class, workload: Workload) -> Result<Box<dyn Log>, BoxError> {
+pub(super) fn open(dir: &Path, class: WorkloadClass, workload: Workload) -> Result<Box<dyn Log>, BoxError> {
     let (path, is_durable) = (dir.join("file"), class.is_durable());
     let mut file = File::create_new(&path)?;
     if is_durable {
@@ -31,7 +31,7 @@ pub(super) fn open(dir: &Path, class: Class, workload: Workload) -> Result<Box<d
         let record = vec![0; workload.record_bytes];
         let batch =
             BatchBuilder::build(messages(&vec![&record[..]; workload.records_per_batch as usize]))?;
-        let step = batch.len().next_multiple_of(BLOCK);
+        let step = batch.len().next_multiple_of(BLOCK_BYTES);
         write_zeros(
             &file,
             step * workload.batches_per_producer as usize * workload.producers as usize,
@@ -41,20 +41,20 @@ pub(super) fn open(dir: &Path, class: Class, workload: Workload) -> Result<Box<d
         let flags = OFlags::DIRECT.bits() as i32 | nix::libc::O_DSYNC;
         file = OpenOptions::new().write(true).custom_flags(flags).open(path)?;
     }
-    Ok(Box::new(Baseline { file, is_durable }))
+    Ok(Box::new(PlainFileBaseline { file, is_durable }))
 }
 
-impl Log for Baseline {
+impl Log for PlainFileBaseline {
     fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
         let batch = BatchBuilder::build(messages(records))?;
         if !self.is_durable {
             return Ok((&self.file).write_all(&batch)?);
         }
-        let padded = batch.len().next_multiple_of(BLOCK);
+        let padded = batch.len().next_multiple_of(BLOCK_BYTES);
         Ok(with_padded_copy(&[&batch], padded, |blocks| (&self.file).write_all(blocks))?)
     }
 
-    fn sync(&self) -> Result<bool, BoxError> {
+    fn sync_if_supported(&self) -> Result<bool, BoxError> {
         self.file.sync_data()?;
         Ok(true)
     }
@@ -64,12 +64,12 @@ impl Log for Baseline {
     }
 }
 
-pub(super) fn read(dir: &Path, class: Class, sink: RecordSink<'_>) -> Result<(), BoxError> {
+pub(super) fn read(dir: &Path, class: WorkloadClass, sink: RecordSink<'_>) -> Result<(), BoxError> {
     let (bytes, mut at) = (fs::read(dir.join("file"))?, 0);
     while at < bytes.len() {
         let batch = UnverifiedBatch::split_first(&bytes[at..])?.0.verify()?;
         batch.frames().try_for_each(|frame| sink(frame.payload()))?;
-        at += batch.bytes().len().next_multiple_of(if class.is_durable() { BLOCK } else { 1 });
+        at += batch.bytes().len().next_multiple_of(if class.is_durable() { BLOCK_BYTES } else { 1 });
     }
     Ok(())
 }

@@ -37,7 +37,7 @@ impl Log for CommitlogAdapter {
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, BoxError> {
+    fn sync_if_supported(&self) -> Result<bool, BoxError> {
         Ok(false)
     }
 

@@ -18,20 +18,20 @@ use futures_lite::future::block_on;
 use super::{Log, LogKind, RecordSink};
 use crate::BoxError;
 use crate::producer::{self, Timings};
-use crate::workload::{Class, Workload};
+use crate::workload::{WorkloadClass, Workload};
 
 /// The maximum number of partitions that one request creates.
-const PARTITIONS_PER_REQUEST: u32 = 1000;
+const PARTITIONS_PER_CREATE_REQUEST: u32 = 1000;
 
-/// Appends in flight in [`Class::PipelinedSmall`].
-const IN_FLIGHT: usize = 1024;
+/// Appends in flight in [`WorkloadClass::PipelinedSmall`].
+const PIPELINED_APPENDS_IN_FLIGHT: usize = 1024;
 
 pub(super) fn messages<'a>(records: &[&'a [u8]]) -> impl Iterator<Item = Message<'a>> {
     records.iter().copied().map(Message::new)
 }
 
 fn partition_count(workload: Workload) -> u32 {
-    if workload.journal_bytes.is_some() { workload.lanes } else { 1 }
+    if workload.journal_bytes.is_some() { workload.record_sequence_count } else { 1 }
 }
 
 fn partition_id(partition: u32) -> PartitionId {
@@ -43,7 +43,7 @@ struct CorelogAdapter {
     client: Client,
     ack: Ack,
     partition_count: u32,
-    is_on_shard: bool,
+    is_producer_on_shard: bool,
     in_flight_max: usize,
     in_flight: Mutex<VecDeque<AppendCall>>,
 }
@@ -51,7 +51,7 @@ struct CorelogAdapter {
 pub(super) fn open(
     dir: &Path,
     kind: LogKind,
-    class: Class,
+    class: WorkloadClass,
     workload: Workload,
 ) -> Result<Box<dyn Log>, BoxError> {
     let runtime = if kind == LogKind::Corelog { Runtime::Glommio } else { Runtime::Ring };
@@ -64,11 +64,11 @@ pub(super) fn open(
     let client = engine.client();
     let stream = client.catalog().create_stream("peers").wait()?;
     let partitions = partition_count(workload);
-    let first = partitions.min(PARTITIONS_PER_REQUEST);
+    let first = partitions.min(PARTITIONS_PER_CREATE_REQUEST);
     let config = TopicConfig { partitions: first, enforce_fsync, ..TopicConfig::default() };
     client.catalog().create_topic(stream.id, "records", config).wait()?;
-    for created in (first..partitions).step_by(PARTITIONS_PER_REQUEST as usize) {
-        let more = (partitions - created).min(PARTITIONS_PER_REQUEST);
+    for created in (first..partitions).step_by(PARTITIONS_PER_CREATE_REQUEST as usize) {
+        let more = (partitions - created).min(PARTITIONS_PER_CREATE_REQUEST);
         client.catalog().add_partitions(stream.id, 0, more).wait()?;
     }
     // With the journal, a partition's directory is created on first use. Do that now, so that it is
@@ -77,13 +77,13 @@ pub(super) fn open(
         client.flush_blocking(partition_id(partition), Ack::Written)?;
     }
     let ack = match class {
-        Class::AppendedSmall => Ack::Appended,
+        WorkloadClass::AppendedSmall => Ack::Appended,
         _ if class.is_durable() => Ack::Durable,
         _ => Ack::Written,
     };
     let in_flight_max = match (kind, class) {
         (LogKind::CorelogPipelined, _) => 2,
-        (_, Class::PipelinedSmall) => IN_FLIGHT,
+        (_, WorkloadClass::PipelinedSmall) => PIPELINED_APPENDS_IN_FLIGHT,
         _ => 1,
     };
     let (is_on_shard, in_flight) = (kind == LogKind::CorelogOnShard, Mutex::default());
@@ -92,15 +92,15 @@ pub(super) fn open(
         client,
         ack,
         partition_count: partitions,
-        is_on_shard,
+        is_producer_on_shard: is_on_shard,
         in_flight_max,
         in_flight,
     }))
 }
 
 impl Log for CorelogAdapter {
-    fn append(&self, lane: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
-        let partition = partition_id(lane % self.partition_count);
+    fn append(&self, sequence_id: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
+        let partition = partition_id(sequence_id % self.partition_count);
         let call = self.client.append_messages(partition, messages(records), self.ack);
         let due = match self.in_flight_max {
             1 => Some(call),
@@ -114,8 +114,8 @@ impl Log for CorelogAdapter {
         Ok(())
     }
 
-    fn produce_internally(&self, workload: Workload) -> Result<Option<Timings>, BoxError> {
-        if !self.is_on_shard {
+    fn run_producer_on_log_thread(&self, workload: Workload) -> Result<Option<Timings>, BoxError> {
+        if !self.is_producer_on_shard {
             return Ok(None);
         }
         let ack = self.ack;
@@ -124,7 +124,7 @@ impl Log for CorelogAdapter {
                 shard.append_messages(partition_id(0), messages(records), ack).await?;
                 Ok(())
             };
-            producer::run(workload, 0, || Ok(()), append)
+            producer::run_timed_appends(workload, 0, || Ok(()), append)
         });
         block_on(timings)?.map(Some)
     }
@@ -136,14 +136,14 @@ impl Log for CorelogAdapter {
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, BoxError> {
+    fn sync_if_supported(&self) -> Result<bool, BoxError> {
         for partition in 0..self.partition_count {
             self.client.flush_blocking(partition_id(partition), Ack::Durable)?;
         }
         Ok(true)
     }
 
-    fn journal_laps(&self) -> Result<Option<f64>, BoxError> {
+    fn journal_wraparounds(&self) -> Result<Option<f64>, BoxError> {
         match self.client.totals_blocking()?.shards[0].journal {
             None => Ok(None),
             Some(journal) if journal.batches == 0 => {

@@ -8,7 +8,7 @@ use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
 use super::{Log, RecordSink};
 use crate::BoxError;
-use crate::workload::Class;
+use crate::workload::WorkloadClass;
 
 struct FjallAdapter {
     db: Database,
@@ -22,7 +22,7 @@ fn open_database(dir: &Path) -> Result<(Database, Keyspace), BoxError> {
     Ok((db, records))
 }
 
-pub(super) fn open(dir: &Path, class: Class) -> Result<Box<dyn Log>, BoxError> {
+pub(super) fn open(dir: &Path, class: WorkloadClass) -> Result<Box<dyn Log>, BoxError> {
     let (db, records) = open_database(dir)?;
     let mode = if class.is_durable() { PersistMode::SyncData } else { PersistMode::Buffer };
     Ok(Box::new(FjallAdapter { db, records, mode }))
@@ -40,7 +40,7 @@ impl Log for FjallAdapter {
         Ok(batch.commit()?)
     }
 
-    fn sync(&self) -> Result<bool, BoxError> {
+    fn sync_if_supported(&self) -> Result<bool, BoxError> {
         self.db.persist(PersistMode::SyncData)?;
         Ok(true)
     }

@@ -19,18 +19,18 @@ use clap::ValueEnum;
 
 use crate::BoxError;
 use crate::producer::Timings;
-use crate::workload::{Checker, Class, Workload};
+use crate::workload::{ReadBackChecker, WorkloadClass, Workload};
 
 /// A log that is open for appends.
 pub(crate) trait Log: Send + Sync {
     /// Appends a batch, with the durability that the workload class requires. `sequence_id`
     /// identifies the ordered record sequence that the batch belongs to, and `first_record_number`
     /// is the number of the batch's first record in that sequence.
-    fn append(&self, lane: u32, first: u64, records: &[&[u8]]) -> Result<(), BoxError>;
+    fn append(&self, sequence_id: u32, first_record_number: u64, records: &[&[u8]]) -> Result<(), BoxError>;
 
     /// Runs the workload's single producer on the log's own thread. Returns `None` if the log does
     /// not do that, in which case producer threads call [`Log::append`].
-    fn produce_internally(&self, _: Workload) -> Result<Option<Timings>, BoxError> {
+    fn run_producer_on_log_thread(&self, _: Workload) -> Result<Option<Timings>, BoxError> {
         Ok(None)
     }
 
@@ -40,11 +40,11 @@ pub(crate) trait Log: Send + Sync {
     }
 
     /// Makes all appended data durable. Returns false if the log has no way to sync.
-    fn sync(&self) -> Result<bool, BoxError>;
+    fn sync_if_supported(&self) -> Result<bool, BoxError>;
 
     /// Returns the bytes written to the log's journal divided by the journal's size, or `None`
     /// without a journal.
-    fn journal_laps(&self) -> Result<Option<f64>, BoxError> {
+    fn journal_wraparounds(&self) -> Result<Option<f64>, BoxError> {
         Ok(None)
     }
 
@@ -100,32 +100,32 @@ impl LogKind {
 
     /// Whether opening the log fills its files with zeros. If so, the measured time includes the
     /// open, because Corelog's measured time includes its zero-fill too.
-    pub(crate) fn zero_fills_on_open(self, class: Class) -> bool {
+    pub(crate) fn zero_fills_on_open(self, class: WorkloadClass) -> bool {
         self == LogKind::Okaywal || (self == LogKind::RawDirect && class.is_durable())
     }
 
     /// Whether the log offers the durability and the number of producers that the class requires.
-    pub(crate) fn supports(self, class: Class) -> bool {
+    pub(crate) fn supports(self, class: WorkloadClass) -> bool {
         match self {
             LogKind::Corelog | LogKind::CorelogRing | LogKind::RaftEngine => true,
-            LogKind::CorelogPipelined => class == Class::Written,
-            LogKind::CorelogOnShard => matches!(class, Class::Durable | Class::DurableSmall),
+            LogKind::CorelogPipelined => class == WorkloadClass::Written,
+            LogKind::CorelogOnShard => matches!(class, WorkloadClass::Durable | WorkloadClass::DurableSmall),
             LogKind::Baseline => {
-                !matches!(class, Class::WrittenMany | Class::DurableMany | Class::DurableSpread)
+                !matches!(class, WorkloadClass::WrittenMany | WorkloadClass::DurableMany | WorkloadClass::DurableSpread)
             }
             // This workload needs partitions, which the remaining logs lack. The exception is
             // `CorelogAsked` (a topic without `enforce_fsync`), but it would only repeat Corelog's
             // result, because `enforce_fsync` does not affect journaled writes.
-            _ if class == Class::DurableSpread => false,
+            _ if class == WorkloadClass::DurableSpread => false,
             LogKind::Okaywal | LogKind::CorelogAsked => class.is_durable(),
             _ if class.has_small_records() => false,
             // commitlog never syncs data, and allows only one writer.
-            LogKind::Commitlog => class == Class::Written,
+            LogKind::Commitlog => class == WorkloadClass::Written,
             // walrus syncs every append, so it cannot run the workloads that do not sync.
             LogKind::Walrus => class.is_durable(),
             // open-wal keeps appends in memory until the commit, which syncs. It allows only one
             // writer.
-            LogKind::OpenWal => class == Class::Durable,
+            LogKind::OpenWal => class == WorkloadClass::Durable,
             _ => true,
         }
     }
@@ -134,7 +134,7 @@ impl LogKind {
 /// Opens a new log in `dir`, which must be empty.
 pub(crate) fn open(
     kind: LogKind,
-    class: Class,
+    class: WorkloadClass,
     workload: Workload,
     dir: &Path,
 ) -> Result<Box<dyn Log>, BoxError> {
@@ -160,12 +160,12 @@ pub(crate) fn open(
 /// Reopens the log and verifies all its records. Returns the number of payload bytes verified.
 pub(crate) fn read_and_verify(
     kind: LogKind,
-    class: Class,
+    class: WorkloadClass,
     workload: Workload,
     dir: &Path,
-    mut checker: Checker,
+    mut checker: ReadBackChecker,
 ) -> Result<Option<u64>, BoxError> {
-    let mut sink = |record: &[u8]| checker.feed(record);
+    let mut sink = |record: &[u8]| checker.check_next_record(record);
     match kind {
         LogKind::Corelog
         | LogKind::CorelogRing

@@ -40,7 +40,7 @@ impl Log for OkaywalAdapter {
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, BoxError> {
+    fn sync_if_supported(&self) -> Result<bool, BoxError> {
         // Every commit has already synced.
         Ok(true)
     }

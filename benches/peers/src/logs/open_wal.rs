@@ -26,7 +26,7 @@ impl Log for OpenWalAdapter {
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, BoxError> {
+    fn sync_if_supported(&self) -> Result<bool, BoxError> {
         // Every commit has already synced.
         Ok(true)
     }

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 
 use memmap2::{Advice, MmapMut};
 
-pub(super) const BLOCK: usize = 4096;
+pub(super) const BLOCK_BYTES: usize = 4096;
 
 /// The size and alignment of a buffer: one huge page, which holds a batch of any workload.
 const BUFFER_BYTES: usize = 2 << 20;

@@ -9,7 +9,7 @@ use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
 
 use super::{Log, RecordSink};
 use crate::BoxError;
-use crate::workload::{Class, Workload};
+use crate::workload::{WorkloadClass, Workload};
 
 /// Tells raft-engine the entry type, a protobuf message, and derives an entry's index from its
 /// record number.
@@ -28,7 +28,7 @@ impl MessageExt for RecordEntryType {
 
 /// A Raft group that holds no records. `sync_if_supported` writes a dummy key to it to force a
 /// sync.
-const SYNC_MARKER_GROUP: u64 = u64::MAX;
+const RAFT_GROUP_FOR_SYNC_WRITES: u64 = u64::MAX;
 
 struct RaftEngineAdapter {
     engine: Engine,
@@ -44,12 +44,12 @@ fn open_engine(dir: &Path) -> Result<Engine, BoxError> {
     Ok(Engine::open(config)?)
 }
 
-pub(super) fn open(dir: &Path, class: Class) -> Result<Box<dyn Log>, BoxError> {
+pub(super) fn open(dir: &Path, class: WorkloadClass) -> Result<Box<dyn Log>, BoxError> {
     Ok(Box::new(RaftEngineAdapter { engine: open_engine(dir)?, is_durable: class.is_durable() }))
 }
 
 impl Log for RaftEngineAdapter {
-    fn append(&self, lane: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
+    fn append(&self, sequence_id: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
         let entry = |record: &&[u8]| {
             let mut entry = BytesValue::new();
             entry.value = record.to_vec();
@@ -57,16 +57,16 @@ impl Log for RaftEngineAdapter {
         };
         let entries: Vec<BytesValue> = records.iter().map(entry).collect();
         let mut batch = LogBatch::default();
-        batch.add_entries::<RecordEntryType>(u64::from(lane) + 1, &entries)?;
+        batch.add_entries::<RecordEntryType>(u64::from(sequence_id) + 1, &entries)?;
         self.engine.write(&mut batch, self.is_durable)?;
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, BoxError> {
+    fn sync_if_supported(&self) -> Result<bool, BoxError> {
         // `Engine::sync` performs an empty write, which syncs nothing, so write a marker with sync
         // enabled instead.
         let mut end = LogBatch::default();
-        end.put(SYNC_MARKER_GROUP, b"end".to_vec(), b"end".to_vec())?;
+        end.put(RAFT_GROUP_FOR_SYNC_WRITES, b"end".to_vec(), b"end".to_vec())?;
         self.engine.write(&mut end, true)?;
         Ok(true)
     }
@@ -78,13 +78,13 @@ impl Log for RaftEngineAdapter {
 
 pub(super) fn read(
     dir: &Path,
-    _: Class,
+    _: WorkloadClass,
     workload: Workload,
     sink: RecordSink<'_>,
 ) -> Result<(), BoxError> {
     const ENTRIES_PER_FETCH: u64 = 1000;
     let engine = open_engine(dir)?;
-    for group in 1..=u64::from(workload.lanes) {
+    for group in 1..=u64::from(workload.record_sequence_count) {
         let end = engine.last_index(group).map_or(0, |last| last + 1);
         let mut next = engine.first_index(group).unwrap_or(0);
         while next < end {

@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use nix::libc::{O_DIRECT, O_DSYNC};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::plain_file::{BLOCK, with_padded_copy, write_zeros};
+use super::plain_file::{BLOCK_BYTES, with_padded_copy, write_zeros};
 use super::{Log, RecordSink};
 use crate::BoxError;
-use crate::workload::{Class, RECORD_BYTES, Workload};
+use crate::workload::{WorkloadClass, RECORD_BYTES, Workload};
 
 struct RawFile {
     file: File,
@@ -31,12 +31,12 @@ struct RawFile {
 /// Returns the bytes that a batch occupies in the file, including padding.
 fn bytes_per_batch(workload: Workload, is_direct: bool) -> usize {
     let bytes = workload.records_per_batch as usize * RECORD_BYTES;
-    if is_direct { bytes.next_multiple_of(BLOCK) } else { bytes }
+    if is_direct { bytes.next_multiple_of(BLOCK_BYTES) } else { bytes }
 }
 
 pub(super) fn open(
     dir: &Path,
-    class: Class,
+    class: WorkloadClass,
     workload: Workload,
     is_direct: bool,
 ) -> Result<Box<dyn Log>, BoxError> {
@@ -78,7 +78,7 @@ impl Log for RawFile {
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, BoxError> {
+    fn sync_if_supported(&self) -> Result<bool, BoxError> {
         self.file.sync_data()?;
         Ok(true)
     }

@@ -7,14 +7,14 @@ use wal_db::Wal;
 
 use super::{Log, RecordSink};
 use crate::BoxError;
-use crate::workload::Class;
+use crate::workload::WorkloadClass;
 
 struct WalDbAdapter<S: wal_db::WalStore> {
     wal: Wal<S>,
     is_durable: bool,
 }
 
-pub(super) fn open(dir: &Path, class: Class) -> Result<Box<dyn Log>, BoxError> {
+pub(super) fn open(dir: &Path, class: WorkloadClass) -> Result<Box<dyn Log>, BoxError> {
     let wal = Wal::open(dir.join("log"))?;
     Ok(Box::new(WalDbAdapter { wal, is_durable: class.is_durable() }))
 }
@@ -33,7 +33,7 @@ impl<S: wal_db::WalStore + Send + Sync> Log for WalDbAdapter<S> {
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, BoxError> {
+    fn sync_if_supported(&self) -> Result<bool, BoxError> {
         self.wal.sync()?;
         Ok(true)
     }

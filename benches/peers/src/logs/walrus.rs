@@ -29,7 +29,7 @@ impl Log for WalrusAdapter {
         Ok(())
     }
 
-    fn sync(&self) -> Result<bool, BoxError> {
+    fn sync_if_supported(&self) -> Result<bool, BoxError> {
         // Every append has already synced.
         Ok(true)
     }

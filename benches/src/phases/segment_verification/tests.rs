@@ -15,7 +15,7 @@ use crate::place::tests::test_dir;
 struct SegmentFixture {
     work_dir: Place,
     content: Content,
-    sent: SentCounts,
+    sent: SentBatchCounts,
 }
 
 impl SegmentFixture {
@@ -23,7 +23,7 @@ impl SegmentFixture {
         let work_dir = test_dir(name);
         let sizes = Sizes { messages: 1..4, payload: 0..3000, headers: 1, entropy_percent: 80 };
         let content = Content::of(9, &sizes).unwrap();
-        let mut fixture = SegmentFixture { work_dir, content, sent: SentCounts::empty(2, 2) };
+        let mut fixture = SegmentFixture { work_dir, content, sent: SentBatchCounts::empty(2, 2) };
         for partition in 0..2 {
             let mut offset = 0;
             for _segment in 0..2 {
@@ -47,28 +47,28 @@ impl SegmentFixture {
 
     /// Returns a producer's next batch, encoded as the log stores it, and advances `offset`.
     fn next_batch(&mut self, partition: u32, producer: u16, offset: &mut u64) -> Vec<u8> {
-        let sequence = self.sent.batches(partition)[usize::from(producer)];
+        let sequence = self.sent.counts_by_producer(partition)[usize::from(producer)];
         let id = BatchId { round: 0, producer, partition, sequence };
         let batch = Outbox::new(&self.content).batch(id);
         let header = admit(&batch).unwrap().stamp(u64::from(partition), *offset, 1 + *offset);
         *offset += u64::from(self.content.message_count(id));
-        self.sent.add(producer, partition);
+        self.sent.increment(producer, partition);
         [&header, &batch[BATCH_HEADER_LEN..]].concat()
     }
 
     fn verify(
         &self,
-        sent: Option<&SentCounts>,
+        sent: Option<&SentBatchCounts>,
         has_retention: bool,
     ) -> Result<PhaseStats, RunError> {
         let (interrupt, live) = (Interrupt::default(), LiveCounters::default());
         let content = &self.content;
         let context =
-            RoundContext { content, round: 0, poll_bytes: 1, interrupt: &interrupt, live: &live };
+            RoundContext { content, round: 0, poll_bytes_max: 1, interrupt: &interrupt, live_counters: &live };
         let dir = &self.work_dir.round_dir(0);
-        run(
+        verify_segment_files(
             context,
-            StoredTopic { dir, partitions: 2, readers: 2, sent, producers: 2, has_retention },
+            StoredTopic { dir, partitions: 2, reader_threads: 2, sent, producers: 2, has_retention },
         )
     }
 
@@ -90,8 +90,8 @@ fn undamaged_segment_files_pass_verification() {
     let dirs = (0..2)
         .flat_map(|one| fs::read_dir(fixture.work_dir.round_dir(0).join(one.to_string())).unwrap());
     let bytes: u64 = dirs.map(|entry| entry.unwrap().metadata().unwrap().len()).sum();
-    // Each segment is larger than `READ_BYTES`, so it takes several reads.
-    assert!(stats.bytes == bytes && bytes > 4 * READ_BYTES as u64, "{} of {bytes}", stats.bytes);
+    // Each segment is larger than `BYTES_PER_READ`, so it takes several reads.
+    assert!(stats.bytes == bytes && bytes > 4 * BYTES_PER_READ as u64, "{} of {bytes}", stats.bytes);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_flipped_byte_is_reported_with_its_file_and_position() {
     let fixture = SegmentFixture::new("files-flipped");
     let path = fixture.segment_path(1, 0);
     let good = fs::read(&path).unwrap();
-    for at in [0, 8, 40, 255, 256, 300, READ_BYTES - 1, READ_BYTES, READ_BYTES + 77, good.len() - 1]
+    for at in [0, 8, 40, 255, 256, 300, BYTES_PER_READ - 1, BYTES_PER_READ, BYTES_PER_READ + 77, good.len() - 1]
     {
         let mut bytes = good.clone();
         bytes[at] ^= 0x20;
@@ -140,7 +140,7 @@ fn truncated_missing_and_duplicated_segments_are_detected() {
 #[test]
 fn a_sent_batch_that_is_not_stored_is_reported_as_missing() {
     let mut fixture = SegmentFixture::new("files-missing");
-    fixture.sent.add(1, 1);
+    fixture.sent.increment(1, 1);
     assert!(
         matches!(fixture.expect_mismatch().kind, MismatchKind::MissingMessages { .. }),
         "{}",

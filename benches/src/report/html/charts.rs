@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::markup::{escape, format_number, number_at, string_at};
 use super::plot::{Axis, Plot};
-use crate::report::summary::burst_prefix;
+use crate::report::summary::unsynced_rate_label_prefix;
 use crate::stats;
 
 /// The number of colours in the style sheet. They are reused if there are more phases.
@@ -18,7 +18,7 @@ type Points = Vec<(f64, f64)>;
 /// A phase as the page shows it: its name, colour index and JSON.
 pub(super) struct PhaseView<'a> {
     pub(super) name: &'a str,
-    pub(super) colour: usize,
+    pub(super) colour_index: usize,
     pub(super) json: &'a Value,
 }
 
@@ -29,7 +29,7 @@ pub(super) fn measured_phases(run: &Value) -> Vec<PhaseView<'_>> {
     measured
         .filter(|(_, json)| json.is_object())
         .enumerate()
-        .map(|(number, (name, json))| PhaseView { name, colour: number % COLOUR_COUNT, json })
+        .map(|(number, (name, json))| PhaseView { name, colour_index: number % COLOUR_COUNT, json })
         .collect()
 }
 
@@ -39,28 +39,28 @@ impl PhaseView<'_> {
     }
 
     fn css_class(&self) -> String {
-        format!("c{}", self.colour)
+        format!("c{}", self.colour_index)
     }
 
     /// Returns the legend label for rates that exclude the final sync.
-    fn unsynced_label(&self) -> String {
-        format!("{}{}", burst_prefix(self.name), self.name)
+    fn unsynced_rate_legend_label(&self) -> String {
+        format!("{}{}", unsynced_rate_label_prefix(self.name), self.name)
     }
 
     /// Whether the rounds have rates that include the final sync. Results of older releases do not.
-    fn has_synced_rounds(&self) -> bool {
+    fn has_rates_including_final_sync(&self) -> bool {
         self.rounds().any(|round| round["with_sync_mb_per_s"].is_number())
     }
 
     /// Whether the phase is measured in MB/s, and so belongs in the throughput chart.
-    fn is_throughput(&self) -> bool {
+    fn measures_throughput(&self) -> bool {
         string_at(self.json, "/figure/unit") == "MB/s"
     }
 }
 
 /// Returns a round's throughput as a step line that starts at `round_start` seconds, with one
 /// horizontal segment per interval.
-fn throughput_steps(round: &Value, round_start: f64) -> Points {
+fn throughput_step_line(round: &Value, round_start: f64) -> Points {
     let interval = number_at(round, "/series/interval_s").unwrap_or(0.1);
     let slots = round["series"]["bytes"].as_array();
     let bytes: Vec<f64> = slots.into_iter().flatten().filter_map(Value::as_f64).collect();
@@ -83,11 +83,11 @@ fn throughput_steps(round: &Value, round_start: f64) -> Points {
 
 /// Returns the throughput lines of the engine and of the raw I/O baseline for a phase. The rounds
 /// are concatenated, omitting the time spent on baselines and other phases.
-fn concatenate_rounds(phase: &PhaseView<'_>) -> [Points; 2] {
+fn engine_and_baseline_throughput_lines(phase: &PhaseView<'_>) -> [Points; 2] {
     let (mut engine, mut baselines, mut round_start) = (Vec::new(), Vec::new(), 0.0);
     for round in phase.rounds() {
         let Some(elapsed) = number_at(round, "/elapsed_s") else { continue };
-        engine.extend(throughput_steps(round, round_start));
+        engine.extend(throughput_step_line(round, round_start));
         if let Some(baseline) = number_at(round, "/ceiling") {
             baselines.extend([(round_start, baseline), (round_start + elapsed, baseline)]);
         }
@@ -100,8 +100,8 @@ fn concatenate_rounds(phase: &PhaseView<'_>) -> [Points; 2] {
 pub(super) fn throughput_chart(phases: &[PhaseView<'_>]) -> Option<String> {
     let shown: Vec<_> = phases
         .iter()
-        .filter(|phase| phase.is_throughput())
-        .map(|phase| (phase, concatenate_rounds(phase)))
+        .filter(|phase| phase.measures_throughput())
+        .map(|phase| (phase, engine_and_baseline_throughput_lines(phase)))
         .collect();
     let points = || shown.iter().flat_map(|(_, lines)| lines.iter().flatten());
     let high = points().map(|point| point.1).fold(0.0, f64::max);
@@ -113,19 +113,19 @@ pub(super) fn throughput_chart(phases: &[PhaseView<'_>]) -> Option<String> {
     let mut plot = Plot::new(x, Axis::linear("MB/s", high));
     for (phase, [engine, baselines]) in &shown {
         let dashed = format!("{} dashed", phase.css_class());
-        plot.line(&dashed, baselines);
-        plot.line(&phase.css_class(), engine);
-        plot.add_legend_entry(&phase.css_class(), &phase.unsynced_label());
+        plot.draw_line(&dashed, baselines);
+        plot.draw_line(&phase.css_class(), engine);
+        plot.add_legend_entry(&phase.css_class(), &phase.unsynced_rate_legend_label());
         let baseline_name = string_at(phase.json, "/figure/ceiling_is");
         plot.add_legend_entry(&dashed, &format!("raw I/O baseline: {baseline_name}"));
     }
-    Some(plot.draw("Throughput over time, with the raw I/O baseline of each round"))
+    Some(plot.render_html("Throughput over time, with the raw I/O baseline of each round"))
 }
 
 /// Draws each round's result as a percentage of that round's raw I/O baseline.
-pub(super) fn rounds(phases: &[PhaseView<'_>]) -> Option<String> {
+pub(super) fn baseline_percent_per_round_chart(phases: &[PhaseView<'_>]) -> Option<String> {
     let share = |phase: &PhaseView<'_>, round: &Value| {
-        let (engine, ceiling) = match phase.has_synced_rounds() {
+        let (engine, ceiling) = match phase.has_rates_including_final_sync() {
             true => ("/with_sync_mb_per_s", "/ceiling_with_sync_mb_per_s"),
             false => ("/engine", "/ceiling"),
         };
@@ -155,22 +155,22 @@ pub(super) fn rounds(phases: &[PhaseView<'_>]) -> Option<String> {
     let ticks = ticks.into_iter().map(|at| (at, format!("{at:.0}"))).collect();
     let x = Axis::with_ticks("round", 0.5, last + 0.5, ticks);
     let mut plot = Plot::new(x, Axis::linear("% of raw speed", high.max(100.0)));
-    plot.line("limit dashed", &[(0.5, 100.0), (last + 0.5, 100.0)]);
+    plot.draw_line("limit dashed", &[(0.5, 100.0), (last + 0.5, 100.0)]);
     for (phase, points) in &shares {
-        plot.line(&format!("{} thin", phase.css_class()), points);
+        plot.draw_line(&format!("{} thin", phase.css_class()), points);
         for point in points {
             let title =
                 format!("{}, round {:.0}: {} %", phase.name, point.0, format_number(point.1));
-            plot.dot(&phase.css_class(), *point, &title);
+            plot.draw_dot(&phase.css_class(), *point, &title);
         }
-        let label = match phase.has_synced_rounds() {
+        let label = match phase.has_rates_including_final_sync() {
             true => format!("{} with the final sync", phase.name),
-            false => phase.unsynced_label(),
+            false => phase.unsynced_rate_legend_label(),
         };
         plot.add_legend_entry(&phase.css_class(), &label);
     }
     plot.add_legend_entry("limit dashed", "raw I/O baseline");
-    Some(plot.draw("Percentage of the raw I/O baseline per round"))
+    Some(plot.render_html("Percentage of the raw I/O baseline per round"))
 }
 
 /// Draws latency by percentile, with 90 %, 99 %, 99.9 % and so on evenly spaced.
@@ -198,7 +198,7 @@ pub(super) fn latency_chart(run: &Value, phases: &[PhaseView<'_>]) -> Option<Str
         .iter()
         .flat_map(|(_, _, points)| points)
         .filter(|point| point.0 < 100.0)
-        .map(|point| count_nines(point.0))
+        .map(|point| nines_in_percentile(point.0))
         .fold(1.0, f64::max);
     let us = || curves.iter().flat_map(|(_, _, points)| points).map(|point| point.1);
     let (low, high) = (us().fold(f64::INFINITY, f64::min), us().fold(0.0, f64::max));
@@ -207,8 +207,8 @@ pub(super) fn latency_chart(run: &Value, phases: &[PhaseView<'_>]) -> Option<Str
     }
     let ticks = [50.0, 90.0, 99.0, 99.9, 99.99, 99.999, 99.9999]
         .into_iter()
-        .filter(|percent| count_nines(*percent) <= deepest + 1e-9)
-        .map(|percent| (count_nines(percent), format!("{percent} %")))
+        .filter(|percent| nines_in_percentile(*percent) <= deepest + 1e-9)
+        .map(|percent| (nines_in_percentile(percent), format!("{percent} %")))
         .collect();
     let x = Axis::with_ticks("percentile", 0.0, deepest, ticks);
     let mut plot = Plot::new(x, Axis::logarithmic("latency", low, high));
@@ -216,16 +216,16 @@ pub(super) fn latency_chart(run: &Value, phases: &[PhaseView<'_>]) -> Option<Str
         let points: Vec<_> = points
             .iter()
             .filter(|point| point.0 < 100.0)
-            .map(|p| (count_nines(p.0), p.1))
+            .map(|p| (nines_in_percentile(p.0), p.1))
             .collect();
-        plot.line(class, &points);
+        plot.draw_line(class, &points);
         plot.add_legend_entry(class, name);
     }
-    Some(plot.draw("Latency by percentile"))
+    Some(plot.render_html("Latency by percentile"))
 }
 
 /// Returns the number of nines in a percentile: 0 for 0 %, 1 for 90 %, 2 for 99 %.
-fn count_nines(percent: f64) -> f64 {
+fn nines_in_percentile(percent: f64) -> f64 {
     -(1.0 - percent / 100.0).max(1e-12).log10()
 }
 
@@ -273,31 +273,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_percentile_axis_spaces_each_additional_nine_evenly() {
-        assert_eq!(count_nines(0.0), 0.0);
-        assert!((count_nines(90.0) - 1.0).abs() < 1e-9 && (count_nines(99.9) - 3.0).abs() < 1e-9);
-        assert!(count_nines(100.0).is_finite());
+    fn the_percentile_axis_is_logarithmic_with_p90_at_1_and_p999_at_3() {
+        assert_eq!(nines_in_percentile(0.0), 0.0);
+        assert!((nines_in_percentile(90.0) - 1.0).abs() < 1e-9 && (nines_in_percentile(99.9) - 3.0).abs() < 1e-9);
+        assert!(nines_in_percentile(100.0).is_finite());
     }
 
     #[test]
-    fn throughput_steps_divide_bytes_by_the_length_of_their_interval() {
+    fn charted_throughput_is_the_bytes_of_each_interval_divided_by_its_duration() {
         let round = json!({"elapsed_s": 0.15, "ceiling": 3.0, "series":
             {"interval_s": 0.1, "last_interval_s": 0.05, "bytes": [100_000_000, 50_000_000]}});
-        let points = throughput_steps(&round, 2.0);
+        let points = throughput_step_line(&round, 2.0);
         assert_eq!(points.len(), 4);
         assert!(points.iter().all(|point| (point.1 - 1000.0).abs() < 1e-6), "{points:?}");
         assert_eq!((points[0].0, points[3].0), (2.0, 2.15));
         // Rounds follow each other without a gap, each with its own baseline.
         let phase = json!({"rounds": [round, round]});
         let [engine, baselines] =
-            concatenate_rounds(&PhaseView { name: "append", colour: 0, json: &phase });
+            engine_and_baseline_throughput_lines(&PhaseView { name: "append", colour_index: 0, json: &phase });
         assert_eq!((engine.len(), engine[4].0), (8, 0.15));
         assert_eq!(baselines, [(0.0, 3.0), (0.15, 3.0), (0.15, 3.0), (0.3, 3.0)]);
         // A last interval of only 1 ms is omitted, because its rate would be far too high.
         let mut sliver = round;
         sliver["series"]["last_interval_s"] = json!(0.001);
-        assert_eq!(throughput_steps(&sliver, 0.0).len(), 2);
-        assert!(throughput_steps(&json!({}), 0.0).is_empty());
+        assert_eq!(throughput_step_line(&sliver, 0.0).len(), 2);
+        assert!(throughput_step_line(&json!({}), 0.0).is_empty());
     }
 
     #[test]
@@ -305,7 +305,7 @@ mod tests {
         let run = json!({"phases": ["append", "poll", 3], "append": {}, "poll": null});
         let phases = measured_phases(&run);
         assert_eq!(phases.len(), 1);
-        assert!(throughput_chart(&phases).is_none() && rounds(&phases).is_none());
+        assert!(throughput_chart(&phases).is_none() && baseline_percent_per_round_chart(&phases).is_none());
         assert!(latency_chart(&run, &phases).is_none() && cpu_chart(&phases).is_none());
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn escape(text: &str) -> String {
 
 /// Formats a value and its unit as escaped text with non-breaking spaces. Returns a dash if there
 /// is no value.
-pub(super) fn quantity(value: Option<f64>, unit: &str) -> String {
+pub(super) fn quantity_html(value: Option<f64>, unit: &str) -> String {
     escape(&units::format_quantity(value.unwrap_or(f64::NAN), unit)).replace(' ', "\u{a0}")
 }
 
@@ -127,7 +127,7 @@ mod tests {
         ] {
             assert_eq!(format_number(value), text, "{value}");
         }
-        assert_eq!(quantity(None, "us"), "\u{2013}");
+        assert_eq!(quantity_html(None, "us"), "\u{2013}");
         assert_eq!(format_value(&json!(null), "not set"), "<span class=\"unknown\">not set</span>");
         assert_eq!(format_value(&json!([]), ""), "none");
         assert_eq!(format_value(&json!([1, "a<b"]), ""), "1, a&lt;b");

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::warnings::is_interrupted;
 use charts::{PhaseView, measured_phases};
-use markup::{escape, format_number, key_value_table, number_at, quantity, string_at};
+use markup::{escape, format_number, key_value_table, number_at, quantity_html, string_at};
 
 const STYLE: &str = include_str!("style.css");
 
@@ -44,21 +44,21 @@ include other processes. System call counts exclude operations submitted through
 ";
 
 /// Renders the complete page from the JSON of a run.
-pub(crate) fn page(run: &Value) -> String {
+pub(crate) fn render_page(run: &Value) -> String {
     let run = &without_redundant_values(run);
     let phases = measured_phases(run);
-    let mut body = page_header(&title(run), run) + &summary_cards::cards(run, &phases);
+    let mut body = page_header(&title(run), run) + &summary_cards::render_summary_cards(run, &phases);
     if is_interrupted(run) {
         body += &warning_paragraph("The run was interrupted, so its results are partial.");
     }
-    body.extend(super::warnings::run_warnings(run).map(warning_paragraph));
+    body.extend(super::warnings::warnings_of_run(run).map(warning_paragraph));
     let mut section = |title: &str, content: Option<String>| {
         if let Some(content) = content {
             let _ = writeln!(body, "<section><h2>{title}</h2>\n{content}</section>");
         }
     };
     section("Throughput over time", charts::throughput_chart(&phases));
-    section("Percentage of the raw I/O baseline per round", charts::rounds(&phases));
+    section("Percentage of the raw I/O baseline per round", charts::baseline_percent_per_round_chart(&phases));
     section("Latency", charts::latency_chart(run, &phases));
     section("CPU", charts::cpu_chart(&phases));
     section("Figures", (!phases.is_empty()).then(|| metrics_table(&phases)));
@@ -74,7 +74,7 @@ pub(crate) fn page(run: &Value) -> String {
 /// median synced-write latency is stored under two keys, and in a closed-loop workload the service
 /// times equal the latencies.
 fn without_redundant_values(run: &Value) -> Value {
-    let mut shown = super::with_summaries(run.clone());
+    let mut shown = super::with_phase_summaries(run.clone());
     for PhaseView { name, json, .. } in measured_phases(run) {
         if json["loop"] == "closed" {
             shown[name]["service_latency_us"] = Value::Null;
@@ -141,9 +141,9 @@ fn format_date(unix_s: f64) -> String {
 }
 
 /// A row of a table with one column per phase: its label, and the JSON pointer to its value.
-type TableRow = (&'static str, &'static str);
+type RowLabelAndJsonPointer = (&'static str, &'static str);
 
-const METRIC_ROWS: [TableRow; 17] = [
+const METRIC_ROWS: [RowLabelAndJsonPointer; 17] = [
     ("MB/s with the final sync, median round", "/with_sync/mb_per_s"),
     ("% of raw speed with its sync", "/summary/with_sync/share"),
     ("MB/s, median round (append: burst)", "/mb_per_s"),
@@ -163,7 +163,7 @@ const METRIC_ROWS: [TableRow; 17] = [
     ("% of matched speed (append: burst)", "/summary/matched/share"),
 ];
 
-const RESOURCE_USAGE_ROWS: [TableRow; 26] = [
+const RESOURCE_USAGE_ROWS: [RowLabelAndJsonPointer; 26] = [
     ("device operations per second", "/usage/device_operations_per_s"),
     ("IOPS used, %", "/limit/iops_share"),
     ("bandwidth used, %", "/limit/bandwidth_share"),
@@ -193,16 +193,16 @@ const RESOURCE_USAGE_ROWS: [TableRow; 26] = [
 ];
 
 fn metrics_table(phases: &[PhaseView<'_>]) -> String {
-    table(phases, &METRIC_ROWS)
+    render_phase_table(phases, &METRIC_ROWS)
 }
 
 fn resource_usage_table(phases: &[PhaseView<'_>]) -> String {
-    table(phases, &RESOURCE_USAGE_ROWS)
+    render_phase_table(phases, &RESOURCE_USAGE_ROWS)
 }
 
 /// Returns the factor that converts a JSON value to the table's unit: bytes to MB, and fractions to
 /// percent.
-fn unit_factor(path: &str) -> f64 {
+fn unit_conversion_factor(path: &str) -> f64 {
     if path.ends_with("bytes") {
         1e-6
     } else if path.ends_with("share") {
@@ -212,7 +212,7 @@ fn unit_factor(path: &str) -> f64 {
     }
 }
 
-fn table(phases: &[PhaseView<'_>], rows: &[TableRow]) -> String {
+fn render_phase_table(phases: &[PhaseView<'_>], rows: &[RowLabelAndJsonPointer]) -> String {
     let mut table =
         String::from("<div class=\"wide\"><table class=\"figures\"><thead><tr><th></th>");
     for phase in phases {
@@ -221,13 +221,13 @@ fn table(phases: &[PhaseView<'_>], rows: &[TableRow]) -> String {
     table.push_str("</tr></thead><tbody>");
     // Omit rows for which no phase has a value.
     let is_known =
-        |row: &&TableRow| phases.iter().any(|phase| number_at(phase.json, row.1).is_some());
+        |row: &&RowLabelAndJsonPointer| phases.iter().any(|phase| number_at(phase.json, row.1).is_some());
     for (label, path) in rows.iter().filter(is_known) {
         let _ = write!(table, "<tr><th>{label}</th>");
         for phase in phases {
             let cell = match number_at(phase.json, path) {
-                value if path.contains("latency_us") => quantity(value, "us"),
-                value => format_number(value.map_or(f64::NAN, |value| value * unit_factor(path))),
+                value if path.contains("latency_us") => quantity_html(value, "us"),
+                value => format_number(value.map_or(f64::NAN, |value| value * unit_conversion_factor(path))),
             };
             let _ = write!(table, "<td>{cell}</td>");
         }

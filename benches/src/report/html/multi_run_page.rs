@@ -16,15 +16,15 @@ pub(crate) fn detect_preset(points: &[Value]) -> Option<Preset> {
     all_have("shards").then_some(Preset::Scale).or(all_have("readers").then_some(Preset::Sweep))
 }
 
-pub(crate) fn page(preset: Preset, points: &[Value]) -> String {
-    let complete = warnings::complete_rows(points);
+pub(crate) fn render_page(preset: Preset, points: &[Value]) -> String {
+    let complete = warnings::completed_runs(points);
     let (title, charts) = match preset {
-        Preset::Scale => ("Corelog scaling", shard_scaling_charts::charts(complete)),
-        _ => ("Corelog sweep", sweep_charts::charts(complete)),
+        Preset::Scale => ("Corelog scaling", shard_scaling_charts::render_charts(complete)),
+        _ => ("Corelog sweep", sweep_charts::render_charts(complete)),
     };
     let first = points.first().unwrap_or(&Value::Null);
     let warnings: String =
-        warnings::series_warnings(points).iter().map(|it| warning_paragraph(it)).collect();
+        warnings::warnings_of_run_series(points).iter().map(|it| warning_paragraph(it)).collect();
     let machine = match &first["machine"] {
         Value::Null => {
             warning_paragraph("This result records neither the machine nor any warnings.")

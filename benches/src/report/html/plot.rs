@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use super::markup::{escape, format_number, quantity};
+use super::markup::{escape, format_number, quantity_html};
 
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 300.0;
@@ -24,7 +24,7 @@ pub(super) struct Axis {
     title: String,
     low: f64,
     high: f64,
-    is_log: bool,
+    is_logarithmic: bool,
     /// The value and label of each tick.
     ticks: Vec<(f64, String)>,
 }
@@ -33,7 +33,7 @@ impl Axis {
     /// Creates a linear axis from 0 to at least `high`, with ticks at round numbers.
     pub(super) fn linear(title: &str, high: f64) -> Axis {
         let high = if high > 0.0 && high.is_normal() { high } else { 1.0 };
-        let step = round_step(high / TICKS_MAX);
+        let step = round_up_tick_spacing(high / TICKS_MAX);
         let count = (high / step).ceil() as u32;
         let ticks = (0..=count).map(|tick| f64::from(tick) * step);
         let ticks = ticks.map(|at| (at, tick_label(at))).collect();
@@ -41,7 +41,7 @@ impl Axis {
             title: title.to_owned(),
             low: 0.0,
             high: f64::from(count) * step,
-            is_log: false,
+            is_logarithmic: false,
             ticks,
         }
     }
@@ -54,21 +54,21 @@ impl Axis {
         let first = low.log10().floor() as i32;
         let last = (high.log10().ceil() as i32).max(first + 1);
         let decades = (first..=last).map(|power| 10_f64.powi(power));
-        let ticks = decades.map(|at| (at, quantity(Some(at), "us"))).collect();
+        let ticks = decades.map(|at| (at, quantity_html(Some(at), "us"))).collect();
         let (low, high) = (10_f64.powi(first), 10_f64.powi(last));
-        Axis { title: title.to_owned(), low, high, is_log: true, ticks }
+        Axis { title: title.to_owned(), low, high, is_logarithmic: true, ticks }
     }
 
     /// Creates a linear axis from exactly `low` to `high`, with the given ticks.
     pub(super) fn with_ticks(title: &str, low: f64, high: f64, ticks: Vec<(f64, String)>) -> Axis {
         let high = if high > low { high } else { low + 1.0 };
-        Axis { title: title.to_owned(), low, high, is_log: false, ticks }
+        Axis { title: title.to_owned(), low, high, is_logarithmic: false, ticks }
     }
 
     /// Returns the position of `value`, from 0 at the low end to 1 at the high end. Values outside
     /// the range are clamped.
     fn relative_position(&self, value: f64) -> f64 {
-        let on = |value: f64| if self.is_log { value.max(1e-300).log10() } else { value };
+        let on = |value: f64| if self.is_logarithmic { value.max(1e-300).log10() } else { value };
         let (low, high) = (on(self.low), on(self.high));
         ((on(value) - low) / (high - low)).clamp(0.0, 1.0)
     }
@@ -83,7 +83,7 @@ fn tick_label(at: f64) -> String {
 }
 
 /// Returns the smallest step of 1, 2 or 5 times a power of ten that is at least `wanted`.
-fn round_step(wanted: f64) -> f64 {
+fn round_up_tick_spacing(wanted: f64) -> f64 {
     let power = 10_f64.powf(wanted.log10().floor());
     let factors = [1.0, 2.0, 5.0, 10.0];
     let fit = factors.into_iter().find(|factor| factor * power >= wanted * 0.999_999);
@@ -95,14 +95,14 @@ fn round_step(wanted: f64) -> f64 {
 pub(super) struct Plot {
     x: Axis,
     y: Axis,
-    body: String,
+    svg_elements: String,
     /// The CSS class and label of each legend entry.
-    legend: Vec<(String, String)>,
+    legend_classes_and_labels: Vec<(String, String)>,
 }
 
 impl Plot {
     pub(super) fn new(x: Axis, y: Axis) -> Plot {
-        Plot { x, y, body: String::new(), legend: Vec::new() }
+        Plot { x, y, svg_elements: String::new(), legend_classes_and_labels: Vec::new() }
     }
 
     fn svg_coordinates(&self, (x, y): (f64, f64)) -> (f64, f64) {
@@ -115,23 +115,23 @@ impl Plot {
     }
 
     /// Draws a line through `points`, in the given order.
-    pub(super) fn line(&mut self, class: &str, points: &[(f64, f64)]) {
+    pub(super) fn draw_line(&mut self, class: &str, points: &[(f64, f64)]) {
         let mut path = String::new();
         for (number, point) in points.iter().enumerate() {
             let (x, y) = self.svg_coordinates(*point);
             let _ = write!(path, "{}{x:.1} {y:.1}", if number == 0 { "M" } else { "L" });
         }
         if !path.is_empty() {
-            let _ = writeln!(self.body, "<path class=\"line {class}\" d=\"{path}\"/>");
+            let _ = writeln!(self.svg_elements, "<path class=\"line {class}\" d=\"{path}\"/>");
         }
     }
 
     /// Draws a dot with `title` as its tooltip.
-    pub(super) fn dot(&mut self, class: &str, point: (f64, f64), title: &str) {
+    pub(super) fn draw_dot(&mut self, class: &str, point: (f64, f64), title: &str) {
         let (x, y) = self.svg_coordinates(point);
         let title = escape(title);
         let _ = writeln!(
-            self.body,
+            self.svg_elements,
             "<circle class=\"dot {class}\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\"><title>{title}\
              </title></circle>"
         );
@@ -139,11 +139,11 @@ impl Plot {
 
     /// Adds a legend entry for the lines or dots of a CSS class.
     pub(super) fn add_legend_entry(&mut self, class: &str, label: &str) {
-        self.legend.push((class.to_owned(), label.to_owned()));
+        self.legend_classes_and_labels.push((class.to_owned(), label.to_owned()));
     }
 
     /// Returns the finished SVG and its legend. `description` is the label for screen readers.
-    pub(super) fn draw(&self, description: &str) -> String {
+    pub(super) fn render_html(&self, description: &str) -> String {
         let mut svg = format!(
             "<div class=\"plot\"><svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" \
              aria-label=\"{}\">\n",
@@ -181,12 +181,12 @@ impl Plot {
             f64::midpoint(TOP_MARGIN, bottom),
             escape(&self.y.title)
         );
-        svg.push_str(&self.body);
+        svg.push_str(&self.svg_elements);
         svg.push_str("</svg></div>\n");
-        svg + &self.legend()
+        svg + &self.render_legend()
     }
 
-    fn legend(&self) -> String {
+    fn render_legend(&self) -> String {
         let entry = |(class, label): &(String, String)| {
             format!(
                 "<li><svg class=\"key\" viewBox=\"0 0 26 10\" aria-hidden=\"true\"><path \
@@ -194,7 +194,7 @@ impl Plot {
                 escape(label)
             )
         };
-        let entries: String = self.legend.iter().map(entry).collect();
+        let entries: String = self.legend_classes_and_labels.iter().map(entry).collect();
         format!("<ul class=\"legend\">{entries}</ul>\n")
     }
 }
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticks_are_round_and_reach_the_highest_value() {
+    fn axis_ticks_are_round_numbers_that_cover_the_highest_value() {
         let words = |axis: &Axis| axis.ticks.iter().map(|tick| tick.1.clone()).collect::<Vec<_>>();
         assert_eq!(
             words(&Axis::linear("", 2527.0)),

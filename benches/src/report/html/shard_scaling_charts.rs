@@ -6,19 +6,19 @@ use super::markup::format_number;
 use super::plot::{Axis, Plot};
 
 /// Renders all charts. `points` must be ordered by shard count.
-pub(super) fn charts(points: &[Value]) -> String {
+pub(super) fn render_charts(points: &[Value]) -> String {
     [
-        chart(points, "Appends per shard, with the final sync", "/append/with_sync", true),
-        chart(points, "Cold polls per shard", "/poll", true),
-        chart(points, "Appends in total, with the final sync", "/append/with_sync", false),
-        chart(points, "Cold polls in total", "/poll", false),
-        chart(points, "Append bursts per shard", "/append", true),
-        chart(points, "Append bursts in total", "/append", false),
+        render_chart(points, "Appends per shard, with the final sync", "/append/with_sync", true),
+        render_chart(points, "Cold polls per shard", "/poll", true),
+        render_chart(points, "Appends in total, with the final sync", "/append/with_sync", false),
+        render_chart(points, "Cold polls in total", "/poll", false),
+        render_chart(points, "Append bursts per shard", "/append", true),
+        render_chart(points, "Append bursts in total", "/append", false),
     ]
     .concat()
 }
 
-fn chart(points: &[Value], title: &str, path: &str, per_shard: bool) -> String {
+fn render_chart(points: &[Value], title: &str, path: &str, per_shard: bool) -> String {
     if points.iter().all(|point| point.pointer(path).is_none()) {
         return String::new();
     }
@@ -36,9 +36,9 @@ fn chart(points: &[Value], title: &str, path: &str, per_shard: bool) -> String {
     let high = lines.iter().flat_map(|line| &line.2).map(|dot| dot.1).fold(0.0, f64::max);
     let mut plot = Plot::new(x, Axis::linear("MB/s", high));
     for (class, name, dots) in lines {
-        plot.line(class, &dots);
-        dots.iter().for_each(|dot| plot.dot(class, *dot, &format_number(dot.1)));
+        plot.draw_line(class, &dots);
+        dots.iter().for_each(|dot| plot.draw_dot(class, *dot, &format_number(dot.1)));
         plot.add_legend_entry(class, name);
     }
-    format!("<section><h2>{title}</h2>\n{}</section>\n", plot.draw(title))
+    format!("<section><h2>{title}</h2>\n{}</section>\n", plot.render_html(title))
 }

@@ -6,27 +6,27 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use super::charts::PhaseView;
-use super::markup::{escape, format_number, quantity, string_at};
-use crate::report::summary::{BaselineComparison, Summary, burst_prefix, sync_counts_line};
+use super::markup::{escape, format_number, quantity_html, string_at};
+use crate::report::summary::{BaselineComparison, PhaseSummary, unsynced_rate_label_prefix, sync_counts_line};
 use crate::units::{format_percent, number_and_unit};
 
 const FOOTNOTE_HTML: &str = "<p class=\"note\">Rates and baselines are medians over the rounds. \
                     A higher percentage is better.</p>\n";
 
 /// Renders all cards. Returns an empty string if no phase was measured.
-pub(super) fn cards(run: &Value, phases: &[PhaseView<'_>]) -> String {
+pub(super) fn render_summary_cards(run: &Value, phases: &[PhaseView<'_>]) -> String {
     if phases.is_empty() {
         return String::new();
     }
-    let cards: String = phases.iter().map(|phase| card(run, phase)).collect();
+    let cards: String = phases.iter().map(|phase| render_phase_card(run, phase)).collect();
     format!("<div class=\"cards\">\n{cards}</div>\n{FOOTNOTE_HTML}")
 }
 
-fn card(run: &Value, phase: &PhaseView<'_>) -> String {
-    let PhaseView { name, colour, json } = phase;
+fn render_phase_card(run: &Value, phase: &PhaseView<'_>) -> String {
+    let PhaseView { name, colour_index: colour, json } = phase;
     let unit = string_at(json, "/figure/unit");
-    let summary = Summary::from_run_json(run, name);
-    let (synced, burst) = (summary.with_sync.as_ref(), burst_prefix(name));
+    let summary = PhaseSummary::from_run_json(run, name);
+    let (synced, burst) = (summary.with_sync.as_ref(), unsynced_rate_label_prefix(name));
     let main = synced.map(|synced| synced.engine).or(summary.engine);
     let (result, result_unit) = number_and_unit(main.unwrap_or(f64::NAN), unit);
     let result_unit = escape(result_unit);
@@ -45,7 +45,7 @@ fn card(run: &Value, phase: &PhaseView<'_>) -> String {
         format!(
             "<p>{prefix}{} of {baseline} ({}){}</p>{}\n",
             format_percent(share.fraction),
-            quantity(Some(share.baseline), unit),
+            quantity_html(Some(share.baseline), unit),
             if json["loop"] == "open" { ", limited by --rate" } else { "" },
             share.interval_95.map(confidence_interval_note).unwrap_or_default(),
         )
@@ -58,15 +58,15 @@ fn card(run: &Value, phase: &PhaseView<'_>) -> String {
         );
     }
     card.extend(synced.map(|synced| compared("", synced, "raw speed with its sync")));
-    card.extend(summary.equal_syncs_comparison(json).map(|(share, raw)| compared("", share, raw)));
+    card.extend(summary.periodic_sync_baseline_comparison(json).map(|(share, raw)| compared("", share, raw)));
     card.extend(sync_counts_line(json).map(|line| format!("<p>{line}</p>\n")));
     if let Some(raw) = &summary.raw {
-        let rate = synced.map(|_| format!("{burst}{}, ", quantity(Some(raw.engine), unit)));
+        let rate = synced.map(|_| format!("{burst}{}, ", quantity_html(Some(raw.engine), unit)));
         card += &compared(&rate.unwrap_or_default(), raw, "raw speed");
     }
     if let Some(matched) = &summary.matched {
         let (share, rate) =
-            (format_percent(matched.fraction), quantity(Some(matched.baseline), unit));
+            (format_percent(matched.fraction), quantity_html(Some(matched.baseline), unit));
         let _ = writeln!(card, "<p>{burst}{share} of matched ({rate})</p>");
     }
     if let Some(resource) = json["limit"]["resource"].as_str() {
@@ -78,7 +78,7 @@ fn card(run: &Value, phase: &PhaseView<'_>) -> String {
         };
         let _ = writeln!(card, "<p>Limit: {limit}</p>");
     }
-    let latency = |key: &str| quantity(json["latency_us"][key].as_f64(), "us");
+    let latency = |key: &str| quantity_html(json["latency_us"][key].as_f64(), "us");
     let _ = writeln!(
         card,
         // Non-breaking spaces keep each value on the same line as its label.

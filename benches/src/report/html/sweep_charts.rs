@@ -6,17 +6,17 @@ use super::markup::{format_number, number_at};
 use super::plot::{Axis, Plot};
 
 /// Renders all charts. `points` must be ordered by batch size.
-pub(super) fn charts(points: &[Value]) -> String {
+pub(super) fn render_charts(points: &[Value]) -> String {
     [
-        chart(points, "Appends, with the final sync", "MB/s", "/append/with_sync/mb_per_s"),
-        chart(points, "Cold polls", "MB/s", "/poll/mb_per_s"),
-        chart(points, "Read amplification", "bytes read per byte", "/read_amplification"),
-        chart(points, "Append bursts", "MB/s", "/append/mb_per_s"),
+        render_chart(points, "Appends, with the final sync", "MB/s", "/append/with_sync/mb_per_s"),
+        render_chart(points, "Cold polls", "MB/s", "/poll/mb_per_s"),
+        render_chart(points, "Read amplification", "bytes read per byte", "/read_amplification"),
+        render_chart(points, "Append bursts", "MB/s", "/append/mb_per_s"),
     ]
     .concat()
 }
 
-fn chart(points: &[Value], title: &str, unit: &str, path: &str) -> String {
+fn render_chart(points: &[Value], title: &str, unit: &str, path: &str) -> String {
     if points.iter().all(|point| point.pointer(path).is_none()) {
         return String::new();
     }
@@ -32,9 +32,9 @@ fn chart(points: &[Value], title: &str, unit: &str, path: &str) -> String {
         let class = format!("c{number}");
         let dots: Vec<_> =
             positions().zip(line.iter().map(value)).filter(|(_, y)| y.is_finite()).collect();
-        plot.line(&class, &dots);
-        dots.iter().for_each(|dot| plot.dot(&class, *dot, &format_number(dot.1)));
+        plot.draw_line(&class, &dots);
+        dots.iter().for_each(|dot| plot.draw_dot(&class, *dot, &format_number(dot.1)));
         plot.add_legend_entry(&class, &format!("{} messages per batch", line[0]["batch_messages"]));
     }
-    format!("<section><h2>{title}</h2>\n{}</section>\n", plot.draw(title))
+    format!("<section><h2>{title}</h2>\n{}</section>\n", plot.render_html(title))
 }

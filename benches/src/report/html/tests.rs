@@ -15,7 +15,7 @@ fn check_well_formed(page: &str) -> Result<(), String> {
     let mut open: Vec<String> = Vec::new();
     while let Some(at) = rest.find('<') {
         let (before, tag) = rest.split_at(at);
-        check_text(before)?;
+        check_text_is_escaped(before)?;
         let end = tag.find('>').ok_or_else(|| format!("no end of {tag:.40}"))?;
         let inner = &tag[1..end];
         rest = &tag[end + 1..];
@@ -37,11 +37,11 @@ fn check_well_formed(page: &str) -> Result<(), String> {
             rest = &rest[end..];
         }
     }
-    check_text(rest)?;
+    check_text_is_escaped(rest)?;
     if open.is_empty() { Ok(()) } else { Err(format!("left open: {open:?}")) }
 }
 
-fn check_text(text: &str) -> Result<(), String> {
+fn check_text_is_escaped(text: &str) -> Result<(), String> {
     let entities = ["amp;", "lt;", "gt;", "quot;", "#39;"];
     let starts_with_entity = |after: &str| entities.iter().any(|entity| after.starts_with(entity));
     match text.split('&').skip(1).find(|after| !starts_with_entity(after)) {
@@ -67,7 +67,7 @@ fn check_attributes(mut attributes: &str) -> Result<(), String> {
             return Err(format!("{name} is a script"));
         }
         let (value, rest) = rest.split_once('"').ok_or("a value without an end")?;
-        check_text(value)?;
+        check_text_is_escaped(value)?;
         attributes = rest;
     }
 }
@@ -92,7 +92,7 @@ fn the_well_formedness_check_rejects_broken_html() {
 
 #[test]
 fn the_page_is_well_formed_and_loads_no_external_resources() {
-    let page = page(&golden_json());
+    let page = render_page(&golden_json());
     check_well_formed(&page).unwrap();
     for reference in
         ["http:", "https:", "//", "src=", "href=", "url(", "@import", "<script", "<link", "<iframe"]
@@ -117,7 +117,7 @@ fn markup_injected_into_the_json_is_escaped() {
             Value::Array(all) => all.iter_mut().for_each(|one| inject_everywhere(one, attack)),
             Value::Object(map) => {
                 map.values_mut().for_each(|one| inject_everywhere(one, attack));
-                map.insert(attack.to_owned(), json!({ attack: attack }));
+                map.insert(attack.to_owned(), json!({ attack }));
             }
             _ => {}
         }
@@ -125,7 +125,7 @@ fn markup_injected_into_the_json_is_escaped() {
     let mut run = golden_json();
     inject_everywhere(&mut run, attack);
     run["phases"] = json!(["append", attack]);
-    let page = page(&run);
+    let page = render_page(&run);
     check_well_formed(&page).unwrap();
     assert!(!page.contains("<script") && !page.contains("<img"));
     assert!(page.contains("&lt;script&gt;"));
@@ -134,12 +134,12 @@ fn markup_injected_into_the_json_is_escaped() {
 #[test]
 fn incomplete_or_malformed_results_still_render_a_well_formed_page() {
     for run in [json!(null), json!([]), json!({}), json!({"phases": 3, "machine": "x"})] {
-        check_well_formed(&page(&run)).unwrap();
+        check_well_formed(&render_page(&run)).unwrap();
     }
     let mut run = golden_json();
     for key in ["/append/rounds", "/append/figure", "/poll/usage", "/ceiling", "/durable"] {
         *run.pointer_mut(key).unwrap() = Value::Null;
-        check_well_formed(&page(&run)).unwrap();
+        check_well_formed(&render_page(&run)).unwrap();
     }
 }
 

@@ -5,43 +5,43 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{
-    RoundRunner, RoundState, RunResults, StartAccounting, combine_baseline_rates,
+    RoundRunner, RoundState, RunResults, StartUsageMeterFn, combine_baseline_rates,
     none_if_interrupted,
 };
-use crate::ceiling::{MatchedBaseline, Measured, SyncPlan};
-use crate::engine_adapter::{Engine, EngineOpener, Topic};
+use crate::ceiling::{WorkloadMatchedBaseline, Measured, SyncPlan};
+use crate::engine_adapter::{Engine, EngineOpener, BenchmarkTopic};
 use crate::phases::concurrent_consumers::{self, ConsumerSetup, StartPosition};
 use crate::phases::phase_stats::PhaseStats;
-use crate::phases::plan::SentCounts;
+use crate::phases::plan::SentBatchCounts;
 use crate::phases::produce::{self, ProducerLoad, SendTimes, StartBarrier};
 use crate::phases::schedule::Schedule;
-use crate::results::EqualSyncBaseline;
+use crate::results::SameSyncRateBaseline;
 use crate::run::NO_APPEND_NOTE;
 use crate::run_error::RunError;
 use crate::stats::{mb_per_s, overall_rate};
 
 /// How long producers that are behind schedule may keep sending after a timed phase has ended.
-const OVERDUE_GRACE_PERIOD: Duration = Duration::from_secs(10);
+const OVERDUE_APPEND_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The maximum number of outstanding appends per producer in an open loop.
-const OPEN_LOOP_APPENDS_MAX: usize = 1024;
+const OPEN_LOOP_IN_FLIGHT_APPENDS_MAX: usize = 1024;
 
 /// The maximum total size of all producers' outstanding appends in an open loop.
-const OPEN_LOOP_BYTES_MAX: usize = 256 << 20;
+const OPEN_LOOP_IN_FLIGHT_BYTES_MAX: usize = 256 << 20;
 
 /// The measurements of the producers and of the concurrent consumers.
 struct AppendMeasurements {
-    append: PhaseStats,
-    tail: Option<PhaseStats>,
-    catch_up: Option<PhaseStats>,
+    producers: PhaseStats,
+    tail_consumers: Option<PhaseStats>,
+    catch_up_consumers: Option<PhaseStats>,
 }
 
 /// The measurements of one run of the raw I/O baseline.
 struct BaselineRun {
-    written: Measured,
+    writes: Measured,
     /// The writes including the final sync. None if the baseline also read concurrently.
-    synced: Option<Measured>,
-    read: Option<Measured>,
+    writes_with_final_sync: Option<Measured>,
+    concurrent_reads: Option<Measured>,
 }
 
 impl<O: EngineOpener> RoundRunner<'_, O> {
@@ -62,26 +62,26 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                 ProducerLoad { schedule: None, warm_up: Duration::ZERO, ..self.producer_load() };
             let context = self.round_context(state.number, &self.content);
             let engine = state.engine.as_ref().expect("opened above");
-            produce::run(engine, context, load, &StartBarrier::new(&load), None, &mut state.sent)?;
+            produce::run_producers(engine, context, load, &StartBarrier::new(&load), None, &mut state.sent)?;
             self.close_engine(state)?;
             self.interrupt.check()?;
         }
         self.ensure_engine_open(state)?;
         let shape = settings.baseline_shape;
-        let (baseline_runs, matched, appended) = self.run_between_baselines(
+        let (baseline_runs, matched, appended) = self.run_with_raw_and_matched_baselines(
             state.number,
-            MatchedBaseline::write,
+            WorkloadMatchedBaseline::measure_write_mb_per_s,
             || {
                 none_if_interrupted(match settings.catch_up_consumers {
                     0 => self.baseline.write_and_sync(self.baseline_bytes, shape).map(
                         |(written, synced)| BaselineRun {
-                            written,
-                            synced: Some(synced),
-                            read: None,
+                            writes: written,
+                            writes_with_final_sync: Some(synced),
+                            concurrent_reads: None,
                         },
                     ),
                     _ => self.baseline.mixed_once(self.baseline_bytes, shape).map(
-                        |(written, read)| BaselineRun { written, synced: None, read: Some(read) },
+                        |(written, read)| BaselineRun { writes: written, writes_with_final_sync: None, concurrent_reads: Some(read) },
                     ),
                 })
             },
@@ -94,13 +94,13 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                 let doing = "syncing".to_owned();
                 engine
                     .sync(settings.partitions)
-                    .map_err(|source| RunError::Engine { doing, source })?;
+                    .map_err(|source| RunError::Engine { operation: doing, source })?;
                 Ok((measured, Instant::now()))
             },
         )?;
-        let ((AppendMeasurements { append, tail, catch_up }, used), synced_at) = appended;
+        let ((AppendMeasurements { producers: append, tail_consumers: tail, catch_up_consumers: catch_up }, used), synced_at) = appended;
         if let Some(raw) = baseline_runs.first() {
-            results.granted_features = Some(raw.written.granted);
+            results.granted_io_features = Some(raw.writes.granted);
         }
         let rates = |of: fn(&BaselineRun) -> Option<Measured>| -> Vec<f64> {
             baseline_runs
@@ -110,19 +110,19 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                 .collect()
         };
         let written =
-            combine_baseline_rates("append", &rates(|raw| Some(raw.written)), &mut results.notes);
-        let read = combine_baseline_rates("catch_up", &rates(|raw| raw.read), &mut results.notes);
-        let synced = overall_rate(&rates(|raw| raw.synced)).map(|raw| {
+            combine_baseline_rates("append", &rates(|raw| Some(raw.writes)), &mut results.notes);
+        let read = combine_baseline_rates("catch_up", &rates(|raw| raw.concurrent_reads), &mut results.notes);
+        let synced = overall_rate(&rates(|raw| raw.writes_with_final_sync)).map(|raw| {
             (mb_per_s(append.bytes, append.elapsed().max(synced_at - append.start())), raw)
         });
         let equal_syncs = match (synced, used.engine_syncs) {
             (Some((_, raw)), Some(syncs)) => {
-                self.run_equal_syncs_baseline(syncs, append.bytes, raw)?
+                self.run_baseline_at_engine_sync_rate(syncs, append.bytes, raw)?
             }
             _ => None,
         };
         let round = state.number + 1;
-        if settings.duration.is_some() && append.exhausted_plan {
+        if settings.duration.is_some() && append.sent_all_planned_batches {
             results.notes.push(format!(
                 "In round {round}, producers stopped early so as not to fill the disk. Free \
                  some space or use another --dir."
@@ -136,7 +136,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         // during a catch-up.
         let matched = matched.filter(|_| settings.catch_up_consumers == 0);
         if let Some(round) = self.record_phase(results, "append", (append, used.clone()), written) {
-            (round.matched_mb_per_s, round.synced_mb_per_s, round.equal_syncs) =
+            (round.workload_matched_baseline_mb_per_s, round.synced_engine_and_baseline_mb_per_s, round.same_sync_rate_baseline) =
                 (matched, synced, equal_syncs);
         }
         for (name, stats, baseline_rate) in [("tail", tail, written), ("catch_up", catch_up, read)]
@@ -150,36 +150,36 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
 
     /// Repeats the raw I/O baseline with as many syncs per byte as the engine made. If that rounds
     /// to zero syncs, reuses `synced_once`, the baseline's MB/s with only a final sync.
-    fn run_equal_syncs_baseline(
+    fn run_baseline_at_engine_sync_rate(
         &self,
         syncs: u64,
         engine_bytes: u64,
         synced_once: f64,
-    ) -> Result<Option<EqualSyncBaseline>, RunError> {
+    ) -> Result<Option<SameSyncRateBaseline>, RunError> {
         let (settings, ceiling_bytes) = (self.settings, self.baseline_bytes);
-        if engine_bytes == 0 || settings.preset.is_series() || self.interrupt.is_raised() {
+        if engine_bytes == 0 || settings.preset.has_multiple_runs() || self.interrupt.is_raised() {
             return Ok(None);
         }
         let engine_syncs = (!settings.log.enforce_fsync).then_some(syncs);
         let cadence = match engine_syncs {
             Some(syncs) => SyncPlan {
-                syncs: (syncs as f64 * ceiling_bytes as f64 / engine_bytes as f64).round() as u64,
+                sync_count: (syncs as f64 * ceiling_bytes as f64 / engine_bytes as f64).round() as u64,
                 // Like the engine, allow one sync in flight per partition. This limit is per
                 // io_uring instance, so the partitions are divided among the rings.
                 in_flight_max: u64::from(settings.partitions)
                     .div_ceil(settings.baseline_shape.rings as u64),
             },
-            None => SyncPlan { syncs: u64::MAX, in_flight_max: u64::MAX },
+            None => SyncPlan { sync_count: u64::MAX, in_flight_max: u64::MAX },
         };
-        let result = |ceiling_mb_per_s, ceiling_syncs, ceiling_bytes| EqualSyncBaseline {
+        let result = |ceiling_mb_per_s, ceiling_syncs, ceiling_bytes| SameSyncRateBaseline {
             ceiling_mb_per_s,
             ceiling_syncs,
             ceiling_bytes,
             engine_syncs,
             engine_bytes,
-            capped: ceiling_syncs < cadence.syncs,
+            capped: ceiling_syncs < cadence.sync_count,
         };
-        if cadence.syncs == 0 {
+        if cadence.sync_count == 0 {
             return Ok(Some(result(synced_once, 0, ceiling_bytes)));
         }
         self.baseline.remove_files(settings.baseline_shape.rings)?;
@@ -196,11 +196,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         &self,
         engine: &O::Engine,
         round: u32,
-        sent: &mut SentCounts,
-        start_accounting: StartAccounting<'_>,
+        sent: &mut SentBatchCounts,
+        start_accounting: StartUsageMeterFn<'_>,
     ) -> Result<AppendMeasurements, RunError> {
         let context = self.round_context(round, &self.content);
-        let load = ProducerLoad { on_begin: Some(start_accounting), ..self.producer_load() };
+        let load = ProducerLoad { on_measurement_start: Some(start_accounting), ..self.producer_load() };
         let (barrier, times, is_over) =
             (StartBarrier::new(&load), SendTimes::default(), AtomicBool::new(false));
         let before = sent.clone();
@@ -208,31 +208,31 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             start_position,
             consumers,
             partitions: self.settings.partitions,
-            sent_before: &before,
+            sent_before_phase: &before,
             start_barrier: &barrier,
             send_times: &times,
             producers_done: &is_over,
         };
         let (tail, catch_up) = (self.settings.tail_consumers, self.settings.catch_up_consumers);
         thread::scope(|scope| {
-            let followers = [(StartPosition::End, tail), (StartPosition::Start, catch_up)].map(
+            let consumer_threads = [(StartPosition::End, tail), (StartPosition::Start, catch_up)].map(
                 |(start_position, count)| {
                     let follow = follow(start_position, count);
-                    (count > 0).then(|| scope.spawn(move || concurrent_consumers::run(engine, context, follow)))
+                    (count > 0).then(|| scope.spawn(move || concurrent_consumers::run_consumers(engine, context, follow)))
                 },
             );
             let recorded_times = (tail > 0).then_some(&times);
-            let append = produce::run(engine, context, load, &barrier, recorded_times, sent);
+            let append = produce::run_producers(engine, context, load, &barrier, recorded_times, sent);
             is_over.store(true, Ordering::Release);
-            let [tail, catch_up] = followers.map(|one| match one {
+            let [tail, catch_up] = consumer_threads.map(|one| match one {
                 Some(thread) => thread.join().expect("a consumer panicked"),
                 None => Ok(None),
             });
             let (append, mut tail) = (append?, tail?);
             if let Some(tail) = &mut tail {
-                tail.extend_to(append.start() + append.elapsed());
+                tail.extend_end_to(append.start() + append.elapsed());
             }
-            Ok(AppendMeasurements { append, tail, catch_up: catch_up? })
+            Ok(AppendMeasurements { producers: append, tail_consumers: tail, catch_up_consumers: catch_up? })
         })
     }
 
@@ -241,19 +241,19 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         let schedule = |appends_per_s| Schedule {
             appends_per_s,
             arrivals: settings.arrivals,
-            burst: settings.burst,
+            appends_per_burst: settings.appends_per_burst,
             seed: settings.seed,
-            grace_period: OVERDUE_GRACE_PERIOD,
+            overdue_append_grace_period: OVERDUE_APPEND_GRACE_PERIOD,
         };
         ProducerLoad {
-            topic: Topic::Written,
+            topic: BenchmarkTopic::Written,
             first_partition: 0,
             plan: &self.plan,
-            in_flight: self.in_flight_limit(),
+            in_flight_max_per_producer: self.in_flight_limit(),
             schedule: self.batches_per_s.map(schedule),
             duration: settings.duration.map(|time| settings.warm_up + time),
             warm_up: settings.warm_up,
-            on_begin: None,
+            on_measurement_start: None,
             on_ack: None,
         }
     }
@@ -261,11 +261,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     /// Returns the maximum number of outstanding appends per producer. An open loop allows as many
     /// as its memory budget permits, so that late acknowledgements do not delay the schedule.
     pub(super) fn in_flight_limit(&self) -> usize {
-        let given = usize::from(self.settings.in_flight);
+        let given = usize::from(self.settings.in_flight_per_producer);
         if self.batches_per_s.is_none() {
             return given;
         }
-        let each = OPEN_LOOP_BYTES_MAX / usize::from(self.settings.producers);
-        (each / self.content.batch_len_max().max(1)).clamp(given, OPEN_LOOP_APPENDS_MAX.max(given))
+        let each = OPEN_LOOP_IN_FLIGHT_BYTES_MAX / usize::from(self.settings.producers);
+        (each / self.content.batch_len_max().max(1)).clamp(given, OPEN_LOOP_IN_FLIGHT_APPENDS_MAX.max(given))
     }
 }

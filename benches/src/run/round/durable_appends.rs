@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use super::{RoundRunner, RoundState, RunResults, none_if_interrupted};
-use crate::ceiling::paired_runs::run_pair;
+use crate::ceiling::paired_runs::run_baseline_and_engine;
 use crate::ceiling::{BLOCK_BYTES, CeilingError, Layout, Many};
 use crate::engine_adapter::EngineOpener;
 use crate::phases::durable_producers;
-use crate::phases::plan::Plan;
-use crate::run::DEFAULT_DURABLE_TIME;
+use crate::phases::plan::AppendPlan;
+use crate::run::DEFAULT_DURABLE_PHASE_TIME;
 use crate::run_error::RunError;
 
 /// The time limit per round for the single producer's durable appends, and for their baseline.
@@ -20,17 +20,17 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         state: &mut RoundState<O::Engine>,
         results: &mut RunResults,
     ) -> Result<(), RunError> {
-        let samples = self.settings.durable_samples;
-        let context = self.round_context(state.number, &self.durable_content);
+        let samples = self.settings.durable_append_samples;
+        let context = self.round_context(state.number, &self.durable_phase_content);
         let number = state.number;
         let engine = self.ensure_engine_open(state)?;
-        let (synced, durable) = run_pair(
+        let (synced, durable) = run_baseline_and_engine(
             self.work_dir,
             number,
             || none_if_interrupted(self.baseline.synced_once(samples, SINGLE_PRODUCER_TIME_LIMIT)),
             || {
                 self.measure_usage(Some(engine), |start_accounting| {
-                    durable_producers::run(
+                    durable_producers::run_single_producer(
                         engine,
                         context,
                         samples,
@@ -41,7 +41,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             },
         )?;
         let ((stats, sent), used) = durable;
-        durable_producers::verify(engine, context, 0, &sent)?;
+        durable_producers::read_back_and_verify(engine, context, 0, &sent)?;
         let baseline_p50_us = synced.as_ref().map(|synced| synced.best().1.percentile_us(50.0));
         self.record_phase(results, "durable", (stats, used), baseline_p50_us);
         results.synced_write_latencies.merge(&synced.unwrap_or_default());
@@ -53,7 +53,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         state: &mut RoundState<O::Engine>,
         results: &mut RunResults,
     ) -> Result<(), RunError> {
-        let plan = Plan::new(self.settings.durable_producers, 1, 1).endless();
+        let plan = AppendPlan::new(self.settings.durable_producers, 1, 1).without_batch_limit();
         self.run_durable_producers(
             state,
             results,
@@ -70,9 +70,9 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         results: &mut RunResults,
     ) -> Result<(), RunError> {
         let producers = self.settings.durable_producers;
-        let plan = Plan::new(producers, u32::from(producers), 1).endless();
+        let plan = AppendPlan::new(producers, u32::from(producers), 1).without_batch_limit();
         let raw_baseline = (usize::from(producers), &[Layout::Files, Layout::Regions][..]);
-        let first = self.settings.first_spread_partition();
+        let first = self.settings.first_per_producer_partition();
         self.run_durable_producers(state, results, "durable_spread", first, &plan, raw_baseline)
     }
 
@@ -84,13 +84,13 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         results: &mut RunResults,
         name: &str,
         first: u32,
-        plan: &Plan,
+        plan: &AppendPlan,
         (depth, layouts): (usize, &[Layout]),
     ) -> Result<(), RunError> {
-        let context = self.round_context(state.number, &self.durable_content);
+        let context = self.round_context(state.number, &self.durable_phase_content);
         let number = state.number;
         let engine = self.ensure_engine_open(state)?;
-        let whole = self.settings.durable_time.unwrap_or(DEFAULT_DURABLE_TIME);
+        let whole = self.settings.durable_phase_time.unwrap_or(DEFAULT_DURABLE_PHASE_TIME);
         let time = whole / layouts.len() as u32;
         let raw_baseline = || {
             let rates = layouts.iter().map(|layout| {
@@ -102,12 +102,12 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             none_if_interrupted(rates.map(|rates| rates.into_iter().fold(0.0, f64::max)))
         };
         let (baseline_rate, ((stats, sent), used)) =
-            run_pair(self.work_dir, number, raw_baseline, || {
+            run_baseline_and_engine(self.work_dir, number, raw_baseline, || {
                 self.measure_usage(Some(engine), |start_accounting| {
-                    durable_producers::run_concurrent(engine, context, first, plan, whole, start_accounting)
+                    durable_producers::run_concurrent_producers(engine, context, first, plan, whole, start_accounting)
                 })
             })?;
-        durable_producers::verify(engine, context, first, &sent)?;
+        durable_producers::read_back_and_verify(engine, context, first, &sent)?;
         self.record_phase(results, name, (stats, used), baseline_rate);
         Ok(())
     }

@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Instant;
 
-use super::preset::Step;
+use super::preset::RoundStep;
 use super::{RunResults, Settings};
-use crate::ceiling::paired_runs::{self, run_pair};
-use crate::ceiling::{Ceiling, CeilingError, MatchedBaseline};
+use crate::ceiling::paired_runs::{self, run_baseline_and_engine};
+use crate::ceiling::{Ceiling, CeilingError, WorkloadMatchedBaseline};
 use crate::content::Content;
 use crate::engine_adapter::{Engine, EngineOpener, EngineRequirements};
 use crate::interrupt::Interrupt;
 use crate::live_throughput::LiveCounters;
 use crate::phases::segment_verification::{self, StoredTopic, topic_dir};
 use crate::phases::phase_stats::PhaseStats;
-use crate::phases::plan::{Plan, SentCounts};
+use crate::phases::plan::{AppendPlan, SentBatchCounts};
 use crate::phases::{RoundContext, poll};
 use crate::place::Place;
 use crate::results::{PhaseMetric, PhaseRound};
@@ -29,7 +29,7 @@ use crate::usage::{ResourceUsage, UsageMeter};
 
 /// The report warns if the baseline rates before and after a phase differ by more than this
 /// fraction of the larger rate.
-const BASELINE_CHANGE_MAX: f64 = 0.3;
+const BASELINE_DRIFT_WARNING_FRACTION: f64 = 0.3;
 
 /// Runs rounds, and holds the state that all rounds share.
 pub(super) struct RoundRunner<'a, O> {
@@ -39,14 +39,14 @@ pub(super) struct RoundRunner<'a, O> {
     pub(super) interrupt: &'a Interrupt,
     pub(super) live: &'a LiveCounters,
     pub(super) content: Content,
-    pub(super) durable_content: Content,
-    pub(super) plan: Plan,
+    pub(super) durable_phase_content: Content,
+    pub(super) plan: AppendPlan,
     /// The scheduled rate; None in a closed loop.
     pub(super) batches_per_s: Option<f64>,
     pub(super) baseline: Ceiling,
     /// The number of bytes that the raw I/O baseline of the append and poll phases transfers.
     pub(super) baseline_bytes: u64,
-    pub(super) matched_baseline: Option<MatchedBaseline>,
+    pub(super) matched_baseline: Option<WorkloadMatchedBaseline>,
     pub(super) run_start: Instant,
 }
 
@@ -56,11 +56,11 @@ struct RoundState<E> {
     dir: PathBuf,
     /// None while the engine is closed.
     engine: Option<E>,
-    sent: SentCounts,
+    sent: SentBatchCounts,
 }
 
 /// A callback that a phase calls once, after its warm-up, to start the resource accounting.
-type StartAccounting<'a> = &'a (dyn Fn() + Sync);
+type StartUsageMeterFn<'a> = &'a (dyn Fn() + Sync);
 
 impl<O: EngineOpener> RoundRunner<'_, O> {
     /// Runs a round. Calls `on_step` at the start of each step, with the step's zero-based index
@@ -75,18 +75,18 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             number,
             dir: self.work_dir.round_dir(number),
             engine: None,
-            sent: SentCounts::empty(self.settings.producers, self.settings.partitions),
+            sent: SentBatchCounts::empty(self.settings.producers, self.settings.partitions),
         };
         for (step_index, step) in self.settings.steps.iter().enumerate() {
             on_step(step_index, step.name());
             match step {
-                Step::Append => self.run_append_phase(&mut state, results)?,
-                Step::Poll => self.run_poll_phase(&mut state, results)?,
-                Step::Durable => self.run_durable_phase(&mut state, results)?,
-                Step::DurableShared => self.run_durable_shared_phase(&mut state, results)?,
-                Step::DurableSpread => self.run_durable_spread_phase(&mut state, results)?,
-                Step::Startup => self.run_startup_phases(&mut state, results)?,
-                Step::Verify => self.run_verify_phase(&mut state, results)?,
+                RoundStep::Append => self.run_append_phase(&mut state, results)?,
+                RoundStep::Poll => self.run_poll_phase(&mut state, results)?,
+                RoundStep::DurableSingleProducer => self.run_durable_phase(&mut state, results)?,
+                RoundStep::DurableSharedPartition => self.run_durable_shared_phase(&mut state, results)?,
+                RoundStep::DurableSeparatePartitions => self.run_durable_spread_phase(&mut state, results)?,
+                RoundStep::Startup => self.run_startup_phases(&mut state, results)?,
+                RoundStep::Verify => self.run_verify_phase(&mut state, results)?,
             }
             self.interrupt.check()?;
         }
@@ -95,15 +95,15 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         if let Some(matched) = self.matched_baseline {
             matched.remove_files(&self.baseline)?;
         }
-        if self.work_dir.keeps() && self.settings.has_step(Step::Append) {
+        if self.work_dir.keeps() && self.settings.has_step(RoundStep::Append) {
             self.kept_round_record(number, state.sent).save(self.work_dir)?;
         }
         Ok(self.work_dir.remove_round(number)?)
     }
 
     /// Returns the record that the `verify` command needs to check this round's kept files.
-    fn kept_round_record(&self, round: u32, sent: SentCounts) -> KeptRoundRecord {
-        let Settings { seed, ref sizes, ref log, .. } = *self.settings;
+    fn kept_round_record(&self, round: u32, sent: SentBatchCounts) -> KeptRoundRecord {
+        let Settings { seed, batch_sizes: ref sizes, ref log, .. } = *self.settings;
         KeptRoundRecord {
             round,
             seed,
@@ -126,22 +126,22 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         self.ensure_engine_open(state)?;
         let RoundState { number, engine, sent, .. } = state;
         let engine = engine.as_ref().expect("opened before");
-        let (read, matched, polled) = self.run_between_baselines(
+        let (read, matched, polled) = self.run_with_raw_and_matched_baselines(
             *number,
-            MatchedBaseline::read,
-            || self.measure_baseline_read(),
+            WorkloadMatchedBaseline::measure_read_mb_per_s,
+            || self.measure_baseline_read_mb_per_s(),
             || {
                 self.measure_usage(Some(engine), |start_accounting| {
                     start_accounting();
                     let (partitions, consumers) = (settings.partitions, settings.consumers);
-                    let is_retained = settings.log.has_retention();
-                    poll::run(engine, context, sent, partitions, consumers, is_retained)
+                    let has_retention = settings.log.has_retention();
+                    poll::poll_and_verify_partitions(engine, context, sent, partitions, consumers, has_retention)
                 })
             },
         )?;
         let baseline_rate = combine_baseline_rates("poll", &read, &mut results.notes);
         if let Some(round) = self.record_phase(results, "poll", polled, baseline_rate) {
-            round.matched_mb_per_s = matched;
+            round.workload_matched_baseline_mb_per_s = matched;
         }
         Ok(())
     }
@@ -158,18 +158,18 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         let topic = StoredTopic {
             dir: &topic_dir(&state.dir, 0, 0),
             partitions: settings.partitions,
-            readers: settings.baseline_shape.rings as u32,
+            reader_threads: settings.baseline_shape.rings as u32,
             sent: Some(&state.sent),
             producers: settings.producers,
             has_retention: settings.log.has_retention(),
         };
         let (read, verified) = self.run_with_baseline(
             state.number,
-            || self.measure_baseline_read(),
+            || self.measure_baseline_read_mb_per_s(),
             || {
                 self.measure_usage(None, |start_accounting| {
                     start_accounting();
-                    segment_verification::run(context, topic)
+                    segment_verification::verify_segment_files(context, topic)
                 })
             },
         )?;
@@ -193,20 +193,20 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     ) -> Result<(Vec<C>, E), RunError> {
         let (baseline_results, measured) = match self.settings.duration {
             None => {
-                let (one, measured) = run_pair(self.work_dir, round, raw_baseline, engine)?;
+                let (one, measured) = run_baseline_and_engine(self.work_dir, round, raw_baseline, engine)?;
                 ([one, None], measured)
             }
-            Some(_) => paired_runs::run_baseline_around(self.work_dir, raw_baseline, engine)?,
+            Some(_) => paired_runs::run_baseline_before_and_after(self.work_dir, raw_baseline, engine)?,
         };
         Ok((baseline_results.into_iter().flatten().collect(), measured))
     }
 
     /// Like `run_with_baseline`, but also runs the matched baseline. The engine runs between the
     /// two baselines, so that both are adjacent to it in time.
-    fn run_between_baselines<C, E>(
+    fn run_with_raw_and_matched_baselines<C, E>(
         &self,
         round: u32,
-        transfer: fn(MatchedBaseline, &Ceiling) -> Result<f64, CeilingError>,
+        transfer: fn(WorkloadMatchedBaseline, &Ceiling) -> Result<f64, CeilingError>,
         raw_baseline: impl Fn() -> Result<Option<C>, RunError>,
         engine: impl FnOnce() -> Result<E, RunError>,
     ) -> Result<(Vec<C>, Option<f64>, E), RunError> {
@@ -214,7 +214,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         let (matched, (raw, measured)) = match self.matched_baseline {
             Some(matched) => {
                 let baseline = || none_if_interrupted(transfer(matched, &self.baseline));
-                run_pair(self.work_dir, round + 1, baseline, others)?
+                run_baseline_and_engine(self.work_dir, round + 1, baseline, others)?
             }
             None => (None, others()?),
         };
@@ -223,7 +223,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
 
     /// Measures the MB/s at which the raw I/O baseline reads its own files. Returns None if
     /// interrupted.
-    fn measure_baseline_read(&self) -> Result<Option<f64>, RunError> {
+    fn measure_baseline_read_mb_per_s(&self) -> Result<Option<f64>, RunError> {
         let read = none_if_interrupted(
             self.baseline.read_once(self.baseline_bytes, self.settings.baseline_shape),
         )?;
@@ -236,7 +236,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     fn measure_usage<T>(
         &self,
         engine: Option<&O::Engine>,
-        phase: impl FnOnce(StartAccounting<'_>) -> Result<T, RunError>,
+        phase: impl FnOnce(StartUsageMeterFn<'_>) -> Result<T, RunError>,
     ) -> Result<(T, ResourceUsage), RunError> {
         let (begun, dir) = (OnceLock::new(), self.work_dir.path());
         let syncs = || engine.and_then(Engine::sync_count);
@@ -255,7 +255,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
 
     fn round_context<'b>(&'b self, round: u32, content: &'b Content) -> RoundContext<'b> {
         let poll_bytes = self.settings.poll_bytes;
-        RoundContext { content, round, poll_bytes, interrupt: self.interrupt, live: self.live }
+        RoundContext { content, round, poll_bytes_max: poll_bytes, interrupt: self.interrupt, live_counters: self.live }
     }
 
     /// Returns the round's engine, opening it first if it is closed.
@@ -271,7 +271,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
 
     fn open_engine(&self, dir: &Path, after_kill: bool) -> Result<O::Engine, RunError> {
         let requirements = EngineRequirements {
-            after_kill,
+            allows_crash_recovery: after_kill,
             ..self.settings.engine_requirements(&self.content, self.in_flight_limit())
         };
         self.opener
@@ -283,7 +283,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     fn close_engine(&self, state: &mut RoundState<O::Engine>) -> Result<(), RunError> {
         let Some(engine) = state.engine.take() else { return Ok(()) };
         let doing = || "closing the engine".to_owned();
-        engine.close().map_err(|source| RunError::Engine { doing: doing(), source })
+        engine.close().map_err(|source| RunError::Engine { operation: doing(), source })
     }
 
     /// Records this round's measurements of the phase `name`. Returns None and records nothing if
@@ -306,8 +306,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             PhaseMetric::OperationsPerS => {
                 stats.service_time.count() as f64 / elapsed.as_secs_f64()
             }
-            PhaseMetric::P50Us => stats.service_time.percentile_us(50.0),
-            PhaseMetric::Ms => elapsed.as_secs_f64() * 1e3,
+            PhaseMetric::MedianLatencyUs => stats.service_time.percentile_us(50.0),
+            PhaseMetric::ElapsedMs => elapsed.as_secs_f64() * 1e3,
         };
         let started_after = stats.start().saturating_duration_since(self.run_start);
         let PhaseStats {
@@ -320,7 +320,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             ..
         } = stats;
         phase.rounds.push(PhaseRound {
-            started_after,
+            start_time_in_run: started_after,
             elapsed,
             bytes,
             messages,
@@ -329,11 +329,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             series: throughput_series,
             latency_by_second,
             usage,
-            engine_value,
-            baseline_value,
-            matched_mb_per_s: None,
-            synced_mb_per_s: None,
-            equal_syncs: None,
+            engine_metric_value: engine_value,
+            baseline_metric_value: baseline_value,
+            workload_matched_baseline_mb_per_s: None,
+            synced_engine_and_baseline_mb_per_s: None,
+            same_sync_rate_baseline: None,
         });
         phase.rounds.last_mut()
     }
@@ -343,7 +343,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
 /// too much.
 fn combine_baseline_rates(phase: &str, rates: &[f64], notes: &mut Vec<String>) -> Option<f64> {
     if let [before, after] = rates
-        && (before - after).abs() > BASELINE_CHANGE_MAX * before.max(*after)
+        && (before - after).abs() > BASELINE_DRIFT_WARNING_FRACTION * before.max(*after)
     {
         notes.push(format!(
             "The raw I/O baseline was {before:.0} MB/s before {phase} and {after:.0} MB/s after \
@@ -368,7 +368,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn baseline_rates_are_combined_and_a_large_difference_adds_a_note() {
+    fn baseline_rates_before_and_after_a_phase_are_averaged_with_a_note_if_far_apart() {
         let mut notes = Vec::new();
         assert_eq!(combine_baseline_rates("append", &[], &mut notes), None);
         assert_eq!(combine_baseline_rates("append", &[500.0], &mut notes), Some(500.0));

@@ -22,20 +22,20 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         self.close_engine(state)?;
         // Limit the child process to as many batches as this round has already sent. The plan alone
         // is no safe limit: with `--duration` it has enough batches to fill the disk.
-        let batches = self.plan.timed_batches().min(state.sent.total());
+        let batches = self.plan.batches_after_warm_up().min(state.sent.total());
         let appender = WriterProcess {
             settings: self.settings,
             data_dir: &state.dir,
             round: state.number,
-            batches,
+            batches_to_send: batches,
             // Kill the process while it is still appending.
             kill_after_acks: batches.div_ceil(4),
         };
-        let KilledProcess { acked } = appender.run_and_kill(&state.sent, self.interrupt)?;
+        let KilledProcess { acked_batches: acked } = appender.run_and_kill(&state.sent, self.interrupt)?;
         self.measure_startup(state, results, "open_killed", true)?;
         let context = self.round_context(state.number, &self.content);
         let engine = state.engine.as_ref().expect("opened before");
-        let found = crash::check(engine, context, &acked, self.settings.partitions)?;
+        let found = crash::verify_recovered_data(engine, context, &acked, self.settings.partitions)?;
         state.sent = found.batch_counts;
         Ok(())
     }
@@ -48,13 +48,13 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         after_kill: bool,
     ) -> Result<(), RunError> {
         self.work_dir.settle()?;
-        let read_before = bytes_read();
+        let read_before = process_bytes_read();
         let meter = UsageMeter::start(self.work_dir.path());
         let start = Instant::now();
         state.engine = Some(self.open_engine(&state.dir, after_kill)?);
         let mut stats = PhaseStats::new(start);
-        let bytes = bytes_read().saturating_sub(read_before);
-        stats.record_single_operation(bytes, Instant::now());
+        let bytes = process_bytes_read().saturating_sub(read_before);
+        stats.record_phase_as_one_operation(bytes, Instant::now());
         let used = meter.stop();
         self.work_dir.settle()?;
         let bytes = bytes.max(4096);
@@ -70,7 +70,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
 
 /// Returns the bytes that this process has read from storage so far, or 0 if the kernel does not
 /// count them.
-fn bytes_read() -> u64 {
+fn process_bytes_read() -> u64 {
     let text = fs::read_to_string("/proc/self/io").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("read_bytes: "));
     line.and_then(|bytes| bytes.parse().ok()).unwrap_or(0)

@@ -14,7 +14,7 @@ use corelog_broker::{Broker, Config, RootPassword};
 use libfuzzer_sys::fuzz_target;
 use tempfile::TempDir;
 
-const HEADER: usize = 256;
+const HEADER_BYTES: usize = 256;
 const PASSWORD: &str = "iggy";
 
 struct FuzzClient {
@@ -27,10 +27,10 @@ struct FuzzClient {
     token: Vec<u8>,
 }
 
-static TARGET: OnceLock<Mutex<FuzzClient>> = OnceLock::new();
+static FUZZ_CLIENT: OnceLock<Mutex<FuzzClient>> = OnceLock::new();
 
 fuzz_target!(|input: &[u8]| {
-    let mut target = TARGET.get_or_init(|| Mutex::new(FuzzClient::start())).lock().unwrap();
+    let mut target = FUZZ_CLIENT.get_or_init(|| Mutex::new(FuzzClient::start())).lock().unwrap();
     target.ensure_logged_in();
     let mut rest = input;
     // Limits the disk space that one input can use.
@@ -73,7 +73,7 @@ impl FuzzClient {
         target.log_in_with(format!("\x04iggy\x04{PASSWORD}").as_bytes());
         let name: Vec<u8> = (0..200).map(|at| b'a' + at % 23).collect();
         let reply = target.exchange(&target.frame(146, 0, &[&[200], &name[..], &[0; 8]].concat()));
-        target.token = reply[HEADER + 4..].to_vec();
+        target.token = reply[HEADER_BYTES + 4..].to_vec();
         target
     }
 
@@ -94,8 +94,8 @@ impl FuzzClient {
     }
 
     fn frame(&self, operation: u8, code: u32, body: &[u8]) -> Vec<u8> {
-        let mut frame = vec![0; HEADER];
-        frame[48..52].copy_from_slice(&((HEADER + body.len()) as u32).to_le_bytes());
+        let mut frame = vec![0; HEADER_BYTES];
+        frame[48..52].copy_from_slice(&((HEADER_BYTES + body.len()) as u32).to_le_bytes());
         frame[60] = 5;
         frame[128..144].copy_from_slice(&self.client_id.to_le_bytes());
         if operation != 1 {
@@ -128,10 +128,10 @@ impl FuzzClient {
     }
 
     fn receive(&mut self) -> Vec<u8> {
-        let mut header = vec![0; HEADER];
+        let mut header = vec![0; HEADER_BYTES];
         self.socket.read_exact(&mut header).expect("the broker goes on answering");
         let size = u32::from_le_bytes(header[48..52].try_into().unwrap()) as usize;
-        let mut body = vec![0; size - HEADER];
+        let mut body = vec![0; size - HEADER_BYTES];
         self.socket.read_exact(&mut body).expect("a reply is whole");
         [header, body].concat()
     }

@@ -22,11 +22,11 @@ pub struct Member {
 
 /// The nodes of one cluster.
 pub struct Cluster {
-    /// The nodes. They can be configured before [`Cluster::form`] is called.
+    /// The nodes. They can be configured before [`Cluster::start_and_form`] is called.
     pub nodes: Vec<Node>,
-    program: String,
+    broker_executable: String,
     /// The secret and CA options, which both nodes and cluster commands need.
-    credentials: Vec<String>,
+    credential_args: Vec<String>,
     ca: Option<PathBuf>,
 }
 
@@ -69,34 +69,34 @@ impl Cluster {
         };
         Cluster {
             nodes: (0..count).map(node).collect(),
-            program: program.to_owned(),
-            credentials,
+            broker_executable: program.to_owned(),
+            credential_args: credentials,
             ca,
         }
     }
 
-    /// Starts the nodes with the additional options `more`, and forms a cluster from them.
+    /// Starts the nodes with the additional options `extra_args`, and forms a cluster from them.
     ///
     /// # Errors
     /// A start or a command failed.
-    pub fn form(&mut self, more: &[&str]) -> Result<(), String> {
-        self.nodes.iter_mut().for_each(|node| node.spawn(more));
+    pub fn start_and_form(&mut self, extra_args: &[&str]) -> Result<(), String> {
+        self.nodes.iter_mut().for_each(|node| node.spawn(extra_args));
         self.nodes.iter_mut().try_for_each(Node::await_listening)?;
-        self.command(0, &["init"])?;
+        self.run_admin_command(0, &["init"])?;
         for node in &self.nodes[1..] {
-            self.command(0, &["add", &node.advertised])?;
+            self.run_admin_command(0, &["add", &node.advertised_peer_address])?;
         }
-        self.await_ready().map(drop)
+        self.await_ready_leader().map(drop)
     }
 
-    /// Runs `--cluster WORDS` against node `through` and returns the command's output.
+    /// Runs `--cluster WORDS` against node `via_node` and returns the command's output.
     ///
     /// # Errors
     /// The command failed.
-    pub fn command(&self, through: usize, words: &[&str]) -> Result<String, String> {
-        let mut command = Command::new(&self.program);
-        command.args(["--cluster-listen", &self.nodes[through].peer.address()]);
-        command.args(&self.credentials).arg("--cluster").args(words);
+    pub fn run_admin_command(&self, via_node: usize, words: &[&str]) -> Result<String, String> {
+        let mut command = Command::new(&self.broker_executable);
+        command.args(["--cluster-listen", &self.nodes[via_node].peer.address()]);
+        command.args(&self.credential_args).arg("--cluster").args(words);
         let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
         if !output.status.success() {
             let errors = String::from_utf8_lossy(&output.stderr);
@@ -105,12 +105,12 @@ impl Cluster {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Returns the members that node `through` reports.
+    /// Returns the members that node `via_node` reports.
     ///
     /// # Errors
     /// The command failed, or its output cannot be parsed.
-    pub fn status(&self, through: usize) -> Result<Vec<Member>, String> {
-        let text = self.command(through, &["status"])?;
+    pub fn status(&self, via_node: usize) -> Result<Vec<Member>, String> {
+        let text = self.run_admin_command(via_node, &["status"])?;
         let member = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
             [id, peer, _, role, _] => {
                 Some(Member { id: id.parse().ok()?, peer: peer.into(), role: role.into() })
@@ -125,7 +125,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The wait timed out.
-    pub fn await_ready(&self) -> Result<usize, String> {
+    pub fn await_ready_leader(&self) -> Result<usize, String> {
         let leader = || {
             let mut leaders = Vec::new();
             for (number, node) in self.nodes.iter().enumerate().filter(|(_, n)| n.pid().is_some()) {

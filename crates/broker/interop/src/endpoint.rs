@@ -69,7 +69,7 @@ impl Endpoint {
     /// # Errors
     /// The SDK's error if the connection or the login fails.
     pub async fn login(&self, user: &str, password: &str) -> Result<IggyClient, IggyError> {
-        let client = connect_once(self.builder()).await?;
+        let client = connect_without_retries(self.builder()).await?;
         client.login_user(user, password).await?;
         Ok(client)
     }
@@ -79,7 +79,7 @@ impl Endpoint {
     /// # Errors
     /// The SDK's error if the connection or the login fails.
     pub async fn login_with_token(&self, token: &str) -> Result<IggyClient, IggyError> {
-        let client = connect_once(self.builder()).await?;
+        let client = connect_without_retries(self.builder()).await?;
         client.login_with_personal_access_token(token).await?;
         Ok(client)
     }
@@ -89,7 +89,7 @@ impl Endpoint {
 ///
 /// # Errors
 /// The SDK's error if the connection fails.
-pub async fn connect_once(builder: TcpClientBuilder) -> Result<IggyClient, IggyError> {
+pub async fn connect_without_retries(builder: TcpClientBuilder) -> Result<IggyClient, IggyError> {
     let builder = builder.with_reconnection_max_retries(Some(0));
     let client = builder.with_reestablish_after(IggyDuration::from(0)).build()?;
     client.connect().await?;

@@ -21,7 +21,7 @@ use tempfile::TempDir;
 pub use certificate::Certificate;
 pub use cluster::{Cluster, Member};
 pub use corelog_testkit::broker::Signal;
-pub use endpoint::{Endpoint, Transport, connect_once};
+pub use endpoint::{Endpoint, Transport, connect_without_retries};
 pub use node::Node;
 pub use port::Port;
 pub use wait::{until_async, wait_for};
@@ -54,7 +54,7 @@ impl Broker {
     /// # Panics
     /// When it cannot be started.
     pub fn start_with_transport(transport: Transport) -> Broker {
-        Broker::start_with(&program("CORELOG_BROKER"), transport, &["--shards", "2"])
+        Broker::start_with(&program_path_from_env("CORELOG_BROKER"), transport, &["--shards", "2"])
     }
 
     /// Starts `program` with `args`, in addition to the options for its directory, address and
@@ -82,7 +82,7 @@ impl Broker {
             ca = Some(certificate.ca);
         }
         let process = launcher.start();
-        let endpoint = Endpoint { address: process.listen().to_string(), ca };
+        let endpoint = Endpoint { address: process.listen_address().to_string(), ca };
         Broker { process, endpoint, launcher, _directory: directory }
     }
 
@@ -110,7 +110,7 @@ impl Broker {
         until("the broker exits", || self.process.has_exited(), |has_exited| *has_exited);
         eprint!("{}", self.process.log());
         self.process = self.launcher.start();
-        self.endpoint.address = self.process.listen().to_string();
+        self.endpoint.address = self.process.listen_address().to_string();
     }
 
     /// Returns a client that is connected and logged in as root.
@@ -126,7 +126,7 @@ impl Broker {
     /// # Panics
     /// When the scenario fails.
     pub fn run_python(&self, scenario: &str, args: &[&str]) {
-        let mut command = Command::new(program("CORELOG_PYTHON"));
+        let mut command = Command::new(program_path_from_env("CORELOG_PYTHON"));
         // `-I` isolates Python, so that the caller's environment cannot turn assertions off.
         command.args(["-I", concat!(env!("CARGO_MANIFEST_DIR"), "/python/scenarios.py"), scenario]);
         command.args(args).env("BROKER_ADDRESS", self.address()).env("BROKER_PASSWORD", PASSWORD);
@@ -151,7 +151,7 @@ impl Drop for Broker {
 ///
 /// # Panics
 /// When the variable is not set.
-pub fn program(variable: &str) -> String {
+pub fn program_path_from_env(variable: &str) -> String {
     std::env::var(variable)
         .unwrap_or_else(|_| panic!("{variable} is not set: run scripts/interop.sh"))
 }
@@ -179,7 +179,7 @@ pub fn messages(payloads: &[&str]) -> Vec<IggyMessage> {
 ///
 /// # Panics
 /// When a payload is not UTF-8.
-pub fn texts(polled: &PolledMessages) -> Vec<(u64, String)> {
+pub fn offsets_and_payloads(polled: &PolledMessages) -> Vec<(u64, String)> {
     let text = |message: &IggyMessage| {
         (message.header.offset, String::from_utf8(message.payload.to_vec()).unwrap())
     };
@@ -223,24 +223,24 @@ fn io_counter(pid: u32, key: &str) -> u64 {
 
 /// The memory usage of a process, in bytes.
 #[derive(Debug, Clone, Copy)]
-pub struct Memory {
+pub struct MemoryUsage {
     /// The current resident set size.
-    pub resident: u64,
+    pub resident_bytes: u64,
     /// The peak resident set size.
-    pub peak: u64,
+    pub peak_resident_bytes: u64,
 }
 
 /// Returns the memory usage of a process.
 ///
 /// # Panics
 /// When there is no such process.
-pub fn memory(pid: u32) -> Memory {
+pub fn memory_usage(pid: u32) -> MemoryUsage {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let of = |key: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(key)).unwrap();
         1024 * line.trim().trim_end_matches(" kB").parse::<u64>().unwrap()
     };
-    Memory { resident: of("VmRSS:"), peak: of("VmHWM:") }
+    MemoryUsage { resident_bytes: of("VmRSS:"), peak_resident_bytes: of("VmHWM:") }
 }
 
 /// Returns the parent directory for test data: `CORELOG_TEST_DIR`, or else `target/data` in this

@@ -28,9 +28,9 @@ pub struct Node {
     /// The port for peers.
     pub peer: Port,
     /// The address that peers dial.
-    pub advertised: String,
+    pub advertised_peer_address: String,
     metrics: Port,
-    program: String,
+    broker_executable: String,
     process: Option<Process>,
     /// The output of the last process that has ended.
     last_output: String,
@@ -46,29 +46,29 @@ impl Node {
             args: Vec::new(),
             env: Vec::new(),
             client: Port::reserve(),
-            advertised: peer.address(),
+            advertised_peer_address: peer.address(),
             peer,
             metrics: Port::reserve(),
-            program: program.to_owned(),
+            broker_executable: program.to_owned(),
             process: None,
             last_output: String::new(),
         }
     }
 
-    /// Starts the node's process with the additional options `more`. The process is killed when the
+    /// Starts the node's process with the additional options `extra_args`. The process is killed when the
     /// calling thread exits.
     ///
     /// # Panics
     /// When the node is already running, or the program cannot be run.
-    pub fn spawn(&mut self, more: &[&str]) {
+    pub fn spawn(&mut self, extra_args: &[&str]) {
         assert!(self.process.is_none(), "the node is running");
         let env: Vec<_> = self.env.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        let launcher = Launcher::new(&self.program)
-            .under(&["setpriv", "--pdeathsig", "KILL"])
+        let launcher = Launcher::new(&self.broker_executable)
+            .with_wrapper_command(&["setpriv", "--pdeathsig", "KILL"])
             .arg("--data")
             .arg(&self.data)
             .args(&self.args)
-            .args(more)
+            .args(extra_args)
             .args(["--listen", &self.client.address(), "--metrics", &self.metrics.address()])
             .envs(&env)
             .env("CORELOG_ROOT_PASSWORD", PASSWORD)
@@ -116,7 +116,7 @@ impl Node {
     /// Kills the process, if there is one, and waits for it to exit.
     pub fn kill(&mut self) {
         if let Some(process) = self.process.take() {
-            self.last_output = process.kill().text();
+            self.last_output = process.kill().combined_output();
         }
     }
 
@@ -132,25 +132,25 @@ impl Node {
 
     /// Returns the node's role, if the node is ready.
     pub fn role(&self) -> Option<String> {
-        let reply = self.get("/ready").filter(|reply| reply.split(' ').nth(1) == Some("200"))?;
+        let reply = self.http_get("/ready").filter(|reply| reply.split(' ').nth(1) == Some("200"))?;
         reply.lines().find_map(|line| line.strip_prefix("role: ")).map(str::to_owned)
     }
 
     /// Returns the body of `/ready`, if the node responds.
     pub fn readiness(&self) -> Option<String> {
-        Some(self.get("/ready")?.split_once("\r\n\r\n")?.1.to_owned())
+        Some(self.http_get("/ready")?.split_once("\r\n\r\n")?.1.to_owned())
     }
 
     /// Returns the value of `corelog_broker_cluster_NAME`, if the node responds.
     pub fn metric(&self, name: &str) -> Option<u64> {
         let name = format!("corelog_broker_cluster_{name}");
-        let reply = self.get("/metrics")?;
+        let reply = self.http_get("/metrics")?;
         let line = reply.lines().find(|line| line.split([' ', '{']).next() == Some(&name))?;
         line.rsplit(' ').next()?.parse::<f64>().ok().map(|value| value as u64)
     }
 
     /// Returns the whole response to an HTTP GET of `path`, if the node responds.
-    pub fn get(&self, path: &str) -> Option<String> {
+    pub fn http_get(&self, path: &str) -> Option<String> {
         self.pid()?;
         let mut stream = TcpStream::connect(self.metrics.address()).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
@@ -163,7 +163,7 @@ impl Node {
 
     fn try_reap(&mut self) -> Option<ExitStatus> {
         let exit = self.process.take_if(|process| process.has_exited())?.wait();
-        self.last_output = exit.text();
+        self.last_output = exit.combined_output();
         Some(exit.status)
     }
 

@@ -3,12 +3,12 @@
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
-use corelog_testkit::wait::{LIMIT, within};
+use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout};
 
 /// [`corelog_testkit::wait::until`] for a test whose runtime must keep running.
 ///
 /// # Panics
-/// After [`LIMIT`], with `what` and the last observation.
+/// After [`WAIT_TIMEOUT`], with `what` and the last observation.
 pub async fn until_async<T: Debug>(
     what: &str,
     mut observe: impl AsyncFnMut() -> T,
@@ -20,7 +20,7 @@ pub async fn until_async<T: Debug>(
         if accept(&seen) {
             return seen;
         }
-        assert!(waited < LIMIT, "timed out waiting for: {what}\nlast seen: {seen:?}");
+        assert!(waited < WAIT_TIMEOUT, "timed out waiting for: {what}\nlast seen: {seen:?}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -34,6 +34,6 @@ pub fn wait_for<T>(
     limit: Duration,
     probe: impl FnMut() -> Option<T>,
 ) -> Result<T, String> {
-    let found = within(limit, probe, Option::is_some).ok().flatten();
+    let found = poll_with_timeout(limit, probe, Option::is_some).ok().flatten();
     found.ok_or_else(|| format!("waited {limit:?} for {what}"))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corelog_interop::{
     Cluster, Endpoint, PASSWORD, Transport, USER, directory_for_data, id, messages,
-    over_tcp_and_tls, program, texts, until_async,
+    over_tcp_and_tls, program_path_from_env, offsets_and_payloads, until_async,
 };
 use futures_util::StreamExt;
 use iggy::prelude::*;
@@ -25,8 +25,8 @@ struct ClusterWithTopic {
 impl ClusterWithTopic {
     async fn open(transport: Transport, partitions: u32) -> ClusterWithTopic {
         let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
-        let mut cluster = Cluster::new(&program("CORELOG_BROKER"), directory.path(), transport);
-        cluster.form(&["--shards", "1"]).unwrap();
+        let mut cluster = Cluster::new(&program_path_from_env("CORELOG_BROKER"), directory.path(), transport);
+        cluster.start_and_form(&["--shards", "1"]).unwrap();
         let client = cluster.endpoint(0).root_client().await;
         let options =
             TopicCreateOptions { partitions_count: Some(partitions), ..Default::default() };
@@ -37,13 +37,13 @@ impl ClusterWithTopic {
 
     /// Waits for a leader, and returns the endpoint of a running follower.
     fn follower(&self) -> Endpoint {
-        let leader = self.cluster.await_ready().unwrap();
+        let leader = self.cluster.await_ready_leader().unwrap();
         let follows = |&node: &usize| node != leader && self.cluster.nodes[node].pid().is_some();
         self.cluster.endpoint((0..3).find(follows).unwrap())
     }
 
     fn kill_leader(&mut self) {
-        let leader = self.cluster.await_ready().unwrap();
+        let leader = self.cluster.await_ready_leader().unwrap();
         self.cluster.nodes[leader].kill();
     }
 }
@@ -51,7 +51,7 @@ impl ClusterWithTopic {
 async fn a_client_of_a_follower_finds_the_leader(transport: Transport) {
     let shop = ClusterWithTopic::open(transport, 1).await;
     let client = shop.follower().root_client().await;
-    let leader = shop.cluster.endpoint(shop.cluster.await_ready().unwrap()).address;
+    let leader = shop.cluster.endpoint(shop.cluster.await_ready_leader().unwrap()).address;
     assert_eq!(client.get_connection_info().await.server_address, leader);
     let nodes = client.get_cluster_metadata().await.unwrap().nodes;
     let leaders = nodes.iter().filter(|node| node.role == ClusterNodeRole::Leader);
@@ -65,7 +65,7 @@ async fn a_client_of_a_follower_finds_the_leader(transport: Transport) {
     // Polls with auto-commit and offset writes use a second connection, which the SDK routes
     // itself.
     let poll = async || {
-        texts(&client.poll_messages(&stream, &topic, Some(0), &me, &next, 1, true).await.unwrap())
+        offsets_and_payloads(&client.poll_messages(&stream, &topic, Some(0), &me, &next, 1, true).await.unwrap())
     };
     assert_eq!(poll().await, [(0, "a".to_owned())]);
     assert_eq!(poll().await, [(1, "b".to_owned())]);
@@ -129,7 +129,7 @@ async fn the_command_line_client_works_through_a_follower_and_after_a_kill() {
     let mut shop = ClusterWithTopic::open(Transport::Tcp, 1).await;
     let iggy = |shop: &ClusterWithTopic, args: &str| {
         let home = shop.directory.path();
-        let mut command = Command::new(program("CORELOG_IGGY_CLI"));
+        let mut command = Command::new(program_path_from_env("CORELOG_IGGY_CLI"));
         command.env_clear().env("HOME", home);
         command.env("DBUS_SESSION_BUS_ADDRESS", format!("unix:path={}/none", home.display()));
         command.args([
@@ -140,7 +140,7 @@ async fn the_command_line_client_works_through_a_follower_and_after_a_kill() {
             "-p",
             PASSWORD,
         ]);
-        output(command.args(args.split(' ')))
+        run_and_capture_output(command.args(args.split(' ')))
     };
     iggy(&shop, "message send --partition-id 0 shop orders before");
     shop.kill_leader();
@@ -155,10 +155,10 @@ async fn the_python_client_works_through_a_follower_and_after_a_kill() {
     // The scenario sends its first argument, and asserts that the partition then holds the other
     // arguments followed by the first.
     let send_and_poll = |shop: &ClusterWithTopic, payloads: &[&str]| {
-        let mut command = Command::new(program("CORELOG_PYTHON"));
+        let mut command = Command::new(program_path_from_env("CORELOG_PYTHON"));
         command.args(["-I", concat!(env!("CARGO_MANIFEST_DIR"), "/python/scenarios.py")]);
         command.env("BROKER_ADDRESS", shop.follower().address).env("BROKER_PASSWORD", PASSWORD);
-        output(command.env("BROKER_CA", "").arg("send_and_poll").args(payloads));
+        run_and_capture_output(command.env("BROKER_CA", "").arg("send_and_poll").args(payloads));
     };
     send_and_poll(&shop, &["before"]);
     shop.kill_leader();
@@ -166,7 +166,7 @@ async fn the_python_client_works_through_a_follower_and_after_a_kill() {
 }
 
 /// Runs a program, asserts that it succeeds, and returns its output.
-fn output(command: &mut Command) -> String {
+fn run_and_capture_output(command: &mut Command) -> String {
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success(), "{command:?}: {text}");

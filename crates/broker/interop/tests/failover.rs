@@ -4,51 +4,51 @@
 mod scene;
 
 use corelog_testkit::wait::until;
-use scene::{FailoverFixture, Route};
+use scene::{FailoverFixture, ClientRoute};
 
 #[tokio::test]
-async fn clients_leave_an_isolated_leader() {
-    let fixture = FailoverFixture::new(Route::Direct).await;
+async fn clients_fail_over_when_the_leader_is_isolated() {
+    let fixture = FailoverFixture::new(ClientRoute::Direct).await;
     fixture.isolate_leader();
-    fixture.assert_resumes_within(8, "isolated").await;
+    fixture.assert_clients_resume_within(8, "isolated").await;
     assert!(fixture.serves_new_client_within(30, "isolated").await);
 }
 
 #[tokio::test]
-async fn clients_leave_a_removed_leader() {
-    let fixture = FailoverFixture::new(Route::Direct).await;
-    let peer = &fixture.cluster.nodes[fixture.leader].advertised;
-    fixture.cluster.command(fixture.leader, &["remove", peer]).unwrap();
-    fixture.assert_resumes_within(8, "removed").await;
+async fn clients_fail_over_when_the_leader_is_removed_from_the_cluster() {
+    let fixture = FailoverFixture::new(ClientRoute::Direct).await;
+    let peer = &fixture.cluster.nodes[fixture.leader].advertised_peer_address;
+    fixture.cluster.run_admin_command(fixture.leader, &["remove", peer]).unwrap();
+    fixture.assert_clients_resume_within(8, "removed").await;
 }
 
 #[tokio::test]
-async fn clients_leave_a_leader_that_became_a_follower() {
-    let fixture = FailoverFixture::new(Route::Direct).await;
+async fn clients_fail_over_when_the_leader_becomes_a_follower() {
+    let fixture = FailoverFixture::new(ClientRoute::Direct).await;
     fixture.isolate_leader();
     let leads = |node: usize| {
-        fixture.cluster.nodes[node].get("/leader").is_some_and(|it| it.contains(" 200 "))
+        fixture.cluster.nodes[node].http_get("/leader").is_some_and(|it| it.contains(" 200 "))
     };
     let successor = || (0..3).find(|node| *node != fixture.leader && leads(*node));
     until("a successor", successor, Option::is_some);
     assert!(!leads(fixture.leader));
     fixture.isolated.lock().unwrap().take();
-    fixture.cluster.await_ready().unwrap();
-    fixture.assert_resumes_within(8, "deposed").await;
+    fixture.cluster.await_ready_leader().unwrap();
+    fixture.assert_clients_resume_within(8, "deposed").await;
 }
 
 #[tokio::test]
 async fn a_proxy_moves_clients_off_a_frozen_leader() {
-    let fixture = FailoverFixture::new(Route::ProxyWithoutPacing).await;
+    let fixture = FailoverFixture::new(ClientRoute::ProxyWithoutReconnectDelay).await;
     fixture.freeze_leader();
-    fixture.assert_resumes_within(8, "frozen, with a proxy").await;
+    fixture.assert_clients_resume_within(8, "frozen, with a proxy").await;
     assert!(fixture.serves_new_client_within(8, "frozen, with a proxy").await);
 }
 
 #[tokio::test]
 async fn a_proxy_moves_clients_off_a_killed_leader() {
-    let mut fixture = FailoverFixture::new(Route::ProxyWithoutPacing).await;
+    let mut fixture = FailoverFixture::new(ClientRoute::ProxyWithoutReconnectDelay).await;
     fixture.cluster.nodes[fixture.leader].kill();
-    fixture.assert_resumes_within(8, "killed, with a proxy").await;
+    fixture.assert_clients_resume_within(8, "killed, with a proxy").await;
     assert!(fixture.serves_new_client_within(8, "killed, with a proxy").await);
 }

@@ -16,12 +16,12 @@ const PARTITIONS: u32 = 4;
 #[derive(Default)]
 struct Progress {
     /// The number of messages that were sent, and the number that were acknowledged.
-    sent: AtomicU64,
-    acknowledged: AtomicU64,
+    messages_sent: AtomicU64,
+    messages_acknowledged: AtomicU64,
     /// The last consumer offset whose store was requested, and the last one that was acknowledged,
     /// each plus 1.
-    storing: AtomicU64,
-    stored: AtomicU64,
+    requested_commit_end_offset: AtomicU64,
+    acked_commit_end_offset: AtomicU64,
 }
 
 fn payload_text(partition: u32, number: u64) -> String {
@@ -32,18 +32,18 @@ fn payload_text(partition: u32, number: u64) -> String {
 async fn produce(client: IggyClient, partition: u32, recorded: Arc<Progress>) {
     let to = Partitioning::partition_id(partition);
     for round in 0_u64.. {
-        let from = recorded.sent.load(Ordering::Relaxed);
+        let from = recorded.messages_sent.load(Ordering::Relaxed);
         let end = from + 1 + (round * 7 + u64::from(partition)) % 50;
         let texts: Vec<String> =
             (from..end).map(|number| payload_text(partition, number)).collect();
         let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
         let mut batch = corelog_interop::messages(&texts);
-        recorded.sent.store(end, Ordering::Relaxed);
+        recorded.messages_sent.store(end, Ordering::Relaxed);
         let sent = client.send_messages(&id("shop"), &id("orders"), &to, &mut batch).await;
         if sent.is_err() {
             return;
         }
-        recorded.acknowledged.store(end, Ordering::Relaxed);
+        recorded.messages_acknowledged.store(end, Ordering::Relaxed);
     }
 }
 
@@ -51,19 +51,19 @@ async fn produce(client: IggyClient, partition: u32, recorded: Arc<Progress>) {
 async fn consume(client: IggyClient, partition: u32, recorded: Arc<Progress>) {
     let me = Consumer::new(id("me"));
     loop {
-        let next = recorded.storing.load(Ordering::Relaxed);
+        let next = recorded.requested_commit_end_offset.load(Ordering::Relaxed);
         let Ok(polled) = poll(&client, partition, next).await else { return };
-        check(&polled, partition, next);
+        verify_polled_messages(&polled, partition, next);
         let Some(last) = polled.messages.last() else { continue };
         let offset = last.header.offset;
-        recorded.storing.store(offset + 1, Ordering::Relaxed);
+        recorded.requested_commit_end_offset.store(offset + 1, Ordering::Relaxed);
         let stored = client
             .store_consumer_offset(&me, &id("shop"), &id("orders"), Some(partition), offset)
             .await;
         if stored.is_err() {
             return;
         }
-        recorded.stored.store(offset + 1, Ordering::Relaxed);
+        recorded.acked_commit_end_offset.store(offset + 1, Ordering::Relaxed);
     }
 }
 
@@ -72,7 +72,7 @@ async fn poll(client: &IggyClient, partition: u32, from: u64) -> Result<PolledMe
     client.poll_messages(&id("shop"), &id("orders"), Some(partition), &me, &from, 1000, false).await
 }
 
-fn check(polled: &PolledMessages, partition: u32, from: u64) {
+fn verify_polled_messages(polled: &PolledMessages, partition: u32, from: u64) {
     for (offset, message) in (from..).zip(&polled.messages) {
         assert_eq!(message.header.offset, offset, "partition {partition}");
         assert_eq!(message.payload, payload_text(partition, offset), "at {offset} of {partition}");
@@ -80,25 +80,25 @@ fn check(polled: &PolledMessages, partition: u32, from: u64) {
 }
 
 /// Checks a partition's messages and stored offset against the progress that its clients recorded.
-async fn check_against_progress(client: &IggyClient, partition: u32, recorded: &Progress) {
+async fn verify_recovered_partition(client: &IggyClient, partition: u32, recorded: &Progress) {
     let mut found = 0;
     loop {
         let polled = poll(client, partition, found).await.unwrap();
-        check(&polled, partition, found);
+        verify_polled_messages(&polled, partition, found);
         if polled.messages.is_empty() {
             break;
         }
         found += polled.messages.len() as u64;
     }
     let (acknowledged, requested) =
-        (recorded.acknowledged.load(Ordering::Relaxed), recorded.sent.load(Ordering::Relaxed));
+        (recorded.messages_acknowledged.load(Ordering::Relaxed), recorded.messages_sent.load(Ordering::Relaxed));
     assert!(
         (acknowledged..=requested).contains(&found),
         "partition {partition} has {found} messages; {acknowledged} were answered, {requested} sent"
     );
     // The next round's producer continues after the last stored message.
-    recorded.sent.store(found, Ordering::Relaxed);
-    recorded.acknowledged.store(found, Ordering::Relaxed);
+    recorded.messages_sent.store(found, Ordering::Relaxed);
+    recorded.messages_acknowledged.store(found, Ordering::Relaxed);
     let me = Consumer::new(id("me"));
     let stored = client
         .get_consumer_offset(&me, &id("shop"), &id("orders"), Some(partition))
@@ -106,14 +106,14 @@ async fn check_against_progress(client: &IggyClient, partition: u32, recorded: &
         .unwrap()
         .map_or(0, |info| info.stored_offset + 1);
     let (acknowledged, requested) =
-        (recorded.stored.load(Ordering::Relaxed), recorded.storing.load(Ordering::Relaxed));
+        (recorded.acked_commit_end_offset.load(Ordering::Relaxed), recorded.requested_commit_end_offset.load(Ordering::Relaxed));
     assert!(
         (acknowledged..=requested).contains(&stored),
         "partition {partition} has offset {stored} (plus 1) stored; {acknowledged} was answered, \
          {requested} asked for"
     );
-    recorded.storing.store(stored, Ordering::Relaxed);
-    recorded.stored.store(stored, Ordering::Relaxed);
+    recorded.requested_commit_end_offset.store(stored, Ordering::Relaxed);
+    recorded.acked_commit_end_offset.store(stored, Ordering::Relaxed);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -145,7 +145,7 @@ async fn acknowledged_messages_and_offsets_survive_kills() {
         // run on other threads.
         let goal = before + 3_000 + 1_700 * round;
         let progress =
-            || (sum(|recorded| &recorded.acknowledged), sum(|recorded| &recorded.stored));
+            || (sum(|recorded| &recorded.messages_acknowledged), sum(|recorded| &recorded.acked_commit_end_offset));
         until("sends and stored offsets", progress, |(sent, stored)| {
             *sent > goal && *stored > before
         });
@@ -157,8 +157,8 @@ async fn acknowledged_messages_and_offsets_survive_kills() {
         }
         let client = broker.client().await;
         for (partition, recorded) in (0..).zip(&all) {
-            check_against_progress(&client, partition, recorded).await;
+            verify_recovered_partition(&client, partition, recorded).await;
         }
-        before = sum(|recorded| &recorded.acknowledged);
+        before = sum(|recorded| &recorded.messages_acknowledged);
     }
 }

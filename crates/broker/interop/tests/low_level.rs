@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use corelog_interop::{Broker, id, messages, texts};
+use corelog_interop::{Broker, id, messages, offsets_and_payloads};
 use iggy::prelude::*;
 
 const PARTITION: Option<u32> = Some(0);
@@ -61,12 +61,12 @@ async fn messages_headers_and_offsets_survive_a_kill() {
     let client = broker.client().await;
     let all = poll(&client, &consumer, PollingStrategy::first()).await;
     assert_eq!((all.partition_id, all.current_offset, all.count), (0, 2, 3));
-    assert_eq!(texts(&all)[1..], [(1, "a".to_owned()), (2, "b".to_owned())]);
+    assert_eq!(offsets_and_payloads(&all)[1..], [(1, "a".to_owned()), (2, "b".to_owned())]);
     let message = &all.messages[0];
     assert_eq!((message.header.id, &message.payload[..]), (77, &b"with a header"[..]));
     assert_eq!(message.get_user_header(&key).unwrap(), Some(value));
     let next = poll(&client, &consumer, PollingStrategy::next()).await;
-    assert_eq!(texts(&next), [(2, "b".to_owned())], "behind the stored offset");
+    assert_eq!(offsets_and_payloads(&next), [(2, "b".to_owned())], "behind the stored offset");
 }
 
 #[tokio::test]
@@ -79,8 +79,8 @@ async fn every_polling_strategy_and_partitioning_works() {
         send(&client, &partitioning, &["x"]).await;
     }
     let details = client.get_topic(&id("shop"), &id("orders")).await.unwrap().unwrap();
-    let held: Vec<u64> = details.partitions.iter().map(|p| p.messages_count).collect();
-    assert_eq!((details.messages_count, held), (3, vec![1, 2, 0]));
+    let message_counts: Vec<u64> = details.partitions.iter().map(|p| p.messages_count).collect();
+    assert_eq!((details.messages_count, message_counts), (3, vec![1, 2, 0]));
     send(&client, &Partitioning::partition_id(0), &["y", "z"]).await;
     let me = Consumer::new(Identifier::numeric(9).unwrap());
     let offsets = |polled: PolledMessages| {

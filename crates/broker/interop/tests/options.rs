@@ -23,12 +23,12 @@ async fn topic_options_are_accepted_reported_and_survive_a_kill() {
         preallocate_segments: Some(true),
         ..TopicCreateOptions::default()
     };
-    let made = client.create_topic(&id("shop"), "orders", &options).await.unwrap();
-    check(&made);
+    let created = client.create_topic(&id("shop"), "orders", &options).await.unwrap();
+    assert_topic_options(&created);
     drop(client);
     broker.kill_and_restart();
     let client = broker.client().await;
-    check(&client.get_topic(&id("shop"), &id("orders")).await.unwrap().unwrap());
+    assert_topic_options(&client.get_topic(&id("shop"), &id("orders")).await.unwrap().unwrap());
     let update = TopicUpdateOptions {
         message_expiry: Some(IggyExpiry::NeverExpire),
         ..TopicUpdateOptions::default()
@@ -39,7 +39,7 @@ async fn topic_options_are_accepted_reported_and_survive_a_kill() {
     assert_eq!(topic.compression_algorithm, CompressionAlgorithm::Gzip, "a patch");
 }
 
-fn check(topic: &TopicDetails) {
+fn assert_topic_options(topic: &TopicDetails) {
     assert_eq!(topic.partitions_count, 2);
     assert_eq!(topic.compression_algorithm, CompressionAlgorithm::Gzip);
     assert_eq!(topic.message_expiry, IggyExpiry::ExpireDuration(IggyDuration::ONE_SECOND));

@@ -1,7 +1,7 @@
 //! The SDK over TLS: frames that span many TLS records, and clients whose connection must fail.
 
 use corelog_interop::{
-    Broker, Certificate, Endpoint, PASSWORD, Transport, USER, connect_once, id, over_tcp_and_tls,
+    Broker, Certificate, Endpoint, PASSWORD, Transport, USER, connect_without_retries, id, over_tcp_and_tls,
 };
 use iggy::prelude::*;
 
@@ -48,11 +48,11 @@ async fn only_a_client_that_trusts_the_certificate_can_connect() {
         ("public roots", plain.builder().with_tls_enabled(true)),
         ("another name", trusting.builder().with_tls_domain("other.invalid".to_owned())),
     ] {
-        let error = connect_once(builder).await.err();
+        let error = connect_without_retries(builder).await.err();
         assert_eq!(error, Some(IggyError::CannotEstablishConnection), "{what}");
     }
     assert!(plain.login(USER, PASSWORD).await.is_err(), "the port speaks only TLS");
 
     let by_name = trusting.builder().with_tls_domain("localhost".to_owned());
-    connect_once(by_name).await.unwrap().login_user(USER, PASSWORD).await.unwrap();
+    connect_without_retries(by_name).await.unwrap().login_user(USER, PASSWORD).await.unwrap();
 }

@@ -9,16 +9,16 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use corelog_interop::{
-    Cluster, Endpoint, Signal, Transport, directory_for_data, id, messages, program, texts,
+    Cluster, Endpoint, Signal, Transport, directory_for_data, id, messages, program_path_from_env, offsets_and_payloads,
     until_async,
 };
 use corelog_testkit::wait::until;
 use iggy::prelude::*;
 use tokio::time::{sleep, timeout};
 
-const OLD: &str = "CORELOG_OLD_BROKER";
-const NEW: &str = "CORELOG_BROKER";
-const OPTIONS: [&str; 4] = ["--shards", "1", "--cluster-checkpoint", "1s"];
+const OLD_BROKER_VAR: &str = "CORELOG_OLD_BROKER";
+const NEW_BROKER_VAR: &str = "CORELOG_BROKER";
+const BROKER_ARGS: [&str; 4] = ["--shards", "1", "--cluster-checkpoint", "1s"];
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The topics that must keep all messages. The first has no expiry. The second has one, but a
 /// consumer's offset prevents deletion.
@@ -39,11 +39,11 @@ async fn retry<T: Debug>(request: impl AsyncFn() -> Result<T, IggyError>) -> T {
 /// A client that generates load, and the record of its acknowledged requests.
 struct LoadGenerator {
     client: IggyClient,
-    rounds: u64,
+    completed_rounds: u64,
     /// For each topic, the message number at each offset, as the previous audit read it.
-    last_read: RefCell<BTreeMap<&'static str, Vec<u64>>>,
+    last_read_numbers_by_topic: RefCell<BTreeMap<&'static str, Vec<u64>>>,
     /// The highest start offset that the expiring topic has had.
-    start: Cell<u64>,
+    expiring_topic_start_offset: Cell<u64>,
 }
 
 impl LoadGenerator {
@@ -52,35 +52,35 @@ impl LoadGenerator {
     async fn run(endpoint: Endpoint, audits: mpsc::Receiver<mpsc::Sender<u64>>) {
         let client = endpoint.root_client().await;
         let mut load =
-            LoadGenerator { client, rounds: 0, last_read: RefCell::default(), start: Cell::new(0) };
+            LoadGenerator { client, completed_rounds: 0, last_read_numbers_by_topic: RefCell::default(), expiring_topic_start_offset: Cell::new(0) };
         load.client.create_stream("s").await.unwrap();
-        load.create("lasting", "none").await;
-        load.create("held", "2s").await;
-        load.create("expiring", "2s").await;
+        load.create_topic("lasting", "none").await;
+        load.create_topic("held", "2s").await;
+        load.create_topic("expiring", "2s").await;
         loop {
-            load.round().await;
+            load.run_request_round().await;
             match audits.try_recv() {
                 Ok(done) => {
-                    load.audit().await;
+                    load.audit_stored_data().await;
                     // Keep sending until the expiring topic's start offset advances, which shows
                     // that retention works under the current leader.
                     while load
                         .poll("expiring", 0)
                         .await
                         .first()
-                        .is_none_or(|it| it.0 <= load.start.get())
+                        .is_none_or(|it| it.0 <= load.expiring_topic_start_offset.get())
                     {
-                        load.round().await;
+                        load.run_request_round().await;
                     }
-                    done.send(load.rounds).unwrap();
+                    done.send(load.completed_rounds).unwrap();
                 }
                 Err(mpsc::TryRecvError::Empty) => {}
-                Err(mpsc::TryRecvError::Disconnected) => return load.audit().await,
+                Err(mpsc::TryRecvError::Disconnected) => return load.audit_stored_data().await,
             }
         }
     }
 
-    async fn create(&self, topic: &str, expiry: &str) {
+    async fn create_topic(&self, topic: &str, expiry: &str) {
         let options = TopicCreateOptions {
             partitions_count: Some(1),
             message_expiry: Some(expiry.parse().unwrap()),
@@ -94,8 +94,8 @@ impl LoadGenerator {
         .await;
     }
 
-    async fn round(&mut self) {
-        let (client, number, s) = (&self.client, self.rounds, id("s"));
+    async fn run_request_round(&mut self) {
+        let (client, number, s) = (&self.client, self.completed_rounds, id("s"));
         let (to, text, me) = (Partitioning::partition_id(0), payload(number), Consumer::default());
         // A stored offset of 0 protects the first batch from deletion only if the batch has a
         // second, unconsumed message.
@@ -115,7 +115,7 @@ impl LoadGenerator {
             store("held", 0).await;
         }
         if number.is_multiple_of(10) {
-            self.create(&format!("passing-{}", number / 10 + 1), "none").await;
+            self.create_topic(&format!("passing-{}", number / 10 + 1), "none").await;
             let before = id(&format!("passing-{}", number / 10));
             retry(async || match client.get_topic(&s, &before).await? {
                 Some(_) => client.delete_topic(&s, &before).await,
@@ -123,7 +123,7 @@ impl LoadGenerator {
             })
             .await;
         }
-        self.rounds += 1;
+        self.completed_rounds += 1;
         sleep(Duration::from_millis(20)).await;
     }
 
@@ -132,12 +132,12 @@ impl LoadGenerator {
         let from = PollingStrategy::offset(offset);
         let poll =
             async || self.client.poll_messages(&s, &topic, Some(0), &me, &from, 50, false).await;
-        texts(&retry(poll).await)
+        offsets_and_payloads(&retry(poll).await)
     }
 
-    async fn audit(&self) {
+    async fn audit_stored_data(&self) {
         let (client, s, me) = (&self.client, id("s"), Consumer::default());
-        for (topic, stored) in RETAINED_TOPICS.into_iter().zip([self.rounds - 1, 0]) {
+        for (topic, stored) in RETAINED_TOPICS.into_iter().zip([self.completed_rounds - 1, 0]) {
             let mut numbers = Vec::new();
             while let polled @ [_, ..] = &self.poll(topic, numbers.len() as u64).await[..] {
                 for (offset, text) in polled {
@@ -149,11 +149,11 @@ impl LoadGenerator {
                     numbers.push(number);
                 }
             }
-            let before = self.last_read.borrow_mut().insert(topic, numbers.clone());
+            let before = self.last_read_numbers_by_topic.borrow_mut().insert(topic, numbers.clone());
             assert!(numbers.starts_with(&before.unwrap_or_default()), "{topic} has changed");
             // A repeated send may be stored twice.
             numbers.dedup();
-            assert_eq!(numbers, Vec::from_iter(0..self.rounds), "{topic}");
+            assert_eq!(numbers, Vec::from_iter(0..self.completed_rounds), "{topic}");
             let found =
                 retry(async || client.get_consumer_offset(&me, &s, &id(topic), Some(0)).await);
             assert_eq!(found.await.map(|it| it.stored_offset), Some(stored), "{topic}");
@@ -161,50 +161,50 @@ impl LoadGenerator {
         let topics = retry(async || client.get_topics(&s).await).await;
         let mut names: Vec<_> = topics.into_iter().map(|topic| topic.name).collect();
         names.sort();
-        let passing = format!("passing-{}", self.rounds.div_ceil(10));
+        let passing = format!("passing-{}", self.completed_rounds.div_ceil(10));
         assert_eq!(names, ["expiring", "held", "lasting", &passing]);
         let start = self.poll("expiring", 0).await.first().map_or(0, |first| first.0);
-        self.start.set(self.start.get().max(start));
+        self.expiring_topic_start_offset.set(self.expiring_topic_start_offset.get().max(start));
     }
 }
 
 /// A cluster whose nodes may run different releases. Nodes are started through a symbolic link,
 /// which is pointed at the wanted release's program first.
-struct MixedCluster {
+struct MixedVersionCluster {
     cluster: Cluster,
-    link: PathBuf,
-    releases: [&'static str; 3],
+    program_symlink: PathBuf,
+    release_by_node: [&'static str; 3],
     /// Whether the old release supports only feature level 1 of the cluster protocol.
-    is_level_one: bool,
-    audits: mpsc::Sender<mpsc::Sender<u64>>,
+    starts_at_feature_level_one: bool,
+    audit_requests: mpsc::Sender<mpsc::Sender<u64>>,
 }
 
 fn select_release(link: &Path, release: &str) {
     let _ = fs::remove_file(link);
-    std::os::unix::fs::symlink(program(release), link).unwrap();
+    std::os::unix::fs::symlink(program_path_from_env(release), link).unwrap();
 }
 
-impl MixedCluster {
+impl MixedVersionCluster {
     /// Makes the client audit all data, and returns the leader.
-    fn audit(&self) -> usize {
-        let (leader, (done, audited)) = (self.cluster.await_ready().unwrap(), mpsc::channel());
-        self.audits.send(done).unwrap();
+    fn audit_data_and_find_leader(&self) -> usize {
+        let (leader, (done, audited)) = (self.cluster.await_ready_leader().unwrap(), mpsc::channel());
+        self.audit_requests.send(done).unwrap();
         let rounds = audited.recv_timeout(TIMEOUT).expect("the audit failed, or nothing expires");
-        println!("{:?}, node {leader} leads: {rounds} rounds are intact", self.releases);
+        println!("{:?}, node {leader} leads: {rounds} rounds are intact", self.release_by_node);
         leader
     }
 
     fn restart(&mut self, node: usize, release: &'static str, downtime: Duration) {
         self.cluster.nodes[node].signal(Signal::TERM);
         self.cluster.nodes[node].await_stopped().unwrap();
-        self.cluster.await_ready().unwrap();
+        self.cluster.await_ready_leader().unwrap();
         std::thread::sleep(downtime);
-        select_release(&self.link, release);
-        self.releases[node] = release;
-        self.cluster.nodes[node].spawn(&OPTIONS);
+        select_release(&self.program_symlink, release);
+        self.release_by_node[node] = release;
+        self.cluster.nodes[node].spawn(&BROKER_ARGS);
         self.cluster.nodes[node].await_listening().unwrap();
         let applied = |node: usize| self.cluster.nodes[node].metric("applied_index");
-        let goal = applied(self.audit());
+        let goal = applied(self.audit_data_and_find_leader());
         until("the node to catch up", || applied(node), |index| *index >= goal);
     }
 
@@ -212,7 +212,7 @@ impl MixedCluster {
     /// other nodes must run the other release, so that the snapshot is transferred between
     /// releases.
     fn restart_from_snapshot(&mut self, node: usize, release: &'static str) {
-        assert!((0..3).all(|other| other == node || self.releases[other] != release));
+        assert!((0..3).all(|other| other == node || self.release_by_node[other] != release));
         let has_snapshot = [6, 12, 24].into_iter().any(|seconds| {
             self.restart(node, release, Duration::from_secs(seconds));
             self.cluster.nodes[node].metric("snapshots_total") > Some(0)
@@ -220,15 +220,15 @@ impl MixedCluster {
         assert!(has_snapshot);
     }
 
-    fn raise_level(&self, through: usize) -> Result<String, String> {
-        select_release(&self.link, NEW);
-        self.cluster.command(through, &["upgrade"])
+    fn raise_feature_level(&self, via_node: usize) -> Result<String, String> {
+        select_release(&self.program_symlink, NEW_BROKER_VAR);
+        self.cluster.run_admin_command(via_node, &["upgrade"])
     }
 
-    fn assert_level_stays(&self) {
-        for node in (0..3).filter(|_| self.is_level_one) {
-            println!("{}", self.raise_level(node).expect_err("an old node is a member"));
-            let status = self.cluster.command(node, &["status"]).unwrap();
+    fn assert_feature_upgrade_is_refused(&self) {
+        for node in (0..3).filter(|_| self.starts_at_feature_level_one) {
+            println!("{}", self.raise_feature_level(node).expect_err("an old node is a member"));
+            let status = self.cluster.run_admin_command(node, &["status"]).unwrap();
             assert!(status.contains("Level 1"), "{status}");
         }
     }
@@ -248,49 +248,49 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     let directory = tempfile::tempdir_in(directory_for_data()).unwrap().keep();
     println!("after a failure, the nodes' logs are in {}", directory.display());
     let link = directory.join("corelog-broker");
-    select_release(&link, OLD);
+    select_release(&link, OLD_BROKER_VAR);
     let mut cluster = Cluster::new(link.to_str().unwrap(), &directory, Transport::Tcp);
-    cluster.form(&OPTIONS).unwrap();
+    cluster.start_and_form(&BROKER_ARGS).unwrap();
     let (endpoint, (audits, requests)) = (cluster.endpoint(0), mpsc::channel());
     let load = std::thread::spawn(|| LoadGenerator::run(endpoint, requests));
-    let is_level_one = !cluster.command(0, &["status"]).unwrap().contains("Level 2");
-    let mut mixed = MixedCluster { cluster, link, releases: [OLD; 3], is_level_one, audits };
-    mixed.audit();
+    let is_level_one = !cluster.run_admin_command(0, &["status"]).unwrap().contains("Level 2");
+    let mut mixed = MixedVersionCluster { cluster, program_symlink: link, release_by_node: [OLD_BROKER_VAR; 3], starts_at_feature_level_one: is_level_one, audit_requests: audits };
+    mixed.audit_data_and_find_leader();
 
-    mixed.restart_from_snapshot(1, NEW);
-    mixed.assert_level_stays();
-    mixed.restart(2, NEW, Duration::ZERO);
-    mixed.restart_from_snapshot(0, OLD);
-    mixed.assert_level_stays();
-    mixed.restart(0, NEW, Duration::ZERO);
+    mixed.restart_from_snapshot(1, NEW_BROKER_VAR);
+    mixed.assert_feature_upgrade_is_refused();
+    mixed.restart(2, NEW_BROKER_VAR, Duration::ZERO);
+    mixed.restart_from_snapshot(0, OLD_BROKER_VAR);
+    mixed.assert_feature_upgrade_is_refused();
+    mixed.restart(0, NEW_BROKER_VAR, Duration::ZERO);
 
     // A node that has led an upgraded cluster can still return to the old release.
-    let leader = mixed.audit();
-    mixed.restart(leader, OLD, Duration::ZERO);
-    mixed.assert_level_stays();
-    mixed.restart(leader, NEW, Duration::ZERO);
+    let leader = mixed.audit_data_and_find_leader();
+    mixed.restart(leader, OLD_BROKER_VAR, Duration::ZERO);
+    mixed.assert_feature_upgrade_is_refused();
+    mixed.restart(leader, NEW_BROKER_VAR, Duration::ZERO);
 
-    let status = mixed.raise_level(leader).unwrap();
+    let status = mixed.raise_feature_level(leader).unwrap();
     assert!(status.contains("Level 2"), "{status}");
-    let leader = mixed.audit();
+    let leader = mixed.audit_data_and_find_leader();
     mixed.cluster.nodes[leader].kill();
-    select_release(&mixed.link, OLD);
-    mixed.cluster.nodes[leader].spawn(&OPTIONS);
+    select_release(&mixed.program_symlink, OLD_BROKER_VAR);
+    mixed.cluster.nodes[leader].spawn(&BROKER_ARGS);
     if is_level_one {
         let node = &mut mixed.cluster.nodes[leader];
         until("a refusal", || node.output(), |log| log.contains("use a newer release"));
         assert!(node.role().is_none() && !node.output().contains("damaged"));
     } else {
-        mixed.releases[leader] = OLD;
-        mixed.audit();
-        mixed.releases[leader] = NEW;
+        mixed.release_by_node[leader] = OLD_BROKER_VAR;
+        mixed.audit_data_and_find_leader();
+        mixed.release_by_node[leader] = NEW_BROKER_VAR;
     }
     mixed.cluster.nodes[leader].kill();
-    select_release(&mixed.link, NEW);
-    mixed.cluster.nodes[leader].spawn(&OPTIONS);
-    mixed.audit();
+    select_release(&mixed.program_symlink, NEW_BROKER_VAR);
+    mixed.cluster.nodes[leader].spawn(&BROKER_ARGS);
+    mixed.audit_data_and_find_leader();
 
-    let MixedCluster { mut cluster, audits, .. } = mixed;
+    let MixedVersionCluster { mut cluster, audit_requests: audits, .. } = mixed;
     drop(audits);
     load.join().unwrap();
     cluster.await_caught_up().unwrap();

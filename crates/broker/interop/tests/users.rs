@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_interop::{Broker, Transport, id, messages, over_tcp_and_tls, texts};
+use corelog_interop::{Broker, Transport, id, messages, over_tcp_and_tls, offsets_and_payloads};
 use iggy::prelude::*;
 
 over_tcp_and_tls!(
@@ -24,35 +24,35 @@ async fn user_names(client: &IggyClient) -> Vec<String> {
     client.get_users().await.unwrap().into_iter().map(|user| user.username).collect()
 }
 
-async fn update(root: &IggyClient, user: &str, name: Option<&str>, status: Option<UserStatus>) {
+async fn update_user(root: &IggyClient, user: &str, name: Option<&str>, status: Option<UserStatus>) {
     root.update_user(&id(user), name, status, &UserUpdateOptions::default()).await.unwrap();
 }
 
 async fn a_user_can_be_created_updated_and_deleted(transport: Transport) {
     let mut broker = Broker::start_with_transport(transport);
     let root = broker.client().await;
-    let made = root.create_user("ada", "first", UserStatus::Active, None).await.unwrap();
+    let created = root.create_user("ada", "first", UserStatus::Active, None).await.unwrap();
     assert_eq!(error_code(root.create_user("ada", "other", UserStatus::Active, None).await), 46);
     assert_eq!(user_names(&root).await, ["iggy", "ada"]);
     let ada = broker.endpoint().login("ada", "first").await.unwrap();
-    assert_eq!(ada.get_user(&id("ada")).await.unwrap().unwrap().id, made.id);
+    assert_eq!(ada.get_user(&id("ada")).await.unwrap().unwrap().id, created.id);
     assert_eq!(error_code(ada.get_users().await), UNAUTHORIZED);
     assert_eq!(
         error_code(ada.change_password(&id("ada"), "wrong", "second").await),
         INVALID_CREDENTIALS
     );
     ada.change_password(&id("ada"), "first", "second").await.unwrap();
-    update(&root, "ada", Some("grace"), Some(UserStatus::Inactive)).await;
+    update_user(&root, "ada", Some("grace"), Some(UserStatus::Inactive)).await;
 
     drop((root, ada));
     broker.kill_and_restart();
     let (root, endpoint) = (broker.client().await, broker.endpoint());
     assert!(root.get_user(&id("ada")).await.unwrap().is_none());
     let kept = root.get_user(&id("grace")).await.unwrap().unwrap();
-    assert_eq!((kept.id, kept.created_at), (made.id, made.created_at));
+    assert_eq!((kept.id, kept.created_at), (created.id, created.created_at));
     assert_eq!((kept.status, kept.permissions), (UserStatus::Inactive, None));
     assert_eq!(error_code(endpoint.login("grace", "second").await), INVALID_CREDENTIALS);
-    update(&root, "grace", None, Some(UserStatus::Active)).await;
+    update_user(&root, "grace", None, Some(UserStatus::Active)).await;
     assert_eq!(error_code(endpoint.login("grace", "first").await), INVALID_CREDENTIALS);
     let grace = endpoint.login("grace", "second").await.unwrap();
 
@@ -72,7 +72,7 @@ async fn poll(client: &IggyClient, topic: &str) -> Result<Vec<String>, u32> {
     let (me, from) = (Consumer::new(id("me")), PollingStrategy::first());
     let polled = client.poll_messages(&id("shop"), &id(topic), Some(0), &me, &from, 9, false).await;
     let polled = polled.map_err(|error| error.as_code())?;
-    Ok(texts(&polled).into_iter().map(|(_, text)| text).collect())
+    Ok(offsets_and_payloads(&polled).into_iter().map(|(_, text)| text).collect())
 }
 
 async fn permissions_apply_at_once(transport: Transport) {

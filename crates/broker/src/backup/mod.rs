@@ -91,14 +91,14 @@ pub(crate) enum BackupErrorKind {
     #[error("{} is not a data directory: it has no catalog; check --data", .0.display())]
     NoCatalog(PathBuf),
     #[error("no permission to use {}; run this as the broker's user or as root", .0.display())]
-    Permission(PathBuf),
+    PermissionDenied(PathBuf),
     #[error(
         "{} is in use{}, but nothing listens on its control socket; retry if the broker is \
          starting or stopping, or else look for control_unavailable in its log",
         data.display(),
         pid.map_or(String::new(), |pid| format!(" by process {pid}"))
     )]
-    NoSocket { data: PathBuf, pid: Option<u32> },
+    NoControlSocket { data_dir: PathBuf, pid: Option<u32> },
     #[error(
         "the broker stopped without confirming the backup; retry with a new directory, and delete \
          {} if it contains BACKUP-INCOMPLETE",
@@ -127,7 +127,7 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Back
 /// # Errors
 /// The backup is incomplete or was not started, unless the error says otherwise.
 pub fn back_up(config: &Config, to: &Path) -> Result<BackupReport, BackupError> {
-    run(config, to, false).map_err(BackupError)
+    back_up_online_or_offline(config, to, false).map_err(BackupError)
 }
 
 /// As [`back_up`], but downloads and verifies the evicted segments, so that the backup needs no
@@ -136,10 +136,10 @@ pub fn back_up(config: &Config, to: &Path) -> Result<BackupReport, BackupError> 
 /// # Errors
 /// The errors of [`back_up`], or an evicted segment cannot be read.
 pub fn back_up_self_contained(config: &Config, to: &Path) -> Result<BackupReport, BackupError> {
-    run(config, to, true).map_err(BackupError)
+    back_up_online_or_offline(config, to, true).map_err(BackupError)
 }
 
-fn run(
+fn back_up_online_or_offline(
     config: &Config,
     destination: &Path,
     is_self_contained: bool,
@@ -165,7 +165,7 @@ fn write_backup(
     let to = &request.destination;
     let expected = expected_in_backup(data, client, cluster);
     let backup = || client.backup_expecting(to, request.is_self_contained, tier, expected);
-    match private_dir::create_and_fill(to, private_dir::mode_of_copy(data), Io, || backup().wait())
+    match private_dir::create_and_fill(to, private_dir::mode_for_backup_dir(data), Io, || backup().wait())
     {
         Ok(done) => Ok(BackupReport {
             path: done.path,

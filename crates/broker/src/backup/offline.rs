@@ -21,11 +21,11 @@ pub(super) fn back_up(
     config: &Config,
     request: &BackupRequest,
 ) -> Result<BackupReport, BackupErrorKind> {
-    as_owner(config, || open_and_copy(config, request))?
+    run_as_catalog_owner(config, || open_and_copy(config, request))?
 }
 
 /// Runs `work` as the owner of the data directory's catalog.
-pub(crate) fn as_owner<T: Send>(
+pub(crate) fn run_as_catalog_owner<T: Send>(
     config: &Config,
     work: impl FnOnce() -> T + Send,
 ) -> Result<T, BackupErrorKind> {
@@ -35,7 +35,7 @@ pub(crate) fn as_owner<T: Send>(
     }
     let user = geteuid();
     if user.as_raw() != catalog.uid() && !user.is_root() {
-        return Err(BackupErrorKind::Permission(config.data.clone()));
+        return Err(BackupErrorKind::PermissionDenied(config.data.clone()));
     }
     // Opening creates files, which the broker's user must own.
     run_as_owner(&catalog, work).map_err(io_error("switch to the owner of", &config.data))
@@ -69,7 +69,7 @@ pub(crate) fn open(config: &Config, tier: Option<Tier>) -> Result<Engine, Backup
         tier.into_iter().fold(config.engine_builder(Resources::detect()), EngineBuilder::tier);
     builder.pause_tier().open().map_err(|error| match error {
         OpenError::Lock(LockError::Held { dir, pid }) => {
-            BackupErrorKind::NoSocket { data: dir, pid }
+            BackupErrorKind::NoControlSocket { data_dir: dir, pid }
         }
         error => BackupErrorKind::Open(error),
     })

@@ -19,7 +19,7 @@ use crate::shared_state::SharedState;
 /// The pause after a failed accept, usually for lack of descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long shutdown waits for an interrupted backup to report its outcome.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+const SHUTDOWN_REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The limit on concurrent commands, each of which occupies a thread.
 const CONCURRENT_COMMANDS_MAX: usize = 16;
@@ -39,7 +39,7 @@ struct ControlContext {
     client: Client,
     scrubber: Arc<Scrubber>,
     shared: Arc<SharedState>,
-    _running: oneshot::Sender<()>,
+    _threads_finished_sender: oneshot::Sender<()>,
 }
 
 impl ControlServer {
@@ -51,7 +51,7 @@ impl ControlServer {
         shared: &Arc<SharedState>,
     ) -> Option<ControlServer> {
         let report = |error: &io::Error| {
-            shared.events.control_unavailable(&shared.data.join(socket::FILE_NAME), error);
+            shared.events.log_control_socket_unavailable(&shared.data_dir.join(socket::FILE_NAME), error);
         };
         ControlServer::listen(client, scrubber, shared).inspect_err(report).ok()
     }
@@ -61,8 +61,8 @@ impl ControlServer {
         scrubber: Arc<Scrubber>,
         shared: &Arc<SharedState>,
     ) -> io::Result<ControlServer> {
-        let path = std::path::absolute(shared.data.join(socket::FILE_NAME))?;
-        let listener = Arc::new(socket::bind(&shared.data)?);
+        let path = std::path::absolute(shared.data_dir.join(socket::FILE_NAME))?;
+        let listener = Arc::new(socket::bind(&shared.data_dir)?);
         let ((stop, stopped), (running, ended)) = (mpsc::channel(), oneshot::channel());
         let server = ControlServer {
             listener: Arc::clone(&listener),
@@ -74,7 +74,7 @@ impl ControlServer {
             client,
             scrubber,
             shared: Arc::clone(shared),
-            _running: running,
+            _threads_finished_sender: running,
         });
         thread::Builder::new().name("broker-control".to_owned()).spawn(move || {
             loop {
@@ -92,11 +92,11 @@ impl ControlServer {
 
     /// Stops listening and runs `close`. Then waits briefly, so that a backup that `close`
     /// interrupted can log its outcome and reply.
-    pub(crate) fn stop_then<T>(mut self, close: impl FnOnce() -> T) -> T {
+    pub(crate) fn stop_and_close_engine<T>(mut self, close: impl FnOnce() -> T) -> T {
         let ended = self.threads_finished.take();
         drop(self);
         let closed = close();
-        let _ = ended.map(|ended| ended.recv_timeout(REPORT_TIMEOUT));
+        let _ = ended.map(|ended| ended.recv_timeout(SHUTDOWN_REPLY_TIMEOUT));
         closed
     }
 }
@@ -134,7 +134,7 @@ impl ControlContext {
     /// threads.
     fn serve(self: &Arc<Self>, peer: UnixStream) {
         let refuse = |peer: &UnixStream, error: io::Error| {
-            self.shared.events.control_refused(&error);
+            self.shared.events.log_control_request_refused(&error);
             socket::send_backup_reply(
                 peer,
                 &Err(format!("the broker refused the request: {error}")),
@@ -149,7 +149,7 @@ impl ControlContext {
             }
             Ok(ControlCommand::Losses(request)) => {
                 let reply = move |context: &ControlContext| {
-                    let SharedState { cluster, data, .. } = &*context.shared;
+                    let SharedState { cluster, data_dir: data, .. } = &*context.shared;
                     let reply = execute(&context.client, cluster.as_ref(), data, &request);
                     Some(serde_json::to_string(&reply).ok()? + "\n")
                 };
@@ -161,13 +161,13 @@ impl ControlContext {
         let (context, waiting) = (Arc::clone(self), Arc::clone(&peer));
         let spawned = thread::Builder::new().name("broker-backup".to_owned()).spawn(move || {
             let (events, began) = (&context.shared.events, Instant::now());
-            events.backup_started(&request.destination);
-            let SharedState { cluster, data, tier, .. } = &*context.shared;
+            events.log_backup_started(&request.destination);
+            let SharedState { cluster, data_dir: data, tier, .. } = &*context.shared;
             let outcome =
                 write_backup(&context.client, cluster.as_ref(), data, tier.as_ref(), &request);
             match &outcome {
-                Ok(report) => events.backup_completed(report, began.elapsed()),
-                Err(error) => events.backup_failed(&request.destination, error),
+                Ok(report) => events.log_backup_completed(report, began.elapsed()),
+                Err(error) => events.log_backup_failed(&request.destination, error),
             }
             socket::send_backup_reply(&waiting, &outcome);
         });

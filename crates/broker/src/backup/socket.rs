@@ -30,17 +30,17 @@ use super::{BackupErrorKind, BackupReport, BackupRequest, io_error};
 use crate::losses::requests as losses;
 
 pub(crate) const FILE_NAME: &str = "control.sock";
-pub(super) const SCRUB_VERB: &[u8] = b"scrub\0";
-const LOSSES_VERB: &[u8] = b"losses\0";
-const BACKUP_VERB: &[u8] = b"backup\0";
-const SELF_CONTAINED_VERB: &[u8] = b"self-contained\0";
+pub(super) const SCRUB_COMMAND: &[u8] = b"scrub\0";
+const LOSSES_COMMAND: &[u8] = b"losses\0";
+const BACKUP_COMMAND: &[u8] = b"backup\0";
+const SELF_CONTAINED_BACKUP_COMMAND: &[u8] = b"self-contained\0";
 /// Linux's limit on the length of a path, including the final NUL.
 const PATH_MAX: usize = 4096;
 /// Large enough for a `losses` request that names the longest possible list of data losses.
-const LOSSES_BYTES_MAX: usize = 4 << 20;
-const REPLY_MAX: u64 = 64 << 20;
+const LOSSES_REQUEST_BYTES_MAX: usize = 4 << 20;
+const REPLY_BYTES_MAX: u64 = 64 << 20;
 /// The time limit for sending a whole request or reply.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const IO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Calls `with` on the socket's address. If the path is too long for a socket address, it is
 /// shortened through a descriptor of `data`.
@@ -57,14 +57,14 @@ fn with_socket_address<T>(
 }
 
 /// The name of the abstract socket for `data`.
-fn abstract_name(data: &Path) -> io::Result<String> {
+fn abstract_socket_name(data: &Path) -> io::Result<String> {
     fs::metadata(data).map(|dir| format!("corelog/{}/{}", dir.dev(), dir.ino()))
 }
 
 pub(super) fn bind(data: &Path) -> io::Result<UnixListener> {
     match bind_file(data) {
         Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => {
-            UnixListener::bind_addr(&SocketAddr::from_abstract_name(abstract_name(data)?)?)
+            UnixListener::bind_addr(&SocketAddr::from_abstract_name(abstract_socket_name(data)?)?)
         }
         bound => bound,
     }
@@ -90,7 +90,7 @@ pub(crate) fn connect(data: &Path) -> Result<Option<UnixStream>, BackupErrorKind
             ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::ConnectionRefused => {
                 Ok(connect_abstract(data).ok())
             }
-            ErrorKind::PermissionDenied => Err(BackupErrorKind::Permission(data.to_owned())),
+            ErrorKind::PermissionDenied => Err(BackupErrorKind::PermissionDenied(data.to_owned())),
             _ => Err(io_error("connect to", &data.join(FILE_NAME))(error)),
         }
     })
@@ -101,7 +101,7 @@ fn connect_abstract(data: &Path) -> io::Result<UnixStream> {
     // Non-blocking, so that another user's listener with a full queue cannot delay the command.
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
-    let address = SocketAddrUnix::new_abstract_name(abstract_name(data)?.as_bytes())?;
+    let address = SocketAddrUnix::new_abstract_name(abstract_socket_name(data)?.as_bytes())?;
     rustix::net::connect(&socket, &address)?;
     let broker = UnixStream::from(socket);
     broker.set_nonblocking(false)?;
@@ -118,7 +118,7 @@ pub(super) fn exchange(mut broker: UnixStream, request: &[u8]) -> Option<String>
     // A broker that refuses early resets the connection, but its reply can still be read.
     let _ = broker.write_all(request).and_then(|()| broker.shutdown(Shutdown::Write));
     let mut reply = Vec::new();
-    let _ = broker.take(REPLY_MAX).read_to_end(&mut reply);
+    let _ = broker.take(REPLY_BYTES_MAX).read_to_end(&mut reply);
     String::from_utf8_lossy(&reply).strip_suffix('\n').map(str::to_owned)
 }
 
@@ -129,7 +129,7 @@ pub(super) fn request_backup(
 ) -> Result<BackupReport, BackupErrorKind> {
     let (to, verb) = (
         &request.destination,
-        if request.is_self_contained { SELF_CONTAINED_VERB } else { BACKUP_VERB },
+        if request.is_self_contained { SELF_CONTAINED_BACKUP_COMMAND } else { BACKUP_COMMAND },
     );
     let request = [verb, to.as_os_str().as_bytes(), b"\0"].concat();
     let reply =
@@ -155,11 +155,11 @@ pub(super) fn request_backup(
 }
 
 /// Sends a `losses` request and waits for the reply. Returns `None` if the broker stops first.
-pub(crate) fn request_losses(
+pub(crate) fn send_losses_command(
     broker: UnixStream,
     request: &losses::Request,
 ) -> Option<losses::Reply> {
-    let reply = exchange(broker, &[LOSSES_VERB, &serde_json::to_vec(request).ok()?].concat())?;
+    let reply = exchange(broker, &[LOSSES_COMMAND, &serde_json::to_vec(request).ok()?].concat())?;
     let refusal = |_| losses::Reply::Failed(reply.trim_start_matches("error ").to_owned());
     Some(serde_json::from_str(&reply).unwrap_or_else(refusal))
 }
@@ -189,9 +189,9 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<ControlCommand> 
     }
     let (began, mut request, mut chunk) = (Instant::now(), Vec::new(), [0; 1024]);
     loop {
-        let left = TIMEOUT.saturating_sub(began.elapsed());
+        let left = IO_TIMEOUT.saturating_sub(began.elapsed());
         if left.is_zero() {
-            return Err(io::Error::other(format!("no complete request within {TIMEOUT:?}")));
+            return Err(io::Error::other(format!("no complete request within {IO_TIMEOUT:?}")));
         }
         peer.set_read_timeout(Some(left))?;
         match peer.read(&mut chunk) {
@@ -200,22 +200,22 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<ControlCommand> 
             Err(e) if matches!(e.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {}
             Err(error) => return Err(error),
         }
-        if request.starts_with(LOSSES_VERB) {
-            if request.len() > LOSSES_BYTES_MAX {
+        if request.starts_with(LOSSES_COMMAND) {
+            if request.len() > LOSSES_REQUEST_BYTES_MAX {
                 return Err(io::Error::other("too many losses; accept fewer at a time"));
             }
-        } else if request.len() > SELF_CONTAINED_VERB.len() + PATH_MAX {
+        } else if request.len() > SELF_CONTAINED_BACKUP_COMMAND.len() + PATH_MAX {
             return Err(io::Error::other(format!("the path is longer than {PATH_MAX} bytes")));
         }
     }
-    if let Some(json) = request.strip_prefix(LOSSES_VERB) {
+    if let Some(json) = request.strip_prefix(LOSSES_COMMAND) {
         return Ok(ControlCommand::Losses(serde_json::from_slice(json)?));
     }
-    if request == SCRUB_VERB {
+    if request == SCRUB_COMMAND {
         return Ok(ControlCommand::Scrub);
     }
-    let is_self_contained = request.starts_with(SELF_CONTAINED_VERB);
-    let verb = if is_self_contained { SELF_CONTAINED_VERB } else { BACKUP_VERB };
+    let is_self_contained = request.starts_with(SELF_CONTAINED_BACKUP_COMMAND);
+    let verb = if is_self_contained { SELF_CONTAINED_BACKUP_COMMAND } else { BACKUP_COMMAND };
     let path = request.strip_prefix(verb).and_then(|rest| rest.strip_suffix(b"\0"));
     let path = path.map(|path| PathBuf::from(OsStr::from_bytes(path)));
     path.filter(|path| path.is_absolute())
@@ -240,5 +240,5 @@ pub(super) fn send_backup_reply(peer: &UnixStream, outcome: &Result<BackupReport
 }
 
 pub(super) fn send(mut peer: &UnixStream, reply: &str) {
-    let _ = peer.set_write_timeout(Some(TIMEOUT)).and_then(|()| peer.write_all(reply.as_bytes()));
+    let _ = peer.set_write_timeout(Some(IO_TIMEOUT)).and_then(|()| peer.write_all(reply.as_bytes()));
 }

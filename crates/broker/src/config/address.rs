@@ -14,7 +14,7 @@ pub(super) fn parse(text: &str) -> Result<SocketAddr, String> {
 
 /// Validates an address that other hosts connect to. A host name is not resolved.
 pub(super) fn parse_advertised(text: &str) -> Result<String, String> {
-    let is_name = |host: &str| host.len() < 256 && is_name(host);
+    let is_name = |host: &str| host.len() < 256 && is_host_name(host);
     let is_valid = match (text.parse::<SocketAddr>(), text.rsplit_once(':')) {
         (Ok(address), _) => address.port() != 0 && !address.ip().is_unspecified(),
         (_, Some((host, port))) => is_name(host) && port.parse::<u16>().is_ok_and(|port| port != 0),
@@ -27,7 +27,7 @@ pub(super) fn parse_advertised(text: &str) -> Result<String, String> {
 
 /// Whether `host` is a host name. It needs a letter, because the resolver would read a mistyped IP
 /// address, such as 010.0.1, as a different address.
-fn is_name(host: &str) -> bool {
+fn is_host_name(host: &str) -> bool {
     host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
         && host.chars().any(|c| c.is_ascii_alphabetic())
 }
@@ -49,7 +49,7 @@ fn resolve(text: &str) -> Result<SocketAddr, String> {
              for every interface"
         ));
     }
-    if !is_name(host) {
+    if !is_host_name(host) {
         return Err(EXAMPLES_HINT.to_owned());
     }
     let found = (host, port).to_socket_addrs();
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ipv4_is_preferred_and_several_addresses_are_ambiguous() {
+    fn host_resolution_prefers_ipv4_and_fails_if_several_addresses_remain() {
         let of = |all: &[&str]| choose_address(all.iter().map(|it| it.parse().unwrap()).collect());
         let chosen = of(&["[::1]:1", "127.0.0.1:1", "127.0.0.1:1"]).unwrap();
         assert_eq!(chosen.to_string(), "127.0.0.1:1");

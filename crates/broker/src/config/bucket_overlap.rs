@@ -6,7 +6,7 @@ use super::Settings;
 
 /// Returns an error message if the bucket is a directory that contains the command's output
 /// directory.
-pub(super) fn find(settings: &Settings) -> Option<String> {
+pub(super) fn output_inside_bucket_error(settings: &Settings) -> Option<String> {
     let bucket = settings.broker.tier.location.as_ref()?.directory()?;
     let output = settings.backup.as_ref().or(settings.restore.then_some(&settings.broker.data))?;
     resolve_existing_prefix(output)?.starts_with(resolve_existing_prefix(bucket)?).then(|| {

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use corelog::format::{JOURNAL_BYTES_MAX, JOURNAL_BYTES_MIN};
 use rustix::thread::{CpuSet, sched_getaffinity};
 
-use super::options::find;
+use super::options::option_index_of;
 use super::{ConfigError, Settings};
 
 /// The engine's limit on the number of shards.
@@ -19,13 +19,13 @@ impl Settings {
     /// # Errors
     /// [`ConfigError::Invalid`], which names every option that is involved.
     pub fn check(&self) -> Result<(), ConfigError> {
-        self.first_problem().map_err(ConfigError::Invalid)
+        self.validate_options().map_err(ConfigError::Invalid)
     }
 
-    fn first_problem(&self) -> Result<(), String> {
+    fn validate_options(&self) -> Result<(), String> {
         let config = &self.broker;
-        config.clients.check().map_err(|(name, why)| format!("{name}: {why}"))?;
-        config.engine.validate().map_err(|error| with_option_names(&error.to_string()))?;
+        config.clients.validate().map_err(|(name, why)| format!("{name}: {why}"))?;
+        config.engine.validate().map_err(|error| prefix_engine_option_names(&error.to_string()))?;
         if let Some(shards) = config.shards.filter(|shards| !(1..=SHARDS_MAX).contains(shards)) {
             return Err(format!(
                 "shards = {shards} is not allowed: choose a value from 1 to {SHARDS_MAX}"
@@ -67,9 +67,9 @@ impl Settings {
         // Skip these checks for `backup`, `tier take-over` and `tier hand-over`. They serve no
         // clients, and the user who runs them may have no access to the TLS key.
         if self.backup.is_none() && self.take_over.is_none() && !self.hand_over {
-            config.certificate().map_err(|error| error.to_string())?;
+            config.load_certificate().map_err(|error| error.to_string())?;
             config.tier.open().map_err(|error| format!("tier: {error}"))?;
-            crate::cluster::check(config).map_err(|error| error.to_string())?;
+            crate::cluster::validate_and_load_credentials(config).map_err(|error| error.to_string())?;
         }
         let listen = config.listen;
         if let Some(metrics) = config.metrics
@@ -91,10 +91,10 @@ impl Settings {
 
 /// Adds `engine_` to each name of an engine limit in the error message `text`, so that the message
 /// names the broker's options.
-fn with_option_names(text: &str) -> String {
+fn prefix_engine_option_names(text: &str) -> String {
     let words = text.split(' ').map(|word| {
         let option = format!("engine_{word}");
-        if find(&option).is_some() { option } else { word.to_owned() }
+        if option_index_of(&option).is_some() { option } else { word.to_owned() }
     });
     words.collect::<Vec<_>>().join(" ")
 }

@@ -8,12 +8,12 @@ use clap::{Arg, Command, ValueHint};
 use clap_complete::Shell;
 
 use super::legacy_flags;
-use super::options::{HEADINGS, OPTIONS, defaults};
+use super::options::{HELP_HEADINGS, OPTIONS, defaults};
 use super::subcommands::Subcommand;
 
 pub(super) const PROGRAM: &str = "corelog-broker";
 
-const SERVER_DETAILS: &str = "\
+const SERVER_LONG_HELP: &str = "\
 The root user is \"iggy\". Set its password with CORELOG_ROOT_PASSWORD or --root-password-file; a hash \
 is stored in the data directory. If no password is set or stored, one is generated and printed once \
 to standard error. Manage other users, permissions and tokens with an Iggy client, such as \
@@ -30,7 +30,7 @@ Exit status: 0 on success; 1 if a limit is out of range, or startup, shutdown or
 for unknown or malformed options.";
 
 /// The options that `-h` lists, each with a summary that fits its line at 80 columns.
-const MAIN_OPTIONS: [(&str, &str); 11] = [
+const SHORT_HELP_OPTIONS: [(&str, &str); 11] = [
     ("data", "Data directory"),
     ("listen", "Address for clients [default: 127.0.0.1:8090]"),
     ("metrics", "Address for /metrics and the probes"),
@@ -76,22 +76,22 @@ pub(super) fn manual_page<'a>(
     Ok(String::from_utf8_lossy(&page).into_owned())
 }
 
-fn command_tree(accepts_unused: bool) -> Command {
+fn command_tree(accepts_all_options: bool) -> Command {
     let server = Subcommand::find("");
-    build(server, &options(), accepts_unused)
+    build_command(server, &option_args(), accepts_all_options)
         .name(PROGRAM)
         .version(env!("CORELOG_VERSION"))
-        .long_about(format!("{}.\n\n{SERVER_DETAILS}", server.summary))
+        .long_about(format!("{}.\n\n{SERVER_LONG_HELP}", server.summary))
         .max_term_width(100)
         // The last occurrence of a flag wins, so that a script can override the flags of another
         // script.
         .args_override_self(true)
 }
 
-fn build(subcommand: &'static Subcommand, options: &[Arg], accepts_unused: bool) -> Command {
+fn build_command(subcommand: &'static Subcommand, options: &[Arg], accepts_all_options: bool) -> Command {
     let Subcommand { summary, details, examples, .. } = subcommand;
-    let is_used = |arg: &Arg| subcommand.uses(arg.get_id().as_str());
-    let is_group = !subcommand.path.is_empty() && subcommand.children().next().is_some();
+    let is_used = |arg: &Arg| subcommand.uses_option(arg.get_id().as_str());
+    let is_group = !subcommand.full_name.is_empty() && subcommand.children().next().is_some();
     let examples: Vec<_> = examples.lines().map(|line| format!("  {line}")).collect();
     let examples = format!("Examples:\n{}", examples.join("\n"));
     let more = match options.iter().any(|arg| is_used(arg) && arg.is_hide_short_help_set()) {
@@ -99,22 +99,22 @@ fn build(subcommand: &'static Subcommand, options: &[Arg], accepts_unused: bool)
         false => "",
     };
     let details = if details.is_empty() { String::new() } else { format!("{details}\n\n") };
-    let accepted = options.iter().filter(|arg| accepts_unused || is_used(arg));
+    let accepted = options.iter().filter(|arg| accepts_all_options || is_used(arg));
     Command::new(subcommand.name())
         .about(summary)
         .after_help(format!("{details}{more}{examples}"))
         .after_long_help(format!("{details}{examples}"))
         .args((subcommand.args)())
         .args(accepted.map(|arg| arg.clone().hide(!is_used(arg))))
-        .subcommands(subcommand.children().map(|child| build(child, options, accepts_unused)))
+        .subcommands(subcommand.children().map(|child| build_command(child, options, accepts_all_options)))
         .subcommand_required(is_group)
         .arg_required_else_help(is_group)
 }
 
-fn options() -> Vec<Arg> {
+fn option_args() -> Vec<Arg> {
     let defaults = defaults();
     let mut options: Vec<_> = OPTIONS.iter().collect();
-    options.sort_by_key(|option| option.heading());
+    options.sort_by_key(|option| option.help_heading_index());
     let options = options.into_iter().map(|option| {
         let arg = Arg::new(option.key).long(option.flag()).value_name(option.value_name);
         let arg = match option.value_name {
@@ -124,12 +124,12 @@ fn options() -> Vec<Arg> {
             _ => arg,
         };
         let help = option.long_help(&defaults);
-        let arg = match MAIN_OPTIONS.iter().find(|(key, _)| *key == option.key) {
+        let arg = match SHORT_HELP_OPTIONS.iter().find(|(key, _)| *key == option.key) {
             Some((_, summary)) => arg.help(summary).long_help(help),
             None => arg.help(help).hide_short_help(true),
         };
-        let (heading, _) = HEADINGS[option.heading()];
-        arg.help_heading((option.heading() > 0).then_some(heading))
+        let (heading, _) = HELP_HEADINGS[option.help_heading_index()];
+        arg.help_heading((option.help_heading_index() > 0).then_some(heading))
     });
     let config = Arg::new("config")
         .long("config")
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn the_clap_command_tree_is_consistent() {
         parser().debug_assert();
-        assert!(SERVER_DETAILS.contains(crate::PASSWORD_VARIABLE));
-        assert!(MAIN_OPTIONS.iter().all(|(key, _)| OPTIONS.iter().any(|it| it.key == *key)));
+        assert!(SERVER_LONG_HELP.contains(crate::PASSWORD_VARIABLE));
+        assert!(SHORT_HELP_OPTIONS.iter().all(|(key, _)| OPTIONS.iter().any(|it| it.key == *key)));
     }
 }

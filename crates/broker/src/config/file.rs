@@ -15,9 +15,9 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// An option that the file sets.
 pub(super) struct FileEntry {
     /// The option's index in the option table.
-    pub(super) option: usize,
+    pub(super) option_index: usize,
     pub(super) line: usize,
-    pub(super) text: String,
+    pub(super) value_text: String,
 }
 
 /// Reads all values of the file at `path`.
@@ -37,18 +37,18 @@ pub(super) fn read(path: &Path) -> Result<Vec<FileEntry>, ConfigError> {
         return Err(failed(None, "the file is UTF-16; save it as UTF-8".to_owned()));
     }
     let text = str::from_utf8(&bytes).map_err(|error| {
-        let line = line_at(&bytes, error.valid_up_to());
+        let line = line_number_at(&bytes, error.valid_up_to());
         failed(Some(line), "invalid UTF-8; save the file as UTF-8".to_owned())
     })?;
     parse(text.trim_start_matches('\u{feff}')).map_err(|(line, why)| failed(Some(line), why))
 }
 
-fn line_at(text: &[u8], at: usize) -> usize {
-    text.iter().take(at).filter(|byte| **byte == b'\n').count() + 1
+fn line_number_at(text: &[u8], position: usize) -> usize {
+    text.iter().take(position).filter(|byte| **byte == b'\n').count() + 1
 }
 
 fn parse(text: &str) -> Result<Vec<FileEntry>, (usize, String)> {
-    let line_at = |at| line_at(text.as_bytes(), at);
+    let line_at = |at| line_number_at(text.as_bytes(), at);
     let table = DeTable::parse(text).map_err(|error| {
         let at = error.span().map_or(0, |span| span.start);
         (line_at(at), error.message().to_owned())
@@ -59,9 +59,9 @@ fn parse(text: &str) -> Result<Vec<FileEntry>, (usize, String)> {
     let mut entries: Vec<FileEntry> = Vec::new();
     for (key, value) in pairs {
         let (line, key, value) = (line_at(key.span().start), key.get_ref(), value.get_ref());
-        let option = options::find(&canonical_key(key))
+        let option = options::option_index_of(&canonical_key(key))
             .ok_or_else(|| (line, unknown_key_message(key, value)))?;
-        if let Some(first) = entries.iter().find(|entry| entry.option == option) {
+        if let Some(first) = entries.iter().find(|entry| entry.option_index == option) {
             return Err((line, format!("{key}: already set on line {}", first.line)));
         }
         let text = match (value, OPTIONS[option].value_name) {
@@ -73,9 +73,9 @@ fn parse(text: &str) -> Result<Vec<FileEntry>, (usize, String)> {
             _ => scalar_to_text(value),
         };
         entries.push(FileEntry {
-            option,
+            option_index: option,
             line,
-            text: text.map_err(|why| (line, format!("{key}: {why}")))?,
+            value_text: text.map_err(|why| (line, format!("{key}: {why}")))?,
         });
     }
     Ok(entries)
@@ -143,7 +143,7 @@ mod tests {
         let entries = parse(text).unwrap();
         let parsed = entries
             .iter()
-            .map(|entry| (options::OPTIONS[entry.option].key, entry.line, entry.text.as_str()));
+            .map(|entry| (options::OPTIONS[entry.option_index].key, entry.line, entry.value_text.as_str()));
         let expected =
             [("listen", 2, "127.0.0.1:1"), ("shards", 4, "2"), ("frame_bytes", 5, "1 MiB")];
         assert_eq!(parsed.collect::<Vec<_>>(), expected);

@@ -9,7 +9,7 @@ use corelog::TopicConfig;
 use corelog::tier::OnDivergence;
 use corelog_cluster::Action;
 
-use super::legacy_flags::{self, Translation};
+use super::legacy_flags::{self, TranslatedFlags};
 use super::options::OPTIONS;
 use super::subcommands::Subcommand;
 use super::{ConfigError, Settings, address, clap_command};
@@ -19,10 +19,10 @@ use crate::{LossOptions, PASSWORD_VARIABLE, RootPassword, TierDecision};
 pub(super) struct CommandLine {
     command: &'static Subcommand,
     /// The parsed arguments of the program, followed by those of each nested subcommand.
-    levels: Vec<ArgMatches>,
+    matches_by_depth: Vec<ArgMatches>,
     /// A command line without a subcommand may have been written for an earlier release and must
     /// keep working, so some of its mistakes cause only warnings.
-    is_legacy_form: bool,
+    has_no_subcommand: bool,
     prints_config: bool,
     pub(super) warnings: Vec<String>,
 }
@@ -35,7 +35,7 @@ impl CommandLine {
     ) -> Result<CommandLine, ConfigError> {
         let mut parser = clap_command::parser();
         let mut program = parser.try_get_matches_from_mut(add_explicit_switch_values(args))?;
-        let Translation { words, prints_config, warnings } = legacy_flags::translate(&program)
+        let TranslatedFlags { subcommand_args: words, prints_config, warnings } = legacy_flags::translate(&program)
             .map_err(|why| parser.error(ErrorKind::ArgumentConflict, why))?;
         let mut subcommand = program.remove_subcommand();
         let is_legacy_form = subcommand.is_none();
@@ -50,19 +50,19 @@ impl CommandLine {
             levels.push(matches);
         }
         let command = Subcommand::find(&path.join(" "));
-        let prints_config = prints_config || command.path == "print-config";
-        let mut flags = CommandLine { command, levels, is_legacy_form, prints_config, warnings };
-        flags.reject(flags.describe_unused_flags())?;
-        flags.generated_document()?.map_or(Ok(flags), |text| Err(ConfigError::Document(text)))
+        let prints_config = prints_config || command.full_name == "print-config";
+        let mut flags = CommandLine { command, matches_by_depth: levels, has_no_subcommand: is_legacy_form, prints_config, warnings };
+        flags.reject_or_warn(flags.describe_unused_flags())?;
+        flags.render_completions_or_man_page()?.map_or(Ok(flags), |text| Err(ConfigError::Document(text)))
     }
 
     /// Returns `mistake`, if there is one, as an error. For backward compatibility, a command line
     /// without a subcommand gets only a warning.
-    pub(super) fn reject(&mut self, mistake: Option<String>) -> Result<(), clap::Error> {
+    pub(super) fn reject_or_warn(&mut self, mistake: Option<String>) -> Result<(), clap::Error> {
         match mistake {
-            Some(why) if !self.is_legacy_form => {
+            Some(why) if !self.has_no_subcommand => {
                 let why =
-                    format!("{why}; see `{} {} --help`\n", clap_command::PROGRAM, self.command.path);
+                    format!("{why}; see `{} {} --help`\n", clap_command::PROGRAM, self.command.full_name);
                 return Err(clap::Error::raw(ErrorKind::ArgumentConflict, why));
             }
             Some(why) if !self.prints_config => self.warnings.push(why),
@@ -75,12 +75,12 @@ impl CommandLine {
     /// configuration file are not checked, because those sources also configure the server.
     fn describe_unused_flags(&self) -> Option<String> {
         let keys = ["config"].into_iter().chain(OPTIONS.iter().map(|option| option.key));
-        let given = keys.filter(|key| self.levels.iter().any(|level| level.contains_id(key)));
+        let given = keys.filter(|key| self.matches_by_depth.iter().any(|level| level.contains_id(key)));
         let unused = given.filter_map(|key| match key {
-            "tier" if self.command.path == "backup" && !self.has_switch("self-contained") => {
+            "tier" if self.command.full_name == "backup" && !self.has_switch("self-contained") => {
                 Some("--tier (unless you add --self-contained)".to_owned())
             }
-            _ => (!self.command.uses(key)).then(|| format!("--{}", key.replace('_', "-"))),
+            _ => (!self.command.uses_option(key)).then(|| format!("--{}", key.replace('_', "-"))),
         });
         let unused = unused.collect::<Vec<_>>().join(", ");
         (!unused.is_empty())
@@ -89,8 +89,8 @@ impl CommandLine {
 
     /// Returns the output of the `completions` or `man` subcommand, or `None` for any other
     /// command.
-    fn generated_document(&self) -> Result<Option<String>, clap::Error> {
-        match self.command.path {
+    fn render_completions_or_man_page(&self) -> Result<Option<String>, clap::Error> {
+        match self.command.full_name {
             "completions" => {
                 Ok(self.command_matches().get_one("shell").copied().map(clap_command::completions))
             }
@@ -104,7 +104,7 @@ impl CommandLine {
 
     /// The arguments of the innermost subcommand.
     fn command_matches(&self) -> &ArgMatches {
-        self.levels.last().expect("the program is the first level")
+        self.matches_by_depth.last().expect("the program is the first level")
     }
 
     fn has_switch(&self, switch: &str) -> bool {
@@ -116,12 +116,12 @@ impl CommandLine {
     }
 
     /// The last value of an option, before or after the command.
-    pub(super) fn option(&self, key: &str) -> Option<&String> {
-        self.levels.iter().rev().find_map(|level| level.get_one(key))
+    pub(super) fn option_value(&self, key: &str) -> Option<&String> {
+        self.matches_by_depth.iter().rev().find_map(|level| level.get_one(key))
     }
 
     pub(super) fn config_path(&self) -> Option<&PathBuf> {
-        self.levels.iter().rev().find_map(|level| level.get_one("config"))
+        self.matches_by_depth.iter().rev().find_map(|level| level.get_one("config"))
     }
 
     pub(super) fn command(&self) -> &'static Subcommand {
@@ -129,15 +129,15 @@ impl CommandLine {
     }
 
     pub(super) fn needs_password(&self) -> bool {
-        self.command.uses("root_password_file")
+        self.command.uses_option("root_password_file")
     }
 
     /// Stores the selected command in `settings`. Cluster commands are handled by
     /// [`CommandLine::cluster_action`] instead.
-    pub(super) fn select_command(&self, settings: &mut Settings) {
+    pub(super) fn store_command_in(&self, settings: &mut Settings) {
         settings.print = self.prints_config;
-        settings.serves = self.command.path.is_empty() && !self.prints_config;
-        match self.command.path {
+        settings.runs_server = self.command.full_name.is_empty() && !self.prints_config;
+        match self.command.full_name {
             "backup" => {
                 settings.backup = self.command_matches().get_one("destination").cloned();
                 settings.self_contained = self.has_switch("self-contained");
@@ -180,7 +180,7 @@ impl CommandLine {
     ) -> Result<Option<Action>, ConfigError> {
         let node = || self.required_argument("node").to_owned();
         let address = || address::parse_advertised(self.required_argument("address"));
-        let action = match self.command.path {
+        let action = match self.command.full_name {
             "cluster status" => Ok(Action::Status),
             "cluster init" => Ok(Action::Init),
             "cluster force-init" => Ok(Action::ForceInit),
@@ -198,7 +198,7 @@ impl CommandLine {
             "cluster replace" => address().map(|new| Action::Replace(node(), new)),
             _ => return Ok(None),
         };
-        let name = self.command.path.to_owned();
+        let name = self.command.full_name.to_owned();
         action.map(Some).map_err(|why| ConfigError::Value { name, why })
     }
 }
@@ -208,7 +208,7 @@ fn add_explicit_switch_values(args: impl IntoIterator<Item = OsString>) -> Vec<O
     let mut args: Vec<_> = args.into_iter().collect();
     let switches = OPTIONS.iter().filter(|option| option.value_name == "BOOL");
     let switches: Vec<OsString> = switches.map(|it| format!("--{}", it.flag()).into()).collect();
-    let is_command = |word: &OsString| Subcommand::find("").children().any(|it| word == it.path);
+    let is_command = |word: &OsString| Subcommand::find("").children().any(|it| word == it.full_name);
     for next in 1..args.len() {
         if switches.contains(&args[next - 1]) && is_command(&args[next]) {
             args[next - 1].push("=true");

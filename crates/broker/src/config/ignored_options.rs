@@ -6,55 +6,55 @@ use super::subcommands::Subcommand;
 use super::{OptionSource, Settings};
 use crate::Config;
 use crate::backup::socket;
-use crate::tier_decision::has_bucket_record;
+use crate::tier_decision::was_used_with_bucket;
 
 /// Options that depend on a feature.
 struct FeatureDependency {
-    prefixes: &'static [&'static str],
-    is_on: fn(&Config) -> bool,
+    option_key_prefixes: &'static [&'static str],
+    is_enabled: fn(&Config) -> bool,
     /// The flag that enables the feature.
     enabling_flag: &'static str,
 }
 
 const DEPENDENCIES: [FeatureDependency; 4] = [
     FeatureDependency {
-        prefixes: &["metrics_"],
-        is_on: |config| config.metrics.is_some(),
+        option_key_prefixes: &["metrics_"],
+        is_enabled: |config| config.metrics.is_some(),
         enabling_flag: "--metrics",
     },
     FeatureDependency {
-        prefixes: &["tier_"],
-        is_on: |config| config.tier.location.is_some(),
+        option_key_prefixes: &["tier_"],
+        is_enabled: |config| config.tier.location.is_some(),
         enabling_flag: "--tier",
     },
     FeatureDependency {
-        prefixes: &["cluster_second_secret_file", "cluster_election", "cluster_checkpoint"],
-        is_on: |config| config.cluster.listen.is_some(),
+        option_key_prefixes: &["cluster_second_secret_file", "cluster_election", "cluster_checkpoint"],
+        is_enabled: |config| config.cluster.listen.is_some(),
         enabling_flag: "--cluster-listen",
     },
     FeatureDependency {
-        prefixes: &["journal_bytes"],
-        is_on: |config| config.journal || config.journals_on_demand(),
+        option_key_prefixes: &["journal_bytes"],
+        is_enabled: |config| config.journal || config.may_start_journal_on_demand(),
         enabling_flag: "--journal true or auto",
     },
 ];
 
 pub(super) fn warnings(command: &Subcommand, settings: &Settings) -> Vec<String> {
     let data = &settings.broker.data;
-    let why = match command.path {
+    let why = match command.full_name {
         "" | "print-config" => return disabled_feature_warnings(settings),
         // The socket file may be stale, so the warning only says "if a broker is running".
         "backup" | "losses" if data.join(socket::FILE_NAME).exists() => {
             "if a broker is running, because it then does the work with its own options"
         }
-        "tier confirm" | "tier claim" | "tier discard" if has_bucket_record(data) => {
+        "tier confirm" | "tier claim" | "tier discard" if was_used_with_bucket(data) => {
             "because the decision applies to the bucket that this directory's broker uses"
         }
         _ => return Vec::new(),
     };
     let flags = OPTIONS.iter().zip(&settings.sources).filter(|(option, source)| {
         let is_local = option.key == "data" || option.key.starts_with("log_");
-        **source == OptionSource::CommandLine && command.uses(option.key) && !is_local
+        **source == OptionSource::CommandLine && command.uses_option(option.key) && !is_local
     });
     flags.map(|(option, _)| format!("--{} has no effect {why}", option.flag())).collect()
 }
@@ -69,11 +69,11 @@ fn disabled_feature_warnings(settings: &Settings) -> Vec<String> {
     });
     let warnings = chosen.filter_map(|(option, source)| {
         let covers =
-            |it: &&FeatureDependency| it.prefixes.iter().any(|key| option.key.starts_with(key));
-        let off = DEPENDENCIES.iter().find(covers).filter(|it| !(it.is_on)(&settings.broker))?;
+            |it: &&FeatureDependency| it.option_key_prefixes.iter().any(|key| option.key.starts_with(key));
+        let off = DEPENDENCIES.iter().find(covers).filter(|it| !(it.is_enabled)(&settings.broker))?;
         let name = match source {
             OptionSource::CommandLine => format!("--{}", option.flag()),
-            OptionSource::Environment => option.variable(),
+            OptionSource::Environment => option.env_var(),
             OptionSource::File { .. } | OptionSource::Default => option.key.to_owned(),
         };
         Some(format!("{name} has no effect without {}", off.enabling_flag))

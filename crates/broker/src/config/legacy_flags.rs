@@ -9,7 +9,7 @@ use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
 use super::subcommands::DURABILITIES;
 
 /// Each flag that selects a command, and the subcommand that replaces it.
-const COMMANDS: [(&str, &str); 11] = [
+const SUBCOMMAND_BY_FLAG: [(&str, &str); 11] = [
     ("backup", "backup"),
     ("scrub", "scrub"),
     ("losses", "losses"),
@@ -24,7 +24,7 @@ const COMMANDS: [(&str, &str); 11] = [
 ];
 
 /// Each flag that modifies a command, and the subcommands that have it under the same name.
-const MODIFIERS: [(&str, &[&str]); 7] = [
+const SUBCOMMANDS_BY_MODIFIER_FLAG: [(&str, &[&str]); 7] = [
     ("self-contained", &["backup"]),
     ("full", &["losses"]),
     ("accept", &["losses"]),
@@ -38,13 +38,13 @@ const MODIFIERS: [(&str, &[&str]); 7] = [
 const PRINT_CONFIG_FLAG: &str = "print-config";
 
 pub(super) fn add_to(program: Command) -> Command {
-    let commands = COMMANDS.map(|(name, _)| name);
+    let commands = SUBCOMMAND_BY_FLAG.map(|(name, _)| name);
     program.args(flag_names().map(hidden_arg)).group(ArgGroup::new("command").args(commands))
 }
 
 fn flag_names() -> impl Iterator<Item = &'static str> {
-    let modifiers = MODIFIERS.into_iter().map(|(name, _)| name);
-    COMMANDS.into_iter().map(|(name, _)| name).chain(modifiers).chain([PRINT_CONFIG_FLAG])
+    let modifiers = SUBCOMMANDS_BY_MODIFIER_FLAG.into_iter().map(|(name, _)| name);
+    SUBCOMMAND_BY_FLAG.into_iter().map(|(name, _)| name).chain(modifiers).chain([PRINT_CONFIG_FLAG])
 }
 
 fn hidden_arg(name: &'static str) -> Arg {
@@ -63,16 +63,16 @@ fn hidden_arg(name: &'static str) -> Arg {
 }
 
 /// The subcommand equivalent of the legacy flags on a command line.
-pub(super) struct Translation {
+pub(super) struct TranslatedFlags {
     /// The equivalent subcommand and its arguments. It is empty if no flag selects a command.
-    pub(super) words: Vec<OsString>,
+    pub(super) subcommand_args: Vec<OsString>,
     pub(super) prints_config: bool,
     pub(super) warnings: Vec<String>,
 }
 
 /// # Errors
 /// A flag lacks its command, or is combined with a subcommand.
-pub(super) fn translate(program: &ArgMatches) -> Result<Translation, String> {
+pub(super) fn translate(program: &ArgMatches) -> Result<TranslatedFlags, String> {
     let is_given = |name: &str| program.value_source(name) == Some(ValueSource::CommandLine);
     let values = |name: &str| program.get_raw(name).into_iter().flatten().map(OsString::from);
     if let Some(name) = flag_names().find(|name| is_given(name) && program.subcommand().is_some()) {
@@ -80,9 +80,9 @@ pub(super) fn translate(program: &ArgMatches) -> Result<Translation, String> {
             "--{name} cannot precede a command; name one command, and put its own flags after it"
         ));
     }
-    let (flag, path) = COMMANDS.into_iter().find(|(flag, _)| is_given(flag)).unwrap_or_default();
+    let (flag, path) = SUBCOMMAND_BY_FLAG.into_iter().find(|(flag, _)| is_given(flag)).unwrap_or_default();
     let mut words: Vec<_> = path.split_whitespace().map(OsString::from).collect();
-    for (name, commands) in MODIFIERS.into_iter().filter(|(name, _)| is_given(name)) {
+    for (name, commands) in SUBCOMMANDS_BY_MODIFIER_FLAG.into_iter().filter(|(name, _)| is_given(name)) {
         match name {
             _ if !commands.contains(&path) => {
                 let commands = commands.join("` or `corelog-broker ");
@@ -107,5 +107,5 @@ pub(super) fn translate(program: &ArgMatches) -> Result<Translation, String> {
     let skipped = (prints_config && !words.is_empty()).then(|| {
         format!("--{flag} is not run, because --{PRINT_CONFIG_FLAG} only prints the options")
     });
-    Ok(Translation { words, prints_config, warnings: skipped.into_iter().collect() })
+    Ok(TranslatedFlags { subcommand_args: words, prints_config, warnings: skipped.into_iter().collect() })
 }

@@ -62,7 +62,7 @@ pub struct Settings {
     /// The source of each option's value, in the order of the option table.
     sources: Vec<OptionSource>,
     /// Whether the command line names no command, so that the process serves clients.
-    serves: bool,
+    runs_server: bool,
     /// Warnings about options that have no effect.
     warnings: Vec<String>,
     /// Whether to print the configuration and exit.

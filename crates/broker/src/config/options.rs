@@ -11,7 +11,7 @@ use corelog::machine::{DirectIo, Resources, Runtime};
 use corelog_tier::Location;
 
 use super::Settings;
-use super::values::{OptionValue, OptionalLimit, Size, Textual};
+use super::values::{OptionValue, OptionalLimit, Size, ViaFromStr};
 use crate::{Config, LogFormat, LogLevel};
 
 /// The definition of an option.
@@ -34,21 +34,21 @@ impl OptionSpec {
     }
 
     /// The environment variable, such as `CORELOG_LOG_LEVEL`.
-    pub(super) fn variable(&self) -> String {
+    pub(super) fn env_var(&self) -> String {
         format!("CORELOG_{}", self.key.to_ascii_uppercase())
     }
 
     /// Whether the option's default is scaled to the machine at startup.
-    pub(super) fn is_scaled(&self) -> bool {
+    pub(super) fn default_scales_with_machine(&self) -> bool {
         ["frame_memory", "reply_memory", "engine_poll_bytes"].contains(&self.key)
             || self.key.strip_prefix("engine_").is_some_and(|it| Resources::SCALED.contains(&it))
     }
 
-    /// The index of the option's heading in [`HEADINGS`].
-    pub(super) fn heading(&self) -> usize {
+    /// The index of the option's heading in [`HELP_HEADINGS`].
+    pub(super) fn help_heading_index(&self) -> usize {
         let has =
             |(_, prefixes): &(&str, &str)| prefixes.split(' ').any(|it| self.key.starts_with(it));
-        HEADINGS.iter().rposition(has).unwrap_or(0)
+        HELP_HEADINGS.iter().rposition(has).unwrap_or(0)
     }
 
     /// Returns the option's help text, followed by its default and its environment variable.
@@ -58,13 +58,13 @@ impl OptionSpec {
         if let Some(default) = (self.to_toml)(defaults).filter(|_| self.key != "data") {
             let _ = write!(help, " [default: {}]", default.trim_matches('"'));
         }
-        help + " [env: " + &self.variable() + "]"
+        help + " [env: " + &self.env_var() + "]"
     }
 }
 
 /// The headings of the help, each with the key prefixes of its options. An option is listed under
 /// the last heading that matches.
-pub(super) const HEADINGS: [(&str, &str); 9] = [
+pub(super) const HELP_HEADINGS: [(&str, &str); 9] = [
     ("Options", ""),
     ("Security", "root_ tls_"),
     ("Storage", "sync_ journal scrub_ retention_"),
@@ -80,7 +80,7 @@ pub(super) const HEADINGS: [(&str, &str); 9] = [
 ];
 
 /// Returns the index of the option with this key.
-pub(super) fn find(key: &str) -> Option<usize> {
+pub(super) fn option_index_of(key: &str) -> Option<usize> {
     OPTIONS.iter().position(|option| option.key == key)
 }
 
@@ -93,7 +93,7 @@ pub(super) fn defaults() -> Settings {
         stop_timeout: Duration::from_secs(10),
         sources: vec![super::OptionSource::Default; OPTIONS.len()],
         password_file: None,
-        serves: true,
+        runs_server: true,
         warnings: Vec::new(),
         print: false,
         rebuild: None,
@@ -170,7 +170,7 @@ macro_rules! option {
     };
 }
 
-fn set_journal(settings: &mut Settings, text: &str) -> Result<(), String> {
+fn set_journal_option(settings: &mut Settings, text: &str) -> Result<(), String> {
     let is_auto = text.eq_ignore_ascii_case("auto");
     settings.broker.journal = !is_auto && bool::parse(text).map_err(|why| why + ", or auto")?;
     settings.broker.journal_on_demand = Some(is_auto);
@@ -217,7 +217,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "I/O runtime: ring, glommio or epoll; by default ring, or epoll without io_uring"),
     option!("sync_interval", "TIME" or "off", Option<Duration>, broker.sync_interval,
         "Make every message durable about this long after it was sent; at least 10ms, or off"),
-    OptionSpec { key: "journal", value_name: "BOOL", set: set_journal, to_toml: journal_to_toml,
+    OptionSpec { key: "journal", value_name: "BOOL", set: set_journal_option, to_toml: journal_to_toml,
         help: "Share one write among small batches to many partitions: true, false or auto (when \
                it pays); by default auto in a data directory that was created without this option" },
     option!("journal_bytes", "SIZE" or "auto", in Size, broker.journal_bytes,
@@ -260,9 +260,9 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Let polls skip all damage, present and future. Prefer `corelog-broker losses`, which accepts chosen losses"),
     option!("retention_ignores_consumers", "BOOL", bool, broker.retention_ignores_consumers,
         "Let retention delete messages that consumers have not read"),
-    option!("log_level", "LEVEL", in Textual, log_level,
+    option!("log_level", "LEVEL", in ViaFromStr, log_level,
         "Log level: off, error, warn, info, debug or trace"),
-    option!("log_format", "FORMAT", in Textual, log_format,
+    option!("log_format", "FORMAT", in ViaFromStr, log_format,
         "Log format: text or json; one line per event, on standard error"),
     option!("stop_timeout", "TIME", Duration, stop_timeout,
         "Time that connections get to finish their requests during shutdown"),
@@ -277,7 +277,7 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          grows with the number of shards"),
     option!("reply_memory", "SIZE", in Size, broker.clients.reply_memory,
         "Total memory for unsent replies; the default grows with the number of shards"),
-    option!("failed_logins", "N", in Textual, broker.clients.failed_logins,
+    option!("failed_logins", "N", in ViaFromStr, broker.clients.failed_logins,
         "Failed logins allowed per address per minute; further attempts are rejected"),
     option!("login_timeout", "TIME", Duration, broker.clients.login_timeout,
         "Close a connection that has not logged in within this time"),
@@ -341,11 +341,11 @@ mod tests {
     }
 
     #[test]
-    fn an_option_has_a_key_a_flag_and_a_variable() {
+    fn option_keys_are_unique_and_determine_the_flag_and_environment_variable_names() {
         let names: std::collections::HashSet<_> = OPTIONS.iter().map(|option| option.key).collect();
         assert_eq!(names.len(), OPTIONS.len());
-        let level = &OPTIONS[find("log_level").unwrap()];
-        let names = (level.flag(), level.variable());
+        let level = &OPTIONS[option_index_of("log_level").unwrap()];
+        let names = (level.flag(), level.env_var());
         assert_eq!(names, ("log-level".to_owned(), "CORELOG_LOG_LEVEL".to_owned()));
         let help = level.long_help(&defaults());
         assert!(help.ends_with("[default: info] [env: CORELOG_LOG_LEVEL]"), "{help}");

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 
-use super::options::find;
+use super::options::option_index_of;
 use super::{ConfigError, OptionSource, Settings};
 use crate::{PASSWORD_VARIABLE, RootPassword};
 
@@ -14,13 +14,13 @@ const FILE_BYTES_MAX: u64 = 4096;
 
 /// Sets the password from `variable` or from the file, whichever has the higher precedence. The file is
 /// read only if `is_needed`: the user of a command such as `backup` may have no access to it.
-pub(super) fn resolve(
+pub(super) fn load_from_env_or_file(
     settings: &mut Settings,
     variable: Option<OsString>,
     is_needed: bool,
 ) -> Result<(), ConfigError> {
     let failed = |name: &str, why| ConfigError::Value { name: name.to_owned(), why };
-    let source = find(PASSWORD_FILE_OPTION).map(|option| settings.sources[option]);
+    let source = option_index_of(PASSWORD_FILE_OPTION).map(|option| settings.sources[option]);
     if let Some(text) = variable.filter(|_| source != Some(OptionSource::CommandLine)) {
         let password = match text.to_str() {
             _ if source == Some(OptionSource::Environment) => {

@@ -20,7 +20,7 @@ pub fn read(
 ) -> Result<Settings, ConfigError> {
     let mut flags = CommandLine::parse(args)?;
     let mut settings = defaults();
-    flags.select_command(&mut settings);
+    flags.store_command_in(&mut settings);
     let expand = |name: &str, text: &OsStr| {
         let expanded = path::expand(text, variable("HOME"));
         expanded.map_err(|why| ConfigError::Value { name: name.to_owned(), why })
@@ -32,10 +32,10 @@ pub fn read(
     };
     let mut set = |index: usize, source, text: &OsStr| {
         settings.sources[index] = source;
-        set(&mut settings, &OPTIONS[index], text, variable("HOME"))
+        set_option(&mut settings, &OPTIONS[index], text, variable("HOME"))
     };
     if let Some(path) = named.transpose()? {
-        for file::FileEntry { option, line, text } in file::read(&path)? {
+        for file::FileEntry { option_index: option, line, value_text: text } in file::read(&path)? {
             set(option, OptionSource::File { line }, text.as_ref()).map_err(|why| {
                 ConfigError::File {
                     path: path.clone(),
@@ -46,32 +46,32 @@ pub fn read(
         }
     }
     for (index, option) in OPTIONS.iter().enumerate() {
-        if let Some(text) = variable(&option.variable()) {
+        if let Some(text) = variable(&option.env_var()) {
             set(index, OptionSource::Environment, &text)
-                .map_err(|why| ConfigError::Value { name: option.variable(), why })?;
+                .map_err(|why| ConfigError::Value { name: option.env_var(), why })?;
         }
-        if let Some(text) = flags.option(option.key) {
+        if let Some(text) = flags.option_value(option.key) {
             set(index, OptionSource::CommandLine, text.as_ref())
                 .map_err(|why| ConfigError::Value { name: format!("--{}", option.flag()), why })?;
         }
     }
     let given =
         OPTIONS.iter().zip(&settings.sources).filter(|(_, it)| **it != OptionSource::Default);
-    settings.broker.explicit_options = given.map(|(option, _)| option.key).collect();
-    settings.broker.grow_cache = !settings.broker.explicit_options.contains(&"engine_cache_bytes");
-    password::resolve(&mut settings, variable(PASSWORD_VARIABLE), flags.needs_password())?;
+    settings.broker.explicitly_set_options = given.map(|(option, _)| option.key).collect();
+    settings.broker.grow_cache = !settings.broker.explicitly_set_options.contains(&"engine_cache_bytes");
+    password::load_from_env_or_file(&mut settings, variable(PASSWORD_VARIABLE), flags.needs_password())?;
     settings.cluster = flags.cluster_action(settings.broker.password.as_ref())?;
     if settings.broker.data.as_os_str().is_empty() && settings.cluster.is_none() {
         return Err(ConfigError::NoData);
     }
-    flags.reject(bucket_overlap::find(&settings))?;
+    flags.reject_or_warn(bucket_overlap::output_inside_bucket_error(&settings))?;
     let ineffective = ignored_options::warnings(flags.command(), &settings);
     settings.warnings = [flags.warnings, ineffective].concat();
     Ok(settings)
 }
 
 /// Sets `option` from `text`. A path is expanded, and any other value is trimmed.
-fn set(
+fn set_option(
     settings: &mut Settings,
     option: &OptionSpec,
     text: &OsStr,
@@ -89,7 +89,7 @@ fn set(
 impl Settings {
     /// True if the command line names no command, so that the program serves clients.
     pub fn serves(&self) -> bool {
-        self.serves
+        self.runs_server
     }
 
     /// One message for each option that was accepted but has no effect.
@@ -97,9 +97,9 @@ impl Settings {
         &self.warnings
     }
 
-    /// Logs the event `option_ignored` for each of the [warnings](Settings::warnings).
+    /// Logs the event `log_option_ignored` for each of the [warnings](Settings::warnings).
     pub fn log_warnings(&self) {
-        self.warnings.iter().for_each(|why| Events::default().option_ignored(why));
+        self.warnings.iter().for_each(|why| Events::default().log_option_ignored(why));
     }
 
     /// The effective options and their sources, as a TOML file. The password is omitted.
@@ -110,7 +110,7 @@ impl Settings {
         let from = |option: &OptionSpec, source| match source {
             OptionSource::Default => "default".to_owned(),
             OptionSource::File { line } => format!("config file, line {line}"),
-            OptionSource::Environment => option.variable(),
+            OptionSource::Environment => option.env_var(),
             OptionSource::CommandLine => format!("--{}", option.flag()),
         };
         for (option, source) in OPTIONS.iter().zip(&self.sources) {
@@ -124,7 +124,7 @@ impl Settings {
             let written = match value.or_else(off) {
                 // Comment the line out. If this output is used as a configuration file, the value
                 // would otherwise count as explicit and would not be scaled to the machine.
-                Some(value) if option.is_scaled() && *source == OptionSource::Default => {
+                Some(value) if option.default_scales_with_machine() && *source == OptionSource::Default => {
                     writeln!(out, "# {} = {value} # default, scaled to the machine", option.key)
                 }
                 Some(value) => writeln!(out, "{} = {value} # {from}", option.key),
@@ -148,21 +148,21 @@ mod tests {
 
     use super::*;
 
-    fn read_all(args: &[&str], env: &[(&str, &str)]) -> Result<Settings, ConfigError> {
+    fn read_settings(args: &[&str], env: &[(&str, &str)]) -> Result<Settings, ConfigError> {
         let args = ["corelog-broker"].iter().chain(args).map(OsString::from);
         let find = |name: &str| env.iter().find(|(key, _)| *key == name);
         read(args, |name| find(name).map(|(_, value)| OsString::from(value)))
     }
 
     fn error_message(args: &[&str], env: &[(&str, &str)]) -> String {
-        read_all(args, env).expect_err("something is wrong").to_string()
+        read_settings(args, env).expect_err("something is wrong").to_string()
     }
 
     #[test]
-    fn the_cache_grows_unless_its_size_is_given() {
-        let unset = read_all(&["--data", "d"], &[]).unwrap();
+    fn the_read_cache_is_sized_automatically_unless_engine_cache_bytes_is_set() {
+        let unset = read_settings(&["--data", "d"], &[]).unwrap();
         assert!(unset.broker.grow_cache && unset.printed().contains("# engine_cache_bytes is not"));
-        let given = read_all(&["--data", "d", "--engine-cache-bytes", "32MiB"], &[]).unwrap();
+        let given = read_settings(&["--data", "d", "--engine-cache-bytes", "32MiB"], &[]).unwrap();
         assert!(!given.broker.grow_cache);
     }
 
@@ -179,7 +179,7 @@ mod tests {
             ("CORELOG_LOGIN_TIMEOUT", "2s"),
             ("CORELOG_CONFIG", path),
         ];
-        let settings = read_all(&["--login-timeout", "3s"], &env).unwrap();
+        let settings = read_settings(&["--login-timeout", "3s"], &env).unwrap();
         let clients = &settings.broker.clients;
         let secs = Duration::from_secs;
         assert_eq!((clients.login_timeout, clients.idle_timeout), (secs(3), secs(2)));
@@ -198,7 +198,7 @@ mod tests {
         // `--config` overrides `CORELOG_CONFIG`.
         std::fs::write(dir.path().join("other.toml"), "data = \"/other\"\n").unwrap();
         let other = dir.path().join("other.toml");
-        let settings = read_all(&["--config", other.to_str().unwrap()], &env).unwrap();
+        let settings = read_settings(&["--config", other.to_str().unwrap()], &env).unwrap();
         assert_eq!(settings.broker.data.to_str(), Some("/other"));
     }
 
@@ -208,10 +208,10 @@ mod tests {
         let path = dir.path().join("printed.toml");
         let env = [("CORELOG_ROOT_PASSWORD", "top-secret"), ("CORELOG_DATA", "/d")];
         let printed =
-            read_all(&["--frame-bytes", "100000", "--cpus", "0-2"], &env).unwrap().printed();
+            read_settings(&["--frame-bytes", "100000", "--cpus", "0-2"], &env).unwrap().printed();
         assert!(!printed.contains("top-secret") && printed.contains("not shown"));
         std::fs::write(&path, &printed).unwrap();
-        let again = read_all(&["--config", path.to_str().unwrap()], &[]).unwrap();
+        let again = read_settings(&["--config", path.to_str().unwrap()], &[]).unwrap();
         let values = |text: &str| -> Vec<String> {
             let lines = text.lines().filter(|line| !line.starts_with('#'));
             lines.map(|line| line.split(" # ").next().unwrap().to_owned()).collect()

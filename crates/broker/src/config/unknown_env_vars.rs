@@ -11,7 +11,7 @@ const PREFIX: &str = "CORELOG_";
 
 /// The variables of Corelog's own scripts and tests, without the `CORELOG_` prefix. A broker
 /// inherits them, so they are not reported. Names that end in `_` are prefixes.
-const TOOL_VARIABLES: &str = "BIN BROKER CANARY COMMIT FAULTS_ IGGY_CLI MATRIX MATRIX_ OLD_ POWERCUT_ \
+const DEV_TOOL_VARIABLES: &str = "BIN BROKER CANARY COMMIT FAULTS_ IGGY_CLI MATRIX MATRIX_ OLD_ POWERCUT_ \
                         PYTHON SEEDS SIM TEST_ UPDATE";
 
 /// An environment variable that looks like an option and has no effect.
@@ -27,7 +27,7 @@ impl UnknownVariable {
     pub fn among(names: impl IntoIterator<Item = OsString>) -> Vec<UnknownVariable> {
         let names: Vec<_> = names.into_iter().map(|it| it.to_string_lossy().into_owned()).collect();
         let others = [PASSWORD_VARIABLE, "CORELOG_CONFIG"].map(str::to_owned);
-        let known: Vec<_> = OPTIONS.iter().map(OptionSpec::variable).chain(others).collect();
+        let known: Vec<_> = OPTIONS.iter().map(OptionSpec::env_var).chain(others).collect();
         let services: Vec<_> =
             names.iter().filter_map(|it| it.strip_suffix("SERVICE_HOST")).collect();
         let is_link = |name: &str| {
@@ -37,16 +37,16 @@ impl UnknownVariable {
         let unknown = names.iter().filter_map(|name| {
             let upper = name.to_ascii_uppercase();
             let key = upper.strip_prefix(PREFIX)?;
-            (!known.contains(name) && !is_tool_variable(key) && !is_link(name)).then(|| {
+            (!known.contains(name) && !is_dev_tool_variable(key) && !is_link(name)).then(|| {
                 UnknownVariable { name: name.clone(), suggestion: closest_variable(key, &known) }
             })
         });
         unknown.collect()
     }
 
-    /// Logs the event `variable_unknown`.
+    /// Logs the event `log_unknown_env_var`.
     pub fn log(&self) {
-        Events::default().variable_unknown(&self.name, self.suggestion.as_deref());
+        Events::default().log_unknown_env_var(&self.name, self.suggestion.as_deref());
     }
 }
 
@@ -60,8 +60,8 @@ impl fmt::Display for UnknownVariable {
     }
 }
 
-fn is_tool_variable(key: &str) -> bool {
-    TOOL_VARIABLES.split(' ').any(|own| key == own || (own.ends_with('_') && key.starts_with(own)))
+fn is_dev_tool_variable(key: &str) -> bool {
+    DEV_TOOL_VARIABLES.split(' ').any(|own| key == own || (own.ends_with('_') && key.starts_with(own)))
 }
 
 fn closest_variable(key: &str, known: &[String]) -> Option<String> {

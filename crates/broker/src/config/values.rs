@@ -25,7 +25,7 @@ pub(super) trait OptionValue: Sized {
 /// A size in bytes.
 pub(super) struct Size(pub(super) usize);
 /// A value that is parsed with [`FromStr`] and formatted with [`Display`].
-pub(super) struct Textual<T>(pub(super) T);
+pub(super) struct ViaFromStr<T>(pub(super) T);
 /// A limit for which `usize::MAX` means unlimited.
 pub(super) struct OptionalLimit(pub(super) usize);
 
@@ -163,9 +163,9 @@ impl OptionValue for Duration {
     }
 }
 
-impl<T: FromStr<Err: Display> + Display> OptionValue for Textual<T> {
-    fn parse(text: &str) -> Result<Textual<T>, String> {
-        text.to_ascii_lowercase().parse().map(Textual).map_err(|error| format!("{text:?}: {error}"))
+impl<T: FromStr<Err: Display> + Display> OptionValue for ViaFromStr<T> {
+    fn parse(text: &str) -> Result<ViaFromStr<T>, String> {
+        text.to_ascii_lowercase().parse().map(ViaFromStr).map_err(|error| format!("{text:?}: {error}"))
     }
 
     fn to_toml(&self) -> Option<String> {
@@ -175,11 +175,11 @@ impl<T: FromStr<Err: Display> + Display> OptionValue for Textual<T> {
 
 impl OptionValue for Runtime {
     fn parse(text: &str) -> Result<Runtime, String> {
-        Textual::parse(text).map(|Textual(runtime)| runtime)
+        ViaFromStr::parse(text).map(|ViaFromStr(runtime)| runtime)
     }
 
     fn to_toml(&self) -> Option<String> {
-        Textual(*self).to_toml()
+        ViaFromStr(*self).to_toml()
     }
 }
 
@@ -223,21 +223,21 @@ impl OptionValue for Pinning {
 impl OptionValue for Vec<usize> {
     fn parse(text: &str) -> Result<Vec<usize>, String> {
         /// An upper bound on CPU numbers that no machine reaches.
-        const MAX: usize = 1 << 16;
+        const CPU_COUNT_MAX: usize = 1 << 16;
         let wrong = || format!("{text:?}: expected a CPU list such as 0,2-5");
         let list = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
         let list = list.split('-').map(str::trim).collect::<Vec<_>>().join("-");
-        let mut is_listed = vec![false; MAX];
+        let mut is_listed = vec![false; CPU_COUNT_MAX];
         for part in list.split(',').flat_map(|part| part.trim().split(' ')) {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let number = |text: &str| text.trim().parse::<usize>().ok().filter(|cpu| *cpu < MAX);
+            let number = |text: &str| text.trim().parse::<usize>().ok().filter(|cpu| *cpu < CPU_COUNT_MAX);
             let (first, last) = number(first).zip(number(last)).ok_or_else(wrong)?;
             if first > last {
                 return Err(wrong());
             }
             is_listed[first..=last].fill(true);
         }
-        Ok((0..MAX).filter(|cpu| is_listed[*cpu]).collect())
+        Ok((0..CPU_COUNT_MAX).filter(|cpu| is_listed[*cpu]).collect())
     }
 
     fn to_toml(&self) -> Option<String> {

@@ -28,7 +28,7 @@ const CACHE_CLEAR_INTERVAL: Duration = Duration::from_secs(60);
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The hashing memory is released after this long without a job.
-const RELEASE_MEMORY_AFTER: Duration = Duration::from_millis(500);
+const HASH_MEMORY_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Job = Box<dyn FnOnce(&mut HashWorker) + Send>;
 
@@ -42,10 +42,10 @@ pub(crate) struct Authenticator {
 struct HashWorker {
     hasher: Hasher,
     rate_limiter: Arc<Mutex<LoginRateLimiter>>,
-    /// The HMAC key for `verified`. It is random and never stored.
-    key: hmac::Key,
+    /// The HMAC key for `verified_password_hmacs`. It is random and never stored.
+    cache_hmac_key: hmac::Key,
     /// The cache of verified passwords, as HMACs of the stored hash and the password.
-    verified: HashSet<Vec<u8>>,
+    verified_password_hmacs: HashSet<Vec<u8>>,
 }
 
 /// Why a login was rejected without checking its password. The client may retry.
@@ -86,8 +86,8 @@ impl Authenticator {
         let worker = HashWorker {
             hasher,
             rate_limiter: Arc::clone(&rate_limiter),
-            key,
-            verified: HashSet::new(),
+            cache_hmac_key: key,
+            verified_password_hmacs: HashSet::new(),
         };
         thread::Builder::new().name("broker-logins".to_owned()).spawn(move || worker.run(&jobs))?;
         Ok(Authenticator { queue, rate_limiter })
@@ -106,7 +106,7 @@ impl Authenticator {
     ) -> Result<bool, ThrottleReason> {
         check_rate_limit(&self.rate_limiter, from)?;
         let (stored, password) = (stored.map(str::to_owned), password.to_vec());
-        self.submit(move |worker| worker.check(from, stored.as_deref(), &password)).await?
+        self.submit(move |worker| worker.verify_password(from, stored.as_deref(), &password)).await?
     }
 
     /// The hash to store for a new password.
@@ -134,8 +134,8 @@ impl HashWorker {
     fn run(mut self, jobs: &Receiver<Job>) {
         let mut cleared = Instant::now();
         loop {
-            let job = jobs.recv_timeout(RELEASE_MEMORY_AFTER).or_else(|_| {
-                self.hasher.release();
+            let job = jobs.recv_timeout(HASH_MEMORY_IDLE_TIMEOUT).or_else(|_| {
+                self.hasher.release_memory();
                 jobs.recv_timeout(CACHE_CLEAR_INTERVAL.saturating_sub(cleared.elapsed()))
             });
             match job {
@@ -144,12 +144,12 @@ impl HashWorker {
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             if cleared.elapsed() >= CACHE_CLEAR_INTERVAL {
-                (self.verified, cleared) = (HashSet::new(), Instant::now());
+                (self.verified_password_hmacs, cleared) = (HashSet::new(), Instant::now());
             }
         }
     }
 
-    fn check(
+    fn verify_password(
         &mut self,
         from: IpAddr,
         stored: Option<&str>,
@@ -159,10 +159,10 @@ impl HashWorker {
         // address's allowance.
         check_rate_limit(&self.rate_limiter, from)?;
         let both = [stored.unwrap_or_default().as_bytes(), b"\n", password].concat();
-        let tag = hmac::sign(&self.key, &both).as_ref().to_vec();
-        let is_correct = self.verified.contains(&tag) || self.hasher.verify(stored, password);
+        let tag = hmac::sign(&self.cache_hmac_key, &both).as_ref().to_vec();
+        let is_correct = self.verified_password_hmacs.contains(&tag) || self.hasher.verify(stored, password);
         match is_correct {
-            true => drop(self.verified.insert(tag)),
+            true => drop(self.verified_password_hmacs.insert(tag)),
             false => lock(&self.rate_limiter).record_failure(from, Instant::now()),
         }
         Ok(is_correct)
@@ -182,13 +182,13 @@ mod tests {
 
     use super::*;
 
-    const WAITING_MAX: usize = 64;
+    const QUEUED_LOGINS_MAX: usize = 64;
     const LOCAL_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
     const OTHER_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
 
     /// Returns an authenticator, and the hash of "secret".
     fn start_authenticator() -> (Authenticator, String) {
-        let authenticator = Authenticator::start(Hasher::default(), 8, WAITING_MAX).unwrap();
+        let authenticator = Authenticator::start(Hasher::default(), 8, QUEUED_LOGINS_MAX).unwrap();
         let hash = block_on(authenticator.hash(b"secret")).unwrap().unwrap();
         (authenticator, hash)
     }
@@ -220,9 +220,9 @@ mod tests {
         let mut pause = Box::pin(authenticator.submit(move |_| paused.recv()));
         assert!(block_on(poll_once(&mut pause)).is_none());
         let guess = |_| Box::pin(authenticator.verify(LOCAL_ADDRESS, Some(&hash), b"wrong"));
-        let mut all: Vec<_> = (0..4 * WAITING_MAX).map(guess).collect();
+        let mut all: Vec<_> = (0..4 * QUEUED_LOGINS_MAX).map(guess).collect();
         all.retain_mut(|attempt| block_on(poll_once(attempt)) != Some(Err(ThrottleReason::Busy)));
-        assert!((WAITING_MAX - 1..=WAITING_MAX).contains(&all.len()), "{} wait", all.len());
+        assert!((QUEUED_LOGINS_MAX - 1..=QUEUED_LOGINS_MAX).contains(&all.len()), "{} wait", all.len());
         drop(resume);
         let checked = all.into_iter().map(block_on).filter(|result| *result == Ok(false)).count();
         assert_eq!((checked, hash_count(&authenticator)), (8, 9));

@@ -36,7 +36,7 @@ pub(crate) struct ResolvedPassword {
     /// The password, if it was just generated and has not been shown yet.
     pub(crate) generated: Option<RootPassword>,
     /// Whether it replaced a different stored password.
-    pub(crate) is_changed: bool,
+    pub(crate) replaced_stored_password: bool,
 }
 
 /// Determines the root password from `given`, the configured one, and from the stored hash. The
@@ -62,11 +62,11 @@ pub(crate) fn resolve_root_password(
     let (password, is_generated, is_changed) = match (given, stored) {
         (None, Some(stored)) => {
             let hash = stored.ok_or_else(invalid)?;
-            return Ok(ResolvedPassword { hash, generated: None, is_changed: false });
+            return Ok(ResolvedPassword { hash, generated: None, replaced_stored_password: false });
         }
         (Some(given), Some(Some(hash))) => {
             if hasher.verify(Some(&hash), given.bytes()) {
-                return Ok(ResolvedPassword { hash, generated: None, is_changed: false });
+                return Ok(ResolvedPassword { hash, generated: None, replaced_stored_password: false });
             }
             (given.clone(), false, true)
         }
@@ -78,7 +78,7 @@ pub(crate) fn resolve_root_password(
     };
     let hash = hasher.hash(password.bytes()).map_err(|error| failed("hash", error))?;
     store_root_password(data, &hash).map_err(|error| failed("store", error))?;
-    Ok(ResolvedPassword { hash, generated: is_generated.then_some(password), is_changed })
+    Ok(ResolvedPassword { hash, generated: is_generated.then_some(password), replaced_stored_password: is_changed })
 }
 
 fn decode(bytes: &[u8]) -> Option<String> {
@@ -87,7 +87,7 @@ fn decode(bytes: &[u8]) -> Option<String> {
 
 /// Whether `bytes` hold a well-formed hash. The file has no checksum, so a changed digit is not
 /// detected.
-pub(crate) fn is_sound(bytes: &[u8]) -> bool {
+pub(crate) fn is_well_formed(bytes: &[u8]) -> bool {
     decode(bytes).is_some()
 }
 
@@ -127,7 +127,7 @@ mod tests {
         let again = resolve_root_password(dir.path(), None).unwrap();
         assert!(
             again.generated.is_none()
-                && !again.is_changed
+                && !again.replaced_stored_password
                 && again.matches_password(generated.bytes())
         );
         let text = fs::read_to_string(dir.path().join(NAME)).unwrap();
@@ -140,14 +140,14 @@ mod tests {
     fn a_configured_password_replaces_the_stored_one() {
         let dir = tempfile::tempdir().unwrap();
         let first = resolve_root_password(dir.path(), Some(&password("first"))).unwrap();
-        assert!(!first.is_changed && first.generated.is_none() && first.matches_password(b"first"));
+        assert!(!first.replaced_stored_password && first.generated.is_none() && first.matches_password(b"first"));
         let text = || fs::read_to_string(dir.path().join(NAME)).unwrap();
         let before = text();
-        assert!(!resolve_root_password(dir.path(), Some(&password("first"))).unwrap().is_changed);
+        assert!(!resolve_root_password(dir.path(), Some(&password("first"))).unwrap().replaced_stored_password);
         assert_eq!(text(), before, "nothing to store");
         let other = resolve_root_password(dir.path(), Some(&password("other"))).unwrap();
         assert!(
-            other.is_changed
+            other.replaced_stored_password
                 && other.matches_password(b"other")
                 && !other.matches_password(b"first")
         );

@@ -13,9 +13,9 @@ const SALT_LEN: usize = 16;
 /// The capacity to allocate, in blocks of 1 KiB. This is more than a hash needs, because above 32
 /// MiB glibc always maps an allocation separately, and so returns it to the kernel when it is
 /// freed. The excess is never touched, so it does not become resident.
-const BLOCKS_RESERVED: usize = 33 << 10;
+const RESERVED_ARGON2_BLOCKS: usize = 33 << 10;
 
-/// A password hasher. It reuses its working memory until [`Hasher::release`] is called.
+/// A password hasher. It reuses its working memory until [`Hasher::release_memory`] is called.
 #[derive(Default)]
 pub(crate) struct Hasher {
     memory: Vec<Block>,
@@ -32,7 +32,7 @@ impl Hasher {
     /// The kernel's random number generator failed.
     pub(crate) fn hash(&mut self, password: &[u8]) -> io::Result<String> {
         let salt = crate::root_user::random_bytes::<SALT_LEN>()?;
-        Ok(hash_with_defaults(password, &salt, self.memory())
+        Ok(hash_with_defaults(password, &salt, self.reserve_working_memory())
             .map_err(io::Error::other)?
             .to_string())
     }
@@ -42,23 +42,23 @@ impl Hasher {
     pub(crate) fn verify(&mut self, stored: Option<&str>, password: &[u8]) -> bool {
         let Some(stored) = stored.and_then(parse) else {
             let _ =
-                std::hint::black_box(hash_with_defaults(password, &[0; SALT_LEN], self.memory()));
+                std::hint::black_box(hash_with_defaults(password, &[0; SALT_LEN], self.reserve_working_memory()));
             return false;
         };
-        rehash_like(&stored, password, self.memory()).is_ok_and(|hash| stored.hash == Some(hash))
+        hash_with_stored_params(&stored, password, self.reserve_working_memory()).is_ok_and(|hash| stored.hash == Some(hash))
     }
 
     /// Returns the memory to the kernel.
-    pub(crate) fn release(&mut self) {
+    pub(crate) fn release_memory(&mut self) {
         self.memory = Vec::new();
     }
 
-    fn memory(&mut self) -> &mut Vec<Block> {
+    fn reserve_working_memory(&mut self) -> &mut Vec<Block> {
         #[cfg(test)]
         {
             self.hash_count += 1;
         }
-        self.memory.reserve(BLOCKS_RESERVED.saturating_sub(self.memory.len()));
+        self.memory.reserve(RESERVED_ARGON2_BLOCKS.saturating_sub(self.memory.len()));
         &mut self.memory
     }
 }
@@ -88,7 +88,7 @@ fn hash_with_defaults(
 }
 
 /// Hashes `password` with the salt and the parameters of `stored`.
-fn rehash_like(
+fn hash_with_stored_params(
     stored: &PasswordHash,
     password: &[u8],
     memory: &mut Vec<Block>,

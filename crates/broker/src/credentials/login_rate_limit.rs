@@ -8,51 +8,51 @@ use std::time::{Duration, Instant};
 
 /// The limit on tracked addresses, each of which takes a few dozen bytes. An attacker with more
 /// addresses is still slowed by the single hashing thread.
-const ADDRESSES_MAX: usize = 4096;
+const TRACKED_ADDRESSES_MAX: usize = 4096;
 
 /// The period of the rate limit. An address may use its whole allowance for this period in one
 /// burst.
-const WINDOW: Duration = Duration::from_secs(60);
+const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(60);
 
 /// A leaky bucket of failed logins for each address.
 pub(super) struct LoginRateLimiter {
     /// An address's count of failures drops by one per interval.
-    expiry_per_failure: Duration,
+    leak_interval: Duration,
     /// The time at which all failures of an address will have expired.
-    clear_at: HashMap<IpAddr, Instant>,
+    failures_expire_at: HashMap<IpAddr, Instant>,
 }
 
 impl LoginRateLimiter {
     /// Allows each address `per_minute` failures per minute.
     pub(super) fn new(per_minute: u32) -> LoginRateLimiter {
-        LoginRateLimiter { expiry_per_failure: WINDOW / per_minute, clear_at: HashMap::new() }
+        LoginRateLimiter { leak_interval: RATE_LIMIT_WINDOW / per_minute, failures_expire_at: HashMap::new() }
     }
 
     /// Whether `address` may attempt a login.
     pub(super) fn allows(&self, address: IpAddr, now: Instant) -> bool {
-        let Some(clear_at) = self.clear_at.get(&rate_limit_key(address)) else { return true };
-        clear_at.saturating_duration_since(now) + self.expiry_per_failure <= WINDOW
+        let Some(clear_at) = self.failures_expire_at.get(&rate_limit_key(address)) else { return true };
+        clear_at.saturating_duration_since(now) + self.leak_interval <= RATE_LIMIT_WINDOW
     }
 
     /// Records a failed login from `address`. Concurrent failures beyond the allowance also count,
     /// and must expire before the next attempt is allowed.
     pub(super) fn record_failure(&mut self, address: IpAddr, now: Instant) {
         let address = rate_limit_key(address);
-        if self.clear_at.len() == ADDRESSES_MAX && !self.clear_at.contains_key(&address) {
+        if self.failures_expire_at.len() == TRACKED_ADDRESSES_MAX && !self.failures_expire_at.contains_key(&address) {
             self.evict_addresses(now);
         }
-        let clear_at = self.clear_at.entry(address).or_insert(now);
-        *clear_at = (*clear_at).max(now) + self.expiry_per_failure;
+        let clear_at = self.failures_expire_at.entry(address).or_insert(now);
+        *clear_at = (*clear_at).max(now) + self.leak_interval;
     }
 
     /// Removes the addresses whose failures have all expired, or else the address whose failures
     /// expire first.
     fn evict_addresses(&mut self, now: Instant) {
-        self.clear_at.retain(|_, clear_at| *clear_at > now);
-        if self.clear_at.len() == ADDRESSES_MAX {
-            let first = self.clear_at.iter().min_by_key(|(_, clear_at)| **clear_at);
+        self.failures_expire_at.retain(|_, clear_at| *clear_at > now);
+        if self.failures_expire_at.len() == TRACKED_ADDRESSES_MAX {
+            let first = self.failures_expire_at.iter().min_by_key(|(_, clear_at)| **clear_at);
             let first = *first.expect("there are many").0;
-            self.clear_at.remove(&first);
+            self.failures_expire_at.remove(&first);
         }
     }
 }
@@ -121,12 +121,12 @@ mod tests {
         let (mut failures, now) = (LoginRateLimiter::new(2), Instant::now());
         failures.record_failure(v4(0), now);
         failures.record_failure(v4(0), now);
-        for number in 1..ADDRESSES_MAX as u32 + 100 {
+        for number in 1..TRACKED_ADDRESSES_MAX as u32 + 100 {
             failures.record_failure(v4(number), now);
-            assert!(failures.clear_at.len() <= ADDRESSES_MAX);
+            assert!(failures.failures_expire_at.len() <= TRACKED_ADDRESSES_MAX);
         }
         assert!(!failures.allows(v4(0), now));
-        failures.record_failure(v4(u32::MAX), now + 2 * WINDOW);
-        assert_eq!(failures.clear_at.len(), 1, "who is forgiven is forgotten");
+        failures.record_failure(v4(u32::MAX), now + 2 * RATE_LIMIT_WINDOW);
+        assert_eq!(failures.failures_expire_at.len(), 1, "who is forgiven is forgotten");
     }
 }

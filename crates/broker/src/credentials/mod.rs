@@ -15,5 +15,5 @@ mod hash;
 pub(crate) use authenticator::{Authenticator, ThrottleReason};
 pub(crate) use file::NAME as FILE_NAME;
 pub use file::PasswordFileError;
-pub(crate) use file::{is_sound, resolve_root_password, store_root_password};
+pub(crate) use file::{is_well_formed, resolve_root_password, store_root_password};
 pub(crate) use hash::Hasher;

@@ -17,13 +17,13 @@ use rustix::fs::{Access, Mode, OFlags};
 use rustix::io::Errno;
 
 #[derive(Default)]
-pub(super) struct AppendRefusals {
+pub(super) struct AppendFailures {
     /// False while `errors` is empty, so that a successful send takes no lock.
     has_errors: AtomicBool,
     errors: Mutex<HashMap<PartitionId, AppendError>>,
 }
 
-impl AppendRefusals {
+impl AppendFailures {
     pub(super) fn record(&self, partition: PartitionId, error: &AppendError) {
         if matches!(error, AppendError::NoSegment(_) | AppendError::NoFile(_)) {
             self.with_errors(|errors| errors.insert(partition, error.clone()));
@@ -43,7 +43,7 @@ impl AppendRefusals {
         for (id, partition) in stats.shards.iter().flat_map(|shard| &shard.partitions) {
             let Some(error) = errors.remove(id) else { continue };
             let marks = partition.watermarks;
-            if probe(&error, |first| (marks.start()..=marks.appended()).contains(&first)).is_err() {
+            if retry_failed_file_access(&error, |first| (marks.start()..=marks.appended()).contains(&first)).is_err() {
                 return Some(error);
             }
             self.clear(*id);
@@ -66,7 +66,7 @@ impl AppendRefusals {
 
 /// Repeats the operation that failed, without changing a file. `in_log` returns whether the segment
 /// with that first offset is still part of the log.
-fn probe(error: &AppendError, in_log: impl Fn(u64) -> bool) -> io::Result<()> {
+fn retry_failed_file_access(error: &AppendError, in_log: impl Fn(u64) -> bool) -> io::Result<()> {
     let open = |path: &Path| File::options().read(true).write(true).open(path);
     let is_obsolete = |path: &Path| {
         let name = path.file_name().and_then(|name| parse_file_name(name.to_str()?));
@@ -84,10 +84,10 @@ fn probe(error: &AppendError, in_log: impl Fn(u64) -> bool) -> io::Result<()> {
             Err(io::ErrorKind::AlreadyExists.into())
         }
         AppendError::NoSegment(error) if error.path.extension().is_none() => {
-            can_create_in(&error.path)
+            check_can_create_file_in(&error.path)
         }
         AppendError::NoSegment(error) if !error.path.exists() => {
-            can_create_in(error.path.parent().unwrap_or(&error.path))
+            check_can_create_file_in(error.path.parent().unwrap_or(&error.path))
         }
         AppendError::NoSegment(error) | AppendError::NoFile(error) => open(&error.path).map(drop),
         _ => Ok(()),
@@ -96,7 +96,7 @@ fn probe(error: &AppendError, in_log: impl Fn(u64) -> bool) -> io::Result<()> {
 
 /// Creates an unnamed file in `dir`. If the file system does not support `O_TMPFILE`, checks the
 /// permissions instead.
-fn can_create_in(dir: &Path) -> io::Result<()> {
+fn check_can_create_file_in(dir: &Path) -> io::Result<()> {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     match rustix::fs::open(dir, flags, Mode::RUSR | Mode::WUSR) {
         Err(Errno::OPNOTSUPP) => Ok(rustix::fs::access(dir, Access::WRITE_OK | Access::EXEC_OK)?),

@@ -14,23 +14,23 @@ use corelog::error::{AppendError, TierError, storage};
 use corelog::stats::{Condition, EngineStats, Operation, Verdict};
 
 pub(crate) use consumer_names::ConsumerNames;
-use append_failures::AppendRefusals;
+use append_failures::AppendFailures;
 pub(crate) use supervisor::Supervisor;
 
-use crate::wire::frame::FRAME_MAX;
+use crate::wire::frame::FRAME_BYTES_MAX;
 
 /// After an append fails with a storage error, the broker is unready for at least this long.
 const UNREADY_AFTER_FAILURE: Duration = Duration::from_secs(3);
 /// A disk with fewer free bytes than this counts as full.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 /// The limit on the partitions that one readiness response reports.
-const REASONS_MAX: usize = 20;
+const REPORTED_PARTITIONS_MAX: usize = 20;
 /// The advice for a cluster member whose log has diverged from the bucket. It differs from the
 /// advice for a single node, because a member cannot run `tier take-over`.
-const DIVERGED_MEMBER_ADVICE: &str = "the bucket holds other messages; start this node on an empty \
+const BUCKET_DIVERGED_ADVICE: &str = "the bucket holds other messages; start this node on an empty \
     directory and tier prefix, and replace it in the cluster";
 /// The advice for a cluster member whose catalog is outdated. A member cannot rebuild its catalog.
-const OUTDATED_MEMBER_ADVICE: &str = "the bucket has a later catalog, so nothing is uploaded; mount any \
+const OUTDATED_CATALOG_ADVICE: &str = "the bucket has a later catalog, so nothing is uploaded; mount any \
     missing directory and restart, or start this node on an empty directory and tier prefix, and \
     replace it in the cluster";
 
@@ -38,31 +38,31 @@ const OUTDATED_MEMBER_ADVICE: &str = "the bucket has a later catalog, so nothing
 #[derive(Default)]
 pub(crate) struct Health {
     last_failure: Mutex<Option<(Instant, storage::AppendError)>>,
-    refusals: AppendRefusals,
+    append_failures: AppendFailures,
     /// The number of check rounds that the supervisor has completed.
-    pub(crate) completed_checks: AtomicU64,
+    pub(crate) completed_supervisor_passes: AtomicU64,
 }
 
 impl Health {
     /// Records a failed send, if a storage fault caused it.
-    pub(crate) fn append_failed(&self, partition: PartitionId, error: &AppendError) {
+    pub(crate) fn record_append_failure(&self, partition: PartitionId, error: &AppendError) {
         if let AppendError::Storage(error) = error
             && !matches!(error, storage::AppendError::Closed)
         {
-            self.refusals.record(partition, error);
+            self.append_failures.record(partition, error);
             let mut last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner);
             *last = Some((Instant::now(), error.clone()));
         }
     }
 
-    pub(crate) fn append_succeeded(&self, partition: PartitionId) {
-        self.refusals.clear(partition);
+    pub(crate) fn record_append_success(&self, partition: PartitionId) {
+        self.append_failures.clear(partition);
     }
 
     /// Removes the recorded append failures whose cause is gone. This matters for performance,
     /// because every send takes a lock while any failure is recorded.
-    pub(crate) fn expire_refusals(&self, stats: &EngineStats) {
-        self.refusals.find_unresolved(stats);
+    pub(crate) fn clear_resolved_failures(&self, stats: &EngineStats) {
+        self.append_failures.find_unresolved(stats);
     }
 
     /// Returns the reasons why the broker is not ready. Each reason must clear as soon as its cause
@@ -75,10 +75,10 @@ impl Health {
         };
         // A partition's directory may be a symbolic link to another disk.
         let refused = partitions().filter(|(_, partition)| partition.storage_full);
-        let refused = refused.map(|(id, _)| (directory(id), FRAME_MAX as u64));
-        let mut disks = refused.take(REASONS_MAX).chain([(data.to_owned(), FREE_BYTES_MIN)]);
+        let refused = refused.map(|(id, _)| (directory(id), FRAME_BYTES_MAX as u64));
+        let mut disks = refused.take(REPORTED_PARTITIONS_MAX).chain([(data.to_owned(), FREE_BYTES_MIN)]);
         reasons.extend(disks.find_map(|(dir, needed)| {
-            let (free, total) = crate::process_stats::disk_space(&dir);
+            let (free, total) = crate::process_stats::free_and_total_disk_bytes(&dir);
             let is_full = free < needed.min(total / 8);
             is_full
                 .then(|| format!("the disk holding {} is full: {free} bytes free", dir.display()))
@@ -86,7 +86,7 @@ impl Health {
         let last = self.last_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let recent = last.filter(|(at, _)| at.elapsed() < UNREADY_AFTER_FAILURE);
         let failure =
-            recent.map(|(_, error)| error).or_else(|| self.refusals.find_unresolved(stats));
+            recent.map(|(_, error)| error).or_else(|| self.append_failures.find_unresolved(stats));
         reasons.extend(failure.map(|error| format!("appends are failing: {error}")));
         if stats.io.iter().any(|io| io.hanging > 0) {
             reasons.push("a disk operation is stalled".to_owned());
@@ -99,7 +99,7 @@ impl Health {
         };
         reasons.extend(tier.ownership_error().filter(blocks).map(|why| why.to_string()));
         reasons.extend(tier.is_outdated.then(|| match corelog_cluster::is_member(data) {
-            true => OUTDATED_MEMBER_ADVICE.to_owned(),
+            true => OUTDATED_CATALOG_ADVICE.to_owned(),
             false => TierError::Outdated.to_string(),
         }));
         if tier.lost_files > 0 {
@@ -112,14 +112,14 @@ impl Health {
             let why = match partition.verdict(Operation::Ready) {
                 Verdict::Proceed | Verdict::Wait(_) => return None,
                 Verdict::Fail(Condition::Diverged) if corelog_cluster::is_member(data) => {
-                    DIVERGED_MEMBER_ADVICE.to_owned()
+                    BUCKET_DIVERGED_ADVICE.to_owned()
                 }
                 Verdict::Fail(why) => why.to_string(),
             };
             let (dir, end) = (directory(id), partition.watermarks.appended());
             Some(format!("{id} in {}, at offset {end}: {why}", dir.display()))
         });
-        reasons.extend(failed.chain(blocked).take(REASONS_MAX));
+        reasons.extend(failed.chain(blocked).take(REPORTED_PARTITIONS_MAX));
         reasons
     }
 }

@@ -20,12 +20,12 @@ use futures_lite::future::{block_on, poll_once};
 
 use crate::shared_state::SharedState;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(16);
 /// The limit on concurrent reopens, each of which needs a few descriptors.
 const CONCURRENT_REOPENS_MAX: usize = 32;
 /// A consumer that keeps blocking a topic's retention is logged again after this long.
-const REMIND_AFTER: Duration = Duration::from_secs(600);
+const RETENTION_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 type ReopenFuture = Pin<Box<dyn Future<Output = Result<OpenReport, ReopenError>>>>;
 
@@ -37,13 +37,13 @@ pub(crate) struct Supervisor {
 #[derive(Default)]
 struct SupervisorState {
     /// For each partition, the time of the next reopen attempt and the current backoff delay.
-    backoff: HashMap<PartitionId, (Instant, Duration)>,
+    reopen_backoff: HashMap<PartitionId, (Instant, Duration)>,
     /// The reopens in flight. They are polled without blocking, so that a hung one does not delay
     /// the others.
     reopens_in_flight: HashMap<PartitionId, ReopenFuture>,
-    logged_blockers: HashMap<(u32, u32, ConsumerKey), Instant>,
+    retention_blockers_logged_at: HashMap<(u32, u32, ConsumerKey), Instant>,
     /// The partitions that were already logged as read-only because their journal is lost.
-    read_only: HashSet<PartitionId>,
+    logged_read_only_partitions: HashSet<PartitionId>,
 }
 
 impl Supervisor {
@@ -51,17 +51,17 @@ impl Supervisor {
         let (stop, stopped) = mpsc::channel();
         thread::Builder::new().name("broker-health".to_owned()).spawn(move || {
             let mut state = SupervisorState::default();
-            while stopped.recv_timeout(state.interval()) == Err(RecvTimeoutError::Timeout) {
+            while stopped.recv_timeout(state.check_interval()) == Err(RecvTimeoutError::Timeout) {
                 // The engine logs the outcome of each reopening.
                 state
                     .reopens_in_flight
                     .retain(|_, reopening| block_on(poll_once(reopening)).is_none());
                 if let Ok(stats) = client.stats_blocking() {
                     state.log_lost_journals(&shared, &stats);
-                    state.reopen(&client, &stats);
+                    state.reopen_failed_partitions(&client, &stats);
                     state.log_retention_blockers(&client, &shared, &stats);
-                    shared.health.expire_refusals(&stats);
-                    shared.health.completed_checks.fetch_add(1, Ordering::Relaxed);
+                    shared.health.clear_resolved_failures(&stats);
+                    shared.health.completed_supervisor_passes.fetch_add(1, Ordering::Relaxed);
                 }
             }
         })?;
@@ -70,32 +70,32 @@ impl Supervisor {
 }
 
 impl SupervisorState {
-    fn interval(&self) -> Duration {
-        if self.reopens_in_flight.is_empty() { INTERVAL } else { INTERVAL / 10 }
+    fn check_interval(&self) -> Duration {
+        if self.reopens_in_flight.is_empty() { CHECK_INTERVAL } else { CHECK_INTERVAL / 10 }
     }
 
     fn log_lost_journals(&mut self, shared: &SharedState, stats: &EngineStats) {
         let all = stats.shards.iter().flat_map(|shard| &shard.partitions);
         let lost = all.filter(|(_, partition)| partition.condition == Condition::JournalLost);
-        let logged = std::mem::replace(&mut self.read_only, lost.map(|(id, _)| *id).collect());
-        for id in self.read_only.difference(&logged) {
+        let logged = std::mem::replace(&mut self.logged_read_only_partitions, lost.map(|(id, _)| *id).collect());
+        for id in self.logged_read_only_partitions.difference(&logged) {
             shared
                 .events
-                .partition_read_only(*id, &shared.data.join(JOURNAL_DIR).join(ACCEPT_LOSS));
+                .log_partition_read_only(*id, &shared.data_dir.join(JOURNAL_DIR).join(ACCEPT_LOSS));
         }
     }
 
-    fn reopen(&mut self, client: &Client, stats: &EngineStats) {
+    fn reopen_failed_partitions(&mut self, client: &Client, stats: &EngineStats) {
         let now = Instant::now();
         // Keep the backoff for a while after a success, because on a full disk the next write fails
         // again.
-        self.backoff.retain(|_, (due, _)| now < *due + 2 * BACKOFF_MAX);
+        self.reopen_backoff.retain(|_, (due, _)| now < *due + 2 * BACKOFF_MAX);
         for shard in &stats.shards {
             let poisoned = shard.partitions.iter().filter(|(_, partition)| partition.poisoned);
             let poisoned = poisoned.filter(|(_, it)| it.condition.remedy() == Remedy::Reopen);
             let failed = shard.failed.iter().filter(|failure| is_transient(&failure.reason));
             for id in poisoned.map(|(id, _)| *id).chain(failed.map(|failure| failure.partition)) {
-                let (due, delay) = self.backoff.entry(id).or_insert((now, INTERVAL / 2));
+                let (due, delay) = self.reopen_backoff.entry(id).or_insert((now, CHECK_INTERVAL / 2));
                 if *due <= now && self.reopens_in_flight.len() < CONCURRENT_REOPENS_MAX {
                     *delay = (*delay * 2).min(BACKOFF_MAX);
                     *due = now + *delay;
@@ -113,12 +113,12 @@ impl SupervisorState {
         shared: &SharedState,
         stats: &EngineStats,
     ) {
-        self.logged_blockers.retain(|_, at| at.elapsed() < REMIND_AFTER);
+        self.retention_blockers_logged_at.retain(|_, at| at.elapsed() < RETENTION_WARNING_INTERVAL);
         for (id, partition) in stats.shards.iter().flat_map(|shard| &shard.partitions) {
             let Some(hold) = partition.retention_hold else { continue };
-            self.logged_blockers.entry((id.stream, id.topic, hold.consumer)).or_insert_with(|| {
+            self.retention_blockers_logged_at.entry((id.stream, id.topic, hold.consumer)).or_insert_with(|| {
                 let name = shared.consumer_names.lookup(&client.catalog(), *id, hold.consumer);
-                shared.events.consumer_blocks_retention(*id, hold.consumer, name.as_deref());
+                shared.events.log_consumer_blocks_retention(*id, hold.consumer, name.as_deref());
                 Instant::now()
             });
         }

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 /// A single-threaded semaphore of bytes, with a FIFO queue of waiters.
-pub(crate) struct Budget {
-    max: usize,
-    used: Cell<usize>,
+pub(crate) struct MemoryBudget {
+    capacity_bytes: usize,
+    used_bytes: Cell<usize>,
     /// The part of `used_bytes` that is held by permits whose actual size is not known yet.
-    provisional_bytes: Cell<usize>,
+    estimated_permit_bytes: Cell<usize>,
     waiting: RefCell<VecDeque<Rc<Waiter>>>,
     /// The statistics, which other threads can read.
     stats: Arc<BudgetStats>,
@@ -26,9 +26,9 @@ pub(crate) struct Budget {
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct BudgetStats {
-    pub(crate) used: AtomicU64,
+    pub(crate) used_bytes: AtomicU64,
     /// The number of times that a request had to wait.
-    pub(crate) waits: AtomicU64,
+    pub(crate) wait_count: AtomicU64,
 }
 
 /// An entry in the wait queue.
@@ -40,30 +40,30 @@ struct Waiter {
 
 /// Bytes that were acquired from a budget. They are released when this is dropped.
 pub(crate) struct BudgetPermit {
-    budget: Rc<Budget>,
+    budget: Rc<MemoryBudget>,
     bytes: usize,
-    is_provisional: bool,
+    is_size_estimated: bool,
 }
 
 /// The future of a queued request for bytes.
 struct AcquireFuture {
-    budget: Rc<Budget>,
+    budget: Rc<MemoryBudget>,
     waiter: Option<Rc<Waiter>>,
 }
 
-impl Budget {
-    pub(crate) fn new(max: usize, stats: Arc<BudgetStats>) -> Rc<Budget> {
+impl MemoryBudget {
+    pub(crate) fn new(max: usize, stats: Arc<BudgetStats>) -> Rc<MemoryBudget> {
         let (used, provisional_bytes) = (Cell::default(), Cell::default());
-        Rc::new(Budget { max, used, provisional_bytes, waiting: RefCell::default(), stats })
+        Rc::new(MemoryBudget { capacity_bytes: max, used_bytes: used, estimated_permit_bytes: provisional_bytes, waiting: RefCell::default(), stats })
     }
 
-    pub(crate) fn max(&self) -> usize {
-        self.max
+    pub(crate) fn capacity_bytes(&self) -> usize {
+        self.capacity_bytes
     }
 
     /// The bytes that are not in use.
     pub(crate) fn available(&self) -> usize {
-        self.max.saturating_sub(self.used.get())
+        self.capacity_bytes.saturating_sub(self.used_bytes.get())
     }
 
     /// Acquires `bytes`, waiting in FIFO order until they are available. A request larger than the
@@ -72,9 +72,9 @@ impl Budget {
         let budget = Rc::clone(self);
         if self.waiting.borrow().is_empty() && self.can_grant(bytes) {
             self.charge(bytes);
-            return BudgetPermit { budget, bytes, is_provisional: false };
+            return BudgetPermit { budget, bytes, is_size_estimated: false };
         }
-        self.stats.waits.fetch_add(1, Ordering::Relaxed);
+        self.stats.wait_count.fetch_add(1, Ordering::Relaxed);
         let waiter = Waiter { bytes, is_granted: Cell::default(), waker: RefCell::default() };
         let waiter = Rc::new(waiter);
         self.waiting.borrow_mut().push_back(Rc::clone(&waiter));
@@ -83,10 +83,10 @@ impl Budget {
 
     /// Acquires `bytes` as an estimated upper bound, which [`BudgetPermit::set_actual_size`] later
     /// corrects. Cancel-safe.
-    pub(crate) async fn acquire_provisional(self: &Rc<Self>, bytes: usize) -> BudgetPermit {
+    pub(crate) async fn acquire_estimated(self: &Rc<Self>, bytes: usize) -> BudgetPermit {
         let mut permit = self.acquire(bytes).await;
-        permit.is_provisional = true;
-        self.provisional_bytes.set(self.provisional_bytes.get() + bytes);
+        permit.is_size_estimated = true;
+        self.estimated_permit_bytes.set(self.estimated_permit_bytes.get() + bytes);
         permit
     }
 
@@ -95,24 +95,24 @@ impl Budget {
     /// a client.
     pub(crate) fn is_exhausted(&self) -> bool {
         let waiting = self.waiting.borrow();
-        let in_use = self.used.get() - self.provisional_bytes.get();
-        waiting.front().is_some_and(|next| in_use > 0 && in_use + next.bytes > self.max)
+        let in_use = self.used_bytes.get() - self.estimated_permit_bytes.get();
+        waiting.front().is_some_and(|next| in_use > 0 && in_use + next.bytes > self.capacity_bytes)
     }
 
     fn can_grant(&self, bytes: usize) -> bool {
-        let used = self.used.get();
-        used == 0 || (used < self.max && bytes <= self.max - used)
+        let used = self.used_bytes.get();
+        used == 0 || (used < self.capacity_bytes && bytes <= self.capacity_bytes - used)
     }
 
     fn charge(&self, bytes: usize) {
-        self.used.set(self.used.get() + bytes);
-        self.stats.used.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.used_bytes.set(self.used_bytes.get() + bytes);
+        self.stats.used_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Releases `bytes`, and grants the waiters at the front of the queue that now fit.
     fn release(&self, bytes: usize) {
-        self.used.set(self.used.get() - bytes);
-        self.stats.used.fetch_sub(bytes as u64, Ordering::Relaxed);
+        self.used_bytes.set(self.used_bytes.get() - bytes);
+        self.stats.used_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
         self.grant_waiters();
     }
 
@@ -131,8 +131,8 @@ impl Budget {
 impl BudgetPermit {
     /// Replaces the permit's estimated size with `bytes`. Any excess over the estimate is charged
     /// without waiting, because that memory is already allocated.
-    pub(crate) fn settle(&mut self, bytes: usize) {
-        self.clear_provisional();
+    pub(crate) fn set_actual_size(&mut self, bytes: usize) {
+        self.mark_size_final();
         let reserved = std::mem::replace(&mut self.bytes, bytes);
         match bytes.checked_sub(reserved) {
             Some(more) => self.budget.charge(more),
@@ -140,16 +140,16 @@ impl BudgetPermit {
         }
     }
 
-    fn clear_provisional(&mut self) {
-        if std::mem::take(&mut self.is_provisional) {
-            self.budget.provisional_bytes.set(self.budget.provisional_bytes.get() - self.bytes);
+    fn mark_size_final(&mut self) {
+        if std::mem::take(&mut self.is_size_estimated) {
+            self.budget.estimated_permit_bytes.set(self.budget.estimated_permit_bytes.get() - self.bytes);
         }
     }
 }
 
 impl Drop for BudgetPermit {
     fn drop(&mut self) {
-        self.clear_provisional();
+        self.mark_size_final();
         self.budget.release(self.bytes);
     }
 }
@@ -165,7 +165,7 @@ impl Future for AcquireFuture {
         }
         let bytes = waiter.bytes;
         self.waiter = None;
-        Poll::Ready(BudgetPermit { budget: Rc::clone(&self.budget), bytes, is_provisional: false })
+        Poll::Ready(BudgetPermit { budget: Rc::clone(&self.budget), bytes, is_size_estimated: false })
     }
 }
 
@@ -187,17 +187,17 @@ mod tests {
 
     use super::*;
 
-    fn budget(max: usize) -> Rc<Budget> {
-        Budget::new(max, Arc::default())
+    fn budget(max: usize) -> Rc<MemoryBudget> {
+        MemoryBudget::new(max, Arc::default())
     }
 
     /// Acquires `bytes` if that is possible without waiting.
-    fn try_acquire(budget: &Rc<Budget>, bytes: usize) -> Option<BudgetPermit> {
+    fn try_acquire(budget: &Rc<MemoryBudget>, bytes: usize) -> Option<BudgetPermit> {
         block_on(poll_once(Box::pin(budget.acquire(bytes))))
     }
 
     #[test]
-    fn only_a_sole_request_may_exceed_the_capacity() {
+    fn a_request_above_the_capacity_is_granted_only_while_no_bytes_are_in_use() {
         let budget = budget(100);
         let (one, two) = (try_acquire(&budget, 60).unwrap(), try_acquire(&budget, 40).unwrap());
         assert!(try_acquire(&budget, 1).is_none() && try_acquire(&budget, 0).is_none());
@@ -205,7 +205,7 @@ mod tests {
         assert!(try_acquire(&budget, 61).is_none());
         let three = try_acquire(&budget, 60).unwrap();
         drop((two, three));
-        assert_eq!(budget.used.get(), 0);
+        assert_eq!(budget.used_bytes.get(), 0);
         assert!(try_acquire(&budget, 1000).is_some(), "one is always taken");
     }
 
@@ -225,10 +225,10 @@ mod tests {
         let large = block_on(poll_once(&mut large)).expect("there is room");
         drop(gone);
         let small = block_on(poll_once(&mut small)).expect("nobody is in front any more");
-        assert_eq!(budget.used.get(), 90);
+        assert_eq!(budget.used_bytes.get(), 90);
         drop((large, small));
-        assert_eq!((budget.used.get(), budget.is_exhausted()), (0, false));
-        assert_eq!(budget.stats.waits.load(Ordering::Relaxed), 3);
+        assert_eq!((budget.used_bytes.get(), budget.is_exhausted()), (0, false));
+        assert_eq!(budget.stats.wait_count.load(Ordering::Relaxed), 3);
     }
 
     #[test]
@@ -238,29 +238,29 @@ mod tests {
         let mut waiting = Box::pin(budget.acquire(5));
         assert!(block_on(poll_once(&mut waiting)).is_none());
         drop(all);
-        assert_eq!(budget.used.get(), 5, "it has its room and does not know yet");
+        assert_eq!(budget.used_bytes.get(), 5, "it has its room and does not know yet");
         drop(waiting);
-        assert_eq!(budget.used.get(), 0);
+        assert_eq!(budget.used_bytes.get(), 0);
     }
 
     #[test]
-    fn settling_a_provisional_permit_adjusts_it_to_the_actual_size() {
+    fn setting_the_actual_size_of_an_estimated_permit_releases_or_charges_the_difference() {
         let budget = budget(100);
-        let mut one = block_on(budget.acquire_provisional(100));
-        let mut waiting = Box::pin(budget.acquire_provisional(100));
+        let mut one = block_on(budget.acquire_estimated(100));
+        let mut waiting = Box::pin(budget.acquire_estimated(100));
         assert!(block_on(poll_once(&mut waiting)).is_none());
         assert!(!budget.is_exhausted(), "a promise is in nobody's way for long");
-        one.settle(30);
+        one.set_actual_size(30);
         assert!(block_on(poll_once(&mut waiting)).is_none());
         assert!(budget.is_exhausted(), "these 30 are");
         drop(one);
         let mut two = block_on(poll_once(&mut waiting)).expect("there is room");
-        two.settle(150);
-        assert_eq!(budget.used.get(), 150, "what is there is counted");
+        two.set_actual_size(150);
+        assert_eq!(budget.used_bytes.get(), 150, "what is there is counted");
         assert!(try_acquire(&budget, 1).is_none());
         drop(two);
-        drop(block_on(budget.acquire_provisional(100)));
-        assert_eq!((budget.used.get(), budget.provisional_bytes.get()), (0, 0));
-        assert_eq!(budget.stats.used.load(Ordering::Relaxed), 0);
+        drop(block_on(budget.acquire_estimated(100)));
+        assert_eq!((budget.used_bytes.get(), budget.estimated_permit_bytes.get()), (0, 0));
+        assert_eq!(budget.stats.used_bytes.load(Ordering::Relaxed), 0);
     }
 }

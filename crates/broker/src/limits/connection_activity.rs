@@ -8,7 +8,7 @@ use super::signal::Signal;
 
 /// What a connection is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum ConnectionPhase {
     /// The TLS handshake is not complete.
     Handshaking,
     /// Waiting for the client's next request.
@@ -29,19 +29,19 @@ pub(super) enum Phase {
 pub(crate) enum CloseReason {
     /// The TLS handshake did not complete in time.
     #[error("timed out in the TLS handshake")]
-    Handshake,
+    HandshakeTimeout,
     /// The client did not log in in time.
     #[error("timed out waiting for a login (login_timeout)")]
-    NoLogin,
+    LoginTimeout,
     /// No request arrived in time.
     #[error("timed out waiting for a request (idle_timeout)")]
-    Idle,
+    IdleTimeout,
     /// A partly received frame was not completed in time.
     #[error("timed out receiving a frame (frame_timeout)")]
-    SlowFrame,
+    ReceiveTimeout,
     /// The client did not read a reply in time.
     #[error("timed out sending a reply (reply_timeout)")]
-    SlowReply,
+    ReplyTimeout,
     /// The broker is shutting down.
     #[error("the broker is shutting down")]
     Stopping,
@@ -49,71 +49,71 @@ pub(crate) enum CloseReason {
 
 /// The activity of one connection, and the signal that closes it.
 pub(crate) struct ConnectionActivity {
-    phase: Cell<Phase>,
+    phase: Cell<ConnectionPhase>,
     /// Incremented at every phase change.
     phase_changes: Cell<u64>,
     /// The total bytes received and sent.
     transferred_bytes: Cell<u64>,
     is_unauthenticated: Cell<bool>,
-    is_queued: Cell<bool>,
+    is_waiting_for_broker: Cell<bool>,
     close_reason: Cell<Option<CloseReason>>,
-    close: Signal,
+    close_signal: Signal,
 }
 
 /// The state of a new connection: idle and unauthenticated.
 impl Default for ConnectionActivity {
     fn default() -> ConnectionActivity {
         ConnectionActivity {
-            phase: Cell::new(Phase::Idle),
+            phase: Cell::new(ConnectionPhase::Idle),
             phase_changes: Cell::default(),
             transferred_bytes: Cell::default(),
             is_unauthenticated: Cell::new(true),
-            is_queued: Cell::new(false),
+            is_waiting_for_broker: Cell::new(false),
             close_reason: Cell::default(),
-            close: Signal::default(),
+            close_signal: Signal::default(),
         }
     }
 }
 
 impl ConnectionActivity {
-    fn enter_phase(&self, phase: Phase) {
+    fn enter_phase(&self, phase: ConnectionPhase) {
         self.phase.set(phase);
         self.phase_changes.set(self.phase_changes.get() + 1);
     }
 
     pub(crate) fn start_handshake(&self) {
-        self.enter_phase(Phase::Handshaking);
+        self.enter_phase(ConnectionPhase::Handshaking);
     }
 
     /// Sets whether the connection is waiting for the broker. That time does not count towards its
     /// timeouts.
-    pub(crate) fn set_queued(&self, is_queued: bool) {
-        self.is_queued.set(is_queued);
+    pub(crate) fn set_waiting_for_broker(&self, is_waiting: bool) {
+        self.is_waiting_for_broker.set(is_waiting);
     }
 
     pub(crate) fn become_idle(&self) {
-        self.enter_phase(Phase::Idle);
+        self.enter_phase(ConnectionPhase::Idle);
     }
 
     /// Records `bytes` received bytes. The first byte of a frame starts the receiving phase.
     pub(crate) fn record_received(&self, bytes: usize) {
         self.transferred_bytes.set(self.transferred_bytes.get() + bytes as u64);
-        if bytes > 0 && self.phase.get() == Phase::Idle {
-            self.enter_phase(Phase::Receiving);
+        if bytes > 0 && self.phase.get() == ConnectionPhase::Idle {
+            self.enter_phase(ConnectionPhase::Receiving);
         }
     }
 
     /// Restarts the receiving phase after a wait for memory.
     pub(crate) fn start_receiving(&self) {
-        self.enter_phase(Phase::Receiving);
+        self.enter_phase(ConnectionPhase::Receiving);
     }
 
     pub(crate) fn start_serving(&self) {
-        self.enter_phase(Phase::Serving);
+        self.enter_phase(ConnectionPhase::Serving);
     }
 
     pub(crate) fn start_replying(&self) {
-        self.enter_phase(Phase::Replying);
+        self.enter_phase(ConnectionPhase::Replying);
     }
 
     pub(crate) fn record_sent(&self, bytes: usize) {
@@ -121,7 +121,7 @@ impl ConnectionActivity {
     }
 
     pub(crate) fn start_closing(&self) {
-        self.enter_phase(Phase::Closing);
+        self.enter_phase(ConnectionPhase::Closing);
     }
 
     /// Sets whether the connection has no logged-in user.
@@ -131,15 +131,15 @@ impl ConnectionActivity {
 
     /// Waits until the connection must close, and returns the reason.
     pub(crate) async fn close_requested(&self) -> CloseReason {
-        self.close.wait().await;
+        self.close_signal.wait().await;
         self.close_reason.get().expect("the word is given with its reason")
     }
 
-    pub(super) fn close(&self, why: CloseReason) {
+    pub(super) fn request_close(&self, why: CloseReason) {
         if self.close_reason.get().is_none() {
             self.close_reason.set(Some(why));
         }
-        self.close.set();
+        self.close_signal.set();
     }
 
     pub(super) fn snapshot(&self) -> ActivitySnapshot {
@@ -148,7 +148,7 @@ impl ConnectionActivity {
             phase_changes: self.phase_changes.get(),
             transferred_bytes: self.transferred_bytes.get(),
             is_unauthenticated: self.is_unauthenticated.get(),
-            is_queued: self.is_queued.get(),
+            is_waiting_for_broker: self.is_waiting_for_broker.get(),
         }
     }
 }
@@ -156,9 +156,9 @@ impl ConnectionActivity {
 /// A snapshot of a connection's activity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ActivitySnapshot {
-    pub(super) phase: Phase,
+    pub(super) phase: ConnectionPhase,
     pub(super) phase_changes: u64,
     pub(super) transferred_bytes: u64,
     pub(super) is_unauthenticated: bool,
-    pub(super) is_queued: bool,
+    pub(super) is_waiting_for_broker: bool,
 }

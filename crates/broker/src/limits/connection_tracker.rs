@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::connection_activity::{CloseReason, ConnectionActivity, Phase};
+use super::connection_activity::{CloseReason, ConnectionActivity, ConnectionPhase};
 use super::timeouts::{ConnectionTimers, MemoryPressure};
 use super::{ClientsMay, Signal};
 
@@ -16,25 +16,25 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(crate) struct ConnectionTracker {
     connections: RefCell<HashMap<u64, (Rc<ConnectionActivity>, ConnectionTimers)>>,
-    next_number: Cell<u64>,
-    stop: Signal,
+    next_connection_id: Cell<u64>,
+    stop_signal: Signal,
 }
 
 /// A connection's entry in the tracker. Dropping this removes the entry.
 pub(crate) struct TrackedConnection {
     tracker: Rc<ConnectionTracker>,
-    number: u64,
+    id: u64,
     activity: Rc<ConnectionActivity>,
 }
 
 impl ConnectionTracker {
     /// Starts tracking a new connection.
     pub(crate) fn track(self: &Rc<Self>) -> TrackedConnection {
-        let (number, activity) = (self.next_number.get(), Rc::new(ConnectionActivity::default()));
-        self.next_number.set(number + 1);
+        let (number, activity) = (self.next_connection_id.get(), Rc::new(ConnectionActivity::default()));
+        self.next_connection_id.set(number + 1);
         let timers = ConnectionTimers::new(activity.snapshot(), Instant::now());
         self.connections.borrow_mut().insert(number, (Rc::clone(&activity), timers));
-        TrackedConnection { tracker: Rc::clone(self), number, activity }
+        TrackedConnection { tracker: Rc::clone(self), id: number, activity }
     }
 
     /// The number of tracked connections.
@@ -51,10 +51,10 @@ impl ConnectionTracker {
         replies_exhausted: bool,
     ) {
         let now = Instant::now();
-        let pressure = MemoryPressure { frames_exhausted, replies_exhausted };
+        let pressure = MemoryPressure { frame_memory_exhausted: frames_exhausted, reply_memory_exhausted: replies_exhausted };
         for (activity, timers) in self.connections.borrow_mut().values_mut() {
-            if let Some(why) = timers.check(activity.snapshot(), now, limits, pressure) {
-                activity.close(why);
+            if let Some(why) = timers.check_timeouts(activity.snapshot(), now, limits, pressure) {
+                activity.request_close(why);
             }
         }
     }
@@ -62,17 +62,17 @@ impl ConnectionTracker {
     /// Begins shutdown. Idle connections close at once, and the others after their current
     /// response.
     pub(crate) fn stop(&self) {
-        self.stop.set();
+        self.stop_signal.set();
         for (activity, _) in self.connections.borrow().values() {
-            if matches!(activity.snapshot().phase, Phase::Idle | Phase::Handshaking) {
-                activity.close(CloseReason::Stopping);
+            if matches!(activity.snapshot().phase, ConnectionPhase::Idle | ConnectionPhase::Handshaking) {
+                activity.request_close(CloseReason::Stopping);
             }
         }
     }
 
     /// The signal that [`ConnectionTracker::stop`] sets. Only the accept task may wait for it.
     pub(crate) fn stop_signal(&self) -> &Signal {
-        &self.stop
+        &self.stop_signal
     }
 
     /// The interval between timeout checks: a fraction of the shortest timeout.
@@ -92,7 +92,7 @@ impl TrackedConnection {
 
 impl Drop for TrackedConnection {
     fn drop(&mut self) {
-        self.tracker.connections.borrow_mut().remove(&self.number);
+        self.tracker.connections.borrow_mut().remove(&self.id);
     }
 }
 
@@ -129,7 +129,7 @@ mod tests {
             tracker.enforce_timeouts(&limits, false, false);
             block_on(poll_once(one.activity().close_requested()))
         };
-        assert_eq!(until("the end", check, Option::is_some), Some(CloseReason::Idle));
+        assert_eq!(until("the end", check, Option::is_some), Some(CloseReason::IdleTimeout));
         let limits = ClientsMay { idle_timeout: Duration::from_millis(1), ..limits };
         assert_eq!(ConnectionTracker::check_interval(&limits), Duration::from_millis(5));
     }

@@ -3,47 +3,47 @@
 
 use std::sync::Arc;
 
-use super::buffers::{BodyMemory, BufferPool};
-use super::{Budget, BudgetStats, SMALL_BODY_MAX};
+use super::buffers::{RequestBodyReservation, BufferPool};
+use super::{MemoryBudget, BudgetStats, SMALL_BODY_MAX};
 
 /// The pool for bodies up to [`SMALL_BODY_MAX`] gets a quarter of the shard's frame memory.
-const SMALL_SHARE_DIVISOR: usize = 4;
+const SMALL_POOL_SIZE_DIVISOR: usize = 4;
 
 /// The budgets and buffers for small and large request bodies.
 pub(crate) struct FrameMemory {
-    small: BufferPool,
-    large: BufferPool,
+    small_body_pool: BufferPool,
+    large_body_pool: BufferPool,
 }
 
 impl FrameMemory {
     /// Creates budgets of `max` bytes in total. A body that is larger than its whole budget is
     /// admitted once no other body uses that budget.
     pub(crate) fn new(max: usize, stats: &Arc<BudgetStats>) -> FrameMemory {
-        let small = max / SMALL_SHARE_DIVISOR;
-        let part = |max| BufferPool::new(Budget::new(max, Arc::clone(stats)));
-        FrameMemory { small: part(small), large: part(max - small) }
+        let small = max / SMALL_POOL_SIZE_DIVISOR;
+        let part = |max| BufferPool::new(MemoryBudget::new(max, Arc::clone(stats)));
+        FrameMemory { small_body_pool: part(small), large_body_pool: part(max - small) }
     }
 
     /// Waits until there is memory for a body of `len` bytes. Cancel-safe.
-    pub(crate) async fn reserve(&self, len: usize) -> BodyMemory<'_> {
-        let part = if len <= SMALL_BODY_MAX { &self.small } else { &self.large };
+    pub(crate) async fn reserve(&self, len: usize) -> RequestBodyReservation<'_> {
+        let part = if len <= SMALL_BODY_MAX { &self.small_body_pool } else { &self.large_body_pool };
         part.reserve(len).await
     }
 
     /// Frees the buffers that have not been used since the previous call.
     pub(crate) fn free_idle(&self) {
-        self.small.free_idle();
-        self.large.free_idle();
+        self.small_body_pool.free_idle();
+        self.large_body_pool.free_idle();
     }
 
     /// True if a body of `len` bytes exceeds this shard's memory for large frames.
     pub(crate) fn is_oversized(&self, len: usize) -> bool {
-        len > self.large.budget.max().max(SMALL_BODY_MAX)
+        len > self.large_body_pool.budget.capacity_bytes().max(SMALL_BODY_MAX)
     }
 
     /// Whether a request is waiting for memory that other connections hold.
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.small.budget.is_exhausted() || self.large.budget.is_exhausted()
+        self.small_body_pool.budget.is_exhausted() || self.large_body_pool.budget.is_exhausted()
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
         let take = |len| block_on(poll_once(Box::pin(frames.reserve(len))));
         let small = [(); 2].map(|()| take(SMALL_BODY_MAX).expect("two go in"));
         let large = [(); 3].map(|()| take(2 * SMALL_BODY_MAX).expect("three go in"));
-        assert_eq!(stats.used.load(Ordering::Relaxed), max as u64);
+        assert_eq!(stats.used_bytes.load(Ordering::Relaxed), max as u64);
         let mut more = Box::pin(frames.reserve(INLINE_BODY_MAX + 1));
         assert!(block_on(poll_once(&mut more)).is_none() && frames.is_exhausted());
         drop(large);

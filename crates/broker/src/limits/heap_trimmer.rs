@@ -13,9 +13,9 @@ use crate::process_stats::resident_bytes;
 
 /// The assumed maximum growth rate of resident memory. It determines how soon the next check is
 /// due.
-const GROWTH_BYTES_PER_MS_MAX: usize = 2 * MIB;
+const ASSUMED_RSS_GROWTH_BYTES_PER_MS: usize = 2 * MIB;
 /// The growth of resident memory after which another trim is worthwhile.
-const TRIM_STEP_BYTES: usize = 8 * MIB;
+const MIN_GROWTH_BYTES_BETWEEN_TRIMS: usize = 8 * MIB;
 
 /// The handle of the thread that trims the heap. The thread ends when this is dropped.
 pub(crate) struct HeapTrimmer {
@@ -31,11 +31,11 @@ impl HeapTrimmer {
             while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 let resident = resident_bytes();
                 lowest = resident.min(lowest);
-                if resident > threshold.max(lowest + TRIM_STEP_BYTES) {
+                if resident > threshold.max(lowest + MIN_GROWTH_BYTES_BETWEEN_TRIMS) {
                     trim_heap();
                     lowest = resident_bytes();
                 }
-                let due_ms = threshold.saturating_sub(resident) / GROWTH_BYTES_PER_MS_MAX;
+                let due_ms = threshold.saturating_sub(resident) / ASSUMED_RSS_GROWTH_BYTES_PER_MS;
                 pause = Duration::from_millis(due_ms.clamp(50, 1000) as u64);
             }
         })?;

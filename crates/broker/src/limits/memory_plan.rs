@@ -4,7 +4,7 @@ use corelog::Limits;
 use corelog::machine::Resources;
 use corelog::tier::Tier;
 
-use super::{ClientsMay, MIB, OversizedBudget};
+use super::{ClientsMay, MIB, OversizedBatchBudget};
 use crate::Config;
 
 /// The estimated memory of the program, its threads, the catalog and one password hash.
@@ -12,8 +12,8 @@ const PROCESS_OVERHEAD_BYTES: usize = 32 * MIB;
 /// The estimated memory of a shard's stack, queues and tables.
 const SHARD_OVERHEAD_BYTES: usize = 2 * MIB;
 /// With many shards, the default frame and reply budgets are raised to this many bytes per shard.
-const SHARD_FRAME_BYTES: usize = 64 * MIB;
-const SHARD_REPLY_BYTES: usize = 128 * MIB;
+const FRAME_MEMORY_PER_SHARD: usize = 64 * MIB;
+const REPLY_MEMORY_PER_SHARD: usize = 128 * MIB;
 /// The default poll size shrinks, down to `POLL_BYTES_MIN`, until a shard's reply memory holds this
 /// many polls at once.
 const CONCURRENT_POLLS_PER_SHARD: usize = 4;
@@ -23,24 +23,24 @@ const DEFAULT_JOURNAL_BYTES_MAX: usize = 256 * MIB;
 
 /// The division of memory that is decided before the engine opens.
 pub(crate) struct MemoryPlan {
-    limit: usize,
+    memory_limit_bytes: usize,
     /// The upper bound on the default frame memory, and also on the default reply memory.
-    client_bytes: usize,
+    default_client_budget_max: usize,
     /// The memory size that the engine scales its default limits to. With those limits, the engine
     /// uses a little over half of this size.
     pub(crate) engine_bytes: usize,
     /// The resident memory above which the heap is trimmed.
-    pub(crate) trim_above: usize,
+    pub(crate) heap_trim_threshold_bytes: usize,
 }
 
 /// The division of memory that is decided after the engine has opened, when the shard count is
 /// known.
-pub(crate) struct Budgets {
+pub(crate) struct PlannedBudgets {
     /// The maximum number of bytes that a poll returns, unless its first batch is longer.
-    pub(crate) poll_bytes: usize,
-    pub(crate) oversized: OversizedBudget,
+    pub(crate) max_poll_bytes: usize,
+    pub(crate) oversized: OversizedBatchBudget,
     /// Descriptions of the settings that were reduced.
-    pub(crate) changes: Vec<String>,
+    pub(crate) reduced_limit_messages: Vec<String>,
     pub(crate) shortage: Option<MemoryShortage>,
 }
 
@@ -57,7 +57,7 @@ impl MemoryPlan {
     pub(crate) fn new(config: &Config, machine: &Resources, tier: Option<&Tier>) -> MemoryPlan {
         let limit = machine.memory_bytes.min(config.memory_limit.unwrap_or(usize::MAX));
         let reserved =
-            PROCESS_OVERHEAD_BYTES + OversizedBudget::poll_cost(config.clients.frame_bytes);
+            PROCESS_OVERHEAD_BYTES + OversizedBatchBudget::peak_poll_memory(config.clients.frame_bytes);
         let rest = limit.saturating_sub(reserved).max(limit / 4);
         let trim_above = rest.min(limit / 2);
         let for_engine = |rest: usize| (rest + rest / 3).min(limit - limit / 4);
@@ -67,32 +67,32 @@ impl MemoryPlan {
         let shards = config.shards.unwrap_or_else(|| share.shards(cpus()));
         let tiering = tier.map_or(0, |tier| tier.shard_memory(share.memory_bytes, shards));
         let rest = rest - tiering.saturating_mul(shards).min(rest / 2);
-        MemoryPlan { limit, client_bytes: rest / 8, engine_bytes: for_engine(rest), trim_above }
+        MemoryPlan { memory_limit_bytes: limit, default_client_budget_max: rest / 8, engine_bytes: for_engine(rest), heap_trim_threshold_bytes: trim_above }
     }
 
     /// Scales the default budgets in `limits`, and leaves the remaining memory to oversized
     /// batches. `engine` holds the engine's effective limits.
-    pub(crate) fn divide(
+    pub(crate) fn compute_budgets(
         &self,
         config: &Config,
         limits: &mut ClientsMay,
         engine: &Limits,
         shards: usize,
         tier: Option<&Tier>,
-    ) -> Budgets {
+    ) -> PlannedBudgets {
         let (default, mut changes) = (ClientsMay::default(), Vec::new());
         let is_default = |name: &str, value: usize, default: usize| {
-            value == default && !config.explicit_options.contains(&name)
+            value == default && !config.explicitly_set_options.contains(&name)
         };
         let mut set = |name: &str, value: &mut usize, new: usize| {
             changes.extend((new < *value).then(|| format!("reduced {name} from {value} to {new}")));
             *value = new;
         };
         for (name, value, default, per_shard) in [
-            ("frame_memory", &mut limits.frame_memory, default.frame_memory, SHARD_FRAME_BYTES),
-            ("reply_memory", &mut limits.reply_memory, default.reply_memory, SHARD_REPLY_BYTES),
+            ("frame_memory", &mut limits.frame_memory, default.frame_memory, FRAME_MEMORY_PER_SHARD),
+            ("reply_memory", &mut limits.reply_memory, default.reply_memory, REPLY_MEMORY_PER_SHARD),
         ] {
-            let scaled = default.max(shards * per_shard).min(self.client_bytes).max(MIB);
+            let scaled = default.max(shards * per_shard).min(self.default_client_budget_max).max(MIB);
             if is_default(name, *value, default) {
                 set(name, value, scaled);
             }
@@ -112,7 +112,7 @@ impl MemoryPlan {
                 .unwrap_or(DEFAULT_JOURNAL_BYTES_MAX.min(self.engine_bytes / 8 / shards)),
             false => 0,
         };
-        let one_batch = OversizedBudget::poll_cost(limits.frame_bytes);
+        let one_batch = OversizedBatchBudget::peak_poll_memory(limits.frame_bytes);
         let uses = [
             ("the process and its shards", PROCESS_OVERHEAD_BYTES + shards * SHARD_OVERHEAD_BYTES),
             ("engine buffers", shards * buffers),
@@ -123,16 +123,16 @@ impl MemoryPlan {
             ("twice frame_bytes", one_batch),
         ];
         let needed_bytes = uses.iter().map(|(_, bytes)| *bytes).fold(0, usize::saturating_add);
-        let shortage = (needed_bytes > self.limit).then(|| {
+        let shortage = (needed_bytes > self.memory_limit_bytes).then(|| {
             let uses = uses.map(|(name, bytes)| format!("{name} {} MiB", bytes.div_ceil(MIB)));
-            MemoryShortage { limit_bytes: self.limit, needed_bytes, breakdown: uses.join(", ") }
+            MemoryShortage { limit_bytes: self.memory_limit_bytes, needed_bytes, breakdown: uses.join(", ") }
         });
-        let spare = self.limit.saturating_sub(needed_bytes) + one_batch;
+        let spare = self.memory_limit_bytes.saturating_sub(needed_bytes) + one_batch;
         // Every concurrent poll may return a copy of the longest batch.
         let copies = (limits.reply_memory / poll_bytes).saturating_mul(limits.frame_bytes);
         let is_scarce = copies.saturating_add(shards * engine.read_bytes) > spare;
-        let oversized = OversizedBudget::new(spare, is_scarce.then_some(poll_bytes));
-        Budgets { poll_bytes, oversized, changes, shortage }
+        let oversized = OversizedBatchBudget::new(spare, is_scarce.then_some(poll_bytes));
+        PlannedBudgets { max_poll_bytes: poll_bytes, oversized, reduced_limit_messages: changes, shortage }
     }
 }
 
@@ -147,7 +147,7 @@ mod tests {
         machine.memory_bytes = plan.engine_bytes;
         let shards = config.shards.unwrap_or(machine.shards(64));
         let (mut limits, engine) = (config.clients.clone(), machine.fit(Limits::default(), shards));
-        let shortage = plan.divide(config, &mut limits, &engine, shards, None).shortage;
+        let shortage = plan.compute_budgets(config, &mut limits, &engine, shards, None).shortage;
         (limits, shortage)
     }
 
@@ -170,7 +170,7 @@ mod tests {
             let mut config = Config { shards: Some(shards), ..Config::new("") };
             let limits = planned_limits(mib, &config).0;
             assert_eq!([limits.frame_memory / MIB, limits.reply_memory / MIB], expected);
-            (config.clients.frame_memory, config.explicit_options) =
+            (config.clients.frame_memory, config.explicitly_set_options) =
                 (64 * MIB, vec!["reply_memory"]);
             assert_eq!(planned_limits(mib, &config).0, config.clients);
         }

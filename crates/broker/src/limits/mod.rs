@@ -29,15 +29,15 @@ use std::time::Duration;
 use corelog::machine::Resources;
 
 pub(crate) use connection_activity::{CloseReason, ConnectionActivity};
-pub(crate) use budget::{Budget, BudgetPermit, BudgetStats};
+pub(crate) use budget::{MemoryBudget, BudgetPermit, BudgetStats};
 pub(crate) use frame_memory::FrameMemory;
-pub(crate) use oversized_batches::{OversizedBudget, PollClaim};
-pub(crate) use memory_plan::{Budgets, MemoryPlan, MemoryShortage};
+pub(crate) use oversized_batches::{OversizedBatchBudget, PollMemoryReservation};
+pub(crate) use memory_plan::{PlannedBudgets, MemoryPlan, MemoryShortage};
 pub(crate) use signal::Signal;
 pub(crate) use connection_tracker::{ConnectionTracker, TrackedConnection};
 pub(crate) use heap_trimmer::HeapTrimmer;
 
-use crate::wire::frame::{FRAME_MAX, HEADER_LEN};
+use crate::wire::frame::{FRAME_BYTES_MAX, HEADER_LEN};
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
@@ -104,7 +104,7 @@ impl Default for ClientsMay {
         ClientsMay {
             connections: 8192,
             connections_per_shard: usize::MAX,
-            frame_bytes: FRAME_MAX,
+            frame_bytes: FRAME_BYTES_MAX,
             frame_memory: 256 * MIB,
             reply_memory: 256 * MIB,
             failed_logins: 20,
@@ -127,11 +127,11 @@ impl ClientsMay {
     }
 
     /// Validates the limits. The error holds the name of the invalid field and a description.
-    pub(crate) fn check(&self) -> Result<(), (&'static str, String)> {
+    pub(crate) fn validate(&self) -> Result<(), (&'static str, String)> {
         let counts = [
             ("connections", self.connections, 1, usize::MAX),
             ("connections_per_shard", self.connections_per_shard, 1, usize::MAX),
-            ("frame_bytes", self.frame_bytes, SMALL_BODY_MAX + HEADER_LEN, FRAME_MAX),
+            ("frame_bytes", self.frame_bytes, SMALL_BODY_MAX + HEADER_LEN, FRAME_BYTES_MAX),
             ("frame_memory", self.frame_memory, MIB, usize::MAX),
             ("failed_logins", self.failed_logins as usize, 1, u32::MAX as usize),
             ("reply_memory", self.reply_memory, MIB, usize::MAX),
@@ -163,12 +163,12 @@ mod tests {
 
     #[test]
     fn the_default_limits_are_valid_and_an_error_names_the_invalid_field() {
-        ClientsMay::default().check().unwrap();
-        type Set = fn(&mut ClientsMay);
-        let wrong: [(&str, Set); 8] = [
+        ClientsMay::default().validate().unwrap();
+        type SetInvalidLimit = fn(&mut ClientsMay);
+        let wrong: [(&str, SetInvalidLimit); 8] = [
             ("connections", |limits| limits.connections = 0),
             ("connections_per_shard", |limits| limits.connections_per_shard = 0),
-            ("frame_bytes", |limits| limits.frame_bytes = FRAME_MAX + 1),
+            ("frame_bytes", |limits| limits.frame_bytes = FRAME_BYTES_MAX + 1),
             ("frame_bytes", |limits| limits.frame_bytes = SMALL_BODY_MAX),
             ("frame_memory", |limits| limits.frame_memory = 0),
             ("reply_memory", |limits| limits.reply_memory = MIB - 1),
@@ -178,7 +178,7 @@ mod tests {
         for (name, set) in wrong {
             let mut limits = ClientsMay::default();
             set(&mut limits);
-            assert_eq!(limits.check().unwrap_err().0, name);
+            assert_eq!(limits.validate().unwrap_err().0, name);
         }
     }
 }

@@ -17,45 +17,45 @@ use super::BudgetStats;
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The broker's budget for oversized frames and replies. Waiters are served in order.
-pub(crate) struct OversizedBudget {
-    bytes: usize,
-    free: Arc<Semaphore>,
+pub(crate) struct OversizedBatchBudget {
+    capacity_bytes: usize,
+    available_bytes: Arc<Semaphore>,
     /// A poll of a batch longer than this needs a reservation from this budget, because the memory
     /// that every poll reserves from its shard's reply budget does not cover it. `None` if memory
     /// is so plentiful that no poll needs a reservation.
-    ordinary_batch_max: Option<usize>,
+    oversized_threshold_bytes: Option<usize>,
     /// Cloned by each waiting request, so that its reference count is the number of waiters plus
     /// one.
-    waiters: Arc<()>,
+    waiter_refcount: Arc<()>,
     /// Cloned by each reservation that is held until a client finishes sending or reading. A
     /// reference count above one shows that such a reservation exists.
-    transfers: Arc<()>,
+    client_transfer_refcount: Arc<()>,
 }
 
 /// Bytes of the budget that are reserved while a frame is received or a reply is sent. They are
 /// released when this is dropped.
-pub(crate) struct Reservation {
+pub(crate) struct TransferReservation {
     _permit: OwnedSemaphorePermit,
-    _transfer: Option<Arc<()>>,
+    _refcount_guard: Option<Arc<()>>,
 }
 
 /// The memory that a poll has reserved from the [`OversizedBatchBudget`]. If that memory is not
 /// available at once, the connection releases its permit from the shard's reply budget, waits for
 /// the memory, and repeats the poll.
 #[derive(Default)]
-pub(crate) struct PollClaim {
+pub(crate) struct PollMemoryReservation {
     permit: Option<OwnedSemaphorePermit>,
-    deferred_bytes: Option<u32>,
+    bytes_to_wait_for: Option<u32>,
 }
 
-impl PollClaim {
-    pub(crate) fn is_deferred(&self) -> bool {
-        self.deferred_bytes.is_some()
+impl PollMemoryReservation {
+    pub(crate) fn must_wait_for_memory(&self) -> bool {
+        self.bytes_to_wait_for.is_some()
     }
 
     /// Awaits `work`. If that takes longer than [`RESERVATION_TIMEOUT`], releases the reserved
     /// memory and keeps waiting.
-    pub(crate) async fn hold_during<T, S: Future<Output = ()>>(
+    pub(crate) async fn hold_until_done_or_timeout<T, S: Future<Output = ()>>(
         &mut self,
         work: Pin<&mut impl Future<Output = T>>,
         sleep: impl FnOnce(Duration) -> S,
@@ -73,39 +73,39 @@ impl PollClaim {
 }
 
 /// A part of a reply that holds a reservation until it is sent.
-struct ReservedView {
-    view: Bytes,
-    _reservation: Reservation,
+struct BufferWithReservation {
+    buffer: Bytes,
+    _reservation: TransferReservation,
 }
 
-impl AsRef<[u8]> for ReservedView {
+impl AsRef<[u8]> for BufferWithReservation {
     fn as_ref(&self) -> &[u8] {
-        &self.view
+        &self.buffer
     }
 }
 
-impl OversizedBudget {
-    pub(crate) fn new(bytes: usize, ordinary_batch_max: Option<usize>) -> OversizedBudget {
-        OversizedBudget {
-            bytes,
-            free: Arc::new(Semaphore::new(bytes)),
-            ordinary_batch_max,
-            waiters: Arc::default(),
-            transfers: Arc::default(),
+impl OversizedBatchBudget {
+    pub(crate) fn new(bytes: usize, ordinary_batch_max: Option<usize>) -> OversizedBatchBudget {
+        OversizedBatchBudget {
+            capacity_bytes: bytes,
+            available_bytes: Arc::new(Semaphore::new(bytes)),
+            oversized_threshold_bytes: ordinary_batch_max,
+            waiter_refcount: Arc::default(),
+            client_transfer_refcount: Arc::default(),
         }
     }
 
     /// The peak memory of a poll of one long batch: the engine reads it, and returns a copy.
-    pub(crate) fn poll_cost(batch_bytes: usize) -> usize {
+    pub(crate) fn peak_poll_memory(batch_bytes: usize) -> usize {
         2 * batch_bytes
     }
 
     /// The longest batch that a poll with `reservation` may load.
-    pub(crate) fn batch_max(&self, claim: &PollClaim) -> usize {
-        let held = claim.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        match self.ordinary_batch_max {
-            Some(ordinary) if held < self.bytes => {
-                ordinary.max(held / OversizedBudget::poll_cost(1))
+    pub(crate) fn max_pollable_batch_bytes(&self, reservation: &PollMemoryReservation) -> usize {
+        let reserved_bytes = reservation.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        match self.oversized_threshold_bytes {
+            Some(ordinary) if reserved_bytes < self.capacity_bytes => {
+                ordinary.max(reserved_bytes / OversizedBatchBudget::peak_poll_memory(1))
             }
             _ => usize::MAX,
         }
@@ -113,67 +113,67 @@ impl OversizedBudget {
 
     /// True if a batch of `len` bytes exceeds what a poll reserves from its shard's reply budget.
     fn is_oversized(&self, len: usize) -> bool {
-        self.ordinary_batch_max.is_some_and(|ordinary| len > ordinary)
+        self.oversized_threshold_bytes.is_some_and(|ordinary| len > ordinary)
     }
 
     /// Reserves memory to receive a frame. Cancel-safe.
-    pub(crate) async fn reserve_for_frame(&self, len: usize, stats: &BudgetStats) -> Reservation {
-        let permit = self.acquire(self.permits(len), stats).await;
-        Reservation { _permit: permit, _transfer: Some(Arc::clone(&self.transfers)) }
+    pub(crate) async fn reserve_for_frame(&self, len: usize, stats: &BudgetStats) -> TransferReservation {
+        let permit = self.acquire(self.permits_for_bytes(len), stats).await;
+        TransferReservation { _permit: permit, _refcount_guard: Some(Arc::clone(&self.client_transfer_refcount)) }
     }
 
     /// Reserves enough memory to poll a batch of `longest_batch_bytes`. If that memory is not
     /// available at once, records in `reservation` how many bytes to wait for.
-    pub(crate) fn reserve_for_poll(&self, claim: &mut PollClaim, longest: usize) {
-        let held = std::mem::take(claim).permit;
-        if self.is_oversized(longest) {
-            let bytes = self.permits(OversizedBudget::poll_cost(longest));
+    pub(crate) fn reserve_for_poll(&self, reservation: &mut PollMemoryReservation, longest_batch_bytes: usize) {
+        let held = std::mem::take(reservation).permit;
+        if self.is_oversized(longest_batch_bytes) {
+            let bytes = self.permits_for_bytes(OversizedBatchBudget::peak_poll_memory(longest_batch_bytes));
             let held = held.and_then(|mut permit| permit.split(bytes as usize));
-            claim.permit =
-                held.or_else(|| Arc::clone(&self.free).try_acquire_many_owned(bytes).ok());
-            claim.deferred_bytes = claim.permit.is_none().then_some(bytes);
+            reservation.permit =
+                held.or_else(|| Arc::clone(&self.available_bytes).try_acquire_many_owned(bytes).ok());
+            reservation.bytes_to_wait_for = reservation.permit.is_none().then_some(bytes);
         }
     }
 
     /// Waits for the memory that `reserve_for_poll` could not reserve at once. Cancel-safe.
-    pub(crate) async fn acquire_deferred(&self, claim: &mut PollClaim, stats: &BudgetStats) {
-        if let Some(bytes) = claim.deferred_bytes {
-            *claim =
-                PollClaim { permit: Some(self.acquire(bytes, stats).await), deferred_bytes: None };
+    pub(crate) async fn wait_for_poll_memory(&self, reservation: &mut PollMemoryReservation, stats: &BudgetStats) {
+        if let Some(bytes) = reservation.bytes_to_wait_for {
+            *reservation =
+                PollMemoryReservation { permit: Some(self.acquire(bytes, stats).await), bytes_to_wait_for: None };
         }
     }
 
     /// Releases a poll's reservation. If the reply in `views` is oversized, as many bytes as it
     /// occupies stay reserved until its last buffer is dropped.
-    pub(crate) fn settle(&self, claim: PollClaim, views: &mut [Bytes]) {
+    pub(crate) fn release_or_attach_to_reply(&self, reservation: PollMemoryReservation, views: &mut [Bytes]) {
         let len = views.iter().map(Bytes::len).sum();
         if self.is_oversized(len)
-            && let Some((mut permit, last)) = claim.permit.zip(views.last_mut())
+            && let Some((mut permit, last)) = reservation.permit.zip(views.last_mut())
         {
             let permit = permit.split(len).unwrap_or(permit);
             let _reservation =
-                Reservation { _permit: permit, _transfer: Some(Arc::clone(&self.transfers)) };
-            *last = Bytes::from_owner(ReservedView { view: std::mem::take(last), _reservation });
+                TransferReservation { _permit: permit, _refcount_guard: Some(Arc::clone(&self.client_transfer_refcount)) };
+            *last = Bytes::from_owner(BufferWithReservation { buffer: std::mem::take(last), _reservation });
         }
     }
 
     /// Whether a request is waiting while a transfer to or from a client holds part of the budget.
     pub(crate) fn is_exhausted(&self) -> bool {
-        Arc::strong_count(&self.waiters) > 1 && Arc::strong_count(&self.transfers) > 1
+        Arc::strong_count(&self.waiter_refcount) > 1 && Arc::strong_count(&self.client_transfer_refcount) > 1
     }
 
-    fn permits(&self, bytes: usize) -> u32 {
-        u32::try_from(bytes.min(self.bytes)).expect("a batch has at most 64 MiB")
+    fn permits_for_bytes(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes.min(self.capacity_bytes)).expect("a batch has at most 64 MiB")
     }
 
     async fn acquire(&self, bytes: u32, stats: &BudgetStats) -> OwnedSemaphorePermit {
-        if let Ok(permit) = Arc::clone(&self.free).try_acquire_many_owned(bytes) {
+        if let Ok(permit) = Arc::clone(&self.available_bytes).try_acquire_many_owned(bytes) {
             return permit;
         }
-        stats.waits.fetch_add(1, Relaxed);
-        let _waiting = Arc::clone(&self.waiters);
+        stats.wait_count.fetch_add(1, Relaxed);
+        let _waiting = Arc::clone(&self.waiter_refcount);
         // Boxed to keep the future of every request small.
-        let permit = Box::pin(Arc::clone(&self.free).acquire_many_owned(bytes)).await;
+        let permit = Box::pin(Arc::clone(&self.available_bytes).acquire_many_owned(bytes)).await;
         permit.expect("the semaphore is never closed")
     }
 }
@@ -184,36 +184,36 @@ mod tests {
 
     use super::*;
 
-    fn claim(budget: &OversizedBudget, longest: usize) -> PollClaim {
-        let mut claim = PollClaim::default();
+    fn poll_reservation_for(budget: &OversizedBatchBudget, longest: usize) -> PollMemoryReservation {
+        let mut claim = PollMemoryReservation::default();
         budget.reserve_for_poll(&mut claim, longest);
         claim
     }
 
     #[test]
     fn a_hung_poll_loses_its_reservation_after_the_timeout() {
-        let budget = OversizedBudget::new(200, Some(10));
-        let (mut claim, mut hung) = (claim(&budget, 100), std::future::pending::<()>());
-        let mut poll = Box::pin(claim.hold_during(Pin::new(&mut hung), |_| yield_now()));
+        let budget = OversizedBatchBudget::new(200, Some(10));
+        let (mut claim, mut hung) = (poll_reservation_for(&budget, 100), std::future::pending::<()>());
+        let mut poll = Box::pin(claim.hold_until_done_or_timeout(Pin::new(&mut hung), |_| yield_now()));
         for free in [0, 200] {
             assert!(block_on(poll_once(&mut poll)).is_none());
-            assert_eq!(budget.free.available_permits(), free);
+            assert_eq!(budget.available_bytes.available_permits(), free);
         }
     }
 
     #[test]
-    fn only_an_oversized_reply_keeps_its_reservation() {
-        let (budget, stats) = (OversizedBudget::new(200, Some(10)), BudgetStats::default());
-        assert!(claim(&budget, 10).permit.is_none());
+    fn memory_stays_reserved_after_a_poll_only_if_the_reply_is_oversized() {
+        let (budget, stats) = (OversizedBatchBudget::new(200, Some(10)), BudgetStats::default());
+        assert!(poll_reservation_for(&budget, 10).permit.is_none());
         let mut short = [Bytes::from(vec![0; 10])];
-        budget.settle(claim(&budget, 100), &mut short);
-        assert_eq!(budget.free.available_permits(), 200);
+        budget.release_or_attach_to_reply(poll_reservation_for(&budget, 100), &mut short);
+        assert_eq!(budget.available_bytes.available_permits(), 200);
 
         let mut long = [Bytes::from(vec![0; 90])];
-        budget.settle(claim(&budget, 100), &mut long);
-        assert_eq!(budget.free.available_permits(), 110);
-        let mut deferred = claim(&budget, 90);
-        let mut next = Box::pin(budget.acquire_deferred(&mut deferred, &stats));
+        budget.release_or_attach_to_reply(poll_reservation_for(&budget, 100), &mut long);
+        assert_eq!(budget.available_bytes.available_permits(), 110);
+        let mut deferred = poll_reservation_for(&budget, 90);
+        let mut next = Box::pin(budget.wait_for_poll_memory(&mut deferred, &stats));
         assert!(block_on(poll_once(&mut next)).is_none() && budget.is_exhausted());
         drop(long);
         block_on(next);

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::ClientsMay;
-use super::connection_activity::{ActivitySnapshot, CloseReason, Phase};
+use super::connection_activity::{ActivitySnapshot, CloseReason, ConnectionPhase};
 
 /// A connection that transfers nothing for this long is closed if it holds memory that other
 /// requests are waiting for.
@@ -28,8 +28,8 @@ pub(super) struct ConnectionTimers {
 /// Whether requests are waiting for frame memory or for reply memory.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct MemoryPressure {
-    pub(super) frames_exhausted: bool,
-    pub(super) replies_exhausted: bool,
+    pub(super) frame_memory_exhausted: bool,
+    pub(super) reply_memory_exhausted: bool,
 }
 
 impl ConnectionTimers {
@@ -45,7 +45,7 @@ impl ConnectionTimers {
 
     /// Updates the timers from a new snapshot, and returns the reason to close the connection, if
     /// there is one.
-    pub(super) fn check(
+    pub(super) fn check_timeouts(
         &mut self,
         snapshot: ActivitySnapshot,
         now: Instant,
@@ -54,7 +54,7 @@ impl ConnectionTimers {
     ) -> Option<CloseReason> {
         let since_last =
             now.saturating_duration_since(std::mem::replace(&mut self.snapshot_at, now));
-        if snapshot.is_queued {
+        if snapshot.is_waiting_for_broker {
             self.phase_started_at += since_last;
             self.unauthenticated_since += since_last;
         }
@@ -74,22 +74,22 @@ impl ConnectionTimers {
         let stalled = now.saturating_duration_since(self.last_progress_at) > STALL_TIMEOUT;
         let unauthenticated_time = now.saturating_duration_since(self.unauthenticated_since);
         let is_late =
-            unauthenticated_time > limits.login_timeout && snapshot.phase != Phase::Serving;
+            unauthenticated_time > limits.login_timeout && snapshot.phase != ConnectionPhase::Serving;
         let close_reason = match snapshot.phase {
-            Phase::Handshaking => {
-                (phase_time > HANDSHAKE_TIMEOUT || is_late).then_some(CloseReason::Handshake)
+            ConnectionPhase::Handshaking => {
+                (phase_time > HANDSHAKE_TIMEOUT || is_late).then_some(CloseReason::HandshakeTimeout)
             }
-            Phase::Idle => (phase_time > limits.idle_timeout).then_some(CloseReason::Idle),
-            Phase::Receiving => (phase_time > limits.frame_timeout
-                || (pressure.frames_exhausted && stalled))
-                .then_some(CloseReason::SlowFrame),
-            Phase::Replying => (phase_time > limits.reply_timeout
-                || (pressure.replies_exhausted && stalled))
-                .then_some(CloseReason::SlowReply),
-            Phase::Closing => (phase_time > LINGER_TIMEOUT).then_some(CloseReason::Stopping),
-            Phase::Serving => None,
+            ConnectionPhase::Idle => (phase_time > limits.idle_timeout).then_some(CloseReason::IdleTimeout),
+            ConnectionPhase::Receiving => (phase_time > limits.frame_timeout
+                || (pressure.frame_memory_exhausted && stalled))
+                .then_some(CloseReason::ReceiveTimeout),
+            ConnectionPhase::Replying => (phase_time > limits.reply_timeout
+                || (pressure.reply_memory_exhausted && stalled))
+                .then_some(CloseReason::ReplyTimeout),
+            ConnectionPhase::Closing => (phase_time > LINGER_TIMEOUT).then_some(CloseReason::Stopping),
+            ConnectionPhase::Serving => None,
         };
-        close_reason.or(is_late.then_some(CloseReason::NoLogin))
+        close_reason.or(is_late.then_some(CloseReason::LoginTimeout))
     }
 }
 
@@ -97,13 +97,13 @@ impl ConnectionTimers {
 mod tests {
     use super::*;
 
-    fn snapshot(phase: Phase) -> ActivitySnapshot {
+    fn snapshot(phase: ConnectionPhase) -> ActivitySnapshot {
         ActivitySnapshot {
             phase,
             phase_changes: 0,
             transferred_bytes: 0,
             is_unauthenticated: false,
-            is_queued: false,
+            is_waiting_for_broker: false,
         }
     }
 
@@ -119,29 +119,29 @@ mod tests {
     }
 
     const NO_PRESSURE: MemoryPressure =
-        MemoryPressure { frames_exhausted: false, replies_exhausted: false };
+        MemoryPressure { frame_memory_exhausted: false, reply_memory_exhausted: false };
 
     #[test]
     fn each_phase_has_its_own_timeout() {
         let table = [
-            (Phase::Handshaking, 10, Some(CloseReason::Handshake)),
-            (Phase::Idle, 40, Some(CloseReason::Idle)),
-            (Phase::Receiving, 30, Some(CloseReason::SlowFrame)),
-            (Phase::Replying, 20, Some(CloseReason::SlowReply)),
-            (Phase::Closing, 1, Some(CloseReason::Stopping)),
-            (Phase::Serving, 1_000_000, None),
+            (ConnectionPhase::Handshaking, 10, Some(CloseReason::HandshakeTimeout)),
+            (ConnectionPhase::Idle, 40, Some(CloseReason::IdleTimeout)),
+            (ConnectionPhase::Receiving, 30, Some(CloseReason::ReceiveTimeout)),
+            (ConnectionPhase::Replying, 20, Some(CloseReason::ReplyTimeout)),
+            (ConnectionPhase::Closing, 1, Some(CloseReason::Stopping)),
+            (ConnectionPhase::Serving, 1_000_000, None),
         ];
         for (phase, secs, expected) in table {
             let now = Instant::now();
             let mut timers = ConnectionTimers::new(snapshot(phase), now);
             let at = |more_ms: u64| now + Duration::from_millis(secs * 1000 + more_ms);
             assert_eq!(
-                timers.check(snapshot(phase), at(0), &limits(), NO_PRESSURE),
+                timers.check_timeouts(snapshot(phase), at(0), &limits(), NO_PRESSURE),
                 None,
                 "{phase:?}"
             );
             assert_eq!(
-                timers.check(snapshot(phase), at(1), &limits(), NO_PRESSURE),
+                timers.check_timeouts(snapshot(phase), at(1), &limits(), NO_PRESSURE),
                 expected,
                 "{phase:?}"
             );
@@ -149,46 +149,46 @@ mod tests {
     }
 
     #[test]
-    fn time_in_the_queue_does_not_count_towards_the_handshake_timeout() {
-        let (now, handshaking) = (Instant::now(), snapshot(Phase::Handshaking));
+    fn time_spent_waiting_for_the_broker_does_not_count_towards_the_handshake_timeout() {
+        let (now, handshaking) = (Instant::now(), snapshot(ConnectionPhase::Handshaking));
         let mut timers = ConnectionTimers::new(handshaking, now);
         let mut check = |observed, secs| {
-            timers.check(observed, now + Duration::from_secs(secs), &limits(), NO_PRESSURE)
+            timers.check_timeouts(observed, now + Duration::from_secs(secs), &limits(), NO_PRESSURE)
         };
         assert_eq!(check(handshaking, 6), None);
-        assert_eq!(check(ActivitySnapshot { is_queued: true, ..handshaking }, 26), None);
+        assert_eq!(check(ActivitySnapshot { is_waiting_for_broker: true, ..handshaking }, 26), None);
         assert_eq!(check(handshaking, 30), None);
-        assert_eq!(check(handshaking, 31), Some(CloseReason::Handshake));
+        assert_eq!(check(handshaking, 31), Some(CloseReason::HandshakeTimeout));
     }
 
     #[test]
     fn a_login_timeout_during_the_handshake_is_reported_as_a_handshake_timeout() {
         let (now, accepted) = (
             Instant::now(),
-            ActivitySnapshot { is_unauthenticated: true, ..snapshot(Phase::Idle) },
+            ActivitySnapshot { is_unauthenticated: true, ..snapshot(ConnectionPhase::Idle) },
         );
         let client_limits = ClientsMay { login_timeout: Duration::from_secs(3), ..limits() };
         let mut timers = ConnectionTimers::new(accepted, now);
         let mut check = |observed, secs| {
-            timers.check(observed, now + Duration::from_secs(secs), &client_limits, NO_PRESSURE)
+            timers.check_timeouts(observed, now + Duration::from_secs(secs), &client_limits, NO_PRESSURE)
         };
         let handshaking =
-            ActivitySnapshot { phase: Phase::Handshaking, phase_changes: 1, ..accepted };
+            ActivitySnapshot { phase: ConnectionPhase::Handshaking, phase_changes: 1, ..accepted };
         assert_eq!(check(handshaking, 1), None);
-        assert_eq!(check(ActivitySnapshot { is_queued: true, ..handshaking }, 21), None);
+        assert_eq!(check(ActivitySnapshot { is_waiting_for_broker: true, ..handshaking }, 21), None);
         assert_eq!(check(handshaking, 23), None);
-        assert_eq!(check(handshaking, 24), Some(CloseReason::Handshake));
+        assert_eq!(check(handshaking, 24), Some(CloseReason::HandshakeTimeout));
     }
 
     #[test]
     fn the_frame_timeout_restarts_on_a_new_frame_but_not_on_more_bytes() {
         let now = Instant::now();
-        let mut timers = ConnectionTimers::new(snapshot(Phase::Receiving), now);
-        let drip = ActivitySnapshot { transferred_bytes: 7, ..snapshot(Phase::Receiving) };
+        let mut timers = ConnectionTimers::new(snapshot(ConnectionPhase::Receiving), now);
+        let drip = ActivitySnapshot { transferred_bytes: 7, ..snapshot(ConnectionPhase::Receiving) };
         let late = now + Duration::from_secs(31);
-        assert_eq!(timers.check(drip, late, &limits(), NO_PRESSURE), Some(CloseReason::SlowFrame));
+        assert_eq!(timers.check_timeouts(drip, late, &limits(), NO_PRESSURE), Some(CloseReason::ReceiveTimeout));
         let next = ActivitySnapshot { phase_changes: 1, ..drip };
-        assert_eq!(timers.check(next, late, &limits(), NO_PRESSURE), None);
+        assert_eq!(timers.check_timeouts(next, late, &limits(), NO_PRESSURE), None);
     }
 
     #[test]
@@ -197,27 +197,27 @@ mod tests {
         let late = now + Duration::from_secs(3);
         for (phase, pressure, close_reason) in [
             (
-                Phase::Receiving,
-                MemoryPressure { frames_exhausted: true, ..NO_PRESSURE },
-                Some(CloseReason::SlowFrame),
+                ConnectionPhase::Receiving,
+                MemoryPressure { frame_memory_exhausted: true, ..NO_PRESSURE },
+                Some(CloseReason::ReceiveTimeout),
             ),
-            (Phase::Receiving, MemoryPressure { replies_exhausted: true, ..NO_PRESSURE }, None),
+            (ConnectionPhase::Receiving, MemoryPressure { reply_memory_exhausted: true, ..NO_PRESSURE }, None),
             (
-                Phase::Replying,
-                MemoryPressure { replies_exhausted: true, ..NO_PRESSURE },
-                Some(CloseReason::SlowReply),
+                ConnectionPhase::Replying,
+                MemoryPressure { reply_memory_exhausted: true, ..NO_PRESSURE },
+                Some(CloseReason::ReplyTimeout),
             ),
-            (Phase::Idle, MemoryPressure { frames_exhausted: true, replies_exhausted: true }, None),
+            (ConnectionPhase::Idle, MemoryPressure { frame_memory_exhausted: true, reply_memory_exhausted: true }, None),
         ] {
             let mut timers = ConnectionTimers::new(snapshot(phase), now);
             assert_eq!(
-                timers.check(snapshot(phase), late, &limits(), pressure),
+                timers.check_timeouts(snapshot(phase), late, &limits(), pressure),
                 close_reason,
                 "{phase:?}"
             );
             let mut timers = ConnectionTimers::new(snapshot(phase), now);
             let moves = ActivitySnapshot { transferred_bytes: 1, ..snapshot(phase) };
-            assert_eq!(timers.check(moves, late, &limits(), pressure), None, "{phase:?}, it moves");
+            assert_eq!(timers.check_timeouts(moves, late, &limits(), pressure), None, "{phase:?}, it moves");
         }
     }
 
@@ -228,18 +228,18 @@ mod tests {
         let unauthenticated = |phase_changes| ActivitySnapshot {
             phase_changes,
             is_unauthenticated: true,
-            ..snapshot(Phase::Idle)
+            ..snapshot(ConnectionPhase::Idle)
         };
         let mut timers = ConnectionTimers::new(unauthenticated(0), now);
         let at = |secs| now + Duration::from_secs(secs);
-        assert_eq!(timers.check(unauthenticated(1), at(5), &client_limits, NO_PRESSURE), None);
-        let known = ActivitySnapshot { phase_changes: 2, ..snapshot(Phase::Idle) };
-        assert_eq!(timers.check(known, at(6), &client_limits, NO_PRESSURE), None);
+        assert_eq!(timers.check_timeouts(unauthenticated(1), at(5), &client_limits, NO_PRESSURE), None);
+        let known = ActivitySnapshot { phase_changes: 2, ..snapshot(ConnectionPhase::Idle) };
+        assert_eq!(timers.check_timeouts(known, at(6), &client_limits, NO_PRESSURE), None);
         // After a logout, the login timeout starts again.
-        assert_eq!(timers.check(unauthenticated(3), at(10), &client_limits, NO_PRESSURE), None);
+        assert_eq!(timers.check_timeouts(unauthenticated(3), at(10), &client_limits, NO_PRESSURE), None);
         assert_eq!(
-            timers.check(unauthenticated(4), at(12), &client_limits, NO_PRESSURE),
-            Some(CloseReason::NoLogin)
+            timers.check_timeouts(unauthenticated(4), at(12), &client_limits, NO_PRESSURE),
+            Some(CloseReason::LoginTimeout)
         );
     }
 }

@@ -10,11 +10,11 @@ use tracing::{Event, Metadata};
 use super::LogFormat;
 
 /// The maximum length of a field's value, in characters. SDK names and paths can be long.
-const VALUE_MAX: usize = 1024;
+const FIELD_VALUE_CHARS_MAX: usize = 1024;
 
 /// Formats `event` as a line, including the final newline.
 pub(super) fn format_line(event: &Event<'_>, format: LogFormat, now: SystemTime) -> String {
-    let mut fields = FormattedFields { format, message: String::new(), others: String::new() };
+    let mut fields = FormattedFields { format, message: String::new(), key_value_pairs: String::new() };
     event.record(&mut fields);
     let mut line = String::with_capacity(160);
     let written = match format {
@@ -40,7 +40,7 @@ fn write_text(
         metadata.name(),
         fields.message
     )?;
-    writeln!(out, "{}", fields.others)
+    writeln!(out, "{}", fields.key_value_pairs)
 }
 
 fn write_json(
@@ -57,24 +57,24 @@ fn write_json(
         metadata.target()
     )?;
     write!(out, r#","event":"{}","message":"{}""#, metadata.name(), fields.message)?;
-    writeln!(out, "{}}}", fields.others)
+    writeln!(out, "{}}}", fields.key_value_pairs)
 }
 
 /// The formatted fields of an event.
 struct FormattedFields {
     format: LogFormat,
     message: String,
-    others: String,
+    key_value_pairs: String,
 }
 
 impl FormattedFields {
     /// Appends a non-numeric value, escaped and quoted as necessary.
     fn push_text(&mut self, field: &Field, value: &dyn fmt::Display) {
         let mut escaped =
-            EscapingWriter { format: self.format, out: String::new(), left: VALUE_MAX };
+            EscapingWriter { format: self.format, out: String::new(), remaining_chars: FIELD_VALUE_CHARS_MAX };
         // An error only means that the value was truncated.
         let _ = write!(escaped, "{value}");
-        let (value, name, others) = (escaped.out, field.name(), &mut self.others);
+        let (value, name, others) = (escaped.out, field.name(), &mut self.key_value_pairs);
         if name == "message" {
             self.message = value;
             return;
@@ -89,7 +89,7 @@ impl FormattedFields {
     }
 
     fn push_number(&mut self, field: &Field, value: &dyn fmt::Display) {
-        let (name, others) = (field.name(), &mut self.others);
+        let (name, others) = (field.name(), &mut self.key_value_pairs);
         let written = match self.format {
             LogFormat::Json => write!(others, r#","{name}":{value}"#),
             // Omit the usual `suppressed=0` from text lines.
@@ -122,18 +122,18 @@ impl Visit for FormattedFields {
     }
 }
 
-/// A writer that escapes quotes, backslashes and control characters, and truncates after `left`
+/// A writer that escapes quotes, backslashes and control characters, and truncates after `remaining_chars`
 /// characters.
 struct EscapingWriter {
     format: LogFormat,
     out: String,
-    left: usize,
+    remaining_chars: usize,
 }
 
 impl Write for EscapingWriter {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for char in text.chars() {
-            self.left = self.left.checked_sub(1).ok_or(fmt::Error)?;
+            self.remaining_chars = self.remaining_chars.checked_sub(1).ok_or(fmt::Error)?;
             match char {
                 '"' | '\\' => self.out.extend(['\\', char]),
                 char if char.is_control() => match self.format {

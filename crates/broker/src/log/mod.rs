@@ -66,9 +66,9 @@ const FORMATS: [(&str, LogFormat); 2] = [("text", LogFormat::Text), ("json", Log
 
 /// The error for an unknown log level or log format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("expected one of {known}")]
+#[error("expected one of {valid_values}")]
 pub struct UnknownWord {
-    known: &'static str,
+    valid_values: &'static str,
 }
 
 impl FromStr for LogLevel {
@@ -79,7 +79,7 @@ impl FromStr for LogLevel {
         let found = LEVELS.iter().find(|(name, _)| name.eq_ignore_ascii_case(word));
         found
             .map(|(_, level)| *level)
-            .ok_or(UnknownWord { known: "off, error, warn, info, debug, trace" })
+            .ok_or(UnknownWord { valid_values: "off, error, warn, info, debug, trace" })
     }
 }
 
@@ -94,7 +94,7 @@ impl FromStr for LogFormat {
 
     fn from_str(word: &str) -> Result<LogFormat, UnknownWord> {
         let found = FORMATS.iter().find(|(name, _)| name.eq_ignore_ascii_case(word));
-        found.map(|(_, format)| *format).ok_or(UnknownWord { known: "text, json" })
+        found.map(|(_, format)| *format).ok_or(UnknownWord { valid_values: "text, json" })
     }
 }
 

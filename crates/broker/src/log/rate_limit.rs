@@ -12,7 +12,7 @@ pub(super) struct RateLimiter {
     created_at: Instant,
     current_second: AtomicU64,
     events_this_second: AtomicU64,
-    suppressed: AtomicU64,
+    suppressed_events: AtomicU64,
 }
 
 impl Default for RateLimiter {
@@ -22,7 +22,7 @@ impl Default for RateLimiter {
             created_at: Instant::now(),
             current_second: zero(),
             events_this_second: zero(),
-            suppressed: zero(),
+            suppressed_events: zero(),
         }
     }
 }
@@ -31,17 +31,17 @@ impl RateLimiter {
     /// Returns `None` if the event must be suppressed, or else the number of events suppressed
     /// since the last logged one.
     pub(super) fn allow(&self) -> Option<u64> {
-        self.allow_in(self.created_at.elapsed().as_secs())
+        self.admit_in_second(self.created_at.elapsed().as_secs())
     }
 
-    fn allow_in(&self, second: u64) -> Option<u64> {
+    fn admit_in_second(&self, second: u64) -> Option<u64> {
         if self.current_second.swap(second, Ordering::Relaxed) != second {
             self.events_this_second.store(0, Ordering::Relaxed);
         }
         if self.events_this_second.fetch_add(1, Ordering::Relaxed) < EVENTS_PER_SECOND {
-            return Some(self.suppressed.swap(0, Ordering::Relaxed));
+            return Some(self.suppressed_events.swap(0, Ordering::Relaxed));
         }
-        self.suppressed.fetch_add(1, Ordering::Relaxed);
+        self.suppressed_events.fetch_add(1, Ordering::Relaxed);
         None
     }
 }
@@ -54,7 +54,7 @@ mod tests {
     fn events_over_the_rate_limit_are_suppressed_and_counted() {
         let limiter = RateLimiter::default();
         let logged =
-            |second| (0..100).filter_map(|_| limiter.allow_in(second)).collect::<Vec<u64>>();
+            |second| (0..100).filter_map(|_| limiter.admit_in_second(second)).collect::<Vec<u64>>();
         assert_eq!(logged(0), [0; 20]);
         let next = logged(1);
         assert_eq!((next.len(), next[0], next[1]), (20, 80, 0));

@@ -75,8 +75,8 @@ mod tests {
     }
 
     fn log_sample_events(format: LogFormat) -> String {
-        let kept = CapturedOutput::default();
-        let writer = LogWriter::start(kept.clone()).unwrap();
+        let output = CapturedOutput::default();
+        let writer = LogWriter::start(output.clone()).unwrap();
         let lines = subscriber(LogLevel::Info, format, writer.clone());
         tracing::subscriber::with_default(lines, || {
             debug!(name: "quiet", target: "t", "not wanted");
@@ -88,7 +88,7 @@ mod tests {
             warn!(name: "long", target: "t", { name = "x".repeat(9999) }, "cut");
         });
         writer.flush();
-        let bytes = kept.0.lock().unwrap().clone();
+        let bytes = output.0.lock().unwrap().clone();
         String::from_utf8(bytes).unwrap()
     }
 

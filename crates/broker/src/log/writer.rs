@@ -41,7 +41,7 @@ impl LogWriter {
         let counted = Arc::clone(&dropped_lines);
         thread::Builder::new()
             .name("broker-log".to_owned())
-            .spawn(move || write(out, &messages, &counted))?;
+            .spawn(move || run_writer_thread(out, &messages, &counted))?;
         Ok(LogWriter { queue, dropped_lines })
     }
 
@@ -69,14 +69,14 @@ impl LogWriter {
     }
 }
 
-fn write(mut out: impl Write, messages: &Receiver<WriterMessage>, lost: &AtomicU64) {
+fn run_writer_thread(mut out: impl Write, messages: &Receiver<WriterMessage>, dropped_lines: &AtomicU64) {
     for message in messages {
         // Write errors are ignored, because there is nowhere to report them.
         match message {
             WriterMessage::Line(line) => drop(out.write_all(line.as_bytes())),
             WriterMessage::Flush(done) => drop(done.try_send(())),
         }
-        match lost.swap(0, Ordering::Relaxed) {
+        match dropped_lines.swap(0, Ordering::Relaxed) {
             0 => {}
             lines => drop(writeln!(out, "({lines} log lines dropped)")),
         }
@@ -89,15 +89,15 @@ mod tests {
 
     use super::*;
 
-    /// An output whose writes block until `go` receives a message or is disconnected.
+    /// An output whose writes block until `unblock_receiver` receives a message or is disconnected.
     struct BlockedOutput {
-        go: Receiver<()>,
+        unblock_receiver: Receiver<()>,
         lines: Sender<String>,
     }
 
     impl Write for BlockedOutput {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            let _ = self.go.recv();
+            let _ = self.unblock_receiver.recv();
             let _ = self.lines.send(String::from_utf8_lossy(bytes).into_owned());
             Ok(bytes.len())
         }
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn a_blocked_output_drops_lines_instead_of_blocking_the_logger() {
         let ((go, go_receiver), (lines, read)) = (channel(), channel());
-        let writer = LogWriter::start(BlockedOutput { go: go_receiver, lines }).unwrap();
+        let writer = LogWriter::start(BlockedOutput { unblock_receiver: go_receiver, lines }).unwrap();
         for number in 0..10 * QUEUE_CAPACITY {
             writer.enqueue(format!("{number}\n"));
         }
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn a_flush_waits_for_earlier_lines() {
         let ((go, go_receiver), (lines, read)) = (channel(), channel());
-        let writer = LogWriter::start(BlockedOutput { go: go_receiver, lines }).unwrap();
+        let writer = LogWriter::start(BlockedOutput { unblock_receiver: go_receiver, lines }).unwrap();
         writer.enqueue("last words\n".to_owned());
         drop(go);
         writer.flush();

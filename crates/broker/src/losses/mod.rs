@@ -14,7 +14,7 @@ use crate::Config;
 use crate::backup::{offline, socket};
 
 /// The engine stops listing at this many losses, so a list of this length may be incomplete.
-const TRUNCATED_LIST_LEN: usize = 1000;
+const LISTED_LOSSES_MAX: usize = 1000;
 const RETRY_ADVICE: &str = "Run this again once the causes above are resolved";
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -61,10 +61,10 @@ pub fn resolve_losses(
         let mut first = Some(broker);
         let send_request = |request: Request| {
             let broker = first.take().or_else(|| socket::connect(data).ok()?);
-            let reply = broker.and_then(|broker| socket::request_losses(broker, &request));
+            let reply = broker.and_then(|broker| socket::send_losses_command(broker, &request));
             reply.unwrap_or_else(|| Reply::Failed("the broker stopped; run this again".to_owned()))
         };
-        return run(options, send_request, &print, &confirm, "; restart the broker to apply it");
+        return list_and_accept_losses(options, send_request, &print, &confirm, "; restart the broker to apply it");
     }
     if corelog_cluster::is_member(data) {
         return Err(loss_error(
@@ -85,17 +85,17 @@ pub fn resolve_losses(
             |request: Request| requests::execute(&engine.client(), None, data, &request);
         // Accepted losses are already durable, so this command does not fail if a partition does
         // not close cleanly.
-        let (began, result) = (Instant::now(), run(options, send_request, &print, &confirm, ""));
+        let (began, result) = (Instant::now(), list_and_accept_losses(options, send_request, &print, &confirm, ""));
         if result.is_err() && options.time_limit().is_some_and(|limit| began.elapsed() >= limit) {
             // A blocking close would wait for the requests that have timed out.
             drop(engine.close());
         }
         result
     };
-    offline::as_owner(config, work).map_err(loss_error)?
+    offline::run_as_catalog_owner(config, work).map_err(loss_error)?
 }
 
-fn run(
+fn list_and_accept_losses(
     options: &LossOptions,
     mut send_request: impl FnMut(Request) -> Reply,
     print: &dyn Fn(&str),
@@ -132,13 +132,13 @@ fn run(
             return Err(loss_error(format!(
                 "unresolved losses: {}. {}",
                 rows.len(),
-                advice(&rows)
+                operator_advice(&rows)
             )));
         }
         if !confirm() {
             return Err(loss_error("nothing was accepted; type yes at a terminal, or add --yes"));
         }
-        report(&rows, accept(&rows, timeout, send_request)?, print, restart_advice)?;
+        report_accept_results(&rows, send_accept_requests(&rows, timeout, send_request)?, print, restart_advice)?;
     }
     if unverified > 0 {
         return Err(loss_error(format!("not verified: {unverified}. {RETRY_ADVICE}")));
@@ -152,7 +152,7 @@ fn run(
     Ok(())
 }
 
-fn advice(rows: &[LossRow]) -> String {
+fn operator_advice(rows: &[LossRow]) -> String {
     let Some(LossRow { id, .. }) = rows.iter().find(|row| !row.is_uncertain) else {
         return "Make every copy readable, then run this again".to_owned();
     };
@@ -166,7 +166,7 @@ fn advice(rows: &[LossRow]) -> String {
 }
 
 /// Accepts the losses in `rows`, and returns one reply per row.
-fn accept(
+fn send_accept_requests(
     rows: &[LossRow],
     timeout: Option<Duration>,
     mut send_request: impl FnMut(Request) -> Reply,
@@ -183,7 +183,7 @@ fn accept(
     }
 }
 
-fn report(
+fn report_accept_results(
     rows: &[LossRow],
     replies: Vec<Reply>,
     print: &dyn Fn(&str),
@@ -202,7 +202,7 @@ fn report(
     }
     if refused > 0 {
         Err(loss_error(format!("losses not accepted: {refused}. {RETRY_ADVICE}")))
-    } else if rows.len() >= TRUNCATED_LIST_LEN {
+    } else if rows.len() >= LISTED_LOSSES_MAX {
         Err(loss_error("the list was at its limit, so more losses may remain; run this again"))
     } else {
         Ok(())

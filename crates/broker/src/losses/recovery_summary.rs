@@ -7,7 +7,7 @@ use corelog::stats::{OpenDamage, OpenReport, OpenSummary};
 pub(super) fn describe(opened: &OpenSummary) -> Vec<String> {
     let mut lines = vec!["No broker is running, so this command runs recovery.".to_owned()];
     for (id, report) in &opened.not_clean {
-        let findings = report.as_ref().map(findings).unwrap_or_default();
+        let findings = report.as_ref().map(describe_damage_and_repairs).unwrap_or_default();
         if !findings.is_empty() {
             lines.push(format!("Recovery of {id}: {}.", findings.join("; ")));
         }
@@ -15,7 +15,7 @@ pub(super) fn describe(opened: &OpenSummary) -> Vec<String> {
     lines
 }
 
-fn findings(report: &OpenReport) -> Vec<String> {
+fn describe_damage_and_repairs(report: &OpenReport) -> Vec<String> {
     let truncated = (report.cut_bytes > 0).then(|| format!("truncated {} bytes", report.cut_bytes));
     let copies = report.altered.iter().chain(&report.quarantined);
     let copies = copies.map(|path| format!("kept removed bytes in {}", path.display()));

@@ -73,17 +73,17 @@ pub(crate) fn execute(
                 )
             }
             Request::Accept(id) => {
-                accept(client, cluster, data, &[(id.clone(), None)], None)?.remove(0)
+                accept_and_replicate_losses(client, cluster, data, &[(id.clone(), None)], None)?.remove(0)
             }
             Request::AcceptEach { losses, timeout } => {
-                Reply::Each(accept(client, cluster, data, losses, *timeout)?)
+                Reply::Each(accept_and_replicate_losses(client, cluster, data, losses, *timeout)?)
             }
         })
     };
     run().unwrap_or_else(|error| Reply::Failed(error.to_string()))
 }
 
-fn accept(
+fn accept_and_replicate_losses(
     client: &Client,
     cluster: Option<&Cluster>,
     data: &Path,

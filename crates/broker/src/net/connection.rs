@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_lite::future::or;
 
-use crate::limits::{BudgetPermit, CloseReason, ConnectionActivity, INLINE_BODY_MAX, PollClaim};
+use crate::limits::{BudgetPermit, CloseReason, ConnectionActivity, INLINE_BODY_MAX, PollMemoryReservation};
 use crate::net::migration::{MigratingConnection, MigrationQueue};
 use crate::net::socket::Socket;
-use crate::serve::forced_reconnect::{Dismissal, RefusalStreak};
+use crate::serve::forced_reconnect::{DisconnectReason, RefusalStreak};
 use crate::serve::{self, ShardServer};
 use crate::session::Session;
 use crate::wire::foreign_protocol::ForeignProtocol;
@@ -27,11 +27,11 @@ use crate::wire::status::Status;
 const REQUESTS_PER_YIELD: u32 = 16;
 
 /// The longest pause between two attempts of a poll that waits for the object store.
-const FETCH_PAUSE_MAX: Duration = Duration::from_millis(250);
+const TIER_POLL_RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
 
 /// How long a client of the unsupported legacy protocol gets to send its login and read the error
 /// response.
-const LEGACY_TIMEOUT: Duration = Duration::from_secs(1);
+const LEGACY_CLIENT_REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a connection ended, other than by a clean close from its client.
 #[derive(Debug, thiserror::Error)]
@@ -46,9 +46,9 @@ pub(crate) enum ConnectionError {
         "connection limit of {0} reached; raise --connections, --connections-per-shard or the \
          open file limit"
     )]
-    TooMany(usize),
+    TooManyConnections(usize),
     #[error(transparent)]
-    Dismissed(#[from] Dismissal),
+    ClosedForFailover(#[from] DisconnectReason),
     #[error("TLS handshake failed: {0}")]
     Handshake(io::Error),
     /// A timeout expired, or the broker is shutting down.
@@ -75,17 +75,17 @@ pub(crate) enum ConnectionExit {
 ///
 /// # Errors
 /// A connection limit was reached.
-pub(crate) fn admit(
+pub(crate) fn admit_connection(
     server: &ShardServer,
     peer: SocketAddr,
     local: SocketAddr,
 ) -> Result<Session, ConnectionError> {
     let limits = &server.shared.client_limits;
     if server.connections.count() > limits.connections_per_shard {
-        return Err(ConnectionError::TooMany(limits.connections_per_shard));
+        return Err(ConnectionError::TooManyConnections(limits.connections_per_shard));
     }
     let registration = server.shared.clients.register(peer, limits.connections);
-    let registration = registration.ok_or(ConnectionError::TooMany(limits.connections))?;
+    let registration = registration.ok_or(ConnectionError::TooManyConnections(limits.connections))?;
     Ok(Session::new(registration, peer, local, server.groups.clone()))
 }
 
@@ -94,7 +94,7 @@ pub(crate) fn admit(
 ///
 /// # Errors
 /// A socket error, or a frame with an invalid length.
-pub(crate) async fn run(
+pub(crate) async fn run_request_loop(
     server: &Rc<ShardServer>,
     activity: &ConnectionActivity,
     mut socket: Socket,
@@ -126,7 +126,7 @@ pub(crate) async fn run(
         let header = match socket.receive_header(session.login.is_none()).await {
             Ok(Some(header)) => header,
             Ok(None) => return Ok(ConnectionExit::Closed),
-            Err(error) => return Err(Box::pin(refuse_if_legacy(server, &mut socket, error)).await),
+            Err(error) => return Err(Box::pin(refuse_if_legacy_protocol(server, &mut socket, error)).await),
         };
         let header: &[u8; HEADER_LEN] = header[..].try_into().expect("so many bytes were received");
         let len = frame_len(header, limits.frame_bytes).map_err(ConnectionError::Frame)?;
@@ -148,7 +148,7 @@ pub(crate) async fn run(
                 reserved = Some(
                     server
                         .shared
-                        .oversized
+                        .oversized_batch_budget
                         .reserve_for_frame(body_len, &counters.frame_budget)
                         .await,
                 );
@@ -173,14 +173,14 @@ pub(crate) async fn run(
         counters.received_bytes.add(len as u64);
         match request {
             Ok(request) => {
-                counters.record_request(request.operation, request.code);
+                counters.record_request(request.operation, request.query_code);
                 let (response, _reply_permit) =
-                    handle_with_reply_memory(server, &mut session, &request, body).await;
-                refused.check(&server.shared, &request, &response)?;
+                    handle_within_reply_budget(server, &mut session, &request, body).await;
+                refused.check_for_disconnect(&server.shared, &request, &response)?;
                 activity.set_unauthenticated(session.user().is_none());
                 drop((permit, reserved));
                 activity.start_replying();
-                let bytes = len + response.views_len();
+                let bytes = len + response.batch_bytes();
                 socket.send(encode_response(server, &request, &session, response)).await?;
                 if let Some(target) = migration_target(server, &mut session, bytes) {
                     target.send(MigratingConnection { socket: socket.detach()?, session });
@@ -190,7 +190,7 @@ pub(crate) async fn run(
             // Send no response, because an invalid header may not even identify the client.
             Err(why) => {
                 counters.ignored_frames.add(1);
-                server.shared.events.frame_passed_over(session.peer, &why);
+                server.shared.events.log_invalid_frame_ignored(session.peer, &why);
             }
         }
     }
@@ -198,13 +198,13 @@ pub(crate) async fn run(
 
 /// Converts `error` to a [`ConnectionError`]. If its cause is a client of the unsupported legacy
 /// protocol, that client is first sent an error response.
-async fn refuse_if_legacy(
+async fn refuse_if_legacy_protocol(
     server: &ShardServer,
     socket: &mut Socket,
     error: io::Error,
 ) -> ConnectionError {
-    if error.get_ref().and_then(|cause| cause.downcast_ref()) == Some(&ForeignProtocol::Legacy) {
-        or(server.shard.sleep(LEGACY_TIMEOUT), async { drop(socket.refuse_legacy().await) }).await;
+    if error.get_ref().and_then(|cause| cause.downcast_ref()) == Some(&ForeignProtocol::LegacyIggy) {
+        or(server.shard.sleep(LEGACY_CLIENT_REFUSAL_TIMEOUT), async { drop(socket.refuse_legacy_protocol_client().await) }).await;
     }
     error.into()
 }
@@ -216,7 +216,7 @@ fn migration_target<'a>(
     session: &mut Session,
     bytes: usize,
 ) -> Option<&'a MigrationQueue> {
-    let partition = session.affinity.record_response(bytes)?;
+    let partition = session.shard_affinity.record_response(bytes)?;
     let shared = &*server.shared;
     // Migration is disabled under a per-shard connection limit, because a full target shard would
     // have to close an established connection.
@@ -226,12 +226,12 @@ fn migration_target<'a>(
         return None;
     }
     let target = shared.migration_queues[partition.owner(shared.migration_queues.len())].get()?;
-    session.affinity.try_take_slots(partition, &shared.migrated_connections).then_some(target)
+    session.shard_affinity.try_reserve_migration_quota(partition, &shared.migration_quotas).then_some(target)
 }
 
 /// Returns the response, and the permit for the memory that it occupies until it is sent. A poll
 /// starts only after memory for its largest possible reply is reserved.
-async fn handle_with_reply_memory(
+async fn handle_within_reply_budget(
     server: &ShardServer,
     session: &mut Session,
     request: &Request,
@@ -244,35 +244,35 @@ async fn handle_with_reply_memory(
     loop {
         let sleep = |time| server.shard.sleep(time);
         let mut permit = session
-            .poll_claim
-            .hold_during(pin!(server.reply_memory.acquire_provisional(server.poll_bytes)), sleep)
+            .poll_reservation
+            .hold_until_done_or_timeout(pin!(server.reply_memory.acquire_estimated(server.poll_bytes_max)), sleep)
             .await;
         let response = serve::handle_request(server, session, request, body.clone()).await;
-        if session.poll_claim.is_deferred() {
+        if session.poll_reservation.must_wait_for_memory() {
             drop(permit);
             server
                 .shared
-                .oversized
-                .acquire_deferred(&mut session.poll_claim, &server.counters().reply_budget)
+                .oversized_batch_budget
+                .wait_for_poll_memory(&mut session.poll_reservation, &server.counters().reply_budget)
                 .await;
             continue;
         }
         // Release any memory that is still reserved for an oversized batch. A poll that waited for
         // that memory may have been refused on its retry, before using it.
-        session.poll_claim = PollClaim::default();
+        session.poll_reservation = PollMemoryReservation::default();
         let is_busy = response.has_status(Status::NOT_ACCEPTED) && server.shared.is_serving();
         if !(is_busy && server.shared.is_tiered) || server.shared.is_stopping() {
-            permit.settle(response.views_len());
+            permit.set_actual_size(response.batch_bytes());
             return (response, Some(permit));
         }
         // Release the reply memory for other polls while this one waits for the object store.
         drop(permit);
         let waited = began.get_or_insert_with(Instant::now).elapsed();
         if waited >= server.shared.tier_poll_timeout {
-            server.shared.events.poll_timed_out(session.peer);
-            return (Response::refused(Status::CANNOT_READ), None);
+            server.shared.events.log_poll_timed_out(session.peer);
+            return (Response::error_in_header(Status::CANNOT_READ), None);
         }
-        server.shard.sleep((waited / 8).clamp(Duration::from_millis(1), FETCH_PAUSE_MAX)).await;
+        server.shard.sleep((waited / 8).clamp(Duration::from_millis(1), TIER_POLL_RETRY_DELAY_MAX)).await;
     }
 }
 
@@ -285,28 +285,28 @@ fn encode_response(
 ) -> Vec<Bytes> {
     let counters = server.counters();
     match response {
-        Response::Evict(why) => {
-            counters.evictions.add(1);
+        Response::EvictClient(why) => {
+            counters.session_evictions.add(1);
             counters.sent_bytes.add(HEADER_LEN as u64);
-            vec![Bytes::copy_from_slice(&encode_eviction(request.client, why))]
+            vec![Bytes::copy_from_slice(&encode_eviction(request.client_id, why))]
         }
         Response::Reply { status, body } => {
             if status != 0 {
                 counters.record_error(status);
-            } else if let Some(code) = body.failure {
+            } else if let Some(code) = body.error_code {
                 counters.record_error(code);
             }
             counters.sent_bytes.add((HEADER_LEN + body.len()) as u64);
-            let session_number = session.login.as_ref().map_or(0, |login| login.session);
+            let session_number = session.login.as_ref().map_or(0, |login| login.session_number);
             let operation = request.operation.reply_code();
             let header =
                 encode_reply_header(request, operation, session_number, status, body.len());
-            let mut head = Vec::with_capacity(HEADER_LEN + body.head.len());
+            let mut head = Vec::with_capacity(HEADER_LEN + body.encoded_prefix.len());
             head.extend_from_slice(&header);
-            head.extend_from_slice(&body.head);
-            let mut views = Vec::with_capacity(1 + body.views.len());
+            head.extend_from_slice(&body.encoded_prefix);
+            let mut views = Vec::with_capacity(1 + body.batch_slices.len());
             views.push(Bytes::from(head));
-            views.extend(body.views);
+            views.extend(body.batch_slices);
             views
         }
     }

@@ -26,7 +26,7 @@ use crate::session::Session;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The interval between checks for consumer group members that have stopped sending requests.
-const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const GROUP_MEMBER_EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Spawns the task that accepts and serves connections until the broker stops.
 ///
@@ -40,13 +40,13 @@ pub(crate) fn start(server: &Rc<ShardServer>, socket: OwnedFd) -> io::Result<()>
             loop {
                 match listener.accept().await {
                     Ok(accepted) => {
-                        serve(&task_server, accepted);
+                        serve_accepted_connection(&task_server, accepted);
                         // Yield, so that a burst of new connections cannot starve other tasks.
                         task_server.shard.yield_now().await;
                     }
                     Err(error) => {
                         // Out of descriptors, or the client is gone already.
-                        task_server.shared.events.connection_lost(&error);
+                        task_server.shared.events.log_accept_failed(&error);
                         task_server.shard.sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 }
@@ -85,7 +85,7 @@ pub(crate) fn spawn_timeout_task(server: &Rc<ShardServer>) {
         let interval = ConnectionTracker::check_interval(&shared.client_limits);
         loop {
             shard.sleep(interval).await;
-            let is_oversized_exhausted = shared.oversized.is_exhausted();
+            let is_oversized_exhausted = shared.oversized_batch_budget.is_exhausted();
             connections.enforce_timeouts(
                 &shared.client_limits,
                 is_oversized_exhausted || frame_memory.is_exhausted(),
@@ -109,36 +109,36 @@ pub(crate) fn spawn_shutdown_task(server: &Rc<ShardServer>, stopped: oneshot::Re
 
 /// Spawns a task that removes silent members from their groups, so that their partitions are
 /// reassigned. It runs until the engine closes.
-pub(crate) fn spawn_member_expiry_task(server: &Rc<ShardServer>) {
+pub(crate) fn spawn_group_member_expiry_task(server: &Rc<ShardServer>) {
     let task_server = Rc::clone(server);
     server.shard.spawn(async move {
         loop {
-            task_server.shard.sleep(MEMBER_CHECK_INTERVAL).await;
+            task_server.shard.sleep(GROUP_MEMBER_EXPIRY_INTERVAL).await;
             let ShardServer { groups, shared, .. } = &*task_server;
-            let now = shared.clients.now();
+            let now = shared.clients.elapsed_secs();
             for client in
                 shared.clients.expire_silent_clients(now, |client| groups.disconnect(client) > 0)
             {
-                shared.events.member_silent(client);
+                shared.events.log_group_member_timed_out(client);
             }
         }
     });
 }
 
-fn serve(server: &Rc<ShardServer>, accepted: OwnedFd) {
+fn serve_accepted_connection(server: &Rc<ShardServer>, accepted: OwnedFd) {
     let counters = server.counters();
-    counters.accepted.add(1);
+    counters.connections_accepted.add(1);
     let tracked = server.connections.track();
     let socket = Socket::new(accepted, &server.poller, Rc::clone(tracked.activity()));
     let socket = socket.and_then(|socket| Ok((socket.peer()?, socket.local()?, socket)));
     let (peer, local, socket) = match socket {
         Ok(all) => all,
         Err(error) => {
-            counters.closed(Err(None));
-            return server.shared.events.connection_lost(&error);
+            counters.record_connection_closed(Err(None));
+            return server.shared.events.log_accept_failed(&error);
         }
     };
-    match connection::admit(server, peer, local) {
+    match connection::admit_connection(server, peer, local) {
         Ok(session) => spawn_connection(server, tracked, socket, session),
         Err(error) => record_exit(server, peer, Err(error)),
     }
@@ -159,17 +159,17 @@ pub(crate) fn spawn_migration_receiver(server: &Rc<ShardServer>) -> io::Result<(
         loop {
             registration.readable().await;
             registration.clear_readable();
-            queue.take().into_iter().for_each(|migrating| adopt_migrated(&task_server, migrating));
+            queue.take().into_iter().for_each(|migrating| serve_migrated_connection(&task_server, migrating));
         }
     });
     Ok(())
 }
 
-fn adopt_migrated(
+fn serve_migrated_connection(
     server: &Rc<ShardServer>,
     MigratingConnection { socket, session }: MigratingConnection,
 ) {
-    server.counters().migrated_in.add(1);
+    server.counters().connections_migrated_in.add(1);
     let tracked = server.connections.track();
     tracked.activity().set_unauthenticated(session.user().is_none());
     // Do not start as idle: shutdown would then close the connection before its client has read the
@@ -195,7 +195,7 @@ fn spawn_connection(
         };
         let exit = or(
             closed_by_broker,
-            connection::run(&task_server, tracked.activity(), socket, session),
+            connection::run_request_loop(&task_server, tracked.activity(), socket, session),
         )
         .await;
         record_exit(&task_server, peer, exit);
@@ -211,15 +211,15 @@ fn record_exit(
     let (counters, events) = (server.counters(), &server.shared.events);
     match &exit {
         Ok(ConnectionExit::Migrated) => {}
-        Ok(ConnectionExit::Closed) => counters.closed(Ok(())),
-        Err(ConnectionError::ClosedByBroker(why)) => counters.closed(Err(Some(*why))),
-        Err(ConnectionError::Handshake(_)) => counters.closed(Err(Some(CloseReason::Handshake))),
-        Err(ConnectionError::TooMany(_)) => counters.refused.add(1),
-        Err(_) => counters.closed(Err(None)),
+        Ok(ConnectionExit::Closed) => counters.record_connection_closed(Ok(())),
+        Err(ConnectionError::ClosedByBroker(why)) => counters.record_connection_closed(Err(Some(*why))),
+        Err(ConnectionError::Handshake(_)) => counters.record_connection_closed(Err(Some(CloseReason::HandshakeTimeout))),
+        Err(ConnectionError::TooManyConnections(_)) => counters.connections_refused.add(1),
+        Err(_) => counters.record_connection_closed(Err(None)),
     }
     match exit {
-        Err(error @ ConnectionError::TooMany(_)) => events.connection_refused(peer, &error),
-        Err(error) if !error.is_shutdown() => events.connection_ended(peer, &error),
+        Err(error @ ConnectionError::TooManyConnections(_)) => events.log_connection_refused(peer, &error),
+        Err(error) if !error.is_shutdown() => events.log_abnormal_disconnect(peer, &error),
         _ => {}
     }
 }

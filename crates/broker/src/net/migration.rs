@@ -24,31 +24,31 @@ use crate::sync::lock;
 
 /// The number of consecutive requests for one partition that trigger a migration. It is high enough
 /// to amortise the few system calls that a migration costs.
-const STREAK_LEN: u32 = 64;
+const REQUESTS_BEFORE_MIGRATION: u32 = 64;
 
 /// A connection uses one unit of a partition's migration quota per this many bytes of its largest
 /// request plus reply.
-const SLOT_BYTES: usize = 64 << 10;
+const REQUEST_BYTES_PER_QUOTA_UNIT: usize = 64 << 10;
 
 /// Limits how many connections may migrate for one partition. Each uses at least one unit.
-const SLOTS_PER_PARTITION: usize = 4;
+const MIGRATION_QUOTA_PER_PARTITION: usize = 4;
 
 /// Tracks which partition a connection keeps using.
 #[derive(Default)]
-pub(crate) struct Affinity {
+pub(crate) struct PartitionAffinity {
     /// The partition of the request that is being served.
     current_partition: Option<PartitionId>,
     /// The partition of the latest consecutive requests, and their count.
-    streak: Option<(PartitionId, u32)>,
+    consecutive_requests: Option<(PartitionId, u32)>,
     /// The migration quota that the connection would use, based on the largest of
     /// `consecutive_requests`.
-    slots: usize,
+    quota_units_needed: usize,
     /// The quota reserved from the partition that the connection last migrated for. It is released
     /// after [`REQUESTS_BEFORE_MIGRATION`] consecutive requests for another partition.
-    held_slots: Option<SlotReservation>,
+    reserved_quota: Option<MigrationQuotaReservation>,
 }
 
-impl Affinity {
+impl PartitionAffinity {
     /// Records that the current request is a send to `partition` or a poll of it.
     pub(crate) fn record_request(&mut self, partition: PartitionId) {
         self.current_partition = Some(partition);
@@ -59,28 +59,28 @@ impl Affinity {
     /// such as heartbeats, neither count nor reset the count.
     pub(crate) fn record_response(&mut self, bytes: usize) -> Option<PartitionId> {
         let requested = self.current_partition.take()?;
-        let before = self.streak.take().filter(|(partition, _)| *partition == requested);
-        let slots = bytes.div_ceil(SLOT_BYTES);
-        if slots > SLOTS_PER_PARTITION {
+        let before = self.consecutive_requests.take().filter(|(partition, _)| *partition == requested);
+        let units = bytes.div_ceil(REQUEST_BYTES_PER_QUOTA_UNIT);
+        if units > MIGRATION_QUOTA_PER_PARTITION {
             return None;
         }
         let count = before.map_or(0, |(_, count)| count) + 1;
-        self.slots = if count == 1 { slots } else { slots.max(self.slots) };
-        self.streak = Some((requested, count % STREAK_LEN));
-        self.held_slots
-            .take_if(|reservation| count == STREAK_LEN && reservation.partition != requested);
-        (count == STREAK_LEN).then_some(requested)
+        self.quota_units_needed = if count == 1 { units } else { units.max(self.quota_units_needed) };
+        self.consecutive_requests = Some((requested, count % REQUESTS_BEFORE_MIGRATION));
+        self.reserved_quota
+            .take_if(|reservation| count == REQUESTS_BEFORE_MIGRATION && reservation.partition != requested);
+        (count == REQUESTS_BEFORE_MIGRATION).then_some(requested)
     }
 
     /// Reserves the part of `partition`'s migration quota that this connection needs. Returns false
     /// if too little is left.
-    pub(crate) fn try_take_slots(
+    pub(crate) fn try_reserve_migration_quota(
         &mut self,
         partition: PartitionId,
-        all: &Arc<MigratedConnections>,
+        quotas: &Arc<MigrationQuotas>,
     ) -> bool {
-        let Some(reservation) = all.try_reserve(partition, self.slots) else { return false };
-        self.held_slots = Some(reservation);
+        let Some(reservation) = quotas.try_reserve(partition, self.quota_units_needed) else { return false };
+        self.reserved_quota = Some(reservation);
         true
     }
 }
@@ -88,36 +88,36 @@ impl Affinity {
 /// The units of each partition's migration quota that are in use. Unused entries are removed, so
 /// there are no more entries than connections.
 #[derive(Default)]
-pub(crate) struct MigratedConnections(Mutex<HashMap<PartitionId, usize>>);
+pub(crate) struct MigrationQuotas(Mutex<HashMap<PartitionId, usize>>);
 
 /// The part of a partition's migration quota that one connection uses. It is released when this is
 /// dropped.
-struct SlotReservation {
-    registry: Arc<MigratedConnections>,
+struct MigrationQuotaReservation {
+    quotas: Arc<MigrationQuotas>,
     partition: PartitionId,
-    slots: usize,
+    quota_units: usize,
 }
 
-impl MigratedConnections {
+impl MigrationQuotas {
     fn try_reserve(
         self: &Arc<Self>,
         partition: PartitionId,
-        slots: usize,
-    ) -> Option<SlotReservation> {
+        quota_units: usize,
+    ) -> Option<MigrationQuotaReservation> {
         let mut all = lock(&self.0);
         let used = all.entry(partition).or_default();
-        (*used + slots <= SLOTS_PER_PARTITION).then(|| {
-            *used += slots;
-            SlotReservation { registry: Arc::clone(self), partition, slots }
+        (*used + quota_units <= MIGRATION_QUOTA_PER_PARTITION).then(|| {
+            *used += quota_units;
+            MigrationQuotaReservation { quotas: Arc::clone(self), partition, quota_units }
         })
     }
 }
 
-impl Drop for SlotReservation {
+impl Drop for MigrationQuotaReservation {
     fn drop(&mut self) {
-        let mut all = lock(&self.registry.0);
-        if let Some(used) = all.remove(&self.partition).filter(|used| *used > self.slots) {
-            all.insert(self.partition, used - self.slots);
+        let mut all = lock(&self.quotas.0);
+        if let Some(used) = all.remove(&self.partition).filter(|used| *used > self.quota_units) {
+            all.insert(self.partition, used - self.quota_units);
         }
     }
 }
@@ -133,7 +133,7 @@ pub(crate) struct MigratingConnection {
 /// empty.
 pub(crate) struct MigrationQueue {
     waiting: Mutex<Vec<MigratingConnection>>,
-    event: OwnedFd,
+    wakeup_eventfd: OwnedFd,
 }
 
 impl MigrationQueue {
@@ -141,7 +141,7 @@ impl MigrationQueue {
     /// No file descriptor is available.
     pub(crate) fn new() -> io::Result<MigrationQueue> {
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        Ok(MigrationQueue { waiting: Mutex::default(), event })
+        Ok(MigrationQueue { waiting: Mutex::default(), wakeup_eventfd: event })
     }
 
     /// Queues a connection and wakes the target shard. Any thread may call this.
@@ -149,21 +149,21 @@ impl MigrationQueue {
         lock(&self.waiting).push(connection);
         // The write fails only if the eventfd's counter overflows, and each `take` resets that
         // counter.
-        let _ = rustix::io::write(&self.event, &1_u64.to_le_bytes());
+        let _ = rustix::io::write(&self.wakeup_eventfd, &1_u64.to_le_bytes());
     }
 
     /// Removes and returns all queued connections.
     pub(crate) fn take(&self) -> Vec<MigratingConnection> {
         // Reset the eventfd before draining the queue, so that a later connection signals it again.
         // The read fails harmlessly if the counter is 0.
-        let _ = rustix::io::read(&self.event, &mut [0; 8]);
+        let _ = rustix::io::read(&self.wakeup_eventfd, &mut [0; 8]);
         std::mem::take(&mut lock(&self.waiting))
     }
 }
 
 impl AsFd for MigrationQueue {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.event.as_fd()
+        self.wakeup_eventfd.as_fd()
     }
 }
 
@@ -173,12 +173,12 @@ mod tests {
 
     const FIRST_PARTITION: PartitionId = PartitionId::new(0, 0, 1);
     const SECOND_PARTITION: PartitionId = PartitionId::new(0, 0, 2);
-    const MIGRATABLE_BYTES_MAX: usize = SLOTS_PER_PARTITION * SLOT_BYTES;
+    const MIGRATABLE_REQUEST_BYTES_MAX: usize = MIGRATION_QUOTA_PER_PARTITION * REQUEST_BYTES_PER_QUOTA_UNIT;
 
     /// Makes `count` requests, each followed by a heartbeat, and returns how many of them would
     /// trigger a migration.
-    fn count_streaks(
-        affinity: &mut Affinity,
+    fn count_migration_triggers(
+        affinity: &mut PartitionAffinity,
         partition: PartitionId,
         count: u32,
         bytes: usize,
@@ -191,61 +191,61 @@ mod tests {
     }
 
     #[test]
-    fn only_consecutive_small_requests_for_one_partition_form_a_streak() {
-        let mut affinity = Affinity::default();
+    fn only_consecutive_small_requests_for_one_partition_trigger_a_migration() {
+        let mut affinity = PartitionAffinity::default();
         assert_eq!(
-            count_streaks(&mut affinity, FIRST_PARTITION, 3 * STREAK_LEN - 1, MIGRATABLE_BYTES_MAX),
+            count_migration_triggers(&mut affinity, FIRST_PARTITION, 3 * REQUESTS_BEFORE_MIGRATION - 1, MIGRATABLE_REQUEST_BYTES_MAX),
             2
         );
         assert_eq!(
-            count_streaks(&mut affinity, SECOND_PARTITION, STREAK_LEN - 1, MIGRATABLE_BYTES_MAX),
+            count_migration_triggers(&mut affinity, SECOND_PARTITION, REQUESTS_BEFORE_MIGRATION - 1, MIGRATABLE_REQUEST_BYTES_MAX),
             0,
             "another partition begins anew"
         );
         assert_eq!(
-            count_streaks(&mut affinity, SECOND_PARTITION, STREAK_LEN, MIGRATABLE_BYTES_MAX + 1),
+            count_migration_triggers(&mut affinity, SECOND_PARTITION, REQUESTS_BEFORE_MIGRATION, MIGRATABLE_REQUEST_BYTES_MAX + 1),
             0
         );
         assert_eq!(
-            count_streaks(&mut affinity, SECOND_PARTITION, STREAK_LEN - 1, MIGRATABLE_BYTES_MAX),
+            count_migration_triggers(&mut affinity, SECOND_PARTITION, REQUESTS_BEFORE_MIGRATION - 1, MIGRATABLE_REQUEST_BYTES_MAX),
             0,
             "so does a long frame"
         );
-        assert_eq!(count_streaks(&mut affinity, SECOND_PARTITION, 1, MIGRATABLE_BYTES_MAX), 1);
+        assert_eq!(count_migration_triggers(&mut affinity, SECOND_PARTITION, 1, MIGRATABLE_REQUEST_BYTES_MAX), 1);
     }
 
-    fn after_streak(bytes: usize) -> Affinity {
-        let mut affinity = Affinity::default();
+    fn affinity_ready_to_migrate(bytes: usize) -> PartitionAffinity {
+        let mut affinity = PartitionAffinity::default();
         assert_eq!(
-            count_streaks(&mut affinity, FIRST_PARTITION, 1, bytes)
-                + count_streaks(&mut affinity, FIRST_PARTITION, STREAK_LEN - 1, 512),
+            count_migration_triggers(&mut affinity, FIRST_PARTITION, 1, bytes)
+                + count_migration_triggers(&mut affinity, FIRST_PARTITION, REQUESTS_BEFORE_MIGRATION - 1, 512),
             1
         );
         affinity
     }
 
     #[test]
-    fn connections_with_longer_requests_take_more_migration_slots() {
+    fn fewer_connections_may_migrate_for_a_partition_if_their_requests_are_larger() {
         let all = Arc::default();
-        for (bytes, expected) in [(SLOT_BYTES, 4), (105_000, 2), (MIGRATABLE_BYTES_MAX, 1)] {
-            let mut affinities: Vec<Affinity> = (0..9).map(|_| after_streak(bytes)).collect();
-            affinities.retain_mut(|affinity| affinity.try_take_slots(FIRST_PARTITION, &all));
+        for (bytes, expected) in [(REQUEST_BYTES_PER_QUOTA_UNIT, 4), (105_000, 2), (MIGRATABLE_REQUEST_BYTES_MAX, 1)] {
+            let mut affinities: Vec<PartitionAffinity> = (0..9).map(|_| affinity_ready_to_migrate(bytes)).collect();
+            affinities.retain_mut(|affinity| affinity.try_reserve_migration_quota(FIRST_PARTITION, &all));
             assert_eq!(affinities.len(), expected, "{bytes}");
         }
     }
 
     #[test]
-    fn slots_are_released_when_a_connection_switches_partition_or_closes() {
+    fn migration_quota_is_released_when_a_connection_switches_partition_or_closes() {
         let all = Arc::default();
-        let mut affinities: Vec<Affinity> =
-            (0..SLOTS_PER_PARTITION).map(|_| after_streak(512)).collect();
+        let mut affinities: Vec<PartitionAffinity> =
+            (0..MIGRATION_QUOTA_PER_PARTITION).map(|_| affinity_ready_to_migrate(512)).collect();
         assert!(
-            affinities.iter_mut().all(|affinity| affinity.try_take_slots(FIRST_PARTITION, &all))
+            affinities.iter_mut().all(|affinity| affinity.try_reserve_migration_quota(FIRST_PARTITION, &all))
         );
-        assert!(!after_streak(512).try_take_slots(FIRST_PARTITION, &all));
-        assert!(affinities[0].try_take_slots(SECOND_PARTITION, &all));
-        assert!(after_streak(512).try_take_slots(FIRST_PARTITION, &all));
-        count_streaks(&mut affinities[0], FIRST_PARTITION, STREAK_LEN, MIGRATABLE_BYTES_MAX);
+        assert!(!affinity_ready_to_migrate(512).try_reserve_migration_quota(FIRST_PARTITION, &all));
+        assert!(affinities[0].try_reserve_migration_quota(SECOND_PARTITION, &all));
+        assert!(affinity_ready_to_migrate(512).try_reserve_migration_quota(FIRST_PARTITION, &all));
+        count_migration_triggers(&mut affinities[0], FIRST_PARTITION, REQUESTS_BEFORE_MIGRATION, MIGRATABLE_REQUEST_BYTES_MAX);
         assert!(!lock(&all.0).contains_key(&SECOND_PARTITION));
         drop(affinities);
         assert!(lock(&all.0).is_empty());

@@ -38,7 +38,7 @@ pub(crate) struct SocketPoller {
 #[derive(Default)]
 struct ReadinessTable {
     slots: Vec<Option<Rc<SocketReadiness>>>,
-    free: Vec<usize>,
+    free_slots: Vec<usize>,
 }
 
 /// The readiness of one socket.
@@ -159,7 +159,7 @@ impl SocketPoller {
 
 impl ReadinessTable {
     fn insert(&mut self, readiness: Rc<SocketReadiness>) -> usize {
-        match self.free.pop() {
+        match self.free_slots.pop() {
             Some(token) => {
                 self.slots[token] = Some(readiness);
                 token
@@ -232,6 +232,6 @@ impl Drop for PollerRegistration {
     fn drop(&mut self) {
         let mut table = self.poller.table.borrow_mut();
         table.slots[self.token] = None;
-        table.free.push(self.token);
+        table.free_slots.push(self.token);
     }
 }

@@ -10,7 +10,7 @@ use rustix::net::{
 };
 
 /// The listen backlog of each shard's socket.
-const BACKLOG: i32 = 4096;
+const LISTEN_BACKLOG: i32 = 4096;
 
 /// An address that is bound and accepts no connections yet.
 pub(crate) struct BoundPort {
@@ -29,26 +29,26 @@ impl BoundPort {
     /// Returns one listening socket per shard. The first socket listens before it enables
     /// `SO_REUSEPORT`, so only one of two brokers that start together gets the port.
     pub(crate) fn listen(self, shards: usize) -> io::Result<Vec<OwnedFd>> {
-        listen(&self.first_socket, BACKLOG)?;
+        listen(&self.first_socket, LISTEN_BACKLOG)?;
         sockopt::set_socket_reuseport(&self.first_socket, true)?;
         let mut sockets = vec![self.first_socket];
         for _ in 1..shards {
             let socket = bind_socket(self.address, true)?;
-            listen(&socket, BACKLOG)?;
+            listen(&socket, LISTEN_BACKLOG)?;
             sockets.push(socket);
         }
         Ok(sockets)
     }
 }
 
-fn bind_socket(address: SocketAddr, shared: bool) -> io::Result<OwnedFd> {
+fn bind_socket(address: SocketAddr, reuse_port: bool) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(family, SocketType::STREAM, flags, None)?;
     // Accepted connections inherit this option, so connections left in TIME_WAIT do not block a
     // restart.
     sockopt::set_socket_reuseaddr(&socket, true)?;
-    sockopt::set_socket_reuseport(&socket, shared)?;
+    sockopt::set_socket_reuseport(&socket, reuse_port)?;
     bind(&socket, &address)?;
     Ok(socket)
 }

@@ -16,7 +16,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_lite::future::yield_now;
 use rustls::ServerConfig;
 
-use crate::limits::{Budget, ConnectionActivity, RECEIVE_CHUNK_BYTES};
+use crate::limits::{MemoryBudget, ConnectionActivity, RECEIVE_CHUNK_BYTES};
 use crate::net::poller::SocketPoller;
 use crate::net::tcp::{self, TcpConnection};
 use crate::net::tls::{TlsStream, is_client_hello};
@@ -24,7 +24,7 @@ use crate::wire::foreign_protocol::{ForeignProtocol, LEGACY_PING, LEGACY_REFUSAL
 use crate::wire::frame::HEADER_LEN;
 
 /// The limit on buffers per `sendmsg` call. The kernel allows 1,024.
-const VIEWS_MAX: usize = 64;
+const BUFFERS_PER_SEND_MAX: usize = 64;
 
 /// The size of the scratch buffer for bytes that are discarded.
 const DISCARD_BUFFER_BYTES: usize = 64 << 10;
@@ -36,14 +36,14 @@ pub(crate) struct Socket {
     tcp: TcpConnection,
     tls: Option<Box<TlsStream>>,
     /// Bytes that were received but not consumed yet.
-    received: BytesMut,
+    receive_buffer: BytesMut,
 }
 
 /// A connection's socket that is not registered with any shard.
 pub(crate) struct DetachedSocket {
     socket: OwnedFd,
     tls: Option<Box<TlsStream>>,
-    received: BytesMut,
+    receive_buffer: BytesMut,
 }
 
 impl DetachedSocket {
@@ -56,8 +56,8 @@ impl DetachedSocket {
         poller: &Rc<SocketPoller>,
         activity: Rc<ConnectionActivity>,
     ) -> io::Result<Socket> {
-        let DetachedSocket { socket, tls, received } = self;
-        Ok(Socket { tcp: TcpConnection::attach(socket, poller, activity)?, tls, received })
+        let DetachedSocket { socket, tls, receive_buffer: received } = self;
+        Ok(Socket { tcp: TcpConnection::attach(socket, poller, activity)?, tls, receive_buffer: received })
     }
 }
 
@@ -72,7 +72,7 @@ impl Socket {
         activity: Rc<ConnectionActivity>,
     ) -> io::Result<Socket> {
         tcp::configure(&socket)?;
-        DetachedSocket { socket, tls: None, received: BytesMut::new() }.attach(poller, activity)
+        DetachedSocket { socket, tls: None, receive_buffer: BytesMut::new() }.attach(poller, activity)
     }
 
     /// Performs the TLS handshake. Returns false if the client closes without sending a byte, as a
@@ -84,12 +84,12 @@ impl Socket {
     pub(crate) async fn accept_tls(
         &mut self,
         config: Arc<ServerConfig>,
-        permits: &Rc<Budget>,
+        permits: &Rc<MemoryBudget>,
     ) -> io::Result<bool> {
         let (tcp, tls) = (&self.tcp, self.tls.insert(Box::new(TlsStream::new(config)?)));
         let (mut has_begun, mut has_responded) = (false, false);
         while tls.is_handshaking() {
-            if tcp.receive_into(tls.buffer(1)).await? == 0 {
+            if tcp.receive_into_spare_capacity(tls.prepare_receive_buffer(1)).await? == 0 {
                 let closed = || io::Error::other("the client closed the connection");
                 return if has_begun { Err(closed()) } else { Ok(false) };
             }
@@ -97,12 +97,12 @@ impl Socket {
             // Only the server's first response in a handshake needs an expensive signature, so only
             // that step takes a permit. The later steps are cheap, and must not wait for the
             // signatures of other handshakes.
-            tcp.activity.set_queued(true);
+            tcp.activity.set_waiting_for_broker(true);
             let permit = if has_responded { None } else { Some(permits.acquire(1).await) };
-            tcp.activity.set_queued(false);
+            tcp.activity.set_waiting_for_broker(false);
             let mut advanced = Ok(true);
             while tls.is_handshaking() && matches!(advanced, Ok(true)) {
-                advanced = tls.advance();
+                advanced = tls.process_ciphertext();
             }
             yield_now().await;
             drop(permit);
@@ -123,7 +123,7 @@ impl Socket {
     /// # Errors
     /// `epoll_ctl` failed.
     pub(crate) fn detach(self) -> io::Result<DetachedSocket> {
-        Ok(DetachedSocket { socket: self.tcp.detach()?, tls: self.tls, received: self.received })
+        Ok(DetachedSocket { socket: self.tcp.detach()?, tls: self.tls, receive_buffer: self.receive_buffer })
     }
 
     pub(crate) fn peer(&self) -> io::Result<SocketAddr> {
@@ -139,7 +139,7 @@ impl Socket {
     ///
     /// # Errors
     /// A socket error.
-    pub(crate) async fn refuse_legacy(&mut self) -> io::Result<()> {
+    pub(crate) async fn refuse_legacy_protocol_client(&mut self) -> io::Result<()> {
         for _ in 0..2 {
             let request = self.receive_body(LEGACY_PING.len()).await?;
             self.send(vec![Bytes::from_static(LEGACY_REFUSAL)]).await?;
@@ -162,21 +162,21 @@ impl Socket {
     ) -> io::Result<Option<Bytes>> {
         // If bytes of this frame arrived together with the previous frame, record them, so that the
         // connection counts as receiving a frame rather than as idle.
-        self.tcp.activity.record_received(self.received.len());
-        while self.received.len() < HEADER_LEN {
+        self.tcp.activity.record_received(self.receive_buffer.len());
+        while self.receive_buffer.len() < HEADER_LEN {
             if self.receive().await? == 0 {
-                let none = self.received.is_empty();
+                let none = self.receive_buffer.is_empty();
                 return if none { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
             }
-            if is_unauthenticated && let Some(foreign) = ForeignProtocol::detect(&self.received) {
+            if is_unauthenticated && let Some(foreign) = ForeignProtocol::detect(&self.receive_buffer) {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, foreign));
             }
-            if is_client_hello(&self.received) {
+            if is_client_hello(&self.receive_buffer) {
                 let why = "the client uses TLS, which is off; set --tls-cert and --tls-key";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
         }
-        Ok(Some(self.received.split_to(HEADER_LEN).freeze()))
+        Ok(Some(self.receive_buffer.split_to(HEADER_LEN).freeze()))
     }
 
     /// Receives a short body of `len` bytes, without a copy if it arrived with its header.
@@ -184,8 +184,8 @@ impl Socket {
     /// # Errors
     /// The errors of [`Socket::receive_exact`].
     pub(crate) async fn receive_body(&mut self, len: usize) -> io::Result<Bytes> {
-        if self.received.len() >= len {
-            return Ok(self.received.split_to(len).freeze());
+        if self.receive_buffer.len() >= len {
+            return Ok(self.receive_buffer.split_to(len).freeze());
         }
         let mut body = vec![0; len];
         self.receive_exact(&mut body).await?;
@@ -198,8 +198,8 @@ impl Socket {
     /// A socket error, or `UnexpectedEof`. After an error, or if the future is dropped, the
     /// received bytes are lost and the connection must be closed.
     pub(crate) async fn receive_exact(&mut self, into: &mut [u8]) -> io::Result<()> {
-        let mut filled = into.len().min(self.received.len());
-        self.received.copy_to_slice(&mut into[..filled]);
+        let mut filled = into.len().min(self.receive_buffer.len());
+        self.receive_buffer.copy_to_slice(&mut into[..filled]);
         let mut yielded_at = filled;
         while filled < into.len() {
             // A fast client must not monopolise the shard.
@@ -231,8 +231,8 @@ impl Socket {
     /// Appends more bytes to the receive buffer, and returns the count, or 0 at the end of the
     /// stream.
     async fn receive(&mut self) -> io::Result<usize> {
-        let Some(tls) = &mut self.tls else { return self.tcp.receive(&mut self.received).await };
-        decrypt(&self.tcp, tls, &mut self.received, None).await
+        let Some(tls) = &mut self.tls else { return self.tcp.receive(&mut self.receive_buffer).await };
+        decrypt(&self.tcp, tls, &mut self.receive_buffer, None).await
     }
 
     /// Receives into the start of `into`, and returns the count, or 0 at the end of the stream.
@@ -248,14 +248,14 @@ impl Socket {
     /// A socket error. Not cancel-safe, because part of a frame may have been sent.
     pub(crate) async fn send(&mut self, views: Vec<Bytes>) -> io::Result<()> {
         let (mut views, mut encrypted) = (views.into_iter(), 0);
-        let mut window: Vec<Bytes> = Vec::with_capacity(VIEWS_MAX.min(views.len()));
+        let mut window: Vec<Bytes> = Vec::with_capacity(BUFFERS_PER_SEND_MAX.min(views.len()));
         loop {
-            window.extend(views.by_ref().take(VIEWS_MAX - window.len()));
+            window.extend(views.by_ref().take(BUFFERS_PER_SEND_MAX - window.len()));
             if window.is_empty() {
                 return Ok(());
             }
             let sent = match &mut self.tls {
-                None => self.tcp.send(|tcp| tcp.transmit(&window)).await?,
+                None => self.tcp.send(|tcp| tcp.try_send_vectored(&window)).await?,
                 Some(tls) => {
                     if encrypted >= YIELD_AFTER_BYTES {
                         encrypted = 0;
@@ -266,7 +266,7 @@ impl Socket {
                     flush(&self.tcp, tls).await.map(|()| taken)?
                 }
             };
-            drop_sent(&mut window, sent);
+            discard_sent_bytes(&mut window, sent);
         }
     }
 
@@ -282,7 +282,7 @@ impl Socket {
         }
         self.tcp.shut_down()?;
         let mut memory = Vec::with_capacity(RECEIVE_CHUNK_BYTES);
-        while self.tcp.receive_into(&mut memory).await? > 0 {
+        while self.tcp.receive_into_spare_capacity(&mut memory).await? > 0 {
             memory.clear();
         }
         Ok(())
@@ -303,7 +303,7 @@ async fn decrypt(
             tcp.activity.record_received(got);
             return Ok(got);
         }
-        let buffer = tls.buffer(remaining.unwrap_or(1));
+        let buffer = tls.prepare_receive_buffer(remaining.unwrap_or(1));
         match std::mem::take(&mut is_idle) {
             // Between frames, wait for data here. If the receive call below had to wait, it would
             // set `TCP_QUICKACK`, which helps only in the middle of a frame.
@@ -311,7 +311,7 @@ async fn decrypt(
             // Yield, so that a stream of empty TLS records cannot monopolise the shard.
             false => yield_now().await,
         }
-        if tcp.receive_into(buffer).await? == 0 {
+        if tcp.receive_into_spare_capacity(buffer).await? == 0 {
             return Ok(0);
         }
     }
@@ -320,13 +320,13 @@ async fn decrypt(
 /// Sends all pending ciphertext.
 async fn flush(tcp: &TcpConnection, tls: &mut TlsStream) -> io::Result<()> {
     while tls.has_output() {
-        tcp.send(|mut tcp| tls.write(&mut tcp)).await?;
+        tcp.send(|mut tcp| tls.write_ciphertext(&mut tcp)).await?;
     }
     Ok(())
 }
 
 /// Removes `sent` bytes from the front of `window`.
-fn drop_sent(window: &mut Vec<Bytes>, mut sent: usize) {
+fn discard_sent_bytes(window: &mut Vec<Bytes>, mut sent: usize) {
     let mut whole = 0;
     for view in window.iter_mut() {
         if sent < view.len() {
@@ -363,7 +363,7 @@ mod tests {
 
     /// Sends a frame in the given `pieces`, and returns how many bytes of its body were copied
     /// after they were received.
-    fn copied_bytes(body: usize, pieces: &[usize]) -> usize {
+    fn count_copied_body_bytes(body: usize, pieces: &[usize]) -> usize {
         let (mut socket, mut other, poller) = connected_pair();
         let frame = frame(body);
         let mut rest = &frame[..];
@@ -378,7 +378,7 @@ mod tests {
             let header = socket.receive_header(false).await.unwrap().unwrap();
             assert_eq!(header[..], frame[..HEADER_LEN]);
             pieces[1..].iter().for_each(|len| send(*len));
-            let before = socket.received.len();
+            let before = socket.receive_buffer.len();
             let at = header.as_ptr().wrapping_add(HEADER_LEN);
             let got = socket.receive_body(body).await.unwrap();
             assert_eq!(got[..], frame[HEADER_LEN..]);
@@ -388,16 +388,16 @@ mod tests {
 
     #[test]
     fn only_body_bytes_that_arrived_with_the_header_are_copied() {
-        assert_eq!(copied_bytes(1300, &[HEADER_LEN + 1300]), 0, "small, as it comes from clients");
+        assert_eq!(count_copied_body_bytes(1300, &[HEADER_LEN + 1300]), 0, "small, as it comes from clients");
         assert_eq!(
-            copied_bytes(10_000, &[HEADER_LEN, 10_000]),
+            count_copied_body_bytes(10_000, &[HEADER_LEN, 10_000]),
             0,
             "larger, behind its header alone"
         );
-        assert_eq!(copied_bytes(40_000, &[HEADER_LEN, 20_000, 20_000]), 0, "in pieces");
+        assert_eq!(count_copied_body_bytes(40_000, &[HEADER_LEN, 20_000, 20_000]), 0, "in pieces");
         let after_header = RECEIVE_CHUNK_BYTES - HEADER_LEN;
         assert_eq!(
-            copied_bytes(50_000, &[HEADER_LEN + 50_000]),
+            count_copied_body_bytes(50_000, &[HEADER_LEN + 50_000]),
             after_header,
             "the worst there is"
         );

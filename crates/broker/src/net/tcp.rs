@@ -23,10 +23,10 @@ const SEND_FLAGS: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 /// separately, and sooner.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// The interval between keepalive probes, and how many may go unacknowledged.
-const KEEPALIVE_PROBES: (Duration, u32) = (Duration::from_secs(10), 6);
+const KEEPALIVE_INTERVAL_AND_COUNT: (Duration, u32) = (Duration::from_secs(10), 6);
 /// How long a client may leave a response unread, in milliseconds (`TCP_USER_TIMEOUT`). An unsent
 /// response may hold a shard's buffers, and clients themselves time out after half this time.
-const USER_TIMEOUT_MS: u32 = 60_000;
+const TCP_USER_TIMEOUT_MS: u32 = 60_000;
 
 pub(super) struct TcpConnection {
     registration: PollerRegistration,
@@ -86,22 +86,22 @@ impl TcpConnection {
     }
 
     /// Receives into the spare capacity of `into`, and returns the count, or 0 at the end of the stream.
-    pub(super) async fn receive_into(&self, into: &mut Vec<u8>) -> io::Result<usize> {
+    pub(super) async fn receive_into_spare_capacity(&self, into: &mut Vec<u8>) -> io::Result<usize> {
         let capacity = into.capacity() - into.len();
         let receive = || Ok(recv(&self.socket, spare_capacity(into), RecvFlags::DONTWAIT)?.0);
-        self.receive_more(capacity, receive).await
+        self.receive_with_quick_ack(capacity, receive).await
     }
 
     /// Receives into the start of `into`, and returns the count, or 0 at the end of the stream.
     pub(super) async fn receive_slice(&self, into: &mut [u8]) -> io::Result<usize> {
         let capacity = into.len();
-        self.receive_more(capacity, || Ok(recv(&self.socket, &mut *into, RecvFlags::DONTWAIT)?.0))
+        self.receive_with_quick_ack(capacity, || Ok(recv(&self.socket, &mut *into, RecvFlags::DONTWAIT)?.0))
             .await
     }
 
     /// Receives the rest of a partly received message: repeats `receive`, whose buffer holds
     /// `capacity` bytes, until it succeeds.
-    async fn receive_more(
+    async fn receive_with_quick_ack(
         &self,
         capacity: usize,
         mut receive: impl FnMut() -> Result<usize, Errno>,
@@ -167,7 +167,7 @@ impl TcpConnection {
     }
 
     /// Sends a prefix of `views` without waiting.
-    pub(super) fn transmit(mut self: &Self, views: &[Bytes]) -> io::Result<usize> {
+    pub(super) fn try_send_vectored(mut self: &Self, views: &[Bytes]) -> io::Result<usize> {
         match views {
             [only] => self.write(only),
             _ => self.write_vectored(&views.iter().map(|it| IoSlice::new(it)).collect::<Vec<_>>()),
@@ -198,9 +198,9 @@ fn enable_dead_peer_detection(socket: impl AsFd) -> io::Result<()> {
     let socket = socket.as_fd();
     sockopt::set_socket_keepalive(socket, true)?;
     sockopt::set_tcp_keepidle(socket, KEEPALIVE_IDLE)?;
-    sockopt::set_tcp_keepintvl(socket, KEEPALIVE_PROBES.0)?;
-    sockopt::set_tcp_keepcnt(socket, KEEPALIVE_PROBES.1)?;
-    sockopt::set_tcp_user_timeout(socket, USER_TIMEOUT_MS)?;
+    sockopt::set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL_AND_COUNT.0)?;
+    sockopt::set_tcp_keepcnt(socket, KEEPALIVE_INTERVAL_AND_COUNT.1)?;
+    sockopt::set_tcp_user_timeout(socket, TCP_USER_TIMEOUT_MS)?;
     Ok(())
 }
 
@@ -215,8 +215,8 @@ mod tests {
         enable_dead_peer_detection(&socket).unwrap();
         assert!(sockopt::socket_keepalive(&socket).unwrap());
         assert_eq!(sockopt::tcp_keepidle(&socket).unwrap(), KEEPALIVE_IDLE);
-        assert_eq!(sockopt::tcp_keepintvl(&socket).unwrap(), KEEPALIVE_PROBES.0);
-        assert_eq!(sockopt::tcp_keepcnt(&socket).unwrap(), KEEPALIVE_PROBES.1);
-        assert_eq!(sockopt::tcp_user_timeout(&socket).unwrap(), USER_TIMEOUT_MS);
+        assert_eq!(sockopt::tcp_keepintvl(&socket).unwrap(), KEEPALIVE_INTERVAL_AND_COUNT.0);
+        assert_eq!(sockopt::tcp_keepcnt(&socket).unwrap(), KEEPALIVE_INTERVAL_AND_COUNT.1);
+        assert_eq!(sockopt::tcp_user_timeout(&socket).unwrap(), TCP_USER_TIMEOUT_MS);
     }
 }

@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use corelog::stats::EngineStats;
 use corelog::streams::Catalog;
 
-use super::counters::{CLOSE_REASONS, LocalCounter, ShardCounters};
+use super::counters::{CLOSE_REASONS, SingleWriterCounter, ShardCounters};
 use super::metric_families::{Metric, MetricFamilies, MetricKind};
 use crate::limits::BudgetStats;
 use crate::process_stats;
@@ -47,7 +47,7 @@ const ERRORS: Metric = (
     MetricKind::Counter,
     "Error responses, by protocol error code.",
 );
-const EVICTIONS: Metric =
+const SESSION_EVICTIONS: Metric =
     ("corelog_broker_evictions_total", MetricKind::Counter, "Eviction responses sent to clients.");
 const LOGINS: Metric =
     ("corelog_broker_logins_total", MetricKind::Counter, "Login attempts, by result.");
@@ -98,76 +98,76 @@ pub(super) fn render(
     stats: Option<&EngineStats>,
 ) -> String {
     let families = &MetricFamilies::default();
-    stats.into_iter().for_each(|stats| super::consumers::put(families, catalog, stats));
-    families.put(ENGINE_UP, &[], stats.is_some().into());
-    families.put(HEALTH_CHECKS, &[], shared.health.completed_checks.load(Ordering::Relaxed));
+    stats.into_iter().for_each(|stats| super::consumers::set_lag_metrics(families, catalog, stats));
+    families.set(ENGINE_UP, &[], stats.is_some().into());
+    families.set(HEALTH_CHECKS, &[], shared.health.completed_supervisor_passes.load(Ordering::Relaxed));
     for (number, shard) in shared.counters.iter().enumerate() {
-        put_shard(families, number, shard);
+        set_shard_metrics(families, number, shard);
     }
-    shared.cluster.iter().for_each(|cluster| super::cluster::put(families, cluster));
-    families.put(CONNECTIONS, &[], shared.clients.count() as u64);
-    families.put(STOPPING, &[], shared.is_stopping().into());
+    shared.cluster.iter().for_each(|cluster| super::cluster::set_cluster_metrics(families, cluster));
+    families.set(CONNECTIONS, &[], shared.clients.connection_count() as u64);
+    families.set(STOPPING, &[], shared.is_stopping().into());
     if let Some(certificate) = &shared.tls {
         let expiry = certificate.validity().expiry.duration_since(UNIX_EPOCH);
-        families.put(TLS_EXPIRY, &[], expiry.unwrap_or_default().as_secs());
+        families.set(TLS_EXPIRY, &[], expiry.unwrap_or_default().as_secs());
     }
-    families.put(BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1);
-    let fractional = put_process(families, shared);
+    families.set(BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1);
+    let fractional = set_process_metrics(families, shared);
     families.render() + &fractional
 }
 
-fn put_shard(families: &MetricFamilies, number: usize, counters: &ShardCounters) {
+fn set_shard_metrics(families: &MetricFamilies, number: usize, counters: &ShardCounters) {
     let label = number.to_string();
     let shard = ("shard", label.as_str());
-    let one = |metric: Metric, count: &LocalCounter| {
-        families.put(metric, &[shard], count.get());
+    let one = |metric: Metric, count: &SingleWriterCounter| {
+        families.set(metric, &[shard], count.get());
     };
-    one(CONNECTIONS_ACCEPTED, &counters.accepted);
-    one(CONNECTIONS_REFUSED, &counters.refused);
-    one(CONNECTIONS_MIGRATED, &counters.migrated_in);
+    one(CONNECTIONS_ACCEPTED, &counters.connections_accepted);
+    one(CONNECTIONS_REFUSED, &counters.connections_refused);
+    one(CONNECTIONS_MIGRATED, &counters.connections_migrated_in);
     one(RECEIVED_BYTES, &counters.received_bytes);
     one(SENT_BYTES, &counters.sent_bytes);
     one(IGNORED_FRAMES, &counters.ignored_frames);
-    one(EVICTIONS, &counters.evictions);
-    let each = |metric: Metric, key: &'static str, word: &str, count: &LocalCounter| {
-        families.put(metric, &[shard, (key, word)], count.get());
+    one(SESSION_EVICTIONS, &counters.session_evictions);
+    let each = |metric: Metric, key: &'static str, word: &str, count: &SingleWriterCounter| {
+        families.set(metric, &[shard, (key, word)], count.get());
     };
-    for ((why, _), count) in CLOSE_REASONS.iter().zip(&counters.closed) {
+    for ((why, _), count) in CLOSE_REASONS.iter().zip(&counters.connections_closed_by_reason) {
         each(CONNECTIONS_CLOSED, "why", why, count);
     }
     for &(operation, name) in Operation::ALL {
         // Queries all share the operation `NonReplicated`, and are reported separately below.
         if operation != Operation::NonReplicated {
-            each(REQUESTS, "command", name, &counters.operations.0[usize::from(operation as u8)]);
+            each(REQUESTS, "command", name, &counters.requests_by_operation.0[usize::from(operation as u8)]);
         }
     }
     let names = Query::ALL.iter().map(|(_, name)| *name).chain(["unknown"]);
-    for (name, count) in names.zip(&counters.queries) {
+    for (name, count) in names.zip(&counters.queries_by_kind) {
         each(REQUESTS, "command", name, count);
     }
-    for (status, count) in Status::ALL.iter().zip(&counters.errors.0) {
+    for (status, count) in Status::ALL.iter().zip(&counters.errors_by_status.0) {
         each(ERRORS, "code", &status.0.to_string(), count);
     }
-    for (result, count) in ["done", "refused", "busy"].iter().zip(&counters.logins) {
+    for (result, count) in ["done", "refused", "busy"].iter().zip(&counters.logins_by_result) {
         each(LOGINS, "result", result, count);
     }
     for (what, budget_stats) in
         [("frames", &counters.frame_budget), ("replies", &counters.reply_budget)]
     {
-        let BudgetStats { used, waits } = &**budget_stats;
+        let BudgetStats { used_bytes: used, wait_count: waits } = &**budget_stats;
         let labels = [shard, ("what", what)];
-        families.put(MEMORY, &labels, used.load(Ordering::Relaxed));
-        families.put(MEMORY_WAITS, &labels, waits.load(Ordering::Relaxed));
+        families.set(MEMORY, &labels, used.load(Ordering::Relaxed));
+        families.set(MEMORY_WAITS, &labels, waits.load(Ordering::Relaxed));
     }
 }
 
 /// Sets the standard `process_*` metrics. The two that have fractional values are returned as text
 /// instead, because the exporter's counters are integers.
-fn put_process(families: &MetricFamilies, shared: &SharedState) -> String {
+fn set_process_metrics(families: &MetricFamilies, shared: &SharedState) -> String {
     let usage = process_stats::usage(shared.started_at);
-    families.put(RESIDENT, &[], usage.resident_bytes);
-    families.put(OPEN_FDS, &[], usage.open_files);
-    families.put(MAX_FDS, &[], usage.open_files_max);
+    families.set(RESIDENT, &[], usage.resident_bytes);
+    families.set(OPEN_FDS, &[], usage.open_files);
+    families.set(MAX_FDS, &[], usage.open_files_max);
     format!(
         "# HELP process_cpu_seconds_total Total user and system CPU time in seconds.\n\
          # TYPE process_cpu_seconds_total counter\n\
@@ -175,6 +175,6 @@ fn put_process(families: &MetricFamilies, shared: &SharedState) -> String {
          # HELP process_start_time_seconds Process start time in seconds since the Unix epoch.\n\
          # TYPE process_start_time_seconds gauge\n\
          process_start_time_seconds {}\n",
-        usage.cpu_seconds, usage.start_seconds
+        usage.cpu_seconds, usage.start_time_unix_seconds
     )
 }

@@ -29,7 +29,7 @@ const MISSING: Metric = (
     MetricKind::Gauge,
     "Messages that this node has yet to check or to copy from its peers.",
 );
-const LEVEL: Metric = (
+const FEATURE_LEVEL: Metric = (
     "corelog_broker_cluster_level",
     MetricKind::Gauge,
     "The cluster's level, or 0 if it is unknown.",
@@ -55,24 +55,24 @@ const PEER_UP: Metric = (
     "On the leader, 1 if a node answers, otherwise 0.",
 );
 
-pub(super) fn put(families: &MetricFamilies, cluster: &Cluster) {
+pub(super) fn set_cluster_metrics(families: &MetricFamilies, cluster: &Cluster) {
     let status = cluster.status();
-    families.put(LEADER, &[], cluster.serves().into());
+    families.set(LEADER, &[], cluster.serves().into());
     for role in [Role::None, Role::Learner, Role::Follower, Role::Leader] {
-        families.put(ROLE, &[("role", &role.to_string())], (role == status.role).into());
+        families.set(ROLE, &[("role", &role.to_string())], (role == status.role).into());
     }
-    families.put(TERM, &[], status.term);
-    families.put(APPLIED, &[], status.applied);
-    families.put(LAG, &[], status.lag);
-    families.put(LAG_BYTES, &[], status.lag_bytes);
+    families.set(TERM, &[], status.term);
+    families.set(APPLIED, &[], status.applied);
+    families.set(LAG, &[], status.lag);
+    families.set(LAG_BYTES, &[], status.lag_bytes);
     let own = status.members.iter().find(|member| member.id == status.id);
-    families.put(MISSING, &[], own.map_or(0, |own| own.missing_messages));
-    families.put(LEVEL, &[], status.level.into());
-    families.put(SNAPSHOTS, &[], status.snapshots);
-    families.put(PAUSES, &[], status.failures);
+    families.set(MISSING, &[], own.map_or(0, |own| own.missing_messages));
+    families.set(FEATURE_LEVEL, &[], status.level.into());
+    families.set(SNAPSHOTS, &[], status.snapshots);
+    families.set(PAUSES, &[], status.failures);
     for member in &status.members {
         let (Some(lag), id) = (member.lag, member.id.to_string()) else { continue };
-        families.put(PEER_LAG, &[("node", &id)], lag);
-        families.put(PEER_UP, &[("node", &id)], (!member.is_silent).into());
+        families.set(PEER_LAG, &[("node", &id)], lag);
+        families.set(PEER_UP, &[("node", &id)], (!member.is_silent).into());
     }
 }

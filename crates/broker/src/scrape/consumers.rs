@@ -26,14 +26,14 @@ const RETENTION_HELD_BYTES: Metric = (
     "Bytes that retention would delete if consumers had read them.",
 );
 
-const SERIES_MAX: usize = 1024;
+const LAG_SERIES_PER_SHARD_MAX: usize = 1024;
 
 /// Maps `(stream id, topic id)` to the `(group id, total lag in messages)` of each of the topic's
 /// groups.
-type GroupLagTotals = HashMap<(u32, u32), Vec<(u32, u64)>>;
+type GroupLagTotalsByTopic = HashMap<(u32, u32), Vec<(u32, u64)>>;
 
-pub(super) fn put(families: &MetricFamilies, catalog: &Catalog, stats: &EngineStats) {
-    let mut totals = GroupLagTotals::new();
+pub(super) fn set_lag_metrics(families: &MetricFamilies, catalog: &Catalog, stats: &EngineStats) {
+    let mut totals = GroupLagTotalsByTopic::new();
     for stream in catalog.streams() {
         for topic in catalog.topics(stream.id).unwrap_or_default() {
             let groups = catalog.groups(stream.id, topic.id).unwrap_or_default();
@@ -43,7 +43,7 @@ pub(super) fn put(families: &MetricFamilies, catalog: &Catalog, stats: &EngineSt
     for shard in &stats.shards {
         let holds = shard.partitions.iter().filter_map(|(_, partition)| partition.retention_hold);
         let held = holds.map(|hold| hold.bytes).sum();
-        families.put(RETENTION_HELD_BYTES, &[("shard", &shard.shard.to_string())], held);
+        families.set(RETENTION_HELD_BYTES, &[("shard", &shard.shard.to_string())], held);
         for (Reverse(messages), at, key) in largest_lags(shard, &mut totals) {
             let ids = [at.stream, at.topic, at.partition, key.id].map(|id| id.to_string());
             let kind = if key.kind == ConsumerKind::Consumer { "consumer" } else { "group" };
@@ -54,13 +54,13 @@ pub(super) fn put(families: &MetricFamilies, catalog: &Catalog, stats: &EngineSt
                 ("kind", kind),
                 ("id", &ids[3]),
             ];
-            families.put(LAG, &labels, messages);
+            families.set(LAG, &labels, messages);
         }
     }
     for ((stream, topic), groups) in totals {
         for (id, total) in groups {
             let [stream, topic, id] = [stream, topic, id].map(|id| id.to_string());
-            families.put(GROUP_LAG, &[("stream", &stream), ("topic", &topic), ("id", &id)], total);
+            families.set(GROUP_LAG, &[("stream", &stream), ("topic", &topic), ("id", &id)], total);
         }
     }
 }
@@ -70,7 +70,7 @@ pub(super) fn put(families: &MetricFamilies, catalog: &Catalog, stats: &EngineSt
 /// there.
 fn largest_lags(
     shard: &ShardStats,
-    totals: &mut GroupLagTotals,
+    totals: &mut GroupLagTotalsByTopic,
 ) -> BinaryHeap<(Reverse<u64>, PartitionId, ConsumerKey)> {
     let stored: HashMap<_, _> =
         shard.groups.iter().map(|lag| ((lag.partition, lag.consumer.id), lag.messages)).collect();
@@ -82,7 +82,7 @@ fn largest_lags(
             let messages = *stored.get(&(*at, *group)).unwrap_or(&partition.readable_messages);
             *total += messages;
             largest.push((Reverse(messages), *at, ConsumerKey::group(*group)));
-            if largest.len() > SERIES_MAX {
+            if largest.len() > LAG_SERIES_PER_SHARD_MAX {
                 largest.pop();
             }
         }

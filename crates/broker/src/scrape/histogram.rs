@@ -13,7 +13,7 @@ use metrics_exporter_prometheus::formatting::{
 };
 
 /// Upper bounds of the buckets, in seconds.
-const BOUNDS: [f64; 19] = [
+const BUCKET_BOUNDS_SECONDS: [f64; 19] = [
     0.000_01, 0.000_025, 0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025,
     0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
@@ -30,7 +30,7 @@ struct Family {
 
 /// The count per bucket, including `+Inf`, and the sum of the samples.
 #[derive(Default)]
-struct Series(Mutex<([u64; BOUNDS.len() + 1], f64)>);
+struct Series(Mutex<([u64; BUCKET_BOUNDS_SECONDS.len() + 1], f64)>);
 
 impl HistogramFn for Series {
     fn record(&self, seconds: f64) {
@@ -39,7 +39,7 @@ impl HistogramFn for Series {
 
     fn record_many(&self, seconds: f64, count: usize) {
         let (counts, sum) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        counts[BOUNDS.partition_point(|bound| *bound < seconds)] += count as u64;
+        counts[BUCKET_BOUNDS_SECONDS.partition_point(|bound| *bound < seconds)] += count as u64;
         *sum += seconds * count as f64;
     }
 }
@@ -69,7 +69,7 @@ impl Histograms {
                 if counts.iter().all(|count| *count == 0) {
                     continue;
                 }
-                let bounds = BOUNDS.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
+                let bounds = BUCKET_BOUNDS_SECONDS.iter().map(f64::to_string).chain(["+Inf".to_owned()]);
                 let mut total = 0;
                 for (le, count) in bounds.zip(counts) {
                     total += count;

@@ -28,7 +28,7 @@ use crate::sync::lock;
 const THREADS_MAX: usize = 32;
 
 /// The maximum size of a request in bytes.
-const REQUEST_MAX: usize = 8 << 10;
+const REQUEST_BYTES_MAX: usize = 8 << 10;
 
 /// The time limit for receiving a request, and for sending a response.
 const IO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,8 +47,8 @@ struct MetricsServerState {
     io_timeout: Duration,
     started_at: Instant,
     /// The progress of recovery: the number of opened partitions, and the total.
-    progress: Mutex<Option<(usize, usize)>>,
-    started: OnceLock<RunningBroker>,
+    opened_and_total_partitions: Mutex<Option<(usize, usize)>>,
+    running_broker: OnceLock<RunningBroker>,
     is_stopped: AtomicBool,
 }
 
@@ -79,8 +79,8 @@ impl MetricsServer {
             listener,
             io_timeout,
             started_at: Instant::now(),
-            progress: Mutex::default(),
-            started: OnceLock::new(),
+            opened_and_total_partitions: Mutex::default(),
+            running_broker: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
         });
         let server = MetricsServer { address, inner };
@@ -90,23 +90,23 @@ impl MetricsServer {
     }
 
     /// Returns the callback that records the progress of recovery, which `/ready` reports.
-    pub(crate) fn on_progress(&self) -> impl Fn(OpenProgress) -> ControlFlow<()> + use<> {
+    pub(crate) fn recovery_progress_callback(&self) -> impl Fn(OpenProgress) -> ControlFlow<()> + use<> {
         let inner = Arc::clone(&self.inner);
         move |progress| {
-            *lock(&inner.progress) = Some((progress.done, progress.partitions));
+            *lock(&inner.opened_and_total_partitions) = Some((progress.done, progress.partitions));
             ControlFlow::Continue(())
         }
     }
 
     /// Reports that the recovery of all `partitions` has ended.
-    pub(crate) fn set_recovered(&self, partitions: usize) {
-        *lock(&self.inner.progress) = Some((partitions, partitions));
+    pub(crate) fn set_recovery_complete(&self, partitions: usize) {
+        *lock(&self.inner.opened_and_total_partitions) = Some((partitions, partitions));
     }
 
     /// Records that startup is complete, so that requests report the running broker's state.
     pub(crate) fn set_started(&self, client: Client, shared: Arc<SharedState>) {
         let (engine_metrics, topics) = Default::default();
-        self.inner.started.get_or_init(|| RunningBroker { client, shared, engine_metrics, topics });
+        self.inner.running_broker.get_or_init(|| RunningBroker { client, shared, engine_metrics, topics });
     }
 
     /// The address that the server listens on.
@@ -148,8 +148,8 @@ fn serve(inner: &Arc<MetricsServerState>) {
 }
 
 fn handle_connection(mut socket: &TcpStream, inner: &MetricsServerState) -> io::Result<()> {
-    let end = Instant::now() + inner.io_timeout;
-    let (status, kind, body) = match read_path(socket, end)? {
+    let deadline = Instant::now() + inner.io_timeout;
+    let (status, kind, body) = match read_request_path(socket, deadline)? {
         Ok(path) => inner.respond(&path),
         Err(status) => (status, TEXT, String::new()),
     };
@@ -159,7 +159,7 @@ fn handle_connection(mut socket: &TcpStream, inner: &MetricsServerState) -> io::
     send(socket, body.as_bytes(), Instant::now() + inner.io_timeout)?;
     // Closing with unread input would reset the connection and lose the response.
     socket.shutdown(Shutdown::Write)?;
-    while Instant::now() < end && socket.read(&mut [0; 512])? > 0 {}
+    while Instant::now() < deadline && socket.read(&mut [0; 512])? > 0 {}
     Ok(())
 }
 
@@ -171,15 +171,15 @@ const BAD_REQUEST: &str = "400 Bad Request";
 const TOO_LARGE: &str = "431 Request Header Fields Too Large";
 
 /// Reads a request head. Returns its path, or the status to reject it with.
-fn read_path(mut socket: &TcpStream, end: Instant) -> io::Result<Result<String, &'static str>> {
-    let (mut head, mut len) = ([0; REQUEST_MAX], 0);
-    while len < REQUEST_MAX {
-        socket.set_read_timeout(Some(time_left(end)?))?;
+fn read_request_path(mut socket: &TcpStream, deadline: Instant) -> io::Result<Result<String, &'static str>> {
+    let (mut head, mut len) = ([0; REQUEST_BYTES_MAX], 0);
+    while len < REQUEST_BYTES_MAX {
+        socket.set_read_timeout(Some(time_left(deadline)?))?;
         match socket.read(&mut head[len..])? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             got => len += got,
         }
-        if let Some(path) = parse(&head[..len]).transpose() {
+        if let Some(path) = parse_request_path(&head[..len]).transpose() {
             return Ok(path.map(str::to_owned));
         }
     }
@@ -187,7 +187,7 @@ fn read_path(mut socket: &TcpStream, end: Instant) -> io::Result<Result<String, 
 }
 
 /// The path of a GET request without its query, or `None` while `head` is incomplete.
-fn parse(head: &[u8]) -> Result<Option<&str>, &'static str> {
+fn parse_request_path(head: &[u8]) -> Result<Option<&str>, &'static str> {
     // A header takes at least three bytes, so this is enough space for all headers in `head`.
     let mut headers = vec![httparse::EMPTY_HEADER; head.len() / 3];
     let mut request = httparse::Request::new(&mut headers);
@@ -200,29 +200,29 @@ fn parse(head: &[u8]) -> Result<Option<&str>, &'static str> {
     }
 }
 
-fn send(mut socket: &TcpStream, mut bytes: &[u8], end: Instant) -> io::Result<()> {
+fn send(mut socket: &TcpStream, mut bytes: &[u8], deadline: Instant) -> io::Result<()> {
     while !bytes.is_empty() {
-        socket.set_write_timeout(Some(time_left(end)?))?;
+        socket.set_write_timeout(Some(time_left(deadline)?))?;
         let written = socket.write(bytes)?;
         bytes = &bytes[written..];
     }
     Ok(())
 }
 
-fn time_left(end: Instant) -> io::Result<Duration> {
-    let left = end.saturating_duration_since(Instant::now());
+fn time_left(deadline: Instant) -> io::Result<Duration> {
+    let left = deadline.saturating_duration_since(Instant::now());
     if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
 }
 
 impl MetricsServerState {
     fn respond(&self, path: &str) -> HttpResponse {
         if let Some(scope) = path.strip_prefix("/options/") {
-            return match options_endpoint::describe(scope) {
+            return match options_endpoint::options_as_json(scope) {
                 Some(json) => (OK, "application/json", json),
                 None => (BAD_REQUEST, TEXT, "the scope must be topic, stream or user\n".to_owned()),
             };
         }
-        match (path, self.started.get()) {
+        match (path, self.running_broker.get()) {
             ("/health", None) => (OK, TEXT, "starting\n".to_owned()),
             ("/metrics" | "/serving" | "/ready" | "/leader", None) => {
                 (UNAVAILABLE, TEXT, self.startup_status())
@@ -240,9 +240,9 @@ impl MetricsServerState {
                     false => (UNAVAILABLE, TEXT, "not the serving leader\n".to_owned()),
                 }
             }
-            ("/ready", Some(broker)) => match broker.ready() {
-                Ok(()) => (OK, TEXT, format!("ready\n{}", broker.role_lines())),
-                Err(why) => (UNAVAILABLE, TEXT, format!("{why}\n{}", broker.role_lines())),
+            ("/ready", Some(broker)) => match broker.check_readiness() {
+                Ok(()) => (OK, TEXT, format!("ready\n{}", broker.format_cluster_role_and_lag())),
+                Err(why) => (UNAVAILABLE, TEXT, format!("{why}\n{}", broker.format_cluster_role_and_lag())),
             },
             _ => {
                 let hint = "try /metrics, /health, /serving, /ready, /leader or /options/topic\n";
@@ -252,7 +252,7 @@ impl MetricsServerState {
     }
 
     fn startup_status(&self) -> String {
-        let progress = lock(&self.progress)
+        let progress = lock(&self.opened_and_total_partitions)
             .map_or_else(String::new, |(done, all)| format!(", {done} of {all} partitions opened"));
         format!("starting: {} s elapsed{progress}\n", self.started_at.elapsed().as_secs())
     }
@@ -264,18 +264,18 @@ impl RunningBroker {
         stats.ok_or("timed out waiting for shard statistics")?.map_err(|error| error.to_string())
     }
 
-    fn ready(&self) -> Result<(), String> {
+    fn check_readiness(&self) -> Result<(), String> {
         if self.shared.is_stopping() {
             return Err("stopping".to_owned());
         }
-        let mut reasons = self.shared.health.unready_reasons(&self.stats()?, &self.shared.data);
+        let mut reasons = self.shared.health.unready_reasons(&self.stats()?, &self.shared.data_dir);
         reasons.extend(self.shared.cluster.as_ref().and_then(|it| it.status().problem.clone()));
         reasons.extend(self.shared.tls.as_ref().and_then(|it| it.unready_reason()));
         if reasons.is_empty() { Ok(()) } else { Err(reasons.join("\n")) }
     }
 
     /// Returns the role and lag lines that a cluster node appends to its `/ready` response.
-    fn role_lines(&self) -> String {
+    fn format_cluster_role_and_lag(&self) -> String {
         let status = self.shared.cluster.as_ref().map(|cluster| cluster.status());
         status.map_or_else(String::new, |it| format!("role: {}\nlag: {}\n", it.role, it.lag))
     }
@@ -285,13 +285,13 @@ impl RunningBroker {
     /// report the broker as down.
     fn metrics(&self) -> String {
         let (began, partition_stats) = (Instant::now(), self.client.known_figures());
-        let stats = self.stats().inspect_err(|why| self.shared.events.scrape_failed(why)).ok();
+        let stats = self.stats().inspect_err(|why| self.shared.events.log_scrape_failed(why)).ok();
         let partition_stats =
             block_on_with_timeout(STATS_TIMEOUT.saturating_sub(began.elapsed()), partition_stats);
         let partition_stats = partition_stats.and_then(Result::ok);
         let engine = stats.as_ref().map(|stats| lock(&self.engine_metrics).render(stats));
         let (topics, catalog) = (MetricFamilies::default(), self.client.catalog());
-        lock(&self.topics).put(&topics, &catalog, &self.shared, partition_stats.as_deref());
+        lock(&self.topics).update_and_export(&topics, &catalog, &self.shared, partition_stats.as_deref());
         engine.unwrap_or_default()
             + &broker::render(&self.shared, &catalog, stats.as_ref())
             + &topics.render()
@@ -318,30 +318,30 @@ fn block_on_with_timeout<T>(time: Duration, future: impl Future<Output = T>) -> 
 
 #[cfg(test)]
 mod tests {
-    use corelog_testkit::broker::Http;
+    use corelog_testkit::broker::BrokerHttpClient;
 
     use super::*;
 
     #[test]
-    fn idle_connections_do_not_delay_a_probe() {
+    fn idle_connections_do_not_delay_a_health_check() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = MetricsServer::start_with(listener, Duration::from_secs(3600)).unwrap();
         let _idle = [(); 6].map(|()| TcpStream::connect(server.address()).unwrap());
-        assert_eq!(Http(server.address()).get("/health").0, 200);
+        assert_eq!(BrokerHttpClient(server.address()).get("/health").0, 200);
     }
 
     #[test]
     fn only_well_formed_get_requests_are_accepted() {
-        assert_eq!(parse(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), Ok(Some("/metrics")));
-        assert_eq!(parse(b"GET /metrics?a=b HTTP/1.0\r\n\r\n"), Ok(Some("/metrics")));
-        assert_eq!(parse(b"POST /metrics HTTP/1.1\r\n\r\n"), Err("405 Method Not Allowed"));
+        assert_eq!(parse_request_path(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), Ok(Some("/metrics")));
+        assert_eq!(parse_request_path(b"GET /metrics?a=b HTTP/1.0\r\n\r\n"), Ok(Some("/metrics")));
+        assert_eq!(parse_request_path(b"POST /metrics HTTP/1.1\r\n\r\n"), Err("405 Method Not Allowed"));
         for bad in ["GET /metrics\r\n\r\n", "GET  / HTTP/1.1\r\n\r\n", "GET / HTTP/2\r\n\r\n"] {
-            assert_eq!(parse(bad.as_bytes()), Err("400 Bad Request"), "{bad}");
+            assert_eq!(parse_request_path(bad.as_bytes()), Err("400 Bad Request"), "{bad}");
         }
         for incomplete in ["", "GET /metrics HTTP/1.1\r\nHost: x\r\n"] {
-            assert_eq!(parse(incomplete.as_bytes()), Ok(None), "{incomplete}");
+            assert_eq!(parse_request_path(incomplete.as_bytes()), Ok(None), "{incomplete}");
         }
-        assert_eq!(parse(b"GET /\xff HTTP/1.1\r\n\r\n"), Err("400 Bad Request"));
+        assert_eq!(parse_request_path(b"GET /\xff HTTP/1.1\r\n\r\n"), Err("400 Bad Request"));
     }
 
     #[test]

@@ -27,9 +27,9 @@ impl Default for MetricFamilies {
 
 impl MetricFamilies {
     /// Sets one series.
-    pub(super) fn put(&self, metric: Metric, labels: &[(&'static str, &str)], value: u64) {
+    pub(super) fn set(&self, metric: Metric, labels: &[(&'static str, &str)], value: u64) {
         let (name, kind, help) = metric;
-        let labels = labels.iter().map(|&(key, value)| Label::new(key, escape(value)));
+        let labels = labels.iter().map(|&(key, value)| Label::new(key, escape_label_value(value)));
         let key = Key::from_parts(name, labels.collect::<Vec<_>>());
         match kind {
             MetricKind::Counter => {
@@ -52,7 +52,7 @@ impl MetricFamilies {
 /// Prepares a label value for the exporter. The exporter escapes quotes and newlines, but assumes
 /// that backslashes are already escaped. The format has no escape for other control characters, so
 /// they become text like `\u{1b}`.
-fn escape(value: &str) -> String {
+fn escape_label_value(value: &str) -> String {
     let mut escaped = String::with_capacity(value.len());
     for char in value.chars() {
         match char {
@@ -75,9 +75,9 @@ mod tests {
     fn a_family_is_written_once_with_all_its_series() {
         let families = MetricFamilies::default();
         let metric = ("b_total", MetricKind::Counter, "Of \"b\".\nMore \\");
-        families.put(metric, &[("shard", "0"), ("why", "a\"b\\c\nd")], u64::MAX);
-        families.put(metric, &[("shard", "1")], 2);
-        families.put(("a", MetricKind::Gauge, "Of a."), &[], 5);
+        families.set(metric, &[("shard", "0"), ("why", "a\"b\\c\nd")], u64::MAX);
+        families.set(metric, &[("shard", "1")], 2);
+        families.set(("a", MetricKind::Gauge, "Of a."), &[], 5);
         let head = "# HELP b_total Of \"b\".\\nMore \\\\\n# TYPE b_total counter\n";
         let first = "b_total{shard=\"0\",why=\"a\\\"b\\\\c\\nd\"} 18446744073709551615\n";
         let second = "b_total{shard=\"1\"} 2\n";

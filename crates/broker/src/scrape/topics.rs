@@ -1,7 +1,7 @@
 //! The size and the traffic of each topic, in a bounded number of series.
 //!
 //! The largest topics have their own size series, and the busiest their own traffic series. All
-//! others share the series `other`. When a topic gains or loses its own series, the traffic that
+//! others share the series `aggregated_traffic`. When a topic gains or loses its own series, the traffic that
 //! was already counted is not moved, so no counter decreases.
 
 use std::cmp::Reverse;
@@ -65,7 +65,7 @@ const AGGREGATED: Metric = (
 
 /// Topics are ranked by their traffic with exponential decay: past bytes count half after this
 /// time.
-const HALF_LIFE: Duration = Duration::from_secs(300);
+const TRAFFIC_RANKING_HALF_LIFE: Duration = Duration::from_secs(300);
 const OTHER_LABELS: [(&str, &str); 2] = [("stream", "other"), ("topic", "other")];
 
 /// The per-topic state that is kept between scrapes.
@@ -73,7 +73,7 @@ const OTHER_LABELS: [(&str, &str); 2] = [("stream", "other"), ("topic", "other")
 pub(super) struct TopicMetrics {
     topics: BTreeMap<TopicKey, TopicState>,
     /// The traffic of topics while they had no series of their own.
-    other: Traffic,
+    aggregated_traffic: Traffic,
     last_scrape: Option<Instant>,
 }
 
@@ -83,30 +83,30 @@ struct TopicState {
     name: Arc<str>,
     partitions: u64,
     size: TopicSize,
-    by_size: Rank,
+    size_rank: TopicRank,
     /// The topic's traffic while it had its own series.
     traffic: Traffic,
-    by_traffic: Rank,
+    traffic_rank: TopicRank,
 }
 
 #[derive(Clone, Copy, Default)]
 struct TopicSize {
     log_bytes: u64,
     disk_bytes: u64,
-    unmeasured: u64,
+    partitions_of_unknown_size: u64,
 }
 
 #[derive(Default)]
-struct Rank {
-    weight: u64,
+struct TopicRank {
+    score: u64,
     /// Whether the topic has its own series. `None` until its first scrape.
-    is_listed: Option<bool>,
+    has_own_series: Option<bool>,
 }
 
 impl TopicMetrics {
     /// Collects the traffic that the shards have counted, and sets the series. `partition_stats` is
     /// sorted, and is `None` if a shard has not responded.
-    pub(super) fn put(
+    pub(super) fn update_and_export(
         &mut self,
         families: &MetricFamilies,
         catalog: &Catalog,
@@ -116,14 +116,14 @@ impl TopicMetrics {
         // Collect the traffic before reading the catalog, so that a topic missing from the catalog
         // is known to be deleted.
         let mut recent = BTreeMap::<TopicKey, Traffic>::new();
-        for (key, traffic) in shared.counters.iter().flat_map(|shard| shard.topics.take()) {
+        for (key, traffic) in shared.counters.iter().flat_map(|shard| shard.topic_traffic.take()) {
             *recent.entry(key).or_default() += traffic;
         }
         self.sync_with_catalog(catalog);
-        let listed_max = shared.metrics_topics.unwrap_or(0);
+        let listed_max = shared.max_topics_in_metrics.unwrap_or(0);
         self.update_sizes(partition_stats, listed_max);
         self.update_traffic(&recent, Instant::now(), listed_max);
-        self.put_series(families, partition_stats.is_some());
+        self.export_series(families, partition_stats.is_some());
     }
 
     /// Adds new topics, renames existing ones and forgets deleted ones.
@@ -154,19 +154,19 @@ impl TopicMetrics {
             let ids = (key.stream, key.topic);
             let first = all.partition_point(|(id, _)| (id.stream, id.topic) < ids);
             let own = all[first..].iter().take_while(|(id, _)| (id.stream, id.topic) == ids);
-            let mut size = TopicSize { unmeasured: topic.partitions, ..TopicSize::default() };
+            let mut size = TopicSize { partitions_of_unknown_size: topic.partitions, ..TopicSize::default() };
             for (_, partition) in own {
                 size.log_bytes += partition.bytes;
                 size.disk_bytes += partition.disk_bytes;
-                size.unmeasured =
-                    size.unmeasured.saturating_sub((partition.unmeasured_segments == 0).into());
+                size.partitions_of_unknown_size =
+                    size.partitions_of_unknown_size.saturating_sub((partition.unmeasured_segments == 0).into());
             }
             topic.size = size;
             if partition_stats.is_some() {
-                topic.by_size.weight = size.disk_bytes;
+                topic.size_rank.score = size.disk_bytes;
             }
         }
-        select_heaviest(self.topics.values_mut().map(|topic| &mut topic.by_size), listed_max);
+        select_top_ranked(self.topics.values_mut().map(|topic| &mut topic.size_rank), listed_max);
     }
 
     fn update_traffic(
@@ -176,53 +176,53 @@ impl TopicMetrics {
         listed_max: usize,
     ) {
         let elapsed = self.last_scrape.replace(now).map_or(Duration::ZERO, |before| now - before);
-        let decay = 0.5_f64.powf(elapsed.div_duration_f64(HALF_LIFE));
+        let decay = 0.5_f64.powf(elapsed.div_duration_f64(TRAFFIC_RANKING_HALF_LIFE));
         let mut was_aggregated = Vec::with_capacity(self.topics.len());
-        for (key, TopicState { by_traffic: rank, .. }) in &mut self.topics {
+        for (key, TopicState { traffic_rank: rank, .. }) in &mut self.topics {
             let bytes = recent.get(key).map_or(0, |it| it.bytes_in + it.bytes_out);
-            rank.weight = (rank.weight as f64 * decay) as u64 + bytes;
-            was_aggregated.push(rank.is_listed == Some(false));
+            rank.score = (rank.score as f64 * decay) as u64 + bytes;
+            was_aggregated.push(rank.has_own_series == Some(false));
         }
-        select_heaviest(self.topics.values_mut().map(|topic| &mut topic.by_traffic), listed_max);
+        select_top_ranked(self.topics.values_mut().map(|topic| &mut topic.traffic_rank), listed_max);
         for ((key, topic), was_aggregated) in self.topics.iter_mut().zip(was_aggregated) {
-            // Prometheus's `rate()` misses the first value of a series. A topic that leaves `other`
+            // Prometheus's `rate()` misses the first value of a series. A topic that leaves `aggregated_traffic`
             // therefore counts in its own series only from the next scrape.
-            let is_own = topic.by_traffic.is_listed == Some(true) && !was_aggregated;
-            let total = if is_own { &mut topic.traffic } else { &mut self.other };
+            let is_own = topic.traffic_rank.has_own_series == Some(true) && !was_aggregated;
+            let total = if is_own { &mut topic.traffic } else { &mut self.aggregated_traffic };
             *total += recent.get(key).copied().unwrap_or_default();
         }
     }
 
-    fn put_series(&self, families: &MetricFamilies, has_sizes: bool) {
+    fn export_series(&self, families: &MetricFamilies, has_sizes: bool) {
         let put_size = |labels: &[(&'static str, &str)], size: TopicSize| {
-            families.put(UNMEASURED, labels, size.unmeasured);
+            families.set(UNMEASURED, labels, size.partitions_of_unknown_size);
             if has_sizes {
-                families.put(LOG_BYTES, labels, size.log_bytes);
-                families.put(DISK_BYTES, labels, size.disk_bytes);
+                families.set(LOG_BYTES, labels, size.log_bytes);
+                families.set(DISK_BYTES, labels, size.disk_bytes);
             }
         };
         let put_traffic = |labels: &[(&'static str, &str)], traffic: Traffic| {
-            families.put(MESSAGES_IN, labels, traffic.messages_in);
-            families.put(BYTES_IN, labels, traffic.bytes_in);
-            families.put(MESSAGES_OUT, labels, traffic.messages_out);
-            families.put(BYTES_OUT, labels, traffic.bytes_out);
+            families.set(MESSAGES_IN, labels, traffic.messages_in);
+            families.set(BYTES_IN, labels, traffic.bytes_in);
+            families.set(MESSAGES_OUT, labels, traffic.messages_out);
+            families.set(BYTES_OUT, labels, traffic.bytes_out);
         };
         let put_info = |[stream, topic]: [(&'static str, &str); 2], names: [&str; 2]| {
             let labels = [stream, topic, ("stream_name", names[0]), ("topic_name", names[1])];
-            families.put(INFO, &labels, 1);
+            families.set(INFO, &labels, 1);
         };
         let (mut other, mut without_size, mut without_traffic) = (TopicSize::default(), 0, 0);
         for (key, topic) in &self.topics {
             let ids = [key.stream, key.topic].map(|id| id.to_string());
             let labels = [("stream", &*ids[0]), ("topic", &*ids[1])];
             let [has_size, has_traffic] =
-                [&topic.by_size, &topic.by_traffic].map(|rank| rank.is_listed == Some(true));
+                [&topic.size_rank, &topic.traffic_rank].map(|rank| rank.has_own_series == Some(true));
             if has_size {
                 put_size(&labels, topic.size);
             } else {
                 other.log_bytes += topic.size.log_bytes;
                 other.disk_bytes += topic.size.disk_bytes;
-                other.unmeasured += topic.size.unmeasured;
+                other.partitions_of_unknown_size += topic.size.partitions_of_unknown_size;
                 without_size += 1;
             }
             if has_traffic {
@@ -235,24 +235,24 @@ impl TopicMetrics {
             }
         }
         put_size(&OTHER_LABELS, other);
-        put_traffic(&OTHER_LABELS, self.other);
+        put_traffic(&OTHER_LABELS, self.aggregated_traffic);
         // Empty names cannot collide with a real topic.
         put_info(OTHER_LABELS, ["", ""]);
-        families.put(AGGREGATED, &[("what", "size")], without_size);
-        families.put(AGGREGATED, &[("what", "traffic")], without_traffic);
+        families.set(AGGREGATED, &[("what", "size")], without_size);
+        families.set(AGGREGATED, &[("what", "traffic")], without_traffic);
     }
 }
 
 /// Gives the `max` topics with the highest scores their own series. The score of a topic that
 /// already has its own series counts double, so that similar topics do not keep swapping.
-fn select_heaviest<'a>(ranks: impl Iterator<Item = &'a mut Rank>, max: usize) {
+fn select_top_ranked<'a>(ranks: impl Iterator<Item = &'a mut TopicRank>, max: usize) {
     let mut ranks = Vec::from_iter(ranks);
-    ranks.sort_by_key(|rank| match rank.is_listed {
-        Some(true) => Reverse((rank.weight.saturating_mul(2), true)),
-        _ => Reverse((rank.weight, false)),
+    ranks.sort_by_key(|rank| match rank.has_own_series {
+        Some(true) => Reverse((rank.score.saturating_mul(2), true)),
+        _ => Reverse((rank.score, false)),
     });
     for (position, rank) in ranks.into_iter().enumerate() {
-        rank.is_listed = Some(position < max);
+        rank.has_own_series = Some(position < max);
     }
 }
 
@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_busier_topic_gets_its_own_series_without_moving_past_counts() {
+    fn a_topic_that_becomes_busiest_gets_its_own_series_and_its_old_counts_stay_aggregated() {
         let keys = [0, 1].map(|topic| TopicKey { stream: 0, topic, created_us: 1 });
         let (mut all, mut now) = (TopicMetrics::default(), Instant::now());
         all.topics.extend(keys.map(|key| (key, TopicState::default())));
@@ -276,16 +276,16 @@ mod tests {
             (10, [5, 0], 0, [100, 7, 306]),
             (0, [5, 0], 0, [105, 7, 306]),
         ] {
-            now += HALF_LIFE * half_lives;
+            now += TRAFFIC_RANKING_HALF_LIFE * half_lives;
             let recent = keys.into_iter().zip(bytes.map(|bytes| Traffic::from_send(1, bytes)));
             all.update_traffic(&recent.collect(), now, 1);
             let topics = keys.map(|key| &all.topics[&key]);
             assert_eq!(
-                topics.map(|it| it.by_traffic.is_listed),
+                topics.map(|it| it.traffic_rank.has_own_series),
                 [0, 1].map(|it| Some(it == listed))
             );
             let [first, second] = topics.map(|it| it.traffic.bytes_in);
-            assert_eq!([first, second, all.other.bytes_in], counters);
+            assert_eq!([first, second, all.aggregated_traffic.bytes_in], counters);
         }
     }
 }

@@ -51,9 +51,9 @@ impl AddAssign for Traffic {
 /// The key is `(stream id, topic id)`, so a topic replaces the entry of a deleted one whose ids it
 /// reuses. Deleted topics therefore do not accumulate if metrics are never scraped.
 #[derive(Default)]
-pub(crate) struct RecentTraffic(Mutex<BTreeMap<(u32, u32), (TopicKey, Traffic)>>);
+pub(crate) struct TrafficSinceLastScrape(Mutex<BTreeMap<(u32, u32), (TopicKey, Traffic)>>);
 
-impl RecentTraffic {
+impl TrafficSinceLastScrape {
     /// Adds a request's traffic to its topic. If the entry for these ids belongs to another topic,
     /// one of the two was deleted. The entry is then replaced if `exists` reports that the
     /// request's topic still exists; otherwise the traffic is ignored.
@@ -77,9 +77,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_request_of_a_deleted_topic_is_not_counted_for_its_successor() {
+    fn a_late_request_to_a_deleted_topic_is_not_counted_for_a_new_topic_with_the_same_id() {
         let [old, new] = [9, 5].map(|created_us| TopicKey { stream: 0, topic: 0, created_us });
-        let recent = RecentTraffic::default();
+        let recent = TrafficSinceLastScrape::default();
         for key in [old, new, old, new] {
             recent.add(key, Traffic::from_send(1, 10), || key == new);
         }

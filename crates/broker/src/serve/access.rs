@@ -8,10 +8,10 @@ use corelog::format::Identifier;
 use corelog::streams::{Catalog, Resolved};
 
 use super::ShardServer;
-use super::permission_rules::{self, Rule, Subject};
+use super::permission_rules::{self, PermissionRule, TargetResource};
 use crate::session::Session;
 use crate::users::User;
-use crate::wire::command::{OffsetPath, Reader, SendMessages, TopicPath};
+use crate::wire::command::{ConsumerOffsetPath, Reader, SendMessages, TopicPath};
 use crate::wire::operation::{Command, Query};
 use crate::wire::response::Response;
 use crate::wire::status::{Failure, Status};
@@ -29,15 +29,15 @@ impl AccessPermit<'_> {
     /// Checks that the permit covers the topic with these ids; otherwise the client must retry.
     /// Call `ShardContext::pinned` before this, so that the request cannot reach a later topic with
     /// the same ids.
-    pub(super) fn confirm(
+    pub(super) fn check_covers_topic(
         self,
         server: &ShardServer,
         stream: u32,
         topic: u32,
     ) -> Result<(), Failure> {
-        match self.0.is_none_or(|(_, was)| server.resolve(stream, Some(topic)) == Some(was)) {
+        match self.0.is_none_or(|(_, was)| server.resolve_ids(stream, Some(topic)) == Some(was)) {
             true => Ok(()),
-            false => Err(Failure::Refused(Status::NOT_ACCEPTED)),
+            false => Err(Failure::InReplyHeader(Status::NOT_ACCEPTED)),
         }
     }
 
@@ -48,7 +48,7 @@ impl AccessPermit<'_> {
     }
 
     /// Returns a catalog handle that applies changes only while the permit is still valid.
-    pub(super) fn guarded_catalog(self, server: &ShardServer) -> Cow<'_, Catalog> {
+    pub(super) fn catalog_guarded_by_permit(self, server: &ShardServer) -> Cow<'_, Catalog> {
         self.0.map_or(Cow::Borrowed(&server.catalog), |((stream, topic), resolved)| {
             Cow::Owned(server.catalog.only_if(stream.into(), topic.map(Into::into), resolved))
         })
@@ -64,18 +64,18 @@ pub(super) fn authorize<'a>(
 ) -> Result<AccessPermit<'a>, Response> {
     let deny = |on| {
         let name = session.login.as_ref().map_or("", |login| login.principal.name());
-        server.shared.events.permission_denied(session.peer, name, command.name(), on);
-        refusal(command, Status::UNAUTHORIZED)
+        server.shared.events.log_permission_denied(session.peer, name, command.name(), on);
+        refusal_response(command, Status::UNAUTHORIZED)
     };
     let (user, rule) = session.user().zip(permission_rules::for_command(command)).ok_or_else(|| deny(None))?;
-    let Rule::AnyOf(wanted, subject) = rule else { return Ok(AccessPermit(None)) };
+    let PermissionRule::AnyOf(wanted, subject) = rule else { return Ok(AccessPermit(None)) };
     let permissions = user.permissions.as_ref();
     if permissions.is_some_and(|all| all.global.allows(wanted))
         || targets_own_user(user, subject, body)
     {
         return Ok(AccessPermit(None));
     }
-    let (stream, topic) = subject_path(subject, body).ok_or_else(|| deny(None))?;
+    let (stream, topic) = decode_resource_path(subject, body).ok_or_else(|| deny(None))?;
     let resolved = server.router.resolve(stream, topic);
     let resolved =
         resolved.ok_or_else(|| not_found_response(command, server.not_found_status(stream)))?;
@@ -85,29 +85,29 @@ pub(super) fn authorize<'a>(
     }
 }
 
-fn targets_own_user(user: &User, subject: Subject, body: &[u8]) -> bool {
-    matches!(subject, Subject::User) && Reader::new(body).identifier().is_ok_and(|it| user.is(it))
+fn targets_own_user(user: &User, subject: TargetResource, body: &[u8]) -> bool {
+    matches!(subject, TargetResource::User) && Reader::new(body).identifier().is_ok_and(|it| user.is_identified_by(it))
 }
 
-fn subject_path(subject: Subject, body: &[u8]) -> Option<ResourcePath<'_>> {
+fn decode_resource_path(subject: TargetResource, body: &[u8]) -> Option<ResourcePath<'_>> {
     let TopicPath { stream, topic } = match subject {
-        Subject::Broker | Subject::User => return None,
-        Subject::Stream => return Some((Reader::new(body).identifier().ok()?, None)),
-        Subject::Topic => TopicPath::decode(body).ok()?,
-        Subject::ConsumedTopic => OffsetPath::decode(body).ok()?.topic,
-        Subject::ProducedTopic => SendMessages::decode(body).ok()?.topic,
+        TargetResource::Broker | TargetResource::User => return None,
+        TargetResource::Stream => return Some((Reader::new(body).identifier().ok()?, None)),
+        TargetResource::Topic => TopicPath::decode(body).ok()?,
+        TargetResource::TopicOfConsumerRequest => ConsumerOffsetPath::decode(body).ok()?.topic,
+        TargetResource::TopicOfSendRequest => SendMessages::decode(body).ok()?.topic,
     };
     Some((stream, Some(topic)))
 }
 
 /// Returns a response with `status` in the header or in the result section, wherever clients expect
 /// it for `command`.
-fn refusal(command: Command, status: Status) -> Response {
+fn refusal_response(command: Command, status: Status) -> Response {
     match command {
         Command::Operation(operation) if !operation.is_partition_write() => {
-            Response::failed(status)
+            Response::error_in_body(status)
         }
-        _ => Response::refused(status),
+        _ => Response::error_in_header(status),
     }
 }
 
@@ -122,23 +122,23 @@ fn not_found_response(command: Command, status: Status) -> Response {
         }
         Command::Query(GetTopics) => Response::success(0_u32.to_le_bytes().to_vec()),
         Command::Operation(operation) if operation.is_partition_write() => {
-            Response::refused(Status::RESOURCE_NOT_FOUND)
+            Response::error_in_header(Status::RESOURCE_NOT_FOUND)
         }
-        _ => refusal(command, status),
+        _ => refusal_response(command, status),
     }
 }
 
 /// Refreshes the session's user, and removes the client from the groups that it may no longer use.
-pub(super) fn refresh(server: &ShardServer, session: &mut Session) {
+pub(super) fn refresh_session_permissions(server: &ShardServer, session: &mut Session) {
     let Some(login) = &mut session.login else { return };
     if !login.principal.refresh(&server.shared.users) {
         return;
     }
     let client = login.client;
     let permissions = login.principal.user().and_then(|user| user.permissions.as_ref());
-    session.registration.unless_fenced(|| {
+    session.registration.run_unless_fenced(|| {
         for group in server.groups.of(client) {
-            let topic = server.resolve(group.stream, Some(group.topic));
+            let topic = server.resolve_ids(group.stream, Some(group.topic));
             if !permissions
                 .zip(topic)
                 .is_some_and(|(all, it)| all.effective_on(it).allows(permission_rules::USE_GROUPS))

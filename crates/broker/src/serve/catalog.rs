@@ -16,36 +16,36 @@ use corelog::{PartitionId, TopicConfig};
 /// because there may be thousands of streams and this blocks the shard.
 #[derive(Default)]
 struct UsageStats {
-    partitions: HashMap<PartitionId, Figures>,
-    topics: HashMap<(u32, u32), UsageTotals>,
-    streams: HashMap<u32, UsageTotals>,
+    by_partition: HashMap<PartitionId, Figures>,
+    by_stream_and_topic_id: HashMap<(u32, u32), UsageTotals>,
+    by_stream_id: HashMap<u32, UsageTotals>,
 }
 
 impl UsageStats {
     fn from_partitions(all: Vec<(PartitionId, Figures)>) -> UsageStats {
         let mut usage = UsageStats::default();
         for (id, stats) in &all {
-            usage.topics.entry((id.stream, id.topic)).or_default().add(stats);
-            usage.streams.entry(id.stream).or_default().add(stats);
+            usage.by_stream_and_topic_id.entry((id.stream, id.topic)).or_default().add(stats);
+            usage.by_stream_id.entry(id.stream).or_default().add(stats);
         }
-        usage.partitions = all.into_iter().collect();
+        usage.by_partition = all.into_iter().collect();
         usage
     }
 
-    fn stream(&self, stream: u32) -> UsageTotals {
-        self.streams.get(&stream).copied().unwrap_or_default()
+    fn stream_totals(&self, stream: u32) -> UsageTotals {
+        self.by_stream_id.get(&stream).copied().unwrap_or_default()
     }
 
-    fn topic(&self, topic: &TopicInfo) -> UsageTotals {
-        self.topics.get(&(topic.stream, topic.id)).copied().unwrap_or_default()
+    fn topic_totals(&self, topic: &TopicInfo) -> UsageTotals {
+        self.by_stream_and_topic_id.get(&(topic.stream, topic.id)).copied().unwrap_or_default()
     }
 }
 
 pub(super) async fn create_stream(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let CreateStream { name, options } = CreateStream::decode(body)?;
-    reject_options(&options)?;
+    require_no_options(&options)?;
     let created =
-        server.catalog.create_stream(name).await.map_err(|e| server.change_failure(&e))?;
+        server.catalog.create_stream(name).await.map_err(|e| server.change_error_to_failure(&e))?;
     let mut payload = Vec::new();
     response::encode_stream(&mut payload, &created, 0, UsageTotals::default());
     Ok(Response::change_succeeded(&payload))
@@ -57,8 +57,8 @@ pub(super) async fn update_stream(
     body: &[u8],
 ) -> HandlerResult {
     let UpdateStream { stream, name, options } = UpdateStream::decode(body)?;
-    reject_options(&options)?;
-    change_response(server, catalog.rename_stream(stream, name).await)
+    require_no_options(&options)?;
+    response_for_change(server, catalog.rename_stream(stream, name).await)
 }
 
 pub(super) async fn delete_stream(
@@ -66,7 +66,7 @@ pub(super) async fn delete_stream(
     catalog: &Catalog,
     body: &[u8],
 ) -> HandlerResult {
-    change_response(server, catalog.delete_stream(command::decode_stream_id(body)?).await)
+    response_for_change(server, catalog.delete_stream(command::decode_stream_id(body)?).await)
 }
 
 pub(super) async fn purge_stream(
@@ -74,7 +74,7 @@ pub(super) async fn purge_stream(
     catalog: &Catalog,
     body: &[u8],
 ) -> HandlerResult {
-    change_response(server, catalog.purge_stream(command::decode_stream_id(body)?).await)
+    response_for_change(server, catalog.purge_stream(command::decode_stream_id(body)?).await)
 }
 
 pub(super) async fn create_topic(
@@ -83,19 +83,19 @@ pub(super) async fn create_topic(
     keys: OptionKeys,
     body: &[u8],
 ) -> HandlerResult {
-    let CreateTopic { stream, partitions, name, options } = CreateTopic::decode(body)?;
-    partitions::check_count(partitions, 0)?;
+    let CreateTopic { stream, partition_count: partitions, name, options } = CreateTopic::decode(body)?;
+    partitions::check_partition_count(partitions, 0)?;
     let options = TopicOptions::resolve(partitions, &options)
         .map_err(|error| status::from_change_error(&error.into()))?;
     let created = catalog.create_topic(stream, name, options).await;
-    let (stream, topic) = created.map_err(|e| server.change_failure(&e))?;
+    let (stream, topic) = created.map_err(|e| server.change_error_to_failure(&e))?;
     // Another client may have deleted the topic meanwhile.
     let created = server
         .catalog
         .topic(stream, topic)
-        .ok_or(Failure::InResultSection(Status::TOPIC_NOT_FOUND))?;
+        .ok_or(Failure::InReplyBody(Status::TOPIC_NOT_FOUND))?;
     let mut payload = Vec::new();
-    put_topic(&mut payload, keys, &created, None);
+    encode_topic_with_partitions(&mut payload, keys, &created, None);
     Ok(Response::change_succeeded(&payload))
 }
 
@@ -116,7 +116,7 @@ pub(super) async fn update_topic(
     {
         return Err(status::from_change_error(&error.into()));
     }
-    change_response(server, catalog.update_topic(stream, topic, name, &options).await)
+    response_for_change(server, catalog.update_topic(stream, topic, name, &options).await)
 }
 
 pub(super) async fn delete_topic(
@@ -125,7 +125,7 @@ pub(super) async fn delete_topic(
     body: &[u8],
 ) -> HandlerResult {
     let TopicPath { stream, topic } = TopicPath::decode(body)?;
-    change_response(server, catalog.delete_topic(stream, topic).await)
+    response_for_change(server, catalog.delete_topic(stream, topic).await)
 }
 
 pub(super) async fn purge_topic(
@@ -134,7 +134,7 @@ pub(super) async fn purge_topic(
     body: &[u8],
 ) -> HandlerResult {
     let TopicPath { stream, topic } = TopicPath::decode(body)?;
-    change_response(server, catalog.purge_topic(stream, topic).await)
+    response_for_change(server, catalog.purge_topic(stream, topic).await)
 }
 
 /// GET_STREAM. The response is empty if the stream does not exist.
@@ -152,8 +152,8 @@ pub(super) async fn get_stream(
     // Count the topics that are actually listed, because one may have been created or deleted since
     // the stream was looked up.
     let topics_count = u32::try_from(topics.len()).expect("4,096 at most");
-    response::encode_stream(&mut out, &info, topics_count, usage.stream(info.id));
-    topics.iter().for_each(|topic| put_topic_header(&mut out, keys, topic, &usage));
+    response::encode_stream(&mut out, &info, topics_count, usage.stream_totals(info.id));
+    topics.iter().for_each(|topic| encode_topic_header(&mut out, keys, topic, &usage));
     Ok(Response::success(out))
 }
 
@@ -161,7 +161,7 @@ pub(super) async fn get_streams(server: &ShardServer) -> HandlerResult {
     let usage = collect_usage(server, Scope::All).await?;
     let mut out = Vec::new();
     for info in server.catalog.streams() {
-        response::encode_stream(&mut out, &info, info.topics, usage.stream(info.id));
+        response::encode_stream(&mut out, &info, info.topics, usage.stream_totals(info.id));
     }
     Ok(Response::success(out))
 }
@@ -172,10 +172,10 @@ pub(super) async fn get_topic(
     keys: OptionKeys,
     body: &[u8],
 ) -> HandlerResult {
-    let Ok(info) = server.topic(TopicPath::decode(body)?) else { return Ok(Response::empty()) };
+    let Ok(info) = server.find_topic(TopicPath::decode(body)?) else { return Ok(Response::empty()) };
     let usage = collect_usage(server, Scope::Topic { stream: info.stream, topic: info.id }).await?;
     let mut out = Vec::new();
-    put_topic(&mut out, keys, &info, Some(&usage));
+    encode_topic_with_partitions(&mut out, keys, &info, Some(&usage));
     Ok(Response::success(out))
 }
 
@@ -192,18 +192,18 @@ pub(super) async fn get_topics(
     };
     let mut out = Vec::new();
     put_u32(&mut out, u32::try_from(topics.len()).expect("4,096 at most"));
-    topics.iter().for_each(|topic| put_topic_header(&mut out, keys, topic, &usage));
+    topics.iter().for_each(|topic| encode_topic_header(&mut out, keys, topic, &usage));
     Ok(Response::success(out))
 }
 
-fn put_topic_header(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, usage: &UsageStats) {
-    response::encode_topic_header(out, keys, info, usage.topic(info));
+fn encode_topic_header(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, usage: &UsageStats) {
+    response::encode_topic_header(out, keys, info, usage.topic_totals(info));
 }
 
 /// Encodes a topic and its partitions. The statistics are `None` for a topic that was just created.
-fn put_topic(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, usage: Option<&UsageStats>) {
+fn encode_topic_with_partitions(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, usage: Option<&UsageStats>) {
     match usage {
-        Some(usage) => put_topic_header(out, keys, info, usage),
+        Some(usage) => encode_topic_header(out, keys, info, usage),
         None => response::encode_topic_header(out, keys, info, UsageTotals::default()),
     }
     for (number, created_us) in (0_u32..).zip(&info.partitions) {
@@ -212,32 +212,32 @@ fn put_topic(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, usage: Optio
             out,
             number,
             *created_us,
-            usage.and_then(|usage| usage.partitions.get(&id)),
+            usage.and_then(|usage| usage.by_partition.get(&id)),
         );
     }
 }
 
 async fn collect_usage(server: &ShardServer, scope: Scope) -> Result<UsageStats, Failure> {
-    let stats = server.client.figures(scope).await;
-    let stats = stats.map_err(|error| Failure::Refused(status::from_control_error(&error)))?;
+    let stats = server.engine_client.figures(scope).await;
+    let stats = stats.map_err(|error| Failure::InReplyHeader(status::from_control_error(&error)))?;
     Ok(UsageStats::from_partitions(stats))
 }
 
 /// Rejects any option, because streams and users have none.
-pub(super) fn reject_options(options: &OptionsBlock<'_>) -> Result<(), Failure> {
+pub(super) fn require_no_options(options: &OptionsBlock<'_>) -> Result<(), Failure> {
     match options.iter().next() {
         None => Ok(()),
-        Some(_) => Err(Failure::Refused(Status::OPTION_KEY)),
+        Some(_) => Err(Failure::InReplyHeader(Status::OPTION_KEY)),
     }
 }
 
 /// Converts the result of a change whose response has no payload.
-pub(super) fn change_response<T>(
+pub(super) fn response_for_change<T>(
     server: &ShardServer,
     result: Result<T, corelog::error::ChangeError>,
 ) -> HandlerResult {
     match result {
         Ok(_) => Ok(Response::change_succeeded(&[])),
-        Err(error) => Err(server.change_failure(&error)),
+        Err(error) => Err(server.change_error_to_failure(&error)),
     }
 }

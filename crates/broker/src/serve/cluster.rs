@@ -15,10 +15,10 @@ use crate::session::Session;
 use crate::wire::command::{MalformedBody, Reader, TopicPath};
 use crate::wire::frame::Request;
 use crate::wire::operation::{Operation, Query};
-use crate::wire::response::{self, NodeInfo, Response, encode_confirmation, put_u64};
+use crate::wire::response::{self, NodeInfo, Response, encode_send_confirmation, put_u64};
 use crate::wire::status::{self, Failure, Status};
 
-const NOT_ACCEPTED: Failure = Failure::Refused(Status::NOT_ACCEPTED);
+const NOT_ACCEPTED: Failure = Failure::InReplyHeader(Status::NOT_ACCEPTED);
 /// A metadata request waits for the leader until the leader has been silent for this long.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(4);
 const LEADER_WAIT_MIN: Duration = Duration::from_millis(500);
@@ -31,14 +31,14 @@ pub(super) async fn non_leader_refusal(
     session: &Session,
     request: &Request,
 ) -> Option<Response> {
-    let is_open = [Query::Ping as u32, Query::GetClusterMetadata as u32].contains(&request.code);
+    let is_served_by_any_node = [Query::Ping as u32, Query::GetClusterMetadata as u32].contains(&request.query_code);
     match request.operation {
         // This status closes the connection, so the client tries another node.
-        Operation::Register if refuses_login(server, server.shared.cluster.as_ref()?).await => {
-            Some(Response::refused(Status::NOT_DONE))
+        Operation::Register if should_refuse_login(server, server.shared.cluster.as_ref()?).await => {
+            Some(Response::error_in_header(Status::NOT_DONE))
         }
         Operation::Register | Operation::Logout => None,
-        Operation::NonReplicated if is_open => None,
+        Operation::NonReplicated if is_served_by_any_node => None,
         _ => session.login.as_ref().map(|_| NOT_ACCEPTED.into()),
     }
 }
@@ -47,9 +47,9 @@ pub(super) async fn non_leader_refusal(
 /// neither the users nor another node. A node without a leader refuses if it has recently
 /// disconnected clients to move them to another node, because they would otherwise reconnect to it
 /// and stay.
-async fn refuses_login(server: &ShardServer, cluster: &Cluster) -> bool {
+async fn should_refuse_login(server: &ShardServer, cluster: &Cluster) -> bool {
     cluster.status().members.is_empty()
-        || (forced_reconnect::was_recently_dismissed(&server.shared)
+        || (forced_reconnect::has_recently_disconnected_client(&server.shared)
             && !wait_for_leader_message(server, cluster, LEADER_WAIT_MIN).await
             && !cluster.serves())
 }
@@ -77,11 +77,11 @@ async fn wait_for_leader_message(
 
 /// GET_CLUSTER_METADATA. A follower first waits for a message from the leader, because a client
 /// that is directed to a dead leader loses seconds.
-pub(super) async fn metadata(server: &ShardServer, local: SocketAddr) -> Response {
+pub(super) async fn get_metadata(server: &ShardServer, local: SocketAddr) -> Response {
     let Some(cluster) = &server.shared.cluster else {
-        let reached = || (local.ip().to_canonical().to_string(), local.port());
+        let local_address = || (local.ip().to_canonical().to_string(), local.port());
         let (host, port) =
-            server.shared.advertised_address.as_deref().map_or_else(reached, host_and_port);
+            server.shared.advertised_address.as_deref().map_or_else(local_address, host_and_port);
         return Response::success(response::encode_single_node_cluster(host, port));
     };
     let has_heard = wait_for_leader_message(server, cluster, LEADER_SILENCE_MAX).await;
@@ -113,11 +113,11 @@ fn node_info(member: &Member, is_leader: bool) -> NodeInfo {
 
 /// GET_POLL_ROUTING and GET_CONSUMER_OFFSET_ROUTING. Only the leader handles them, and it serves
 /// every partition.
-pub(super) fn route(server: &ShardServer, session: &Session, request: &Request) -> HandlerResult {
+pub(super) fn get_routing(server: &ShardServer, session: &Session, request: &Request) -> HandlerResult {
     let status = server.shared.cluster.as_ref().ok_or(NOT_ACCEPTED)?.status();
     let own = status.members.iter().find(|member| member.id == status.id).ok_or(NOT_ACCEPTED)?;
-    let number = session.login.as_ref().ok_or(NOT_ACCEPTED)?.session;
-    let mut out = request.client.to_le_bytes().to_vec();
+    let number = session.login.as_ref().ok_or(NOT_ACCEPTED)?.session_number;
+    let mut out = request.client_id.to_le_bytes().to_vec();
     // The response has a session field and a commit watermark field. Both get the session number,
     // because this broker's replies carry the session number as their commit number.
     [number, number].into_iter().for_each(|number| put_u64(&mut out, number));
@@ -127,41 +127,41 @@ pub(super) fn route(server: &ShardServer, session: &Session, request: &Request) 
 
 /// ATTACH_CONSUMER_SESSION. Lets this connection use the consumer group memberships of another
 /// connection on which the same user is logged in.
-pub(super) fn attach(server: &ShardServer, session: &mut Session, body: &[u8]) -> HandlerResult {
+pub(super) fn attach_consumer_session(server: &ShardServer, session: &mut Session, body: &[u8]) -> HandlerResult {
     let (chosen, rest) = body.split_first_chunk().ok_or(MalformedBody)?;
     let (number, user) = (Reader::new(rest).u64()?, session.user().ok_or(NOT_ACCEPTED)?.id);
-    let client = login::client_id(user, u128::from_le_bytes(*chosen));
+    let client = login::user_scoped_client_id(user, u128::from_le_bytes(*chosen));
     // Refuse if the other session is not logged in on this node. The client then repeats its
     // routing query on its main connection.
     let login =
         session.login.as_mut().filter(|_| server.shared.clients.is_logged_in(client, user, number));
-    login.ok_or(NOT_ACCEPTED)?.member_client = client;
+    login.ok_or(NOT_ACCEPTED)?.group_member_client = client;
     Ok(Response::empty())
 }
 
 /// Returns the incarnation of `partition`, if it still belongs to the topic at `path`.
-pub(super) fn incarnation(
+pub(super) fn checked_incarnation(
     server: &ShardServer,
     permit: AccessPermit<'_>,
     path: TopicPath<'_>,
     partition: PartitionId,
 ) -> Result<u64, Failure> {
     let incarnation = server.catalog.incarnation(partition);
-    permit.confirm(server, partition.stream, partition.topic)?;
+    permit.check_covers_topic(server, partition.stream, partition.topic)?;
     incarnation
-        .filter(|_| server.partition(path, partition.partition) == Ok(partition))
+        .filter(|_| server.find_partition(path, partition.partition) == Ok(partition))
         .ok_or(NOT_ACCEPTED)
 }
 
-pub(super) async fn send(
+pub(super) async fn append_replicated(
     cluster: &Cluster,
     partition: PartitionId,
     incarnation: u64,
     batch: &[u8],
 ) -> HandlerResult {
     match cluster.append(partition, incarnation, batch).await {
-        Ok(base_offset) => Ok(Response::success(encode_confirmation(partition, base_offset))),
-        Err(error) => Err(Failure::Refused(status::from_cluster_error(error))),
+        Ok(base_offset) => Ok(Response::success(encode_send_confirmation(partition, base_offset))),
+        Err(error) => Err(Failure::InReplyHeader(status::from_cluster_error(error))),
     }
 }
 

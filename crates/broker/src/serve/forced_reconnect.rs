@@ -24,15 +24,15 @@ const LEADERLESS_GRACE: Duration = Duration::from_secs(1);
 ///
 /// A new client retries its login after 5 s, and learns the other nodes' addresses only once it is
 /// logged in. This period is shorter, so that the retry can succeed.
-const LOGIN_PAUSE: Duration = Duration::from_secs(4);
+const LOGIN_REFUSAL_PERIOD: Duration = Duration::from_secs(4);
 
 /// Why a connection is closed instead of getting a response.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Dismissal {
+pub(crate) enum DisconnectReason {
     /// The request may or may not have been applied. If this were reported as a status, the client
     /// would retry, and mistake a follower's refusal for the request's outcome.
     #[error("this node has no majority or no cluster, so the outcome of a request is unknown")]
-    OutcomeUnknown,
+    RequestOutcomeUnknown,
     #[error("this node does not lead, so the client must reconnect to another")]
     NotLeader,
 }
@@ -44,43 +44,43 @@ pub(crate) struct RefusalStreak(Option<Instant>);
 impl RefusalStreak {
     /// Fails if the connection must be closed instead of getting `response`.
     #[inline]
-    pub(crate) fn check(
+    pub(crate) fn check_for_disconnect(
         &mut self,
         shared: &SharedState,
         request: &Request,
         response: &Response,
-    ) -> Result<(), Dismissal> {
+    ) -> Result<(), DisconnectReason> {
         let Some(cluster) = &shared.cluster else { return Ok(()) };
         let since = self.0.take();
         let why = if response.has_status(Status::NOT_DONE) {
-            Dismissal::OutcomeUnknown
+            DisconnectReason::RequestOutcomeUnknown
         } else if response.has_status(Status::NOT_ACCEPTED) && !cluster.serves() {
             let waited = self.0.insert(since.unwrap_or_else(Instant::now)).elapsed();
-            if !is_routing(request)
+            if !is_routing_query(request)
                 && (waited < LEADERLESS_GRACE || has_heard_leader_within(cluster, LEADERLESS_GRACE))
             {
                 return Ok(());
             }
-            Dismissal::NotLeader
+            DisconnectReason::NotLeader
         } else {
             return Ok(());
         };
         if request.operation != Operation::Register {
-            *lock(&shared.last_dismissal) = Some(Instant::now());
+            *lock(&shared.last_failover_disconnect_at) = Some(Instant::now());
         }
         Err(why)
     }
 }
 
-fn is_routing(request: &Request) -> bool {
+fn is_routing_query(request: &Request) -> bool {
     let codes = [Query::GetPollRouting as u32, Query::GetConsumerOffsetRouting as u32];
-    request.operation == Operation::NonReplicated && codes.contains(&request.code)
+    request.operation == Operation::NonReplicated && codes.contains(&request.query_code)
 }
 
 /// Whether this node disconnected a client so recently that a login may come from that client
 /// reconnecting.
-pub(super) fn was_recently_dismissed(shared: &SharedState) -> bool {
-    lock(&shared.last_dismissal).is_some_and(|at| at.elapsed() < LOGIN_PAUSE)
+pub(super) fn has_recently_disconnected_client(shared: &SharedState) -> bool {
+    lock(&shared.last_failover_disconnect_at).is_some_and(|at| at.elapsed() < LOGIN_REFUSAL_PERIOD)
 }
 
 pub(super) fn has_heard_leader_within(cluster: &Cluster, time: Duration) -> bool {

@@ -1,7 +1,7 @@
 //! Consumer groups and their members.
 
 use super::access::AccessPermit;
-use super::catalog::change_response;
+use super::catalog::response_for_change;
 use super::{HandlerResult, ShardServer};
 use crate::session::Session;
 use crate::wire::command::{CreateGroup, GroupPath, TopicPath};
@@ -14,7 +14,7 @@ pub(super) async fn create(server: &ShardServer, catalog: &Catalog, body: &[u8])
     let CreateGroup { topic: path, name } = CreateGroup::decode(body)?;
     let created = catalog.create_group(path.stream, path.topic, name).await;
     let (stream, topic, group) = created.map_err(|error| status::from_change_error(&error))?;
-    let gone = Failure::InResultSection(Status::GROUP_NOT_FOUND);
+    let gone = Failure::InReplyBody(Status::GROUP_NOT_FOUND);
     let info = server.catalog.group(stream, topic, group).ok_or(gone)?;
     let mut payload = Vec::new();
     response::encode_group(&mut payload, &info, partition_count(server, &info), 0);
@@ -23,14 +23,14 @@ pub(super) async fn create(server: &ShardServer, catalog: &Catalog, body: &[u8])
 
 pub(super) async fn delete(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
     let GroupPath { topic, group } = GroupPath::decode(body)?;
-    change_response(server, catalog.delete_group(topic.stream, topic.topic, group).await)
+    response_for_change(server, catalog.delete_group(topic.stream, topic.topic, group).await)
 }
 
 /// GET_CONSUMER_GROUP. The response is empty if the group does not exist, and an error if the topic
 /// does not.
 pub(super) fn get(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let path = GroupPath::decode(body)?;
-    server.topic(path.topic).map_err(Failure::Refused)?;
+    server.find_topic(path.topic).map_err(Failure::InReplyHeader)?;
     let Some(info) = server.catalog.group(path.topic.stream, path.topic.topic, path.group) else {
         return Ok(Response::empty());
     };
@@ -43,7 +43,7 @@ pub(super) fn get(server: &ShardServer, body: &[u8]) -> HandlerResult {
 
 pub(super) fn get_all(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let path = TopicPath::decode(body)?;
-    let topic = server.topic(path).map_err(Failure::Refused)?;
+    let topic = server.find_topic(path).map_err(Failure::InReplyHeader)?;
     let mut out = Vec::new();
     for info in server.catalog.groups(topic.stream, topic.id).unwrap_or_default() {
         // Skip a group that was deleted meanwhile.
@@ -60,11 +60,11 @@ pub(super) fn join(
     permit: AccessPermit<'_>,
     body: &[u8],
 ) -> Result<GroupId, Failure> {
-    let group = find(server, &GroupPath::decode(body)?).map_err(Failure::InResultSection)?;
-    permit.confirm(server, group.stream, group.topic)?;
+    let group = find(server, &GroupPath::decode(body)?).map_err(Failure::InReplyBody)?;
+    permit.check_covers_topic(server, group.stream, group.topic)?;
     match server.groups.join(Member { group, client }) {
         Ok(_) => Ok(group),
-        Err(error) => Err(Failure::InResultSection(status::from_group_error(&error))),
+        Err(error) => Err(Failure::InReplyBody(status::from_group_error(&error))),
     }
 }
 
@@ -73,15 +73,15 @@ pub(super) fn leave(
     client: ClientId,
     body: &[u8],
 ) -> Result<GroupId, Failure> {
-    let group = find(server, &GroupPath::decode(body)?).map_err(Failure::InResultSection)?;
+    let group = find(server, &GroupPath::decode(body)?).map_err(Failure::InReplyBody)?;
     match server.groups.leave(Member { group, client }) {
         Ok(()) => Ok(group),
-        Err(error) => Err(Failure::InResultSection(status::from_group_error(&error))),
+        Err(error) => Err(Failure::InReplyBody(status::from_group_error(&error))),
     }
 }
 
 /// SYNC_CONSUMER_GROUP. The response is empty for a non-member or an undecodable request.
-pub(super) fn sync(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
+pub(super) fn sync_assignment(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let assignment = (|| {
         let path = GroupPath::decode(body).ok()?;
         let client = session.login.as_ref()?.client;
@@ -97,7 +97,7 @@ fn find(server: &ShardServer, path: &GroupPath<'_>) -> Result<GroupId, Status> {
     let info = server.catalog.group(path.topic.stream, path.topic.topic, path.group);
     let info = match info {
         Some(info) => info,
-        None => return Err(server.topic(path.topic).err().unwrap_or(Status::GROUP_NOT_FOUND)),
+        None => return Err(server.find_topic(path.topic).err().unwrap_or(Status::GROUP_NOT_FOUND)),
     };
     Ok(id_of(&info))
 }

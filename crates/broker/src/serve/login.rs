@@ -12,7 +12,7 @@ use crate::scrape::LoginResult;
 use crate::session::{ActiveLogin, Session};
 use crate::users::{Principal, Token, User};
 use crate::wire::command::{self, Secret};
-use crate::wire::frame::{Eviction, Request};
+use crate::wire::frame::{ClientEvictionReason, Request};
 use crate::wire::operation::Operation;
 use crate::wire::protocol;
 use crate::wire::response::{self, Response};
@@ -28,8 +28,8 @@ pub(super) async fn login(
 ) -> Response {
     let response = try_login(server, session, request, body).await;
     server.counters().record_login(match &response {
-        Response::Evict(_) => LoginResult::Refused,
-        Response::Reply { body, .. } if body.failure.is_some() => LoginResult::Busy,
+        Response::EvictClient(_) => LoginResult::Refused,
+        Response::Reply { body, .. } if body.error_code.is_some() => LoginResult::Throttled,
         Response::Reply { .. } => LoginResult::Succeeded,
     });
     response
@@ -42,17 +42,17 @@ async fn try_login(
     body: &[u8],
 ) -> Response {
     let Ok(login) = command::Login::decode(body) else {
-        return Response::Evict(Eviction::Malformed);
+        return Response::EvictClient(ClientEvictionReason::MalformedLogin);
     };
-    let command::Login { version, sdk, sdk_version, secret } = login;
+    let command::Login { protocol_version: version, sdk, sdk_version, secret } = login;
     if !protocol::is_supported(version) {
         let why = "unsupported protocol version; use a client of protocol 0.11";
-        server.shared.events.login_refused(session.peer, why);
+        server.shared.events.log_login_refused(session.peer, why);
         let (max, min) = (protocol::VERSION, protocol::VERSION_MIN);
-        return Response::Evict(Eviction::UnsupportedVersion { max, min });
+        return Response::EvictClient(ClientEvictionReason::UnsupportedVersion { max, min });
     }
     let authenticated = match secret {
-        None => return Response::Evict(Eviction::Malformed),
+        None => return Response::EvictClient(ClientEvictionReason::MalformedLogin),
         Some(Secret::Token(secret)) => authenticate_token(server, secret),
         Some(Secret::Password { user, password }) => {
             authenticate_password(server, session, user, password).await
@@ -61,7 +61,7 @@ async fn try_login(
     let (user, token) = match authenticated {
         Ok(both) => both,
         Err((why, response)) => {
-            server.shared.events.login_refused(session.peer, why);
+            server.shared.events.log_login_refused(session.peer, why);
             return response;
         }
     };
@@ -74,18 +74,18 @@ async fn try_login(
     let number = match &mut session.login {
         Some(login) => {
             (login.principal, login.recent_writes) = (principal, recent_writes);
-            login.session
+            login.session_number
         }
         None => {
-            let client = client_id(user.id, request.client);
+            let client = user_scoped_client_id(user.id, request.client_id);
             let number = session.registration.log_in(client, user.id);
             session.login = Some(ActiveLogin::new(client, number, principal, recent_writes));
-            session.option_keys = protocol::option_keys(sdk, sdk_version);
-            server.shared.events.logged_in(session.peer, &user.name, sdk, sdk_version);
+            session.supported_option_keys = protocol::option_keys_for_sdk(sdk, sdk_version);
+            server.shared.events.log_login_succeeded(session.peer, &user.name, sdk, sdk_version);
             number
         }
     };
-    Response::success(response::encode_login(user.id, number))
+    Response::success(response::encode_login_reply(user.id, number))
 }
 
 /// The user and the token that it used, or else the reason to log and the response to send.
@@ -94,10 +94,10 @@ type AuthenticationResult = Result<(Arc<User>, Option<Token>), (&'static str, Re
 /// Authenticates with a token. Tokens cannot be guessed, so failures do not count towards the
 /// address's rate limit.
 fn authenticate_token(server: &ShardServer, secret: &[u8]) -> AuthenticationResult {
-    match server.shared.users.table().token(secret) {
+    match server.shared.users.table().find_by_token_secret(secret) {
         Some((user, token)) if user.is_active => Ok((Arc::clone(user), Some(token.clone()))),
-        Some(_) => Err(("the token's user is inactive", Response::Evict(Eviction::InactiveUser))),
-        None => Err(("invalid or expired token", Response::Evict(Eviction::InvalidToken))),
+        Some(_) => Err(("the token's user is inactive", Response::EvictClient(ClientEvictionReason::InactiveUser))),
+        None => Err(("invalid or expired token", Response::EvictClient(ClientEvictionReason::InvalidToken))),
     }
 }
 
@@ -113,12 +113,12 @@ async fn authenticate_password(
     let is_correct =
         server.shared.authenticator.verify(session.peer.ip(), hash.as_deref(), password).await;
     let is_correct =
-        is_correct.map_err(|why| (why.message(), Response::failed(Status::NOT_ACCEPTED)))?;
+        is_correct.map_err(|why| (why.message(), Response::error_in_body(Status::NOT_ACCEPTED)))?;
     // The user may have changed while the login waited.
     match active().filter(|user| is_correct && Some(&user.password) == hash.as_ref()) {
         Some(user) => Ok((user, None)),
         None => {
-            Err(("invalid username or password", Response::Evict(Eviction::InvalidCredentials)))
+            Err(("invalid username or password", Response::EvictClient(ClientEvictionReason::InvalidCredentials)))
         }
     }
 }
@@ -126,7 +126,7 @@ async fn authenticate_password(
 /// Maps the id that a client chose into a separate namespace per user. A login replaces any older
 /// connection with the same id, so a client could otherwise evict another user's connection or take
 /// over its group memberships.
-pub(super) fn client_id(user: u32, chosen: u128) -> ClientId {
+pub(super) fn user_scoped_client_id(user: u32, chosen: u128) -> ClientId {
     if user == ROOT_ID {
         return ClientId(chosen);
     }
@@ -138,7 +138,7 @@ pub(super) fn client_id(user: u32, chosen: u128) -> ClientId {
 /// something else.
 pub(super) fn is_unsupported_version_login(request: &Request, body: &[u8]) -> bool {
     request.operation == Operation::Register
-        && command::Login::decode(body).is_ok_and(|login| !protocol::is_supported(login.version))
+        && command::Login::decode(body).is_ok_and(|login| !protocol::is_supported(login.protocol_version))
 }
 
 /// Handles a logout, which also succeeds without a login.

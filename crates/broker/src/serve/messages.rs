@@ -13,7 +13,7 @@ use crate::scrape::{TopicKey, Traffic};
 use crate::session::Session;
 use crate::shared_state::SharedState;
 use crate::wire::command::{Flush, PollMessages, SendMessages};
-use crate::wire::response::{Response, ResponseBody, encode_confirmation, put_u32, put_u64};
+use crate::wire::response::{Response, ResponseBody, encode_send_confirmation, put_u32, put_u64};
 use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, ConsumerKind, GroupId, Member};
 use corelog::format::{Identifier, Partitioning, PollingKind, PollingStrategy};
@@ -28,8 +28,8 @@ const ROUND_ROBIN_PARTITIONS_MAX: usize = 64;
 
 /// With tiering, a broker with a new data directory accepts sends only after it has read the
 /// bucket. A send that waits for this checks the tiering status at most this many times.
-const BUCKET_CHECKS_MAX: usize = 1000;
-const BUCKET_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+const TIER_STATUS_CHECKS_MAX: usize = 1000;
+const TIER_STATUS_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// SEND_MESSAGES. If the topic has `enforce_fsync`, the batch is durable before it is acknowledged.
 pub(super) async fn send(
@@ -38,42 +38,42 @@ pub(super) async fn send(
     permit: AccessPermit<'_>,
     body: &Bytes,
 ) -> HandlerResult {
-    const NO_TARGET: Failure = Failure::Refused(Status::RESOURCE_NOT_FOUND);
-    let Ok(command) = SendMessages::decode(body) else { return Err(NO_TARGET) };
-    let SendMessages { topic, partitioning, messages, is_metadata_len_exact, batch } = command;
+    const TARGET_NOT_FOUND: Failure = Failure::InReplyHeader(Status::RESOURCE_NOT_FOUND);
+    let Ok(command) = SendMessages::decode(body) else { return Err(TARGET_NOT_FOUND) };
+    let SendMessages { topic, partitioning, message_count: messages, metadata_has_declared_len: is_metadata_len_exact, batch_range: batch } = command;
     let shard = server.shard.pinned();
     let is_new = server.shared.is_tiered
         && server.shared.cluster.is_none()
-        && server.client.tier_status_if_new().is_some();
-    let refusal = if is_new { Box::pin(await_bucket(server)).await } else { None };
+        && server.engine_client.tier_status_if_new().is_some();
+    let refusal = if is_new { Box::pin(wait_for_first_bucket_read(server)).await } else { None };
     let routed = server.router.route(topic.stream, topic.topic, &partitioning);
-    let partition = routed.ok_or(NO_TARGET)?;
-    permit.confirm(server, partition.stream, partition.topic)?;
+    let partition = routed.ok_or(TARGET_NOT_FOUND)?;
+    permit.check_covers_topic(server, partition.stream, partition.topic)?;
     if let Some(why) = refusal {
-        server.shared.events.append_refused(partition, &why);
-        return Err(Failure::Refused(Status::NOT_ACCEPTED));
+        server.shared.events.log_append_refused(partition, &why);
+        return Err(Failure::InReplyHeader(Status::NOT_ACCEPTED));
     }
     let batch = body.slice(batch);
     if !is_metadata_len_exact || batch_message_count(&batch) != Some(messages) {
-        return Err(Failure::Refused(Status::INVALID_COMMAND));
+        return Err(Failure::InReplyHeader(Status::INVALID_COMMAND));
     }
-    let (key, traffic) = (topic_key(server, partition), Traffic::from_send(messages, batch.len()));
+    let (key, traffic) = (topic_metrics_key(server, partition), Traffic::from_send(messages, batch.len()));
     if let Some(cluster) = &server.shared.cluster {
-        let incarnation = cluster::incarnation(server, permit, topic, partition)?;
-        let sent = Box::pin(cluster::send(cluster, partition, incarnation, &batch)).await;
+        let incarnation = cluster::checked_incarnation(server, permit, topic, partition)?;
+        let sent = Box::pin(cluster::append_replicated(cluster, partition, incarnation, &batch)).await;
         return sent.inspect(|_| record_traffic(server, partition, key, traffic));
     }
-    session.affinity.record_request(partition);
+    session.shard_affinity.record_request(partition);
     match shard.append(partition, batch, Ack::Appended).await {
         Ok(appended) => {
-            server.shared.health.append_succeeded(partition);
+            server.shared.health.record_append_success(partition);
             record_traffic(server, partition, key, traffic);
-            Ok(Response::success(encode_confirmation(partition, appended.base_offset)))
+            Ok(Response::success(encode_send_confirmation(partition, appended.base_offset)))
         }
         Err(error) => {
-            server.shared.events.append_refused(partition, &error);
-            server.shared.health.append_failed(partition, &error);
-            Err(Failure::Refused(status::from_append_error(&error)))
+            server.shared.events.log_append_refused(partition, &error);
+            server.shared.health.record_append_failure(partition, &error);
+            Err(Failure::InReplyHeader(status::from_append_error(&error)))
         }
     }
 }
@@ -81,10 +81,10 @@ pub(super) async fn send(
 /// Returns the topic that `partition` belongs to now, or `None` if metrics are disabled. Call this
 /// before the engine request, because a new topic may have the same ids by the time that the engine
 /// responds.
-fn topic_key(server: &ShardServer, partition: PartitionId) -> Option<TopicKey> {
+fn topic_metrics_key(server: &ShardServer, partition: PartitionId) -> Option<TopicKey> {
     let PartitionId { stream, topic, .. } = partition;
-    server.shared.metrics_topics?;
-    let created_us = server.resolve(stream, Some(topic))?.topic?.created_us;
+    server.shared.max_topics_in_metrics?;
+    let created_us = server.resolve_ids(stream, Some(topic))?.topic?.created_us;
     Some(TopicKey { stream, topic, created_us })
 }
 
@@ -95,22 +95,22 @@ fn record_traffic(
     traffic: Traffic,
 ) {
     if let Some(key) = key {
-        server.counters().topics.add(key, traffic, || topic_key(server, partition) == Some(key));
+        server.counters().topic_traffic.add(key, traffic, || topic_metrics_key(server, partition) == Some(key));
     }
 }
 
 /// Waits until tiering has made its first attempt to read the bucket, which a broker with a new
 /// data directory must do before it accepts sends. Returns the reason if sends must still be
 /// refused.
-async fn await_bucket(server: &ShardServer) -> Option<String> {
-    for _ in 0..BUCKET_CHECKS_MAX {
-        let status = server.client.tier_status_if_new()?;
+async fn wait_for_first_bucket_read(server: &ShardServer) -> Option<String> {
+    for _ in 0..TIER_STATUS_CHECKS_MAX {
+        let status = server.engine_client.tier_status_if_new()?;
         if status.needs_restore || status.errors > 0 || server.shared.is_stopping() {
             break;
         }
-        server.shard.sleep(BUCKET_CHECK_INTERVAL).await;
+        server.shard.sleep(TIER_STATUS_CHECK_INTERVAL).await;
     }
-    Some(server.client.tier_status_if_new()?.ownership_error()?.to_string())
+    Some(server.engine_client.tier_status_if_new()?.ownership_error()?.to_string())
 }
 
 /// Reads the message count from a batch header, to compare it with the request's. The engine
@@ -133,23 +133,23 @@ pub(super) async fn poll(
         ConsumerKind::Consumer => {
             let (consumer, shard) =
                 (server.consumer_key(session, command.consumer.id), server.shard.pinned());
-            let partition = server.partition(command.topic, command.partition.unwrap_or(0));
-            let partition = partition.map_err(Failure::Refused)?;
-            permit.confirm(server, partition.stream, partition.topic)?;
+            let partition = server.find_partition(command.topic, command.partition.unwrap_or(0));
+            let partition = partition.map_err(Failure::InReplyHeader)?;
+            permit.check_covers_topic(server, partition.stream, partition.topic)?;
             let Some(query) = build_poll(server, &command, consumer) else {
                 return empty_poll_response(server, partition).await;
             };
-            session.affinity.record_request(partition);
+            session.shard_affinity.record_request(partition);
             let poll = |limit| shard.with_batch_limit(limit).poll(partition, query);
             let polled =
                 poll_within_budget(server, session, &command, partition, consumer, poll).await;
             polled.or_else(|error| poll_failure(server, partition, &error))
         }
-        ConsumerKind::ConsumerGroup => poll_as_member(server, session, permit, &command).await,
+        ConsumerKind::ConsumerGroup => poll_as_group_member(server, session, permit, &command).await,
     }
 }
 
-async fn poll_as_member(
+async fn poll_as_group_member(
     server: &ShardServer,
     session: &mut Session,
     permit: AccessPermit<'_>,
@@ -158,16 +158,16 @@ async fn poll_as_member(
     let path = command.topic;
     let refused = || Ok(poll_response(UNASSIGNED_PARTITION, 0, None));
     let Some(group) = server.router.group(path.stream, path.topic, command.consumer.id) else {
-        server.topic(path).map_err(Failure::Refused)?;
+        server.find_topic(path).map_err(Failure::InReplyHeader)?;
         return refused();
     };
-    permit.confirm(server, group.stream, group.topic)?;
+    permit.check_covers_topic(server, group.stream, group.topic)?;
     let Some(login) = &session.login else { return refused() };
-    let member = Member { group, client: login.member_client };
+    let member = Member { group, client: login.group_member_client };
     let Some(partition) = command.partition else {
         return poll_round_robin(server, session, command, member).await;
     };
-    session.affinity.record_request(PartitionId::new(
+    session.shard_affinity.record_request(PartitionId::new(
         member.group.stream,
         member.group.topic,
         partition,
@@ -189,17 +189,17 @@ async fn poll_round_robin(
     let partitions = assignment.partitions;
     let mut empty = poll_response(0, 0, None);
     for _ in 0..partitions.len().min(ROUND_ROBIN_PARTITIONS_MAX) {
-        let partition = partitions[session.poll_cursor % partitions.len()];
-        session.poll_cursor = session.poll_cursor.wrapping_add(1);
+        let partition = partitions[session.group_poll_partition_cursor % partitions.len()];
+        session.group_poll_partition_cursor = session.group_poll_partition_cursor.wrapping_add(1);
         let response = poll_partition(server, session, command, member, partition).await?;
-        if session.poll_claim.is_deferred() {
+        if session.poll_reservation.must_wait_for_memory() {
             // The request is handled again once its reply memory is reserved. Step the cursor back,
             // so that it then starts with this partition.
-            session.poll_cursor = session.poll_cursor.wrapping_sub(1);
+            session.group_poll_partition_cursor = session.group_poll_partition_cursor.wrapping_sub(1);
             return Ok(response);
         }
         if let Response::Reply { body, .. } = &response
-            && !body.views.is_empty()
+            && !body.batch_slices.is_empty()
         {
             return Ok(response);
         }
@@ -216,7 +216,7 @@ async fn poll_partition(
     partition: u32,
 ) -> HandlerResult {
     let (group, shard) = (member.group, server.shard.pinned());
-    let id = group_partition(server, group, partition)?;
+    let id = find_group_partition(server, group, partition)?;
     let Some(query) = build_poll(server, command, group.consumer()) else {
         return empty_poll_response(server, id).await;
     };
@@ -230,18 +230,18 @@ async fn poll_partition(
 }
 
 /// A poll error that may report a batch that is longer than the poll's limit.
-trait BatchLimitError {
-    fn needed_bytes(&self) -> Option<usize>;
+trait MaybeBatchTooLong {
+    fn oversized_batch_bytes(&self) -> Option<usize>;
 }
 
-impl BatchLimitError for PollError {
-    fn needed_bytes(&self) -> Option<usize> {
+impl MaybeBatchTooLong for PollError {
+    fn oversized_batch_bytes(&self) -> Option<usize> {
         self.batch_too_long()
     }
 }
 
-impl BatchLimitError for GroupPollError {
-    fn needed_bytes(&self) -> Option<usize> {
+impl MaybeBatchTooLong for GroupPollError {
+    fn oversized_batch_bytes(&self) -> Option<usize> {
         if let GroupPollError::Poll(error) = self { error.batch_too_long() } else { None }
     }
 }
@@ -251,7 +251,7 @@ impl BatchLimitError for GroupPollError {
 ///
 /// If that memory is not available yet, the reservation is marked as deferred and the returned
 /// response is a placeholder: the request is handled again later.
-async fn poll_within_budget<E: BatchLimitError, F: Future<Output = Result<Records, E>>>(
+async fn poll_within_budget<E: MaybeBatchTooLong, F: Future<Output = Result<Records, E>>>(
     server: &ShardServer,
     session: &mut Session,
     command: &PollMessages<'_>,
@@ -259,22 +259,22 @@ async fn poll_within_budget<E: BatchLimitError, F: Future<Output = Result<Record
     consumer: ConsumerKey,
     poll: impl Fn(usize) -> F,
 ) -> Result<Response, E> {
-    let SharedState { oversized, client_limits, .. } = &*server.shared;
-    let (claim, key) = (&mut session.poll_claim, topic_key(server, partition));
+    let SharedState { oversized_batch_budget: oversized, client_limits, .. } = &*server.shared;
+    let (claim, key) = (&mut session.poll_reservation, topic_metrics_key(server, partition));
     // The engine's limit on the batch size does not apply to a search by timestamp, so reserve
     // memory for a batch as large as the largest request frame.
     if command.strategy.kind == PollingKind::Timestamp
-        && oversized.batch_max(claim) < client_limits.frame_bytes
+        && oversized.max_pollable_batch_bytes(claim) < client_limits.frame_bytes
     {
         oversized.reserve_for_poll(claim, client_limits.frame_bytes);
     }
-    while !claim.is_deferred() {
+    while !claim.must_wait_for_memory() {
         let replication =
             OffsetReplicationGuard::new(server, partition, consumer, command.auto_commit);
-        let limit = oversized.batch_max(claim);
-        let polled = claim.hold_during(pin!(poll(limit)), |time| server.shard.sleep(time)).await;
+        let limit = oversized.max_pollable_batch_bytes(claim);
+        let polled = claim.hold_until_done_or_timeout(pin!(poll(limit)), |time| server.shard.sleep(time)).await;
         replication.replicate_unless(!polled.as_ref().is_ok_and(|records| !records.is_empty()));
-        if let Some(bytes) = polled.as_ref().err().and_then(E::needed_bytes) {
+        if let Some(bytes) = polled.as_ref().err().and_then(E::oversized_batch_bytes) {
             oversized.reserve_for_poll(claim, bytes);
             continue;
         }
@@ -289,21 +289,21 @@ async fn poll_within_budget<E: BatchLimitError, F: Future<Output = Result<Record
         }
         let mut response = records_response(partition.partition, records);
         if let Response::Reply { body, .. } = &mut response {
-            oversized.settle(std::mem::take(claim), &mut body.views);
+            oversized.release_or_attach_to_reply(std::mem::take(claim), &mut body.batch_slices);
         }
         return Ok(response);
     }
     Ok(poll_response(partition.partition, 0, None))
 }
 
-fn group_partition(
+fn find_group_partition(
     server: &ShardServer,
     group: GroupId,
     partition: u32,
 ) -> Result<PartitionId, Failure> {
     let [stream, topic] = [group.stream, group.topic].map(Identifier::Numeric);
     let found = server.router.route(stream, topic, &Partitioning::PartitionId(partition));
-    found.ok_or(Failure::Refused(Status::PARTITION_NOT_FOUND))
+    found.ok_or(Failure::InReplyHeader(Status::PARTITION_NOT_FOUND))
 }
 
 /// Builds the engine's poll. Returns `None` if zero messages are requested.
@@ -321,7 +321,7 @@ fn build_poll(
         PollingKind::Last => Poll::last(count),
         PollingKind::Next => Poll::next(consumer),
     };
-    let poll = poll.max_messages(count).max_bytes(server.poll_bytes);
+    let poll = poll.max_messages(count).max_bytes(server.poll_bytes_max);
     let poll = if auto_commit { poll.auto_commit(consumer) } else { poll };
     (count > 0).then_some(poll)
 }
@@ -335,9 +335,9 @@ async fn empty_poll_response(server: &ShardServer, partition: PartitionId) -> Ha
 fn poll_failure(server: &ShardServer, partition: PartitionId, error: &PollError) -> HandlerResult {
     // Do not log a poll that is waiting for the object store, because the connection retries it.
     if !(server.shared.is_tiered && matches!(error, PollError::Busy)) {
-        server.shared.events.poll_failed(partition, error);
+        server.shared.events.log_poll_failed(partition, error);
     }
-    Err(Failure::Refused(status::from_poll_error(error)))
+    Err(Failure::InReplyHeader(status::from_poll_error(error)))
 }
 
 fn records_response(partition: u32, records: Records) -> Response {
@@ -351,7 +351,7 @@ fn poll_response(partition: u32, last_offset: u64, records: Option<Records>) -> 
     put_u64(&mut head, last_offset);
     put_u32(&mut head, records.as_ref().map_or(0, Records::messages));
     let views = records.map_or_else(Vec::new, Records::into_slices);
-    Response::Reply { status: 0, body: ResponseBody { head, views, failure: None } }
+    Response::Reply { status: 0, body: ResponseBody { encoded_prefix: head, batch_slices: views, error_code: None } }
 }
 
 /// FLUSH_UNSAVED_BUFFER. Writes the partition's buffered batches, and also syncs them if that is
@@ -359,7 +359,7 @@ fn poll_response(partition: u32, last_offset: u64, records: Option<Records>) -> 
 pub(super) async fn flush(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let Flush { topic, partition, is_durable } = Flush::decode(body)?;
     let shard = server.shard.pinned();
-    let id = server.partition(topic, partition).map_err(Failure::Refused)?;
+    let id = server.find_partition(topic, partition).map_err(Failure::InReplyHeader)?;
     let ack = if is_durable { Ack::Durable } else { Ack::Written };
     let mut flushed = shard.flush(id, ack).await;
     if flushed.is_ok() && is_durable && server.shared.cluster.is_some() {
@@ -369,6 +369,6 @@ pub(super) async fn flush(server: &ShardServer, body: &[u8]) -> HandlerResult {
     }
     match flushed {
         Ok(()) => Ok(Response::empty()),
-        Err(error) => Err(Failure::Refused(status::from_append_error(&error))),
+        Err(error) => Err(Failure::InReplyHeader(status::from_append_error(&error))),
     }
 }

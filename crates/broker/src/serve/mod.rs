@@ -33,14 +33,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::deduplication::WriteFingerprint;
-use crate::limits::{Budget, ConnectionTracker, FrameMemory};
+use crate::limits::{MemoryBudget, ConnectionTracker, FrameMemory};
 use crate::net::poller::SocketPoller;
 use crate::scrape::ShardCounters;
-use crate::session::{CachedOutcome, ChangeKey, Session};
+use crate::session::{ReplyCacheLookup, MetadataRequestKey, Session};
 use crate::shared_state::SharedState;
 use crate::wire::command::{MalformedBody, TopicPath};
-use crate::wire::frame::{Eviction, FRAME_MAX, Request};
-use crate::wire::operation::{Command, Operation, Query, is_replicated_code};
+use crate::wire::frame::{ClientEvictionReason, FRAME_BYTES_MAX, Request};
+use crate::wire::operation::{Command, Operation, Query, is_replicated_operation_code};
 use crate::wire::response::Response;
 use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, Groups};
@@ -52,12 +52,12 @@ use corelog::{Client, PartitionId, ShardContext};
 use corelog_cluster::Cluster;
 
 /// The maximum size of a poll's reply in bytes: the largest frame, less space for its headers.
-const REPLY_BYTES_MAX: usize = FRAME_MAX - 4096;
+const REPLY_BYTES_MAX: usize = FRAME_BYTES_MAX - 4096;
 
 /// The state that serves the connections of one shard.
 pub(crate) struct ShardServer {
     pub(crate) shard: ShardContext,
-    pub(crate) client: Client,
+    pub(crate) engine_client: Client,
     pub(crate) catalog: Catalog,
     router: Router,
     pub(crate) groups: Groups,
@@ -68,11 +68,11 @@ pub(crate) struct ShardServer {
     /// The memory for request frames that are being received or served.
     pub(crate) frame_memory: FrameMemory,
     /// The memory for replies that have not been sent yet.
-    pub(crate) reply_memory: Rc<Budget>,
+    pub(crate) reply_memory: Rc<MemoryBudget>,
     /// A single permit, which serialises the expensive step of TLS handshakes.
-    pub(crate) handshake_permits: Rc<Budget>,
+    pub(crate) handshake_permits: Rc<MemoryBudget>,
     /// The maximum number of bytes that a poll returns, unless its first batch is longer.
-    pub(crate) poll_bytes: usize,
+    pub(crate) poll_bytes_max: usize,
 }
 
 impl ShardServer {
@@ -85,18 +85,18 @@ impl ShardServer {
         let catalog = shared.cluster.as_ref().map_or_else(|| client.catalog(), Cluster::catalog);
         let groups = client.groups();
         let counters = &shared.counters[shard.index()];
-        let part = |all: usize| all / shared.counters.len();
+        let per_shard = |all: usize| all / shared.counters.len();
         let frame_memory =
-            FrameMemory::new(part(shared.client_limits.frame_memory), &counters.frame_budget);
-        let reply_memory = Budget::new(
-            part(shared.client_limits.reply_memory),
+            FrameMemory::new(per_shard(shared.client_limits.frame_memory), &counters.frame_budget);
+        let reply_memory = MemoryBudget::new(
+            per_shard(shared.client_limits.reply_memory),
             Arc::clone(&counters.reply_budget),
         );
-        let poll_bytes = shared.poll_bytes.min(REPLY_BYTES_MAX);
+        let poll_bytes = shared.max_poll_bytes.min(REPLY_BYTES_MAX);
         let connections = Rc::default();
         Rc::new(ShardServer {
             shard,
-            client,
+            engine_client: client,
             router: catalog.router(),
             catalog,
             groups,
@@ -105,8 +105,8 @@ impl ShardServer {
             connections,
             frame_memory,
             reply_memory,
-            handshake_permits: Budget::new(1, Arc::default()),
-            poll_bytes,
+            handshake_permits: MemoryBudget::new(1, Arc::default()),
+            poll_bytes_max: poll_bytes,
         })
     }
 
@@ -121,7 +121,7 @@ type HandlerResult = Result<Response, Failure>;
 
 impl From<MalformedBody> for Failure {
     fn from(_: MalformedBody) -> Failure {
-        Failure::Refused(Status::INVALID_COMMAND)
+        Failure::InReplyHeader(Status::INVALID_COMMAND)
     }
 }
 
@@ -137,19 +137,19 @@ pub(crate) async fn handle_request(
         && request.checksum != u128::from(xxh3(&body))
         && !login::is_unsupported_version_login(request, &body)
     {
-        return Response::refused(Status::INVALID_FORMAT);
+        return Response::error_in_header(Status::INVALID_FORMAT);
     }
     if !session.registration.record_activity() {
         session.log_out();
-        return Response::Evict(Eviction::Stale);
+        return Response::EvictClient(ClientEvictionReason::GroupMemberTimedOut);
     }
     if session.login.is_some()
         && session.registration.is_fenced()
         && !is_allowed_when_fenced(request)
     {
-        return evict_fenced(session);
+        return evict_fenced_session(session);
     }
-    access::refresh(server, session);
+    access::refresh_session_permissions(server, session);
     if !server.shared.is_serving()
         && let Some(refusal) = Box::pin(cluster::non_leader_refusal(server, session, request)).await
     {
@@ -161,28 +161,28 @@ pub(crate) async fn handle_request(
         // send and poll.
         Operation::Register => Box::pin(login::login(server, session, request, &body)).await,
         Operation::Logout => login::logout(session),
-        _ if session.login.is_none() => Response::Evict(Eviction::NoSession),
+        _ if session.login.is_none() => Response::EvictClient(ClientEvictionReason::NoSession),
         operation if operation.is_partition_write() => {
-            handle_write(server, session, request, &body).await
+            handle_partition_write(server, session, request, &body).await
         }
         operation => {
-            let change = ChangeKey { number: request.request, operation, body_hash: xxh3(&body) };
-            Box::pin(self::handle_change(server, session, change, &body)).await
+            let change = MetadataRequestKey { request_number: request.request_number, operation, body_hash: xxh3(&body) };
+            Box::pin(self::handle_metadata_change(server, session, change, &body)).await
         }
     }
 }
 
 /// Logs out and evicts a connection whose client has logged in on another one.
-fn evict_fenced(session: &mut Session) -> Response {
+fn evict_fenced_session(session: &mut Session) -> Response {
     session.log_out();
-    Response::Evict(Eviction::Fenced)
+    Response::EvictClient(ClientEvictionReason::FencedByNewerLogin)
 }
 
 /// Whether the request is served even on a fenced connection, that is, one whose client has since
 /// logged in on another connection.
 fn is_allowed_when_fenced(request: &Request) -> bool {
     match request.operation {
-        Operation::NonReplicated => request.code == Query::Ping as u32,
+        Operation::NonReplicated => request.query_code == Query::Ping as u32,
         operation => operation == Operation::Logout,
     }
 }
@@ -193,22 +193,22 @@ async fn handle_query(
     request: &Request,
     body: &Bytes,
 ) -> Response {
-    let (code, cluster) = (request.code, server.shared.cluster.as_ref());
+    let (code, cluster) = (request.query_code, server.shared.cluster.as_ref());
     let Some(query) = Query::of(code).filter(|it| cluster.is_some() || !it.is_cluster_only())
     else {
-        let is_known = is_replicated_code(code);
+        let is_known = is_replicated_operation_code(code);
         return match session.login {
-            None => Response::refused(Status::UNAUTHENTICATED),
-            Some(_) if is_known => Response::refused(Status::FEATURE_UNAVAILABLE),
-            Some(_) => Response::refused(Status::INVALID_COMMAND),
+            None => Response::error_in_header(Status::UNAUTHENTICATED),
+            Some(_) if is_known => Response::error_in_header(Status::FEATURE_UNAVAILABLE),
+            Some(_) => Response::error_in_header(Status::INVALID_COMMAND),
         };
     };
     match query {
         Query::LegacyLogin | Query::LegacyTokenLogin => {
-            return Response::Evict(Eviction::Malformed);
+            return Response::EvictClient(ClientEvictionReason::MalformedLogin);
         }
         Query::Ping => return Response::empty(),
-        _ if session.login.is_none() => return Response::refused(Status::UNAUTHENTICATED),
+        _ if session.login.is_none() => return Response::error_in_header(Status::UNAUTHENTICATED),
         _ => {}
     }
     let permit = match access::authorize(server, session, Command::Query(query), body) {
@@ -223,34 +223,34 @@ async fn handle_query(
         }
         Query::GetConsumerOffset => offsets::get(server, body).await,
         Query::FlushUnsavedBuffer => messages::flush(server, body).await,
-        Query::GetStream => catalog::get_stream(server, session.option_keys, body).await,
+        Query::GetStream => catalog::get_stream(server, session.supported_option_keys, body).await,
         Query::GetStreams => catalog::get_streams(server).await,
-        Query::GetTopic => catalog::get_topic(server, session.option_keys, body).await,
-        Query::GetTopics => catalog::get_topics(server, session.option_keys, body).await,
+        Query::GetTopic => catalog::get_topic(server, session.supported_option_keys, body).await,
+        Query::GetTopics => catalog::get_topics(server, session.supported_option_keys, body).await,
         Query::GetConsumerGroup => groups::get(server, body),
         Query::GetConsumerGroups => groups::get_all(server, body),
-        Query::SyncConsumerGroup => groups::sync(server, session, body),
+        Query::SyncConsumerGroup => groups::sync_assignment(server, session, body),
         Query::GetUser => users::get(server, session, body),
         Query::GetUsers => Ok(users::get_all(server)),
         Query::GetPersonalAccessTokens => users::get_tokens(session),
-        Query::GetClusterMetadata => Ok(Box::pin(cluster::metadata(server, session.local)).await),
+        Query::GetClusterMetadata => Ok(Box::pin(cluster::get_metadata(server, session.local)).await),
         Query::GetPollRouting | Query::GetConsumerOffsetRouting => {
-            cluster::route(server, session, request)
+            cluster::get_routing(server, session, request)
         }
-        Query::AttachConsumerSession => cluster::attach(server, session, body),
+        Query::AttachConsumerSession => cluster::attach_consumer_session(server, session, body),
         other => queries::handle(server, session, other, body).await,
     };
     match permit.is_still_valid(server) {
         true => result.unwrap_or_else(Response::from),
         // The path now refers to another stream or topic than the authorised one, so make the
         // client retry.
-        false => Response::refused(Status::NOT_ACCEPTED),
+        false => Response::error_in_header(Status::NOT_ACCEPTED),
     }
 }
 
 /// Handles a send or an offset write. If the client's SDK gives each request a unique number, a
 /// retry of a recent write is recognised and not applied again.
-async fn handle_write(
+async fn handle_partition_write(
     server: &ShardServer,
     session: &mut Session,
     request: &Request,
@@ -261,7 +261,7 @@ async fn handle_write(
         Ok(permit) => permit,
         Err(refusal) => return refusal,
     };
-    let write = WriteFingerprint::new(request.request, operation, body);
+    let write = WriteFingerprint::new(request.request_number, operation, body);
     let recent_writes = session.login.as_ref().and_then(|login| login.recent_writes.as_ref());
     let is_repeated = recent_writes.is_some_and(|recent_writes| recent_writes.contains(write));
     let result = match operation {
@@ -280,18 +280,18 @@ async fn handle_write(
 }
 
 /// Applies a metadata change once, however often the client retries it.
-async fn handle_change(
+async fn handle_metadata_change(
     server: &ShardServer,
     session: &mut Session,
-    change: ChangeKey,
+    change: MetadataRequestKey,
     body: &[u8],
 ) -> Response {
-    let Some(login) = &session.login else { return Response::Evict(Eviction::NoSession) };
-    match login.cached_outcome(change) {
-        CachedOutcome::New => {}
-        CachedOutcome::Applied(reply) => return Response::success(reply.to_vec()),
-        CachedOutcome::ReplyExpired => return Response::failed(Status::ALREADY_APPLIED),
-        CachedOutcome::NumberReused => return Response::refused(Status::INVALID_COMMAND),
+    let Some(login) = &session.login else { return Response::EvictClient(ClientEvictionReason::NoSession) };
+    match login.look_up_cached_reply(change) {
+        ReplyCacheLookup::NewRequest => {}
+        ReplyCacheLookup::AlreadyApplied(reply) => return Response::success(reply.to_vec()),
+        ReplyCacheLookup::ReplyExpired => return Response::error_in_body(Status::ALREADY_APPLIED),
+        ReplyCacheLookup::RequestNumberReused => return Response::error_in_header(Status::INVALID_COMMAND),
     }
     let client = login.client;
     let permit =
@@ -299,14 +299,14 @@ async fn handle_change(
             Ok(permit) => permit,
             Err(refusal) => return refusal,
         };
-    let guarded_catalog = &*permit.guarded_catalog(server);
+    let guarded_catalog = &*permit.catalog_guarded_by_permit(server);
     let result = match change.operation {
         Operation::CreateStream => catalog::create_stream(server, body).await,
         Operation::UpdateStream => catalog::update_stream(server, guarded_catalog, body).await,
         Operation::DeleteStream => catalog::delete_stream(server, guarded_catalog, body).await,
         Operation::PurgeStream => catalog::purge_stream(server, guarded_catalog, body).await,
         Operation::CreateTopic => {
-            catalog::create_topic(server, guarded_catalog, session.option_keys, body).await
+            catalog::create_topic(server, guarded_catalog, session.supported_option_keys, body).await
         }
         Operation::UpdateTopic => catalog::update_topic(server, guarded_catalog, body).await,
         Operation::DeleteTopic => catalog::delete_topic(server, guarded_catalog, body).await,
@@ -317,7 +317,7 @@ async fn handle_change(
         Operation::CreateConsumerGroup => groups::create(server, guarded_catalog, body).await,
         Operation::DeleteConsumerGroup => groups::delete(server, guarded_catalog, body).await,
         operation if operation.is_user_change() => {
-            users::change(server, session, operation, body).await
+            users::handle_change(server, session, operation, body).await
         }
         // Joining and leaving run under the client registry's lock, so that they cannot overlap
         // with a login of the same client on another connection.
@@ -327,15 +327,15 @@ async fn handle_change(
                 true => groups::join(server, client, permit, body),
                 false => groups::leave(server, client, body),
             };
-            let Some(group) = session.registration.unless_fenced(act) else {
-                return evict_fenced(session);
+            let Some(group) = session.registration.run_unless_fenced(act) else {
+                return evict_fenced_session(session);
             };
             group.map(|group| {
                 session.registration.set_joined(group, is_join);
                 Response::change_succeeded(&[])
             })
         }
-        _ => Err(Failure::Refused(Status::FEATURE_UNAVAILABLE)),
+        _ => Err(Failure::InReplyHeader(Status::FEATURE_UNAVAILABLE)),
     };
     // Cache only final outcomes. After a temporary refusal, the client retries the change with the
     // same request number, and must not get that refusal from the cache.
@@ -344,7 +344,7 @@ async fn handle_change(
     if let (Some(login), Response::Reply { body, .. }, true) =
         (&mut session.login, &response, is_final)
     {
-        login.cache_reply(change, body.head[..].into());
+        login.cache_reply(change, body.encoded_prefix[..].into());
     }
     response
 }
@@ -364,23 +364,23 @@ impl ShardServer {
 
     /// Converts the error of a catalog change. The generic status 1 gives the client no detail, so
     /// its cause is logged.
-    fn change_failure(&self, error: &ChangeError) -> Failure {
+    fn change_error_to_failure(&self, error: &ChangeError) -> Failure {
         let failure = status::from_change_error(error);
-        if failure == Failure::InResultSection(Status::ERROR) {
-            self.shared.events.change_failed(error);
+        if failure == Failure::InReplyBody(Status::ERROR) {
+            self.shared.events.log_catalog_change_failed(error);
         }
         failure
     }
 
     /// Looks up the topic at `path`.
-    fn topic(&self, path: TopicPath<'_>) -> Result<TopicInfo, Status> {
+    fn find_topic(&self, path: TopicPath<'_>) -> Result<TopicInfo, Status> {
         self.catalog
             .topic(path.stream, path.topic)
             .ok_or_else(|| self.not_found_status(path.stream))
     }
 
     /// Looks up a partition of the topic at `path`.
-    fn partition(&self, path: TopicPath<'_>, partition: u32) -> Result<PartitionId, Status> {
+    fn find_partition(&self, path: TopicPath<'_>, partition: u32) -> Result<PartitionId, Status> {
         let found =
             self.router.route(path.stream, path.topic, &Partitioning::PartitionId(partition));
         found.ok_or_else(|| match self.catalog.topic(path.stream, path.topic) {
@@ -390,7 +390,7 @@ impl ShardServer {
     }
 
     /// Resolves the stream and topic that currently have these ids.
-    fn resolve(&self, stream: u32, topic: Option<u32>) -> Option<Resolved> {
+    fn resolve_ids(&self, stream: u32, topic: Option<u32>) -> Option<Resolved> {
         self.router.resolve(Identifier::Numeric(stream), topic.map(Identifier::Numeric))
     }
 

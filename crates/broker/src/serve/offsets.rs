@@ -6,7 +6,7 @@ use super::access::AccessPermit;
 use super::cluster::OffsetReplicationGuard;
 use super::{HandlerResult, ShardServer, permission_rules};
 use crate::session::Session;
-use crate::wire::command::{MalformedBody, OffsetPath, StoreOffset};
+use crate::wire::command::{MalformedBody, ConsumerOffsetPath, StoreOffset};
 use crate::wire::response::{Response, put_u32, put_u64};
 use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, ConsumerKind, GroupId, Member};
@@ -14,7 +14,7 @@ use corelog::{Ack, PartitionId};
 
 /// The failure for a malformed request and for a missing stream, topic, partition or group. Apache
 /// Iggy's server does not distinguish these cases.
-const NO_TARGET: Failure = Failure::Refused(Status::RESOURCE_NOT_FOUND);
+const TARGET_NOT_FOUND: Failure = Failure::InReplyHeader(Status::RESOURCE_NOT_FOUND);
 
 /// The partition and the consumer that an offset belongs to.
 struct OffsetTarget {
@@ -30,8 +30,8 @@ pub(super) async fn store(
     permit: AccessPermit<'_>,
     body: &[u8],
 ) -> HandlerResult {
-    let command = StoreOffset::decode(body).map_err(|MalformedBody| NO_TARGET)?;
-    write_offset(server, session, permit, &command.path, Some(command.offset)).await
+    let command = StoreOffset::decode(body).map_err(|MalformedBody| TARGET_NOT_FOUND)?;
+    store_or_delete_offset(server, session, permit, &command.path, Some(command.offset)).await
 }
 
 pub(super) async fn delete(
@@ -40,45 +40,45 @@ pub(super) async fn delete(
     permit: AccessPermit<'_>,
     body: &[u8],
 ) -> HandlerResult {
-    let path = OffsetPath::decode_delete(body).map_err(|MalformedBody| NO_TARGET)?;
-    write_offset(server, session, permit, &path, None).await
+    let path = ConsumerOffsetPath::decode_delete_request(body).map_err(|MalformedBody| TARGET_NOT_FOUND)?;
+    store_or_delete_offset(server, session, permit, &path, None).await
 }
 
 /// Stores `offset`, or deletes the stored offset if it is `None`. Regardless of the
 /// `consumer_offset_durability` option, the change is durable before it is acknowledged: on the
 /// local disk or, in a cluster, in the logs of a majority of the nodes.
-async fn write_offset(
+async fn store_or_delete_offset(
     server: &ShardServer,
     session: &mut Session,
     permit: AccessPermit<'_>,
-    path: &OffsetPath<'_>,
+    path: &ConsumerOffsetPath<'_>,
     offset: Option<u64>,
 ) -> HandlerResult {
     let (shard, groups) = (server.shard.pinned(), &server.groups);
     let OffsetTarget { partition, group, consumer } =
-        resolve_target(server, path).ok_or(NO_TARGET)?;
-    permit.confirm(server, partition.stream, partition.topic)?;
+        resolve_target(server, path).ok_or(TARGET_NOT_FOUND)?;
+    permit.check_covers_topic(server, partition.stream, partition.topic)?;
     let ack = if server.shared.cluster.is_some() { Ack::Appended } else { Ack::Durable };
     let (number, replication) =
         (partition.partition, OffsetReplicationGuard::new(server, partition, consumer, true));
-    let unfenced = || match offset {
+    let write_without_membership = || match offset {
         Some(offset) => shard.store_offset(partition, consumer, offset, ack),
         None => shard.delete_offset(partition, consumer, ack),
     };
     let done = match group {
         None => {
             server.consumer_key(session, path.consumer.id);
-            unfenced().await.map_err(|error| status::from_offset_error(&error))
+            write_without_membership().await.map_err(|error| status::from_offset_error(&error))
         }
         Some(group) => {
-            let member = member(session, group)?;
+            let member = session_as_member(session, group)?;
             let call = match offset {
                 Some(offset) => shard.store_offset_as(groups, member, number, offset, ack),
                 None => shard.delete_offset_as(groups, member, number, ack),
             };
             match call.await {
                 Err(GroupOffsetError::Group(_)) => {
-                    match if_group_is_empty(server, session, member, unfenced) {
+                    match submit_if_group_is_empty(server, session, member, write_without_membership) {
                         Some(call) => call.await.map_err(|error| status::from_offset_error(&error)),
                         None => Err(Status::RESOURCE_NOT_FOUND),
                     }
@@ -89,24 +89,24 @@ async fn write_offset(
     };
     if let Err(status) = done {
         replication.replicate_unless(status != Status::NOT_DONE);
-        return Err(Failure::Refused(status));
+        return Err(Failure::InReplyHeader(status));
     }
     replication
         .wait_replicated()
         .await
         .map(|()| Response::change_succeeded(&[]))
-        .map_err(Failure::Refused)
+        .map_err(Failure::InReplyHeader)
 }
 
 /// Runs `submit` if the group has no members and the user may manage its topic. An evicted member
 /// is refused, because its late commit could overwrite the offset that its successor stored.
-fn if_group_is_empty<T>(
+fn submit_if_group_is_empty<T>(
     server: &ShardServer,
     session: &Session,
     member: Member,
     submit: impl FnOnce() -> T,
 ) -> Option<T> {
-    let topic = server.resolve(member.group.stream, Some(member.group.topic))?;
+    let topic = server.resolve_ids(member.group.stream, Some(member.group.topic))?;
     if !session
         .user()?
         .permissions
@@ -116,7 +116,7 @@ fn if_group_is_empty<T>(
     {
         return None;
     }
-    session.registration.unless_group_member(member, || {
+    session.registration.run_unless_group_member(member, || {
         server.groups.details(member.group).ok()?.members.is_empty().then(submit)
     })
 }
@@ -124,20 +124,20 @@ fn if_group_is_empty<T>(
 /// GET_CONSUMER_OFFSET. The response is empty if no offset is stored, or the topic or group does
 /// not exist.
 pub(super) async fn get(server: &ShardServer, body: &[u8]) -> HandlerResult {
-    let Ok(mut path) = OffsetPath::decode(body) else { return Ok(Response::empty()) };
+    let Ok(mut path) = ConsumerOffsetPath::decode(body) else { return Ok(Response::empty()) };
     path.partition.get_or_insert(0);
     let shard = server.shard.pinned();
     let Some(OffsetTarget { partition, consumer, .. }) = resolve_target(server, &path) else {
-        return match server.topic(path.topic) {
+        return match server.find_topic(path.topic) {
             // The topic and the consumer exist, so it is the partition that is missing.
             Ok(_) if consumer_exists(server, &path) => {
-                Err(Failure::Refused(Status::PARTITION_NOT_FOUND))
+                Err(Failure::InReplyHeader(Status::PARTITION_NOT_FOUND))
             }
             _ => Ok(Response::empty()),
         };
     };
     let stored = shard.offset(partition, consumer).await;
-    let Some(stored) = stored.map_err(|e| Failure::Refused(status::from_offset_error(&e)))? else {
+    let Some(stored) = stored.map_err(|e| Failure::InReplyHeader(status::from_offset_error(&e)))? else {
         return Ok(Response::empty());
     };
     let last = last_offset(server, partition).await?;
@@ -155,13 +155,13 @@ pub(super) async fn last_offset(
     partition: PartitionId,
 ) -> Result<u64, Failure> {
     if server.shared.cluster.is_some() {
-        let bounds = server.client.log(partition).bounds().await;
+        let bounds = server.engine_client.log(partition).bounds().await;
         let bounds =
-            bounds.map_err(|error| Failure::Refused(status::from_control_error(&error)))?;
+            bounds.map_err(|error| Failure::InReplyHeader(status::from_control_error(&error)))?;
         return Ok(bounds.visible.saturating_sub(1));
     }
     let marks = server.shard.watermarks(partition).await;
-    let marks = marks.map_err(|error| Failure::Refused(status::from_poll_error(&error)))?;
+    let marks = marks.map_err(|error| Failure::InReplyHeader(status::from_poll_error(&error)))?;
     // Polls of a topic with `enforce_fsync` see only durable messages.
     let options = server.catalog.options(partition);
     let is_synced = options.is_some_and(|options| options.config().enforce_fsync);
@@ -169,8 +169,8 @@ pub(super) async fn last_offset(
     Ok(end.saturating_sub(1))
 }
 
-fn resolve_target(server: &ShardServer, path: &OffsetPath<'_>) -> Option<OffsetTarget> {
-    let partition = server.partition(path.topic, path.partition?).ok()?;
+fn resolve_target(server: &ShardServer, path: &ConsumerOffsetPath<'_>) -> Option<OffsetTarget> {
+    let partition = server.find_partition(path.topic, path.partition?).ok()?;
     match path.consumer.kind {
         ConsumerKind::Consumer => Some(OffsetTarget {
             partition,
@@ -186,7 +186,7 @@ fn resolve_target(server: &ShardServer, path: &OffsetPath<'_>) -> Option<OffsetT
 }
 
 /// Whether the consumer exists. An individual consumer always does, because it need not be created.
-fn consumer_exists(server: &ShardServer, path: &OffsetPath<'_>) -> bool {
+fn consumer_exists(server: &ShardServer, path: &ConsumerOffsetPath<'_>) -> bool {
     let (topic, id) = (path.topic, path.consumer.id);
     match path.consumer.kind {
         ConsumerKind::Consumer => true,
@@ -194,9 +194,9 @@ fn consumer_exists(server: &ShardServer, path: &OffsetPath<'_>) -> bool {
     }
 }
 
-fn member(session: &Session, group: GroupId) -> Result<Member, Failure> {
-    let login = session.login.as_ref().ok_or(NO_TARGET)?;
-    Ok(Member { group, client: login.member_client })
+fn session_as_member(session: &Session, group: GroupId) -> Result<Member, Failure> {
+    let login = session.login.as_ref().ok_or(TARGET_NOT_FOUND)?;
+    Ok(Member { group, client: login.group_member_client })
 }
 
 fn group_offset_status(error: GroupOffsetError) -> Status {

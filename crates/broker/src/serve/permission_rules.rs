@@ -6,15 +6,15 @@ use crate::wire::operation::{Command, Operation as O, Query as Q};
 
 /// What a logged-in user needs for a command.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Rule {
-    Login,
+pub(super) enum PermissionRule {
+    AnyLoggedInUser,
     /// One of these flags, granted globally or on the resource that the command acts on.
-    AnyOf(PermissionFlags, Subject),
+    AnyOf(PermissionFlags, TargetResource),
 }
 
 /// The resource that a command acts on, which determines where its body names that resource.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Subject {
+pub(super) enum TargetResource {
     Broker,
     /// A user. No permission is needed to act on one's own account.
     User,
@@ -22,9 +22,9 @@ pub(super) enum Subject {
     Topic,
     /// A topic whose id follows the consumer's id in the request body, as in polls and offset
     /// requests.
-    ConsumedTopic,
+    TopicOfConsumerRequest,
     /// A topic that is named in the metadata of a send.
-    ProducedTopic,
+    TopicOfSendRequest,
 }
 
 const READ_TOPICS: PermissionFlags = PermissionFlags::READ_STREAMS.or(PermissionFlags::READ_TOPICS);
@@ -36,16 +36,16 @@ pub(super) const USE_GROUPS: PermissionFlags = READ_TOPICS;
 pub(super) const SET_EMPTY_GROUP_OFFSETS: PermissionFlags = MANAGE_TOPICS;
 
 #[rustfmt::skip]
-pub(super) const fn for_command(command: Command) -> Option<Rule> {
+pub(super) const fn for_command(command: Command) -> Option<PermissionRule> {
     use Command::{Operation as Op, Query as Ask};
-    use Rule::{AnyOf, Login};
-    use Subject::{Broker, ConsumedTopic, ProducedTopic, Stream, Topic, User};
+    use PermissionRule::{AnyOf, AnyLoggedInUser};
+    use TargetResource::{Broker, TopicOfConsumerRequest, TopicOfSendRequest, Stream, Topic, User};
 
     Some(match command {
         Ask(Q::GetMe | Q::GetClusterMetadata | Q::DescribeOptions | Q::GetPersonalAccessTokens)
         | Ask(Q::AttachConsumerSession | Q::GetPollRouting | Q::GetConsumerOffsetRouting)
         | Op(O::CreatePersonalAccessToken | O::DeletePersonalAccessToken)
-            => Login,
+            => AnyLoggedInUser,
         Ask(Q::GetStats | Q::GetClient | Q::GetClients | Q::GetSnapshot)
             => AnyOf(PermissionFlags::READ_SERVERS, Broker),
         Ask(Q::GetUsers) => AnyOf(PermissionFlags::READ_USERS, Broker),
@@ -66,12 +66,12 @@ pub(super) const fn for_command(command: Command) -> Option<Rule> {
             => AnyOf(USE_GROUPS, Topic),
         Ask(Q::PollMessages | Q::PollMessagesOnPrimary | Q::GetConsumerOffset)
         | Op(O::StoreConsumerOffset | O::DeleteConsumerOffset)
-            => AnyOf(READ_TOPICS.or(PermissionFlags::POLL), ConsumedTopic),
+            => AnyOf(READ_TOPICS.or(PermissionFlags::POLL), TopicOfConsumerRequest),
         Op(O::CreateTopic) => AnyOf(MANAGE_TOPICS, Stream),
         Op(O::UpdateTopic | O::PurgeTopic | O::DeleteTopic)
         | Op(O::CreatePartitions | O::DeletePartitions | O::DeleteSegments)
             => AnyOf(MANAGE_TOPICS, Topic),
-        Op(O::SendMessages) => AnyOf(MANAGE_TOPICS.or(PermissionFlags::SEND), ProducedTopic),
+        Op(O::SendMessages) => AnyOf(MANAGE_TOPICS.or(PermissionFlags::SEND), TopicOfSendRequest),
         Ask(Q::FlushUnsavedBuffer) => AnyOf(MANAGE_TOPICS.or(PermissionFlags::SEND), Topic),
         _ => return None,
     })

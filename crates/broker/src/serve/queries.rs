@@ -17,15 +17,15 @@ pub(super) async fn handle(
 ) -> HandlerResult {
     match query {
         Query::GetStats => stats(server).await,
-        Query::DescribeOptions => options(session.option_keys, body),
+        Query::DescribeOptions => describe_options(session.supported_option_keys, body),
         Query::GetMe => describe_client(server, session.registration.id()),
         Query::GetClient => describe_client(server, Reader::new(body).u32()?),
         Query::GetClients => Ok(list_clients(server)),
-        _ => Err(Failure::Refused(Status::FEATURE_UNAVAILABLE)),
+        _ => Err(Failure::InReplyHeader(Status::FEATURE_UNAVAILABLE)),
     }
 }
 
-fn options(keys: OptionKeys, body: &[u8]) -> HandlerResult {
+fn describe_options(keys: OptionKeys, body: &[u8]) -> HandlerResult {
     let scope = match Reader::new(body).u8()? {
         1 => OptionScope::Topic,
         2 => OptionScope::Stream,
@@ -53,7 +53,7 @@ fn describe_client(server: &ShardServer, id: u32) -> HandlerResult {
 
 fn list_clients(server: &ShardServer) -> Response {
     let mut out = Vec::new();
-    for (connected, client) in server.shared.clients.all() {
+    for (connected, client) in server.shared.clients.list_connections() {
         let connected: ClientInfo = connected;
         let groups = client.map_or(0, |client| server.groups.of(client).len());
         response::encode_client(&mut out, &connected, groups);
@@ -62,9 +62,9 @@ fn list_clients(server: &ShardServer) -> Response {
 }
 
 async fn stats(server: &ShardServer) -> HandlerResult {
-    let partition_stats = server.client.figures(Scope::All).await;
+    let partition_stats = server.engine_client.figures(Scope::All).await;
     let partition_stats =
-        partition_stats.map_err(|error| Failure::Refused(status::from_control_error(&error)))?;
+        partition_stats.map_err(|error| Failure::InReplyHeader(status::from_control_error(&error)))?;
     let streams = server.catalog.streams();
     let topics: Vec<_> =
         streams.iter().flat_map(|s| server.catalog.topics(s.id).unwrap_or_default()).collect();
@@ -84,7 +84,7 @@ async fn stats(server: &ShardServer) -> HandlerResult {
             partition_stats.iter().map(|(_, partition_stats)| partition_stats.segments).sum(),
         ),
         messages: partition_stats.iter().map(|(_, partition_stats)| partition_stats.messages).sum(),
-        clients: count(server.shared.clients.count()),
+        clients: count(server.shared.clients.connection_count()),
         groups: count(groups.sum()),
         ..server.shared.process_stats()
     };

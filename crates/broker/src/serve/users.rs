@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use corelog::format::Identifier;
 
-use super::catalog::reject_options;
+use super::catalog::require_no_options;
 use super::{HandlerResult, ShardServer};
 use crate::credentials::ThrottleReason;
-use crate::root_user::{PASSWORD_BYTES, ROOT_ID};
+use crate::root_user::{PASSWORD_LEN_RANGE, ROOT_ID};
 use crate::session::Session;
 use crate::users::{
     CreationTimeLookup, Permissions, Token, User, UserChange, UserChangeError, UserEdit, now_us,
@@ -19,7 +19,7 @@ use crate::wire::operation::Operation;
 use crate::wire::response::{self, Response};
 use crate::wire::status::{self, Failure, Status};
 
-const NOT_FOUND: Failure = Failure::InResultSection(Status::RESOURCE_NOT_FOUND);
+const NOT_FOUND: Failure = Failure::InReplyBody(Status::RESOURCE_NOT_FOUND);
 
 pub(super) fn get_all(server: &ShardServer) -> Response {
     let mut out = Vec::new();
@@ -35,7 +35,7 @@ pub(super) fn get(server: &ShardServer, session: &Session, body: &[u8]) -> Handl
     ))
 }
 
-pub(super) async fn change(
+pub(super) async fn handle_change(
     server: &ShardServer,
     session: &Session,
     operation: Operation,
@@ -51,31 +51,31 @@ pub(super) async fn change(
         Operation::UpdatePermissions => update_permissions(server, session, body).await,
         Operation::CreatePersonalAccessToken => create_token(server, session, body).await,
         Operation::DeletePersonalAccessToken => delete_token(server, session, body).await,
-        _ => Err(Failure::Refused(Status::FEATURE_UNAVAILABLE)),
+        _ => Err(Failure::InReplyHeader(Status::FEATURE_UNAVAILABLE)),
     }
 }
 
 async fn create(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let CreateUser { name, password, is_active, permissions, options } = CreateUser::decode(body)?;
-    reject_options(&options)?;
-    let permissions = bind_permissions(server, name, permissions);
+    require_no_options(&options)?;
+    let permissions = bind_grants_to_resources(server, name, permissions);
     let user = User {
         id: 0,
         name: name.to_owned(),
         created_us: now_us(),
         is_active,
-        password: hash(server, password).await?,
+        password: hash_password(server, password).await?,
         permissions,
         tokens: Vec::new(),
         deactivations: 0,
     };
-    let user = commit(server, session, "created", UserChange::Create(user)).await?;
+    let user = commit_change(server, session, "created", UserChange::Create(user)).await?;
     Ok(Response::change_succeeded(&encode_user_details(server, &user)))
 }
 
 async fn update(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let UpdateUser { user, name, is_active, options } = UpdateUser::decode(body)?;
-    reject_options(&options)?;
+    require_no_options(&options)?;
     let what = match is_active {
         Some(true) => "activated",
         Some(false) => "deactivated",
@@ -88,12 +88,12 @@ async fn update(server: &ShardServer, session: &Session, body: &[u8]) -> Handler
         return Err(status::from_user_change_error(&UserChangeError::CannotRestrictRoot));
     }
     let edit = UserEdit::Profile { name: name.map(str::to_owned), is_active };
-    empty_response(commit(server, session, what, UserChange::Edit(user.id, edit)).await)
+    empty_response(commit_change(server, session, what, UserChange::Edit(user.id, edit)).await)
 }
 
 async fn delete(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let user = find(server, session, Reader::new(body).identifier()?)?;
-    empty_response(commit(server, session, "deleted", UserChange::Delete(user.id)).await)
+    empty_response(commit_change(server, session, "deleted", UserChange::Delete(user.id)).await)
 }
 
 /// CHANGE_PASSWORD. A wrong current password counts as a failed login.
@@ -102,21 +102,21 @@ async fn change_password(server: &ShardServer, session: &Session, body: &[u8]) -
     let user = find(server, session, user)?;
     let (authenticator, from) = (&server.shared.authenticator, session.peer.ip());
     if !authenticator.verify(from, Some(&user.password), current).await? {
-        server.shared.events.login_refused(session.peer, "wrong current password");
+        server.shared.events.log_login_refused(session.peer, "wrong current password");
         return Err(status::from_user_change_error(&UserChangeError::WrongPassword));
     }
-    let edit = UserEdit::Password { checked: user.password.clone(), new: hash(server, new).await? };
+    let edit = UserEdit::Password { expected_old_hash: user.password.clone(), new_hash: hash_password(server, new).await? };
     empty_response(
-        commit(server, session, "password changed", UserChange::Edit(user.id, edit)).await,
+        commit_change(server, session, "password changed", UserChange::Edit(user.id, edit)).await,
     )
 }
 
 async fn update_permissions(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let UpdatePermissions { user, permissions } = UpdatePermissions::decode(body)?;
     let user = find(server, session, user)?;
-    let edit = UserEdit::Permissions(bind_permissions(server, &user.name, permissions));
+    let edit = UserEdit::Permissions(bind_grants_to_resources(server, &user.name, permissions));
     empty_response(
-        commit(server, session, "permissions replaced", UserChange::Edit(user.id, edit)).await,
+        commit_change(server, session, "permissions replaced", UserChange::Edit(user.id, edit)).await,
     )
 }
 
@@ -129,24 +129,24 @@ pub(super) fn get_tokens(session: &Session) -> HandlerResult {
 
 async fn create_token(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let CreateToken { name, lifetime_us } = CreateToken::decode(body)?;
-    let end = |us| now_us().checked_add(us).ok_or(Failure::InResultSection(Status::TOKEN_EXPIRY));
+    let end = |us| now_us().checked_add(us).ok_or(Failure::InReplyBody(Status::TOKEN_EXPIRY));
     let token = Token::generate(name, lifetime_us.map(end).transpose()?);
     let (token, secret) = token.map_err(|error| change_error_to_failure(server, &error.into()))?;
     let change = UserChange::Edit(session_user(session)?.id, UserEdit::AddToken(token));
-    commit(server, session, "token created", change).await?;
+    commit_change(server, session, "token created", change).await?;
     Ok(Response::change_succeeded(&response::encode_secret(&secret)))
 }
 
 async fn delete_token(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let edit = UserEdit::DeleteToken(Reader::new(body).name()?.to_owned());
     empty_response(
-        commit(server, session, "token deleted", UserChange::Edit(session_user(session)?.id, edit))
+        commit_change(server, session, "token deleted", UserChange::Edit(session_user(session)?.id, edit))
             .await,
     )
 }
 
 fn session_user(session: &Session) -> Result<&Arc<User>, Failure> {
-    session.user().ok_or(Failure::Refused(Status::UNAUTHORIZED))
+    session.user().ok_or(Failure::InReplyHeader(Status::UNAUTHORIZED))
 }
 
 /// Looks up a user. The session's own user is tried first, because the request may have been
@@ -156,7 +156,7 @@ fn find(
     session: &Session,
     user: Identifier<'_>,
 ) -> Result<Arc<User>, Failure> {
-    let own = session.user().filter(|own| own.is(user)).cloned();
+    let own = session.user().filter(|own| own.is_identified_by(user)).cloned();
     own.or_else(|| server.shared.users.table().find(user).cloned()).ok_or(NOT_FOUND)
 }
 
@@ -169,24 +169,24 @@ fn encode_user_details(server: &ShardServer, user: &User) -> Vec<u8> {
     out
 }
 
-fn bind_permissions(
+fn bind_grants_to_resources(
     server: &ShardServer,
     user: &str,
     mut permissions: Option<Permissions>,
 ) -> Option<Permissions> {
-    if let grants @ 1.. = permissions.as_mut()?.bind(creation_time_lookup(server)) {
-        server.shared.events.permission_unused(user, grants);
+    if let grants @ 1.. = permissions.as_mut()?.bind_grants_to_resources(creation_time_lookup(server)) {
+        server.shared.events.log_grants_on_missing_resources(user, grants);
     }
     permissions
 }
 
 fn creation_time_lookup(server: &ShardServer) -> impl CreationTimeLookup {
-    |stream, topic| server.resolve(stream, topic).map(|it| it.topic.unwrap_or(it.stream).created_us)
+    |stream, topic| server.resolve_ids(stream, topic).map(|it| it.topic.unwrap_or(it.stream).created_us)
 }
 
-async fn hash(server: &ShardServer, password: &[u8]) -> Result<String, Failure> {
-    if !PASSWORD_BYTES.contains(&password.len()) {
-        return Err(Failure::InResultSection(Status::INVALID_PASSWORD));
+async fn hash_password(server: &ShardServer, password: &[u8]) -> Result<String, Failure> {
+    if !PASSWORD_LEN_RANGE.contains(&password.len()) {
+        return Err(Failure::InReplyBody(Status::INVALID_PASSWORD));
     }
     server
         .shared
@@ -196,16 +196,16 @@ async fn hash(server: &ShardServer, password: &[u8]) -> Result<String, Failure> 
         .map_err(|error| change_error_to_failure(server, &error.into()))
 }
 
-async fn commit(
+async fn commit_change(
     server: &ShardServer,
     session: &Session,
     what: &'static str,
     change: UserChange,
 ) -> Result<Arc<User>, Failure> {
-    let by = &session.login.as_ref().ok_or(Failure::Refused(Status::UNAUTHORIZED))?.principal;
-    let user = server.shared.users.change(by.clone(), change).await;
+    let by = &session.login.as_ref().ok_or(Failure::InReplyHeader(Status::UNAUTHORIZED))?.principal;
+    let user = server.shared.users.apply_change(by.clone(), change).await;
     let user = user.map_err(|why| change_error_to_failure(server, &why))?;
-    server.shared.events.user_changed(session.peer, by.name(), &user.name, what);
+    server.shared.events.log_user_changed(session.peer, by.name(), &user.name, what);
     Ok(user)
 }
 
@@ -215,14 +215,14 @@ fn empty_response(committed: Result<Arc<User>, Failure>) -> HandlerResult {
 
 /// Converts the error of a user change, and logs it if the operator has to act on it.
 fn change_error_to_failure(server: &ShardServer, why: &UserChangeError) -> Failure {
-    if matches!(why, UserChangeError::Io(_) | UserChangeError::Full) {
-        server.shared.events.user_change_failed(why);
+    if matches!(why, UserChangeError::Io(_) | UserChangeError::TableFull) {
+        server.shared.events.log_user_change_failed(why);
     }
     status::from_user_change_error(why)
 }
 
 impl From<ThrottleReason> for Failure {
     fn from(_: ThrottleReason) -> Failure {
-        Failure::InResultSection(Status::NOT_ACCEPTED)
+        Failure::InReplyBody(Status::NOT_ACCEPTED)
     }
 }

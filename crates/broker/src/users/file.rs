@@ -37,7 +37,7 @@ pub(crate) enum UsersFileErrorKind {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("it {0}")]
-    Newer(EnvelopeError),
+    NewerFormatVersion(EnvelopeError),
     #[error(
         "it is corrupt ({0}); restore it from a backup, or move it away to start with only the \
          root user"
@@ -72,14 +72,14 @@ pub(crate) fn load(data: &Path) -> Result<UserTable, UsersFileError> {
 }
 
 /// Whether the file is undamaged. A file from a newer release counts as undamaged.
-pub(crate) fn is_sound(bytes: &[u8]) -> bool {
+pub(crate) fn is_undamaged(bytes: &[u8]) -> bool {
     !matches!(decode(bytes), Err(UsersFileErrorKind::Corrupt(_)))
 }
 
 pub(crate) fn decode(bytes: &[u8]) -> Result<UserTable, UsersFileErrorKind> {
     let json = decode_users(bytes).map_err(|why| match why {
         EnvelopeError::Corrupt(how) => UsersFileErrorKind::Corrupt(how),
-        EnvelopeError::Newer { .. } => UsersFileErrorKind::Newer(why),
+        EnvelopeError::Newer { .. } => UsersFileErrorKind::NewerFormatVersion(why),
     })?;
     // Discard the parser's message, because it could quote a password hash.
     table_from_contents(

@@ -39,8 +39,8 @@ impl PermissionFlags {
     /// Whether any of the `wanted` flags is granted. Each `manage` flag implies the `read` flag in
     /// the next bit.
     pub(crate) const fn allows(self, wanted: PermissionFlags) -> bool {
-        const MANAGE: u16 = 0b0101_0101;
-        (self.0 | (self.0 & MANAGE) << 1) & wanted.0 != 0
+        const MANAGE_FLAGS_MASK: u16 = 0b0101_0101;
+        (self.0 | (self.0 & MANAGE_FLAGS_MASK) << 1) & wanted.0 != 0
     }
 }
 
@@ -74,14 +74,14 @@ impl Permissions {
     /// The effective permissions on `target`: the global ones, plus the grants on its stream and
     /// topic.
     pub(crate) fn effective_on(&self, target: Resolved) -> PermissionFlags {
-        let stream = find(&self.streams, target.stream);
-        let topic = stream.zip(target.topic).and_then(|(grant, topic)| find(&grant.topics, topic));
+        let stream = find_grant(&self.streams, target.stream);
+        let topic = stream.zip(target.topic).and_then(|(grant, topic)| find_grant(&grant.topics, topic));
         stream.into_iter().chain(topic).fold(self.global, |all, grant| all.or(grant.flags))
     }
 
     /// Binds each grant to the stream or topic that currently has its id. Returns the number of
     /// grants whose target does not exist.
-    pub(crate) fn bind(&mut self, created: impl CreationTimeLookup) -> usize {
+    pub(crate) fn bind_grants_to_resources(&mut self, created: impl CreationTimeLookup) -> usize {
         let mut unbound = 0;
         for (&stream, grant) in &mut self.streams {
             grant.created_us = created(stream, None);
@@ -106,6 +106,6 @@ impl Permissions {
     }
 }
 
-fn find(grants: &Grants, target: Identity) -> Option<&Grant> {
+fn find_grant(grants: &Grants, target: Identity) -> Option<&Grant> {
     grants.get(&target.id).filter(|grant| grant.created_us == Some(target.created_us))
 }

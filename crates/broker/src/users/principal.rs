@@ -12,7 +12,7 @@ pub(crate) struct Principal {
     /// The token that the connection logged in with, if any.
     token: Option<Token>,
     /// The version of the user table that `user` was read from, or `None` before the first refresh.
-    seen_generation: Option<u64>,
+    user_table_version: Option<u64>,
     is_revoked: bool,
 }
 
@@ -20,7 +20,7 @@ impl Principal {
     /// Creates the principal of a new login. `user` may come from an outdated table; the first
     /// refresh updates it.
     pub(crate) fn new(user: Arc<User>, token: Option<Token>) -> Principal {
-        Principal { user, token, seen_generation: None, is_revoked: false }
+        Principal { user, token, user_table_version: None, is_revoked: false }
     }
 
     /// The user as of the last refresh. Permanently `None` once the user was deleted or
@@ -36,14 +36,14 @@ impl Principal {
     /// Updates the user from the current table in `users`. Returns true if the user has changed or
     /// the login was revoked.
     pub(crate) fn refresh(&mut self, users: &UserStore) -> bool {
-        let generation = Some(users.generation());
+        let generation = Some(users.table_version());
         let is_expired = self.token.as_ref().is_some_and(Token::is_expired);
-        if self.is_revoked || (self.seen_generation == generation && !is_expired) {
+        if self.is_revoked || (self.user_table_version == generation && !is_expired) {
             return false;
         }
-        self.seen_generation = generation;
+        self.user_table_version = generation;
         let table = users.table();
-        let Some(current) = self.user_in(&table) else {
+        let Some(current) = self.valid_user_in(&table) else {
             self.is_revoked = true;
             return true;
         };
@@ -52,10 +52,10 @@ impl Principal {
 
     /// Whether the login is still valid in `table`, with the same permissions.
     pub(super) fn is_unchanged_in(&self, table: &UserTable) -> bool {
-        self.user_in(table).is_some_and(|user| user.permissions == self.user.permissions)
+        self.valid_user_in(table).is_some_and(|user| user.permissions == self.user.permissions)
     }
 
-    fn user_in<'a>(&self, table: &'a UserTable) -> Option<&'a Arc<User>> {
+    fn valid_user_in<'a>(&self, table: &'a UserTable) -> Option<&'a Arc<User>> {
         table.get(self.user.id).filter(|user| {
             let is_valid = |token: &Token| user.tokens.contains(token) && !token.is_expired();
             self.token.as_ref().is_none_or(is_valid)

@@ -21,27 +21,27 @@ use crate::sync::lock;
 use crate::{credentials, private_file};
 
 /// The capacity of the queue of changes. Further changes get a retryable refusal.
-const QUEUE_CAPACITY: usize = 256;
+const CHANGE_QUEUE_CAPACITY: usize = 256;
 
 /// The limit on one user's changes in flight, so that a flood of changes cannot delay logins or
 /// that user's revocation.
-const CHANGES_PER_USER_MAX: usize = 4;
+const IN_FLIGHT_CHANGES_PER_USER_MAX: usize = 4;
 
 type ChangeResult = Result<Arc<User>, UserChangeError>;
 
 /// The users of a broker. Reading takes no lock.
 pub(crate) struct UserStore {
     published: Arc<PublishedUsers>,
-    changes: SyncSender<(Principal, UserChange, oneshot::Sender<ChangeResult>)>,
-    in_flight: Mutex<HashMap<u32, usize>>,
+    change_queue: SyncSender<(Principal, UserChange, oneshot::Sender<ChangeResult>)>,
+    in_flight_changes_by_user: Mutex<HashMap<u32, usize>>,
 }
 
 /// A guard that counts one in-flight change of a user.
-pub(crate) struct ChangeGuard<'a>(&'a UserStore, u32);
+pub(crate) struct InFlightChangeGuard<'a>(&'a UserStore, u32);
 
-impl Drop for ChangeGuard<'_> {
+impl Drop for InFlightChangeGuard<'_> {
     fn drop(&mut self) {
-        let mut counts = lock(&self.0.in_flight);
+        let mut counts = lock(&self.0.in_flight_changes_by_user);
         if let Some(count @ 2..) = counts.remove(&self.1) {
             counts.insert(self.1, count - 1);
         }
@@ -54,9 +54,9 @@ impl Drop for ChangeGuard<'_> {
 struct PublishedUsers {
     table: ArcSwap<UserTable>,
     /// Incremented after each replacement of `table`.
-    generation: AtomicU64,
-    /// The data directory. `None` once the [`WriteGuard`] is dropped.
-    data: Mutex<Option<PathBuf>>,
+    table_version: AtomicU64,
+    /// The data directory. `None` once the [`DataDirWriteGuard`] is dropped.
+    data_dir: Mutex<Option<PathBuf>>,
     /// The cluster, if any. Changes are then proposed to it, and take effect through
     /// [`Record::replace`].
     cluster: Mutex<Option<Cluster>>,
@@ -64,25 +64,25 @@ struct PublishedUsers {
 
 /// The right to write to the data directory. Dropping it waits for the write in progress, so it must be
 /// dropped before the engine unlocks the directory.
-pub(crate) struct WriteGuard(Arc<PublishedUsers>);
+pub(crate) struct DataDirWriteGuard(Arc<PublishedUsers>);
 
-impl Drop for WriteGuard {
+impl Drop for DataDirWriteGuard {
     fn drop(&mut self) {
-        *lock(&self.0.data) = None;
+        *lock(&self.0.data_dir) = None;
         *lock(&self.0.cluster) = None;
     }
 }
 
 impl UserStore {
     /// Starts the thread that stores changes. It ends when the `UserStore` is dropped.
-    pub(crate) fn start(data: &Path, table: UserTable) -> io::Result<(UserStore, WriteGuard)> {
+    pub(crate) fn start(data: &Path, table: UserTable) -> io::Result<(UserStore, DataDirWriteGuard)> {
         let (table, generation) = (ArcSwap::from_pointee(table), AtomicU64::new(0));
         let (data, cluster) = (Mutex::new(Some(data.to_owned())), Mutex::default());
-        let published = Arc::new(PublishedUsers { table, generation, data, cluster });
-        let (changes, waiting) = sync_channel(QUEUE_CAPACITY);
+        let published = Arc::new(PublishedUsers { table, table_version: generation, data_dir: data, cluster });
+        let (changes, waiting) = sync_channel(CHANGE_QUEUE_CAPACITY);
         let users =
-            UserStore { published: Arc::clone(&published), changes, in_flight: Mutex::default() };
-        let writer = WriteGuard(Arc::clone(&published));
+            UserStore { published: Arc::clone(&published), change_queue: changes, in_flight_changes_by_user: Mutex::default() };
+        let writer = DataDirWriteGuard(Arc::clone(&published));
         thread::Builder::new().name("broker-users".to_owned()).spawn(move || {
             for (author, change, outcome) in waiting {
                 let _ = outcome.send(published.commit(&author, change));
@@ -97,7 +97,7 @@ impl UserStore {
     }
 
     /// From now on, changes are made through `cluster`.
-    pub(crate) fn replicate(&self, cluster: Cluster) {
+    pub(crate) fn enable_replication(&self, cluster: Cluster) {
         *lock(&self.published.cluster) = Some(cluster);
     }
 
@@ -107,24 +107,24 @@ impl UserStore {
 
     /// Returns a counter that increases whenever the table changes. A table that is read afterwards
     /// is at least that new.
-    pub(super) fn generation(&self) -> u64 {
-        self.published.generation.load(Ordering::Acquire)
+    pub(super) fn table_version(&self) -> u64 {
+        self.published.table_version.load(Ordering::Acquire)
     }
 
     /// Counts a change against its author's limit. Hold the guard from before any password is
     /// hashed until the change is made.
-    pub(crate) fn begin_change(&self, author: u32) -> Result<ChangeGuard<'_>, UserChangeError> {
-        let mut counts = lock(&self.in_flight);
+    pub(crate) fn begin_change(&self, author: u32) -> Result<InFlightChangeGuard<'_>, UserChangeError> {
+        let mut counts = lock(&self.in_flight_changes_by_user);
         let count =
-            Some(counts.entry(author).or_default()).filter(|count| **count < CHANGES_PER_USER_MAX);
+            Some(counts.entry(author).or_default()).filter(|count| **count < IN_FLIGHT_CHANGES_PER_USER_MAX);
         *count.ok_or(UserChangeError::Busy)? += 1;
-        Ok(ChangeGuard(self, author))
+        Ok(InFlightChangeGuard(self, author))
     }
 
     /// Applies a change. On success it is durable and in effect on all shards.
-    pub(crate) async fn change(&self, author: Principal, change: UserChange) -> ChangeResult {
+    pub(crate) async fn apply_change(&self, author: Principal, change: UserChange) -> ChangeResult {
         let (sender, outcome) = oneshot::channel();
-        self.changes.try_send((author, change, sender)).map_err(|_| UserChangeError::Busy)?;
+        self.change_queue.try_send((author, change, sender)).map_err(|_| UserChangeError::Busy)?;
         outcome.await.unwrap_or(Err(UserChangeError::Busy))
     }
 }
@@ -147,18 +147,18 @@ impl PublishedUsers {
         // The one-byte margin allows a user to be deactivated even if the file is full, because
         // `false` is a byte longer than `true`.
         if bytes.len() > file::BYTES_MAX && bytes.len() > file::encode(&before).len() + 1 {
-            return Err(UserChangeError::Full);
+            return Err(UserChangeError::TableFull);
         }
         if let Some((version, cluster)) = cluster {
             return match block_on(
-                cluster.replace_record(version, with_root_password(&table, &bytes)),
+                cluster.replace_record(version, encode_replicated_state(&table, &bytes)),
             ) {
                 Ok(()) => Ok(user),
                 Err(WriteError::Unknown) => Err(UserChangeError::OutcomeUnknown),
                 Err(_) => Err(UserChangeError::Busy),
             };
         }
-        let data = lock(&self.data);
+        let data = lock(&self.data_dir);
         let data = data.as_ref().ok_or(UserChangeError::Busy)?;
         if is_root_password {
             credentials::store_root_password(data, &user.password)?;
@@ -171,13 +171,13 @@ impl PublishedUsers {
 
     fn publish(&self, table: UserTable) {
         self.table.store(Arc::new(table));
-        self.generation.fetch_add(1, Ordering::Release);
+        self.table_version.fetch_add(1, Ordering::Release);
     }
 }
 
 /// Encodes the replicated state: a line with the root user's password hash, followed by the
 /// contents of the users `file`.
-fn with_root_password(table: &UserTable, file: &[u8]) -> Vec<u8> {
+fn encode_replicated_state(table: &UserTable, file: &[u8]) -> Vec<u8> {
     let hash = table.get(ROOT_ID).map_or("", |root| &root.password);
     [hash.as_bytes(), b"\n", file].concat()
 }
@@ -185,14 +185,14 @@ fn with_root_password(table: &UserTable, file: &[u8]) -> Vec<u8> {
 impl Record for PublishedUsers {
     fn current(&self) -> Vec<u8> {
         let table = self.table.load();
-        with_root_password(&table, &file::encode(&table))
+        encode_replicated_state(&table, &file::encode(&table))
     }
 
     /// Returns `state` with the root user's password hash replaced by `hash`.
     fn amend(&self, state: &[u8], hash: &[u8]) -> io::Result<Vec<u8>> {
         let users = state.iter().position(|byte| *byte == b'\n');
         let users =
-            users.filter(|_| credentials::is_sound(hash)).ok_or(io::ErrorKind::InvalidData)?;
+            users.filter(|_| credentials::is_well_formed(hash)).ok_or(io::ErrorKind::InvalidData)?;
         Ok([hash.trim_ascii(), &state[users..]].concat())
     }
 
@@ -203,12 +203,12 @@ impl Record for PublishedUsers {
         let text = str::from_utf8(bytes).ok().and_then(|text| text.split_once('\n'));
         let (hash, users) = text.ok_or(io::ErrorKind::InvalidData)?;
         let table = file::decode(users.as_bytes()).map_err(io::Error::other)?;
-        let data = lock(&self.data);
+        let data = lock(&self.data_dir);
         let data = data.as_ref().ok_or_else(|| io::Error::other("the broker is stopping"))?;
         private_file::replace(data, file::NAME, users.as_bytes())?;
         credentials::store_root_password(data, hash)?;
         self.publish(
-            table.with_root_password(hash.to_owned()).with_local_state_from(&self.table.load()),
+            table.with_root_password(hash.to_owned()).with_deactivation_counts_from(&self.table.load()),
         );
         Ok(())
     }

@@ -16,8 +16,8 @@ pub(crate) struct UserTable {
     /// The id of the next user. Ids are never reused.
     pub(super) next_id: u32,
     users: BTreeMap<u32, Arc<User>>,
-    by_name: HashMap<String, u32>,
-    by_token: HashMap<String, u32>,
+    ids_by_name: HashMap<String, u32>,
+    ids_by_token_hash: HashMap<String, u32>,
 }
 
 /// A change whose secrets are already hashed.
@@ -36,8 +36,8 @@ pub(crate) enum UserEdit {
     /// Changes the password, but only if the stored hash still equals `expected_old_hash`, against
     /// which the old password was verified.
     Password {
-        checked: String,
-        new: String,
+        expected_old_hash: String,
+        new_hash: String,
     },
     Permissions(Option<Permissions>),
     AddToken(Token),
@@ -64,7 +64,7 @@ pub(crate) enum UserChangeError {
     #[error("a user has at most {TOKENS_MAX} tokens")]
     TooManyTokens,
     #[error("the users file has reached its size limit; delete users, tokens or permissions")]
-    Full,
+    TableFull,
     #[error("the change was not made and can be retried")]
     Busy,
     #[error("the leader changed; the change may or may not be made")]
@@ -80,7 +80,7 @@ impl UserTable {
             .values()
             .flat_map(|user| user.tokens.iter().map(|token| (token.sha256.clone(), user.id)))
             .collect();
-        UserTable { next_id, users, by_name, by_token }
+        UserTable { next_id, users, ids_by_name: by_name, ids_by_token_hash: by_token }
     }
 
     pub(crate) fn with_root_password(mut self, hash: String) -> UserTable {
@@ -90,7 +90,7 @@ impl UserTable {
 
     /// Copies the deactivation counts from the previous local table `before`, because they are not
     /// replicated. Also counts the deactivations that this table introduces.
-    pub(super) fn with_local_state_from(mut self, before: &UserTable) -> UserTable {
+    pub(super) fn with_deactivation_counts_from(mut self, before: &UserTable) -> UserTable {
         for user in self.users.values_mut() {
             let Some(earlier) = before.get(user.id) else { continue };
             let deactivations =
@@ -110,7 +110,7 @@ impl UserTable {
     }
 
     pub(crate) fn get_by_name(&self, name: &str) -> Option<&Arc<User>> {
-        self.get(*self.by_name.get(name)?)
+        self.get(*self.ids_by_name.get(name)?)
     }
 
     pub(crate) fn find(&self, user: Identifier<'_>) -> Option<&Arc<User>> {
@@ -121,9 +121,9 @@ impl UserTable {
     }
 
     /// The unexpired token that has this secret, and its owner.
-    pub(crate) fn token(&self, secret: &[u8]) -> Option<(&Arc<User>, &Token)> {
+    pub(crate) fn find_by_token_secret(&self, secret: &[u8]) -> Option<(&Arc<User>, &Token)> {
         let sha256 = Token::hash(secret);
-        let user = self.get(*self.by_token.get(&sha256)?)?;
+        let user = self.get(*self.ids_by_token_hash.get(&sha256)?)?;
         let token = user.tokens.iter().find(|token| token.sha256 == sha256)?;
         (!token.is_expired()).then_some((user, token))
     }
@@ -139,7 +139,7 @@ impl UserTable {
                 self.check_name(&user.name, next_id)?;
                 let user = User { id: next_id, ..user };
                 // `u32::MAX` is never assigned, because the protocol uses it for "no user".
-                next_id = next_id.checked_add(1).ok_or(UserChangeError::Full)?;
+                next_id = next_id.checked_add(1).ok_or(UserChangeError::TableFull)?;
                 user
             }
             UserChange::Delete(ROOT_ID) => return Err(UserChangeError::CannotDeleteRoot),
@@ -169,7 +169,7 @@ impl UserTable {
                 user.is_active = is_active.unwrap_or(user.is_active);
                 user.deactivations += u64::from(!user.is_active);
             }
-            UserEdit::Password { checked, new } if checked == user.password => user.password = new,
+            UserEdit::Password { expected_old_hash: checked, new_hash: new } if checked == user.password => user.password = new,
             UserEdit::Password { .. } => return Err(UserChangeError::WrongPassword),
             UserEdit::Permissions(permissions) => user.permissions = permissions,
             UserEdit::AddToken(token) => {
@@ -192,7 +192,7 @@ impl UserTable {
 
     /// Checks that user `id` may have `name`.
     fn check_name(&self, name: &str, id: u32) -> Result<(), UserChangeError> {
-        match self.by_name.get(name) {
+        match self.ids_by_name.get(name) {
             _ if !(3..=50).contains(&name.len()) => Err(UserChangeError::InvalidName),
             Some(owner) if *owner != id => Err(UserChangeError::NameTaken),
             _ => Ok(()),

@@ -54,7 +54,7 @@ impl User {
         }
     }
 
-    pub(crate) fn is(&self, user: Identifier<'_>) -> bool {
+    pub(crate) fn is_identified_by(&self, user: Identifier<'_>) -> bool {
         match user {
             Identifier::Numeric(id) => id == self.id,
             Identifier::String(name) => name.as_str() == self.name,

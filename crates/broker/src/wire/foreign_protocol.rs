@@ -11,7 +11,7 @@ pub(crate) enum ForeignProtocol {
         "unsupported protocol: Iggy before 0.11; upgrade the client to Rust iggy 0.11.0, \
          iggy-cli 0.14.0 or Python apache-iggy 0.9.0"
     )]
-    Legacy,
+    LegacyIggy,
     #[error(
         "unsupported protocol: HTTP or WebSocket; use an Iggy client's TCP transport, and send \
          health checks to the --metrics address"
@@ -36,7 +36,7 @@ impl ForeignProtocol {
                 if u16::from_le_bytes([a, b]) >= 4
                     && (1..1000).contains(&u16::from_le_bytes([c, d])) =>
             {
-                Some(ForeignProtocol::Legacy)
+                Some(ForeignProtocol::LegacyIggy)
             }
             // A Kafka request starts with a length, then the API key (Metadata or ApiVersions) and
             // its version.

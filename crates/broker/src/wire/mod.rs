@@ -3,7 +3,7 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `foreign` | the first bytes of other protocols |
+//! | `foreign_protocol` | the first bytes of other protocols |
 //! | `frame` | the 256-byte request and reply headers |
 //! | `operation` | operation and command codes |
 //! | `command` | request bodies |

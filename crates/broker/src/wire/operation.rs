@@ -151,7 +151,7 @@ impl Command {
 
 /// Whether `code` belongs to a command that changes state, which must be sent as an [`Operation`].
 /// A query with such a code is refused with `FEATURE_UNAVAILABLE` rather than `INVALID_COMMAND`.
-pub(crate) const fn is_replicated_code(code: u32) -> bool {
+pub(crate) const fn is_replicated_operation_code(code: u32) -> bool {
     matches!(
         code,
         33..=37 | 39 | 40 | 42 | 43 | 45 | 101 | 121 | 122 | 202..=205 | 302..=305 | 402 | 403
@@ -166,8 +166,8 @@ mod tests {
     #[test]
     fn operation_and_query_codes_round_trip() {
         for number in 0..=255 {
-            let there = Operation::of(number).map(|operation| operation as u8);
-            assert!(there.is_none_or(|there| there == number), "{number}");
+            let round_tripped = Operation::of(number).map(|operation| operation as u8);
+            assert!(round_tripped.is_none_or(|there| there == number), "{number}");
         }
         assert_eq!(Query::of(606), Some(Query::SyncConsumerGroup));
         assert_eq!(Operation::of(0), None);

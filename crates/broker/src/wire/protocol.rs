@@ -23,7 +23,7 @@ pub(crate) const fn is_supported(version: u32) -> bool {
 /// The topic option keys that a client expects in replies, which differ between the pre-releases
 /// and the releases of Iggy's SDKs. Those SDKs are recognised by names such as `rust-sdk`, and
 /// pre-releases by their version. Any other client gets both sets of keys.
-pub(crate) fn option_keys(sdk: &str, sdk_version: &str) -> OptionKeys {
+pub(crate) fn option_keys_for_sdk(sdk: &str, sdk_version: &str) -> OptionKeys {
     let pre_release = sdk_version.split_once("-edge.").or_else(|| sdk_version.split_once(".dev"));
     match pre_release {
         _ if !sdk.ends_with("-sdk") => OptionKeys::Both,

@@ -77,17 +77,17 @@ codes! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// The code is the header's status, and there is no body.
-    Refused(Status),
+    InReplyHeader(Status),
     /// The code is in the result section of the body, and the header's status is 0.
-    InResultSection(Status),
+    InReplyBody(Status),
 }
 
 impl Failure {
     /// Whether the outcome is final. If not, a retry of the same request may succeed.
     pub(crate) fn is_final(&self) -> bool {
         match self {
-            Failure::Refused(_) => false,
-            Failure::InResultSection(status) => {
+            Failure::InReplyHeader(_) => false,
+            Failure::InReplyBody(status) => {
                 ![Status::NOT_DONE, Status::NOT_ACCEPTED].contains(status)
             }
         }
@@ -96,9 +96,9 @@ impl Failure {
 
 /// Maps the error of a catalog change.
 pub(crate) fn from_change_error(error: &ChangeError) -> Failure {
-    let in_result = |status| Failure::InResultSection(status);
+    let in_result = |status| Failure::InReplyBody(status);
     match error {
-        ChangeError::Name(_) => Failure::Refused(Status::INVALID_COMMAND),
+        ChangeError::Name(_) => Failure::InReplyHeader(Status::INVALID_COMMAND),
         ChangeError::Unknown { what, .. } => in_result(match what {
             CatalogItem::Stream => Status::STREAM_NOT_FOUND,
             CatalogItem::Topic => Status::TOPIC_NOT_FOUND,
@@ -118,14 +118,14 @@ pub(crate) fn from_change_error(error: &ChangeError) -> Failure {
             CatalogItem::Partition => Status::PARTITION_IDS_EXHAUSTED,
             _ => Status::ERROR,
         }),
-        ChangeError::PartitionsPerRequest { .. } => Failure::Refused(Status::TOO_MANY_PARTITIONS),
+        ChangeError::PartitionsPerRequest { .. } => Failure::InReplyHeader(Status::TOO_MANY_PARTITIONS),
         ChangeError::TooFewPartitions { .. } => in_result(Status::PARTITIONS_COUNT),
-        ChangeError::Option(error) => Failure::Refused(match error {
+        ChangeError::Option(error) => Failure::InReplyHeader(match error {
             OptionError::Unknown { .. } | OptionError::Fixed { .. } => Status::OPTION_KEY,
             OptionError::TopicSize { .. } => Status::TOPIC_SIZE,
             _ => Status::OPTION_VALUE,
         }),
-        ChangeError::Config(_) => Failure::Refused(Status::OPTION_VALUE),
+        ChangeError::Config(_) => Failure::InReplyHeader(Status::OPTION_VALUE),
         ChangeError::Busy | ChangeError::BackupRunning => in_result(Status::NOT_ACCEPTED),
         ChangeError::Closed => in_result(Status::NOT_DONE),
         _ => in_result(Status::ERROR),
@@ -134,7 +134,7 @@ pub(crate) fn from_change_error(error: &ChangeError) -> Failure {
 
 /// Maps the error of a change to users.
 pub(crate) fn from_user_change_error(why: &UserChangeError) -> Failure {
-    Failure::InResultSection(match why {
+    Failure::InReplyBody(match why {
         UserChangeError::NotFound => Status::RESOURCE_NOT_FOUND,
         UserChangeError::InvalidName => Status::INVALID_USERNAME,
         UserChangeError::NameTaken => Status::USERNAME_TAKEN,
@@ -142,8 +142,8 @@ pub(crate) fn from_user_change_error(why: &UserChangeError) -> Failure {
         UserChangeError::CannotDeleteRoot => Status::CANNOT_DELETE_USER,
         UserChangeError::CannotRestrictRoot => Status::CANNOT_CHANGE_PERMISSIONS,
         UserChangeError::TokenNameTaken => Status::TOKEN_NAME_TAKEN,
-        UserChangeError::TooManyTokens => return Failure::Refused(Status::TOO_MANY_TOKENS),
-        UserChangeError::Full => Status::TOO_MANY_USERS,
+        UserChangeError::TooManyTokens => return Failure::InReplyHeader(Status::TOO_MANY_TOKENS),
+        UserChangeError::TableFull => Status::TOO_MANY_USERS,
         UserChangeError::Busy => Status::NOT_ACCEPTED,
         UserChangeError::OutcomeUnknown => Status::NOT_DONE,
         UserChangeError::Io(_) => Status::ERROR,
@@ -171,7 +171,7 @@ pub(crate) fn from_append_error(error: &AppendError) -> Status {
             | storage::AppendError::NoFile(_)
             | storage::AppendError::Offsets(_),
         ) => Status::NOT_ACCEPTED,
-        AppendError::PartitionFailed(failure) if lacks_space(&failure.reason) => {
+        AppendError::PartitionFailed(failure) if is_disk_full(&failure.reason) => {
             Status::NOT_ACCEPTED
         }
         _ => Status::ERROR,
@@ -190,7 +190,7 @@ pub(crate) fn from_cluster_error(error: WriteError) -> Status {
 
 /// Whether a partition failed to open because the disk is full, for example on its first use. The
 /// supervisor retries such a partition.
-fn lacks_space(reason: &FailureReason) -> bool {
+fn is_disk_full(reason: &FailureReason) -> bool {
     let FailureReason::Open(error) = reason else { return false };
     matches!(&**error, storage::OpenError::Io(error) if error.is_full())
 }
@@ -272,7 +272,7 @@ mod tests {
     fn a_deletion_during_a_backup_can_be_retried() {
         assert_eq!(
             from_change_error(&ChangeError::BackupRunning),
-            Failure::InResultSection(Status(58))
+            Failure::InReplyBody(Status(58))
         );
         assert_eq!(
             from_control_error(&ControlError::Trim(storage::TrimError::BackupRunning)),
@@ -283,12 +283,12 @@ mod tests {
     /// The broker caches a final failure and returns it for every retry of the request, so a
     /// transient failure that counted as final would never go away.
     #[test]
-    fn a_transient_failure_of_a_change_is_not_final() {
+    fn busy_closed_and_group_full_errors_map_to_retryable_failures() {
         for transient in [ChangeError::Busy, ChangeError::Closed] {
             assert!(!from_change_error(&transient).is_final(), "{transient}");
         }
         assert!(
-            !Failure::InResultSection(from_group_error(&GroupError::TooMany {
+            !Failure::InReplyBody(from_group_error(&GroupError::TooMany {
                 what: "members",
                 max: 1
             }))

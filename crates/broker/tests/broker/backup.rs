@@ -15,19 +15,19 @@ use corelog_testkit::broker::{Launcher, Process};
 use corelog_testkit::wait::until;
 use tempfile::TempDir;
 
-use crate::accounts::{SECRET, create_token, create_user};
+use crate::accounts::{USER_PASSWORD, create_token, create_user};
 use crate::client::{Client, join};
-use crate::launch::{PASSWORD_VARIABLE, broker, directory, program};
+use crate::launch::{PASSWORD_VARIABLE, broker_launcher, temp_dir, bare_launcher};
 use crate::messages::{
-    CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition, topic,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, options_block, parse_poll, encode_poll, send, partition_selector, encode_topic_path,
 };
 
 const PASSWORD: &str = "only-in-the-backup";
 const DELETE_TOPIC: u8 = 134;
 
-fn start(launcher: Launcher) -> (Process, Client) {
+fn start_and_log_in(launcher: Launcher) -> (Process, Client) {
     let program = launcher.start();
-    let mut client = Client::connect(program.listen());
+    let mut client = Client::connect(program.listen_address());
     client.log_in(PASSWORD).expect_ok();
     (program, client)
 }
@@ -37,29 +37,29 @@ fn payload(offset: u64) -> String {
 }
 
 /// Starts a broker with one topic and `messages` durable messages.
-fn start_source(data: &Path, messages: u64) -> (Process, Client) {
-    let (program, mut client) = start(broker(data).env(PASSWORD_VARIABLE, PASSWORD));
-    create(
+fn start_broker_with_messages(data: &Path, messages: u64) -> (Process, Client) {
+    let (program, mut client) = start_and_log_in(broker_launcher(data).env(PASSWORD_VARIABLE, PASSWORD));
+    create_test_topic(
         &mut client,
         1,
         &options_block(&[("durability", "persisted"), ("segment_size", "1MiB")]),
     );
     for offset in 0..messages {
-        assert_eq!(send(&mut client, &to_partition(0), &[&payload(offset)]).status(), 0);
+        assert_eq!(send(&mut client, &partition_selector(0), &[&payload(offset)]).status(), 0);
     }
     (program, client)
 }
 
 /// Starts a broker without a password variable, so that only the stored password works.
-fn start_restored(data: &Path) -> (Process, Client) {
-    start(broker(data).env_remove(PASSWORD_VARIABLE))
+fn start_with_stored_password(data: &Path) -> (Process, Client) {
+    start_and_log_in(broker_launcher(data).env_remove(PASSWORD_VARIABLE))
 }
 
 /// Checks every message and returns their number.
-fn check_and_count(client: &mut Client) -> u64 {
+fn verify_and_count_messages(client: &mut Client) -> u64 {
     let mut next = 0;
     loop {
-        let body = poll_body(&CONSUMER, Some(0), PollFrom::Offset(next), 100, false);
+        let body = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(next), 100, false);
         let messages = parse_poll(&client.query(100, &body)).messages;
         if messages.is_empty() {
             return next;
@@ -72,19 +72,19 @@ fn check_and_count(client: &mut Client) -> u64 {
 }
 
 /// Returns the backup command. It runs in `dir`, which is not the broker's working directory.
-fn backup(dir: &TempDir, data: &str, to: &str) -> Launcher {
-    program().dir(dir).args(["--data", data, "--backup", to])
+fn backup_command(dir: &TempDir, data: &str, to: &str) -> Launcher {
+    bare_launcher().working_dir(dir).args(["--data", data, "--backup", to])
 }
 
 #[test]
 fn a_backup_under_load_restores_messages_offsets_and_users() {
-    let dir = directory();
+    let dir = temp_dir();
     // Use a path that is too long for a Unix socket address, to check that the control socket in
     // the data directory still works.
     let data = dir.path().join("d".repeat(120));
-    let (program, mut client) = start_source(&data, 0);
-    let consumer = join([&CONSUMER, &topic(), &[1, 0, 0, 0, 0]]);
-    assert_eq!(send(&mut client, &to_partition(0), &[&payload(0), &payload(1)]).status(), 0);
+    let (program, mut client) = start_broker_with_messages(&data, 0);
+    let consumer = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
+    assert_eq!(send(&mut client, &partition_selector(0), &[&payload(0), &payload(1)]).status(), 0);
     client.execute(161, &join([&consumer, &1_u64.to_le_bytes(), &[1]])).expect_ok();
     create_user(&mut client, "alice", &[0]).expect_ok();
     let token = create_token(&mut client, "token", 0);
@@ -92,86 +92,86 @@ fn a_backup_under_load_restores_messages_offsets_and_users() {
     let (before, report) = thread::scope(|scope| {
         scope.spawn(|| {
             for offset in (2..10_000).take_while(|_| !is_done.load(Ordering::SeqCst)) {
-                assert_eq!(send(&mut client, &to_partition(0), &[&payload(offset)]).status(), 0);
+                assert_eq!(send(&mut client, &partition_selector(0), &[&payload(offset)]).status(), 0);
                 sent.store(offset + 1, Ordering::SeqCst);
             }
         });
         let before = until("two segments", || sent.load(Ordering::SeqCst), |sent| *sent > 120);
-        let report = backup(&dir, data.to_str().unwrap(), "copy").run().success().text();
+        let report = backup_command(&dir, data.to_str().unwrap(), "copy").run_to_exit().assert_success().combined_output();
         is_done.store(true, Ordering::SeqCst);
         (before, report)
     });
     assert!(report.contains("copy, partitions: 1") && !report.contains("linked: 0"), "{report}");
     assert_eq!(fs::metadata(data.join("control.sock")).unwrap().mode() & 0o777, 0o600);
-    backup(&dir, data.to_str().unwrap(), "copy").run().expect(1, "copy is not empty");
-    assert_eq!(check_and_count(&mut client), sent.into_inner());
-    client.execute(DELETE_TOPIC, &topic()).expect_ok();
+    backup_command(&dir, data.to_str().unwrap(), "copy").run_to_exit().assert_code_and_output(1, "copy is not empty");
+    assert_eq!(verify_and_count_messages(&mut client), sent.into_inner());
+    client.execute(DELETE_TOPIC, &encode_topic_path()).expect_ok();
     let log = program.terminate();
     for event in ["backup_started", "backup_completed", "backup_failed"] {
         assert!(log.contains(event), "{event}: {log}");
     }
     assert!(!data.join("control.sock").exists());
 
-    let (program, mut client) = start_restored(&dir.path().join("copy"));
-    assert!(check_and_count(&mut client) >= before);
+    let (program, mut client) = start_with_stored_password(&dir.path().join("copy"));
+    assert!(verify_and_count_messages(&mut client) >= before);
     assert_eq!(client.query(120, &consumer).body[12..], 1_u64.to_le_bytes());
     client.log_in_with("1.0", &[&token]).expect_ok();
-    client.log_in_with("1.0", &["alice", SECRET]).expect_ok();
+    client.log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
     assert!(program.terminate().contains("not_clean=0"));
 }
 
 #[test]
-fn a_backup_needs_no_broker_and_a_stale_socket_is_replaced() {
-    let dir = directory();
+fn backup_works_offline_and_online_despite_a_killed_brokers_stale_control_socket() {
+    let dir = temp_dir();
     let data = dir.path().join("data");
-    drop(start_source(&data, 3));
+    drop(start_broker_with_messages(&data, 3));
     assert!(data.join("control.sock").exists());
-    backup(&dir, "data", "offline").run().success();
-    assert_eq!(check_and_count(&mut start_restored(&dir.path().join("offline")).1), 3);
-    let (program, _) = start_restored(&data);
-    backup(&dir, "data", "online").run().success();
+    backup_command(&dir, "data", "offline").run_to_exit().assert_success();
+    assert_eq!(verify_and_count_messages(&mut start_with_stored_password(&dir.path().join("offline")).1), 3);
+    let (program, _) = start_with_stored_password(&data);
+    backup_command(&dir, "data", "online").run_to_exit().assert_success();
     let log = program.terminate();
     assert!(log.contains("backup_completed") && log.contains("omitted_messages"), "{log}");
 }
 
 #[test]
 fn a_backup_of_an_invalid_data_directory_creates_nothing() {
-    let dir = directory();
-    backup(&dir, "typo", "copy")
-        .run()
-        .expect(1, "cannot open the data directory typo: No such file");
-    backup(&dir, ".", "copy").run().expect(1, "is not a data directory");
+    let dir = temp_dir();
+    backup_command(&dir, "typo", "copy")
+        .run_to_exit()
+        .assert_code_and_output(1, "cannot open the data directory typo: No such file");
+    backup_command(&dir, ".", "copy").run_to_exit().assert_code_and_output(1, "is not a data directory");
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
 }
 
 #[test]
-fn an_interrupted_backup_is_reported_and_refused() {
+fn an_interrupted_backup_fails_and_its_incomplete_copy_cannot_be_opened() {
     for is_killed in [true, false] {
-        let dir = directory();
+        let dir = temp_dir();
         let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
-        let (program, mut client) = start_source(&data, 1);
+        let (program, mut client) = start_broker_with_messages(&data, 1);
         // This large sparse file takes long to copy, so the backup is still running during the
         // steps below.
         File::create(data.join("ballast")).unwrap().set_len(8 << 30).unwrap();
-        let running = backup(&dir, "data", "copy").spawn();
+        let running = backup_command(&dir, "data", "copy").spawn();
         until("copying", || copy.join("ballast").exists(), |exists| *exists);
-        assert_eq!(client.execute(DELETE_TOPIC, &topic()).result(), 58);
-        backup(&dir, "data", "second").run().expect(1, "another backup is running");
+        assert_eq!(client.execute(DELETE_TOPIC, &encode_topic_path()).result_code(), 58);
+        backup_command(&dir, "data", "second").run_to_exit().assert_code_and_output(1, "another backup is running");
         match is_killed {
             true => drop(program),
             false => assert!(program.terminate().contains("backup_failed")),
         }
-        running.wait().expect(1, "the broker stopped without confirming the backup");
-        broker(&copy).run().expect(1, "is an incomplete backup");
-        backup(&dir, "copy", "again").run().expect(1, "is an incomplete backup");
+        running.wait().assert_code_and_output(1, "the broker stopped without confirming the backup");
+        broker_launcher(&copy).run_to_exit().assert_code_and_output(1, "is an incomplete backup");
+        backup_command(&dir, "copy", "again").run_to_exit().assert_code_and_output(1, "is an incomplete backup");
     }
 }
 
 #[test]
-fn bad_backup_requests_are_refused_and_a_disconnect_does_not_cancel() {
-    let dir = directory();
+fn bad_backup_requests_are_refused_and_a_backup_completes_after_its_client_disconnects() {
+    let dir = temp_dir();
     let data = dir.path().join("data");
-    let (program, _) = start_source(&data, 1);
+    let (program, _) = start_broker_with_messages(&data, 1);
     // Reach the socket through `/proc/self/fd`, because its real path may be too long for a Unix
     // socket address.
     let opened = File::open(&data).unwrap();
@@ -207,10 +207,10 @@ fn bad_backup_requests_are_refused_and_a_disconnect_does_not_cancel() {
 
 #[test]
 fn a_broker_that_cannot_bind_its_control_socket_still_serves() {
-    let dir = directory();
+    let dir = temp_dir();
     fs::create_dir_all(dir.path().join("data/control.sock")).unwrap();
-    let (program, mut client) = start_source(&dir.path().join("data"), 1);
-    backup(&dir, "data", "copy").run().expect(1, "nothing listens on its control socket");
-    assert_eq!(check_and_count(&mut client), 1);
+    let (program, mut client) = start_broker_with_messages(&dir.path().join("data"), 1);
+    backup_command(&dir, "data", "copy").run_to_exit().assert_code_and_output(1, "nothing listens on its control socket");
+    assert_eq!(verify_and_count_messages(&mut client), 1);
     assert!(program.terminate().contains("control_unavailable"));
 }

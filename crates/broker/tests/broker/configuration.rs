@@ -4,32 +4,32 @@ use std::fs;
 
 use tempfile::TempDir;
 
-use crate::launch::{broker, directory, log_in, program};
+use crate::launch::{broker_launcher, temp_dir, log_in, bare_launcher};
 
 /// The program's working directory. `HOME` is its subdirectory `me`.
 struct WorkDir(TempDir);
 
 impl WorkDir {
     fn new() -> WorkDir {
-        let dir = directory();
+        let dir = temp_dir();
         fs::create_dir(dir.path().join("me")).unwrap();
         WorkDir(dir)
     }
 
     /// Runs the program with `file` as its configuration file. Returns the exit code and the output
     /// without comments.
-    fn run(&self, file: &[u8], args: &[&str], env: &[(&str, &str)]) -> (i32, String) {
+    fn run_with_config_file(&self, file: &[u8], args: &[&str], env: &[(&str, &str)]) -> (i32, String) {
         let home = self.0.path().join("me");
         fs::write(home.join("b.toml"), file).unwrap();
-        let launcher = program().dir(&self.0).env("HOME", &home).env("CORELOG_CONFIG", "me/b.toml");
-        let output = launcher.envs(env).args(args).run();
-        let text = output.text();
+        let launcher = bare_launcher().working_dir(&self.0).env("HOME", &home).env("CORELOG_CONFIG", "me/b.toml");
+        let output = launcher.envs(env).args(args).run_to_exit();
+        let text = output.combined_output();
         let lines: Vec<_> = text.lines().map(|line| line.split(" # ").next().unwrap()).collect();
         (output.status.code().unwrap(), lines.join("\n"))
     }
 
     fn print_config(&self, file: &str) -> (i32, String) {
-        self.run(file.as_bytes(), &["--print-config"], &[("CORELOG_DATA", "d")])
+        self.run_with_config_file(file.as_bytes(), &["--print-config"], &[("CORELOG_DATA", "d")])
     }
 }
 
@@ -63,11 +63,11 @@ fn alternative_option_spellings_equal_the_canonical_one() {
         assert_eq!(work_dir.print_config(form), expected, "{form}");
     }
     let env = [("CORELOG_DATA", "d\r"), ("CORELOG_SHARDS", "2\r")];
-    assert_eq!(work_dir.run(b"", &["--print-config"], &env), work_dir.print_config("shards = 2"));
+    assert_eq!(work_dir.run_with_config_file(b"", &["--print-config"], &env), work_dir.print_config("shards = 2"));
 }
 
 #[test]
-fn ambiguous_and_mistyped_options_name_the_cause() {
+fn errors_for_ambiguous_or_mistyped_options_name_the_cause() {
     let work_dir = WorkDir::new();
     for (file, why) in [
         ("listen = 'localhost'", "the port is missing"),
@@ -103,7 +103,7 @@ fn ambiguous_and_mistyped_options_name_the_cause() {
         (b"", &["--config", "\x1b[2J"], "\\u{1b}[2J: No such file"),
         (b"", &["--backup", "x", "--rebuild-catalog"], "cannot be used with"),
     ] {
-        let (code, text) = work_dir.run(file, args, &[]);
+        let (code, text) = work_dir.run_with_config_file(file, args, &[]);
         assert!(code == 2 && text.contains(why), "{why}: {text}");
     }
 }
@@ -117,21 +117,21 @@ fn journal_options_can_be_set_by_file_flag_and_variable() {
     assert!(expected.0 == 0 && expected.1.contains(lines), "{}", expected.1);
     let flags = "--data d --journal --journal-bytes 4GiB --open-lazily=false --print-config";
     let flags: Vec<_> = flags.split(' ').collect();
-    assert_eq!(work_dir.run(b"journal = false\nopen_lazily = true", &flags, &[]), expected);
+    assert_eq!(work_dir.run_with_config_file(b"journal = false\nopen_lazily = true", &flags, &[]), expected);
     let env = [
         ("CORELOG_DATA", "d"),
         ("CORELOG_JOURNAL", "1"),
         ("CORELOG_JOURNAL_BYTES", "4096MiB"),
         ("CORELOG_OPEN_LAZILY", "no"),
     ];
-    assert_eq!(work_dir.run(b"", &["--print-config"], &env), expected);
+    assert_eq!(work_dir.run_with_config_file(b"", &["--print-config"], &env), expected);
     // If `open_lazily` were printed with a value, a saved configuration would no longer derive it
     // from `journal`.
     assert!(work_dir.print_config("journal = true").1.contains("# open_lazily is not set"));
 }
 
 #[test]
-fn a_tilde_is_the_home_directory_in_every_source() {
+fn a_tilde_expands_to_the_home_directory_in_config_files_flags_and_variables() {
     let work_dir = WorkDir::new();
     let expected = format!("data = \"{}/me/x\"", work_dir.0.path().display());
     for (file, args, env) in [
@@ -141,18 +141,18 @@ fn a_tilde_is_the_home_directory_in_every_source() {
         ("", &["--print-config"], &[("CORELOG_DATA", "~/x")]),
         ("", &["--print-config", "--data=~/x"], &[]),
     ] {
-        let (_, text) = work_dir.run(file.as_bytes(), args, env);
+        let (_, text) = work_dir.run_with_config_file(file.as_bytes(), args, env);
         assert!(text.contains(&expected), "{file} {args:?} {env:?}: {text}");
     }
-    let launcher = broker("~/x").dir(&work_dir.0).env("HOME", work_dir.0.path().join("me"));
+    let launcher = broker_launcher("~/x").working_dir(&work_dir.0).env("HOME", work_dir.0.path().join("me"));
     let process = launcher.flags("--listen localhost:0").start();
     log_in(&process);
     process.terminate();
-    assert_eq!(work_dir.run(b"data = '~/x'", &["--backup=~/y"], &[]).0, 0);
+    assert_eq!(work_dir.run_with_config_file(b"data = '~/x'", &["--backup=~/y"], &[]).0, 0);
     assert!(work_dir.0.path().join("me/y/catalog.redb").exists());
     assert!(!work_dir.0.path().join("~").exists());
 
-    let print = |env| work_dir.run(b"data = '~/x'", &["--print-config"], env).1;
+    let print = |env| work_dir.run_with_config_file(b"data = '~/x'", &["--print-config"], env).1;
     assert!(print(&[("HOME", "")]).contains("HOME is not set"));
     fs::create_dir_all(work_dir.0.path().join("~/x")).unwrap();
     assert!(print(&[]).contains("write \"./~/x\" or"), "{}", print(&[]));
@@ -177,10 +177,10 @@ fn print_config_refuses_the_same_options_as_startup() {
     ] {
         let mut args = vec!["--data", "d", "--listen", "127.0.0.1:0"];
         args.extend(flags.split(' '));
-        let (code, text) = work_dir.run(b"", &args, &[]);
+        let (code, text) = work_dir.run_with_config_file(b"", &args, &[]);
         assert!(code == 1 && parts.iter().all(|part| text.contains(part)), "{flags}: {text}");
         args.push("--print-config");
-        assert_eq!(work_dir.run(b"", &args, &[]), (code, text));
+        assert_eq!(work_dir.run_with_config_file(b"", &args, &[]), (code, text));
     }
     let (code, text) = work_dir.print_config("listen = '0.0.0.0:9'\nmetrics = 'localhost:9'");
     assert!(code == 1 && text.contains("listen (0.0.0.0:9) and metrics (127.0.0.1:9)"), "{text}");

@@ -10,18 +10,18 @@ use corelog::machine::Runtime;
 use corelog::{BatchBuilder, Message};
 
 use crate::client::{Client, join};
-use crate::messages::{self, CONSUMER, PollFrom};
+use crate::messages::{self, ENCODED_CONSUMER, PollFrom};
 use crate::test_broker::TestBroker;
 
 /// The allowed deviation from the expected copies per byte. A few bytes are copied twice: up to 4
 /// KiB of a batch that are read from the socket together with the request header, and up to 4 KiB
 /// at the end of a disk write that are kept for the next write.
-const TOLERANCE: f64 = 0.1;
+const COPIES_PER_BYTE_TOLERANCE: f64 = 0.1;
 
 /// Each workload's messages per batch (of 1,000 bytes each), number of batches, and expected copies
 /// per byte. Batches of one message have no expectation, because how often their block is rewritten
 /// depends on the disk.
-const WORKLOADS: [(u32, usize, Option<f64>); 3] =
+const BATCH_SIZES_COUNTS_AND_EXPECTED_COPIES: [(u32, usize, Option<f64>); 3] =
     [(1000, 24, Some(1.0)), (100, 100, Some(1.0)), (1, 300, None)];
 
 // Runs in its own process, because copies are counted per process and are recognised by their
@@ -30,12 +30,12 @@ const WORKLOADS: [(u32, usize, Option<f64>); 3] =
 #[test]
 fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() {
     let name = "copies::a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket";
-    if !corelog_testkit::process::runs_alone(name) {
+    if !corelog_testkit::process::rerun_test_in_own_process(name) {
         return;
     }
-    interpose::self_test();
+    interpose::assert_copy_counting_works();
     for runtime in [Runtime::Glommio, Runtime::Ring] {
-        for (messages, batches, expected) in WORKLOADS {
+        for (messages, batches, expected) in BATCH_SIZES_COUNTS_AND_EXPECTED_COPIES {
             let broker = TestBroker::start_with(move |config| {
                 config.runtime = Some(runtime);
                 config.metrics = Some("127.0.0.1:0".parse().unwrap());
@@ -43,9 +43,9 @@ fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() 
             let mut client = broker.log_in();
             // With two shards, some partitions belong to the connection's shard, and the others
             // need cross-shard requests.
-            messages::create(&mut client, 4, &[]);
+            messages::create_test_topic(&mut client, 4, &[]);
             let what = format!("{messages} a batch on {runtime}");
-            let (bytes, copied) = send_counting_copies(&mut client, messages, batches);
+            let (bytes, copied) = measure_sent_and_copied_bytes(&mut client, messages, batches);
             // While the disk is congested, the log copies unwritten bytes into larger buffers.
             // Subtract those bytes, because their number depends on the machine. The storage
             // crate's tests check an upper bound for them on a simulated disk.
@@ -54,11 +54,11 @@ fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() 
             println!("{what}: {copies:.3} copies in, besides {carried} carried bytes");
             if let Some(expected) = expected {
                 assert!(
-                    (copies - expected).abs() < TOLERANCE,
+                    (copies - expected).abs() < COPIES_PER_BYTE_TOLERANCE,
                     "{what}: {copies:.3} copies of a byte"
                 );
             }
-            let (polled, copied) = poll_counting_copies(&mut client, messages);
+            let (polled, copied) = measure_polled_and_copied_bytes(&mut client, messages);
             assert!(polled * 10 > bytes * 9, "{what}: {polled} of {bytes} bytes were polled");
             assert_eq!(copied, 0, "{what}: copied on the way out");
         }
@@ -66,7 +66,7 @@ fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() 
 }
 
 /// Sends to all partitions in turn and flushes them. Returns the bytes sent and the bytes copied.
-fn send_counting_copies(client: &mut Client, messages: u32, batches: usize) -> (u64, u64) {
+fn measure_sent_and_copied_bytes(client: &mut Client, messages: u32, batches: usize) -> (u64, u64) {
     let payload = vec![interpose::PAYLOAD_BYTE; 1000];
     let mut batch = BatchBuilder::new();
     for _ in 0..messages {
@@ -74,12 +74,12 @@ fn send_counting_copies(client: &mut Client, messages: u32, batches: usize) -> (
     }
     let batch = batch.finish().unwrap().to_vec();
     let frame = |to: usize| {
-        let body = messages::send_body(&messages::to_partition(to as u32 % 4), messages, &batch);
-        client.frame(160, 0, &body)
+        let body = messages::encode_send(&messages::partition_selector(to as u32 % 4), messages, &batch);
+        client.encode_frame(160, 0, &body)
     };
     let frames: Vec<_> = (0..batches).map(frame).collect();
     let flush = |partition: u32| {
-        client.frame(2, 102, &join([&messages::topic(), &partition.to_le_bytes(), &[0]]))
+        client.encode_frame(2, 102, &join([&messages::encode_topic_path(), &partition.to_le_bytes(), &[0]]))
     };
     let flushes: Vec<_> = (0..4).map(flush).collect();
     let ((), copied) = interpose::count_copied_bytes(|| {
@@ -92,14 +92,14 @@ fn send_counting_copies(client: &mut Client, messages: u32, batches: usize) -> (
 }
 
 /// Polls all partitions to their end. Returns the bytes received and the bytes copied.
-fn poll_counting_copies(client: &mut Client, messages: u32) -> (u64, u64) {
+fn measure_polled_and_copied_bytes(client: &mut Client, messages: u32) -> (u64, u64) {
     interpose::count_copied_bytes(|| {
         let mut bytes = 0;
         for partition in 0..4 {
             let mut offset = 0;
             loop {
                 let from = PollFrom::Offset(offset);
-                let poll = messages::poll_body(&CONSUMER, Some(partition), from, messages, false);
+                let poll = messages::encode_poll(&ENCODED_CONSUMER, Some(partition), from, messages, false);
                 let reply = client.query(100, &poll);
                 assert_eq!(reply.status(), 0);
                 if reply.body.len() <= 16 {

@@ -3,22 +3,22 @@
 use std::fs;
 use std::path::Path;
 
-use crate::launch::{broker, directory, program};
+use crate::launch::{broker_launcher, temp_dir, bare_launcher};
 
 /// The warnings about other data directories in one run on `data`, which is relative to `dir`.
-fn warnings(dir: &Path, data: &str) -> String {
-    let log = broker(data).dir(dir).start().terminate();
+fn run_and_collect_nesting_warnings(dir: &Path, data: &str) -> String {
+    let log = broker_launcher(data).working_dir(dir).start().terminate();
     log.lines().filter(|line| line.contains("existing=")).collect()
 }
 
 #[test]
 fn a_parent_or_subdirectory_of_a_data_directory_causes_a_warning() {
-    let dir = directory();
-    assert_eq!(warnings(dir.path(), "var/lib/first"), "");
+    let dir = temp_dir();
+    assert_eq!(run_and_collect_nesting_warnings(dir.path(), "var/lib/first"), "");
     for (data, event) in
         [("var/lib/first/streams", "data_inside_existing"), ("var", "data_above_existing")]
     {
-        let line = warnings(dir.path(), data);
+        let line = run_and_collect_nesting_warnings(dir.path(), data);
         assert!(line.contains(event), "{data}: {line}");
         let (_, existing) = line.split_once("existing=").unwrap();
         assert!(
@@ -29,16 +29,16 @@ fn a_parent_or_subdirectory_of_a_data_directory_causes_a_warning() {
     // `var` is an existing data directory by now, so it may contain another one without a warning.
     // This is the normal layout of a cluster node, whose directory contains that of a second
     // engine.
-    assert_eq!(warnings(dir.path(), "var"), "", "an established directory may contain others");
+    assert_eq!(run_and_collect_nesting_warnings(dir.path(), "var"), "", "an established directory may contain others");
 }
 
 #[test]
-fn a_backup_a_sibling_and_a_link_to_itself_cause_no_warning() {
-    let dir = directory();
+fn no_nested_data_directory_warning_for_a_backup_a_sibling_or_a_self_symlink() {
+    let dir = temp_dir();
     fs::create_dir(dir.path().join("second")).unwrap();
     std::os::unix::fs::symlink(".", dir.path().join("second/link")).unwrap();
-    let first = broker("first").dir(&dir).start();
-    program().dir(&dir).flags("--data first --backup second/backup").run().success();
+    let first = broker_launcher("first").working_dir(&dir).start();
+    bare_launcher().working_dir(&dir).flags("--data first --backup second/backup").run_to_exit().assert_success();
     first.terminate();
-    assert_eq!(warnings(dir.path(), "second"), "");
+    assert_eq!(run_and_collect_nesting_warnings(dir.path(), "second"), "");
 }

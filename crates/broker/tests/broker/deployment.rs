@@ -13,32 +13,32 @@ use rustix::thread::sched_getaffinity;
 use tempfile::TempDir;
 
 use crate::client::{Client, PASSWORD, join};
-use crate::launch::{PASSWORD_VARIABLE, broker, directory, log_in};
-use crate::messages::create;
+use crate::launch::{PASSWORD_VARIABLE, broker_launcher, temp_dir, log_in};
+use crate::messages::create_test_topic;
 
 /// Returns a launcher for a broker in `dir`. Each word of `args_and_env` is an argument, or an
 /// environment variable if it contains `=`.
-fn launcher(dir: &TempDir, words: &str) -> Launcher {
-    let launcher = broker("data").dir(dir).env_remove(PASSWORD_VARIABLE);
-    words.split_whitespace().fold(launcher, |launcher, word| match word.split_once('=') {
+fn launcher(dir: &TempDir, args_and_env: &str) -> Launcher {
+    let launcher = broker_launcher("data").working_dir(dir).env_remove(PASSWORD_VARIABLE);
+    args_and_env.split_whitespace().fold(launcher, |launcher, word| match word.split_once('=') {
         Some((name, value)) => launcher.env(name, value),
         None => launcher.arg(word),
     })
 }
 
-fn start(dir: &TempDir, words: &str) -> Process {
-    launcher(dir, words).start()
+fn start_broker(dir: &TempDir, args_and_env: &str) -> Process {
+    launcher(dir, args_and_env).start()
 }
 
 /// Runs a command and returns its output, as an error if the command failed.
-fn run(dir: &TempDir, words: &str) -> Result<String, String> {
-    let exit = launcher(dir, words).run();
-    if exit.status.success() { Ok(exit.text()) } else { Err(exit.text()) }
+fn run_broker_command(dir: &TempDir, args_and_env: &str) -> Result<String, String> {
+    let exit = launcher(dir, args_and_env).run_to_exit();
+    if exit.status.success() { Ok(exit.combined_output()) } else { Err(exit.combined_output()) }
 }
 
 #[test]
-fn the_root_password_comes_from_a_file_by_the_usual_precedence() {
-    let dir = directory();
+fn the_root_password_file_is_read_and_flags_override_variables_and_the_config_file() {
+    let dir = temp_dir();
     fs::write(dir.path().join("toml"), "root_password_file = 'secret'").unwrap();
     for (contents, words, password) in [
         (" one two \n", "CORELOG_ROOT_PASSWORD_FILE=secret", " one two "),
@@ -47,16 +47,16 @@ fn the_root_password_comes_from_a_file_by_the_usual_precedence() {
         ("key", "CORELOG_ROOT_PASSWORD=variable --config toml", "variable"),
     ] {
         fs::write(dir.path().join("secret"), contents).unwrap();
-        let program = start(&dir, words);
-        Client::connect(program.listen()).log_in(password).expect_ok();
+        let program = start_broker(&dir, words);
+        Client::connect(program.listen_address()).log_in(password).expect_ok();
         program.terminate();
     }
-    run(&dir, "--root-password-file absent --backup copy").unwrap();
+    run_broker_command(&dir, "--root-password-file absent --backup copy").unwrap();
 }
 
 #[test]
 fn an_unusable_password_file_is_reported_without_its_contents() {
-    let dir = directory();
+    let dir = temp_dir();
     for (contents, words, expected) in [
         ("\n", "secret", "secret: the password must be 3 to 100 bytes long, got 0"),
         ("iggy\nhunter2\n", "secret", "on one line"),
@@ -66,16 +66,16 @@ fn an_unusable_password_file_is_reported_without_its_contents() {
     ] {
         fs::write(dir.path().join("secret"), contents).unwrap();
         let text =
-            run(&dir, &format!("--print-config CORELOG_ROOT_PASSWORD_FILE={words}")).unwrap_err();
+            run_broker_command(&dir, &format!("--print-config CORELOG_ROOT_PASSWORD_FILE={words}")).unwrap_err();
         assert!(text.contains(expected) && !text.contains("hunter2"), "{text}");
     }
-    let text = run(&dir, "--print-config --root-password-file secret").unwrap();
+    let text = run_broker_command(&dir, "--print-config --root-password-file secret").unwrap();
     assert!(text.contains("from root_password_file") && !text.contains("hunter2"), "{text}");
 }
 
 #[test]
-fn unknown_variables_get_a_warning_and_a_suggestion() {
-    let dir = directory();
+fn unknown_environment_variables_get_a_warning_and_a_suggestion() {
+    let dir = temp_dir();
     for (name, expected) in [
         ("CORELOG_DATA_DIR", "did you mean CORELOG_DATA?"),
         ("CORELOG_PASSWORD", "did you mean CORELOG_ROOT_PASSWORD?"),
@@ -83,10 +83,10 @@ fn unknown_variables_get_a_warning_and_a_suggestion() {
         ("corelog_shards", "did you mean CORELOG_SHARDS?"),
         ("CORELOG_\x1b[2J", "CORELOG_\\u{1b}[2J is ignored; see corelog-broker --help"),
     ] {
-        let text = run(&dir, &format!("--print-config {name}=hunter2")).unwrap();
+        let text = run_broker_command(&dir, &format!("--print-config {name}=hunter2")).unwrap();
         assert!(text.contains(expected) && !text.contains("hunter2"), "{text}");
     }
-    let program = start(
+    let program = start_broker(
         &dir,
         "CORELOG_TLS_CERT_FILE=x CORELOG_ROOT_PASSWORD=iggy CORELOG_LOG_FORMAT=json CORELOG_TEST_DIR=x \
          CORELOG_SERVICE_HOST=x CORELOG_SERVICE_PORT_TCP=x CORELOG_PORT=x CORELOG_0_SERVICE_HOST=x \
@@ -100,21 +100,21 @@ fn unknown_variables_get_a_warning_and_a_suggestion() {
 
 #[test]
 fn new_directories_are_private_and_existing_ones_keep_their_mode() {
-    let dir = directory();
+    let dir = temp_dir();
     let mode = |name| fs::metadata(dir.path().join(name)).unwrap().permissions().mode() & 0o777;
     let set = |name, mode| {
         fs::set_permissions(dir.path().join(name), Permissions::from_mode(mode)).unwrap()
     };
-    let program = start(&dir, "--tier ./bucket CORELOG_ROOT_PASSWORD=iggy");
+    let program = start_broker(&dir, "--tier ./bucket CORELOG_ROOT_PASSWORD=iggy");
     let mut client = log_in(&program);
-    create(&mut client, 1, &[]);
+    create_test_topic(&mut client, 1, &[]);
     drop(client);
     assert_eq!(mode("data") & 0o007, 0);
     set("data", 0o700);
-    run(&dir, "--backup strict").unwrap();
+    run_broker_command(&dir, "--backup strict").unwrap();
     set("data", 0o755);
-    run(&dir, "--backup backups/online").unwrap();
-    run(&dir, "--backup data/streams/a/b").unwrap_err();
+    run_broker_command(&dir, "--backup backups/online").unwrap();
+    run_broker_command(&dir, "--backup data/streams/a/b").unwrap_err();
     assert!(!dir.path().join("data/streams/a").exists());
     program.terminate();
     fs::create_dir(dir.path().join("existing")).unwrap();
@@ -122,27 +122,27 @@ fn new_directories_are_private_and_existing_ones_keep_their_mode() {
     for words in
         ["--backup offline", "--backup existing", "--hand-over", "--restore --data restored"]
     {
-        run(&dir, &format!("--tier ./bucket {words}")).unwrap();
+        run_broker_command(&dir, &format!("--tier ./bucket {words}")).unwrap();
     }
     assert_eq!(
         ["bucket", "backups/online", "offline", "restored"].map(|it| mode(it) & 0o007),
         [0; 4]
     );
-    start(&dir, "--tier ./bucket");
+    start_broker(&dir, "--tier ./bucket");
     assert_eq!(["data", "existing", "strict"].map(mode), [0o755, 0o755, 0o700]);
 }
 
 #[test]
 fn a_single_node_advertises_the_configured_address_or_the_one_the_client_dialled() {
-    let dir = directory();
+    let dir = temp_dir();
     for (words, host, port) in [
         ("", "127.0.0.1", None),
         ("--advertise broker.example:9", "broker.example", Some(9)),
         ("--advertise [::1]:9", "::1", Some(9)),
     ] {
         let program =
-            start(&dir, &format!("CORELOG_ROOT_PASSWORD=iggy --listen 0.0.0.0:0 {words}"));
-        let bound = program.listen().port();
+            start_broker(&dir, &format!("CORELOG_ROOT_PASSWORD=iggy --listen 0.0.0.0:0 {words}"));
+        let bound = program.listen_address().port();
         let mut client = Client::connect(SocketAddr::from(([127, 0, 0, 1], bound)));
         client.log_in(PASSWORD).expect_ok();
         let expected = join([
@@ -155,14 +155,14 @@ fn a_single_node_advertises_the_configured_address_or_the_one_the_client_dialled
         drop(client);
         program.terminate();
     }
-    assert!(run(&dir, "--advertise 0.0.0.0:9 --print-config").unwrap_err().contains("to dial"));
+    assert!(run_broker_command(&dir, "--advertise 0.0.0.0:9 --print-config").unwrap_err().contains("to dial"));
 }
 
 #[test]
 fn clients_of_other_protocols_are_disconnected_at_once_and_logged() {
-    let dir = directory();
-    let program = broker(&dir).start();
-    let address = program.listen();
+    let dir = temp_dir();
+    let program = broker_launcher(&dir).start();
+    let address = program.listen_address();
     // Recorded from Python's apache-iggy 0.8.0.
     let ping = b"\x04\0\0\0\x01\0\0\0";
     let login = b"\x1c\0\0\0&\0\0\0\x04iggy\x04iggy\x06\0\0\x000.10.0\0\0\0\0";
@@ -186,23 +186,23 @@ fn clients_of_other_protocols_are_disconnected_at_once_and_logged() {
 
 #[test]
 fn the_fallback_from_io_uring_is_logged_once_unless_a_runtime_is_chosen() {
-    let dir = directory();
+    let dir = temp_dir();
     corelog_testkit::without_io_uring(rustix::io::Errno::PERM.raw_os_error(), || {
         for (words, warnings) in [("", 1), ("--runtime epoll", 0)] {
-            let program = start(&dir, &format!("CORELOG_ROOT_PASSWORD={PASSWORD} {words}"));
+            let program = start_broker(&dir, &format!("CORELOG_ROOT_PASSWORD={PASSWORD} {words}"));
             log_in(&program);
             let log = program.terminate();
             assert_eq!(log.matches("allow io_uring_setup").count(), warnings, "{log}");
         }
-        run(&dir, "--backup copy").unwrap();
-        let text = run(&dir, "CORELOG_ROOT_PASSWORD=iggy --runtime ring").unwrap_err();
+        run_broker_command(&dir, "--backup copy").unwrap();
+        let text = run_broker_command(&dir, "CORELOG_ROOT_PASSWORD=iggy --runtime ring").unwrap_err();
         assert!(text.contains("--runtime epoll"), "{text}");
     });
 }
 
 #[test]
-fn a_lone_shard_is_pinned_only_on_request() {
-    let dir = directory();
+fn a_single_shard_is_pinned_to_a_cpu_only_if_the_pin_or_cpus_option_requests_it() {
+    let dir = temp_dir();
     fs::write(dir.path().join("toml"), "pin = 'always'").unwrap();
     let allowed = sched_getaffinity(None).unwrap().count();
     for (words, expected) in [
@@ -212,17 +212,17 @@ fn a_lone_shard_is_pinned_only_on_request() {
         ("--cpus 0-1023", 1),
         ("--cpus 0-1023 CORELOG_PIN=never", allowed),
     ] {
-        let program = start(&dir, words);
+        let program = start_broker(&dir, words);
         let threads = fs::read_dir(format!("/proc/{}/task", program.pid())).unwrap();
         let ids = threads.filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok());
         let sets = ids.filter_map(|id| sched_getaffinity(Pid::from_raw(id)).ok());
         assert_eq!(sets.map(|set| set.count()).min(), Some(expected), "{words}");
         program.terminate();
     }
-    assert!(run(&dir, "--pin yes").unwrap_err().contains("auto, always, never"));
+    assert!(run_broker_command(&dir, "--pin yes").unwrap_err().contains("auto, always, never"));
 }
 
 #[test]
 fn a_tiny_memory_limit_is_refused() {
-    assert!(run(&directory(), "--memory-limit 31MiB").unwrap_err().contains("at least 32MiB"));
+    assert!(run_broker_command(&temp_dir(), "--memory-limit 31MiB").unwrap_err().contains("at least 32MiB"));
 }

@@ -6,30 +6,30 @@ use std::net::TcpStream;
 
 use corelog_testkit::broker::Metrics;
 
-use crate::messages::{CONSUMER, PollFrom, create, poll_body, send, to_partition};
+use crate::messages::{ENCODED_CONSUMER, PollFrom, create_test_topic, encode_poll, send, partition_selector};
 use crate::test_broker::TestBroker;
 
-fn with_metrics() -> TestBroker {
+fn start_broker_with_metrics() -> TestBroker {
     TestBroker::start_with(|config| config.metrics = Some("127.0.0.1:0".parse().unwrap()))
 }
 
 #[test]
 fn requests_are_counted_in_valid_exposition_format() {
-    let broker = with_metrics();
+    let broker = start_broker_with_metrics();
     let http = broker.http();
-    http.await_value("corelog_broker_connections", 0.0);
+    http.await_metric_value("corelog_broker_connections", 0.0);
     let mut client = broker.log_in();
-    create(&mut client, 2, &[]);
+    create_test_topic(&mut client, 2, &[]);
     for sent in 1..=10 {
-        assert_eq!(send(&mut client, &to_partition(1), &["a", "b"]).status(), 0);
+        assert_eq!(send(&mut client, &partition_selector(1), &["a", "b"]).status(), 0);
         // Waiting for the metric also spaces the sends apart. The latency histogram records only a
         // sample of the appends that are less than 20 us apart, and this test expects all ten.
-        http.await_value("corelog_append_batches_total", sent.into());
+        http.await_metric_value("corelog_append_batches_total", sent.into());
     }
     for partition in 0..2 {
-        client.query(100, &poll_body(&CONSUMER, Some(partition), PollFrom::First, 100, false));
+        client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 100, false));
     }
-    assert_eq!(client.execute(130, &[2, 1, b'x']).result(), 1009);
+    assert_eq!(client.execute(130, &[2, 1, b'x']).result_code(), 1009);
     assert_eq!(client.query(9999, &[]).status(), 3);
     assert_eq!(broker.connect().log_in("wrong").eviction_reason(), 9);
     let expected = [
@@ -47,7 +47,7 @@ fn requests_are_counted_in_valid_exposition_format() {
         ("corelog_broker_evictions_total", 1.0),
         ("corelog_broker_memory_bytes", 0.0),
     ];
-    expected.into_iter().for_each(|(selector, value)| http.await_value(selector, value));
+    expected.into_iter().for_each(|(selector, value)| http.await_metric_value(selector, value));
     for name in ["corelog_broker_received_bytes_total", "corelog_broker_sent_bytes_total"] {
         http.await_metric(name, |bytes| bytes > 5_000.0);
     }
@@ -55,8 +55,8 @@ fn requests_are_counted_in_valid_exposition_format() {
     assert!(samples.sum("process_resident_memory_bytes") > 1e6);
     assert_buckets_are_cumulative(&samples);
     // Counters keep increasing, and a scrape does not reset them.
-    send(&mut client, &to_partition(0), &["c"]);
-    http.await_value("corelog_append_batches_total", 11.0);
+    send(&mut client, &partition_selector(0), &["c"]);
+    http.await_metric_value("corelog_append_batches_total", 11.0);
     http.await_get("/metrics?x", 200, "corelog_build_info");
     let later = http.metrics().0;
     for (series, value) in &samples.0 {
@@ -71,7 +71,7 @@ fn every_shard_exports_zero_counters_for_commands_it_has_not_served() {
         (config.shards, config.metrics) = (Some(12), "127.0.0.1:0".parse().ok());
     });
     (0..60).for_each(|_| assert_eq!(broker.connect().query(1, &[]).status(), 0));
-    broker.http().await_value("corelog_broker_requests_total", 60.0);
+    broker.http().await_metric_value("corelog_broker_requests_total", 60.0);
     let samples = broker.http().metrics();
     assert_eq!(samples.sum(r#"corelog_broker_requests_total{command="SendMessages"}"#), 0.0);
     assert_eq!(samples.0.keys().filter(|series| series.contains("SendMessages")).count(), 12);
@@ -93,14 +93,14 @@ fn assert_buckets_are_cumulative(samples: &Metrics) {
 }
 
 #[test]
-fn the_http_endpoint_rejects_bad_requests_and_reports_a_stop() {
-    let mut broker = with_metrics();
+fn the_http_endpoint_rejects_bad_requests_and_reports_unhealthy_during_shutdown() {
+    let mut broker = start_broker_with_metrics();
     let http = broker.http();
     assert_eq!(http.get("/health"), (200, "serving\n".to_owned()));
     assert_eq!(http.get("/").0, 404);
     assert_eq!(http.get("/metrics/../../etc/passwd").0, 404);
     let status =
-        |request: &str| http.exchange(request).unwrap().split(' ').nth(1).unwrap().to_owned();
+        |request: &str| http.send_raw_request(request).unwrap().split(' ').nth(1).unwrap().to_owned();
     assert_eq!(status("POST /metrics HTTP/1.1\r\n\r\n"), "405");
     assert_eq!(status("anything\r\n\r\n"), "400");
     assert_eq!(status(&format!("GET /{} HTTP/1.1\r\n\r\n", "x".repeat(20_000))), "431");
@@ -110,17 +110,17 @@ fn the_http_endpoint_rejects_bad_requests_and_reports_a_stop() {
     drop(slow);
     // A stopping broker reports itself as unhealthy, but serves metrics until it exits.
     let mut busy = broker.connect();
-    let frame = busy.frame(2, 1, &[1; 100]);
+    let frame = busy.encode_frame(2, 1, &[1; 100]);
     busy.send_raw(&frame[..300]);
     broker.connect().query(1, &[]);
-    broker.drain();
+    broker.begin_shutdown();
     assert_eq!(http.get("/health"), (503, "stopping\n".to_owned()));
-    http.await_value("corelog_broker_stopping", 1.0);
+    http.await_metric_value("corelog_broker_stopping", 1.0);
 }
 
 #[test]
-fn the_option_catalog_is_served_as_json() {
-    let broker = with_metrics();
+fn the_http_endpoint_describes_the_topic_options_as_json() {
+    let broker = start_broker_with_metrics();
     let options = |scope| broker.http().get(&format!("/options/{scope}"));
     let rows: Vec<serde_json::Value> = serde_json::from_str(&options("topic").1).unwrap();
     let row = |key| rows.iter().find(|row| row["key"] == key).unwrap();

@@ -10,24 +10,24 @@ use corelog_testkit::wait::until;
 use tempfile::TempDir;
 
 use crate::client::Client;
-use crate::launch::{broker, descriptors, directory, status_kib};
-use crate::messages::{create, send, to_partition};
+use crate::launch::{broker_launcher, open_descriptor_count, temp_dir, proc_status_kib};
+use crate::messages::{create_test_topic, send, partition_selector};
 
 /// Starts a broker with a topic. Returns its directory, process and address, and a logged-in
 /// client.
-fn start() -> (TempDir, Process, SocketAddr, Client) {
-    let directory = directory();
-    let process = broker(&directory).flags("--log-level error --metrics 127.0.0.1:0").start();
-    let address = process.listen();
-    let mut root = Client::root(address);
-    create(&mut root, 2, &[]);
-    assert_eq!(send(&mut root, &to_partition(0), &["x"]).status(), 0);
+fn start_broker_with_topic() -> (TempDir, Process, SocketAddr, Client) {
+    let directory = temp_dir();
+    let process = broker_launcher(&directory).flags("--log-level error --metrics 127.0.0.1:0").start();
+    let address = process.listen_address();
+    let mut root = Client::connect_as_root(address);
+    create_test_topic(&mut root, 2, &[]);
+    assert_eq!(send(&mut root, &partition_selector(0), &["x"]).status(), 0);
     (directory, process, address, root)
 }
 
 /// Sends `frame` repeatedly until the socket buffers are full or `max_bytes` have been sent.
 /// Returns the bytes sent.
-fn flood(client: &Client, frame: &[u8], max_bytes: usize) -> usize {
+fn send_until_blocked(client: &Client, frame: &[u8], max_bytes: usize) -> usize {
     let mut socket = client.socket();
     socket.set_write_timeout(Some(Duration::from_millis(500))).unwrap();
     let frames = frame.repeat(200);
@@ -45,19 +45,19 @@ fn flood(client: &Client, frame: &[u8], max_bytes: usize) -> usize {
 fn a_client_that_never_reads_replies_gets_backpressure() {
     /// Far more than socket buffers hold, which is some megabytes in each direction.
     const FLOOD_BYTES_MAX: usize = 200 << 20;
-    let (_directory, process, address, mut root) = start();
-    let before = status_kib(&process, "VmRSS");
+    let (_directory, process, address, mut root) = start_broker_with_topic();
+    let before = proc_status_kib(&process, "VmRSS");
     let floods: Vec<_> = (0..6)
         .map(|number| {
-            let client = Client::root(address);
+            let client = Client::connect_as_root(address);
             // Pings, and queries whose replies are longer than the requests.
-            let frame = client.frame(2, if number % 2 == 0 { 1 } else { 10 }, &[]);
-            std::thread::spawn(move || (flood(&client, &frame, FLOOD_BYTES_MAX), client))
+            let frame = client.encode_frame(2, if number % 2 == 0 { 1 } else { 10 }, &[]);
+            std::thread::spawn(move || (send_until_blocked(&client, &frame, FLOOD_BYTES_MAX), client))
         })
         .collect();
     for number in 0..200 {
         assert_eq!(
-            send(&mut root, &to_partition(number % 2), &["y"]).status(),
+            send(&mut root, &partition_selector(number % 2), &["y"]).status(),
             0,
             "others are served"
         );
@@ -66,7 +66,7 @@ fn a_client_that_never_reads_replies_gets_backpressure() {
         let (sent, _client) = flood.join().unwrap();
         assert!(sent > 0 && sent < FLOOD_BYTES_MAX, "{sent} bytes were taken");
     }
-    let grown = status_kib(&process, "VmRSS").saturating_sub(before);
+    let grown = proc_status_kib(&process, "VmRSS").saturating_sub(before);
     assert!(grown < 64 << 10, "{grown} KiB more than before");
     assert_eq!(root.query(1, &[]).status(), 0);
     let log = process.terminate();
@@ -76,7 +76,7 @@ fn a_client_that_never_reads_replies_gets_backpressure() {
 #[test]
 fn short_lived_connections_leak_no_memory_or_descriptors() {
     const CONNECTIONS: usize = 3000;
-    let (_directory, process, address, mut root) = start();
+    let (_directory, process, address, mut root) = start_broker_with_topic();
     let mut ended = 0.0;
     let mut connect_and_close = |connections: usize| {
         for number in 0..connections {
@@ -86,21 +86,21 @@ fn short_lived_connections_leak_no_memory_or_descriptors() {
                 // ping.
                 0 => {}
                 1 => client.send_raw(&[5; 100]),
-                2 => client.send_raw(&client.frame(160, 0, &[7; 100_000])[..300]),
+                2 => client.send_raw(&client.encode_frame(160, 0, &[7; 100_000])[..300]),
                 _ => assert_eq!(client.query(1, &[]).status(), 0),
             }
         }
         ended += connections as f64;
-        process.http().await_value("corelog_broker_connections_ended_total", ended);
+        process.http().await_metric_value("corelog_broker_connections_ended_total", ended);
     };
     connect_and_close(200);
-    let (memory, files) = (status_kib(&process, "VmRSS"), descriptors(&process));
+    let (memory, files) = (proc_status_kib(&process, "VmRSS"), open_descriptor_count(&process));
     connect_and_close(CONNECTIONS);
-    let grown = status_kib(&process, "VmRSS").saturating_sub(memory);
+    let grown = proc_status_kib(&process, "VmRSS").saturating_sub(memory);
     assert!(grown < 16 << 10, "{grown} KiB more than before");
     until(
         &format!("about {files} descriptors"),
-        || descriptors(&process),
+        || open_descriptor_count(&process),
         |open| *open <= files + 8,
     );
     assert_eq!(root.query(1, &[]).status(), 0);

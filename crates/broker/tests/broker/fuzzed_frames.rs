@@ -6,13 +6,13 @@ use std::net::TcpStream;
 
 use fastrand::Rng;
 
-use crate::client::{Client, HEADER, join, name, named_id};
-use crate::launch::{broker, directory, status_kib};
+use crate::client::{Client, HEADER_LEN, join, encode_name, encode_name_id};
+use crate::launch::{broker_launcher, temp_dir, proc_status_kib};
 use crate::messages::{
-    CONSUMER, PollFrom, batch, create, poll_body, send_body, to_partition, topic,
+    ENCODED_CONSUMER, PollFrom, encode_batch, create_test_topic, encode_poll, encode_send, partition_selector, encode_topic_path,
 };
 
-const FRAMES: usize = 25_000;
+const FRAMES_PER_CLIENT: usize = 25_000;
 const CLIENTS: u64 = 4;
 /// The number of frames that are pipelined before their replies are checked.
 const PIPELINE_DEPTH: usize = 50;
@@ -23,29 +23,29 @@ fn pick<T: Clone>(random: &mut Rng, all: &[T]) -> T {
 
 /// Returns valid requests to mutate, as operation, code and body.
 fn valid_requests() -> Vec<(u8, u32, Vec<u8>)> {
-    let group = join([&topic(), &named_id("g")]);
+    let group = join([&encode_topic_path(), &encode_name_id("g")]);
     let ids = join([&[1, 4, 0, 0, 0, 0], &[1, 4, 0, 0, 0, 0]]);
     let options = join([&[2, 13, 0, 0, 0], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]]);
-    let offset = join([&CONSUMER, &topic(), &[1, 0, 0, 0, 0]]);
-    let named_topic = join([&named_id("s"), &4_u32.to_le_bytes(), &name("t"), &options]);
+    let offset = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
+    let named_topic = join([&encode_name_id("s"), &4_u32.to_le_bytes(), &encode_name("t"), &options]);
     let mut all = vec![
-        (128, 0, name("s")),
-        (129, 0, join([&named_id("s"), &name("s")])),
-        (130, 0, named_id("s")),
-        (131, 0, named_id("s")),
+        (128, 0, encode_name("s")),
+        (129, 0, join([&encode_name_id("s"), &encode_name("s")])),
+        (130, 0, encode_name_id("s")),
+        (131, 0, encode_name_id("s")),
         (132, 0, named_topic),
-        (133, 0, join([&ids, &name("orders"), &[]])),
-        (134, 0, join([&named_id("s"), &named_id("t")])),
-        (135, 0, join([&named_id("s"), &named_id("t")])),
+        (133, 0, join([&ids, &encode_name("orders"), &[]])),
+        (134, 0, join([&encode_name_id("s"), &encode_name_id("t")])),
+        (135, 0, join([&encode_name_id("s"), &encode_name_id("t")])),
         (136, 0, join([&ids, &1_u32.to_le_bytes()])),
         (137, 0, join([&ids, &1_u32.to_le_bytes()])),
         (138, 0, join([&ids, &0_u32.to_le_bytes(), &1_u32.to_le_bytes()])),
-        (139, 0, join([&topic(), &name("g")])),
+        (139, 0, join([&encode_topic_path(), &encode_name("g")])),
         (140, 0, join([&ids, &[1, 4, 9, 0, 0, 0]])),
         (148, 0, group.clone()),
         (149, 0, group.clone()),
-        (160, 0, send_body(&to_partition(0), 2, &batch(&["a", "b"]))),
-        (160, 0, send_body(&[1, 0], 1, &batch(&["c"]))),
+        (160, 0, encode_send(&partition_selector(0), 2, &encode_batch(&["a", "b"]))),
+        (160, 0, encode_send(&[1, 0], 1, &encode_batch(&["c"]))),
         (161, 0, join([&offset, &0_u64.to_le_bytes(), &[1]])),
         (162, 0, join([&offset, &[1]])),
     ];
@@ -57,8 +57,8 @@ fn valid_requests() -> Vec<(u8, u32, Vec<u8>)> {
         (21, vec![0; 4]),
         (22, vec![]),
         (31, ids[..6].to_vec()),
-        (100, poll_body(&CONSUMER, Some(0), PollFrom::Next, 10, true)),
-        (100, poll_body(&[2, 2, 1, b'g'], None, PollFrom::First, 9, true)),
+        (100, encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 10, true)),
+        (100, encode_poll(&[2, 2, 1, b'g'], None, PollFrom::First, 9, true)),
         (102, join([&ids, &0_u32.to_le_bytes(), &[0]])),
         (120, offset),
         (200, ids[..6].to_vec()),
@@ -110,7 +110,7 @@ fn mutated_frame(
     if matches!(operation, 1 | 3) && random.usize(..50) != 0 {
         operation = 2;
     }
-    let mut frame = client.frame(operation, code, &body);
+    let mut frame = client.encode_frame(operation, code, &body);
     // Use a new request number, and clear the checksum, because a mismatch would be refused before
     // the body is parsed.
     frame[168..176].copy_from_slice(&random.u64(..).to_le_bytes());
@@ -126,12 +126,12 @@ fn mutated_frame(
 /// arrives.
 fn send_mutated_frames(client: &mut Client, seed: u64) {
     let (mut random, requests) = (Rng::with_seed(seed), valid_requests());
-    for run in 0..(FRAMES / PIPELINE_DEPTH) as u64 {
+    for run in 0..(FRAMES_PER_CLIENT / PIPELINE_DEPTH) as u64 {
         let mut bytes = Vec::new();
         for _ in 0..PIPELINE_DEPTH {
             bytes.extend(mutated_frame(&mut random, client, &requests));
         }
-        let mut ping = client.frame(2, 1, &[]);
+        let mut ping = client.encode_frame(2, 1, &[]);
         let marker = (1 << 40) + run;
         ping[160..168].copy_from_slice(&marker.to_le_bytes());
         bytes.extend(&ping);
@@ -141,7 +141,7 @@ fn send_mutated_frames(client: &mut Client, seed: u64) {
             loop {
                 let reply = client.try_receive();
                 let reply = reply.unwrap_or_else(|e| panic!("seed {seed}, run {run}: {e}"));
-                assert!(matches!(reply.command(), 8 | 13), "seed {seed}, run {run}: {reply:?}");
+                assert!(matches!(reply.frame_kind(), 8 | 13), "seed {seed}, run {run}: {reply:?}");
                 if reply.header[192..200] == marker.to_le_bytes() {
                     break;
                 }
@@ -156,21 +156,21 @@ fn send_mutated_frames(client: &mut Client, seed: u64) {
 
 #[test]
 fn the_broker_survives_a_hundred_thousand_mutated_frames() {
-    let directory = directory();
-    let process = broker(&directory).flags("--log-level error").start();
-    let address = process.listen();
-    let mut root = Client::root(address);
-    create(&mut root, 2, &[]);
-    let before = status_kib(&process, "VmRSS");
+    let directory = temp_dir();
+    let process = broker_launcher(&directory).flags("--log-level error").start();
+    let address = process.listen_address();
+    let mut root = Client::connect_as_root(address);
+    create_test_topic(&mut root, 2, &[]);
+    let before = proc_status_kib(&process, "VmRSS");
     std::thread::scope(|scope| {
         for seed in 1..=CLIENTS {
             scope.spawn(move || {
-                let mut client = Client::root(address);
+                let mut client = Client::connect_as_root(address);
                 send_mutated_frames(&mut client, seed);
             });
         }
     });
-    let grown = status_kib(&process, "VmRSS").saturating_sub(before);
+    let grown = proc_status_kib(&process, "VmRSS").saturating_sub(before);
     assert!(grown < 256 << 10, "{grown} KiB more than before");
     assert_eq!(root.query(1, &[]).status(), 0);
     root.log_in("iggy").expect_ok();
@@ -183,14 +183,14 @@ fn the_broker_survives_a_hundred_thousand_mutated_frames() {
 /// running.
 #[test]
 fn random_bytes_close_only_their_own_connection() {
-    let directory = directory();
-    let process = broker(&directory).start();
-    let address = process.listen();
+    let directory = temp_dir();
+    let process = broker_launcher(&directory).start();
+    let address = process.listen_address();
     let mut random = Rng::with_seed(7);
     for _ in 0..300 {
         let mut socket = TcpStream::connect(address).unwrap();
         let mut bytes: Vec<u8> = (0..random.usize(..2000)).map(|_| random.u8(..)).collect();
-        if random.usize(..2) == 0 && bytes.len() >= HEADER {
+        if random.usize(..2) == 0 && bytes.len() >= HEADER_LEN {
             // Give the bytes a frame size near one of the limits, so that they may pass as a frame.
             let size =
                 pick(&mut random, &[0_u32, 255, 256, 300, 1 << 20, 64 << 20, (64 << 20) + 1]);
@@ -205,7 +205,7 @@ fn random_bytes_close_only_their_own_connection() {
             Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset),
         }
     }
-    Client::root(address);
+    Client::connect_as_root(address);
     let log = process.terminate();
     assert!(!log.contains("panicked"), "{log}");
 }

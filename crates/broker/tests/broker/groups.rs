@@ -2,49 +2,49 @@
 
 use corelog_testkit::wait::until;
 
-use crate::client::{Client, PASSWORD, join, name, named_id};
-use crate::messages::{PollFrom, create, parse_poll, poll_body, send, to_partition, topic};
+use crate::client::{Client, PASSWORD, join, encode_name, encode_name_id};
+use crate::messages::{PollFrom, create_test_topic, parse_poll, encode_poll, send, partition_selector, encode_topic_path};
 use crate::test_broker::TestBroker;
 
 /// The wire encoding of group `g` as a consumer.
-const GROUP: &[u8] = &[2, 2, 1, b'g'];
+const ENCODED_GROUP_CONSUMER: &[u8] = &[2, 2, 1, b'g'];
 
-fn group_path() -> Vec<u8> {
-    join([&topic(), &named_id("g")])
+fn encoded_group_path() -> Vec<u8> {
+    join([&encode_topic_path(), &encode_name_id("g")])
 }
 
-fn with_group(partitions: u32) -> (TestBroker, Client) {
+fn start_broker_with_group(partitions: u32) -> (TestBroker, Client) {
     let broker = TestBroker::start();
     let mut client = broker.log_in();
-    create(&mut client, partitions, &[]);
-    client.execute(139, &join([&topic(), &name("g")])).expect_ok();
+    create_test_topic(&mut client, partitions, &[]);
+    client.execute(139, &join([&encode_topic_path(), &encode_name("g")])).expect_ok();
     (broker, client)
 }
 
 /// Returns the partitions that are assigned to the client, or `None` if it is not a member.
 fn assigned_partitions(client: &mut Client) -> Option<Vec<u32>> {
-    let body = client.query(606, &group_path()).body;
+    let body = client.query(606, &encoded_group_path()).body;
     let numbers = body.get(12..)?.chunks(4);
     Some(numbers.map(|number| u32::from_le_bytes(number.try_into().unwrap())).collect())
 }
 
 #[test]
 fn partitions_are_rebalanced_as_members_join_and_leave() {
-    let (broker, mut a) = with_group(4);
+    let (broker, mut a) = start_broker_with_group(4);
     assert_eq!(assigned_partitions(&mut a), None, "no member yet");
-    a.execute(148, &group_path()).expect_ok();
+    a.execute(148, &encoded_group_path()).expect_ok();
     assert_eq!(assigned_partitions(&mut a), Some(vec![0, 1, 2, 3]));
     let (mut b, mut c) = (broker.log_in(), broker.log_in());
-    b.execute(148, &group_path()).expect_ok();
-    b.execute(148, &group_path()).expect_ok();
+    b.execute(148, &encoded_group_path()).expect_ok();
+    b.execute(148, &encoded_group_path()).expect_ok();
     assert_eq!(
         (assigned_partitions(&mut a), assigned_partitions(&mut b)),
         (Some(vec![0, 1]), Some(vec![3, 2]))
     );
-    c.execute(148, &group_path()).expect_ok();
+    c.execute(148, &encoded_group_path()).expect_ok();
     assert_eq!(assigned_partitions(&mut c), Some(vec![2]));
-    a.execute(149, &group_path()).expect_ok();
-    assert_eq!(a.execute(149, &group_path()).result(), 5006);
+    a.execute(149, &encoded_group_path()).expect_ok();
+    assert_eq!(a.execute(149, &encoded_group_path()).result_code(), 5006);
     assert_eq!(
         (assigned_partitions(&mut b), assigned_partitions(&mut c)),
         (Some(vec![0, 2]), Some(vec![1, 3]))
@@ -56,30 +56,30 @@ fn partitions_are_rebalanced_as_members_join_and_leave() {
     c.execute(3, &[]);
     c.log_in(PASSWORD).expect_ok();
     assert_eq!(assigned_partitions(&mut c), None);
-    let details = c.query(600, &group_path()).body;
+    let details = c.query(600, &encoded_group_path()).body;
     assert_eq!(details[8..12], [0; 4], "nobody is left");
 }
 
 #[test]
 fn only_the_assigned_member_can_poll_and_commit_in_a_partition() {
-    let (broker, mut a) = with_group(2);
+    let (broker, mut a) = start_broker_with_group(2);
     let mut b = broker.log_in();
     for partition in [0, 1] {
-        send(&mut a, &to_partition(partition), &["x", "y"]);
+        send(&mut a, &partition_selector(partition), &["x", "y"]);
     }
-    a.execute(148, &group_path()).expect_ok();
-    b.execute(148, &group_path()).expect_ok();
+    a.execute(148, &encoded_group_path()).expect_ok();
+    b.execute(148, &encoded_group_path()).expect_ok();
     let (own, other) =
         (assigned_partitions(&mut a).unwrap()[0], assigned_partitions(&mut b).unwrap()[0]);
     let poll = |client: &mut Client, partition, from| {
-        parse_poll(&client.query(100, &poll_body(GROUP, Some(partition), from, 1, false)))
+        parse_poll(&client.query(100, &encode_poll(ENCODED_GROUP_CONSUMER, Some(partition), from, 1, false)))
     };
     assert_eq!(poll(&mut a, own, PollFrom::Next).messages.len(), 1);
     let refused = poll(&mut a, other, PollFrom::Next);
     assert_eq!((refused.partition, refused.messages.len()), (u32::MAX, 0));
     let store = |partition: u32| {
         let numbered = join([&[1], &partition.to_le_bytes()]);
-        join([GROUP, &topic(), &numbered, &0_u64.to_le_bytes(), &[1]])
+        join([ENCODED_GROUP_CONSUMER, &encode_topic_path(), &numbered, &0_u64.to_le_bytes(), &[1]])
     };
     a.execute(161, &store(own)).expect_ok();
     assert_eq!(a.execute(161, &store(other)).status(), 20);
@@ -93,12 +93,12 @@ fn only_the_assigned_member_can_poll_and_commit_in_a_partition() {
 /// member's partitions, round-robin.
 #[test]
 fn a_poll_without_a_partition_rotates_through_the_assigned_ones() {
-    let (_broker, mut a) = with_group(3);
-    a.execute(148, &group_path()).expect_ok();
+    let (_broker, mut a) = start_broker_with_group(3);
+    a.execute(148, &encoded_group_path()).expect_ok();
     for partition in [0, 2] {
-        send(&mut a, &to_partition(partition), &["x"]);
+        send(&mut a, &partition_selector(partition), &["x"]);
     }
-    let body = poll_body(GROUP, None, PollFrom::Next, 10, true);
+    let body = encode_poll(ENCODED_GROUP_CONSUMER, None, PollFrom::Next, 10, true);
     let mut seen: Vec<u32> = (0..2)
         .map(|_| {
             let polled = parse_poll(&a.query(100, &body));
@@ -114,10 +114,10 @@ fn a_poll_without_a_partition_rotates_through_the_assigned_ones() {
 /// One poll checks at most 64 partitions, so only the second poll reaches partition 99.
 #[test]
 fn a_round_robin_poll_resumes_after_the_last_partition_checked() {
-    let (_broker, mut a) = with_group(100);
-    a.execute(148, &group_path()).expect_ok();
-    send(&mut a, &to_partition(99), &["x"]);
-    let body = poll_body(GROUP, None, PollFrom::Next, 10, true);
+    let (_broker, mut a) = start_broker_with_group(100);
+    a.execute(148, &encoded_group_path()).expect_ok();
+    send(&mut a, &partition_selector(99), &["x"]);
+    let body = encode_poll(ENCODED_GROUP_CONSUMER, None, PollFrom::Next, 10, true);
     assert!(parse_poll(&a.query(100, &body)).messages.is_empty());
     assert_eq!(parse_poll(&a.query(100, &body)).partition, 99);
 }

@@ -3,10 +3,10 @@
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::client::{Client, PASSWORD, Reply, join, name, named_id};
+use crate::client::{Client, PASSWORD, Reply, join, encode_name, encode_name_id};
 use crate::messages::{
-    CONSUMER, PollFrom, STREAM, batch, create, parse_poll, poll_body, send, send_body,
-    to_partition, topic,
+    ENCODED_CONSUMER, PollFrom, STREAM, encode_batch, create_test_topic, parse_poll, encode_poll, send, encode_send,
+    partition_selector, encode_topic_path,
 };
 use crate::test_broker::TestBroker;
 
@@ -30,12 +30,12 @@ fn requests_other_than_a_ping_are_refused_before_a_login() {
 }
 
 #[test]
-fn invalid_logins_are_evicted_with_the_reason() {
+fn an_invalid_login_gets_an_eviction_frame_with_the_matching_reason_code() {
     let broker = TestBroker::start();
     let mut client = broker.connect();
-    let version = |version: u32| join([&version.to_le_bytes(), &name("sdk"), &name("1")]);
-    let password = join([&name("iggy"), &name("iggy"), &[0; 4]]);
-    let token = join([&name("a-token"), &[0; 4]]);
+    let version = |version: u32| join([&version.to_le_bytes(), &encode_name("sdk"), &encode_name("1")]);
+    let password = join([&encode_name("iggy"), &encode_name("iggy"), &[0; 4]]);
+    let token = join([&encode_name("a-token"), &[0; 4]]);
     let mut log_in = |body: &[u8]| client.execute(1, body).eviction_reason();
     assert_eq!(log_in(&[]), 15);
     assert_eq!(log_in(&join([&version(11_264), &[9; 3]])), 15);
@@ -50,10 +50,10 @@ fn invalid_logins_are_evicted_with_the_reason() {
 fn an_invalid_batch_is_refused_with_its_error_code() {
     let broker = TestBroker::start();
     let mut client = broker.log_in();
-    create(&mut client, 1, &[]);
-    let good = batch(&["a", "b"]);
+    create_test_topic(&mut client, 1, &[]);
+    let good = encode_batch(&["a", "b"]);
     let mut send = |messages: u32, batch: &[u8]| {
-        client.execute(160, &send_body(&to_partition(0), messages, batch)).status()
+        client.execute(160, &encode_send(&partition_selector(0), messages, batch)).status()
     };
     let damaged = |at: usize| {
         let mut batch = good.clone();
@@ -70,55 +70,55 @@ fn an_invalid_batch_is_refused_with_its_error_code() {
     // Send a valid batch. The poll must return only its two messages, which shows that no refused
     // batch was stored.
     assert_eq!(send(2, &good), 0);
-    let all = client.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::First, 10, false));
+    let all = client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 10, false));
     assert_eq!(parse_poll(&all).messages.len(), 2);
 }
 
 #[test]
-fn invalid_requests_get_the_same_error_codes_as_from_the_reference_server() {
+fn invalid_requests_get_the_same_error_codes_as_from_apache_iggy() {
     let broker = TestBroker::start();
     let mut client = broker.log_in();
-    create(&mut client, 1, &[]);
-    let missing_topic = join([&named_id(STREAM), &named_id("nothing")]);
-    let missing_stream = join([&named_id("nothing"), &named_id("nothing")]);
-    assert_eq!(client.query(200, &named_id("nothing")).body, b"");
+    create_test_topic(&mut client, 1, &[]);
+    let missing_topic = join([&encode_name_id(STREAM), &encode_name_id("nothing")]);
+    let missing_stream = join([&encode_name_id("nothing"), &encode_name_id("nothing")]);
+    assert_eq!(client.query(200, &encode_name_id("nothing")).body, b"");
     assert_eq!(client.query(300, &missing_topic).body, b"");
-    assert_eq!(client.query(301, &named_id("nothing")).body, [0; 4]);
-    assert_eq!(client.query(600, &join([&missing_topic, &named_id("g")])).status(), 2010);
+    assert_eq!(client.query(301, &encode_name_id("nothing")).body, [0; 4]);
+    assert_eq!(client.query(600, &join([&missing_topic, &encode_name_id("g")])).status(), 2010);
     assert_eq!(client.query(601, &missing_stream).status(), 1009);
-    assert_eq!(client.query(600, &join([&topic(), &named_id("g")])).body, b"");
-    assert_eq!(client.execute(130, &named_id("nothing")).result(), 1009);
-    assert_eq!(client.execute(134, &missing_topic).result(), 2010);
-    assert_eq!(client.execute(128, &name(STREAM)).result(), 1012);
-    assert_eq!(client.execute(148, &join([&topic(), &named_id("g")])).result(), 5000);
-    let segments = join([&topic(), &7_u32.to_le_bytes(), &1_u32.to_le_bytes()]);
-    assert_eq!(client.execute(138, &segments).result(), 3007);
-    let poll = poll_body(&CONSUMER, Some(7), PollFrom::First, 1, false);
+    assert_eq!(client.query(600, &join([&encode_topic_path(), &encode_name_id("g")])).body, b"");
+    assert_eq!(client.execute(130, &encode_name_id("nothing")).result_code(), 1009);
+    assert_eq!(client.execute(134, &missing_topic).result_code(), 2010);
+    assert_eq!(client.execute(128, &encode_name(STREAM)).result_code(), 1012);
+    assert_eq!(client.execute(148, &join([&encode_topic_path(), &encode_name_id("g")])).result_code(), 5000);
+    let segments = join([&encode_topic_path(), &7_u32.to_le_bytes(), &1_u32.to_le_bytes()]);
+    assert_eq!(client.execute(138, &segments).result_code(), 3007);
+    let poll = encode_poll(&ENCODED_CONSUMER, Some(7), PollFrom::First, 1, false);
     assert_eq!(client.query(100, &poll).status(), 3007);
-    assert_eq!(send(&mut client, &to_partition(7), &["x"]).status(), 20);
+    assert_eq!(send(&mut client, &partition_selector(7), &["x"]).status(), 20);
     // Invalid options and partition counts.
     let unknown = [&[2, 4, 0, 0, 0][..], b"what", &[3, 1, 0, 0, 0, 1]].concat();
-    assert_eq!(client.execute(128, &join([&name("s"), &unknown])).status(), 4041);
-    let many = join([&named_id(STREAM), &1001_u32.to_le_bytes(), &name("t")]);
+    assert_eq!(client.execute(128, &join([&encode_name("s"), &unknown])).status(), 4041);
+    let many = join([&encode_name_id(STREAM), &1001_u32.to_le_bytes(), &encode_name("t")]);
     assert_eq!(client.execute(132, &many).status(), 2015);
-    assert_eq!(client.execute(136, &join([&topic(), &0_u32.to_le_bytes()])).status(), 2015);
-    assert_eq!(client.execute(137, &join([&topic(), &5_u32.to_le_bytes()])).result(), 2019);
+    assert_eq!(client.execute(136, &join([&encode_topic_path(), &0_u32.to_le_bytes()])).status(), 2015);
+    assert_eq!(client.execute(137, &join([&encode_topic_path(), &5_u32.to_le_bytes()])).result_code(), 2019);
     // An invalid partition count is reported in preference to a missing stream or topic.
     for operation in [136, 137] {
         assert_eq!(client.execute(operation, &join([&missing_stream, &[0; 4]])).status(), 2015);
     }
-    let many = join([&named_id("nothing"), &1001_u32.to_le_bytes(), &name("t")]);
+    let many = join([&encode_name_id("nothing"), &1001_u32.to_le_bytes(), &encode_name("t")]);
     assert_eq!(client.execute(132, &many).status(), 2015);
     // An option that is unknown, immutable or of the wrong type is also reported in preference to a
     // missing stream or topic.
     let fixed = join([&[2, 13, 0, 0, 0], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]]);
     let kind = join([&[2, 14, 0, 0, 0], b"message_expiry", &[3, 1, 0, 0, 0, 1]]);
     for (options, code) in [(&unknown, 4041), (&fixed, 4041), (&kind, 4042)] {
-        for path in [&missing_stream, &missing_topic, &topic()] {
-            assert_eq!(client.execute(133, &join([path, &name("t"), options])).status(), code);
+        for path in [&missing_stream, &missing_topic, &encode_topic_path()] {
+            assert_eq!(client.execute(133, &join([path, &encode_name("t"), options])).status(), code);
         }
     }
-    assert_eq!(client.execute(133, &join([&missing_topic, &name("t")])).result(), 2010);
+    assert_eq!(client.execute(133, &join([&missing_topic, &encode_name("t")])).result_code(), 2010);
     // Malformed or unknown commands.
     assert_eq!(client.execute(128, &[]).status(), 3);
     assert_eq!(client.execute(141, &[]).status(), 3);
@@ -128,19 +128,19 @@ fn invalid_requests_get_the_same_error_codes_as_from_the_reference_server() {
 }
 
 #[test]
-fn a_repeated_change_is_applied_only_once() {
+fn a_retried_create_stream_request_is_applied_only_once() {
     let broker = TestBroker::start();
     let mut client = broker.log_in();
-    let first = client.execute(128, &name("s"));
+    let first = client.execute(128, &encode_name("s"));
     first.expect_ok();
     // Send the same request again, as a client does if the reply is late.
-    let again = client.frame(128, 0, &name("s"));
+    let again = client.encode_frame(128, 0, &encode_name("s"));
     client.send_raw(&again);
     assert_eq!(client.receive().body, first.body);
     // A different change with the same request number is refused, and does not get the cached
     // reply.
-    for (operation, body) in [(128, name("other")), (130, named_id("s"))] {
-        let other = client.frame(operation, 0, &body);
+    for (operation, body) in [(128, encode_name("other")), (130, encode_name_id("s"))] {
+        let other = client.encode_frame(operation, 0, &body);
         client.send_raw(&other);
         assert_eq!(client.receive().status(), 3, "{operation}");
     }
@@ -151,7 +151,7 @@ fn a_repeated_change_is_applied_only_once() {
 fn a_request_with_a_wrong_checksum_is_refused() {
     let broker = TestBroker::start();
     let mut client = broker.log_in();
-    let mut frame = client.frame(128, 0, &name("s"));
+    let mut frame = client.encode_frame(128, 0, &encode_name("s"));
     frame[144] ^= 1;
     client.send_raw(&frame);
     assert_eq!(client.receive().status(), 4);
@@ -164,19 +164,19 @@ fn an_invalid_frame_closes_only_its_own_connection() {
     let mut other = broker.log_in();
     for size in [0_u32, 255, (64 << 20) + 1, u32::MAX] {
         let mut client = broker.connect();
-        let mut frame = client.frame(2, 1, &[]);
+        let mut frame = client.encode_frame(2, 1, &[]);
         frame[48..52].copy_from_slice(&size.to_le_bytes());
         client.send_raw(&frame);
         assert!(client.try_receive().is_err(), "{size}");
     }
     // A complete frame with an unknown command is ignored.
     let mut client = broker.connect();
-    let mut frame = client.frame(2, 1, &[7; 33]);
+    let mut frame = client.encode_frame(2, 1, &[7; 33]);
     frame[60] = 99;
     client.send_raw(&frame);
     assert_eq!(client.query(1, &[]).status(), 0);
     // A client disconnects in the middle of a frame.
-    let half = client.frame(2, 1, &[7; 33]);
+    let half = client.encode_frame(2, 1, &[7; 33]);
     client.send_raw(&half[..280]);
     drop(client);
     assert_eq!(other.query(1, &[]).status(), 0);
@@ -186,9 +186,9 @@ fn an_invalid_frame_closes_only_its_own_connection() {
 fn a_new_login_with_the_same_client_id_fences_the_old_connection() {
     let broker = TestBroker::start();
     let mut new = broker.log_in();
-    create(&mut new, 1, &[]);
-    send(&mut new, &to_partition(0), &["a"]);
-    let path = join([&CONSUMER, &topic(), &[1, 0, 0, 0, 0]]);
+    create_test_topic(&mut new, 1, &[]);
+    send(&mut new, &partition_selector(0), &["a"]);
+    let path = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
     let store = join([&path, &[0; 8], &[1]]);
     let mut fenced = |request: &dyn Fn(&mut Client) -> Reply| {
         let mut old = broker.connect();
@@ -199,13 +199,13 @@ fn a_new_login_with_the_same_client_id_fences_the_old_connection() {
         assert_eq!(request(&mut old).eviction_reason(), 7);
         assert_eq!(old.query(201, &[]).status(), 40, "it has no login any more");
     };
-    fenced(&|old| old.execute(128, &name("s")));
-    fenced(&|old| send(old, &to_partition(0), &["b"]));
+    fenced(&|old| old.execute(128, &encode_name("s")));
+    fenced(&|old| send(old, &partition_selector(0), &["b"]));
     fenced(&|old| old.execute(161, &store));
-    fenced(&|old| old.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::Next, 1, true)));
-    new.execute(128, &name("s")).expect_ok();
+    fenced(&|old| old.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 1, true)));
+    new.execute(128, &encode_name("s")).expect_ok();
     assert!(new.query(120, &path).body.is_empty(), "nothing was stored");
-    let all = new.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::First, 10, false));
+    let all = new.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 10, false));
     assert_eq!(parse_poll(&all).messages.len(), 1, "nothing was sent");
 }
 
@@ -213,9 +213,9 @@ fn a_new_login_with_the_same_client_id_fences_the_old_connection() {
 fn frames_may_arrive_fragmented_or_coalesced() {
     let broker = TestBroker::start();
     let mut client: Client = broker.log_in();
-    create(&mut client, 1, &[]);
-    let body = send_body(&to_partition(0), 1, &batch(&["a"]));
-    let frame = client.frame(160, 0, &body);
+    create_test_topic(&mut client, 1, &[]);
+    let body = encode_send(&partition_selector(0), 1, &encode_batch(&["a"]));
+    let frame = client.encode_frame(160, 0, &body);
     for byte in frame.chunks(7) {
         client.send_raw(byte);
     }
@@ -233,7 +233,7 @@ fn frames_may_arrive_fragmented_or_coalesced() {
 fn a_flood_of_pings_does_not_starve_other_clients() {
     let broker = TestBroker::start();
     let flood = broker.connect();
-    let pings = flood.frame(2, 1, &[]).repeat(256);
+    let pings = flood.encode_frame(2, 1, &[]).repeat(256);
     let (mut out, mut back) = (flood.socket(), flood.socket());
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {

@@ -5,54 +5,54 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use corelog_testkit::broker::{Http, Process};
-use corelog_testkit::wait::{LIMIT, until};
+use corelog_testkit::broker::{BrokerHttpClient, Process};
+use corelog_testkit::wait::{WAIT_TIMEOUT, until};
 use tempfile::TempDir;
 
-use crate::client::{Client, join, name, named_id};
-use crate::launch::{self, broker, log_in, program};
+use crate::client::{Client, join, encode_name, encode_name_id};
+use crate::launch::{self, broker_launcher, log_in, bare_launcher};
 use crate::messages::{
-    CONSUMER, PollFrom, STREAM, TOPIC, create, options_block, parse_poll, poll_body, send,
-    to_partition, topic,
+    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, create_test_topic, options_block, parse_poll, encode_poll, send,
+    partition_selector, encode_topic_path,
 };
 
-const JOURNAL: &str = "--journal --journal-bytes 1MiB";
+const JOURNAL_FLAGS: &str = "--journal --journal-bytes 1MiB";
 /// Partitions that get messages: enough for a shard to use its journal. Two more stay unused.
-const USED_PARTITIONS: u32 = 24;
+const PARTITIONS_WITH_MESSAGES: u32 = 24;
 const GET_TOPIC: u32 = 300;
 const PURGE_TOPIC: u8 = 135;
 
 /// A broker process. Dropping it sends SIGKILL.
 struct RunningBroker {
-    program: Process,
+    process: Process,
     client: Client,
-    http: Http,
+    http: BrokerHttpClient,
 }
 
 impl RunningBroker {
     fn start(data: &Path, flags: &str) -> RunningBroker {
-        let program = broker(data).flags("--metrics 127.0.0.1:0").flags(flags).start();
-        RunningBroker { client: log_in(&program), http: program.http(), program }
+        let program = broker_launcher(data).flags("--metrics 127.0.0.1:0").flags(flags).start();
+        RunningBroker { client: log_in(&program), http: program.http(), process: program }
     }
 
     /// A new broker with the journal, and `rounds` messages in each used partition.
-    fn with_messages(data: &Path, rounds: u64) -> RunningBroker {
-        let mut running = RunningBroker::start(data, JOURNAL);
-        create(
+    fn start_with_journaled_messages(data: &Path, rounds: u64) -> RunningBroker {
+        let mut running = RunningBroker::start(data, JOURNAL_FLAGS);
+        create_test_topic(
             &mut running.client,
-            USED_PARTITIONS + 2,
+            PARTITIONS_WITH_MESSAGES + 2,
             &options_block(&[("durability", "persisted")]),
         );
-        running.send_journaled(0..rounds);
+        running.send_through_journal(0..rounds);
         running
     }
 
-    fn send(&mut self, offsets: std::ops::Range<u64>) {
+    fn send_to_each_partition(&mut self, offsets: std::ops::Range<u64>) {
         for offset in offsets {
-            for partition in 0..USED_PARTITIONS {
+            for partition in 0..PARTITIONS_WITH_MESSAGES {
                 let reply = send(
                     &mut self.client,
-                    &to_partition(partition),
+                    &partition_selector(partition),
                     &[&payload(partition, offset)],
                 );
                 assert_eq!(reply.status(), 0);
@@ -61,16 +61,16 @@ impl RunningBroker {
     }
 
     /// Sends, and checks that some of the messages are only in the journal.
-    fn send_journaled(&mut self, offsets: std::ops::Range<u64>) {
-        self.http.await_value("corelog_journal_active", 1.0);
+    fn send_through_journal(&mut self, offsets: std::ops::Range<u64>) {
+        self.http.await_metric_value("corelog_journal_active", 1.0);
         // Send in parallel, because the journal is used only while many partitions are busy.
-        let mut clients: Vec<_> = (0..USED_PARTITIONS).map(|_| log_in(&self.program)).collect();
+        let mut clients: Vec<_> = (0..PARTITIONS_WITH_MESSAGES).map(|_| log_in(&self.process)).collect();
         for offset in offsets {
             std::thread::scope(|scope| {
                 for (partition, client) in (0..).zip(&mut clients) {
                     let text = payload(partition, offset);
                     scope.spawn(move || {
-                        assert_eq!(send(client, &to_partition(partition), &[&text]).status(), 0)
+                        assert_eq!(send(client, &partition_selector(partition), &[&text]).status(), 0)
                     });
                 }
             });
@@ -79,23 +79,23 @@ impl RunningBroker {
     }
 
     /// Checks that every used partition has exactly `rounds` messages.
-    fn check(&mut self, rounds: u64) {
-        for partition in 0..USED_PARTITIONS {
+    fn assert_messages_per_partition(&mut self, rounds: u64) {
+        for partition in 0..PARTITIONS_WITH_MESSAGES {
             let body =
-                poll_body(&CONSUMER, Some(partition), PollFrom::First, rounds as u32 + 1, false);
+                encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, rounds as u32 + 1, false);
             let sent: Vec<_> = (0..rounds).map(|at| (at, payload(partition, at))).collect();
             assert_eq!(parse_poll(&self.client.query(100, &body)).messages, sent);
         }
     }
 
     /// Waits until a log line of `event` has a `field` above 0.
-    fn await_nonzero_field(&self, event: &str, field: &str) {
-        until(field, || self.program.log(), |log| sum_log_field(log, event, field) > 0);
+    fn await_nonzero_log_field(&self, event: &str, field: &str) {
+        until(field, || self.process.log(), |log| sum_log_field(log, event, field) > 0);
     }
 
     /// Stops the broker cleanly and returns its log.
     fn stop(self) -> String {
-        self.program.terminate()
+        self.process.terminate()
     }
 }
 
@@ -103,13 +103,13 @@ fn payload(partition: u32, offset: u64) -> String {
     format!("message {offset} of partition {partition}")
 }
 
-fn directory() -> (TempDir, PathBuf) {
-    let dir = launch::directory();
+fn temp_data_dir() -> (TempDir, PathBuf) {
+    let dir = launch::temp_dir();
     let data = dir.path().join("data");
     (dir, data)
 }
 
-fn partition(data: &Path, number: u32) -> PathBuf {
+fn partition_dir(data: &Path, number: u32) -> PathBuf {
     data.join(format!("streams/0/topics/0/partitions/{number}"))
 }
 
@@ -121,151 +121,151 @@ fn sum_log_field(log: &str, event: &str, field: &str) -> u64 {
 }
 
 /// Runs a command of the program on `data`, and returns all that it printed.
-fn command(data: &Path, args: &[&str]) -> String {
-    program().dir(data.parent().unwrap()).arg("--data").arg(data).args(args).run().success().text()
+fn run_broker_command(data: &Path, args: &[&str]) -> String {
+    bare_launcher().working_dir(data.parent().unwrap()).arg("--data").arg(data).args(args).run_to_exit().assert_success().combined_output()
 }
 
 #[test]
 fn acknowledged_messages_survive_kills_with_the_journal_on_and_off() {
-    let (_dir, data) = directory();
-    let mut running = RunningBroker::with_messages(&data, 4);
-    running.http.await_value("corelog_journal_capacity_bytes", f64::from(1 << 20));
-    let described = running.client.query(GET_TOPIC, &topic()).body;
-    running.http.await_value("corelog_partitions_deferred", 2.0);
-    assert!(!partition(&data, USED_PARTITIONS).exists());
+    let (_dir, data) = temp_data_dir();
+    let mut running = RunningBroker::start_with_journaled_messages(&data, 4);
+    running.http.await_metric_value("corelog_journal_capacity_bytes", f64::from(1 << 20));
+    let described = running.client.query(GET_TOPIC, &encode_topic_path()).body;
+    running.http.await_metric_value("corelog_partitions_deferred", 2.0);
+    assert!(!partition_dir(&data, PARTITIONS_WITH_MESSAGES).exists());
     running.http.await_get("/ready", 200, "");
     drop(running);
 
-    let mut running = RunningBroker::start(&data, JOURNAL);
-    assert_eq!(running.client.query(GET_TOPIC, &topic()).body, described);
-    running.check(4);
-    running.send_journaled(4..8);
-    running.await_nonzero_field("partition_recovered", "replayed_batches");
+    let mut running = RunningBroker::start(&data, JOURNAL_FLAGS);
+    assert_eq!(running.client.query(GET_TOPIC, &encode_topic_path()).body, described);
+    running.assert_messages_per_partition(4);
+    running.send_through_journal(4..8);
+    running.await_nonzero_log_field("partition_recovered", "replayed_batches");
     assert_eq!(
-        sum_log_field(&running.program.await_log("engine_opened"), "engine_opened", "not_clean"),
+        sum_log_field(&running.process.await_log("engine_opened"), "engine_opened", "not_clean"),
         0,
         "it opens lazily"
     );
     drop(running);
 
-    let mut running = RunningBroker::start(&data, &format!("{JOURNAL} --open-lazily false"));
-    running.check(8);
-    running.send_journaled(8..12);
-    running.await_nonzero_field("engine_opened", "not_clean");
+    let mut running = RunningBroker::start(&data, &format!("{JOURNAL_FLAGS} --open-lazily false"));
+    running.assert_messages_per_partition(8);
+    running.send_through_journal(8..12);
+    running.await_nonzero_log_field("engine_opened", "not_clean");
     drop(running);
 
     let mut running = RunningBroker::start(&data, "--shards 2");
-    running.check(12);
-    running.send(12..13);
-    assert!(!data.join("journal").exists() && partition(&data, USED_PARTITIONS + 1).exists());
+    running.assert_messages_per_partition(12);
+    running.send_to_each_partition(12..13);
+    assert!(!data.join("journal").exists() && partition_dir(&data, PARTITIONS_WITH_MESSAGES + 1).exists());
     assert!(sum_log_field(&running.stop(), "partition_recovered", "replayed_batches") > 0);
 
     let mut running = RunningBroker::start(&data, "");
-    running.check(13);
+    running.assert_messages_per_partition(13);
     assert!(!running.http.scrape().contains("corelog_journal"));
 }
 
 #[test]
-fn lazy_opening_without_a_journal_detects_a_missing_directory_without_a_request() {
-    let (_dir, data) = directory();
+fn with_lazy_opening_a_missing_partition_directory_fails_readiness_before_any_request() {
+    let (_dir, data) = temp_data_dir();
     let mut running = RunningBroker::start(&data, "");
-    create(&mut running.client, USED_PARTITIONS + 1, &[]);
-    running.send(0..1);
+    create_test_topic(&mut running.client, PARTITIONS_WITH_MESSAGES + 1, &[]);
+    running.send_to_each_partition(0..1);
     running.stop();
-    fs::remove_dir_all(partition(&data, USED_PARTITIONS)).unwrap();
+    fs::remove_dir_all(partition_dir(&data, PARTITIONS_WITH_MESSAGES)).unwrap();
     let mut running = RunningBroker::start(&data, "--open-lazily");
-    running.http.await_get("/ready", 503, &format!("partitions/{USED_PARTITIONS}"));
-    running.check(1);
+    running.http.await_get("/ready", 503, &format!("partitions/{PARTITIONS_WITH_MESSAGES}"));
+    running.assert_messages_per_partition(1);
     assert_eq!(sum_log_field(&running.stop(), "engine_opened", "not_clean"), 0);
     assert!(!data.join("journal").exists());
 }
 
 #[test]
 fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
-    let (_dir, data) = directory();
-    RunningBroker::with_messages(&data, 3).stop();
+    let (_dir, data) = temp_data_dir();
+    RunningBroker::start_with_journaled_messages(&data, 3).stop();
     fs::remove_file(data.join("journal/0.journal")).unwrap();
-    let mut running = RunningBroker::start(&data, JOURNAL);
+    let mut running = RunningBroker::start(&data, JOURNAL_FLAGS);
     let names_the_remedy =
         |why: &str| why.lines().all(|line| line.contains("corelog-broker losses"));
     until("explained", || running.http.get("/ready"), |it| it.0 == 503 && names_the_remedy(&it.1));
-    running.program.await_log("partition_read_only");
+    running.process.await_log("partition_read_only");
     // Partitions are opened lazily, and polling each one opens them all.
-    running.check(3);
+    running.assert_messages_per_partition(3);
     // The broker must not reopen the read-only partitions, because that cannot bring the journal
     // back. It would do so after a second and count another fault, so check that the fault count
     // stays constant over four health checks.
-    running.http.await_value("corelog_faults_total", f64::from(USED_PARTITIONS));
-    running.http.await_rise("corelog_broker_health_checks_total", 4);
-    assert_eq!(running.http.metric("corelog_faults_total"), f64::from(USED_PARTITIONS));
-    running.check(3);
-    assert_eq!(send(&mut running.client, &to_partition(0), &["refused"]).status(), 1);
+    running.http.await_metric_value("corelog_faults_total", f64::from(PARTITIONS_WITH_MESSAGES));
+    running.http.await_metric_increase("corelog_broker_health_checks_total", 4);
+    assert_eq!(running.http.metric("corelog_faults_total"), f64::from(PARTITIONS_WITH_MESSAGES));
+    running.assert_messages_per_partition(3);
+    assert_eq!(send(&mut running.client, &partition_selector(0), &["refused"]).status(), 1);
     assert_eq!(
-        send(&mut running.client, &to_partition(USED_PARTITIONS), &["unaffected"]).status(),
+        send(&mut running.client, &partition_selector(PARTITIONS_WITH_MESSAGES), &["unaffected"]).status(),
         0
     );
-    let accept = program().flags("--losses --accept journal --yes --data").arg(&data);
-    let output = accept.run().success().stdout;
-    assert_eq!(output.matches("any from 3 on").count(), USED_PARTITIONS as usize, "{output}");
+    let accept = bare_launcher().flags("--losses --accept journal --yes --data").arg(&data);
+    let output = accept.run_to_exit().assert_success().stdout;
+    assert_eq!(output.matches("any from 3 on").count(), PARTITIONS_WITH_MESSAGES as usize, "{output}");
     assert!(output.ends_with("Accepted journal; restart the broker to apply it.\n"), "{output}");
     drop(running);
 
-    let mut running = RunningBroker::start(&data, JOURNAL);
-    running.send_journaled(3..6);
-    running.check(6);
+    let mut running = RunningBroker::start(&data, JOURNAL_FLAGS);
+    running.send_through_journal(3..6);
+    running.assert_messages_per_partition(6);
     running.http.await_get("/ready", 200, "");
     assert!(running.stop().contains("journal_loss_accepted"));
     assert!(!data.join("journal/accept-loss").exists());
 }
 
 #[test]
-fn accepting_a_journal_loss_covers_only_the_listed_files() {
-    let (_dir, data) = directory();
-    RunningBroker::with_messages(&data, 3).stop();
+fn accepting_a_missing_journal_file_does_not_accept_a_damaged_one_that_appears_later() {
+    let (_dir, data) = temp_data_dir();
+    RunningBroker::start_with_journaled_messages(&data, 3).stop();
     let (file, losses) =
-        (data.join("journal/0.journal"), program().flags("--losses --data").arg(&data));
-    let accept = program().flags("--losses --accept all --yes --data").arg(&data);
+        (data.join("journal/0.journal"), bare_launcher().flags("--losses --data").arg(&data));
+    let accept = bare_launcher().flags("--losses --accept all --yes --data").arg(&data);
     fs::remove_file(&file).unwrap();
-    let running = RunningBroker::start(&data, JOURNAL);
-    accept.run().success();
-    losses.run().expect(0, "journal  accepted; restart");
+    let running = RunningBroker::start(&data, JOURNAL_FLAGS);
+    accept.run_to_exit().assert_success();
+    losses.run_to_exit().assert_code_and_output(0, "journal  accepted; restart");
     fs::write(&file, vec![1; 1 << 20]).unwrap();
-    accept.run().expect(1, "journal  files are back; restart");
+    accept.run_to_exit().assert_code_and_output(1, "journal  files are back; restart");
     drop(running);
-    losses.run().expect(1, "head is damaged");
-    accept.run().success();
-    RunningBroker::start(&data, JOURNAL).send(3..4);
+    losses.run_to_exit().assert_code_and_output(1, "head is damaged");
+    accept.run_to_exit().assert_success();
+    RunningBroker::start(&data, JOURNAL_FLAGS).send_to_each_partition(3..4);
 }
 
 #[test]
 fn purging_makes_a_topic_writable_after_a_journal_loss() {
-    let (_dir, data) = directory();
-    drop(RunningBroker::with_messages(&data, 3));
+    let (_dir, data) = temp_data_dir();
+    drop(RunningBroker::start_with_journaled_messages(&data, 3));
     fs::remove_file(data.join("journal/0.journal")).unwrap();
-    let mut running = RunningBroker::start(&data, JOURNAL);
-    running.program.await_log("partition_read_only");
-    running.client.execute(PURGE_TOPIC, &topic()).expect_ok();
-    running.send(0..1);
-    running.check(1);
+    let mut running = RunningBroker::start(&data, JOURNAL_FLAGS);
+    running.process.await_log("partition_read_only");
+    running.client.execute(PURGE_TOPIC, &encode_topic_path()).expect_ok();
+    running.send_to_each_partition(0..1);
+    running.assert_messages_per_partition(1);
     running.http.await_get("/ready", 200, "");
 }
 
 #[test]
 fn backups_hold_journaled_messages_and_unused_partitions() {
-    let (dir, data) = directory();
-    let mut running = RunningBroker::with_messages(&data, 3);
-    command(&data, &["--backup", "online"]);
-    running.send_journaled(3..6);
+    let (dir, data) = temp_data_dir();
+    let mut running = RunningBroker::start_with_journaled_messages(&data, 3);
+    run_broker_command(&data, &["--backup", "online"]);
+    running.send_through_journal(3..6);
     drop(running);
-    let output = command(&data, &["--backup", "offline", "--journal"]);
+    let output = run_broker_command(&data, &["--backup", "offline", "--journal"]);
     assert!(!output.contains("journal_started"), "{output}");
     for (name, rounds) in [("online", 3), ("offline", 6), ("data", 6)] {
         let copy = dir.path().join(name);
         assert!(!copy.join("journal").exists(), "{name}");
         let mut running = RunningBroker::start(&copy, "");
-        running.check(rounds);
+        running.assert_messages_per_partition(rounds);
         assert_eq!(
-            send(&mut running.client, &to_partition(USED_PARTITIONS + 1), &["first"]).status(),
+            send(&mut running.client, &partition_selector(PARTITIONS_WITH_MESSAGES + 1), &["first"]).status(),
             0
         );
         assert_eq!(sum_log_field(&running.stop(), "engine_opened", "not_clean"), 0, "{name}");
@@ -274,60 +274,60 @@ fn backups_hold_journaled_messages_and_unused_partitions() {
 
 #[test]
 fn a_rebuilt_catalog_keeps_journaled_messages_and_warns_of_unused_partitions() {
-    let (_dir, data) = directory();
-    drop(RunningBroker::with_messages(&data, 3));
-    let output = command(&data, &["--rebuild-catalog"]);
+    let (_dir, data) = temp_data_dir();
+    drop(RunningBroker::start_with_journaled_messages(&data, 3));
+    let output = run_broker_command(&data, &["--rebuild-catalog"]);
     assert!(output.contains("lists every partition directory"), "{output}");
     assert!(!output.contains("missing") && !output.contains("never used"), "{output}");
     fs::remove_file(data.join("catalog.redb")).unwrap();
-    let output = command(&data, &["--rebuild-catalog"]);
-    assert!(output.contains(&format!("partitions: {USED_PARTITIONS},")), "{output}");
+    let output = run_broker_command(&data, &["--rebuild-catalog"]);
+    assert!(output.contains(&format!("partitions: {PARTITIONS_WITH_MESSAGES},")), "{output}");
     assert!(output.contains("never used"), "{output}");
-    let mut running = RunningBroker::start(&data, JOURNAL);
-    running.client.execute(129, &join([&named_id("stream-0"), &name(STREAM)])).expect_ok();
+    let mut running = RunningBroker::start(&data, JOURNAL_FLAGS);
+    running.client.execute(129, &join([&encode_name_id("stream-0"), &encode_name(STREAM)])).expect_ok();
     running
         .client
-        .execute(133, &join([&named_id(STREAM), &named_id("topic-0"), &name(TOPIC)]))
+        .execute(133, &join([&encode_name_id(STREAM), &encode_name_id("topic-0"), &encode_name(TOPIC)]))
         .expect_ok();
-    running.check(3);
+    running.assert_messages_per_partition(3);
     assert!(sum_log_field(&running.stop(), "partition_recovered", "replayed_batches") > 0);
 }
 
 #[test]
-fn a_new_directory_gets_a_journal_on_first_need_and_an_older_one_on_request() {
+fn a_journal_starts_under_load_by_default_in_a_new_data_directory_or_with_journal_auto() {
     for (first, second) in [("", ""), ("--journal=false", "--journal=auto")] {
-        let (_dir, data) = directory();
+        let (_dir, data) = temp_data_dir();
         let mut running = RunningBroker::start(&data, first);
-        create(&mut running.client, USED_PARTITIONS + 1, &options_block(&[]));
-        running.send(0..1);
+        create_test_topic(&mut running.client, PARTITIONS_WITH_MESSAGES + 1, &options_block(&[]));
+        running.send_to_each_partition(0..1);
         running.stop();
         RunningBroker::start(&data, "").stop();
         assert_eq!(data.join("journal-auto").exists(), first.is_empty());
-        assert!(partition(&data, USED_PARTITIONS).exists() && !data.join("journal").exists());
+        assert!(partition_dir(&data, PARTITIONS_WITH_MESSAGES).exists() && !data.join("journal").exists());
 
         let (mut running, mut rounds) =
             (RunningBroker::start(&data, &format!("{second} --journal-bytes 8MiB")), 1);
         assert!(!running.http.scrape().contains("corelog_journal_active"));
         // The journal starts only at a sustained rate of writes, so send at a steady pace.
         let began = Instant::now();
-        while !running.program.log().contains("journal_started") {
-            assert!(began.elapsed() < LIMIT, "no journal was needed");
-            running.send(rounds..rounds + 1);
+        while !running.process.log().contains("journal_started") {
+            assert!(began.elapsed() < WAIT_TIMEOUT, "no journal was needed");
+            running.send_to_each_partition(rounds..rounds + 1);
             rounds += 1;
             std::thread::sleep(Duration::from_millis(10));
         }
-        running.http.await_value("corelog_journal_active", 1.0);
-        running.send(rounds..rounds + 2);
+        running.http.await_metric_value("corelog_journal_active", 1.0);
+        running.send_to_each_partition(rounds..rounds + 2);
         let is_in_its_segment = |number| {
-            let file = fs::read(partition(&data, number).join(format!("{:020}.log", 0))).unwrap();
+            let file = fs::read(partition_dir(&data, number).join(format!("{:020}.log", 0))).unwrap();
             String::from_utf8_lossy(&file).contains(&payload(number, rounds + 1))
         };
         let undrained =
-            || (0..USED_PARTITIONS).filter(|number| !is_in_its_segment(*number)).collect();
+            || (0..PARTITIONS_WITH_MESSAGES).filter(|number| !is_in_its_segment(*number)).collect();
         until("every partition drained", undrained, Vec::<u32>::is_empty);
         running.http.await_metric("corelog_journal_batches_total", |batches| batches > 0.0);
         drop(running);
-        RunningBroker::start(&data, second).check(rounds + 2);
+        RunningBroker::start(&data, second).assert_messages_per_partition(rounds + 2);
         assert!(!data.join("journal").exists());
     }
 }

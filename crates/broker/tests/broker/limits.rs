@@ -9,7 +9,7 @@ use corelog_testkit::wait::until;
 
 use crate::client::{Client, PASSWORD};
 use crate::messages::{
-    CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send, send_body, to_partition,
+    ENCODED_CONSUMER, PollFrom, encode_batch, create_test_topic, parse_poll, encode_poll, send, encode_send, partition_selector,
 };
 use crate::test_broker::TestBroker;
 
@@ -17,12 +17,12 @@ use crate::test_broker::TestBroker;
 const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 const HOUR: Duration = Duration::from_secs(3600);
 
-const FRAME_BYTES: &str = r#"corelog_broker_memory_bytes{what="frames"}"#;
-const FRAME_WAITS: &str = r#"corelog_broker_memory_waits_total{what="frames"}"#;
-const REPLY_BYTES: &str = r#"corelog_broker_memory_bytes{what="replies"}"#;
-const REPLY_WAITS: &str = r#"corelog_broker_memory_waits_total{what="replies"}"#;
-const SLOW_FRAMES: &str = r#"corelog_broker_connections_ended_total{why="slow_frame"}"#;
-const SLOW_REPLIES: &str = r#"corelog_broker_connections_ended_total{why="slow_reply"}"#;
+const FRAME_MEMORY_METRIC: &str = r#"corelog_broker_memory_bytes{what="frames"}"#;
+const FRAME_MEMORY_WAITS_METRIC: &str = r#"corelog_broker_memory_waits_total{what="frames"}"#;
+const REPLY_MEMORY_METRIC: &str = r#"corelog_broker_memory_bytes{what="replies"}"#;
+const REPLY_MEMORY_WAITS_METRIC: &str = r#"corelog_broker_memory_waits_total{what="replies"}"#;
+const SLOW_FRAME_DISCONNECTS_METRIC: &str = r#"corelog_broker_connections_ended_total{why="slow_frame"}"#;
+const SLOW_REPLY_DISCONNECTS_METRIC: &str = r#"corelog_broker_connections_ended_total{why="slow_reply"}"#;
 
 fn start_with_limits(change: impl Fn(&mut ClientsMay) + 'static) -> TestBroker {
     TestBroker::start_with(move |config: &mut Config| {
@@ -79,12 +79,12 @@ fn an_incomplete_frame_closes_its_connection_after_the_timeout() {
     let broker = start_with_limits(|limits| limits.frame_timeout = SHORT_TIMEOUT);
     for len in [1, 255, 256, 300] {
         let mut client = broker.log_in();
-        let frame = client.frame(160, 0, &[7; 100]);
+        let frame = client.encode_frame(160, 0, &[7; 100]);
         client.send_raw(&frame[..len]);
         assert_closed(&mut client);
     }
     let mut trickler = broker.log_in();
-    let frame = trickler.frame(160, 0, &[7; 60_000]);
+    let frame = trickler.encode_frame(160, 0, &[7; 60_000]);
     let mut other = broker.log_in();
     let mut bytes = frame.chunks(1);
     let send_one_byte = || {
@@ -98,13 +98,13 @@ fn an_incomplete_frame_closes_its_connection_after_the_timeout() {
 fn a_client_that_does_not_read_its_replies_is_disconnected() {
     let broker = start_with_limits(|limits| limits.reply_timeout = SHORT_TIMEOUT);
     let mut client = broker.log_in();
-    create(&mut client, 1, &[]);
+    create_test_topic(&mut client, 1, &[]);
     let payload = "x".repeat(1 << 20);
     for _ in 0..8 {
-        assert_eq!(send(&mut client, &to_partition(0), &[&payload]).status(), 0);
+        assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0);
     }
     let mut slow = broker.log_in();
-    let poll = slow.frame(2, 100, &poll_body(&CONSUMER, Some(0), PollFrom::First, 8, false));
+    let poll = slow.encode_frame(2, 100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 8, false));
     let send_poll = || {
         assert_eq!(client.query(1, &[]).status(), 0, "others are served");
         slow.try_send_raw(&poll)
@@ -131,10 +131,10 @@ fn connections_beyond_the_limit_are_closed() {
 fn a_frame_above_the_size_limit_closes_its_connection() {
     let broker = start_with_limits(|limits| limits.frame_bytes = 100_000);
     let mut client = broker.log_in();
-    create(&mut client, 1, &[]);
-    let batch = batch(&[&"x".repeat(90_000)]);
-    assert_eq!(client.execute(160, &send_body(&to_partition(0), 1, &batch)).status(), 0);
-    let frame = client.frame(160, 0, &[7; 100_000]);
+    create_test_topic(&mut client, 1, &[]);
+    let batch = encode_batch(&[&"x".repeat(90_000)]);
+    assert_eq!(client.execute(160, &encode_send(&partition_selector(0), 1, &batch)).status(), 0);
+    let frame = client.encode_frame(160, 0, &[7; 100_000]);
     client.send_raw(&frame[..256]);
     assert_closed(&mut client);
 }
@@ -146,27 +146,27 @@ fn large_frames_wait_for_memory_and_small_ones_do_not() {
     let broker =
         start_with_limits(|limits| (limits.frame_memory, limits.frame_timeout) = (1 << 20, HOUR));
     let mut small = broker.log_in();
-    create(&mut small, 1, &[]);
-    let batch = batch(&[&"x".repeat(900_000)]);
-    let body = send_body(&to_partition(0), 1, &batch);
+    create_test_topic(&mut small, 1, &[]);
+    let batch = encode_batch(&[&"x".repeat(900_000)]);
+    let body = encode_send(&partition_selector(0), 1, &batch);
     let (mut first, mut second) = (broker.log_in(), broker.log_in());
-    let frame = first.frame(160, 0, &body);
+    let frame = first.encode_frame(160, 0, &body);
     first.send_raw(&frame[..frame.len() - 1]);
-    broker.http().await_metric(FRAME_BYTES, |bytes| bytes > 0.0);
-    let other = second.frame(160, 0, &body);
+    broker.http().await_metric(FRAME_MEMORY_METRIC, |bytes| bytes > 0.0);
+    let other = second.encode_frame(160, 0, &body);
     std::thread::scope(|scope| {
         let sent = scope.spawn(move || {
             second.send_raw(&other);
             second.receive().status()
         });
         for _ in 0..100 {
-            assert_eq!(send(&mut small, &to_partition(0), &["y"]).status(), 0);
+            assert_eq!(send(&mut small, &partition_selector(0), &["y"]).status(), 0);
         }
         assert_eq!(sent.join().unwrap(), 0, "in the end it has its turn");
     });
     assert_closed(&mut first);
-    broker.http().await_value(FRAME_WAITS, 1.0);
-    broker.http().await_value(SLOW_FRAMES, 1.0);
+    broker.http().await_metric_value(FRAME_MEMORY_WAITS_METRIC, 1.0);
+    broker.http().await_metric_value(SLOW_FRAME_DISCONNECTS_METRIC, 1.0);
 }
 
 /// The memory of medium-sized partial frames is bounded too, however many clients begin one. Small
@@ -176,36 +176,36 @@ fn partial_frames_of_many_clients_use_bounded_memory() {
     let broker =
         start_with_limits(|limits| (limits.frame_memory, limits.frame_timeout) = (1 << 20, HOUR));
     let mut other = broker.log_in();
-    create(&mut other, 1, &[]);
-    let body = send_body(&to_partition(0), 1, &batch(&[&"x".repeat(60_000)]));
+    create_test_topic(&mut other, 1, &[]);
+    let body = encode_send(&partition_selector(0), 1, &encode_batch(&[&"x".repeat(60_000)]));
     let mut stalled: Vec<Client> = (0..4).map(|_| broker.log_in()).collect();
     for client in &mut stalled {
-        let frame = client.frame(160, 0, &body);
+        let frame = client.encode_frame(160, 0, &body);
         client.send_raw(&frame[..frame.len() - 1]);
     }
     let http = broker.http();
-    http.await_metric(FRAME_BYTES, |bytes| bytes >= 4.0 * 60_000.0);
+    http.await_metric(FRAME_MEMORY_METRIC, |bytes| bytes >= 4.0 * 60_000.0);
     // Frames of this size may together use only a quarter of the frame memory, so a fifth one has
     // to wait.
     let mut waits = broker.log_in();
-    let frame = waits.frame(160, 0, &body);
+    let frame = waits.encode_frame(160, 0, &body);
     std::thread::scope(|scope| {
         let sent = scope.spawn(|| {
             waits.send_raw(&frame);
             waits.receive().status()
         });
-        http.await_metric(FRAME_WAITS, |waits| waits > 0.0);
-        let in_use = http.metric(FRAME_BYTES);
+        http.await_metric(FRAME_MEMORY_WAITS_METRIC, |waits| waits > 0.0);
+        let in_use = http.metric(FRAME_MEMORY_METRIC);
         assert!(in_use <= f64::from(256 << 10), "{in_use}");
         for _ in 0..100 {
-            assert_eq!(send(&mut other, &to_partition(0), &["y"]).status(), 0);
+            assert_eq!(send(&mut other, &partition_selector(0), &["y"]).status(), 0);
         }
         let large = "z".repeat(200_000);
-        assert_eq!(send(&mut other, &to_partition(0), &[&large]).status(), 0);
+        assert_eq!(send(&mut other, &partition_selector(0), &[&large]).status(), 0);
         assert_eq!(sent.join().unwrap(), 0, "in the end it has its turn");
     });
     // The stalled connections that blocked the fifth frame were closed.
-    http.await_metric(SLOW_FRAMES, |ended| ended >= 1.0);
+    http.await_metric(SLOW_FRAME_DISCONNECTS_METRIC, |ended| ended >= 1.0);
 }
 
 /// A poll reserves its reply memory before it starts, so all replies together stay below the limit
@@ -215,21 +215,21 @@ fn replies_never_exceed_the_reply_memory_limit() {
     let broker =
         start_with_limits(|limits| (limits.reply_memory, limits.reply_timeout) = (1 << 20, HOUR));
     let mut client = broker.log_in();
-    create(&mut client, 1, &[]);
+    create_test_topic(&mut client, 1, &[]);
     let payload = "x".repeat(100_000);
     for _ in 0..40 {
-        assert_eq!(send(&mut client, &to_partition(0), &[&payload]).status(), 0);
+        assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0);
     }
-    let body = poll_body(&CONSUMER, Some(0), PollFrom::First, 40, false);
+    let body = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 40, false);
     let mut slow: Vec<Client> = (0..8).map(|_| broker.log_in()).collect();
     for client in &mut slow {
         // More replies than the socket buffers hold.
-        let polls = client.frame(2, 100, &body).repeat(16);
+        let polls = client.encode_frame(2, 100, &body).repeat(16);
         client.send_raw(&polls);
     }
     let (http, mut samples) = (broker.http(), 0);
-    http.await_metric(REPLY_WAITS, |waits| waits > 0.0);
-    http.await_metric(REPLY_BYTES, |bytes| {
+    http.await_metric(REPLY_MEMORY_WAITS_METRIC, |waits| waits > 0.0);
+    http.await_metric(REPLY_MEMORY_METRIC, |bytes| {
         assert!(bytes <= f64::from(1 << 20), "{bytes}");
         assert_eq!(client.query(1, &[]).status(), 0, "others are served");
         samples += usize::from(bytes >= 500_000.0);
@@ -246,9 +246,9 @@ fn an_address_with_too_many_failed_logins_is_throttled() {
     }
     // The password is not checked, whether it is right or wrong. The client may retry later.
     for password in ["guess", PASSWORD] {
-        assert_eq!(broker.connect().log_in(password).result(), 58, "{password}");
+        assert_eq!(broker.connect().log_in(password).result_code(), 58, "{password}");
     }
-    broker.http().await_value(r#"corelog_broker_logins_total{result="busy"}"#, 2.0);
+    broker.http().await_metric_value(r#"corelog_broker_logins_total{result="busy"}"#, 2.0);
     assert_eq!(logged_in.query(201, &[]).status(), 0, "who is in stays in");
 }
 
@@ -258,25 +258,25 @@ fn polls_wait_while_unread_replies_fill_the_reply_memory() {
     let broker =
         start_with_limits(|limits| (limits.reply_memory, limits.reply_timeout) = (1 << 20, HOUR));
     let mut client = broker.log_in();
-    create(&mut client, 1, &[]);
+    create_test_topic(&mut client, 1, &[]);
     let payload = "x".repeat(1 << 20);
     for _ in 0..8 {
-        assert_eq!(send(&mut client, &to_partition(0), &[&payload]).status(), 0);
+        assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0);
     }
-    let body = poll_body(&CONSUMER, Some(0), PollFrom::First, 8, false);
+    let body = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 8, false);
     let mut slow: Vec<Client> = (0..2).map(|_| broker.log_in()).collect();
     for client in &mut slow {
         // More replies than the socket buffers hold.
-        let poll = client.frame(2, 100, &body).repeat(64);
+        let poll = client.encode_frame(2, 100, &body).repeat(64);
         client.send_raw(&poll);
     }
-    broker.http().await_metric(REPLY_WAITS, |waits| waits >= 1.0);
+    broker.http().await_metric(REPLY_MEMORY_WAITS_METRIC, |waits| waits >= 1.0);
     // Other requests proceed. A poll succeeds eventually, because the stalled clients are
     // disconnected to free memory.
     for _ in 0..100 {
-        assert_eq!(send(&mut client, &to_partition(0), &["y"]).status(), 0);
+        assert_eq!(send(&mut client, &partition_selector(0), &["y"]).status(), 0);
     }
-    let poll = client.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::First, 1, false));
+    let poll = client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 1, false));
     assert_eq!(parse_poll(&poll).messages.len(), 1);
-    broker.http().await_metric(SLOW_REPLIES, |ended| ended >= 1.0);
+    broker.http().await_metric(SLOW_REPLY_DISCONNECTS_METRIC, |ended| ended >= 1.0);
 }

@@ -9,30 +9,30 @@ use corelog_testkit::broker::Process;
 use corelog_testkit::wait::until;
 
 use crate::client::Client;
-use crate::launch::{broker, directory, log_in, status_kib};
+use crate::launch::{broker_launcher, temp_dir, log_in, proc_status_kib};
 use crate::messages::{
-    CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send, send_body, to_partition,
+    ENCODED_CONSUMER, PollFrom, encode_batch, create_test_topic, parse_poll, encode_poll, send, encode_send, partition_selector,
 };
 use crate::test_broker::TestBroker;
 
-const LIMIT_MIB: u64 = 256;
+const MEMORY_LIMIT_MIB: u64 = 256;
 const LARGE_MESSAGE_BYTES: usize = 4_000_000;
-const FRAME_BYTES: &str = r#"corelog_broker_memory_bytes{what="frames"}"#;
-const REPLY_WAITS: &str = r#"corelog_broker_memory_waits_total{what="replies"}"#;
-const SLOW_FRAMES: &str = r#"corelog_broker_connections_ended_total{why="slow_frame"}"#;
+const FRAME_MEMORY_METRIC: &str = r#"corelog_broker_memory_bytes{what="frames"}"#;
+const REPLY_MEMORY_WAITS_METRIC: &str = r#"corelog_broker_memory_waits_total{what="replies"}"#;
+const SLOW_FRAME_DISCONNECTS_METRIC: &str = r#"corelog_broker_connections_ended_total{why="slow_frame"}"#;
 
 fn start_with_memory_limit(data: &Path, flags: &str) -> Process {
-    broker(data).env("CORELOG_MEMORY_LIMIT", format!("{LIMIT_MIB}MiB")).flags(flags).start()
+    broker_launcher(data).env("CORELOG_MEMORY_LIMIT", format!("{MEMORY_LIMIT_MIB}MiB")).flags(flags).start()
 }
 
 /// Runs `clients` producers and as many consumers concurrently, and then the consumers again after
 /// a restart. Each producer sends `batches` batches of `bytes` to its own partition, after one
 /// short message.
 fn assert_memory_below_limit(flags: &str, clients: u32, batches: u64, bytes: usize) {
-    let (data, short, long) = (directory(), batch(&["short"]), batch(&[&"x".repeat(bytes)]));
+    let (data, short, long) = (temp_dir(), encode_batch(&["short"]), encode_batch(&[&"x".repeat(bytes)]));
     let produce = &|mut client: Client, partition| {
         for batch in std::iter::once(&short).chain((0..batches).map(|_| &long)) {
-            let frame = client.frame(160, 0, &send_body(&to_partition(partition), 1, batch));
+            let frame = client.encode_frame(160, 0, &encode_send(&partition_selector(partition), 1, batch));
             let send = || {
                 client.send_raw(&frame);
                 client.receive().status()
@@ -43,29 +43,29 @@ fn assert_memory_below_limit(flags: &str, clients: u32, batches: u64, bytes: usi
     };
     let consume = &|mut client: Client, partition, mut offset| {
         while offset <= batches {
-            let body = poll_body(&CONSUMER, Some(partition), PollFrom::Offset(offset), 3, false);
+            let body = encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::Offset(offset), 3, false);
             let count = until("a message", || client.query(100, &body).body[12], |it| *it > 0);
             offset += u64::from(count);
         }
     };
     for is_first_run in [true, false] {
         let program = start_with_memory_limit(data.path(), flags);
-        let address = program.listen();
+        let address = program.listen_address();
         if is_first_run {
-            create(&mut log_in(&program), clients, &[]);
+            create_test_topic(&mut log_in(&program), clients, &[]);
         }
         let from = if is_first_run { 0 } else { batches - 1 };
         thread::scope(|scope| {
             for partition in 0..clients {
-                scope.spawn(move || consume(Client::root(address), partition, from));
+                scope.spawn(move || consume(Client::connect_as_root(address), partition, from));
                 if is_first_run {
-                    scope.spawn(move || produce(Client::root(address), partition));
+                    scope.spawn(move || produce(Client::connect_as_root(address), partition));
                 }
             }
         });
-        let peak = status_kib(&program, "VmHWM") >> 10;
+        let peak = proc_status_kib(&program, "VmHWM") >> 10;
         println!("{flags}, batches of {bytes} bytes: {peak} MiB");
-        assert!(peak < LIMIT_MIB, "{peak} MiB");
+        assert!(peak < MEMORY_LIMIT_MIB, "{peak} MiB");
         assert!(!program.terminate().contains("memory_insufficient"));
     }
 }
@@ -82,7 +82,7 @@ fn many_megabyte_batches_keep_memory_below_the_limit() {
 
 #[test]
 fn explicit_settings_that_exceed_the_memory_limit_cause_a_warning() {
-    let data = directory();
+    let data = temp_dir();
     for (flags, part) in [
         // These three values equal the defaults, but are set explicitly.
         ("--reply-memory 256MiB", "reply_memory 256 MiB"),
@@ -98,25 +98,25 @@ fn explicit_settings_that_exceed_the_memory_limit_cause_a_warning() {
 
 #[test]
 fn an_idle_broker_releases_the_memory_of_password_hashes() {
-    let data = directory();
+    let data = temp_dir();
     let program = start_with_memory_limit(data.path(), "");
     for guess in ["first", "second"] {
-        Client::connect(program.listen()).log_in(guess).eviction_reason();
+        Client::connect(program.listen_address()).log_in(guess).eviction_reason();
         until(
             "below the size of one hash",
-            || status_kib(&program, "RssAnon"),
+            || proc_status_kib(&program, "RssAnon"),
             |kib| *kib < 19 << 10,
         );
     }
 }
 
 #[test]
-fn the_pools_are_resident_from_the_start_only_with_prefault() {
-    let data = directory();
+fn buffer_pools_are_resident_at_startup_only_with_the_prefault_flag() {
+    let data = temp_dir();
     let start = |flag| {
         start_with_memory_limit(data.path(), &format!("--engine-registered-bytes 64MiB {flag}"))
     };
-    let [lazy, eager] = ["", "--prefault"].map(|flag| status_kib(&start(flag), "RssAnon") >> 10);
+    let [lazy, eager] = ["", "--prefault"].map(|flag| proc_status_kib(&start(flag), "RssAnon") >> 10);
     assert!(lazy < 64 && eager >= 64, "{lazy} and {eager} MiB");
 }
 
@@ -130,31 +130,31 @@ fn start_with_scarce_memory() -> TestBroker {
 }
 
 #[test]
-fn only_a_poll_of_a_large_batch_disconnects_a_stalled_oversized_frame() {
+fn a_client_stalled_in_a_large_request_is_disconnected_only_if_a_poll_needs_its_memory() {
     let mut broker = start_with_scarce_memory();
-    create(&mut broker.log_in(), 1, &[]);
-    send(&mut broker.log_in(), &to_partition(0), &[&"x".repeat(LARGE_MESSAGE_BYTES)]);
+    create_test_topic(&mut broker.log_in(), 1, &[]);
+    send(&mut broker.log_in(), &partition_selector(0), &[&"x".repeat(LARGE_MESSAGE_BYTES)]);
     broker.restart();
     let (mut consumer, mut stalled) = (broker.log_in(), broker.log_in());
     let mut poll = |from, padding| {
-        let body = [poll_body(&CONSUMER, Some(0), from, 10, true), vec![0; padding]].concat();
+        let body = [encode_poll(&ENCODED_CONSUMER, Some(0), from, 10, true), vec![0; padding]].concat();
         parse_poll(&consumer.query(100, &body)).messages.len()
     };
     // The padding makes the request larger than the frame memory, so it is charged to the budget
     // for oversized frames and batches. The poll needs that budget too, and must not wait for the
     // memory that its own request holds.
     assert_eq!(poll(PollFrom::Next, 1 << 20), 1);
-    stalled.send_raw(&stalled.frame(160, 0, &vec![0; 1 << 20])[..1000]);
-    broker.http().await_metric(FRAME_BYTES, |bytes| bytes > 0.0);
+    stalled.send_raw(&stalled.encode_frame(160, 0, &vec![0; 1 << 20])[..1000]);
+    broker.http().await_metric(FRAME_MEMORY_METRIC, |bytes| bytes > 0.0);
     assert_eq!((poll(PollFrom::Next, 0), poll(PollFrom::Offset(1), 0)), (0, 0));
-    broker.http().await_value(SLOW_FRAMES, 0.0);
+    broker.http().await_metric_value(SLOW_FRAME_DISCONNECTS_METRIC, 0.0);
     assert_eq!(poll(PollFrom::First, 0), 1);
-    broker.http().await_value(SLOW_FRAMES, 1.0);
+    broker.http().await_metric_value(SLOW_FRAME_DISCONNECTS_METRIC, 1.0);
 }
 
 #[test]
-fn tiering_fits_the_limit_unless_its_cache_is_too_large() {
-    let (data, bucket) = (directory(), directory());
+fn tiering_causes_a_memory_limit_warning_only_if_its_cache_is_too_large() {
+    let (data, bucket) = (temp_dir(), temp_dir());
     for (cache, is_too_large) in [("auto", false), ("128MiB", true)] {
         let flags = format!("--tier {} --tier-cache-bytes {cache}", bucket.path().display());
         let log = start_with_memory_limit(data.path(), &flags).terminate();
@@ -166,22 +166,22 @@ fn tiering_fits_the_limit_unless_its_cache_is_too_large() {
 fn small_polls_are_served_while_a_large_poll_waits_for_memory() {
     let mut broker = start_with_scarce_memory();
     let mut client = broker.log_in();
-    create(&mut client, 3, &[]);
+    create_test_topic(&mut client, 3, &[]);
     for (partition, len) in [(0, 100_000); 40].into_iter().chain([(1, LARGE_MESSAGE_BYTES)]) {
-        assert_eq!(send(&mut client, &to_partition(partition), &[&"x".repeat(len)]).status(), 0);
+        assert_eq!(send(&mut client, &partition_selector(partition), &[&"x".repeat(len)]).status(), 0);
     }
     drop(client);
     broker.restart();
     let [mut consumer, mut waiter, mut stalled] = [(); 3].map(|()| broker.log_in());
     let poll = |client: &mut Client, partition, offset| {
-        let body = poll_body(&CONSUMER, Some(partition), PollFrom::Offset(offset), 100, false);
+        let body = encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::Offset(offset), 100, false);
         parse_poll(&client.query(100, &body)).messages.len()
     };
-    assert_eq!(send(&mut stalled, &to_partition(2), &[&"x".repeat(3 << 20)]).status(), 0);
+    assert_eq!(send(&mut stalled, &partition_selector(2), &[&"x".repeat(3 << 20)]).status(), 0);
     assert_eq!(poll(&mut consumer, 2, 0), 1);
     assert_eq!([0; 4].map(|offset| poll(&mut consumer, 0, offset)), [10; 4]);
 
-    stalled.send_raw(&stalled.frame(160, 0, &vec![0; LARGE_MESSAGE_BYTES])[..1000]);
+    stalled.send_raw(&stalled.encode_frame(160, 0, &vec![0; LARGE_MESSAGE_BYTES])[..1000]);
     // Keep sending bytes, because a client that is silent for 2 s is disconnected to free its
     // memory.
     let (stop, stopped) = mpsc::channel::<()>();
@@ -190,20 +190,20 @@ fn small_polls_are_served_while_a_large_poll_waits_for_memory() {
             stalled.send_raw(&[0]);
         }
     });
-    broker.http().await_metric(FRAME_BYTES, |bytes| bytes > 0.0);
+    broker.http().await_metric(FRAME_MEMORY_METRIC, |bytes| bytes > 0.0);
     let waiter = thread::spawn(move || poll(&mut waiter, 1, 0));
-    broker.http().await_value(REPLY_WAITS, 1.0);
+    broker.http().await_metric_value(REPLY_MEMORY_WAITS_METRIC, 1.0);
     assert_eq!([10, 20, 30].map(|offset| poll(&mut consumer, 0, offset)), [10; 3]);
     assert_eq!(poll(&mut consumer, 2, 1), 0);
-    broker.http().await_value(REPLY_WAITS, 1.0);
+    broker.http().await_metric_value(REPLY_MEMORY_WAITS_METRIC, 1.0);
     drop(stop);
     trickle.join().unwrap();
     assert_eq!(waiter.join().unwrap(), 1);
 }
 
 #[test]
-fn only_the_final_reduced_poll_size_is_logged() {
-    let data = directory();
+fn a_poll_size_reduced_to_fit_the_memory_limits_is_logged_once_with_its_final_value() {
+    let data = temp_dir();
     for explicit in ["", "--engine-poll-bytes 4MiB"] {
         let flags = format!("--shards 1 --reply-memory 1MiB {explicit}");
         let log = start_with_memory_limit(data.path(), &flags).terminate();

@@ -2,16 +2,16 @@
 
 use std::path::Path;
 
-use crate::client::{join, name, named_id};
-use crate::messages::{CONSUMER, PollFrom, batch};
+use crate::client::{join, encode_name, encode_name_id};
+use crate::messages::{ENCODED_CONSUMER, PollFrom, encode_batch};
 use crate::test_broker::TestBroker;
 
 /// Collects the path of every file and directory below `dir`.
-fn files(dir: &Path, into: &mut Vec<String>) {
+fn collect_paths_recursively(dir: &Path, into: &mut Vec<String>) {
     for entry in std::fs::read_dir(dir).unwrap().flatten() {
         let path = entry.path();
         if path.is_dir() {
-            files(&path, into);
+            collect_paths_recursively(&path, into);
         }
         into.push(path.display().to_string());
     }
@@ -41,18 +41,18 @@ fn names_are_stored_verbatim_and_never_used_as_paths() {
     ];
     let mut client = broker.log_in();
     for text in names {
-        client.execute(128, &name(text)).expect_ok();
-        let topic = join([&named_id(text), &1_u32.to_le_bytes(), &name(text)]);
+        client.execute(128, &encode_name(text)).expect_ok();
+        let topic = join([&encode_name_id(text), &1_u32.to_le_bytes(), &encode_name(text)]);
         client.execute(132, &topic).expect_ok();
-        client.execute(139, &join([&named_id(text), &named_id(text), &name(text)])).expect_ok();
+        client.execute(139, &join([&encode_name_id(text), &encode_name_id(text), &encode_name(text)])).expect_ok();
         let metadata =
-            join([&named_id(text), &named_id(text), &[2, 4, 0, 0, 0, 0], &1_u32.to_le_bytes()]);
+            join([&encode_name_id(text), &encode_name_id(text), &[2, 4, 0, 0, 0, 0], &1_u32.to_le_bytes()]);
         let len = (metadata.len() as u32).to_le_bytes();
-        let sent = client.execute(160, &join([&len, &metadata, &batch(&["x"])]));
+        let sent = client.execute(160, &join([&len, &metadata, &encode_batch(&["x"])]));
         assert_eq!(sent.status(), 0, "{text:?}");
     }
     let mut all = Vec::new();
-    files(broker.directory(), &mut all);
+    collect_paths_recursively(broker.directory(), &mut all);
     for path in &all {
         let inside = path.strip_prefix(&broker.directory().display().to_string()).unwrap();
         let known = |part: &str| {
@@ -66,13 +66,13 @@ fn names_are_stored_verbatim_and_never_used_as_paths() {
     broker.restart();
     let mut client = broker.log_in();
     for text in names {
-        let found = client.query(200, &named_id(text)).body;
+        let found = client.query(200, &encode_name_id(text)).body;
         assert_eq!(found[32], text.len() as u8, "{text:?}");
         assert_eq!(&found[33..33 + text.len()], text.as_bytes());
-        let mut poll = crate::messages::poll_body(&CONSUMER, Some(0), PollFrom::First, 1, false);
-        let topic = crate::messages::topic();
+        let mut poll = crate::messages::encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::First, 1, false);
+        let topic = crate::messages::encode_topic_path();
         let at = poll.windows(topic.len()).position(|window| window == topic).unwrap();
-        poll.splice(at..at + topic.len(), join([&named_id(text), &named_id(text)]));
+        poll.splice(at..at + topic.len(), join([&encode_name_id(text), &encode_name_id(text)]));
         assert_eq!(client.query(100, &poll).body[12..16], 1_u32.to_le_bytes(), "{text:?}");
     }
     assert_eq!(client.execute(128, &[0]).status(), 3, "an empty name is none");

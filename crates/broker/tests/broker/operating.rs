@@ -8,29 +8,29 @@ use corelog_testkit::broker::{Process, Signal};
 use corelog_testkit::wait::until;
 use redb::{ReadableDatabase, ReadableTableMetadata, TableDefinition};
 
-use crate::client::{Client, join, name, named_id};
-use crate::launch::{PASSWORD_VARIABLE, broker, directory, log_in, program, unique_address};
+use crate::client::{Client, join, encode_name, encode_name_id};
+use crate::launch::{PASSWORD_VARIABLE, broker_launcher, temp_dir, log_in, bare_launcher, unique_address};
 use crate::messages::{
-    CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition, topic,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, options_block, parse_poll, encode_poll, send, partition_selector, encode_topic_path,
 };
 use crate::test_broker::TestBroker;
 
-const PARTITION: &str = "streams/0/topics/0/partitions/0";
-const LAG: &str = "corelog_broker_consumer_lag_messages";
+const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
+const CONSUMER_LAG_METRIC: &str = "corelog_broker_consumer_lag_messages";
 
 /// Sends 40 messages, of which 11 fill a segment of 1 MiB.
-fn send_forty(client: &mut Client) {
+fn send_forty_large_messages(client: &mut Client) {
     for _ in 0..40 {
-        assert_eq!(send(client, &to_partition(0), &[&".".repeat(100_000)]).status(), 0);
+        assert_eq!(send(client, &partition_selector(0), &[&".".repeat(100_000)]).status(), 0);
     }
 }
 
 /// Polls with `Next` until an error or an empty reply. Returns the offsets received and the last
 /// status.
-fn consume(broker: &TestBroker, consumer: &str) -> (Vec<u64>, u32) {
+fn poll_offsets_and_final_status(broker: &TestBroker, consumer: &str) -> (Vec<u64>, u32) {
     let (mut client, mut offsets) = (broker.log_in(), Vec::new());
     loop {
-        let body = poll_body(&join([&[1], &named_id(consumer)]), Some(0), PollFrom::Next, 7, true);
+        let body = encode_poll(&join([&[1], &encode_name_id(consumer)]), Some(0), PollFrom::Next, 7, true);
         let reply = client.query(100, &body);
         if reply.status() != 0 || parse_poll(&reply).messages.is_empty() {
             return (offsets, reply.status());
@@ -40,13 +40,13 @@ fn consume(broker: &TestBroker, consumer: &str) -> (Vec<u64>, u32) {
 }
 
 #[test]
-fn a_gap_is_an_error_until_it_is_repaired_or_skipped() {
+fn polls_fail_at_damaged_or_missing_messages_unless_repaired_or_skip_damage_is_set() {
     for lost in [13..14, 21..22, 11..22, 0..11] {
         let mut broker = TestBroker::start();
-        create(&mut broker.log_in(), 1, &options_block(&[("segment_size", "1MiB")]));
-        send_forty(&mut broker.log_in());
+        create_test_topic(&mut broker.log_in(), 1, &options_block(&[("segment_size", "1MiB")]));
+        send_forty_large_messages(&mut broker.log_in());
         broker.restart_with(|config| {
-            let log = config.data.join(format!("{PARTITION}/{:020}.log", lost.start / 11 * 11));
+            let log = config.data.join(format!("{PARTITION_DIR}/{:020}.log", lost.start / 11 * 11));
             let mut bytes = fs::read(&log).unwrap();
             bytes[lost.start as usize % 11 * 100_304 + 500] ^= 1;
             match lost.end - lost.start {
@@ -54,79 +54,79 @@ fn a_gap_is_an_error_until_it_is_repaired_or_skipped() {
                 _ => fs::remove_file(log).unwrap(),
             }
         });
-        assert_eq!(consume(&broker, "a"), ((0..lost.start).collect(), 4011));
+        assert_eq!(poll_offsets_and_final_status(&broker, "a"), ((0..lost.start).collect(), 4011));
         broker.restart_with(|config| config.skip_damage = true);
-        assert_eq!(consume(&broker, "b"), ((0..lost.start).chain(lost.end..40).collect(), 0));
+        assert_eq!(poll_offsets_and_final_status(&broker, "b"), ((0..lost.start).chain(lost.end..40).collect(), 0));
         broker.restart_with(|config| {
-            drop(corelog_dump::repair(&config.data.join(PARTITION), true).unwrap())
+            drop(corelog_dump::repair(&config.data.join(PARTITION_DIR), true).unwrap())
         });
-        assert_eq!(consume(&broker, "a"), ((lost.end..40).collect(), 0));
+        assert_eq!(poll_offsets_and_final_status(&broker, "a"), ((lost.end..40).collect(), 0));
     }
 }
 
 #[test]
 fn an_unavailable_partition_fails_polls_and_readiness() {
     let mut broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
-    create(&mut broker.log_in(), 1, &[]);
+    create_test_topic(&mut broker.log_in(), 1, &[]);
     assert_eq!(broker.http().await_get("/ready", 200, ""), "ready\n");
-    broker.restart_with(|config| fs::remove_dir_all(config.data.join(PARTITION)).unwrap());
-    broker.http().await_get("/ready", 503, PARTITION);
-    assert_eq!(consume(&broker, "a"), (Vec::new(), 4011));
+    broker.restart_with(|config| fs::remove_dir_all(config.data.join(PARTITION_DIR)).unwrap());
+    broker.http().await_get("/ready", 503, PARTITION_DIR);
+    assert_eq!(poll_offsets_and_final_status(&broker, "a"), (Vec::new(), 4011));
 }
 
 /// Creates a topic, lets `consumer` read one message, and then fills the topic beyond its size
 /// limit.
-fn abandon_consumer(client: &mut Client, consumer: &[u8]) {
-    create(client, 1, &options_block(&[("segment_size", "1MiB"), ("max_topic_size", "1MiB")]));
-    send(client, &to_partition(0), &["first"]);
-    parse_poll(&client.query(100, &poll_body(consumer, Some(0), PollFrom::Next, 1, true)));
-    send_forty(client);
+fn create_topic_with_stalled_consumer(client: &mut Client, consumer: &[u8]) {
+    create_test_topic(client, 1, &options_block(&[("segment_size", "1MiB"), ("max_topic_size", "1MiB")]));
+    send(client, &partition_selector(0), &["first"]);
+    parse_poll(&client.query(100, &encode_poll(consumer, Some(0), PollFrom::Next, 1, true)));
+    send_forty_large_messages(client);
 }
 
 #[test]
 fn an_abandoned_consumer_shows_in_metrics_and_retention_can_ignore_it() {
     let mut broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
-    abandon_consumer(&mut broker.log_in(), &CONSUMER);
-    broker.http().await_value("corelog_broker_retention_held_bytes", 2_206_997.0);
-    broker.http().await_value(&format!(r#"{LAG}{{partition="0",kind="consumer",id="1"}}"#), 40.0);
+    create_topic_with_stalled_consumer(&mut broker.log_in(), &ENCODED_CONSUMER);
+    broker.http().await_metric_value("corelog_broker_retention_held_bytes", 2_206_997.0);
+    broker.http().await_metric_value(&format!(r#"{CONSUMER_LAG_METRIC}{{partition="0",kind="consumer",id="1"}}"#), 40.0);
     broker.restart_with(|config| config.retention_ignores_consumers = true);
     let (mut client, next) =
-        (broker.log_in(), poll_body(&CONSUMER, Some(0), PollFrom::Next, 1, false));
+        (broker.log_in(), encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 1, false));
     until("deleted", || parse_poll(&client.query(100, &next)).messages[0].0, |first| *first == 23);
 }
 
 #[test]
-fn the_lag_series_of_a_deleted_stream_disappear() {
+fn deleting_a_stream_removes_its_consumer_lag_metrics() {
     let broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
     let mut client = broker.log_in();
-    abandon_consumer(&mut client, &CONSUMER);
-    broker.http().await_metric(LAG, |lag| lag > 0.0);
-    client.execute(DELETE_STREAM, &STREAM_0).expect_ok();
-    until("no lag series", || broker.http().metrics().find(LAG), Option::is_none);
+    create_topic_with_stalled_consumer(&mut client, &ENCODED_CONSUMER);
+    broker.http().await_metric(CONSUMER_LAG_METRIC, |lag| lag > 0.0);
+    client.execute(DELETE_STREAM, &ENCODED_STREAM_ID_0).expect_ok();
+    until("no lag series", || broker.http().metrics().try_sum(CONSUMER_LAG_METRIC), Option::is_none);
 }
 
 #[test]
-fn an_abandoned_consumer_is_named_in_the_log() {
-    let data = directory();
-    let program = broker(&data).start();
-    abandon_consumer(&mut log_in(&program), &join([&[1], &named_id("nightly-export")]));
+fn a_stalled_consumer_that_blocks_retention_is_named_in_the_log() {
+    let data = temp_dir();
+    let program = broker_launcher(&data).start();
+    create_topic_with_stalled_consumer(&mut log_in(&program), &join([&[1], &encode_name_id("nightly-export")]));
     program.await_log("nightly-export");
 }
 
 #[test]
 fn consumers_that_block_segment_deletion_are_named_in_the_log() {
-    let data = directory();
-    let program = broker(&data).start();
+    let data = temp_dir();
+    let program = broker_launcher(&data).start();
     let mut client = log_in(&program);
     let options = options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]);
-    create(&mut client, 1, &options);
-    send_forty(&mut client);
+    create_test_topic(&mut client, 1, &options);
+    send_forty_large_messages(&mut client);
     for (consumer, offset) in [("forgotten", 0), ("straggler", 20), ("finished", 21)] {
-        let consumer = join([&[1], &named_id(consumer)]);
-        let poll = poll_body(&consumer, Some(0), PollFrom::Offset(offset), 1, true);
+        let consumer = join([&[1], &encode_name_id(consumer)]);
+        let poll = encode_poll(&consumer, Some(0), PollFrom::Offset(offset), 1, true);
         parse_poll(&client.query(100, &poll));
     }
-    client.execute(138, &join([&topic(), &0_u32.to_le_bytes(), &2_u32.to_le_bytes()])).expect_ok();
+    client.execute(138, &join([&encode_topic_path(), &0_u32.to_le_bytes(), &2_u32.to_le_bytes()])).expect_ok();
     program.signal(Signal::TERM);
     let log = program.wait().log;
     let held = Vec::from_iter(log.lines().filter(|it| it.contains("consumer_blocks_deletion")));
@@ -138,24 +138,24 @@ fn consumers_that_block_segment_deletion_are_named_in_the_log() {
 fn group_lag_includes_partitions_without_a_stored_offset() {
     let broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
     let mut client = broker.log_in();
-    create(&mut client, 3, &[]);
+    create_test_topic(&mut client, 3, &[]);
     for (partition, count) in [(0, 5), (1, 40), (2, 60)] {
-        send(&mut client, &to_partition(partition), &vec!["x"; count]).expect_ok();
+        send(&mut client, &partition_selector(partition), &vec!["x"; count]).expect_ok();
     }
     // In the second iteration there are more per-partition lag metrics than a shard exports. A
     // group's total lag must still include the partitions whose metrics are omitted.
     for groups in [0..2, 2..1100] {
         for group in groups.clone() {
-            client.execute(139, &join([&topic(), &name(&format!("g{group}"))])).expect_ok();
+            client.execute(139, &join([&encode_topic_path(), &encode_name(&format!("g{group}"))])).expect_ok();
         }
-        client.execute(148, &join([&topic(), &named_id("g0")])).expect_ok();
-        let poll = poll_body(&join([&[2], &named_id("g0")]), Some(0), PollFrom::First, 5, true);
+        client.execute(148, &join([&encode_topic_path(), &encode_name_id("g0")])).expect_ok();
+        let poll = encode_poll(&join([&[2], &encode_name_id("g0")]), Some(0), PollFrom::First, 5, true);
         parse_poll(&client.query(100, &poll));
         let metrics = broker.http().metrics();
         let total =
-            |id| metrics.find(&format!(r#"corelog_broker_group_lag_messages{{id="{id}"}}"#));
+            |id| metrics.try_sum(&format!(r#"corelog_broker_group_lag_messages{{id="{id}"}}"#));
         assert_eq!([total(0), total(1)], [Some(100.0), Some(105.0)]);
-        let lag = |id| metrics.find(&format!(r#"{LAG}{{partition="{id}",kind="group",id="0"}}"#));
+        let lag = |id| metrics.try_sum(&format!(r#"{CONSUMER_LAG_METRIC}{{partition="{id}",kind="group",id="0"}}"#));
         match groups.start {
             0 => assert_eq!([0, 1, 2].map(lag), [0.0, 40.0, 60.0].map(Some)),
             _ => assert_eq!(lag(0), None),
@@ -166,17 +166,17 @@ fn group_lag_includes_partitions_without_a_stored_offset() {
 #[test]
 fn help_wraps_to_the_terminal() {
     for (flag, columns) in [("-h", 80), ("--help", 80), ("-h", 300)] {
-        let help = program().arg(flag).env("COLUMNS", columns.to_string()).run().success().stdout;
+        let help = bare_launcher().arg(flag).env("COLUMNS", columns.to_string()).run_to_exit().assert_success().stdout;
         assert_eq!(help.lines().find(|line| line.len() > columns.min(100)), None);
     }
 }
 
 #[test]
 fn the_port_is_free_at_once_after_a_stop_with_a_client_connected() {
-    let (data, listen) = (directory(), unique_address(19_091).to_string());
+    let (data, listen) = (temp_dir(), unique_address(19_091).to_string());
     let mut clients = Vec::new();
     for stop in [Signal::TERM, Signal::KILL, Signal::TERM] {
-        let program = broker(&data).args(["--listen", &listen, "--shards", "2"]).start();
+        let program = broker_launcher(&data).args(["--listen", &listen, "--shards", "2"]).start();
         clients.push(log_in(&program));
         program.signal(stop);
         assert_eq!(program.wait().status.success(), stop == Signal::TERM);
@@ -185,15 +185,15 @@ fn the_port_is_free_at_once_after_a_stop_with_a_client_connected() {
 
 #[test]
 fn a_thousand_partitions_work_under_a_low_open_file_limit() {
-    let data = directory();
+    let data = temp_dir();
     // Without `--shards`, the broker has as many shards as the machine has CPUs.
-    let launcher = program().flags("--listen 127.0.0.1:0 --data").arg(data.path());
+    let launcher = bare_launcher().flags("--listen 127.0.0.1:0 --data").arg(data.path());
     let launcher = launcher.env(PASSWORD_VARIABLE, "iggy");
-    let program = launcher.after("ulimit -n 1024 && ulimit -Sn 256").start();
+    let program = launcher.with_shell_setup("ulimit -n 1024 && ulimit -Sn 256").start();
     let mut client = log_in(&program);
-    create(&mut client, 1000, &[]);
+    create_test_topic(&mut client, 1000, &[]);
     for partition in 0..1000 {
-        assert_eq!(send(&mut client, &to_partition(partition), &["x"]).status(), 0);
+        assert_eq!(send(&mut client, &partition_selector(partition), &["x"]).status(), 0);
     }
     let log = program.terminate();
     // Ignore `io_slow` warnings, which depend on the machine's load and not on the limits.
@@ -204,7 +204,7 @@ fn a_thousand_partitions_work_under_a_low_open_file_limit() {
 
 #[test]
 fn no_extreme_value_of_any_option_panics() {
-    let help = program().arg("--help").run().success().stdout;
+    let help = bare_launcher().arg("--help").run_to_exit().assert_success().stdout;
     let mut served = 0;
     for (flag, kind) in help.lines().filter_map(|line| line.trim().split_once(' ')) {
         let values: &[&str] = match kind {
@@ -213,12 +213,12 @@ fn no_extreme_value_of_any_option_panics() {
             _ => &[],
         };
         for value in values {
-            let data = directory();
-            let exit = broker(&data).args([flag, value]).try_start().map(|program| {
+            let data = temp_dir();
+            let exit = broker_launcher(&data).args([flag, value]).try_start().map(|program| {
                 let mut client = log_in(&program);
-                create(&mut client, 1, &[]);
-                send(&mut client, &to_partition(0), &[&".".repeat(100_000)]);
-                client.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::Next, 1, true));
+                create_test_topic(&mut client, 1, &[]);
+                send(&mut client, &partition_selector(0), &[&".".repeat(100_000)]);
+                client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Next, 1, true));
                 program.signal(Signal::TERM);
                 served += 1;
                 program.wait()
@@ -233,25 +233,25 @@ fn no_extreme_value_of_any_option_panics() {
     assert!(served > 20, "{served}");
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
 }
 
 /// Starts the broker on `data` and creates a topic with one message.
-fn with_one_message(data: &Path) -> (Process, Client) {
-    let program = broker(data).start();
+fn start_broker_with_one_message(data: &Path) -> (Process, Client) {
+    let program = broker_launcher(data).start();
     let mut client = log_in(&program);
-    create(&mut client, 1, &options_block(&[("durability", "persisted")]));
-    assert_eq!(send(&mut client, &to_partition(0), &["x"]).status(), 0);
+    create_test_topic(&mut client, 1, &options_block(&[("durability", "persisted")]));
+    assert_eq!(send(&mut client, &partition_selector(0), &["x"]).status(), 0);
     (program, client)
 }
 
 const DELETE_STREAM: u8 = 130;
-const STREAM_0: [u8; 6] = [1, 4, 0, 0, 0, 0];
+const ENCODED_STREAM_ID_0: [u8; 6] = [1, 4, 0, 0, 0, 0];
 
 /// The number of deletions that a running broker's catalog records as incomplete.
-fn tombstones(data: &Path) -> Result<u64, Box<dyn std::error::Error>> {
-    let dir = directory();
+fn tombstone_count(data: &Path) -> Result<u64, Box<dyn std::error::Error>> {
+    let dir = temp_dir();
     let copy = dir.path().join("catalog.redb");
     fs::write(&copy, fs::read(data.join("catalog.redb"))?)?;
     let catalog = redb::Database::open(copy)?;
@@ -262,64 +262,64 @@ fn tombstones(data: &Path) -> Result<u64, Box<dyn std::error::Error>> {
 }
 
 #[test]
-fn files_of_a_deleted_stream_that_are_restored_after_a_kill_are_kept() {
-    let (data, backup) = (directory(), directory());
-    let (program, mut client) = with_one_message(data.path());
-    copy(&data.path().join("streams"), backup.path());
-    client.execute(DELETE_STREAM, &STREAM_0).expect_ok();
-    until("no tombstone", || tombstones(data.path()), |left| matches!(left, Ok(0))).unwrap();
+fn startup_keeps_a_deleted_streams_files_that_were_copied_back_after_a_kill() {
+    let (data, backup) = (temp_dir(), temp_dir());
+    let (program, mut client) = start_broker_with_one_message(data.path());
+    copy_dir(&data.path().join("streams"), backup.path());
+    client.execute(DELETE_STREAM, &ENCODED_STREAM_ID_0).expect_ok();
+    until("no tombstone", || tombstone_count(data.path()), |left| matches!(left, Ok(0))).unwrap();
     drop(program);
-    copy(backup.path(), &data.path().join("streams"));
-    let log = broker(&data).start().terminate();
-    assert!(data.path().join(PARTITION).is_dir() && log.contains("directory_unlisted"), "{log}");
+    copy_dir(backup.path(), &data.path().join("streams"));
+    let log = broker_launcher(&data).start().terminate();
+    assert!(data.path().join(PARTITION_DIR).is_dir() && log.contains("directory_unlisted"), "{log}");
 }
 
 #[test]
 fn a_deletion_that_resumes_at_startup_is_logged() {
-    let data = directory();
-    let (program, mut client) = with_one_message(data.path());
+    let data = temp_dir();
+    let (program, mut client) = start_broker_with_one_message(data.path());
     // A file in place of the trash directory makes the deletion fail after its commit.
     fs::write(data.path().join("trash"), "").unwrap();
-    client.execute(DELETE_STREAM, &STREAM_0);
+    client.execute(DELETE_STREAM, &ENCODED_STREAM_ID_0);
     drop(program);
     fs::remove_file(data.path().join("trash")).unwrap();
-    let log = broker(&data).start().terminate();
-    assert!(!data.path().join(PARTITION).exists());
-    assert!(log.lines().any(|line| line.contains("deletion_resumed") && line.contains(PARTITION)));
+    let log = broker_launcher(&data).start().terminate();
+    assert!(!data.path().join(PARTITION_DIR).exists());
+    assert!(log.lines().any(|line| line.contains("deletion_resumed") && line.contains(PARTITION_DIR)));
 }
 
 #[test]
 fn symlinked_data_that_a_deletion_leaves_behind_is_logged() {
-    let (data, elsewhere) = (directory(), directory());
-    with_one_message(data.path()).0.terminate();
-    let (link, target) = (data.path().join(PARTITION), elsewhere.path().join("moved-log"));
+    let (data, elsewhere) = (temp_dir(), temp_dir());
+    start_broker_with_one_message(data.path()).0.terminate();
+    let (link, target) = (data.path().join(PARTITION_DIR), elsewhere.path().join("moved-log"));
     fs::rename(&link, &target).unwrap();
     std::os::unix::fs::symlink(&target, &link).unwrap();
-    let program = broker(&data).start();
-    log_in(&program).execute(DELETE_STREAM, &STREAM_0).expect_ok();
+    let program = broker_launcher(&data).start();
+    log_in(&program).execute(DELETE_STREAM, &ENCODED_STREAM_ID_0).expect_ok();
     let log = program.terminate();
     assert!(log.lines().any(|line| line.contains("directory_left") && line.contains("moved-log")));
 }
 
 #[test]
-fn a_rebuild_reports_renamed_streams_and_missing_directories() {
-    let data = directory();
+fn a_catalog_rebuild_reports_renamed_streams_and_missing_directories() {
+    let data = temp_dir();
     let catalog = data.path().join("catalog.redb");
-    let rebuild = || program().flags("--rebuild-catalog --data").arg(data.path()).run().stdout;
-    let (program, mut client) = with_one_message(data.path());
-    client.execute(129, &join([&STREAM_0, &name("alice")])).expect_ok();
+    let rebuild = || bare_launcher().flags("--rebuild-catalog --data").arg(data.path()).run_to_exit().stdout;
+    let (program, mut client) = start_broker_with_one_message(data.path());
+    client.execute(129, &join([&ENCODED_STREAM_ID_0, &encode_name("alice")])).expect_ok();
     program.terminate();
     let saved = fs::read(&catalog).unwrap();
-    let program = broker(&data).start();
-    log_in(&program).execute(DELETE_STREAM, &STREAM_0).expect_ok();
+    let program = broker_launcher(&data).start();
+    log_in(&program).execute(DELETE_STREAM, &ENCODED_STREAM_ID_0).expect_ok();
     program.terminate();
-    with_one_message(data.path()).0.terminate();
+    start_broker_with_one_message(data.path()).0.terminate();
     fs::write(&catalog, saved).unwrap();
     let output = rebuild();
     assert!(output.contains(r#"renamed from "alice" to "stream-0""#), "{output}");
-    fs::remove_dir_all(data.path().join(PARTITION)).unwrap();
+    fs::remove_dir_all(data.path().join(PARTITION_DIR)).unwrap();
     let output = rebuild();
-    assert!(output.contains(&format!("{PARTITION}: listed, but")), "{output}");
+    assert!(output.contains(&format!("{PARTITION_DIR}: listed, but")), "{output}");
 }
 
 #[test]
@@ -327,24 +327,24 @@ fn readiness_returns_only_when_a_segment_can_be_created_again() {
     let broker = TestBroker::start_with(|config| config.metrics = Some(config.listen));
     let http = broker.http();
     let mut client = broker.log_in();
-    create(&mut client, 1, &options_block(&[("segment_size", "1MiB")]));
+    create_test_topic(&mut client, 1, &options_block(&[("segment_size", "1MiB")]));
     // A directory with the second segment's name blocks its creation. Unlike a change of
     // permissions, this also works for root.
-    let partition = broker.directory().join("data").join(PARTITION);
+    let partition = broker.directory().join("data").join(PARTITION_DIR);
     let obstacle = partition.join(format!("{:020}.log", 11));
     fs::create_dir(&obstacle).unwrap();
     let large = ".".repeat(100_000);
     until(
         "a refusal",
-        || send(&mut client, &to_partition(0), &[&large]).status(),
+        || send(&mut client, &partition_selector(0), &[&large]).status(),
         |status| *status != 0,
     );
     // A refused append alone makes `/ready` fail for three seconds. Wait for four health checks,
     // which are a second apart, to show that it keeps failing while the segment cannot be created.
-    http.await_rise("corelog_broker_health_checks_total", 4);
+    http.await_metric_increase("corelog_broker_health_checks_total", 4);
     let why = http.await_get("/ready", 503, "appends are failing");
-    assert!(why.contains(PARTITION), "{why}");
+    assert!(why.contains(PARTITION_DIR), "{why}");
     fs::remove_dir(obstacle).unwrap();
     http.await_get("/ready", 200, "");
-    assert_eq!(send(&mut client, &to_partition(0), &["last"]).status(), 0);
+    assert_eq!(send(&mut client, &partition_selector(0), &["last"]).status(), 0);
 }

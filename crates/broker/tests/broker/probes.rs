@@ -3,29 +3,29 @@
 use std::fs;
 use std::net::TcpStream;
 
-use corelog_testkit::broker::Http;
+use corelog_testkit::broker::BrokerHttpClient;
 use corelog_testkit::wait::until;
 use rustix::fs::{CWD, Mode, mkfifoat};
 
-use crate::launch::{broker, directory, log_in, unique_address};
-use crate::messages::{create, send, to_partition};
+use crate::launch::{broker_launcher, temp_dir, log_in, unique_address};
+use crate::messages::{create_test_topic, send, partition_selector};
 use crate::test_broker::TestBroker;
 
-const PARTITION: &str = "streams/0/topics/0/partitions/0";
+const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 
 #[test]
 fn a_starting_broker_is_healthy_and_reports_its_progress() {
-    let data = directory();
-    let program = broker(&data).start();
-    create(&mut log_in(&program), 3, &[]);
+    let data = temp_dir();
+    let program = broker_launcher(&data).start();
+    create_test_topic(&mut log_in(&program), 3, &[]);
     program.terminate();
     // Make the users file a named pipe. The broker blocks when it opens the pipe, which stalls its
     // startup.
     mkfifoat(CWD, data.path().join("users"), Mode::RWXU).unwrap();
 
     // Choose the address in advance, because the broker prints it only after startup.
-    let http = Http(unique_address(19_090));
-    let _program = broker(&data).args(["--metrics", &http.0.to_string()]).spawn();
+    let http = BrokerHttpClient(unique_address(19_090));
+    let _program = broker_launcher(&data).args(["--metrics", &http.0.to_string()]).spawn();
     until("bound", || TcpStream::connect(http.0), Result::is_ok).unwrap();
     http.await_get("/ready", 503, "3 of 3 partitions opened");
     assert_eq!(http.get("/health"), (200, "starting\n".to_owned()));
@@ -35,12 +35,12 @@ fn a_starting_broker_is_healthy_and_reports_its_progress() {
 #[test]
 fn a_lost_partition_fails_only_the_ready_probe() {
     let mut broker = TestBroker::start_with(|config| config.metrics = "127.0.0.1:0".parse().ok());
-    create(&mut broker.log_in(), 2, &[]);
-    broker.restart_with(|config| fs::remove_dir_all(config.data.join(PARTITION)).unwrap());
+    create_test_topic(&mut broker.log_in(), 2, &[]);
+    broker.restart_with(|config| fs::remove_dir_all(config.data.join(PARTITION_DIR)).unwrap());
     let http = broker.http();
     let probes = || ["/health", "/serving", "/leader", "/ready"].map(|it| http.get(it).0);
     assert_eq!(probes(), [200, 200, 200, 503]);
-    assert_eq!(send(&mut broker.log_in(), &to_partition(1), &["served"]).status(), 0);
-    broker.drain();
+    assert_eq!(send(&mut broker.log_in(), &partition_selector(1), &["served"]).status(), 0);
+    broker.begin_shutdown();
     assert_eq!(probes(), [503; 4]);
 }

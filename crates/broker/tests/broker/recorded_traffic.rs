@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 /// One request and its reply.
 pub(crate) struct Exchange {
-    pub(crate) connection: u64,
+    pub(crate) connection_id: u64,
     pub(crate) seq: u64,
     pub(crate) operation: u8,
-    pub(crate) code: u32,
+    pub(crate) query_code: u32,
     pub(crate) request: Vec<u8>,
     pub(crate) reply: Vec<u8>,
 }
@@ -17,7 +17,7 @@ fn crate_path(path: &str) -> PathBuf {
 }
 
 /// All exchanges, in order.
-pub(crate) fn exchanges() -> Vec<Exchange> {
+pub(crate) fn load_exchanges() -> Vec<Exchange> {
     let text = std::fs::read_to_string(crate_path("tests/vectors/exchanges.jsonl")).unwrap();
     text.lines().map(parse_exchange).collect()
 }
@@ -27,10 +27,10 @@ fn parse_exchange(line: &str) -> Exchange {
     let number = |key: &str| value[key].as_u64().unwrap_or(0);
     let bytes = |key: &str| unhex(value[key].as_str().unwrap());
     Exchange {
-        connection: number("connection"),
+        connection_id: number("connection"),
         seq: number("seq"),
         operation: number("operation") as u8,
-        code: number("code") as u32,
+        query_code: number("code") as u32,
         request: bytes("request"),
         reply: bytes("reply"),
     }

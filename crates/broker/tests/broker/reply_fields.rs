@@ -23,26 +23,26 @@ impl<'a> FieldParser<'a> {
         bytes
     }
 
-    fn keep(&mut self, name: &str, len: usize) -> &'a [u8] {
+    fn capture_field(&mut self, name: &str, len: usize) -> &'a [u8] {
         let bytes = self.skip(len);
         self.fields.push((format!("{}{name}", self.name_prefix), bytes.to_vec()));
         bytes
     }
 
-    fn u32(&mut self, name: &str) -> usize {
-        u32::from_le_bytes(self.keep(name, 4).try_into().unwrap()) as usize
+    fn capture_u32(&mut self, name: &str) -> usize {
+        u32::from_le_bytes(self.capture_field(name, 4).try_into().unwrap()) as usize
     }
 
     /// Adds a field with a length prefix of one byte to the fields to compare.
-    fn keep_u8_prefixed(&mut self, name: &str) {
-        let len = usize::from(self.keep("length", 1)[0]);
-        self.keep(name, len);
+    fn capture_u8_prefixed(&mut self, name: &str) {
+        let len = usize::from(self.capture_field("length", 1)[0]);
+        self.capture_field(name, len);
     }
 
     /// Adds a field with a length prefix of four bytes to the fields to compare.
-    fn keep_u32_prefixed(&mut self, name: &str) {
-        let len = self.u32("length");
-        self.keep(name, len);
+    fn capture_u32_prefixed(&mut self, name: &str) {
+        let len = self.capture_u32("length");
+        self.capture_field(name, len);
     }
 
     fn finish(mut self) -> Vec<Field> {
@@ -50,103 +50,103 @@ impl<'a> FieldParser<'a> {
         self.fields
     }
 
-    fn stream(&mut self) -> usize {
-        self.keep("stream id", 4);
+    fn parse_stream_and_get_topic_count(&mut self) -> usize {
+        self.capture_field("stream id", 4);
         self.skip(8);
-        let topics = self.u32("topics");
-        self.keep("size", 8);
-        self.keep("messages", 8);
-        self.keep_u8_prefixed("name");
-        self.keep_u32_prefixed("options");
+        let topics = self.capture_u32("topics");
+        self.capture_field("size", 8);
+        self.capture_field("messages", 8);
+        self.capture_u8_prefixed("name");
+        self.capture_u32_prefixed("options");
         topics
     }
 
-    fn topic(&mut self) -> usize {
-        self.keep("topic id", 4);
+    fn parse_topic_and_get_partition_count(&mut self) -> usize {
+        self.capture_field("topic id", 4);
         self.skip(8);
-        let partitions = self.u32("partitions");
+        let partitions = self.capture_u32("partitions");
         for (name, len) in [("expiry", 8), ("compression", 1), ("max size", 8), ("size", 8)] {
-            self.keep(name, len);
+            self.capture_field(name, len);
         }
-        self.keep("messages", 8);
-        self.keep_u8_prefixed("name");
-        self.keep_u32_prefixed("explicit options");
-        self.keep_u32_prefixed("derived options");
+        self.capture_field("messages", 8);
+        self.capture_u8_prefixed("name");
+        self.capture_u32_prefixed("explicit options");
+        self.capture_u32_prefixed("derived options");
         partitions
     }
 
-    fn partition(&mut self, number: usize) {
+    fn parse_partition(&mut self, number: usize) {
         self.name_prefix = format!("partition {number}: ");
-        self.keep("id", 4);
+        self.capture_field("id", 4);
         self.skip(8);
-        self.keep("segments, offset, size, messages", 28);
+        self.capture_field("segments, offset, size, messages", 28);
         self.name_prefix.clear();
     }
 
-    fn topic_with_partitions(&mut self) {
-        let partitions = self.topic();
-        (0..partitions).for_each(|number| self.partition(number));
+    fn parse_topic_with_partitions(&mut self) {
+        let partitions = self.parse_topic_and_get_partition_count();
+        (0..partitions).for_each(|number| self.parse_partition(number));
     }
 }
 
 /// Returns the fields of a reply to `operation`. `code` applies only if the operation is a query.
-pub(crate) fn fields(operation: u8, code: u32, body: &[u8]) -> Vec<Field> {
+pub(crate) fn parse_reply_fields(operation: u8, code: u32, body: &[u8]) -> Vec<Field> {
     let mut parser = FieldParser::new(body);
     match (operation, code) {
         (1, _) => {
-            parser.keep("result and user", 8);
+            parser.capture_field("result and user", 8);
             parser.skip(8);
-            parser.keep("protocol", 4);
-            parser.keep_u8_prefixed("server version");
+            parser.capture_field("protocol", 4);
+            parser.capture_u8_prefixed("server version");
         }
         (128, _) => {
-            parser.keep("result", 4);
-            parser.stream();
+            parser.capture_field("result", 4);
+            parser.parse_stream_and_get_topic_count();
         }
         (132, _) => {
-            parser.keep("result", 4);
-            parser.topic_with_partitions();
+            parser.capture_field("result", 4);
+            parser.parse_topic_with_partitions();
         }
         (2, 10) => {
             parser.skip(4 + 8);
             parser.skip(8 * 8);
-            parser.keep("streams, topics, partitions, segments", 16);
+            parser.capture_field("streams, topics, partitions, segments", 16);
             parser.skip(8);
             // Skip the number of connected clients, which varies.
             parser.skip(4);
-            parser.keep("groups", 4);
+            parser.capture_field("groups", 4);
             return parser.fields;
         }
         (2, 12) => {
-            parser.keep_u32_prefixed("cluster");
-            parser.keep("nodes", 4);
-            parser.keep_u32_prefixed("node");
-            parser.keep_u32_prefixed("address");
+            parser.capture_u32_prefixed("cluster");
+            parser.capture_field("nodes", 4);
+            parser.capture_u32_prefixed("node");
+            parser.capture_u32_prefixed("address");
             parser.skip(2);
-            parser.keep("other ports, role, status", 8);
+            parser.capture_field("other ports, role, status", 8);
         }
         (2, 13) => {
-            for _ in 0..parser.u32("options") {
-                parser.keep_u8_prefixed("key");
-                parser.keep("kind", 1);
-                parser.keep_u32_prefixed("default");
+            for _ in 0..parser.capture_u32("options") {
+                parser.capture_u8_prefixed("key");
+                parser.capture_field("kind", 1);
+                parser.capture_u32_prefixed("default");
                 let len = u32::from_le_bytes(parser.skip(4).try_into().unwrap());
                 parser.skip(len as usize);
             }
         }
         (2, 20) => {
             parser.skip(4);
-            parser.keep("user and transport", 5);
+            parser.capture_field("user and transport", 5);
             let len = u32::from_le_bytes(parser.skip(4).try_into().unwrap());
             parser.skip(len as usize);
         }
         (2, 100) => parse_poll(&mut parser),
-        (2, 200) => (0..parser.stream()).for_each(|_| {
-            parser.topic();
+        (2, 200) => (0..parser.parse_stream_and_get_topic_count()).for_each(|_| {
+            parser.parse_topic_and_get_partition_count();
         }),
-        (2, 300) => parser.topic_with_partitions(),
-        (2, 301) => (0..parser.u32("topics")).for_each(|_| {
-            parser.topic();
+        (2, 300) => parser.parse_topic_with_partitions(),
+        (2, 301) => (0..parser.capture_u32("topics")).for_each(|_| {
+            parser.parse_topic_and_get_partition_count();
         }),
         _ => {}
     }
@@ -155,14 +155,14 @@ pub(crate) fn fields(operation: u8, code: u32, body: &[u8]) -> Vec<Field> {
 
 /// Parses a poll's batches, skipping the server's timestamp and the checksum that covers it.
 fn parse_poll(parser: &mut FieldParser<'_>) {
-    parser.keep("partition, current offset, messages", 16);
+    parser.capture_field("partition, current offset, messages", 16);
     while !parser.rest.is_empty() {
         let header = parser.rest;
         let len = u64::from_le_bytes(header[32..40].try_into().unwrap()) as usize;
-        parser.keep("partition and base offset", 16);
+        parser.capture_field("partition and base offset", 16);
         parser.skip(8);
-        parser.keep("origin timestamp and length", 16);
+        parser.capture_field("origin timestamp and length", 16);
         parser.skip(8);
-        parser.keep("count, reserved bytes and frames", len - 48);
+        parser.capture_field("count, reserved bytes and frames", len - 48);
     }
 }

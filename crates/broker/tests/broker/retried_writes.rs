@@ -2,50 +2,50 @@
 
 use crate::client::{Client, PASSWORD, Reply, join};
 use crate::messages::{
-    CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send_body, to_partition, topic,
+    ENCODED_CONSUMER, PollFrom, encode_batch, create_test_topic, parse_poll, encode_poll, encode_send, partition_selector, encode_topic_path,
 };
 use crate::test_broker::TestBroker;
 
-fn client(broker: &TestBroker, sdk_version: &str) -> Client {
+fn log_in_with_sdk_version(broker: &TestBroker, sdk_version: &str) -> Client {
     let mut client = broker.connect();
     client.log_in_with(sdk_version, &["iggy", PASSWORD]).expect_ok();
     client
 }
 
-fn execute_with_number(client: &mut Client, number: u64, operation: u8, body: &[u8]) -> Reply {
-    client.request = number;
+fn execute_with_request_number(client: &mut Client, number: u64, operation: u8, body: &[u8]) -> Reply {
+    client.request_number = number;
     let reply = client.execute(operation, body);
     assert_eq!(reply.status(), 0);
     reply
 }
 
-fn body(text: &str) -> Vec<u8> {
-    send_body(&[1, 0], 1, &batch(&[text]))
+fn round_robin_send_body(text: &str) -> Vec<u8> {
+    encode_send(&[1, 0], 1, &encode_batch(&[text]))
 }
 
-fn stored_count(client: &mut Client, partition: u32) -> usize {
-    let all = poll_body(&CONSUMER, Some(partition), PollFrom::First, 1000, false);
+fn stored_message_count(client: &mut Client, partition: u32) -> usize {
+    let all = encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 1000, false);
     parse_poll(&client.query(100, &all)).messages.len()
 }
 
 #[test]
-fn a_released_clients_repeated_send_is_stored_once() {
+fn a_send_that_sdk_0_11_retries_with_the_same_request_number_is_stored_once() {
     let broker = TestBroker::start();
-    create(&mut broker.log_in(), 2, &[]);
-    let (mut client, same) = (client(&broker, "0.11.0"), body("same"));
+    create_test_topic(&mut broker.log_in(), 2, &[]);
+    let (mut client, same) = (log_in_with_sdk_version(&broker, "0.11.0"), round_robin_send_body("same"));
     for number in 1..=100 {
-        assert!(!execute_with_number(&mut client, 2 * number, 160, &same).body.is_empty());
-        assert!(execute_with_number(&mut client, 2 * number, 160, &same).body.is_empty());
+        assert!(!execute_with_request_number(&mut client, 2 * number, 160, &same).body.is_empty());
+        assert!(execute_with_request_number(&mut client, 2 * number, 160, &same).body.is_empty());
     }
-    assert!(execute_with_number(&mut client, 138, 160, &same).body.is_empty(), "32 are remembered");
-    assert_eq!([0, 1].map(|partition| stored_count(&mut client, partition)), [50, 50]);
+    assert!(execute_with_request_number(&mut client, 138, 160, &same).body.is_empty(), "32 are remembered");
+    assert_eq!([0, 1].map(|partition| stored_message_count(&mut client, partition)), [50, 50]);
     assert!(
-        !execute_with_number(&mut client, 2, 160, &body("other")).body.is_empty(),
+        !execute_with_request_number(&mut client, 2, 160, &round_robin_send_body("other")).body.is_empty(),
         "a number is not enough"
     );
     client.log_in_with("0.11.0", &["iggy", PASSWORD]).expect_ok();
     assert!(
-        !execute_with_number(&mut client, 200, 160, &same).body.is_empty(),
+        !execute_with_request_number(&mut client, 200, 160, &same).body.is_empty(),
         "a login numbers anew"
     );
 }
@@ -54,40 +54,40 @@ fn a_released_clients_repeated_send_is_stored_once() {
 fn a_refused_send_is_applied_when_it_is_repeated() {
     let broker = TestBroker::start();
     let (mut client, body) =
-        (client(&broker, "0.11.0"), send_body(&to_partition(0), 1, &batch(&["x"])));
+        (log_in_with_sdk_version(&broker, "0.11.0"), encode_send(&partition_selector(0), 1, &encode_batch(&["x"])));
     assert_eq!(client.execute(160, &body).status(), 20);
-    create(&mut broker.log_in(), 1, &[]);
-    execute_with_number(&mut client, 1, 160, &body);
-    assert_eq!(stored_count(&mut client, 0), 1);
+    create_test_topic(&mut broker.log_in(), 1, &[]);
+    execute_with_request_number(&mut client, 1, 160, &body);
+    assert_eq!(stored_message_count(&mut client, 0), 1);
 }
 
 #[test]
 fn a_repeated_offset_write_does_not_undo_a_later_one() {
     let broker = TestBroker::start();
-    create(&mut broker.log_in(), 1, &[]);
-    let mut client = client(&broker, "0.11.0");
-    (1..=3).for_each(|number| drop(execute_with_number(&mut client, number, 160, &body("x"))));
-    let path = join([&CONSUMER, &topic(), &[1, 0, 0, 0, 0]]);
+    create_test_topic(&mut broker.log_in(), 1, &[]);
+    let mut client = log_in_with_sdk_version(&broker, "0.11.0");
+    (1..=3).for_each(|number| drop(execute_with_request_number(&mut client, number, 160, &round_robin_send_body("x"))));
+    let path = join([&ENCODED_CONSUMER, &encode_topic_path(), &[1, 0, 0, 0, 0]]);
     let (store, delete) = (|at: u64| join([&path, &at.to_le_bytes(), &[1]]), join([&path, &[1]]));
-    execute_with_number(&mut client, 4, 161, &store(1)).expect_ok();
-    execute_with_number(&mut client, 5, 162, &delete).expect_ok();
-    execute_with_number(&mut client, 6, 161, &store(2)).expect_ok();
-    execute_with_number(&mut client, 4, 161, &store(1)).expect_ok();
-    execute_with_number(&mut client, 5, 162, &delete).expect_ok();
+    execute_with_request_number(&mut client, 4, 161, &store(1)).expect_ok();
+    execute_with_request_number(&mut client, 5, 162, &delete).expect_ok();
+    execute_with_request_number(&mut client, 6, 161, &store(2)).expect_ok();
+    execute_with_request_number(&mut client, 4, 161, &store(1)).expect_ok();
+    execute_with_request_number(&mut client, 5, 162, &delete).expect_ok();
     assert_eq!(client.query(120, &path).body[12..], 2_u64.to_le_bytes());
 }
 
 #[test]
 fn sends_of_a_client_that_reuses_request_numbers_are_all_stored() {
     let broker = TestBroker::start();
-    create(&mut broker.log_in(), 1, &[]);
-    let (mut total, same, padding) = (0, body("same"), "x".repeat(5000));
+    create_test_topic(&mut broker.log_in(), 1, &[]);
+    let (mut total, same, padding) = (0, round_robin_send_body("same"), "x".repeat(5000));
     for sdk_version in ["0.11.0-edge.4", "0.9.0.dev4", "1.0", "0.11.0"] {
-        let mut client = client(&broker, sdk_version);
+        let mut client = log_in_with_sdk_version(&broker, sdk_version);
         for number in 0..40 {
-            let differs_at_its_end = body(&format!("{padding}{number:02}"));
+            let differs_at_its_end = round_robin_send_body(&format!("{padding}{number:02}"));
             let is_released = sdk_version == "0.11.0";
-            execute_with_number(
+            execute_with_request_number(
                 &mut client,
                 1,
                 160,
@@ -95,6 +95,6 @@ fn sends_of_a_client_that_reuses_request_numbers_are_all_stored() {
             );
         }
         total += 40;
-        assert_eq!(stored_count(&mut client, 0), total, "{sdk_version}");
+        assert_eq!(stored_message_count(&mut client, 0), total, "{sdk_version}");
     }
 }

@@ -3,18 +3,18 @@
 
 use corelog::format::{HeaderValue, OptionsBuilder};
 
-use crate::client::{PASSWORD, join, name, named_id};
-use crate::messages::{STREAM, create, options_block, topic};
-use crate::reply_fields::fields;
+use crate::client::{PASSWORD, join, encode_name, encode_name_id};
+use crate::messages::{STREAM, create_test_topic, options_block, encode_topic_path};
+use crate::reply_fields::parse_reply_fields;
 use crate::test_broker::TestBroker;
 
-fn login(version: u32, sdk_version: &str) -> Vec<u8> {
+fn login_body(version: u32, sdk_version: &str) -> Vec<u8> {
     join([
         &version.to_le_bytes(),
-        &name("rust-sdk"),
-        &name(sdk_version),
-        &name("iggy"),
-        &name(PASSWORD),
+        &encode_name("rust-sdk"),
+        &encode_name(sdk_version),
+        &encode_name("iggy"),
+        &encode_name(PASSWORD),
         &[0; 4],
     ])
 }
@@ -23,7 +23,7 @@ fn login(version: u32, sdk_version: &str) -> Vec<u8> {
 fn durability_is_stored_and_reported_with_the_option_keys_of_each_sdk_version() {
     let mut broker = TestBroker::start();
     let offsets = ("consumer_offset_durability", "replicated");
-    create(&mut broker.log_in(), 1, &options_block(&[("durability", "PERSISTED"), offsets]));
+    create_test_topic(&mut broker.log_in(), 1, &options_block(&[("durability", "PERSISTED"), offsets]));
     broker.restart();
     let mut old = OptionsBuilder::new();
     old.push("enforce_fsync", HeaderValue::Bool(true)).unwrap();
@@ -34,21 +34,21 @@ fn durability_is_stored_and_reported_with_the_option_keys_of_each_sdk_version() 
         ("0.11.0-edge.4", 8, old.block().bytes().to_vec()),
     ] {
         let mut client = broker.connect();
-        client.execute(1, &login(11 << 10, sdk)).expect_ok();
-        let topic = fields(2, 300, &client.query(300, &topic()).body);
+        client.execute(1, &login_body(11 << 10, sdk)).expect_ok();
+        let topic = parse_reply_fields(2, 300, &client.query(300, &encode_topic_path()).body);
         assert!(topic.contains(&("explicit options".to_owned(), explicit)), "{sdk}: {topic:?}");
         assert_eq!(client.query(13, &[1]).body[0], keys);
     }
 }
 
 #[test]
-fn an_unrecognised_sdk_version_gets_both_sets_of_option_keys() {
+fn an_unrecognised_sdk_gets_both_the_enforce_fsync_and_the_durability_option_keys() {
     let broker = TestBroker::start();
-    create(&mut broker.log_in(), 1, &[]);
+    create_test_topic(&mut broker.log_in(), 1, &[]);
     for version in ["1", "0.11.0", "2.0.dev1"] {
         let mut client = broker.connect();
         client.log_in_with(version, &["iggy", PASSWORD]).expect_ok();
-        for reply in [client.query(300, &topic()), client.query(13, &[1])] {
+        for reply in [client.query(300, &encode_topic_path()), client.query(13, &[1])] {
             let text = String::from_utf8_lossy(&reply.body);
             let keys = ["enforce_fsync", "consumer_offset_durability"];
             assert!(keys.iter().all(|key| text.contains(key)), "{version}: {text:?}");
@@ -60,7 +60,7 @@ fn an_unrecognised_sdk_version_gets_both_sets_of_option_keys() {
 fn contradictory_or_unknown_durability_is_refused() {
     let broker = TestBroker::start();
     let mut client = broker.log_in();
-    create(
+    create_test_topic(
         &mut client,
         1,
         &options_block(&[("durability", "persisted"), ("enforce_fsync", "true")]),
@@ -70,7 +70,7 @@ fn contradictory_or_unknown_durability_is_refused() {
         &[("enforce_fsync", "false"), ("durability", "persisted")],
         &[("consumer_offset_durability", "true")],
     ] {
-        let body = join([&named_id(STREAM), &[1, 0, 0, 0], &name("t"), &options_block(options)]);
+        let body = join([&encode_name_id(STREAM), &[1, 0, 0, 0], &encode_name("t"), &options_block(options)]);
         assert_eq!(client.execute(132, &body).status(), 4042, "{options:?}");
     }
 }
@@ -79,7 +79,7 @@ fn contradictory_or_unknown_durability_is_refused() {
 fn a_login_of_protocol_0_12_gets_the_version_error() {
     let broker = TestBroker::start();
     let mut client = broker.connect();
-    let mut frame = client.frame(1, 0, &login(12 << 10, "0.11.1-edge.5"));
+    let mut frame = client.encode_frame(1, 0, &login_body(12 << 10, "0.11.1-edge.5"));
     // Protocol 0.12 puts a random request id in the header field where 0.11 has the checksum.
     frame[144..160].fill(0xA7);
     client.send_raw(&frame);

@@ -9,22 +9,22 @@ use corelog_testkit::broker::Signal;
 use corelog_testkit::wait::until;
 
 use crate::client::Client;
-use crate::launch::{broker, directory};
+use crate::launch::{broker_launcher, temp_dir};
 use crate::messages::{
-    CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send_body, to_partition,
+    ENCODED_CONSUMER, PollFrom, encode_batch, create_test_topic, parse_poll, encode_poll, encode_send, partition_selector,
 };
 
 /// Sends until the connection closes, and returns the acknowledged payloads.
 fn send_until_closed(
     address: SocketAddr,
-    number: usize,
+    sender_id: usize,
     acknowledged: &AtomicUsize,
 ) -> Vec<String> {
-    let mut client = Client::root(address);
+    let mut client = Client::connect_as_root(address);
     let mut confirmed = Vec::new();
     for turn in 0.. {
-        let payload = format!("{number}.{turn}");
-        let body = send_body(&to_partition((turn % 2) as u32), 1, &batch(&[&payload]));
+        let payload = format!("{sender_id}.{turn}");
+        let body = encode_send(&partition_selector((turn % 2) as u32), 1, &encode_batch(&[&payload]));
         // The connection closes between replies, never within one.
         let Ok(reply) = client.try_execute(160, &body) else { break };
         assert_eq!(reply.status(), 0);
@@ -36,11 +36,11 @@ fn send_until_closed(
 
 #[test]
 fn messages_acknowledged_before_a_stop_survive_it() {
-    let directory = directory();
-    let process = broker(&directory).flags("--shards 2").start();
-    let address = process.listen();
-    let mut client = Client::root(address);
-    create(&mut client, 2, &[]);
+    let directory = temp_dir();
+    let process = broker_launcher(&directory).flags("--shards 2").start();
+    let address = process.listen_address();
+    let mut client = Client::connect_as_root(address);
+    create_test_topic(&mut client, 2, &[]);
     let acknowledged = AtomicUsize::new(0);
     let confirmed: Vec<String> = std::thread::scope(|scope| {
         let acknowledged = &acknowledged;
@@ -51,15 +51,15 @@ fn messages_acknowledged_before_a_stop_survive_it() {
         process.signal(Signal::TERM);
         senders.into_iter().flat_map(|sender| sender.join().unwrap()).collect()
     });
-    let log = process.wait().success().log;
+    let log = process.wait().assert_success().log;
     assert!(log.contains("broker_stopped") && log.contains("engine_closed"), "{log}");
-    let process = broker(&directory).start();
-    let mut client = Client::root(process.listen());
+    let process = broker_launcher(&directory).start();
+    let mut client = Client::connect_as_root(process.listen_address());
     let mut stored = BTreeSet::new();
     for partition in 0..2 {
         let mut next = 0;
         loop {
-            let body = poll_body(&CONSUMER, Some(partition), PollFrom::Offset(next), 1000, false);
+            let body = encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::Offset(next), 1000, false);
             let messages = parse_poll(&client.query(100, &body)).messages;
             let Some((last, _)) = messages.last() else { break };
             next = last + 1;
@@ -74,15 +74,15 @@ fn messages_acknowledged_before_a_stop_survive_it() {
 /// A stop does not wait for an idle connection, but waits for one that is in the middle of a frame.
 #[test]
 fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
-    let directory = directory();
-    let process = broker(&directory).flags("--stop-timeout 1h --frame-timeout 1h").start();
-    let address = process.listen();
-    let mut idle = Client::root(address);
-    create(&mut idle, 1, &[]);
+    let directory = temp_dir();
+    let process = broker_launcher(&directory).flags("--stop-timeout 1h --frame-timeout 1h").start();
+    let address = process.listen_address();
+    let mut idle = Client::connect_as_root(address);
+    create_test_topic(&mut idle, 1, &[]);
     let (mut finishing, mut stalled) = (Client::connect(address), Client::connect(address));
     for client in [&mut finishing, &mut stalled] {
         client.log_in("iggy").expect_ok();
-        let frame = client.frame(160, 0, &send_body(&to_partition(0), 1, &batch(&["x"])));
+        let frame = client.encode_frame(160, 0, &encode_send(&partition_selector(0), 1, &encode_batch(&["x"])));
         client.send_raw(&frame[..300]);
     }
     // All connections are on one shard, so the reply to this ping shows that the broker has seen
@@ -90,7 +90,7 @@ fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     assert_eq!(idle.query(1, &[]).status(), 0);
     process.signal(Signal::TERM);
     assert!(idle.try_receive().is_err(), "idle ones are ended");
-    let frame = finishing.frame(160, 0, &send_body(&to_partition(0), 1, &batch(&["x"])));
+    let frame = finishing.encode_frame(160, 0, &encode_send(&partition_selector(0), 1, &encode_batch(&["x"])));
     finishing.send_raw(&frame[300..]);
     assert_eq!(finishing.receive().status(), 0, "what was begun is answered");
     assert!(finishing.try_receive().is_err(), "and is the last one");
@@ -99,7 +99,7 @@ fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     drop(finishing);
     assert!(!process.has_exited(), "it waits for the other one");
     process.signal(Signal::TERM);
-    let log = process.wait().success().log;
+    let log = process.wait().assert_success().log;
     assert!(log.contains("broker_stopped"), "{log}");
     // The broker may not have noticed yet that the finished connection is closed.
     assert!(log.contains("left=1") || log.contains("left=2"), "{log}");

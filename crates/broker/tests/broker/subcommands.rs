@@ -6,25 +6,25 @@ use std::ffi::OsString;
 use corelog::format::tier::OWNER_FILE;
 use corelog_broker::config::{self, ConfigError, Settings};
 
-use crate::launch::{broker, directory, program};
+use crate::launch::{broker_launcher, temp_dir, bare_launcher};
 
 fn parse_args(line: &str) -> Result<Settings, ConfigError> {
     let args = ["corelog-broker"].into_iter().chain(line.split_whitespace()).map(OsString::from);
     config::read(args, |name| (name == "CORELOG_DATA").then(|| "from-env".into()))
 }
 
-fn help(args: &str) -> String {
-    program().flags(args).env("COLUMNS", "80").run().success().stdout
+fn help_output(args: &str) -> String {
+    bare_launcher().flags(args).env("COLUMNS", "80").run_to_exit().assert_success().stdout
 }
 
 /// The paths of all commands below `path`, as the help lists them.
-fn commands(path: &str) -> Vec<String> {
-    let text = help(&format!("{path} -h"));
+fn list_subcommands_recursively(path: &str) -> Vec<String> {
+    let text = help_output(&format!("{path} -h"));
     let listed = text.lines().skip_while(|line| *line != "Commands:").skip(1);
     let names = listed.take_while(|line| !line.is_empty()).filter(|line| !line.starts_with("   "));
     let names = names.map(|line| line.split_whitespace().next().unwrap());
     let below =
-        names.filter(|name| *name != "help").flat_map(|name| commands(&format!("{path} {name}")));
+        names.filter(|name| *name != "help").flat_map(|name| list_subcommands_recursively(&format!("{path} {name}")));
     [path.to_owned()].into_iter().chain(below).collect()
 }
 
@@ -68,7 +68,7 @@ fn every_legacy_flag_means_the_same_as_its_subcommand() {
 }
 
 #[test]
-fn an_ineffective_option_fails_a_subcommand_but_only_warns_with_a_legacy_flag() {
+fn an_inapplicable_option_fails_a_subcommand_but_only_warns_in_its_legacy_flag_form() {
     for (released, subcommand, flags, why) in [
         ("--scrub", "scrub", "--scrub-bytes-per-second 1GiB", "use --scrub-bytes-per-second"),
         ("--backup to", "backup to", "--tier ./t", "add --self-contained"),
@@ -92,7 +92,7 @@ fn an_ineffective_option_fails_a_subcommand_but_only_warns_with_a_legacy_flag() 
         let error = parse_args(line).unwrap_err().to_string();
         assert!(error.contains(why), "{line}: {error}");
     }
-    let printed = program().flags("--data d --backup to --print-config").run().success();
+    let printed = bare_launcher().flags("--data d --backup to --print-config").run_to_exit().assert_success();
     assert!(printed.stdout.starts_with("# Effective") && printed.log.contains("is not run"));
 }
 
@@ -110,18 +110,18 @@ fn an_option_of_a_feature_that_is_off_gets_a_warning() {
             "{flags}"
         );
     }
-    let dir = directory();
+    let dir = temp_dir();
     let saved = dir.path().join("saved.toml");
     std::fs::write(&saved, parse_args("").unwrap().printed()).unwrap();
-    let server = broker(dir.path().join("data")).arg("--config").arg(saved);
+    let server = broker_launcher(dir.path().join("data")).arg("--config").arg(saved);
     let log = server.env("CORELOG_TIER_LOCAL_AGE", "1h").start().terminate();
     assert_eq!(log.matches("option_ignored").count(), 1, "{log}");
     assert!(log.contains("CORELOG_TIER_LOCAL_AGE has no effect without --tier"), "{log}");
 }
 
 #[test]
-fn a_command_warns_about_flags_that_the_data_directory_overrides() {
-    let dir = directory();
+fn commands_warn_that_the_tier_flag_is_ignored_given_a_control_socket_or_owner_file() {
+    let dir = temp_dir();
     let warnings = |command: &str| {
         let line = format!("{command} --tier ./other --data {}", dir.path().display());
         parse_args(&line).unwrap().warnings().join("\n")
@@ -134,8 +134,8 @@ fn a_command_warns_about_flags_that_the_data_directory_overrides() {
 }
 
 #[test]
-fn no_subcommand_writes_its_output_into_the_bucket() {
-    let dir = directory();
+fn backup_and_restore_subcommands_refuse_a_destination_inside_the_bucket() {
+    let dir = temp_dir();
     std::fs::create_dir(dir.path().join("bucket")).unwrap();
     std::os::unix::fs::symlink("bucket", dir.path().join("link")).unwrap();
     let root = dir.path().display();
@@ -155,10 +155,10 @@ fn no_subcommand_writes_its_output_into_the_bucket() {
 
 #[test]
 fn each_short_help_fits_two_screens_and_has_examples_that_can_be_pasted() {
-    let paths = commands("");
+    let paths = list_subcommands_recursively("");
     assert!(paths.len() > 20, "{paths:?}");
     for path in paths {
-        let text = help(&format!("{path} -h"));
+        let text = help_output(&format!("{path} -h"));
         assert!(text.lines().count() <= 48 && text.lines().all(|line| line.len() <= 80), "{text}");
         let examples = text.split_once("Examples:\n").unwrap().1.replace("\\\n", "");
         for example in examples.lines() {
@@ -176,10 +176,10 @@ fn each_short_help_fits_two_screens_and_has_examples_that_can_be_pasted() {
 #[test]
 fn completions_and_manual_pages_list_subcommands_but_not_legacy_flags() {
     for args in ["--help", "completions bash", "completions zsh", "completions fish", "man"] {
-        let text = help(args).replace("\\-", "-");
+        let text = help_output(args).replace("\\-", "-");
         assert!(text.contains("rebuild-catalog") && text.contains("engine-poll-bytes"), "{args}");
         assert!(!text.contains("--rebuild-catalog") && !text.contains("--tier-confirm"), "{args}");
     }
-    let page = help("man tier restore").replace("\\-", "-");
+    let page = help_output("man tier restore").replace("\\-", "-");
     assert!(page.contains("--read-only") && !page.contains("--listen"), "{page}");
 }

@@ -1,31 +1,31 @@
 //! `--sync-interval` and its metric.
 
-use crate::launch::{broker, directory, log_in};
-use crate::messages::{create, options_block, send, to_partition};
+use crate::launch::{broker_launcher, temp_dir, log_in};
+use crate::messages::{create_test_topic, options_block, send, partition_selector};
 
-const AGE: &str = "corelog_unsynced_age_seconds";
+const UNSYNCED_AGE_METRIC: &str = "corelog_unsynced_age_seconds";
 
 #[test]
-fn a_lone_message_is_synced_unless_the_timer_is_off() {
+fn a_single_message_is_eventually_synced_unless_sync_interval_is_off() {
     let [(off, _off_dir), (default, _default_dir)] = ["--sync-interval off", ""].map(|flag| {
-        let dir = directory();
-        let process = broker(&dir).flags("--metrics 127.0.0.1:0").flags(flag).start();
+        let dir = temp_dir();
+        let process = broker_launcher(&dir).flags("--metrics 127.0.0.1:0").flags(flag).start();
         let mut client = log_in(&process);
-        create(&mut client, 1, &options_block(&[]));
-        assert_eq!(send(&mut client, &to_partition(0), &["lone"]).status(), 0);
+        create_test_topic(&mut client, 1, &options_block(&[]));
+        assert_eq!(send(&mut client, &partition_selector(0), &["lone"]).status(), 0);
         (process, dir)
     });
-    default.http().await_value(AGE, 0.0);
+    default.http().await_metric_value(UNSYNCED_AGE_METRIC, 0.0);
     assert_eq!(default.http().metric("corelog_log_syncs_total"), 1.0);
-    assert!(off.http().metric(AGE) >= 5.0);
+    assert!(off.http().metric(UNSYNCED_AGE_METRIC) >= 5.0);
     assert_eq!(off.http().metric("corelog_log_syncs_total"), 0.0);
 }
 
 #[test]
-fn sync_interval_off_is_printed_and_zero_is_refused() {
-    let dir = directory();
-    let print = |flags| broker(&dir).flags("--print-config").flags(flags).run();
-    print("").expect(0, "\nsync_interval = \"5s\"");
-    print("--sync-interval off").expect(0, "\nsync_interval = \"off\"");
-    print("--sync-interval 0s").expect(1, "at least 10ms, or off");
+fn print_config_accepts_a_sync_interval_of_off_and_refuses_zero() {
+    let dir = temp_dir();
+    let print = |flags| broker_launcher(&dir).flags("--print-config").flags(flags).run_to_exit();
+    print("").assert_code_and_output(0, "\nsync_interval = \"5s\"");
+    print("--sync-interval off").assert_code_and_output(0, "\nsync_interval = \"off\"");
+    print("--sync-interval 0s").assert_code_and_output(1, "at least 10ms, or off");
 }

@@ -14,61 +14,61 @@ use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
 
-use corelog_testkit::broker::{Http, Launcher, Process};
+use corelog_testkit::broker::{BrokerHttpClient, Launcher, Process};
 use corelog_testkit::wait::until;
 use tempfile::TempDir;
 
-use crate::accounts::{SECRET, create_user};
+use crate::accounts::{USER_PASSWORD, create_user};
 use crate::client::Client;
-use crate::launch::{broker, directory, log_in, program};
+use crate::launch::{broker_launcher, temp_dir, log_in, bare_launcher};
 use crate::messages::{
-    CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, options_block, parse_poll, encode_poll, send, partition_selector,
 };
 
 const AWS_KEYS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "testtest")];
-const CANNOT_READ: u32 = 4011;
+const STATUS_CANNOT_READ: u32 = 4011;
 
 struct TierFixture {
     dir: TempDir,
-    url: String,
+    bucket_url: String,
 }
 
 /// A broker process. Dropping it sends SIGKILL.
 struct RunningBroker {
-    program: Process,
+    process: Process,
     client: Client,
     listen: SocketAddr,
-    http: Http,
+    http: BrokerHttpClient,
 }
 
 impl TierFixture {
     fn new() -> TierFixture {
-        let dir = directory();
+        let dir = temp_dir();
         let url = match std::env::var("CORELOG_TEST_S3") {
             Ok(endpoint) => format!("s3://test/{:x}?endpoint={endpoint}", fastrand::u64(..)),
             Err(_) => format!("{}/cold", dir.path().display()),
         };
-        TierFixture { dir, url }
+        TierFixture { dir, bucket_url: url }
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    fn start(&self, data: &str, flags: &str) -> RunningBroker {
-        let launcher = broker(self.path(data)).flags("--metrics 127.0.0.1:0 --tier-local-bytes 0");
-        let program = launcher.args(["--tier", &self.url]).flags(flags).envs(&AWS_KEYS).start();
+    fn start_broker(&self, data: &str, flags: &str) -> RunningBroker {
+        let launcher = broker_launcher(self.path(data)).flags("--metrics 127.0.0.1:0 --tier-local-bytes 0");
+        let program = launcher.args(["--tier", &self.bucket_url]).flags(flags).envs(&AWS_KEYS).start();
         RunningBroker {
             client: log_in(&program),
-            listen: program.listen(),
+            listen: program.listen_address(),
             http: program.http(),
-            program,
+            process: program,
         }
     }
 
     /// The names of the local segments.
-    fn segments(&self) -> Vec<String> {
+    fn local_segment_names(&self) -> Vec<String> {
         let files = fs::read_dir(self.path("data/streams/0/topics/0/partitions/0")).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
         names.filter(|name| name.ends_with(".log")).collect()
@@ -82,24 +82,24 @@ impl TierFixture {
 
     /// Starts a broker, sends `messages` messages, and waits until all but the last segment are
     /// evicted.
-    fn start_filled(&self, messages: u64) -> RunningBroker {
-        let mut running = self.start("data", "");
-        create(
+    fn start_with_evicted_messages(&self, messages: u64) -> RunningBroker {
+        let mut running = self.start_broker("data", "");
+        create_test_topic(
             &mut running.client,
             1,
             &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
         );
         running.send(0..messages);
-        running.await_value("evicted_segments_total", (messages - 1) / 4);
+        running.await_tier_metric("evicted_segments_total", (messages - 1) / 4);
         // The counter rises before the files are removed.
-        until("one local segment", || self.segments(), |names| names.len() == 1);
-        running.await_value("catalog_current", 1);
+        until("one local segment", || self.local_segment_names(), |names| names.len() == 1);
+        running.await_tier_metric("catalog_current", 1);
         running
     }
 
-    fn restore(&self, data: &str) -> Launcher {
-        let launcher = program().arg("--data").arg(self.path(data));
-        launcher.args(["--restore", "--tier", &self.url]).envs(&AWS_KEYS)
+    fn restore_command(&self, data: &str) -> Launcher {
+        let launcher = bare_launcher().arg("--data").arg(self.path(data));
+        launcher.args(["--restore", "--tier", &self.bucket_url]).envs(&AWS_KEYS)
     }
 }
 
@@ -109,18 +109,18 @@ fn payload(offset: u64) -> String {
 }
 
 fn poll_body_from(offset: u64) -> Vec<u8> {
-    poll_body(&CONSUMER, Some(0), PollFrom::Offset(offset), 100, false)
+    encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(offset), 100, false)
 }
 
 impl RunningBroker {
     fn send(&mut self, offsets: std::ops::Range<u64>) {
         offsets.for_each(|at| {
-            assert_eq!(send(&mut self.client, &to_partition(0), &[&payload(at)]).status(), 0)
+            assert_eq!(send(&mut self.client, &partition_selector(0), &[&payload(at)]).status(), 0)
         });
     }
 
     /// Checks the messages from offset `next` on, and returns the log's end offset.
-    fn verify_from(&mut self, mut next: u64) -> u64 {
+    fn verify_to_end_offset(&mut self, mut next: u64) -> u64 {
         loop {
             let messages = parse_poll(&self.client.query(100, &poll_body_from(next))).messages;
             if messages.is_empty() {
@@ -135,57 +135,57 @@ impl RunningBroker {
 
     /// Waits for a value of a tiering metric.
     #[track_caller]
-    fn await_value(&self, name: &str, value: u64) {
-        self.http.await_value(&format!("corelog_tier_{name}"), value as f64);
+    fn await_tier_metric(&self, name: &str, value: u64) {
+        self.http.await_metric_value(&format!("corelog_tier_{name}"), value as f64);
     }
 
     #[track_caller]
-    fn await_above(&self, name: &str, bound: u64) {
+    fn await_tier_metric_above(&self, name: &str, bound: u64) {
         self.http.await_metric(&format!("corelog_tier_{name}"), |value| value > bound as f64);
     }
 }
 
 #[test]
-fn a_lost_node_is_restored_with_its_users_and_the_former_one_turns_unready() {
+fn a_restore_from_the_bucket_includes_users_and_makes_the_previous_owner_unready() {
     let fixture = TierFixture::new();
-    let mut former = fixture.start_filled(10);
+    let mut former = fixture.start_with_evicted_messages(10);
     create_user(&mut former.client, "alice", &[0]).expect_ok();
     fixture.await_user_in_catalog("alice");
-    assert_eq!(former.verify_from(0), 10);
-    fixture.restore("new").run().expect(0, "first offset 0, next offset 8, 2 segments");
+    assert_eq!(former.verify_to_end_offset(0), 10);
+    fixture.restore_command("new").run_to_exit().assert_code_and_output(0, "first offset 0, next offset 8, 2 segments");
     assert!(fixture.path("new/root-password").exists());
-    fixture.restore("new").run().expect(1, "is not empty");
+    fixture.restore_command("new").run_to_exit().assert_code_and_output(1, "is not empty");
     former.send(10..13);
     former.http.await_get("/ready", 503, "owns the bucket");
     drop(former);
-    let mut restored = fixture.start("new", "");
-    Client::connect(restored.listen).log_in_with("1.0", &["alice", SECRET]).expect_ok();
+    let mut restored = fixture.start_broker("new", "");
+    Client::connect(restored.listen).log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
     restored.send(8..9);
-    assert_eq!(restored.verify_from(0), 9);
+    assert_eq!(restored.verify_to_end_offset(0), 9);
 }
 
 #[test]
 fn kills_during_uploads_evictions_and_restores_lose_nothing() {
     let (fixture, mut rng) = (TierFixture::new(), fastrand::Rng::with_seed(1));
-    let (mut end, mut running) = (5, fixture.start_filled(5));
+    let (mut end, mut running) = (5, fixture.start_with_evicted_messages(5));
     for _ in 0..8 {
         running.send(end..end + 24);
         // The delay selects the step that the kill interrupts. Any outcome must pass.
         sleep(Duration::from_millis(rng.u64(..60)));
         drop(running);
-        running = fixture.start("data", "");
+        running = fixture.start_broker("data", "");
         end += 24;
-        assert_eq!(running.verify_from(end - 25), end);
-        running.await_value("catalog_current", 1);
+        assert_eq!(running.verify_to_end_offset(end - 25), end);
+        running.await_tier_metric("catalog_current", 1);
     }
     drop(running);
-    let running = fixture.start("data", "--tier-seal-after 1ms");
+    let running = fixture.start_broker("data", "--tier-seal-after 1ms");
     let last = format!("{end:020}.log");
-    until("all evicted", || fixture.segments(), |names| names.iter().all(|name| *name == last));
+    until("all evicted", || fixture.local_segment_names(), |names| names.iter().all(|name| *name == last));
     drop(running);
     for delay_ms in std::iter::successors(Some(0), |ms| Some(ms + 3 + ms / 16)) {
         assert!(delay_ms < 30_000, "no restore completes");
-        let restore = fixture.restore("new").spawn();
+        let restore = fixture.restore_command("new").spawn();
         sleep(Duration::from_millis(delay_ms));
         restore.kill();
         if fixture.path("new/catalog.redb").exists()
@@ -194,31 +194,31 @@ fn kills_during_uploads_evictions_and_restores_lose_nothing() {
             break;
         }
     }
-    assert_eq!(fixture.start("new", "").verify_from(0), end);
+    assert_eq!(fixture.start_broker("new", "").verify_to_end_offset(0), end);
 }
 
 /// Returns a fixture whose first segment is evicted, and whose store accepts connections but never
 /// responds.
-fn with_silent_store() -> (TierFixture, TcpListener) {
+fn fixture_with_unresponsive_store() -> (TierFixture, TcpListener) {
     let mut fixture = TierFixture::new();
-    drop(fixture.start_filled(6));
+    drop(fixture.start_with_evicted_messages(6));
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    fixture.url = format!("s3://test?endpoint=http://{}", silent.local_addr().unwrap());
+    fixture.bucket_url = format!("s3://test?endpoint=http://{}", silent.local_addr().unwrap());
     (fixture, silent)
 }
 
 #[test]
-fn polls_that_wait_for_a_silent_store_hold_no_reply_memory() {
-    let (fixture, _silent) = with_silent_store();
+fn polls_that_wait_for_an_unresponsive_object_store_hold_no_reply_memory() {
+    let (fixture, _silent) = fixture_with_unresponsive_store();
     // Enough reply memory for one poll.
-    let mut running = fixture.start("data", "--reply-memory 8MiB --tier-poll-timeout 1h");
-    let mut waiting: Vec<Client> = (0..4).map(|_| Client::root(running.listen)).collect();
+    let mut running = fixture.start_broker("data", "--reply-memory 8MiB --tier-poll-timeout 1h");
+    let mut waiting: Vec<Client> = (0..4).map(|_| Client::connect_as_root(running.listen)).collect();
     waiting
         .iter_mut()
-        .for_each(|client| client.send_raw(&client.frame(2, 100, &poll_body_from(0))));
-    running.await_value("fetches_total", 1);
+        .for_each(|client| client.send_raw(&client.encode_frame(2, 100, &poll_body_from(0))));
+    running.await_tier_metric("fetches_total", 1);
     running.send(6..12);
-    assert_eq!(running.verify_from(4), 12);
+    assert_eq!(running.verify_to_end_offset(4), 12);
     for socket in waiting.iter().map(Client::socket) {
         socket.set_nonblocking(true).unwrap();
         assert_eq!(socket.peek(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
@@ -226,18 +226,18 @@ fn polls_that_wait_for_a_silent_store_hold_no_reply_memory() {
 }
 
 #[test]
-fn a_poll_of_a_silent_store_times_out_and_no_key_is_logged() {
-    let (fixture, _silent) = with_silent_store();
-    let mut running = fixture.start("data", "--tier-poll-timeout 300ms --log-level trace");
-    assert_eq!(running.client.query(100, &poll_body_from(0)).status(), CANNOT_READ);
-    let log = running.program.await_log("poll_timed_out");
+fn a_poll_of_an_unresponsive_object_store_times_out_and_no_secret_key_is_logged() {
+    let (fixture, _silent) = fixture_with_unresponsive_store();
+    let mut running = fixture.start_broker("data", "--tier-poll-timeout 300ms --log-level trace");
+    assert_eq!(running.client.query(100, &poll_body_from(0)).status(), STATUS_CANNOT_READ);
+    let log = running.process.await_log("poll_timed_out");
     assert!(!log.contains("testtest") && !log.contains("hyper"), "{log}");
 }
 
 #[test]
 fn the_tiering_guide_lists_exactly_the_exported_tier_metrics() {
     let fixture = TierFixture::new();
-    let scraped = fixture.start("data", "").http.scrape();
+    let scraped = fixture.start_broker("data", "").http.scrape();
     let names = |text: &str, before: &str| -> BTreeSet<String> {
         let rests = text
             .lines()
@@ -251,7 +251,7 @@ fn the_tiering_guide_lists_exactly_the_exported_tier_metrics() {
 }
 
 #[test]
-fn a_bad_url_or_missing_keys_stop_the_start_and_no_secret_is_printed() {
+fn a_bad_bucket_url_or_missing_credentials_fail_startup_without_printing_secrets() {
     let fixture = TierFixture::new();
     let endpoint = "s3://test?endpoint=http://127.0.0.1:1";
     let (secret, inside) = (("AWS_SECRET_ACCESS_KEY", "hunter2"), fixture.path("data/cold"));
@@ -267,9 +267,9 @@ fn a_bad_url_or_missing_keys_stop_the_start_and_no_secret_is_printed() {
             "tier_seal_after = \"off\"",
         ),
     ] {
-        let launcher = program().arg("--data").arg(fixture.path("data")).args(args);
-        let exit = launcher.envs(&[secret, ("AWS_ACCESS_KEY_ID", id)]).run().expect(code, expected);
-        assert!(!exit.text().contains("hunter2"), "{exit}");
+        let launcher = bare_launcher().arg("--data").arg(fixture.path("data")).args(args);
+        let exit = launcher.envs(&[secret, ("AWS_ACCESS_KEY_ID", id)]).run_to_exit().assert_code_and_output(code, expected);
+        assert!(!exit.combined_output().contains("hunter2"), "{exit}");
         assert!(!fixture.path("data").exists());
     }
 }

@@ -2,18 +2,18 @@
 
 use std::fs;
 
-use corelog_testkit::broker::{Http, Metrics};
+use corelog_testkit::broker::{BrokerHttpClient, Metrics};
 use corelog_testkit::wait::until;
 
-use crate::client::{Client, join, name, named_id};
-use crate::launch::{self, directory, log_in};
+use crate::client::{Client, join, encode_name, encode_name_id};
+use crate::launch::{self, temp_dir, log_in};
 use crate::messages::{
-    CONSUMER, PollFrom, STREAM, TOPIC, batch, create, options_block, parse_poll, poll_body, send,
-    to_partition, topic,
+    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, encode_batch, create_test_topic, options_block, parse_poll, encode_poll, send,
+    partition_selector, encode_topic_path,
 };
-use crate::nodes::Nodes;
-use crate::nodes::leader_client::label;
-use crate::nodes::segments::{LARGE, segments};
+use crate::nodes::TestCluster;
+use crate::nodes::leader_client::payload_prefix;
+use crate::nodes::segments::{LARGE_PAYLOAD_BYTES, segment_paths};
 use crate::test_broker::TestBroker;
 
 const CREATE_STREAM: u8 = 128;
@@ -21,35 +21,35 @@ const CREATE_TOPIC: u8 = 132;
 const DELETE_TOPIC: u8 = 134;
 const PURGE_TOPIC: u8 = 135;
 /// The length of a poll reply's header, which precedes its batches.
-const POLL_HEAD: usize = 16;
+const POLL_REPLY_HEADER_LEN: usize = 16;
 
-fn start() -> TestBroker {
+fn start_broker_with_metrics() -> TestBroker {
     TestBroker::start_with(|config| config.metrics = "127.0.0.1:0".parse().ok())
 }
 
 fn create_topic(client: &mut Client, topic: &str) {
     client
-        .execute(CREATE_TOPIC, &join([&named_id(STREAM), &1_u32.to_le_bytes(), &name(topic)]))
+        .execute(CREATE_TOPIC, &join([&encode_name_id(STREAM), &1_u32.to_le_bytes(), &encode_name(topic)]))
         .expect_ok();
 }
 
-fn value(metrics: &Metrics, metric: &str, topic: &str) -> usize {
+fn topic_metric_value(metrics: &Metrics, metric: &str, topic: &str) -> usize {
     metrics.sum(&format!("corelog_broker_topic_{metric}{{topic=\"{topic}\"}}")) as usize
 }
 
 /// Messages and bytes in, then messages and bytes out.
-fn traffic(http: Http, topic: &str) -> [usize; 4] {
+fn messages_and_bytes_in_and_out(http: BrokerHttpClient, topic: &str) -> [usize; 4] {
     let metrics = http.metrics();
     ["messages_in", "bytes_in", "messages_out", "bytes_out"]
-        .map(|metric| value(&metrics, &format!("{metric}_total"), topic))
+        .map(|metric| topic_metric_value(&metrics, &format!("{metric}_total"), topic))
 }
 
 /// Waits until all partitions of topic 0 are measured, and returns its log size and its size on
 /// disk.
-fn sizes(http: Http) -> [usize; 2] {
+fn await_log_and_disk_bytes(http: BrokerHttpClient) -> [usize; 2] {
     let observe = || {
         let metrics = http.metrics();
-        ["unmeasured_partitions", "log_bytes", "disk_bytes"].map(|it| value(&metrics, it, "0"))
+        ["unmeasured_partitions", "log_bytes", "disk_bytes"].map(|it| topic_metric_value(&metrics, it, "0"))
     };
     let [_, log, disk] = until("measured partitions", observe, |it| it[0] == 0);
     [log, disk]
@@ -57,41 +57,41 @@ fn sizes(http: Http) -> [usize; 2] {
 
 #[test]
 fn traffic_counters_survive_a_purge_but_not_a_topic_deletion() {
-    let broker = start();
+    let broker = start_broker_with_metrics();
     let (mut client, http) = (broker.log_in(), broker.http());
-    create(&mut client, 2, &[]);
+    create_test_topic(&mut client, 2, &[]);
     create_topic(&mut client, "idle");
     (0..2).for_each(|partition| {
-        assert_eq!(send(&mut client, &to_partition(partition), &["a", "b"]).status(), 0)
+        assert_eq!(send(&mut client, &partition_selector(partition), &["a", "b"]).status(), 0)
     });
-    assert_ne!(send(&mut client, &to_partition(2), &["refused"]).status(), 0);
-    let reply = client.query(100, &poll_body(&CONSUMER, Some(1), PollFrom::First, 1, false));
+    assert_ne!(send(&mut client, &partition_selector(2), &["refused"]).status(), 0);
+    let reply = client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 1, false));
     assert_eq!(parse_poll(&reply).messages.len(), 1);
-    let sent = 2 * batch(&["a", "b"]).len();
-    assert_eq!(sizes(http)[0], sent);
-    assert_eq!(send(&mut client, &to_partition(0), &["c"]).status(), 0);
-    client.execute(PURGE_TOPIC, &topic()).expect_ok();
-    let one = batch(&["c"]).len();
-    assert_eq!(traffic(http, "0"), [5, sent + one, 1, reply.body.len() - POLL_HEAD]);
-    assert_eq!((traffic(http, "1"), traffic(http, "other")), ([0; 4], [0; 4]));
-    assert_eq!(sizes(http)[0], 0);
+    let sent = 2 * encode_batch(&["a", "b"]).len();
+    assert_eq!(await_log_and_disk_bytes(http)[0], sent);
+    assert_eq!(send(&mut client, &partition_selector(0), &["c"]).status(), 0);
+    client.execute(PURGE_TOPIC, &encode_topic_path()).expect_ok();
+    let one = encode_batch(&["c"]).len();
+    assert_eq!(messages_and_bytes_in_and_out(http, "0"), [5, sent + one, 1, reply.body.len() - POLL_REPLY_HEADER_LEN]);
+    assert_eq!((messages_and_bytes_in_and_out(http, "1"), messages_and_bytes_in_and_out(http, "other")), ([0; 4], [0; 4]));
+    assert_eq!(await_log_and_disk_bytes(http)[0], 0);
 
     // Do not scrape the metrics between this send and the re-creation of the topic. The send must
     // not count for the new topic, even if no scrape has seen the deletion.
-    assert_eq!(send(&mut client, &to_partition(0), &["d"]).status(), 0);
-    client.execute(DELETE_TOPIC, &topic()).expect_ok();
+    assert_eq!(send(&mut client, &partition_selector(0), &["d"]).status(), 0);
+    client.execute(DELETE_TOPIC, &encode_topic_path()).expect_ok();
     create_topic(&mut client, TOPIC);
-    assert_eq!(send(&mut client, &to_partition(0), &["c"]).status(), 0);
-    assert_eq!(traffic(http, "0"), [1, one, 0, 0]);
-    client.execute(DELETE_TOPIC, &topic()).expect_ok();
+    assert_eq!(send(&mut client, &partition_selector(0), &["c"]).status(), 0);
+    assert_eq!(messages_and_bytes_in_and_out(http, "0"), [1, one, 0, 0]);
+    client.execute(DELETE_TOPIC, &encode_topic_path()).expect_ok();
     assert!(!http.scrape().contains("topic=\"0\""));
 }
 
 #[test]
 fn topic_names_are_escaped_in_metric_labels() {
-    let broker = start();
+    let broker = start_broker_with_metrics();
     let mut client = broker.log_in();
-    create(&mut client, 1, &[]);
+    create_test_topic(&mut client, 1, &[]);
     create_topic(&mut client, "a\\\"b\\\\c\n\n\u{1b}é\\");
     let expected = [
         r#"{stream="0",topic="0",stream_name="shop",topic_name="orders"}"#,
@@ -105,84 +105,84 @@ fn topic_names_are_escaped_in_metric_labels() {
 
 #[test]
 fn topic_sizes_match_the_files_and_a_segment_roll_empties_the_cache() {
-    let mut broker = start();
+    let mut broker = start_broker_with_metrics();
     let mut client = broker.log_in();
-    create(
+    create_test_topic(
         &mut client,
         1,
         &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
     );
-    let payload = "x".repeat(LARGE);
-    (0..9).for_each(|_| assert_eq!(send(&mut client, &to_partition(0), &[&payload]).status(), 0));
+    let payload = "x".repeat(LARGE_PAYLOAD_BYTES);
+    (0..9).for_each(|_| assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0));
     drop(client);
     let check = |broker: &TestBroker| {
         let observe = || {
-            let files = segments(&broker.directory().join("data"));
+            let files = segment_paths(&broker.directory().join("data"));
             let on_disk = files.iter().map(|path| fs::metadata(path).unwrap().len() as usize);
-            (sizes(broker.http()), [9 * batch(&[&payload]).len(), on_disk.sum()])
+            (await_log_and_disk_bytes(broker.http()), [9 * encode_batch(&[&payload]).len(), on_disk.sum()])
         };
         until("the sizes of the batches and the files", observe, |(found, real)| found == real);
     };
     check(&broker);
     // Only the batch of the third segment is still in memory.
-    assert!(broker.http().metric("corelog_cached_bytes") < (4 * LARGE) as f64);
+    assert!(broker.http().metric("corelog_cached_bytes") < (4 * LARGE_PAYLOAD_BYTES) as f64);
     broker.restart_with(|config| config.open_lazily = Some(true));
     check(&broker);
 }
 
 #[test]
-fn topics_beyond_the_limit_share_one_series_until_they_are_larger_or_busier() {
+fn only_the_largest_or_busiest_topics_get_their_own_metrics_and_the_rest_are_summed() {
     let broker = TestBroker::start_with(|config| {
         (config.metrics, config.metrics_topics) = ("127.0.0.1:0".parse().ok(), 1);
     });
     let (mut client, http) = (broker.log_in(), broker.http());
-    client.execute(CREATE_STREAM, &name(STREAM)).expect_ok();
+    client.execute(CREATE_STREAM, &encode_name(STREAM)).expect_ok();
     create_topic(&mut client, "idle");
     create_topic(&mut client, TOPIC);
     let scrape = |listed| {
         let metrics = http.metrics();
         let series = metrics.0.keys().filter(|it| it.starts_with("corelog_broker_topic_"));
         assert_eq!(series.count(), 2 * 8, "one topic and `other`");
-        assert_eq!(value(&metrics, "info", listed), 1);
+        assert_eq!(topic_metric_value(&metrics, "info", listed), 1);
         assert_eq!(metrics.sum("corelog_broker_topics_aggregated"), 2.0, "by size and by traffic");
         metrics
     };
     scrape("0");
     let counts = [&["a", "b"][..], &["c"]].map(|payloads| {
-        assert_eq!(send(&mut client, &to_partition(0), payloads).status(), 0);
+        assert_eq!(send(&mut client, &partition_selector(0), payloads).status(), 0);
         let metrics = scrape("1");
-        ["other", "1"].map(|topic| value(&metrics, "messages_in_total", topic))
+        ["other", "1"].map(|topic| topic_metric_value(&metrics, "messages_in_total", topic))
     });
     assert_eq!(counts, [[2, 0], [2, 1]]);
 }
 
 #[test]
-fn evicted_segments_count_in_the_log_but_not_on_disk() {
-    let dir = directory();
+fn evicted_segments_count_in_the_log_bytes_metric_but_not_in_disk_bytes() {
+    let dir = temp_dir();
     let launcher =
-        launch::broker(dir.path().join("data")).arg("--tier").arg(dir.path().join("cold"));
+        launch::broker_launcher(dir.path().join("data")).arg("--tier").arg(dir.path().join("cold"));
     let program = launcher.flags("--metrics 127.0.0.1:0 --tier-local-bytes 0").start();
-    let (mut client, payload) = (log_in(&program), "x".repeat(LARGE));
-    create(
+    let (mut client, payload) = (log_in(&program), "x".repeat(LARGE_PAYLOAD_BYTES));
+    create_test_topic(
         &mut client,
         1,
         &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
     );
-    (0..9).for_each(|_| assert_eq!(send(&mut client, &to_partition(0), &[&payload]).status(), 0));
-    let [log, _] = until("one local segment", || sizes(program.http()), |it| it[1] <= 1 << 20);
-    assert_eq!(log, 9 * batch(&[&payload]).len());
+    (0..9).for_each(|_| assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0));
+    let [log, _] = until("one local segment", || await_log_and_disk_bytes(program.http()), |it| it[1] <= 1 << 20);
+    assert_eq!(log, 9 * encode_batch(&[&payload]).len());
 }
 
 #[test]
 fn the_leader_of_a_cluster_counts_sends_and_polls() {
-    let mut nodes = Nodes::new();
-    nodes.form(1);
-    nodes.create(1, &[]);
-    nodes.send_all(0..1, 0);
-    assert_eq!(nodes.consume(0), (vec![0], 0));
-    let bytes = batch(&[&label(0)]).len();
+    let mut nodes = TestCluster::new();
+    nodes.start_and_bootstrap(1);
+    nodes.create_test_topic(1, &[]);
+    nodes.send_messages(0..1, 0);
+    assert_eq!(nodes.poll_offsets_and_final_status(0), (vec![0], 0));
+    let bytes = encode_batch(&[&payload_prefix(0)]).len();
     assert_eq!(
-        (traffic(nodes.http(0), "0"), sizes(nodes.http(0))[0]),
+        (messages_and_bytes_in_and_out(nodes.http(0), "0"), await_log_and_disk_bytes(nodes.http(0))[0]),
         ([1, bytes, 1, bytes], bytes)
     );
 }

@@ -8,19 +8,19 @@ use corelog_broker::{Broker, Config, RootPassword};
 use corelog_testkit::broker::Signal;
 
 use crate::accounts::{
-    SECRET, create_token, create_user, grant, log_in_as, new_user, permissions_of, set_active,
+    USER_PASSWORD, create_token, create_user, encode_permissions, log_in_as, create_user_and_log_in, permissions_of, set_active,
     set_permissions,
 };
-use crate::client::{Client, PASSWORD, join, name, named_id};
-use crate::launch::{broker, directory, log_in};
+use crate::client::{Client, PASSWORD, join, encode_name, encode_name_id};
+use crate::launch::{broker_launcher, temp_dir, log_in};
 use crate::messages::options_block;
 use crate::test_broker::TestBroker;
 
 fn change_password(client: &mut Client, user: &str, current: &str, new: &str) -> u32 {
-    client.execute(144, &join([&named_id(user), &name(current), &name(new)])).result()
+    client.execute(144, &join([&encode_name_id(user), &encode_name(current), &encode_name(new)])).result_code()
 }
 
-fn id_of(body: &[u8]) -> u32 {
+fn parse_user_id(body: &[u8]) -> u32 {
     u32::from_le_bytes(body[..4].try_into().unwrap())
 }
 
@@ -28,63 +28,63 @@ fn id_of(body: &[u8]) -> u32 {
 fn a_user_is_created_renamed_deactivated_and_deleted() {
     let mut broker = TestBroker::start();
     let mut root = broker.log_in();
-    assert_eq!(id_of(create_user(&mut root, "alice", &[0]).expect_ok()), 1);
+    assert_eq!(parse_user_id(create_user(&mut root, "alice", &[0]).expect_ok()), 1);
     assert_eq!(permissions_of(&mut root, "alice"), [0; 4]);
-    root.execute(142, &join([&named_id("alice"), &[1], &name("алиса"), &[0]])).expect_ok();
+    root.execute(142, &join([&encode_name_id("alice"), &[1], &encode_name("алиса"), &[0]])).expect_ok();
     let mut client = broker.connect();
-    assert_eq!(client.log_in_with("1.0", &["alice", SECRET]).eviction_reason(), 9);
-    assert_eq!(id_of(client.log_in_with("1.0", &["алиса", SECRET]).expect_ok()), 1);
-    assert_eq!(id_of(&client.query(20, &[]).body[4..]), 1);
+    assert_eq!(client.log_in_with("1.0", &["alice", USER_PASSWORD]).eviction_reason(), 9);
+    assert_eq!(parse_user_id(client.log_in_with("1.0", &["алиса", USER_PASSWORD]).expect_ok()), 1);
+    assert_eq!(parse_user_id(&client.query(20, &[]).body[4..]), 1);
     set_active(&mut root, "алиса", false).expect_ok();
     broker.restart();
     let mut root = broker.log_in();
-    assert_eq!(root.query(31, &named_id("алиса")).body[12], 2);
-    assert_eq!(broker.connect().log_in_with("1.0", &["алиса", SECRET]).eviction_reason(), 9);
-    root.execute(143, &named_id("алиса")).expect_ok();
-    assert!(root.query(31, &named_id("алиса")).body.is_empty());
+    assert_eq!(root.query(31, &encode_name_id("алиса")).body[12], 2);
+    assert_eq!(broker.connect().log_in_with("1.0", &["алиса", USER_PASSWORD]).eviction_reason(), 9);
+    root.execute(143, &encode_name_id("алиса")).expect_ok();
+    assert!(root.query(31, &encode_name_id("алиса")).body.is_empty());
     broker.restart();
-    assert_eq!(id_of(create_user(&mut broker.log_in(), "алиса", &[0]).expect_ok()), 2, "a new id");
+    assert_eq!(parse_user_id(create_user(&mut broker.log_in(), "алиса", &[0]).expect_ok()), 2, "a new id");
 }
 
 #[test]
-fn each_invalid_change_has_its_code_and_changes_nothing() {
+fn each_invalid_user_change_gets_its_error_code_and_leaves_the_users_file_unchanged() {
     let broker = TestBroker::start();
     let mut root = broker.log_in();
     create_user(&mut root, "alice", &[0]).expect_ok();
     let before = fs::read(broker.directory().join("data/users")).unwrap();
-    let new = |user: &str, password: &str| join([&name(user), &name(password), &[1, 0]]);
-    let rename = |to: &str| join([&named_id("alice"), &[1], &name(to), &[0]]);
+    let new = |user: &str, password: &str| join([&encode_name(user), &encode_name(password), &[1, 0]]);
+    let rename = |to: &str| join([&encode_name_id("alice"), &[1], &encode_name(to), &[0]]);
     for (operation, body, code) in [
-        (141, new("al", SECRET), 43),
-        (141, new(&"a".repeat(51), SECRET), 43),
+        (141, new("al", USER_PASSWORD), 43),
+        (141, new(&"a".repeat(51), USER_PASSWORD), 43),
         (141, new("bob", "ab"), 44),
         (141, new("bob", &"a".repeat(101)), 44),
-        (141, new("alice", SECRET), 46),
+        (141, new("alice", USER_PASSWORD), 46),
         (142, rename("al"), 43),
         (142, rename("iggy"), 46),
-        (142, join([&named_id("bob"), &[0, 0]]), 20),
-        (142, join([&named_id("iggy"), &[0, 1, 2]]), 49),
-        (143, named_id("iggy"), 48),
-        (143, named_id("bob"), 20),
-        (144, join([&named_id("alice"), &name("wrong"), &name("new")]), 42),
-        (144, join([&named_id("alice"), &name(SECRET), &name("ab")]), 44),
-        (145, join([&named_id("iggy"), &[0]]), 49),
-        (145, join([&named_id("bob"), &[0]]), 20),
-        (146, join([&name("t"), &(u64::MAX - 1).to_le_bytes()]), 56),
-        (147, name("t"), 20),
+        (142, join([&encode_name_id("bob"), &[0, 0]]), 20),
+        (142, join([&encode_name_id("iggy"), &[0, 1, 2]]), 49),
+        (143, encode_name_id("iggy"), 48),
+        (143, encode_name_id("bob"), 20),
+        (144, join([&encode_name_id("alice"), &encode_name("wrong"), &encode_name("new")]), 42),
+        (144, join([&encode_name_id("alice"), &encode_name(USER_PASSWORD), &encode_name("ab")]), 44),
+        (145, join([&encode_name_id("iggy"), &[0]]), 49),
+        (145, join([&encode_name_id("bob"), &[0]]), 20),
+        (146, join([&encode_name("t"), &(u64::MAX - 1).to_le_bytes()]), 56),
+        (147, encode_name("t"), 20),
     ] {
-        assert_eq!(root.execute(operation, &body).result(), code, "{operation} {body:?}");
+        assert_eq!(root.execute(operation, &body).result_code(), code, "{operation} {body:?}");
     }
     let topics: Vec<u8> =
         (0..20_000_u32).flat_map(|id| join([&[1], &id.to_le_bytes(), &[1; 4]])).collect();
     let many = join([&[0; 10], &[1, 0, 0, 0, 0], &[0; 6], &topics, &[0, 0]]);
-    let many = join([&named_id("alice"), &[1], &(many.len() as u32).to_le_bytes(), &many]);
+    let many = join([&encode_name_id("alice"), &[1], &(many.len() as u32).to_le_bytes(), &many]);
     let option = options_block(&[("key", "value")]);
     for (operation, body, code) in [
-        (141, join([&new("bob", SECRET), &option]), 4041),
-        (142, join([&named_id("alice"), &[0, 0], &option]), 4041),
-        (142, join([&named_id("alice"), &[0, 1, 3]]), 3),
-        (145, join([&named_id("alice"), &[1, 255, 255, 255, 255]]), 3),
+        (141, join([&new("bob", USER_PASSWORD), &option]), 4041),
+        (142, join([&encode_name_id("alice"), &[0, 0], &option]), 4041),
+        (142, join([&encode_name_id("alice"), &[0, 1, 3]]), 3),
+        (145, join([&encode_name_id("alice"), &[1, 255, 255, 255, 255]]), 3),
         (145, many, 3),
     ] {
         assert_eq!(root.execute(operation, &body).status(), code, "{operation}");
@@ -95,12 +95,12 @@ fn each_invalid_change_has_its_code_and_changes_nothing() {
 #[test]
 fn a_changed_password_replaces_the_old_one_at_once_and_after_a_restart() {
     let mut broker = TestBroker::start();
-    let mut alice = new_user(&broker, "alice", &[0]);
-    assert_eq!(change_password(&mut alice, "alice", SECRET, "hers"), 0);
+    let mut alice = create_user_and_log_in(&broker, "alice", &[0]);
+    assert_eq!(change_password(&mut alice, "alice", USER_PASSWORD, "hers"), 0);
     assert_eq!(change_password(&mut broker.log_in(), "iggy", PASSWORD, "roots"), 0);
     assert_eq!(alice.query(20, &[]).status(), 0, "her connection goes on");
     for _ in 0..2 {
-        for (user, old, new) in [("alice", SECRET, "hers"), ("iggy", PASSWORD, "roots")] {
+        for (user, old, new) in [("alice", USER_PASSWORD, "hers"), ("iggy", PASSWORD, "roots")] {
             assert_eq!(broker.connect().log_in_with("1.0", &[user, old]).eviction_reason(), 9);
             log_in_as(&broker, &[user, new]);
         }
@@ -113,7 +113,7 @@ fn a_changed_password_replaces_the_old_one_at_once_and_after_a_restart() {
 #[test]
 fn password_changes_count_towards_the_failed_login_limit() {
     let broker = TestBroker::start_with(|config| config.clients.failed_logins = 2);
-    let mut admin = new_user(&broker, "admin", &grant(&["manage_users"], 0, 0));
+    let mut admin = create_user_and_log_in(&broker, "admin", &encode_permissions(&["manage_users"], 0, 0));
     let codes = ["one", "two", PASSWORD].map(|it| change_password(&mut admin, "iggy", it, "new"));
     assert_eq!(codes, [42, 42, 58]);
 }
@@ -121,41 +121,41 @@ fn password_changes_count_towards_the_failed_login_limit() {
 #[test]
 fn a_queued_request_cannot_restore_its_senders_revoked_permissions() {
     let broker = TestBroker::start();
-    let (mut root, admin) = (broker.log_in(), grant(&["manage_users"], 0, 0));
+    let (mut root, admin) = (broker.log_in(), encode_permissions(&["manage_users"], 0, 0));
     create_user(&mut root, "mallory", &[0]).expect_ok();
     for _ in 0..5 {
         set_permissions(&mut root, "mallory", &admin);
-        let mut clients = [(); 3].map(|()| log_in_as(&broker, &["mallory", SECRET]));
+        let mut clients = [(); 3].map(|()| log_in_as(&broker, &["mallory", USER_PASSWORD]));
         for client in &mut clients {
             for _ in 0..20 {
-                client.request += 1;
-                client.send_raw(&client.frame(145, 0, &join([&named_id("mallory"), &admin])));
+                client.request_number += 1;
+                client.send_raw(&client.encode_frame(145, 0, &join([&encode_name_id("mallory"), &admin])));
             }
         }
         set_permissions(&mut root, "mallory", &[0]);
         clients.iter_mut().for_each(|client| (0..20).for_each(|_| drop(client.receive())));
         assert_eq!(permissions_of(&mut root, "mallory"), [0; 4]);
     }
-    let mut admin = new_user(&broker, "admin", &admin);
+    let mut admin = create_user_and_log_in(&broker, "admin", &admin);
     assert_eq!(
-        admin.execute(142, &join([&named_id("iggy"), &[1], &name("hidden"), &[0]])).result(),
+        admin.execute(142, &join([&encode_name_id("iggy"), &[1], &encode_name("hidden"), &[0]])).result_code(),
         49
     );
 }
 
 #[test]
-fn one_user_cannot_fill_the_queue_that_logins_wait_in() {
-    let data = directory();
-    let program = broker(&data).start();
+fn a_burst_of_password_changes_by_one_user_is_mostly_refused_as_busy() {
+    let data = temp_dir();
+    let program = broker_launcher(&data).start();
     create_user(&mut log_in(&program), "mallory", &[0]).expect_ok();
-    let mut clients: Vec<_> = (0..60).map(|_| Client::connect(program.listen())).collect();
-    clients.iter_mut().for_each(|it| _ = it.log_in_with("1.0", &["mallory", SECRET]).expect_ok());
-    let body = join([&named_id("mallory"), &name(SECRET), &name(SECRET)]);
+    let mut clients: Vec<_> = (0..60).map(|_| Client::connect(program.listen_address())).collect();
+    clients.iter_mut().for_each(|it| _ = it.log_in_with("1.0", &["mallory", USER_PASSWORD]).expect_ok());
+    let body = join([&encode_name_id("mallory"), &encode_name(USER_PASSWORD), &encode_name(USER_PASSWORD)]);
     // Pause the broker while the requests are sent, so that it receives them all at once.
     program.signal(Signal::STOP);
-    clients.iter_mut().for_each(|client| client.send_raw(&client.frame(144, 0, &body)));
+    clients.iter_mut().for_each(|client| client.send_raw(&client.encode_frame(144, 0, &body)));
     program.signal(Signal::CONT);
-    let busy = clients.iter_mut().map(|client| client.receive().result()).filter(|it| *it == 58);
+    let busy = clients.iter_mut().map(|client| client.receive().result_code()).filter(|it| *it == 58);
     assert!(busy.count() >= 30);
 }
 
@@ -172,9 +172,9 @@ fn a_full_users_file_refuses_new_users_but_accepts_revocations() {
         fs::write(config.data.join("users"), encode_users(&json)).unwrap();
     });
     let mut root = broker.log_in();
-    assert_eq!(create_user(&mut root, "next", &[0]).result(), 55);
+    assert_eq!(create_user(&mut root, "next", &[0]).result_code(), 55);
     set_active(&mut root, "alice", false).expect_ok();
-    root.execute(143, &named_id("alice")).expect_ok();
+    root.execute(143, &encode_name_id("alice")).expect_ok();
     create_user(&mut root, "next", &[0]).expect_ok();
 }
 
@@ -183,7 +183,7 @@ fn a_second_login_does_not_keep_the_first_users_rights() {
     let broker = TestBroker::start();
     let mut client = broker.log_in();
     create_user(&mut client, "alice", &[0]).expect_ok();
-    client.log_in_with("1.0", &["alice", SECRET]).expect_ok();
+    client.log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
     assert_eq!(client.query(32, &[]).status(), 41);
 }
 
@@ -192,20 +192,20 @@ fn a_user_change_that_cannot_be_stored_has_no_effect() {
     let broker = TestBroker::start();
     let (mut root, blocker) = (broker.log_in(), broker.directory().join("data/users.new"));
     fs::create_dir(&blocker).unwrap();
-    assert_eq!(create_user(&mut root, "alice", &[0]).result(), 1);
-    assert_eq!(broker.connect().log_in_with("1.0", &["alice", SECRET]).eviction_reason(), 9);
+    assert_eq!(create_user(&mut root, "alice", &[0]).result_code(), 1);
+    assert_eq!(broker.connect().log_in_with("1.0", &["alice", USER_PASSWORD]).eviction_reason(), 9);
     fs::remove_dir(&blocker).unwrap();
     create_user(&mut root, "alice", &[0]).expect_ok();
 }
 
 #[test]
 fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
-    let data = directory();
+    let data = temp_dir();
     let mut tokens: Vec<String> = Vec::new();
     for round in 0..6 {
-        let program = broker(&data).start();
-        let mut client = Client::connect(program.listen());
-        tokens.iter().for_each(|it| assert_eq!(client.log_in_with("1.0", &[it]).result(), 0));
+        let program = broker_launcher(&data).start();
+        let mut client = Client::connect(program.listen_address());
+        tokens.iter().for_each(|it| assert_eq!(client.log_in_with("1.0", &[it]).result_code(), 0));
         client.log_in(PASSWORD).expect_ok();
         create_user(&mut client, &format!("user\n{round}"), &[0]).expect_ok();
         tokens.push(create_token(&mut client, &round.to_string(), 0));
@@ -214,14 +214,14 @@ fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
             assert!(log.contains(r#"by=iggy user=user\n5 change=created"#), "{log}");
             assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
             let text = log + &fs::read_to_string(file).unwrap();
-            assert!(!text.contains(SECRET) && !tokens.iter().any(|token| text.contains(token)));
+            assert!(!text.contains(USER_PASSWORD) && !tokens.iter().any(|token| text.contains(token)));
             break;
         }
         // The kill interrupts these token creations while they are being stored.
         for number in 0..15 {
-            client.request += 1;
-            let body = join([&name(&format!("{round}-{number}")), &[0; 8]]);
-            client.send_raw(&client.frame(146, 0, &body));
+            client.request_number += 1;
+            let body = join([&encode_name(&format!("{round}-{number}")), &[0; 8]]);
+            client.send_raw(&client.encode_frame(146, 0, &body));
         }
         tokens.push(String::from_utf8(client.receive().expect_ok()[1..].to_vec()).unwrap());
         program.kill();
@@ -230,7 +230,7 @@ fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
 
 #[test]
 fn a_corrupt_or_newer_users_file_fails_startup_and_is_not_modified() {
-    let data = directory();
+    let data = temp_dir();
     let (file, good) = (data.path().join("users"), include_str!("../fixtures/users-1"));
     for (text, expected) in [
         (good.replace("alice", "alicf"), "corrupt (wrong checksum); restore it"),
@@ -263,15 +263,15 @@ fn credential_files_of_earlier_releases_can_be_read() {
     let mut root = broker.log_in();
     assert_eq!(
         permissions_of(&mut root, "alice"),
-        grant(&["poll", "s.send", "t.read_topic"], 7, 9)
+        encode_permissions(&["poll", "s.send", "t.read_topic"], 7, 9)
     );
     assert_eq!(
-        broker.connect().log_in_with("1.0", &["bob", SECRET]).eviction_reason(),
+        broker.connect().log_in_with("1.0", &["bob", USER_PASSWORD]).eviction_reason(),
         9,
         "inactive"
     );
-    log_in_as(&broker, &["alice", SECRET]);
+    log_in_as(&broker, &["alice", USER_PASSWORD]);
     let mut alice = log_in_as(&broker, &[include_str!("../fixtures/users-1.token").trim_end()]);
-    assert_eq!(alice.query(41, &[]).body, join([&name("forever"), &[0; 8]]));
-    assert_eq!(id_of(create_user(&mut root, "dave", &[0]).expect_ok()), 4);
+    assert_eq!(alice.query(41, &[]).body, join([&encode_name("forever"), &[0; 8]]));
+    assert_eq!(parse_user_id(create_user(&mut root, "dave", &[0]).expect_ok()), 4);
 }

@@ -27,19 +27,19 @@ use std::path::PathBuf;
 use corelog_testkit::wait::until;
 
 use crate::client::Client;
-use crate::ledger::ReadResult;
-use crate::node::{EVICT, JOURNAL, Node, SEAL};
-use crate::settings::{scratch_dir, setting};
-use crate::specimen::{OFFSET, SUBJECT, Specimen, publish};
+use crate::ledger::PollFailures;
+use crate::node::{EVICT_ALL_FLAGS, JOURNAL_FLAGS, Node, SEAL_IMMEDIATELY_FLAGS};
+use crate::settings::{scratch_dir, parse_env_var};
+use crate::specimen::{FINAL_CONSUMER_OFFSET, TARGET_PARTITION, HealthyBaseline, run_until_published};
 
 #[test]
-fn the_previous_release_serves_extends_and_restores_a_node_of_this_build() {
-    let bin: PathBuf = setting("CORELOG_OLD_BIN").expect("CORELOG_OLD_BIN is not set");
-    for flags in [vec![], vec![JOURNAL]] {
+fn the_previous_release_can_read_append_to_and_restore_data_written_by_this_build() {
+    let bin: PathBuf = parse_env_var("CORELOG_OLD_BIN").expect("CORELOG_OLD_BIN is not set");
+    for flags in [vec![], vec![JOURNAL_FLAGS]] {
         let dir = scratch_dir();
         let new = Node { flags, ..Node::new(dir.path().join("node")) };
-        let old = Node { bin: bin.clone(), ..new.clone() };
-        let mut specimen = Specimen::build(&new);
+        let old = Node { bin_dir: bin.clone(), ..new.clone() };
+        let mut specimen = HealthyBaseline::build(&new);
         let steps = [
             (&old, "data"),
             (&new, "data"),
@@ -50,28 +50,28 @@ fn the_previous_release_serves_extends_and_restores_a_node_of_this_build() {
             (&new, "restored-by-new"),
         ];
         for (step, (release, data)) in steps.into_iter().enumerate() {
-            let node = Node { data: release.root.join(data), ..release.clone() };
-            println!("{} on {data} {:?}", node.bin.display(), node.flags);
-            if !node.data.exists() {
-                node.run("--restore").unwrap();
+            let node = Node { data_dir: release.root.join(data), ..release.clone() };
+            println!("{} on {data} {:?}", node.bin_dir.display(), node.flags);
+            if !node.data_dir.exists() {
+                node.run_broker_command("--restore").unwrap();
             }
-            serve_and_extend(&node, &mut specimen, step as u32, node.bin != bin);
+            verify_then_append_and_upload(&node, &mut specimen, step as u32, node.bin_dir != bin);
         }
     }
 }
 
 #[test]
-fn a_change_that_the_previous_release_has_not_published_survives_the_upgrade() {
+fn a_topic_deletion_that_the_previous_release_has_not_uploaded_survives_the_upgrade() {
     let dir = scratch_dir();
-    let new = Node { sets_password: true, ..Node::new(dir.path().join("node")) };
-    let old = Node { bin: setting("CORELOG_OLD_BIN").unwrap(), ..new.clone() };
+    let new = Node { sets_root_password_variable: true, ..Node::new(dir.path().join("node")) };
+    let old = Node { bin_dir: parse_env_var("CORELOG_OLD_BIN").unwrap(), ..new.clone() };
     let without_bucket = Node { root: Node::new(dir.path().join("other")).root, ..old.clone() };
     let run = |node: &Node, change: fn(&mut Client)| {
         let broker = node.start(&[]).unwrap();
-        change(&mut broker.root().unwrap());
+        change(&mut broker.log_in_as_root().unwrap());
         let observe = || {
             assert!(!broker.process.log().contains("tier_catalog_outdated"));
-            broker.ready()
+            broker.check_ready()
         };
         _ = until("published", observe, |ready| node.root != new.root || ready.is_ok());
         broker.stop().unwrap();
@@ -83,33 +83,33 @@ fn a_change_that_the_previous_release_has_not_published_survives_the_upgrade() {
 }
 
 /// Checks all stored data, then adds a topic and messages, and uploads them.
-fn serve_and_extend(node: &Node, specimen: &mut Specimen, step: u32, is_new: bool) {
-    let ledger = &mut specimen.ledger;
+fn verify_then_append_and_upload(node: &Node, specimen: &mut HealthyBaseline, step: u32, is_current_build: bool) {
+    let ledger = &mut specimen.acknowledged;
     let broker = node.start(&[]).unwrap();
     broker.await_ready();
-    let mut client = broker.root().unwrap();
-    assert_eq!(ledger.read(&mut client, &ledger.all()), ReadResult::default());
-    assert_eq!(client.stored_offset(SUBJECT), Some(OFFSET));
+    let mut client = broker.log_in_as_root().unwrap();
+    assert_eq!(ledger.poll_and_verify(&mut client, &ledger.all_ids()), PollFailures::default());
+    assert_eq!(client.stored_offset(TARGET_PARTITION), Some(FINAL_CONSUMER_OFFSET));
     assert!(broker.log_in(&[&specimen.user_token]).is_some());
 
-    assert_eq!(ledger.append(&mut client, SUBJECT), Ok(15 + u64::from(step)));
+    assert_eq!(ledger.send_and_record(&mut client, TARGET_PARTITION), Ok(15 + u64::from(step)));
     client.create_topic(&format!("step-{step}"), 1);
-    assert_eq!(ledger.append(&mut client, (3 + step, 0)), Ok(0));
-    if is_new {
-        node.run("--scrub").unwrap();
+    assert_eq!(ledger.send_and_record(&mut client, (3 + step, 0)), Ok(0));
+    if is_current_build {
+        node.run_broker_command("--scrub").unwrap();
     }
     let log = broker.process.log();
     // A restore by this build writes `.fork` files, which the previous release does not know. Skip
     // its warnings about ignoring them.
-    let lines = log.lines().filter(|line| is_new || !line.ends_with(".fork"));
+    let lines = log.lines().filter(|line| is_current_build || !line.ends_with(".fork"));
     let log = lines.collect::<Vec<_>>().join("\n");
     for alarm in [" ERROR ", "WARN corelog::tier", "WARN corelog::open", "corelog::damage"] {
         assert!(!log.contains(alarm), "{log}");
     }
     broker.stop().unwrap();
 
-    let ends: BTreeMap<_, _> = ledger.all().into_iter().map(|(log, at)| (log, at + 1)).collect();
-    publish(node, &[SEAL, EVICT], &Vec::from_iter(ends));
-    node.dump("verify", &node.data).unwrap();
-    node.dump("bucket --verify", &node.bucket()).unwrap();
+    let ends: BTreeMap<_, _> = ledger.all_ids().into_iter().map(|(log, at)| (log, at + 1)).collect();
+    run_until_published(node, &[SEAL_IMMEDIATELY_FLAGS, EVICT_ALL_FLAGS], &Vec::from_iter(ends));
+    node.run_dump_command("verify", &node.data_dir).unwrap();
+    node.run_dump_command("bucket --verify", &node.bucket_dir()).unwrap();
 }

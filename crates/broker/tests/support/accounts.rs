@@ -1,10 +1,10 @@
 //! Hand-encoded requests for users, permissions and tokens.
 
-use crate::client::{Client, Reply, join, name, named_id};
+use crate::client::{Client, Reply, join, encode_name, encode_name_id};
 use crate::test_broker::TestBroker;
 
 /// The password of every user but root.
-pub(crate) const SECRET: &str = "a-users-secret";
+pub(crate) const USER_PASSWORD: &str = "a-users-secret";
 
 /// The names of the global permission flags, in the protocol's order. The stream and topic flags
 /// follow below.
@@ -26,7 +26,7 @@ pub(crate) const TOPIC_FLAGS: [&str; 4] = ["t.manage_topic", "t.read_topic", "t.
 
 /// Encodes permissions with `flags`. Stream and topic flags apply to the given `stream` and
 /// `topic`.
-pub(crate) fn grant(flags: &[&str], stream: u32, topic: u32) -> Vec<u8> {
+pub(crate) fn encode_permissions(flags: &[&str], stream: u32, topic: u32) -> Vec<u8> {
     let level = |names: &[&str]| names.iter().map(|it| u8::from(flags.contains(it))).collect();
     let [global, of_stream, of_topic]: [Vec<u8>; 3] =
         [&GLOBAL_FLAGS[..], &STREAM_FLAGS, &TOPIC_FLAGS].map(level);
@@ -42,19 +42,19 @@ pub(crate) fn grant(flags: &[&str], stream: u32, topic: u32) -> Vec<u8> {
 }
 
 pub(crate) fn create_user(admin: &mut Client, user: &str, permissions: &[u8]) -> Reply {
-    admin.execute(141, &join([&name(user), &name(SECRET), &[1], permissions]))
+    admin.execute(141, &join([&encode_name(user), &encode_name(USER_PASSWORD), &[1], permissions]))
 }
 
 pub(crate) fn set_permissions(admin: &mut Client, user: &str, permissions: &[u8]) {
-    admin.execute(145, &join([&named_id(user), permissions])).expect_ok();
+    admin.execute(145, &join([&encode_name_id(user), permissions])).expect_ok();
 }
 
 pub(crate) fn set_active(admin: &mut Client, user: &str, is_active: bool) -> Reply {
-    admin.execute(142, &join([&named_id(user), &[0, 1, 2 - u8::from(is_active)]]))
+    admin.execute(142, &join([&encode_name_id(user), &[0, 1, 2 - u8::from(is_active)]]))
 }
 
 pub(crate) fn permissions_of(admin: &mut Client, user: &str) -> Vec<u8> {
-    admin.query(31, &named_id(user)).body[18 + user.len()..].to_vec()
+    admin.query(31, &encode_name_id(user)).body[18 + user.len()..].to_vec()
 }
 
 pub(crate) fn log_in_as(broker: &TestBroker, secret: &[&str]) -> Client {
@@ -64,13 +64,13 @@ pub(crate) fn log_in_as(broker: &TestBroker, secret: &[&str]) -> Client {
 }
 
 /// Creates `user` and logs in as it.
-pub(crate) fn new_user(broker: &TestBroker, user: &str, permissions: &[u8]) -> Client {
+pub(crate) fn create_user_and_log_in(broker: &TestBroker, user: &str, permissions: &[u8]) -> Client {
     create_user(&mut broker.log_in(), user, permissions).expect_ok();
-    log_in_as(broker, &[user, SECRET])
+    log_in_as(broker, &[user, USER_PASSWORD])
 }
 
 /// Creates a token and returns its secret.
 pub(crate) fn create_token(client: &mut Client, token: &str, lifetime_us: u64) -> String {
-    let reply = client.execute(146, &join([&name(token), &lifetime_us.to_le_bytes()]));
+    let reply = client.execute(146, &join([&encode_name(token), &lifetime_us.to_le_bytes()]));
     String::from_utf8(reply.expect_ok()[1..].to_vec()).unwrap()
 }

@@ -6,10 +6,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use corelog::format::checksum::xxh3;
-use corelog_testkit::wait::LIMIT;
+use corelog_testkit::wait::WAIT_TIMEOUT;
 
 /// The length of a frame header, in bytes.
-pub(crate) const HEADER: usize = 256;
+pub(crate) const HEADER_LEN: usize = 256;
 
 /// The root password of every test broker.
 pub(crate) const PASSWORD: &str = "iggy";
@@ -21,7 +21,7 @@ pub(crate) struct Client {
     pub(crate) tls: Option<rustls::ClientConnection>,
     pub(crate) id: u128,
     session: u64,
-    pub(crate) request: u64,
+    pub(crate) request_number: u64,
 }
 
 /// A frame received from the broker.
@@ -35,13 +35,13 @@ impl Client {
     pub(crate) fn connect(address: SocketAddr) -> Client {
         let socket = TcpStream::connect(address).unwrap();
         socket.set_nodelay(true).unwrap();
-        socket.set_read_timeout(Some(LIMIT)).unwrap();
+        socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         let id = u128::from(NEXT_CLIENT_ID.fetch_add(1, Ordering::Relaxed)) | 1 << 100;
-        Client { socket, tls: None, id, session: 0, request: 0 }
+        Client { socket, tls: None, id, session: 0, request_number: 0 }
     }
 
     /// Connects and logs in as root.
-    pub(crate) fn root(address: SocketAddr) -> Client {
+    pub(crate) fn connect_as_root(address: SocketAddr) -> Client {
         let mut client = Client::connect(address);
         client.log_in(PASSWORD).expect_ok();
         client
@@ -78,7 +78,7 @@ impl Client {
 
     /// Like [`Client::query`], but returns an error if the connection is closed.
     pub(crate) fn try_query(&mut self, code: u32, body: &[u8]) -> std::io::Result<Reply> {
-        let frame = self.frame(2, code, body);
+        let frame = self.encode_frame(2, code, body);
         self.write_all(&frame)?;
         self.try_receive()
     }
@@ -86,7 +86,7 @@ impl Client {
     /// Like [`Client::execute`], but returns an error if the connection is closed. It does not
     /// advance the request number.
     pub(crate) fn try_execute(&mut self, operation: u8, body: &[u8]) -> std::io::Result<Reply> {
-        let frame = self.frame(operation, 0, body);
+        let frame = self.encode_frame(operation, 0, body);
         self.write_all(&frame)?;
         self.try_receive()
     }
@@ -96,25 +96,25 @@ impl Client {
     }
 
     pub(crate) fn try_receive(&mut self) -> std::io::Result<Reply> {
-        let mut header = vec![0; HEADER];
+        let mut header = vec![0; HEADER_LEN];
         self.read_exact(&mut header)?;
         let size = u32::from_le_bytes(header[48..52].try_into().unwrap()) as usize;
-        let mut body = vec![0; size - HEADER];
+        let mut body = vec![0; size - HEADER_LEN];
         self.read_exact(&mut body)?;
         Ok(Reply { header, body })
     }
 
     /// Encodes a request frame.
-    pub(crate) fn frame(&self, operation: u8, code: u32, body: &[u8]) -> Vec<u8> {
-        let mut frame = vec![0; HEADER];
-        frame[48..52].copy_from_slice(&((HEADER + body.len()) as u32).to_le_bytes());
+    pub(crate) fn encode_frame(&self, operation: u8, code: u32, body: &[u8]) -> Vec<u8> {
+        let mut frame = vec![0; HEADER_LEN];
+        frame[48..52].copy_from_slice(&((HEADER_LEN + body.len()) as u32).to_le_bytes());
         frame[60] = 5;
         frame[128..144].copy_from_slice(&self.id.to_le_bytes());
         if !matches!(operation, 2 | 160..) {
             frame[144..160].copy_from_slice(&u128::from(xxh3(body)).to_le_bytes());
         }
         if operation != 1 {
-            frame[168..176].copy_from_slice(&self.request.max(1).to_le_bytes());
+            frame[168..176].copy_from_slice(&self.request_number.max(1).to_le_bytes());
             frame[184..192].copy_from_slice(&self.session.max(1).to_le_bytes());
         }
         frame[176] = operation;
@@ -127,9 +127,9 @@ impl Client {
     /// number.
     pub(crate) fn execute(&mut self, operation: u8, body: &[u8]) -> Reply {
         if (128..160).contains(&operation) || operation == 3 {
-            self.request += 1;
+            self.request_number += 1;
         }
-        let frame = self.frame(operation, 0, body);
+        let frame = self.encode_frame(operation, 0, body);
         self.send_raw(&frame);
         self.receive()
     }
@@ -137,7 +137,7 @@ impl Client {
     /// Sends a query, which is a non-replicated operation selected by `code`, and returns its
     /// reply.
     pub(crate) fn query(&mut self, code: u32, body: &[u8]) -> Reply {
-        let frame = self.frame(2, code, body);
+        let frame = self.encode_frame(2, code, body);
         self.send_raw(&frame);
         self.receive()
     }
@@ -162,7 +162,7 @@ impl Client {
             body.extend_from_slice(text.as_bytes());
         }
         body.extend_from_slice(&[0; 4]);
-        self.request = 0;
+        self.request_number = 0;
         let reply = self.try_execute(1, &body)?;
         if reply.body.len() > 16 {
             self.session = u64::from_le_bytes(reply.body[8..16].try_into().unwrap());
@@ -180,8 +180,8 @@ impl Client {
 }
 
 impl Reply {
-    /// Returns the header's `command` field: 8 for a reply, 13 for an eviction.
-    pub(crate) fn command(&self) -> u8 {
+    /// Returns the header's `frame_kind` field: 8 for a reply, 13 for an eviction.
+    pub(crate) fn frame_kind(&self) -> u8 {
         self.header[60]
     }
 
@@ -195,14 +195,14 @@ impl Reply {
 
     /// Asserts that this frame is an eviction, and returns its reason code.
     pub(crate) fn eviction_reason(&self) -> u8 {
-        assert_eq!(self.command(), 13, "no eviction: {self:?}");
+        assert_eq!(self.frame_kind(), 13, "no eviction: {self:?}");
         self.header[255]
     }
 
     /// The error code in the result section, which is the list of error codes at the start of the
     /// body. It is 0 on success.
-    pub(crate) fn result(&self) -> u32 {
-        assert_eq!((self.command(), self.status()), (8, 0), "{self:?}");
+    pub(crate) fn result_code(&self) -> u32 {
+        assert_eq!((self.frame_kind(), self.status()), (8, 0), "{self:?}");
         let number = |at: usize| u32::from_le_bytes(self.body[at..at + 4].try_into().unwrap());
         if number(0) == 0 { 0 } else { number(8) }
     }
@@ -210,21 +210,21 @@ impl Reply {
     /// Asserts that the body starts with an empty list of error codes, and returns the payload
     /// after it.
     pub(crate) fn expect_ok(&self) -> &[u8] {
-        assert_eq!(self.result(), 0, "{self:?}");
+        assert_eq!(self.result_code(), 0, "{self:?}");
         &self.body[4..]
     }
 }
 
 /// Encodes an identifier that refers to a resource by name.
-pub(crate) fn named_id(name: &str) -> Vec<u8> {
+pub(crate) fn encode_name_id(name: &str) -> Vec<u8> {
     let mut bytes = vec![2, name.len() as u8];
     bytes.extend_from_slice(name.as_bytes());
     bytes
 }
 
 /// Encodes a name with its length prefix.
-pub(crate) fn name(name: &str) -> Vec<u8> {
-    named_id(name)[1..].to_vec()
+pub(crate) fn encode_name(name: &str) -> Vec<u8> {
+    encode_name_id(name)[1..].to_vec()
 }
 
 /// Concatenates the pieces of a request body.

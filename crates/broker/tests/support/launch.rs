@@ -8,28 +8,28 @@ use tempfile::TempDir;
 
 use crate::client::{Client, PASSWORD};
 
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_corelog-broker");
+pub(crate) const BROKER_EXECUTABLE: &str = env!("CARGO_BIN_EXE_corelog-broker");
 pub(crate) const PASSWORD_VARIABLE: &str = "CORELOG_ROOT_PASSWORD";
 
 /// Returns a launcher for the broker executable, without arguments.
-pub(crate) fn program() -> Launcher {
-    Launcher::new(PROGRAM)
+pub(crate) fn bare_launcher() -> Launcher {
+    Launcher::new(BROKER_EXECUTABLE)
 }
 
 /// Returns a launcher for a broker on `data` with one shard, [`PASSWORD`] and a free port. Later
 /// flags override these.
-pub(crate) fn broker(data: impl AsRef<Path>) -> Launcher {
-    let launcher = program().arg("--data").arg(data.as_ref());
+pub(crate) fn broker_launcher(data: impl AsRef<Path>) -> Launcher {
+    let launcher = bare_launcher().arg("--data").arg(data.as_ref());
     launcher.flags("--listen 127.0.0.1:0 --shards 1").env(PASSWORD_VARIABLE, PASSWORD)
 }
 
 /// Returns a client that is logged in as root.
 pub(crate) fn log_in(broker: &Process) -> Client {
-    Client::root(broker.listen())
+    Client::connect_as_root(broker.listen_address())
 }
 
 /// A temporary directory beside the build, because direct I/O needs a real file system.
-pub(crate) fn directory() -> TempDir {
+pub(crate) fn temp_dir() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
@@ -41,13 +41,13 @@ pub(crate) fn unique_address(port: u16) -> SocketAddr {
 }
 
 /// A size from the process's status file, such as `VmRSS`, in KiB.
-pub(crate) fn status_kib(broker: &Process, field: &str) -> u64 {
+pub(crate) fn proc_status_kib(broker: &Process, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).unwrap();
     let line = status.lines().find(|line| line.starts_with(field)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
 /// The number of descriptors that the process has open.
-pub(crate) fn descriptors(broker: &Process) -> u64 {
+pub(crate) fn open_descriptor_count(broker: &Process) -> u64 {
     std::fs::read_dir(format!("/proc/{}/fd", broker.pid())).unwrap().count() as u64
 }

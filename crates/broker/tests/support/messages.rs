@@ -2,7 +2,7 @@
 
 use corelog_format::UnverifiedBatch;
 
-use crate::client::{Client, Reply, join, name, named_id};
+use crate::client::{Client, Reply, join, encode_name, encode_name_id};
 use corelog::{BatchBuilder, Message};
 
 /// The name of the test topic.
@@ -11,19 +11,19 @@ pub(crate) const TOPIC: &str = "orders";
 pub(crate) const STREAM: &str = "shop";
 
 /// Creates the stream and the topic.
-pub(crate) fn create(client: &mut Client, partitions: u32, options: &[u8]) {
-    client.execute(128, &name(STREAM)).expect_ok();
-    let body = join([&named_id(STREAM), &partitions.to_le_bytes(), &name(TOPIC), options]);
+pub(crate) fn create_test_topic(client: &mut Client, partitions: u32, options: &[u8]) {
+    client.execute(128, &encode_name(STREAM)).expect_ok();
+    let body = join([&encode_name_id(STREAM), &partitions.to_le_bytes(), &encode_name(TOPIC), options]);
     client.execute(132, &body).expect_ok();
 }
 
 /// Encodes the identifiers of the test stream and topic.
-pub(crate) fn topic() -> Vec<u8> {
-    join([&named_id(STREAM), &named_id(TOPIC)])
+pub(crate) fn encode_topic_path() -> Vec<u8> {
+    join([&encode_name_id(STREAM), &encode_name_id(TOPIC)])
 }
 
 /// Encodes a batch with one message per payload.
-pub(crate) fn batch(payloads: &[&str]) -> Vec<u8> {
+pub(crate) fn encode_batch(payloads: &[&str]) -> Vec<u8> {
     let mut batch = BatchBuilder::new();
     for payload in payloads {
         batch.push(Message::new(payload.as_bytes())).unwrap();
@@ -32,19 +32,19 @@ pub(crate) fn batch(payloads: &[&str]) -> Vec<u8> {
 }
 
 /// Encodes the body of a send. `partitioning` is already in wire format.
-pub(crate) fn send_body(partitioning: &[u8], messages: u32, batch: &[u8]) -> Vec<u8> {
-    let metadata = join([&topic(), partitioning, &messages.to_le_bytes()]);
+pub(crate) fn encode_send(partitioning: &[u8], messages: u32, batch: &[u8]) -> Vec<u8> {
+    let metadata = join([&encode_topic_path(), partitioning, &messages.to_le_bytes()]);
     join([&(metadata.len() as u32).to_le_bytes(), &metadata, batch])
 }
 
 /// Encodes a partitioning that selects `partition`.
-pub(crate) fn to_partition(partition: u32) -> Vec<u8> {
+pub(crate) fn partition_selector(partition: u32) -> Vec<u8> {
     join([&[2, 4], &partition.to_le_bytes()])
 }
 
 /// Sends `payloads` as one batch.
 pub(crate) fn send(client: &mut Client, partitioning: &[u8], payloads: &[&str]) -> Reply {
-    client.execute(160, &send_body(partitioning, payloads.len() as u32, &batch(payloads)))
+    client.execute(160, &encode_send(partitioning, payloads.len() as u32, &encode_batch(payloads)))
 }
 
 /// The polling strategy, which selects the first message of a poll.
@@ -58,7 +58,7 @@ pub(crate) enum PollFrom {
 }
 
 /// Encodes the body of a poll. `consumer` is already in wire format.
-pub(crate) fn poll_body(
+pub(crate) fn encode_poll(
     consumer: &[u8],
     partition: Option<u32>,
     from: PollFrom,
@@ -76,11 +76,11 @@ pub(crate) fn poll_body(
     flagged.extend_from_slice(&partition.unwrap_or(0).to_le_bytes());
     let strategy = join([&[kind], &value.to_le_bytes()]);
     let end = join([&count.to_le_bytes(), &[u8::from(auto_commit)]]);
-    join([consumer, &topic(), &flagged, &strategy, &end])
+    join([consumer, &encode_topic_path(), &flagged, &strategy, &end])
 }
 
 /// The wire encoding of the consumer with id 1.
-pub(crate) const CONSUMER: [u8; 7] = [1, 1, 4, 1, 0, 0, 0];
+pub(crate) const ENCODED_CONSUMER: [u8; 7] = [1, 1, 4, 1, 0, 0, 0];
 
 /// A parsed reply to a poll.
 #[derive(Debug, PartialEq, Eq)]

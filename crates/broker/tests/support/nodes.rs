@@ -12,57 +12,57 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use corelog_testkit::broker::{Http, Launcher, Process, Signal};
+use corelog_testkit::broker::{BrokerHttpClient, Launcher, Process, Signal};
 use corelog_testkit::wait::until;
 use tempfile::TempDir;
 
 use crate::client::{Client, PASSWORD};
-use crate::launch::{PASSWORD_VARIABLE, directory, program};
+use crate::launch::{PASSWORD_VARIABLE, temp_dir, bare_launcher};
 
-pub(crate) struct Nodes {
-    running: [Option<Process>; 5],
+pub(crate) struct TestCluster {
+    processes: [Option<Process>; 5],
     /// Command-line options for every node that starts from now on.
-    pub(crate) options: Vec<&'static str>,
-    pub(crate) variables: &'static [(&'static str, &'static str)],
+    pub(crate) extra_args: Vec<&'static str>,
+    pub(crate) env_vars: &'static [(&'static str, &'static str)],
     /// The number that is added to the base client and peer ports for each node.
-    pub(crate) ports: [usize; 5],
+    pub(crate) port_offsets: [usize; 5],
     /// The peer addresses that the nodes advertise, if not their own.
-    pub(crate) proxies: Vec<String>,
+    pub(crate) proxy_addresses: Vec<String>,
     /// Clients log in with this instead of the root password.
-    pub(crate) token: Option<String>,
+    pub(crate) login_token: Option<String>,
     /// The connection that has served the last request to the leader.
-    session: Cell<Option<Client>>,
+    cached_leader_client: Cell<Option<Client>>,
     /// A listener that reserves an ephemeral port. The nodes' IP address is `127.x.y.1`, where `x`
     /// and `y` are the bytes of that port. No other test can get the same address, so the nodes can
     /// use fixed ports on it.
-    reservation: TcpListener,
+    loopback_ip_reservation: TcpListener,
     dir: TempDir,
 }
 
-impl Nodes {
-    pub(crate) fn new() -> Nodes {
-        let dir = directory();
+impl TestCluster {
+    pub(crate) fn new() -> TestCluster {
+        let dir = temp_dir();
         // The nodes read the cluster secret from a file with a BOM and CRLF, as a Windows editor
         // writes it, and the admin commands from a file without them. Both must yield the same
         // secret.
         fs::write(dir.path().join("secret"), "\u{feff}a secret of the tests\r\n").unwrap();
         fs::write(dir.path().join("plain"), "a secret of the tests").unwrap();
-        Nodes {
-            running: Default::default(),
-            options: Vec::new(),
-            variables: &[],
-            ports: [0, 1, 2, 3, 4],
-            proxies: Vec::new(),
-            token: None,
-            session: Cell::new(None),
-            reservation: TcpListener::bind("127.0.0.1:0").unwrap(),
+        TestCluster {
+            processes: Default::default(),
+            extra_args: Vec::new(),
+            env_vars: &[],
+            port_offsets: [0, 1, 2, 3, 4],
+            proxy_addresses: Vec::new(),
+            login_token: None,
+            cached_leader_client: Cell::new(None),
+            loopback_ip_reservation: TcpListener::bind("127.0.0.1:0").unwrap(),
             dir,
         }
     }
 
     /// Extracts `directory` from an archive in `tests/fixtures` as the data directory of node 0.
-    pub(crate) fn from_fixture(archive: &str, directory: &str) -> Nodes {
-        let (nodes, root) = (Nodes::new(), Path::new(env!("CARGO_MANIFEST_DIR")));
+    pub(crate) fn from_fixture(archive: &str, directory: &str) -> TestCluster {
+        let (nodes, root) = (TestCluster::new(), Path::new(env!("CARGO_MANIFEST_DIR")));
         let archive = root.join("tests/fixtures").join(archive);
         corelog_testkit::archive::extract(&archive, nodes.dir.path());
         fs::rename(nodes.path(directory), nodes.path("0")).unwrap();
@@ -70,24 +70,24 @@ impl Nodes {
     }
 
     /// Starts `count` nodes and forms a cluster, which begins with the existing data of node 0.
-    pub(crate) fn form(&mut self, count: usize) {
+    pub(crate) fn start_and_bootstrap(&mut self, count: usize) {
         self.start_all(0..count);
-        self.join(count);
+        self.bootstrap_running_nodes(count);
     }
 
     /// Makes a cluster of the first `count` nodes, which must be running.
-    pub(crate) fn join(&self, count: usize) {
-        self.command(0, &["init"]).unwrap();
+    pub(crate) fn bootstrap_running_nodes(&self, count: usize) {
+        self.run_cluster_command(0, &["init"]).unwrap();
         for node in 1..count {
-            self.command(node - 1, &["add", &self.member_address(node)]).unwrap();
+            self.run_cluster_command(node - 1, &["add", &self.advertised_peer_address(node)]).unwrap();
         }
     }
 
     /// Removes and kills the other members, so that `node` leads and serves its own copy.
-    pub(crate) fn keep_only(&mut self, node: usize) {
-        self.settle();
-        for other in self.others(node) {
-            self.command(node, &["remove", &self.member_address(other)]).unwrap();
+    pub(crate) fn remove_all_members_except(&mut self, node: usize) {
+        self.await_all_caught_up();
+        for other in self.other_running_nodes(node) {
+            self.run_cluster_command(node, &["remove", &self.advertised_peer_address(other)]).unwrap();
             self.kill(other);
         }
     }
@@ -96,54 +96,54 @@ impl Nodes {
         self.dir.path().join(name)
     }
 
-    pub(crate) fn data(&self, node: usize) -> PathBuf {
+    pub(crate) fn data_dir(&self, node: usize) -> PathBuf {
         self.path(&node.to_string())
     }
 
-    fn socket(&self, port: usize) -> SocketAddr {
-        let [low, high] = self.reservation.local_addr().unwrap().port().to_le_bytes();
+    fn address_with_port(&self, port: usize) -> SocketAddr {
+        let [low, high] = self.loopback_ip_reservation.local_addr().unwrap().port().to_le_bytes();
         (Ipv4Addr::new(127, high, low, 1), port as u16).into()
     }
 
-    pub(crate) fn address(&self, node: usize) -> SocketAddr {
-        self.socket(18090 + self.ports[node])
+    pub(crate) fn client_address(&self, node: usize) -> SocketAddr {
+        self.address_with_port(18090 + self.port_offsets[node])
     }
 
     /// Returns the address on which `node` listens for peers and cluster commands.
-    pub(crate) fn peer(&self, node: usize) -> String {
-        self.socket(18100 + self.ports[node]).to_string()
+    pub(crate) fn peer_listen_address(&self, node: usize) -> String {
+        self.address_with_port(18100 + self.port_offsets[node]).to_string()
     }
 
     /// The peer address under which the cluster knows `node`.
-    pub(crate) fn member_address(&self, node: usize) -> String {
-        self.proxies.get(node).cloned().unwrap_or_else(|| self.peer(node))
+    pub(crate) fn advertised_peer_address(&self, node: usize) -> String {
+        self.proxy_addresses.get(node).cloned().unwrap_or_else(|| self.peer_listen_address(node))
     }
 
-    pub(crate) fn http(&self, node: usize) -> Http {
-        Http(self.socket(18110 + node))
+    pub(crate) fn http(&self, node: usize) -> BrokerHttpClient {
+        BrokerHttpClient(self.address_with_port(18110 + node))
     }
 
-    fn program(&self) -> Launcher {
-        program().dir(self.dir.path()).env(PASSWORD_VARIABLE, PASSWORD)
+    fn base_launcher(&self) -> Launcher {
+        bare_launcher().working_dir(self.dir.path()).env(PASSWORD_VARIABLE, PASSWORD)
     }
 
     /// Spawns a broker on the directory that is named after `node`, with only these `args`.
     fn spawn_with(&mut self, node: usize, args: &[&str]) {
-        let (listen, metrics, shards) = (self.address(node), self.http(node).0, 1 + node % 2);
+        let (listen, metrics, shards) = (self.client_address(node), self.http(node).0, 1 + node % 2);
         let flags =
             format!("--data {node} --listen {listen} --metrics {metrics} --shards {shards}");
-        let launcher = self.program().flags(&flags).args(args).envs(self.variables);
-        self.running[node] = Some(launcher.log_to(self.path(&format!("{node}.log"))).spawn());
+        let launcher = self.base_launcher().flags(&flags).args(args).envs(self.env_vars);
+        self.processes[node] = Some(launcher.log_to(self.path(&format!("{node}.log"))).spawn());
     }
 
     /// Spawns a node of a cluster, and does not wait until it listens.
     pub(crate) fn spawn(&mut self, node: usize) {
-        let (peer, member) = (self.peer(node), self.member_address(node));
+        let (peer, member) = (self.peer_listen_address(node), self.advertised_peer_address(node));
         let mut args = vec!["--cluster-listen", &peer, "--cluster-secret-file", "secret"];
         if member != peer {
             args.extend(["--cluster-advertise", &member]);
         }
-        args.extend(&self.options);
+        args.extend(&self.extra_args);
         self.spawn_with(node, &args);
     }
 
@@ -167,71 +167,71 @@ impl Nodes {
     }
 
     fn running_nodes(&self) -> impl Iterator<Item = usize> {
-        (0..self.running.len()).filter(|node| self.running[*node].is_some())
+        (0..self.processes.len()).filter(|node| self.processes[*node].is_some())
     }
 
     /// The running nodes except `node`.
-    pub(crate) fn others(&self, node: usize) -> Vec<usize> {
+    pub(crate) fn other_running_nodes(&self, node: usize) -> Vec<usize> {
         self.running_nodes().filter(|other| *other != node).collect()
     }
 
     pub(crate) fn process(&self, node: usize) -> &Process {
-        self.running[node].as_ref().unwrap()
+        self.processes[node].as_ref().unwrap()
     }
 
-    fn take(&mut self, node: usize) -> Process {
-        self.session.take();
-        self.running[node].take().unwrap()
+    fn take_process(&mut self, node: usize) -> Process {
+        self.cached_leader_client.take();
+        self.processes[node].take().unwrap()
     }
 
     pub(crate) fn kill(&mut self, node: usize) {
-        self.take(node).kill();
+        self.take_process(node).kill();
     }
 
     /// Stops the node cleanly and returns the log of this run.
     pub(crate) fn stop(&mut self, node: usize) -> String {
-        self.take(node).terminate()
+        self.take_process(node).terminate()
     }
 
     pub(crate) fn stop_all(&mut self) {
-        self.session.take();
-        let processes = std::mem::take(&mut self.running);
+        self.cached_leader_client.take();
+        let processes = std::mem::take(&mut self.processes);
         processes.iter().flatten().for_each(|process| process.signal(Signal::TERM));
-        processes.into_iter().flatten().for_each(|process| drop(process.wait().success()));
+        processes.into_iter().flatten().for_each(|process| drop(process.wait().assert_success()));
     }
 
     /// Runs the broker executable. Returns its standard output on success, and its standard error
     /// otherwise.
-    pub(crate) fn run(&self, args: &[&str]) -> Result<String, String> {
-        output(&self.program().args(args))
+    pub(crate) fn run_broker_cli(&self, args: &[&str]) -> Result<String, String> {
+        run_and_capture_output(&self.base_launcher().args(args))
     }
 
     /// Returns a launcher that sends a `cluster` command to `node`.
-    pub(crate) fn administer(&self, node: usize, words: &[&str]) -> Launcher {
-        let launcher = self.program().args(["--cluster-listen", &self.peer(node)]);
+    pub(crate) fn cluster_command_launcher(&self, node: usize, words: &[&str]) -> Launcher {
+        let launcher = self.base_launcher().args(["--cluster-listen", &self.peer_listen_address(node)]);
         launcher.flags("--cluster-secret-file plain cluster").args(words)
     }
 
-    pub(crate) fn command(&self, node: usize, words: &[&str]) -> Result<String, String> {
-        output(&self.administer(node, words))
+    pub(crate) fn run_cluster_command(&self, node: usize, words: &[&str]) -> Result<String, String> {
+        run_and_capture_output(&self.cluster_command_launcher(node, words))
     }
 
     /// Waits until a running node is the leader, and returns that node.
-    pub(crate) fn leader(&self) -> usize {
+    pub(crate) fn await_leader(&self) -> usize {
         let observe = || {
             let leader = self.running_nodes().find(|node| self.http(*node).get("/leader").0 == 200);
             leader.ok_or_else(|| {
-                self.running_nodes().map(|node| (node, self.ready(node))).collect::<Vec<_>>()
+                self.running_nodes().map(|node| (node, self.probe_readiness(node))).collect::<Vec<_>>()
             })
         };
         until("a leader", observe, Result::is_ok).unwrap()
     }
 
     /// Waits until all running nodes are ready and have applied every acknowledged entry.
-    pub(crate) fn settle(&self) {
+    pub(crate) fn await_all_caught_up(&self) {
         let observe = || {
-            let applied = self.applied_index(self.leader());
-            let state = |node| (node, self.applied_index(node), self.ready(node));
+            let applied = self.applied_index(self.await_leader());
+            let state = |node| (node, self.applied_index(node), self.probe_readiness(node));
             (applied, self.running_nodes().map(state).collect::<Vec<_>>())
         };
         until("ready nodes with the leader's entries", observe, |(last, nodes)| {
@@ -243,7 +243,7 @@ impl Nodes {
         self.http(node).metric("corelog_broker_cluster_applied_index") as u64
     }
 
-    pub(crate) fn ready(&self, node: usize) -> (u16, String) {
+    pub(crate) fn probe_readiness(&self, node: usize) -> (u16, String) {
         self.http(node).get("/ready")
     }
 
@@ -255,36 +255,36 @@ impl Nodes {
 
     /// Calls `write` to create a Raft entry, and waits until `node` has stored a new checkpoint.
     pub(crate) fn await_checkpoint(&self, node: usize, write: impl FnOnce()) {
-        let read = || fs::read(self.data(node).join("cluster/checkpoint")).unwrap();
+        let read = || fs::read(self.data_dir(node).join("cluster/checkpoint")).unwrap();
         let before = read();
         write();
         until("another checkpoint", read, |bytes| *bytes != before);
     }
 
     /// The log of all runs of `node`.
-    pub(crate) fn log(&self, node: usize) -> String {
+    pub(crate) fn process_log(&self, node: usize) -> String {
         fs::read_to_string(self.path(&format!("{node}.log"))).unwrap_or_default()
     }
 
     #[track_caller]
     pub(crate) fn await_log(&self, node: usize, text: &str) -> String {
         let what = format!("{text:?} in the log of node {node}");
-        until(&what, || self.log(node), |log| log.contains(text))
+        until(&what, || self.process_log(node), |log| log.contains(text))
     }
 }
 
-fn output(launcher: &Launcher) -> Result<String, String> {
-    let exit = launcher.run();
+fn run_and_capture_output(launcher: &Launcher) -> Result<String, String> {
+    let exit = launcher.run_to_exit();
     if exit.status.success() { Ok(exit.stdout) } else { Err(exit.log) }
 }
 
-impl Drop for Nodes {
+impl Drop for TestCluster {
     /// After a panic, prints the logs of the runs that have ended. A running process prints its own.
     fn drop(&mut self) {
-        for (node, process) in self.running.iter().enumerate().filter(|_| std::thread::panicking())
+        for (node, process) in self.processes.iter().enumerate().filter(|_| std::thread::panicking())
         {
             let current = process.as_ref().map(Process::log).unwrap_or_default();
-            let log = self.log(node);
+            let log = self.process_log(node);
             let earlier = log.rsplit_once(&current).map_or(&*log, |(earlier, _)| earlier);
             earlier.lines().for_each(|line| eprintln!("{node}: {line}"));
         }

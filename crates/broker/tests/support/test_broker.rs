@@ -1,7 +1,7 @@
 //! An in-process broker for one test, with a temporary directory and an ephemeral port.
 
 use corelog_broker::{Broker, Config, RootPassword};
-use corelog_testkit::broker::Http;
+use corelog_testkit::broker::BrokerHttpClient;
 use tempfile::TempDir;
 
 use crate::client::{Client, PASSWORD};
@@ -38,8 +38,8 @@ impl TestBroker {
     }
 
     /// Returns the HTTP endpoint. The broker must be configured with `metrics`.
-    pub(crate) fn http(&self) -> Http {
-        Http(self.broker().metrics().unwrap())
+    pub(crate) fn http(&self) -> BrokerHttpClient {
+        BrokerHttpClient(self.broker().metrics().unwrap())
     }
 
     /// Returns a client that is connected but not logged in.
@@ -49,7 +49,7 @@ impl TestBroker {
 
     /// Returns a client that is logged in as root.
     pub(crate) fn log_in(&self) -> Client {
-        Client::root(self.broker().listen())
+        Client::connect_as_root(self.broker().listen())
     }
 
     /// Returns the temporary directory that holds the broker's files.
@@ -58,7 +58,7 @@ impl TestBroker {
     }
 
     /// Begins to stop the broker, and does not wait for connections.
-    pub(crate) fn drain(&mut self) {
+    pub(crate) fn begin_shutdown(&mut self) {
         self.broker.as_mut().unwrap().drain(std::time::Duration::ZERO, || true);
     }
 
@@ -67,13 +67,13 @@ impl TestBroker {
         self.restart_with(|_| ());
     }
 
-    /// Restarts the broker. `between` runs while no broker is running, and may change the new
+    /// Restarts the broker. `while_stopped` runs while no broker is running, and may change the new
     /// broker's configuration.
-    pub(crate) fn restart_with(&mut self, between: impl Fn(&mut Config)) {
+    pub(crate) fn restart_with(&mut self, while_stopped: impl Fn(&mut Config)) {
         self.broker.take().unwrap().stop().unwrap();
         self.broker = Some(start(&self.directory, &|config| {
             (self.configure)(config);
-            between(config);
+            while_stopped(config);
         }));
     }
 }

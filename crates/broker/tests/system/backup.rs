@@ -7,12 +7,12 @@ use std::process::Command;
 use corelog_testkit::broker::Launcher;
 use corelog_testkit::small_disk::run;
 
-use crate::launch::PROGRAM;
-use crate::messages::{create, send, to_partition};
+use crate::launch::BROKER_EXECUTABLE;
+use crate::messages::{create_test_topic, send, partition_selector};
 use crate::test_broker::TestBroker;
 
-const OWNER: u32 = 54_321;
-const OTHER_USER: u32 = 54_322;
+const DATA_OWNER_UID: u32 = 54_321;
+const OTHER_USER_UID: u32 = 54_322;
 
 #[test]
 fn a_backup_as_root_leaves_no_root_owned_files_and_other_users_are_refused() {
@@ -22,24 +22,24 @@ fn a_backup_as_root_leaves_no_root_owned_files_and_other_users_are_refused() {
     });
     let dir = broker.directory();
     fs::set_permissions(dir, Permissions::from_mode(0o777)).unwrap();
-    run(Command::new("cp").arg(PROGRAM).arg(dir));
+    run(Command::new("cp").arg(BROKER_EXECUTABLE).arg(dir));
     let back_up = |user: u32, data: &str, to: &str| {
-        let launcher = Launcher::new(dir.join("corelog-broker")).dir(dir).user(user);
+        let launcher = Launcher::new(dir.join("corelog-broker")).working_dir(dir).run_as_uid(user);
         let exit =
-            launcher.args(["--direct-io", "preferred", "--data", data, "--backup", to]).run();
+            launcher.args(["--direct-io", "preferred", "--data", data, "--backup", to]).run_to_exit();
         (exit.status.success(), exit.log)
     };
     let mut client = broker.log_in();
-    create(&mut client, 1, &[]);
-    assert_eq!(send(&mut client, &to_partition(0), &["x"]).status(), 0);
+    create_test_topic(&mut client, 1, &[]);
+    assert_eq!(send(&mut client, &partition_selector(0), &["x"]).status(), 0);
     for mode in [0o600, 0o666] {
         fs::set_permissions(dir.join("data/control.sock"), Permissions::from_mode(mode)).unwrap();
-        let (is_done, error) = back_up(OTHER_USER, "data", "refused");
+        let (is_done, error) = back_up(OTHER_USER_UID, "data", "refused");
         assert!(!is_done && error.contains("the broker's user"), "{error}");
     }
     assert!(back_up(0, "data", "stopped").0);
-    run(Command::new("chown").arg("-R").arg(format!("{OWNER}:{OWNER}")).arg(dir.join("stopped")));
-    let (is_done, error) = back_up(OTHER_USER, "stopped", "refused");
+    run(Command::new("chown").arg("-R").arg(format!("{DATA_OWNER_UID}:{DATA_OWNER_UID}")).arg(dir.join("stopped")));
+    let (is_done, error) = back_up(OTHER_USER_UID, "stopped", "refused");
     assert!(!is_done && error.contains("the broker's user"), "{error}");
     assert!(!dir.join("refused").exists());
     let (is_done, error) = back_up(0, "stopped", "copy");

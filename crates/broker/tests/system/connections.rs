@@ -2,8 +2,8 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::client::{Client, PASSWORD, join, name};
-use crate::messages::{CONSUMER, PollFrom, create, parse_poll, poll_body, send, to_partition};
+use crate::client::{Client, PASSWORD, join, encode_name};
+use crate::messages::{ENCODED_CONSUMER, PollFrom, create_test_topic, parse_poll, encode_poll, send, partition_selector};
 use crate::test_broker::TestBroker;
 
 /// Raises the limit of open files. Both ends of each connection are in this process, and half of
@@ -22,11 +22,11 @@ fn a_thousand_idle_connections_do_not_block_other_clients() {
     let broker = TestBroker::start();
     let idle: Vec<Client> = (0..1000).map(|_| broker.connect()).collect();
     let mut client = broker.log_in();
-    create(&mut client, 2, &[]);
+    create_test_topic(&mut client, 2, &[]);
     for number in 0..200 {
-        assert_eq!(send(&mut client, &to_partition(number % 2), &["x"]).status(), 0);
+        assert_eq!(send(&mut client, &partition_selector(number % 2), &["x"]).status(), 0);
     }
-    let all = client.query(100, &poll_body(&CONSUMER, Some(1), PollFrom::First, 1000, false));
+    let all = client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 1000, false));
     assert_eq!(parse_poll(&all).messages.len(), 100);
     for mut client in idle.into_iter().step_by(100) {
         assert_eq!(client.query(1, &[]).status(), 0, "they are there");
@@ -38,12 +38,12 @@ fn two_thousand_clients_log_in_at_once_after_a_restart() {
     raise_file_limit();
     let mut broker = TestBroker::start();
     broker.restart();
-    let texts = ["test", "1.0", "iggy", PASSWORD].map(name).concat();
+    let texts = ["test", "1.0", "iggy", PASSWORD].map(encode_name).concat();
     let body = join([&11_264_u32.to_le_bytes(), &texts, &[0; 4]]);
     let mut clients: Vec<Client> = (0..2000).map(|_| broker.connect()).collect();
     for client in &mut clients {
-        client.send_raw(&client.frame(1, 0, &body));
+        client.send_raw(&client.encode_frame(1, 0, &body));
     }
-    let busy = clients.iter_mut().map(|client| client.receive().result()).filter(|code| *code != 0);
+    let busy = clients.iter_mut().map(|client| client.receive().result_code()).filter(|code| *code != 0);
     assert_eq!(busy.count(), 0, "logins were told to retry");
 }

@@ -10,10 +10,10 @@ use corelog_testkit::small_disk::{self, run};
 use corelog_testkit::wait::until;
 
 use crate::client::Client;
-use crate::launch::directory;
+use crate::launch::temp_dir;
 use crate::messages::{
-    CONSUMER, PollFrom, STREAM, TOPIC, batch, create, parse_poll, poll_body, send_body,
-    to_partition,
+    ENCODED_CONSUMER, PollFrom, STREAM, TOPIC, encode_batch, create_test_topic, parse_poll, encode_poll, encode_send,
+    partition_selector,
 };
 use crate::test_broker::TestBroker;
 
@@ -21,25 +21,25 @@ use crate::test_broker::TestBroker;
 const DISK_BYTES: u64 = 96 << 20;
 const FILLER_BYTES: u64 = 48 << 20;
 
-const MESSAGES: u32 = 64;
-const PAYLOAD: usize = 4000;
+const MESSAGES_PER_BATCH: u32 = 64;
+const PAYLOAD_BYTES: usize = 4000;
 
 fn payload(number: u64) -> String {
-    format!("{number:0PAYLOAD$}")
+    format!("{number:0PAYLOAD_BYTES$}")
 }
 
 /// Sends a batch whose first message is `number`, and returns the reply's status.
-fn send(client: &mut Client, number: u64) -> u32 {
-    let texts: Vec<String> = (number..number + u64::from(MESSAGES)).map(payload).collect();
+fn send_batch_starting_at(client: &mut Client, number: u64) -> u32 {
+    let texts: Vec<String> = (number..number + u64::from(MESSAGES_PER_BATCH)).map(payload).collect();
     let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
-    client.execute(160, &send_body(&to_partition(0), MESSAGES, &batch(&texts))).status()
+    client.execute(160, &encode_send(&partition_selector(0), MESSAGES_PER_BATCH, &encode_batch(&texts))).status()
 }
 
 /// Polls all messages, compares them with the sent payloads, and returns their number.
-fn check(client: &mut Client) -> u64 {
+fn verify_and_count_messages(client: &mut Client) -> u64 {
     let mut next = 0;
     loop {
-        let body = poll_body(&CONSUMER, Some(0), PollFrom::Offset(next), MESSAGES, false);
+        let body = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(next), MESSAGES_PER_BATCH, false);
         let polled = parse_poll(&client.query(100, &body));
         if polled.messages.is_empty() {
             return next;
@@ -52,59 +52,59 @@ fn check(client: &mut Client) -> u64 {
 }
 
 #[test]
-fn a_full_disk_refuses_sends_and_nothing_else() {
+fn a_full_disk_refuses_sends_until_space_is_freed_but_still_serves_polls() {
     // Declared first, so that the directory outlives the broker.
-    let dir = directory();
-    let (disk, _mounted) = small_disk::ext4(dir.path(), DISK_BYTES >> 20);
+    let dir = temp_dir();
+    let (disk, _mounted) = small_disk::mount_ext4(dir.path(), DISK_BYTES >> 20);
     let filler = disk.join("taken");
     run(Command::new("fallocate").arg("-l").arg(FILLER_BYTES.to_string()).arg(&filler));
     let broker =
         TestBroker::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
     let mut client = broker.log_in();
-    create(&mut client, 1, &[]);
+    create_test_topic(&mut client, 1, &[]);
     let mut sent = 0;
     let status = loop {
-        let status = send(&mut client, sent);
+        let status = send_batch_starting_at(&mut client, sent);
         if status != 0 {
             break status;
         }
-        sent += u64::from(MESSAGES);
-        assert!(sent * (PAYLOAD as u64) < DISK_BYTES, "the disk takes more than it has");
+        sent += u64::from(MESSAGES_PER_BATCH);
+        assert!(sent * (PAYLOAD_BYTES as u64) < DISK_BYTES, "the disk takes more than it has");
     };
     // Status 58 means "not accepted", and clients retry the same request.
     assert_eq!(status, 58);
     assert!(sent > 0, "there was no space from the start");
-    assert_eq!(check(&mut client), sent, "polls go on");
-    assert_eq!(send(&mut client, sent), 58, "it is full still");
+    assert_eq!(verify_and_count_messages(&mut client), sent, "polls go on");
+    assert_eq!(send_batch_starting_at(&mut client, sent), 58, "it is full still");
     broker.http().await_get("/ready", 503, "is full");
     fs::remove_file(&filler).unwrap();
     broker.http().await_get("/ready", 200, "");
-    until("accepted", || send(&mut client, sent), |status| *status == 0);
-    sent += u64::from(MESSAGES);
+    until("accepted", || send_batch_starting_at(&mut client, sent), |status| *status == 0);
+    sent += u64::from(MESSAGES_PER_BATCH);
     for _ in 0..16 {
-        assert_eq!(send(&mut client, sent), 0);
-        sent += u64::from(MESSAGES);
+        assert_eq!(send_batch_starting_at(&mut client, sent), 0);
+        sent += u64::from(MESSAGES_PER_BATCH);
     }
-    assert_eq!(check(&mut client), sent);
+    assert_eq!(verify_and_count_messages(&mut client), sent);
 }
 
 /// btrfs is copy-on-write, so even rewriting a segment's last block needs new space. A full disk
 /// therefore fails the write itself, which poisons the partition.
 #[test]
 fn a_partition_poisoned_by_a_full_btrfs_recovers_when_space_is_freed() {
-    let dir = directory();
-    let (disk, _mounted) = small_disk::on_sectors(dir.path(), "btrfs", &[], 160, 512);
+    let dir = temp_dir();
+    let (disk, _mounted) = small_disk::mount_with_sector_size(dir.path(), "btrfs", &[], 160, 512);
     let broker =
         TestBroker::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
     let mut client = broker.log_in();
-    create(&mut client, 1, &crate::messages::options_block(&[("durability", "persisted")]));
-    assert_eq!(send(&mut client, 0), 0);
+    create_test_topic(&mut client, 1, &crate::messages::options_block(&[("durability", "persisted")]));
+    assert_eq!(send_batch_starting_at(&mut client, 0), 0);
     let filler = disk.join("taken");
     fs::write(&filler, vec![1; 160 << 20]).expect_err("it fills the disk");
-    let mut sent = u64::from(MESSAGES);
+    let mut sent = u64::from(MESSAGES_PER_BATCH);
     let send_one = || {
         let status =
-            crate::messages::send(&mut client, &to_partition(0), &[&payload(sent)]).status();
+            crate::messages::send(&mut client, &partition_selector(0), &[&payload(sent)]).status();
         sent += u64::from(status == 0);
         status
     };
@@ -112,21 +112,21 @@ fn a_partition_poisoned_by_a_full_btrfs_recovers_when_space_is_freed() {
     fs::remove_file(&filler).unwrap();
     run(Command::new("sync").arg("-f").arg(&disk));
     broker.http().await_get("/ready", 200, "");
-    let stored = check(&mut client);
+    let stored = verify_and_count_messages(&mut client);
     assert!(stored >= sent);
-    assert_eq!(send(&mut client, stored), 0);
+    assert_eq!(send_batch_starting_at(&mut client, stored), 0);
 }
 
 /// With the journal, the first send to a partition creates its directory.
 #[test]
 fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
-    let dir = directory();
-    let (disk, _mounted) = small_disk::ext4(dir.path(), DISK_BYTES >> 20);
+    let dir = temp_dir();
+    let (disk, _mounted) = small_disk::mount_ext4(dir.path(), DISK_BYTES >> 20);
     let broker = TestBroker::start_in(&disk, |config| {
         (config.journal, config.journal_bytes) = (true, Some(1 << 20));
     });
     let mut client = broker.log_in();
-    create(&mut client, 1, &[]);
+    create_test_topic(&mut client, 1, &[]);
     let filler = disk.join("taken");
     fs::create_dir(&filler).unwrap();
     fs::write(filler.join("file"), vec![1; DISK_BYTES as usize]).expect_err("it fills the disk");
@@ -134,11 +134,11 @@ fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
     run(Command::new("sync").arg("-f").arg(&disk));
     let _ =
         (0_u32..100_000).find(|number| fs::create_dir(filler.join(number.to_string())).is_err());
-    assert_eq!(send(&mut client, 0), 58);
-    assert_eq!(send(&mut client, 0), 58);
+    assert_eq!(send_batch_starting_at(&mut client, 0), 58);
+    assert_eq!(send_batch_starting_at(&mut client, 0), 58);
     fs::remove_dir_all(&filler).unwrap();
-    until("accepted", || send(&mut client, 0), |status| *status == 0);
-    assert_eq!(check(&mut client), u64::from(MESSAGES));
+    until("accepted", || send_batch_starting_at(&mut client, 0), |status| *status == 0);
+    assert_eq!(verify_and_count_messages(&mut client), u64::from(MESSAGES_PER_BATCH));
 }
 
 /// With the journal, a partition gets its directory on first use. The second partition is never
@@ -146,8 +146,8 @@ fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
 #[test]
 fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
     for (kind, mib, journal) in [("ext4", 32, false), ("ext4", 32, true), ("btrfs", 160, true)] {
-        let dir = directory();
-        let (disk, _mounted) = small_disk::on_sectors(dir.path(), kind, &[], mib, 512);
+        let dir = temp_dir();
+        let (disk, _mounted) = small_disk::mount_with_sector_size(dir.path(), kind, &[], mib, 512);
         let data = disk.join("data");
         let source = data.clone();
         let broker = TestBroker::start_with(move |config| {
@@ -156,9 +156,9 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
             (config.journal, config.journal_bytes) = (journal, journal.then_some(4 << 20));
         });
         let mut client = broker.log_in();
-        create(&mut client, 2, &crate::messages::options_block(&[("durability", "persisted")]));
+        create_test_topic(&mut client, 2, &crate::messages::options_block(&[("durability", "persisted")]));
         let mut send = |number| {
-            crate::messages::send(&mut client, &to_partition(0), &[&payload(number)]).status() == 0
+            crate::messages::send(&mut client, &partition_selector(0), &[&payload(number)]).status() == 0
         };
         assert!((0..4).all(&mut send));
         fs::write(disk.join("taken"), vec![1; (mib as usize) << 20])
@@ -172,26 +172,26 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
                 .unwrap_or_else(|error| panic!("{kind}, journal {journal}, {name}: {error}"));
             let copy = TestBroker::start_with(move |config| config.data.clone_from(&to));
             let mut client = copy.log_in();
-            assert!(check(&mut client) >= sent, "{kind}, journal {journal}, {name}");
-            for partition in [0, 1].map(crate::messages::to_partition) {
+            assert!(verify_and_count_messages(&mut client) >= sent, "{kind}, journal {journal}, {name}");
+            for partition in [0, 1].map(crate::messages::partition_selector) {
                 assert_eq!(crate::messages::send(&mut client, &partition, &["x"]).status(), 0);
             }
         };
         back_up("running");
         // On btrfs a write has failed. Wait for the health checks, which reopen the poisoned
         // partition.
-        broker.http().await_rise("corelog_broker_health_checks_total", 4);
+        broker.http().await_metric_increase("corelog_broker_health_checks_total", 4);
         back_up("reopened");
-        assert!(check(&mut client) >= sent, "{kind}, journal {journal}");
+        assert!(verify_and_count_messages(&mut client) >= sent, "{kind}, journal {journal}");
         drop((client, broker));
         back_up("stopped");
     }
 }
 
 #[test]
-fn batches_that_a_full_disk_keeps_in_the_journal_are_backed_up() {
-    let dir = directory();
-    let (disk, _mounted) = small_disk::ext4(dir.path(), 32);
+fn a_backup_includes_journaled_batches_that_cannot_be_drained_to_a_full_disk() {
+    let dir = temp_dir();
+    let (disk, _mounted) = small_disk::mount_ext4(dir.path(), 32);
     let (data, path) = (disk.join("data"), |name| dir.path().join(name));
     let builder = Engine::builder(&data).runtime(corelog::machine::Runtime::best_available());
     let builder = builder.shards(1).journal(true).journal_bytes(16 << 20);
@@ -213,11 +213,11 @@ fn batches_that_a_full_disk_keeps_in_the_journal_are_backed_up() {
     drop((client, engine));
     corelog_broker::back_up(&corelog_broker::Config::new(&data), &path("stopped")).unwrap();
     let segment = data.join("streams/0/topics/0/partitions/0/00000000000000000000.log");
-    assert!(fs::metadata(segment).unwrap().len() < sent * PAYLOAD as u64, "all was drained");
+    assert!(fs::metadata(segment).unwrap().len() < sent * PAYLOAD_BYTES as u64, "all was drained");
     for backup in ["running", "stopped"].map(path) {
         let copy = TestBroker::start_with(move |config| config.data.clone_from(&backup));
         let mut client = copy.log_in();
-        assert_eq!(send(&mut client, sent), 0);
-        assert_eq!(check(&mut client), sent + u64::from(MESSAGES));
+        assert_eq!(send_batch_starting_at(&mut client, sent), 0);
+        assert_eq!(verify_and_count_messages(&mut client), sent + u64::from(MESSAGES_PER_BATCH));
     }
 }

@@ -9,16 +9,16 @@ use corelog_testkit::broker::Process;
 use corelog_testkit::small_disk;
 use corelog_testkit::wait::until;
 
-use crate::launch::{broker, directory, log_in, program};
+use crate::launch::{broker_launcher, temp_dir, log_in, bare_launcher};
 use crate::messages::{
-    CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, options_block, parse_poll, encode_poll, send, partition_selector,
 };
 
-fn assert_served(broker: &Process) {
+fn assert_stored_message_is_served(broker: &Process) {
     let mut client = log_in(broker);
     for (partition, expected) in [(0, vec![(0, "kept".to_owned())]), (1, vec![])] {
         let poll =
-            || client.query(100, &poll_body(&CONSUMER, Some(partition), PollFrom::First, 9, false));
+            || client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(partition), PollFrom::First, 9, false));
         // A poll is refused while the partition reopens, and clients retry it.
         let reply = until("an accepted poll", poll, |reply| reply.status() != 58);
         assert_eq!(parse_poll(&reply).messages, expected);
@@ -28,17 +28,17 @@ fn assert_served(broker: &Process) {
 #[test]
 fn polls_and_backups_continue_on_a_read_only_file_system() {
     for flags in [&[][..], &["--journal", "--journal-bytes", "1MiB"]] {
-        let dir = directory();
-        let (disk, mounted) = small_disk::ext4(dir.path(), 64);
+        let dir = temp_dir();
+        let (disk, mounted) = small_disk::mount_ext4(dir.path(), 64);
         let data = disk.join("data");
-        let launcher = broker(&data).flags("--metrics 127.0.0.1:0").args(flags);
+        let launcher = broker_launcher(&data).flags("--metrics 127.0.0.1:0").args(flags);
         let back_up = |name: &str| {
             let copy = dir.path().join(name);
-            program().arg("--data").arg(&data).arg("--backup").arg(&copy).run().success();
-            assert_served(&broker(&copy).start());
+            bare_launcher().arg("--data").arg(&data).arg("--backup").arg(&copy).run_to_exit().assert_success();
+            assert_stored_message_is_served(&broker_launcher(&copy).start());
         };
         let send_one =
-            |broker: &Process, text| send(&mut log_in(broker), &to_partition(0), &[text]).status();
+            |broker: &Process, text| send(&mut log_in(broker), &partition_selector(0), &[text]).status();
         let assert_read_only = |broker: Process, name| {
             let refusal = || (send_one(&broker, "refused"), broker.http().get("/ready"));
             until("a remedy", refusal, |(status, (ready, why))| {
@@ -46,40 +46,40 @@ fn polls_and_backups_continue_on_a_read_only_file_system() {
                 *ready == 503 && why.contains("mount it read-write")
             });
             broker.await_log("reopened=true");
-            assert_served(&broker);
+            assert_stored_message_is_served(&broker);
             back_up(name);
             broker.kill();
         };
 
         let first = launcher.start();
-        create(&mut log_in(&first), 2, &options_block(&[("durability", "persisted")]));
+        create_test_topic(&mut log_in(&first), 2, &options_block(&[("durability", "persisted")]));
         assert_eq!(send_one(&first, "kept"), 0);
-        mounted.abort();
+        mounted.abort_ext4_journal();
         assert_read_only(first, "reopened");
         assert_read_only(launcher.start(), "restarted");
         back_up("stopped");
 
         mounted.remount();
         let repaired = launcher.start();
-        assert_served(&repaired);
+        assert_stored_message_is_served(&repaired);
         assert_eq!(send_one(&repaired, "new"), 0);
     }
 }
 
 #[test]
-fn a_backup_ignores_another_users_abstract_socket() {
-    let dir = directory();
+fn a_backup_sends_nothing_to_an_abstract_control_socket_bound_by_another_user() {
+    let dir = temp_dir();
     let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
-    broker(&data).start().terminate();
-    let about = fs::metadata(&data).unwrap();
-    let name = format!("corelog/{}/{}", about.dev(), about.ino());
+    broker_launcher(&data).start().terminate();
+    let dir_metadata = fs::metadata(&data).unwrap();
+    let name = format!("corelog/{}/{}", dir_metadata.dev(), dir_metadata.ino());
     let bind = move || {
-        let stranger = rustix::process::Uid::from_raw(54_322);
-        rustix::thread::set_thread_res_uid(stranger, stranger, stranger).unwrap();
+        let other_uid = rustix::process::Uid::from_raw(54_322);
+        rustix::thread::set_thread_res_uid(other_uid, other_uid, other_uid).unwrap();
         UnixListener::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap()
     };
     let listener = std::thread::spawn(bind).join().unwrap();
-    program().arg("--data").arg(&data).arg("--backup").arg(&copy).run().success();
+    bare_launcher().arg("--data").arg(&data).arg("--backup").arg(&copy).run_to_exit().assert_success();
     listener.set_nonblocking(true).unwrap();
     let (command, _) = listener.accept().expect("the command has checked this socket");
     assert_eq!(std::io::read_to_string(command).unwrap(), "");
@@ -87,26 +87,26 @@ fn a_backup_ignores_another_users_abstract_socket() {
 
 #[test]
 fn evicted_messages_are_served_after_a_restart_on_a_read_only_file_system() {
-    let dir = directory();
-    let (disk, mounted) = small_disk::ext4(dir.path(), 64);
-    let launcher = broker(disk.join("data")).flags("--metrics 127.0.0.1:0 --tier-local-bytes 0");
+    let dir = temp_dir();
+    let (disk, mounted) = small_disk::mount_ext4(dir.path(), 64);
+    let launcher = broker_launcher(disk.join("data")).flags("--metrics 127.0.0.1:0 --tier-local-bytes 0");
     let launcher = launcher.arg("--tier").arg(dir.path().join("bucket"));
     let (first, payload) = (launcher.start(), "x".repeat(256 << 10));
     let mut client = log_in(&first);
-    create(
+    create_test_topic(
         &mut client,
         1,
         &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
     );
-    (0..6).for_each(|_| assert_eq!(send(&mut client, &to_partition(0), &[&payload]).status(), 0));
-    first.http().await_value("corelog_tier_evicted_segments_total", 1.0);
+    (0..6).for_each(|_| assert_eq!(send(&mut client, &partition_selector(0), &[&payload]).status(), 0));
+    first.http().await_metric_value("corelog_tier_evicted_segments_total", 1.0);
     first.terminate();
-    mounted.abort();
+    mounted.abort_ext4_journal();
     let restarted = launcher.start();
     let mut client = log_in(&restarted);
     for offset in 0..6 {
         let poll = || {
-            client.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::Offset(offset), 1, false))
+            client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(offset), 1, false))
         };
         let reply = until("an accepted poll", poll, |reply| reply.status() != 58);
         assert!(parse_poll(&reply).messages == [(offset, payload.clone())], "offset {offset}");
@@ -114,5 +114,5 @@ fn evicted_messages_are_served_after_a_restart_on_a_read_only_file_system() {
     restarted.kill();
 
     mounted.remount();
-    launcher.start().http().await_value("corelog_tier_catalog_current", 1.0);
+    launcher.start().http().await_metric_value("corelog_tier_catalog_current", 1.0);
 }

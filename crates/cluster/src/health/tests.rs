@@ -14,17 +14,17 @@ fn healthy_view(role: Role) -> NodeView {
         [(0, role), (1, other)].map(|(id, role)| Member { id, role, ..Member::default() });
     NodeView {
         status: Status { role, members: members.into(), ..Status::default() },
-        reports: [(
+        peer_reports: [(
             1,
             NodeReport { is_fit_to_lead: true, last: log_id(1, 0), ..NodeReport::default() },
         )]
         .into(),
-        is_joined: true,
+        has_joined_cluster: true,
         is_serving: role == Role::Leader,
         voted_for: log_id(1, 0).map(|it| it.leader_id),
-        applied: log_id(1, 0),
-        is_commit_known: true,
-        round_trip: Duration::from_millis(100),
+        last_applied: log_id(1, 0),
+        is_commit_index_known: true,
+        peer_round_trip: Duration::from_millis(100),
         ..NodeView::default()
     }
 }
@@ -41,17 +41,17 @@ fn every_combination_of_inputs_gives_the_expected_decision_and_problem_text() {
             [7, 8, 9, 10, 11, 12, 13].map(has);
         let (mut view, leads, is_member) =
             (healthy_view(role), role == Role::Leader, role != Role::None);
-        (view.is_suspect, view.is_receiving_snapshot, view.is_majority_full) =
+        (view.may_have_lost_entries, view.is_receiving_snapshot, view.majority_lacks_disk_space) =
             (suspect, receiving, all_full);
-        (view.is_clock_wrong, view.awaits_backup, view.are_start_offsets_unchecked) =
+        (view.is_clock_wrong, view.is_deletion_blocked_by_backup, view.needs_missing_prefix_check) =
             (clock, backup, unchecked);
-        (view.missing_messages, view.full_disk) = (missing.into(), full.then(|| "/disk".into()));
+        (view.missing_messages, view.dir_on_full_disk) = (missing.into(), full.then(|| "/disk".into()));
         (view.is_serving, view.status.members[1].is_silent) = (leads && !cut_off, cut_off);
         view.status.lag = lags.into();
-        (view.has_uncommitted, view.has_blocked_send) = (uncommitted, blocked);
-        let report = view.reports.get_mut(&1).unwrap();
+        (view.has_uncommitted_entries, view.has_append_blocked_on_space) = (uncommitted, blocked);
+        let report = view.peer_reports.get_mut(&1).unwrap();
         (report.is_fit_to_lead, report.last) = (!unfit, log_id(1, if uncommitted { 9 } else { 0 }));
-        view.reports.retain(|_, _| !silent);
+        view.peer_reports.retain(|_, _| !silent);
         let is_behind = receiving || (!leads && (lags || unchecked));
         let reasons = [
             (suspect, "is suspect"),
@@ -64,7 +64,7 @@ fn every_combination_of_inputs_gives_the_expected_decision_and_problem_text() {
             (missing, "1 messages left"),
             (silent && (missing || cut_off), "does not respond"),
         ];
-        let mut health = Health::default();
+        let mut health = HealthTracker::default();
         for (is_late, now) in [(false, began), (true, began + 2 * STALL_TIMEOUT)] {
             let it = health.decide(&view, now);
             let names = |text| it.problem.as_ref().is_some_and(|all| all.contains(text));
@@ -75,9 +75,9 @@ fn every_combination_of_inputs_gives_the_expected_decision_and_problem_text() {
                 it.handover_reason.is_some() == (yields || (is_late && leads && lags)),
                 it.is_needed_for_commit
                     == (is_late && is_member && !leads && (silent || uncommitted)),
-                it.is_stuck == (is_late && leads && uncommitted),
-                it.should_step_down == (it.is_stuck && blocked),
-                it.should_clear_suspect == (suspect && !receiving && !silent && !uncommitted),
+                it.is_replication_stalled == (is_late && leads && uncommitted),
+                it.should_step_down == (it.is_replication_stalled && blocked),
+                it.should_resume_voting == (suspect && !receiving && !silent && !uncommitted),
             ];
             assert_eq!(rules, [true; 7], "{view:#?} {it:#?}");
         }
@@ -87,7 +87,7 @@ fn every_combination_of_inputs_gives_the_expected_decision_and_problem_text() {
 #[test]
 fn a_node_is_ready_only_while_it_applies_entries_promptly() {
     let (mut health, mut view, began) =
-        (Health::default(), healthy_view(Role::Follower), Instant::now());
+        (HealthTracker::default(), healthy_view(Role::Follower), Instant::now());
     for (second, applied, lag, bytes, expected) in [
         (0, 0, Some(600), 0, false),
         (9, 600, Some(100), 0, false),
@@ -100,26 +100,26 @@ fn a_node_is_ready_only_while_it_applies_entries_promptly() {
         (14, 720, Some(0), 0, true),
     ] {
         view.status = Status { applied, lag: lag.unwrap_or(0), lag_bytes: bytes, ..view.status };
-        view.is_commit_known = lag.is_some();
+        view.is_commit_index_known = lag.is_some();
         let decision = health.decide(&view, began + Duration::from_secs(second));
         assert_eq!(decision.problem.is_none(), expected, "{second} s, {applied}");
     }
 }
 
 #[test]
-fn a_suspect_node_is_cleared_once_it_reaches_the_log_end_first_reported_by_its_leader() {
+fn a_node_that_lost_entries_votes_again_on_reaching_its_leaders_first_reported_log_end() {
     let (mut health, mut view) =
-        (Health::default(), NodeView { is_suspect: true, ..healthy_view(Role::Follower) });
+        (HealthTracker::default(), NodeView { may_have_lost_entries: true, ..healthy_view(Role::Follower) });
     for (term, last, applied, expected) in [
         (1, log_id(1, 5), log_id(1, 4), false),
         (2, log_id(1, 5), log_id(1, 5), false),
         (2, log_id(2, 8), log_id(2, 7), false),
         (2, log_id(2, 20), log_id(2, 8), true),
     ] {
-        (view.voted_for, view.applied) = (Some(LeaderId { term, node_id: 1 }), applied);
-        view.reports.get_mut(&1).unwrap().last = last;
+        (view.voted_for, view.last_applied) = (Some(LeaderId { term, node_id: 1 }), applied);
+        view.peer_reports.get_mut(&1).unwrap().last = last;
         assert_eq!(
-            health.decide(&view, Instant::now()).should_clear_suspect,
+            health.decide(&view, Instant::now()).should_resume_voting,
             expected,
             "{applied:?}"
         );
@@ -135,15 +135,15 @@ fn a_slow_vote_write_causes_advice_to_raise_the_election_timeout() {
     };
     for (seconds, is_advised) in [(2, true), (4, false)] {
         view.election_timeout = Duration::from_secs(seconds);
-        assert_eq!(view.problem(true).unwrap().contains("timeout to 4s"), is_advised);
+        assert_eq!(view.not_ready_reasons(true).unwrap().contains("timeout to 4s"), is_advised);
     }
 }
 
 #[test]
 fn a_long_running_entry_counts_as_stalled_only_without_apply_progress() {
     let (mut health, mut view, began) =
-        (Health::default(), healthy_view(Role::Leader), Instant::now());
-    (view.status.lag, view.has_uncommitted) = (1, true);
+        (HealthTracker::default(), healthy_view(Role::Leader), Instant::now());
+    (view.status.lag, view.has_uncommitted_entries) = (1, true);
     for (second, own, steps, expected) in [
         (0, 0, 0, (false, false)),
         (8, 1, 0, (false, false)),
@@ -151,21 +151,21 @@ fn a_long_running_entry_counts_as_stalled_only_without_apply_progress() {
         (24, 1, 1, (true, false)),
         (32, 1, 1, (false, true)),
     ] {
-        view.apply_steps = own;
-        view.applied_by_peers.insert(1, ApplyReport { steps, ..ApplyReport::default() });
+        view.apply_progress_counter = own;
+        view.peer_apply_reports.insert(1, ApplyReport { steps, ..ApplyReport::default() });
         let it = health.decide(&view, began + Duration::from_secs(second));
-        assert_eq!((it.handover_reason.is_some(), it.is_stuck), expected, "{second} s");
+        assert_eq!((it.handover_reason.is_some(), it.is_replication_stalled), expected, "{second} s");
     }
 }
 
 #[test]
-fn only_the_latest_membership_shows_that_a_node_was_removed() {
+fn a_node_counts_as_removed_only_if_the_newest_known_membership_omits_it() {
     let mut view = NodeView { membership_index: 5, ..healthy_view(Role::Follower) };
     view.status.members[1].is_silent = true;
     for (peer, membership_index, members, expected) in
         [(1, 4, vec![1], false), (1, 6, vec![1], true), (2, 7, vec![0, 1], false)]
     {
-        view.applied_by_peers.insert(peer, ApplyReport { steps: 0, membership_index, members });
-        assert_eq!(view.problem(true).unwrap() == REMOVED_MESSAGE, expected, "{membership_index}");
+        view.peer_apply_reports.insert(peer, ApplyReport { steps: 0, membership_index, members });
+        assert_eq!(view.not_ready_reasons(true).unwrap() == REMOVED_MESSAGE, expected, "{membership_index}");
     }
 }

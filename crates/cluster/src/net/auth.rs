@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::frame::{Connection, Duplex, with_timeout};
-use crate::sync::{lock, random};
+use crate::sync::{lock, random_bytes};
 
 /// The magic must not change with the cluster's feature level, because older releases reject any
 /// other value.
@@ -31,7 +31,7 @@ const MAGIC: &[u8; 8] = b"CLGPEER1";
 /// The handshake takes up to four round trips.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 const SECRET_BYTES_MIN: usize = 16;
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const CREDENTIAL_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A callback that returns the TLS configuration with the node's current certificate.
 pub(crate) type CertificateProvider = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
@@ -124,7 +124,7 @@ impl Credentials {
                     (Box::new(stream), binding)
                 }
             };
-            let hello = [&MAGIC[..], &from.to_le_bytes(), &random::<32>()?].concat();
+            let hello = [&MAGIC[..], &from.to_le_bytes(), &random_bytes::<32>()?].concat();
             send(&mut stream, &hello).await?;
             let response: [u8; 40] = read_greeting(&mut stream).await?;
             let transcript = [&hello[..], &response, &binding].concat();
@@ -136,7 +136,7 @@ impl Credentials {
             if stream.read_u8().await? != 1 {
                 return Err(permission_denied("the peer has another cluster secret"));
             }
-            verify(&self.keys[..1], &mut stream, &[b"accept", &transcript[..]].concat()).await?;
+            verify_peer_hmac(&self.keys[..1], &mut stream, &[b"accept", &transcript[..]].concat()).await?;
             Ok(Connection::new(stream))
         })
         .await
@@ -160,11 +160,11 @@ impl Credentials {
                         (Box::new(stream), binding)
                     }
                 };
-            let nonce = random::<32>()?;
+            let nonce = random_bytes::<32>()?;
             send(&mut stream, &nonce).await?;
             let hello: [u8; 48] = read_greeting(&mut stream).await?;
             let transcript = [&hello[..], MAGIC, &nonce, &binding].concat();
-            let key = verify(&self.keys, &mut stream, &[b"dial", &transcript[..]].concat()).await;
+            let key = verify_peer_hmac(&self.keys, &mut stream, &[b"dial", &transcript[..]].concat()).await;
             if key.is_err() {
                 let _ = send(&mut stream, &[0]).await;
             }
@@ -177,7 +177,7 @@ impl Credentials {
 }
 
 /// Reads the peer's HMAC of `signed`, and returns the key among `keys` that produced it.
-async fn verify<'k>(
+async fn verify_peer_hmac<'k>(
     keys: &'k [hmac::Key],
     stream: &mut Box<dyn Duplex>,
     signed: &[u8],
@@ -189,7 +189,7 @@ async fn verify<'k>(
 }
 
 fn load_key(secret: &Path) -> Result<hmac::Key, CredentialsError> {
-    let key = read(secret).and_then(|bytes| match bytes.trim_ascii() {
+    let key = read_credential_file(secret).and_then(|bytes| match bytes.trim_ascii() {
         secret if secret.len() >= SECRET_BYTES_MIN => Ok(hmac::Key::new(hmac::HMAC_SHA256, secret)),
         _ => Err(format!(
             "a secret needs at least {SECRET_BYTES_MIN} bytes; create one with `head -c 32 /dev/urandom | base64`"
@@ -229,10 +229,10 @@ fn permission_denied(why: impl ToString) -> io::Error {
 }
 
 /// Reads the file, and strips a UTF-8 byte order mark.
-fn read(path: &Path) -> Result<Vec<u8>, String> {
+fn read_credential_file(path: &Path) -> Result<Vec<u8>, String> {
     let read = || {
         let (metadata, mut bytes) = (path.metadata()?, Vec::new());
-        if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
+        if !metadata.is_file() || metadata.len() > CREDENTIAL_FILE_BYTES_MAX {
             return Err(io::Error::other("expected a file of at most 1 MiB"));
         }
         File::open(path)?.read_to_end(&mut bytes)?;
@@ -244,22 +244,22 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 /// The file of trusted certificate authorities, with its last valid contents.
 struct CaFile {
     path: PathBuf,
-    last_valid: Mutex<(Vec<u8>, TlsConnector)>,
+    last_valid_pem_and_connector: Mutex<(Vec<u8>, TlsConnector)>,
 }
 
 impl CaFile {
     fn load(path: &Path) -> Result<CaFile, String> {
-        let pem = read(path)?;
+        let pem = read_credential_file(path)?;
         let connector = connector(&pem)?;
         // Seed the random generator now. That takes 0.1 s of CPU time, which on a busy machine
         // would make the first handshake time out.
         aws_lc_rs::rand::fill(&mut [0]).map_err(|_| "cannot seed the random generator for TLS")?;
-        Ok(CaFile { path: path.to_owned(), last_valid: Mutex::new((pem, connector)) })
+        Ok(CaFile { path: path.to_owned(), last_valid_pem_and_connector: Mutex::new((pem, connector)) })
     }
 
     fn connector(&self) -> TlsConnector {
-        let mut last = lock(&self.last_valid);
-        if let Ok(pem) = read(&self.path)
+        let mut last = lock(&self.last_valid_pem_and_connector);
+        if let Ok(pem) = read_credential_file(&self.path)
             && pem != last.0
             && let Ok(connector) = connector(&pem)
         {

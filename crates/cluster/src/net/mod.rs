@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use self::auth::Credentials;
 use self::frame::Connection;
-use crate::admin_action::{Action, AttemptOutcome};
+use crate::admin_action::{Action, AdminAttemptOutcome};
 use crate::entry::Types;
 
 /// A connection that makes no progress for this long is closed.
@@ -39,7 +39,7 @@ pub(crate) static IDLE_TIMEOUT: LazyLock<Duration> = LazyLock::new(|| {
 });
 /// The connecting side replaces an idle connection after this long, before the other side closes
 /// it.
-pub(crate) static REDIAL_AFTER: LazyLock<Duration> = LazyLock::new(|| *IDLE_TIMEOUT * 2 / 3);
+pub(crate) static RECONNECT_AFTER_IDLE: LazyLock<Duration> = LazyLock::new(|| *IDLE_TIMEOUT * 2 / 3);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -87,13 +87,13 @@ pub(crate) enum Reply {
     Vote(#[serde(with = "crate::codec")] VoteResponse<Types>),
     Transfer(#[serde(with = "crate::codec")] TransferLeaderResponse<Types>),
     Joined { id: u64, client: String },
-    Admin(AttemptOutcome),
-    Levels(LevelInfo),
+    Admin(AdminAttemptOutcome),
+    Levels(FeatureLevelInfo),
     Catalog(Vec<u8>),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct LevelInfo {
+pub(crate) struct FeatureLevelInfo {
     /// The cluster's level, or 0 if the node does not know it.
     pub(crate) current: u32,
     /// The highest level that the node's release supports.
@@ -122,17 +122,17 @@ pub(crate) async fn request(
 }
 
 /// Queries the current and the highest supported feature level of the node at `address`.
-pub(crate) async fn query_levels(
+pub(crate) async fn query_feature_levels(
     credentials: &Credentials,
     address: &str,
-) -> io::Result<LevelInfo> {
+) -> io::Result<FeatureLevelInfo> {
     let mut connection = credentials.dial(0, address).await?;
     connection.writer.send(&Request::Levels, &[], IO_TIMEOUT).await?;
     match connection.reader.receive(IO_TIMEOUT).await {
         Ok(Reply::Levels(levels)) => Ok(levels),
         Ok(_) => Err(unexpected_message()),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            Ok(LevelInfo { current: 1, supported: 1, missing_messages: None })
+            Ok(FeatureLevelInfo { current: 1, supported: 1, missing_messages: None })
         }
         Err(error) => Err(error),
     }

@@ -15,10 +15,10 @@ use tokio::sync::Semaphore;
 
 use super::auth::Credentials;
 use super::frame::{Connection, with_timeout};
-use super::{IO_TIMEOUT, REDIAL_AFTER, RaftCall, Request, request, unexpected_message};
+use super::{IO_TIMEOUT, RECONNECT_AFTER_IDLE, RaftCall, Request, request, unexpected_message};
 use crate::entry::{Addresses, Batch, LogId, PartitionIncarnation};
 use crate::sync::lock;
-use crate::timing::Timing;
+use crate::timing::ElectionTimeout;
 
 const CONCURRENT_READS_MAX: usize = 2;
 /// The round-trip time is the minimum of this many samples, so that a busy node is not mistaken for
@@ -26,7 +26,7 @@ const CONCURRENT_READS_MAX: usize = 2;
 const ROUND_TRIP_SAMPLES: usize = 8;
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Query {
+pub(crate) enum PeerQuery {
     /// Requests the node's report. The sender has applied the entries below this index.
     Report(u64),
     /// Requests committed batches, starting with the batch that holds this offset.
@@ -43,20 +43,20 @@ pub(crate) enum Query {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Response {
-    Report(NodeReport, #[serde(with = "crate::codec::trailing")] Option<ReportDetails>),
+pub(crate) enum QueryResponse {
+    Report(NodeReport, #[serde(with = "crate::codec::trailing")] Option<NodeReportDetails>),
     Batches(Bytes),
     Deleted,
     Damaged,
     Behind,
     Failed(String),
-    StoredRanges(Vec<StoredRange>),
+    StoredRanges(Vec<StoredOffsetRange>),
     AcceptedLoss(Option<Range<u64>>),
 }
 
 /// The range of offsets that a node stores for one partition.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct StoredRange {
+pub(crate) struct StoredOffsetRange {
     pub(crate) partition: PartitionIncarnation,
     /// The committed start offset, as far as the node remembers it.
     pub(crate) committed_start: u64,
@@ -83,7 +83,7 @@ pub(crate) struct NodeReport {
 
 /// The fields of a report that were added after version 0.1.2.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct ReportDetails {
+pub(crate) struct NodeReportDetails {
     /// The disk space that the node has available for new appends.
     pub(crate) spare_bytes: u64,
     /// Whether the node is so short of disk space that it stores a batch only if a commit depends
@@ -111,7 +111,7 @@ pub(crate) struct ProgressReport {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ApplyReport {
     /// The node's apply progress counter. See
-    /// [`Store::apply_steps`](crate::store::Store::apply_steps).
+    /// [`Store::apply_progress_counter`](crate::store::Store::apply_progress_counter).
     pub(crate) steps: u64,
     /// The index of the last membership entry that the node has applied. The next field lists that
     /// entry's node ids.
@@ -122,9 +122,9 @@ pub(crate) struct ApplyReport {
 /// The connections to the other members and their last reports, for one run of the node.
 pub(crate) struct Peers {
     credentials: Credentials,
-    timing: Timing,
+    timing: ElectionTimeout,
     /// This node's cluster id and node id.
-    local_identity: Mutex<(u128, u64)>,
+    own_cluster_and_node_id: Mutex<(u128, u64)>,
     nodes: Mutex<BTreeMap<u64, PeerState>>,
     read_permits: Semaphore,
 }
@@ -132,41 +132,41 @@ pub(crate) struct Peers {
 #[derive(Default)]
 struct PeerState {
     /// The peer address in the membership.
-    recorded_address: String,
+    address_in_membership: String,
     /// The address at which the peer was found after the recorded one stopped working.
     discovered_address: Option<String>,
     /// The details of the peer's last report, and this node's running total of appended bytes when
     /// it requested that report. The peer's reported free space may not reflect later appends.
-    details: Option<(ReportDetails, u64)>,
+    details_and_append_bytes_at_request: Option<(NodeReportDetails, u64)>,
     idle_connections: Vec<(Connection, Instant)>,
-    report: Option<(NodeReport, Instant)>,
+    last_report: Option<(NodeReport, Instant)>,
     round_trips: [Duration; ROUND_TRIP_SAMPLES],
     /// The highest `ProgressReport::position` that the peer has reported, and the time when it
     /// first did so.
-    last_advance: Option<((u64, u64), Instant)>,
+    highest_reported_progress: Option<((u64, u64), Instant)>,
 }
 
 impl Peers {
-    pub(crate) fn new(credentials: Credentials, timing: Timing) -> Peers {
+    pub(crate) fn new(credentials: Credentials, timing: ElectionTimeout) -> Peers {
         let (local_identity, nodes) = Default::default();
         Peers {
             credentials,
             timing,
-            local_identity,
+            own_cluster_and_node_id: local_identity,
             nodes,
             read_permits: Semaphore::new(CONCURRENT_READS_MAX),
         }
     }
 
     /// Sets this node's cluster id and node id, and the addresses of all `members`.
-    pub(crate) fn update(&self, own: (u128, u64), members: &BTreeMap<u64, &String>) {
-        *lock(&self.local_identity) = own;
+    pub(crate) fn set_members(&self, own: (u128, u64), members: &BTreeMap<u64, &String>) {
+        *lock(&self.own_cluster_and_node_id) = own;
         let mut nodes = lock(&self.nodes);
         nodes.retain(|id, _| members.contains_key(id));
         for (id, address) in members.iter().filter(|(id, _)| **id != own.1) {
             let peer_state = nodes.entry(*id).or_default();
-            if peer_state.recorded_address != **address {
-                (peer_state.recorded_address, peer_state.discovered_address) =
+            if peer_state.address_in_membership != **address {
+                (peer_state.address_in_membership, peer_state.discovered_address) =
                     ((*address).clone(), None);
             }
         }
@@ -182,30 +182,30 @@ impl Peers {
 
     /// Returns the last report of a reachable node. Nodes that support only feature level 1 send no
     /// reports.
-    pub(crate) fn report(&self, id: u64) -> Option<NodeReport> {
-        let (report, at) = self.with_peer(id, |peer_state| peer_state.report)??;
+    pub(crate) fn recent_report(&self, id: u64) -> Option<NodeReport> {
+        let (report, at) = self.with_peer(id, |peer_state| peer_state.last_report)??;
         (at.elapsed() < self.timing.unreachable_timeout()).then_some(report)
     }
 
-    pub(crate) fn reports(&self) -> BTreeMap<u64, NodeReport> {
-        self.ids().into_iter().filter_map(|id| Some((id, self.report(id)?))).collect()
+    pub(crate) fn recent_reports(&self) -> BTreeMap<u64, NodeReport> {
+        self.ids().into_iter().filter_map(|id| Some((id, self.recent_report(id)?))).collect()
     }
 
     /// The address at which a node is dialled.
     pub(crate) fn address(&self, id: u64) -> Option<String> {
         self.with_peer(id, |peer_state| {
-            peer_state.discovered_address.as_ref().unwrap_or(&peer_state.recorded_address).clone()
+            peer_state.discovered_address.as_ref().unwrap_or(&peer_state.address_in_membership).clone()
         })
     }
 
     /// Returns the addresses of a reachable node. They are the `recorded` ones unless the node is
     /// known to have others.
     pub(crate) fn observed_addresses(&self, id: u64, recorded: &Addresses) -> Option<Addresses> {
-        self.report(id)?;
+        self.recent_report(id)?;
         self.with_peer(id, |peer_state| Addresses {
             peer: peer_state.discovered_address.as_ref().unwrap_or(&recorded.peer).clone(),
             client: peer_state
-                .details
+                .details_and_append_bytes_at_request
                 .as_ref()
                 .map_or(&recorded.client, |(it, _)| &it.client)
                 .clone(),
@@ -213,9 +213,9 @@ impl Peers {
     }
 
     /// Probes for the unreachable nodes at `addresses`. Returns true if any is found.
-    pub(crate) async fn locate(&self, addresses: &[String]) -> bool {
+    pub(crate) async fn probe_for_unreachable_peers(&self, addresses: &[String]) -> bool {
         let probe = async |(id, address): (u64, &String)| {
-            self.address(id).filter(|dialled| dialled != address && self.report(id).is_none())?;
+            self.address(id).filter(|dialled| dialled != address && self.recent_report(id).is_none())?;
             self.connect(id, address).await.ok()?;
             self.with_peer(id, |peer_state| peer_state.discovered_address = Some(address.clone()))
         };
@@ -228,94 +228,94 @@ impl Peers {
 
     /// Returns the details of a peer's last report, and this node's running total of appended bytes
     /// when it [requested](Peers::refresh_report) that report.
-    pub(crate) fn details(&self, id: u64) -> Option<(ReportDetails, u64)> {
-        self.with_peer(id, |peer_state| peer_state.details.clone())?
+    pub(crate) fn details_and_append_bytes_at_request(&self, id: u64) -> Option<(NodeReportDetails, u64)> {
+        self.with_peer(id, |peer_state| peer_state.details_and_append_bytes_at_request.clone())?
     }
 
-    pub(crate) fn is_full(&self, id: u64) -> bool {
-        self.details(id).is_some_and(|(it, _)| it.spare_bytes == 0)
+    pub(crate) fn is_disk_nearly_full(&self, id: u64) -> bool {
+        self.details_and_append_bytes_at_request(id).is_some_and(|(it, _)| it.spare_bytes == 0)
     }
 
-    pub(crate) fn is_exhausted(&self, id: u64) -> bool {
-        self.report(id).and(self.details(id)).is_some_and(|(it, _)| it.is_exhausted)
+    pub(crate) fn is_disk_exhausted(&self, id: u64) -> bool {
+        self.recent_report(id).and(self.details_and_append_bytes_at_request(id)).is_some_and(|(it, _)| it.is_exhausted)
     }
 
     /// The progress of a reachable node, and when it last advanced.
     pub(crate) fn progress(&self, id: u64) -> Option<(ProgressReport, Instant)> {
-        let progress = self.report(id).and(self.details(id))?.0.progress?;
-        Some((progress, self.with_peer(id, |peer_state| peer_state.last_advance)??.1))
+        let progress = self.recent_report(id).and(self.details_and_append_bytes_at_request(id))?.0.progress?;
+        Some((progress, self.with_peer(id, |peer_state| peer_state.highest_reported_progress)??.1))
     }
 
     /// Returns bounds on a node's current time, assuming that its clock has not jumped since its
     /// last report. The node may have read its clock at any moment of that round trip.
-    pub(crate) fn clock_us(&self, id: u64) -> Option<Range<u64>> {
+    pub(crate) fn estimated_clock_range_us(&self, id: u64) -> Option<Range<u64>> {
         let ((report, at), round_trip) = self
-            .with_peer(id, |peer_state| Some((peer_state.report?, peer_state.round_trips[0])))??;
+            .with_peer(id, |peer_state| Some((peer_state.last_report?, peer_state.round_trips[0])))??;
         let after = |time: Duration| report.clock_us.saturating_add(time.as_micros() as u64);
         Some(after(at.elapsed())..after(at.elapsed() + round_trip))
     }
 
     /// The round-trip time to the most distant node.
-    pub(crate) fn round_trip(&self) -> Duration {
+    pub(crate) fn farthest_peer_round_trip(&self) -> Duration {
         let shortest = |peer_state: &PeerState| peer_state.round_trips.into_iter().min();
         lock(&self.nodes).values().filter_map(shortest).max().unwrap_or_default()
     }
 
     /// Returns the leader lease that an acknowledgement from the node `id` grants. The node votes
     /// for no other candidate during that time.
-    pub(crate) fn lease(&self, id: u64) -> Duration {
-        let Some(report) = self.with_peer(id, |peer_state| peer_state.report) else {
-            return self.timing.lease();
+    pub(crate) fn leader_lease_granted_by(&self, id: u64) -> Duration {
+        let Some(report) = self.with_peer(id, |peer_state| peer_state.last_report) else {
+            return self.timing.leader_lease_duration();
         };
-        let theirs = report.map(|(it, _)| Timing(Duration::from_millis(it.election_timeout_ms)));
-        theirs.unwrap_or(Timing::DEFAULT).min(self.timing).lease()
+        let theirs = report.map(|(it, _)| ElectionTimeout(Duration::from_millis(it.election_timeout_ms)));
+        theirs.unwrap_or(ElectionTimeout::DEFAULT).min(self.timing).leader_lease_duration()
     }
 
     /// Requests a new report from the peer `id`. This node has applied the entries below `applied`,
     /// and `completed` is the running total of the disk bytes of its completed appends.
-    pub(crate) async fn refresh(&self, id: u64, applied: u64, completed: u64) {
-        if let Ok((Response::Report(report, details), time)) =
-            self.query(id, &Query::Report(applied)).await
+    pub(crate) async fn refresh_report(&self, id: u64, applied: u64, completed: u64) {
+        if let Ok((QueryResponse::Report(report, details), time)) =
+            self.query(id, &PeerQuery::Report(applied)).await
         {
             self.with_peer(id, |peer_state| {
-                peer_state.report = Some((report, Instant::now()));
+                peer_state.last_report = Some((report, Instant::now()));
                 let position = details.as_ref().and_then(|it| Some(it.progress.as_ref()?.position));
-                if position > peer_state.last_advance.map(|it| it.0) {
-                    peer_state.last_advance = position.zip(Some(Instant::now()));
+                if position > peer_state.highest_reported_progress.map(|it| it.0) {
+                    peer_state.highest_reported_progress = position.zip(Some(Instant::now()));
                 }
-                peer_state.details = details.zip(Some(completed));
+                peer_state.details_and_append_bytes_at_request = details.zip(Some(completed));
                 peer_state.round_trips.rotate_right(1);
                 peer_state.round_trips[0] = time;
             });
         }
     }
 
-    pub(crate) async fn stored_ranges(&self, id: u64) -> io::Result<Vec<StoredRange>> {
-        match self.query(id, &Query::StoredRanges).await?.0 {
-            Response::StoredRanges(ranges) => Ok(ranges),
+    pub(crate) async fn stored_ranges(&self, id: u64) -> io::Result<Vec<StoredOffsetRange>> {
+        match self.query(id, &PeerQuery::StoredRanges).await?.0 {
+            QueryResponse::StoredRanges(ranges) => Ok(ranges),
             _ => Err(unexpected_message()),
         }
     }
 
     /// Queries the peers in turn, and returns the batches of the first peer that has them. They are
     /// not verified.
-    pub(crate) async fn read(&self, query: &Query) -> Result<Bytes, SourceError> {
+    pub(crate) async fn fetch_batches(&self, query: &PeerQuery) -> Result<Bytes, SourceError> {
         if crate::canary::is_enabled("no-repair") {
             return Err(SourceError::Damaged);
         }
         let (_permit, mut ids, mut refusals) =
             (self.read_permits.acquire().await, self.ids(), Vec::new());
-        ids.sort_by_cached_key(|id| self.report(*id).is_none());
+        ids.sort_by_cached_key(|id| self.recent_report(*id).is_none());
         for id in ids {
             let unavailable = |why: String| SourceError::Unavailable(format!("node {id}: {why}"));
             refusals.push((
                 id,
                 match self.query(id, query).await.map(|(response, _)| response) {
-                    Ok(Response::Batches(bytes)) => return Ok(bytes),
-                    Ok(Response::Deleted) => SourceError::Deleted,
-                    Ok(Response::Damaged) => SourceError::Damaged,
-                    Ok(Response::Behind) => SourceError::Behind,
-                    Ok(Response::Failed(why)) => unavailable(why),
+                    Ok(QueryResponse::Batches(bytes)) => return Ok(bytes),
+                    Ok(QueryResponse::Deleted) => SourceError::Deleted,
+                    Ok(QueryResponse::Damaged) => SourceError::Damaged,
+                    Ok(QueryResponse::Behind) => SourceError::Behind,
+                    Ok(QueryResponse::Failed(why)) => unavailable(why),
                     Ok(_) => unavailable(unexpected_message().to_string()),
                     Err(error) => unavailable(error.to_string()),
                 },
@@ -326,9 +326,9 @@ impl Peers {
         // they must not be reported as lost. A peer that is down ranks after `Damaged` and
         // `Deleted`, so that it does not keep a repair from continuing with the other peers'
         // copies.
-        let is_committed = matches!(query, Query::Committed(..));
+        let is_committed = matches!(query, PeerQuery::Committed(..));
         let rank = |(id, why): &(u64, SourceError)| match why {
-            SourceError::Unavailable(_) if is_committed && self.report(*id).is_some() => 0,
+            SourceError::Unavailable(_) if is_committed && self.recent_report(*id).is_some() => 0,
             SourceError::Behind if is_committed => 1,
             SourceError::Damaged | SourceError::Deleted => 2,
             SourceError::Unavailable(_) => 3,
@@ -339,16 +339,16 @@ impl Peers {
 
     /// Returns the range around `offset` that any peer has accepted as lost. It is `Ok(None)` only
     /// if every peer has confirmed that it knows of none.
-    pub(crate) async fn accepted_loss(
+    pub(crate) async fn find_offsets_accepted_as_lost(
         &self,
         partition: PartitionIncarnation,
         offset: u64,
     ) -> Result<Option<Range<u64>>, SourceError> {
         let (_permit, mut ids, mut result) =
             (self.read_permits.acquire().await, self.ids(), Ok(None));
-        ids.sort_by_cached_key(|id| self.report(*id).is_none());
+        ids.sort_by_cached_key(|id| self.recent_report(*id).is_none());
         for id in ids {
-            match self.query_loss(id, &Query::AcceptedLoss(partition, offset)).await {
+            match self.query_lost_offsets(id, &PeerQuery::AcceptedLoss(partition, offset)).await {
                 Ok(None) => {}
                 Ok(found) => return Ok(found),
                 Err(why) => result = Err(SourceError::Unavailable(why)),
@@ -359,17 +359,17 @@ impl Peers {
 
     /// Sends a query about offsets that an operator has accepted as lost. An error message names
     /// the node and the remedy.
-    pub(crate) async fn query_loss(
+    pub(crate) async fn query_lost_offsets(
         &self,
         id: u64,
-        query: &Query,
+        query: &PeerQuery,
     ) -> Result<Option<Range<u64>>, String> {
         // Use a short timeout for an unresponsive node, so that the error names it before the
         // engine's own timeout expires.
-        let timeout = self.report(id).map_or(Duration::from_secs(1), |_| IO_TIMEOUT);
+        let timeout = self.recent_report(id).map_or(Duration::from_secs(1), |_| IO_TIMEOUT);
         match with_timeout(timeout, self.query(id, query)).await {
-            Ok((Response::AcceptedLoss(found), _)) => Ok(found),
-            Ok((Response::Failed(why), _)) => Err(format!("node {id}: {why}")),
+            Ok((QueryResponse::AcceptedLoss(found), _)) => Ok(found),
+            Ok((QueryResponse::Failed(why), _)) => Err(format!("node {id}: {why}")),
             Ok(_) => Err(format!("node {id} has not caught up; see its /ready")),
             Err(error) => Err(format!(
                 "node {id} is down or runs an older release ({error}); start or upgrade it, or run \
@@ -380,7 +380,7 @@ impl Peers {
 
     /// Opens a connection for queries. Only the node `id` of this cluster accepts it.
     async fn connect(&self, id: u64, address: &str) -> io::Result<Connection> {
-        let (cluster, from) = *lock(&self.local_identity);
+        let (cluster, from) = *lock(&self.own_cluster_and_node_id);
         let call = Request::Raft { cluster, target: id, call: RaftCall::Queries };
         Ok(request(&self.credentials, from, address, &call, 2 * self.timing.unreachable_timeout())
             .await?
@@ -388,11 +388,11 @@ impl Peers {
     }
 
     /// Returns the response and its round-trip time.
-    pub(crate) async fn query(&self, id: u64, query: &Query) -> io::Result<(Response, Duration)> {
+    pub(crate) async fn query(&self, id: u64, query: &PeerQuery) -> io::Result<(QueryResponse, Duration)> {
         let timeout = 2 * self.timing.unreachable_timeout();
         loop {
             let idle = self.with_peer(id, |peer_state| {
-                peer_state.idle_connections.retain(|(_, since)| since.elapsed() < *REDIAL_AFTER);
+                peer_state.idle_connections.retain(|(_, since)| since.elapsed() < *RECONNECT_AFTER_IDLE);
                 peer_state.idle_connections.pop()
             });
             let (address, idle) = self
@@ -434,15 +434,15 @@ mod tests {
         const HOUR_US: u64 = 3_600_000_000;
         let secret = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&secret, [b'x'; 16]).unwrap();
-        let peers = Peers::new(Credentials::load(secret.path(), None).unwrap(), Timing::DEFAULT);
+        let peers = Peers::new(Credentials::load(secret.path(), None).unwrap(), ElectionTimeout::DEFAULT);
         for id in [1, 2] {
             let report = NodeReport { clock_us: 5 * HOUR_US, ..NodeReport::default() };
             let mut peer_state =
-                PeerState { report: Some((report, Instant::now())), ..PeerState::default() };
+                PeerState { last_report: Some((report, Instant::now())), ..PeerState::default() };
             peer_state.round_trips[0] = Duration::from_micros(HOUR_US);
             lock(&peers.nodes).insert(id, peer_state);
         }
-        let clocks = [1, 2].map(|id| peers.clock_us(id).unwrap());
+        let clocks = [1, 2].map(|id| peers.estimated_clock_range_us(id).unwrap());
         let bounds = ClockBounds::new(clocks.into(), 3).unwrap();
         let agrees = |hours| bounds.clamp_time(hours * HOUR_US) == hours * HOUR_US;
         assert_eq!([4, 6, 7].map(agrees), [false, true, false]);

@@ -15,40 +15,40 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(20);
 
 type Request = AppendEntriesRequest<Types>;
 
-struct Pacer<S> {
+struct CommitIndexPacer<S> {
     requests: stream::Fuse<S>,
     announced_commit: Option<LogId>,
     /// The earliest time at which the next commit index may be announced.
     next_announcement_at: Instant,
     /// A delayed request without entries that announces the latest commit index.
-    withheld: Option<Request>,
+    delayed_announcement: Option<Request>,
 }
 
 /// Passes on the `requests` that have entries without delay. Of the empty requests, it passes on
 /// only enough to announce the latest commit index in time. A response also acknowledges all
 /// earlier requests, so openraft misses no acknowledgement.
-pub(super) fn pace_commits(
+pub(super) fn pace_commit_announcements(
     requests: impl Stream<Item = Request> + Unpin,
 ) -> impl Stream<Item = Request> {
-    let pacer = Pacer {
+    let pacer = CommitIndexPacer {
         requests: requests.fuse(),
         announced_commit: None,
         next_announcement_at: Instant::now(),
-        withheld: None,
+        delayed_announcement: None,
     };
     stream::unfold(pacer, |mut pacer| async { Some((pacer.next().await?, pacer)) })
 }
 
-impl<S: Stream<Item = Request> + Unpin> Pacer<S> {
+impl<S: Stream<Item = Request> + Unpin> CommitIndexPacer<S> {
     async fn next(&mut self) -> Option<Request> {
         loop {
-            let next = match self.withheld {
+            let next = match self.delayed_announcement {
                 Some(_) => {
                     timeout_at(self.next_announcement_at, self.requests.next()).await.ok().flatten()
                 }
                 None => self.requests.next().await,
             };
-            let (withheld, now) = (self.withheld.take(), Instant::now());
+            let (withheld, now) = (self.delayed_announcement.take(), Instant::now());
             let is_due = next.is_none() || now >= self.next_announcement_at;
             let mut request = next.or(withheld)?;
             if is_due {
@@ -57,7 +57,7 @@ impl<S: Stream<Item = Request> + Unpin> Pacer<S> {
                 return Some(request);
             }
             let last = request.entries.last().map(|entry| entry.log_id);
-            self.withheld = Some(Request {
+            self.delayed_announcement = Some(Request {
                 prev_log_id: last.or(request.prev_log_id),
                 entries: Vec::new(),
                 ..request
@@ -90,7 +90,7 @@ mod tests {
             let entry = Entry { log_id: id(index), payload: EntryPayload::Blank };
             [request(index - 1, vec![entry]), request(index, Vec::new())]
         });
-        let mut paced = Box::pin(pace_commits(stream::iter(requests).chain(stream::pending())));
+        let mut paced = Box::pin(pace_commit_announcements(stream::iter(requests).chain(stream::pending())));
         let (mut last, mut count) = (0, 0);
         while let Some(request) = paced.next().await.filter(|it| it.leader_commit != Some(id(1000)))
         {

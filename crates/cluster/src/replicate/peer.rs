@@ -19,11 +19,11 @@ use openraft::raft::{
 use tokio::sync::{Semaphore, mpsc};
 
 use super::{commit_pacing, snapshot};
-use crate::codec::Coded;
-use crate::entry::{Addresses, ClusterLevel, Types, Vote, batch_of, estimated_bytes};
+use crate::codec::ViaCodec;
+use crate::entry::{Addresses, FeatureLevel, Types, Vote, batch_of, estimated_bytes};
 use crate::net::frame::Connection;
-use crate::net::{IO_TIMEOUT, REDIAL_AFTER, RaftCall, Reply, Request, request, unexpected_message};
-use crate::shared_state::Shared;
+use crate::net::{IO_TIMEOUT, RECONNECT_AFTER_IDLE, RaftCall, Reply, Request, request, unexpected_message};
+use crate::shared_state::SharedNodeState;
 use crate::store::{Checkpoint, Snapshot, Store};
 
 /// The maximum bytes that are sent to a follower and not yet acknowledged.
@@ -34,12 +34,12 @@ const WINDOW_REQUESTS: usize = 32;
 type VoteResult = Result<VoteResponse<Types>, RPCError<Types>>;
 type AppendRpcResult = Result<AppendResult<Types>, RPCError<Types>>;
 
-pub(crate) struct Network {
-    pub(crate) shared: Arc<Shared>,
+pub(crate) struct PeerClientFactory {
+    pub(crate) shared: Arc<SharedNodeState>,
     pub(crate) store: Store,
 }
 
-impl RaftNetworkFactory<Types> for Network {
+impl RaftNetworkFactory<Types> for PeerClientFactory {
     type Network = PeerClient;
 
     async fn new_client(&mut self, id: u64, node: &Addresses) -> PeerClient {
@@ -52,7 +52,7 @@ impl RaftNetworkFactory<Types> for Network {
 /// The client for one peer. openraft has separate clients for heartbeats, entries and snapshots, so
 /// that they do not wait for each other.
 pub(crate) struct PeerClient {
-    shared: Arc<Shared>,
+    shared: Arc<SharedNodeState>,
     store: Store,
     id: u64,
     address: String,
@@ -62,7 +62,7 @@ pub(crate) struct PeerClient {
 
 impl PeerClient {
     async fn call(&self, call: RaftCall) -> io::Result<(Reply, Connection)> {
-        let (cluster, from) = self.store.identity();
+        let (cluster, from) = self.store.cluster_and_node_id();
         let call = Request::Raft { cluster: cluster.unwrap_or_default(), target: self.id, call };
         request(&self.shared.options.credentials, from, &self.address(), &call, IO_TIMEOUT).await
     }
@@ -73,7 +73,7 @@ impl PeerClient {
     }
 
     fn report_unreachable(&self, error: &io::Error) -> RPCError<Types> {
-        self.shared.events.peer_unreachable(self.id, &self.address(), error);
+        self.shared.events.log_peer_unreachable(self.id, &self.address(), error);
         Unreachable::new(error).into()
     }
 
@@ -88,16 +88,16 @@ impl PeerClient {
     /// Returns true if the stream has been idle for so long that it must continue on a new
     /// connection, before the follower closes this one. The error is the last response: a rejection
     /// or a failure.
-    async fn pipeline(
+    async fn send_appends_pipelined(
         &mut self,
         mut requests: impl Stream<Item = AppendEntriesRequest<Types>> + Unpin,
         responses: &mpsc::Sender<AppendRpcResult>,
     ) -> Result<bool, AppendRpcResult> {
-        let idle = self.idle_connection.take().filter(|(_, at)| at.elapsed() < *REDIAL_AFTER);
+        let idle = self.idle_connection.take().filter(|(_, at)| at.elapsed() < *RECONNECT_AFTER_IDLE);
         let failed = |error: io::Error| Err(self.report_unreachable(&error));
         // Use a short timeout for heartbeats on a reused connection. It may be dead, and openraft
         // sends no heartbeat until the previous one has ended.
-        let heartbeat_timeout = idle.as_ref().map(|_| self.shared.timing().lease() / 2);
+        let heartbeat_timeout = idle.as_ref().map(|_| self.shared.timing().leader_lease_duration() / 2);
         let mut connection = match idle {
             Some((connection, _)) => connection,
             None => self.call(RaftCall::Appends).await.map_err(failed)?.1,
@@ -108,15 +108,15 @@ impl PeerClient {
         let send = async {
             let sent = sent;
             while let Ok(slot) = sent.reserve().await {
-                let request = match tokio::time::timeout(*REDIAL_AFTER, requests.next()).await {
-                    Ok(Some(request)) => Coded(request),
+                let request = match tokio::time::timeout(*RECONNECT_AFTER_IDLE, requests.next()).await {
+                    Ok(Some(request)) => ViaCodec(request),
                     Ok(None) => break,
                     Err(_) => return Ok(true),
                 };
                 // openraft purges no entry that a stream has yet to send, so end the stream of a
                 // follower that lags too far.
                 let (entries, overdue) =
-                    (&request.0.entries, self.store.state().purge_overdue_below);
+                    (&request.0.entries, self.store.state().purge_overdue_below_index);
                 if entries.first().is_some_and(|first| first.log_id.index < overdue) {
                     let why = "it lags too far for the log, and gets a snapshot";
                     return Err(failed(io::Error::other(why)));
@@ -133,8 +133,8 @@ impl PeerClient {
         let receive = async {
             while let Some((_permit, short_timeout)) = awaited.recv().await {
                 match reader.receive(short_timeout.unwrap_or(IO_TIMEOUT)).await {
-                    Ok(Coded(matched @ Ok(_))) => drop(responses.send(Ok(matched)).await),
-                    Ok(Coded(rejected)) => return Err(Ok(rejected)),
+                    Ok(ViaCodec(matched @ Ok(_))) => drop(responses.send(Ok(matched)).await),
+                    Ok(ViaCodec(rejected)) => return Err(Ok(rejected)),
                     Err(error) if short_timeout.is_some() => {
                         return Err(Err(Unreachable::new(&error).into()));
                     }
@@ -160,9 +160,9 @@ impl NetStreamAppend<Types> for PeerClient {
     {
         let (responses, mut received) = mpsc::channel(WINDOW_REQUESTS);
         let drive = stream::once(async move {
-            let (mut requests, mut ended) = (commit_pacing::pace_commits(requests).boxed(), Ok(true));
+            let (mut requests, mut ended) = (commit_pacing::pace_commit_announcements(requests).boxed(), Ok(true));
             while matches!(ended, Ok(true)) {
-                ended = self.pipeline(&mut requests, &responses).await;
+                ended = self.send_appends_pipelined(&mut requests, &responses).await;
             }
             if let Err(last) = ended {
                 let _ = responses.send(last).await;
@@ -209,7 +209,7 @@ impl NetSnapshot<Types> for PeerClient {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let send = async {
             let level = self.store.state().level;
-            let call = if level == ClusterLevel::One {
+            let call = if level == FeatureLevel::One {
                 RaftCall::Snapshot
             } else {
                 RaftCall::SnapshotWithStarts

@@ -9,8 +9,8 @@ use corelog::format::{BATCH_BYTES_MAX, BatchHeader};
 use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::Coded;
-use crate::entry::{ClusterLevel, PartitionIncarnation, Types, Vote};
+use crate::codec::ViaCodec;
+use crate::entry::{FeatureLevel, PartitionIncarnation, Types, Vote};
 use crate::events;
 use crate::net::frame::Connection;
 use crate::net::unexpected_message;
@@ -40,24 +40,24 @@ pub(crate) enum SnapshotMessage {
 ///
 /// A node that runs an older release and has a full disk adds a trailing field that requests a
 /// snapshot without batches. That field is ignored.
-pub(crate) type ResumeOffsets = Result<Vec<u64>, Coded<Vote>>;
+pub(crate) type ResumeOffsets = Result<Vec<u64>, ViaCodec<Vote>>;
 
 pub(crate) async fn send(
     Connection { mut reader, mut writer }: Connection,
     store: &Store,
     vote: Vote,
     snapshot: &Checkpoint,
-    level: ClusterLevel,
+    level: FeatureLevel,
 ) -> io::Result<SnapshotResponse<Types>> {
-    writer.send(&(Coded(vote), snapshot), &[], TRANSFER_TIMEOUT).await?;
-    if level >= ClusterLevel::Two {
+    writer.send(&(ViaCodec(vote), snapshot), &[], TRANSFER_TIMEOUT).await?;
+    if level >= FeatureLevel::Two {
         writer.send(&snapshot.starts, &[], TRANSFER_TIMEOUT).await?;
     }
     let resume_offsets: ResumeOffsets = reader.receive(TRANSFER_TIMEOUT).await?;
     let resume_offsets = match resume_offsets {
         Ok(resume_offsets) if resume_offsets.len() == snapshot.partitions.len() => resume_offsets,
         Ok(_) => return Err(unexpected_message()),
-        Err(Coded(later)) => return Ok(SnapshotResponse::new(later)),
+        Err(ViaCodec(later)) => return Ok(SnapshotResponse::new(later)),
     };
     for ((partition, end, _), mut next) in snapshot.partitions.iter().zip(resume_offsets) {
         let end = end.offset;
@@ -79,14 +79,14 @@ pub(crate) async fn send(
                         .and_then(|(header, _)| header.end_offset())
                         .ok_or_else(unexpected_message)?
                 }
-                ReadOutcome::Deleted(start) if level == ClusterLevel::One => start,
-                ReadOutcome::Missing(_) if level == ClusterLevel::One => {
+                ReadOutcome::DeletedBelow(start) if level == FeatureLevel::One => start,
+                ReadOutcome::MissingUpTo(_) if level == FeatureLevel::One => {
                     return Err(io::Error::other(format!(
                         "no node has a sound copy of {} at offset {next}; run `corelog-broker cluster upgrade` to copy the rest",
                         partition.id()
                     )));
                 }
-                ReadOutcome::Deleted(start) => {
+                ReadOutcome::DeletedBelow(start) => {
                     writer
                         .send(
                             &SnapshotMessage::Start(*partition, start.min(end)),
@@ -96,7 +96,7 @@ pub(crate) async fn send(
                         .await?;
                     start
                 }
-                ReadOutcome::Missing(resume) => {
+                ReadOutcome::MissingUpTo(resume) => {
                     writer
                         .send(
                             &SnapshotMessage::Gap(*partition, next..resume.min(end)),
@@ -110,7 +110,7 @@ pub(crate) async fn send(
         }
     }
     writer.send(&SnapshotMessage::End, &[], TRANSFER_TIMEOUT).await?;
-    reader.receive(TRANSFER_TIMEOUT).await.map(|Coded(vote)| SnapshotResponse::new(vote))
+    reader.receive(TRANSFER_TIMEOUT).await.map(|ViaCodec(vote)| SnapshotResponse::new(vote))
 }
 
 /// Receives and installs a snapshot. At feature level 1 the sender transmits no start offsets, and
@@ -118,12 +118,12 @@ pub(crate) async fn send(
 pub(crate) async fn receive(
     Connection { mut reader, mut writer }: Connection,
     node: &RunningNode,
-    level: ClusterLevel,
+    level: FeatureLevel,
 ) -> io::Result<()> {
     let RunningNode { raft, store, .. } = node;
-    let (Coded(vote), mut snapshot): (Coded<Vote>, Checkpoint) =
+    let (ViaCodec(vote), mut snapshot): (ViaCodec<Vote>, Checkpoint) =
         reader.receive(TRANSFER_TIMEOUT).await?;
-    if level >= ClusterLevel::Two {
+    if level >= FeatureLevel::Two {
         snapshot.starts = reader.receive(TRANSFER_TIMEOUT).await?;
     }
     // Pass an empty append with the sender's vote to the local openraft, so that it recognises the
@@ -134,15 +134,15 @@ pub(crate) async fn receive(
     if let Err(AppendError::HigherVote(later)) =
         raft.append_entries(empty_append).await.map_err(io::Error::other)?
     {
-        return writer.send(&ResumeOffsets::Err(Coded(later)), &[], TRANSFER_TIMEOUT).await;
+        return writer.send(&ResumeOffsets::Err(ViaCodec(later)), &[], TRANSFER_TIMEOUT).await;
     }
-    node.shared.events.snapshot_started(snapshot.partitions.len());
+    node.shared.events.log_snapshot_started(snapshot.partitions.len());
     let (resume_offsets, space) = (store.begin_staging(&snapshot).await?, &node.shared.space);
     writer.send(&ResumeOffsets::Ok(resume_offsets), &[], TRANSFER_TIMEOUT).await?;
     let mut bytes = 0;
     let infer_start = |partition: PartitionIncarnation, next: u64| {
-        if level == ClusterLevel::One
-            && next > store.with_progress(partition, |progress| progress.committed_end)
+        if level == FeatureLevel::One
+            && next > store.with_partition_progress(partition, |progress| progress.committed_end)
         {
             store.stage_start_offset(partition, next);
         }
@@ -155,7 +155,7 @@ pub(crate) async fn receive(
                 continue;
             }
             SnapshotMessage::Gap(partition, offsets) => {
-                events::snapshot_gap(partition.id(), offsets);
+                events::log_snapshot_gap(partition.id(), offsets);
                 continue;
             }
             SnapshotMessage::End => break,
@@ -171,15 +171,15 @@ pub(crate) async fn receive(
         let first = batches.first().and_then(|batch| BatchHeader::parse(batch).ok());
         let first = first.ok_or_else(unexpected_message)?.base_offset;
         let mut needed = chunk;
-        if space.capacity().is_exhausted() {
+        if space.remaining().is_exhausted() {
             store.stage_deletions(&snapshot).await?;
-            needed = store.bytes_to_stage(partition, &batches).await?;
+            needed = store.disk_bytes_needed_for_snapshot_batches(partition, &batches).await?;
         }
         space.wait_for_space(needed).await?;
         infer_start(partition, first);
         store.stage_batches(partition, batches).await?;
         if (bytes + chunk) / SYNC_INTERVAL_BYTES > bytes / SYNC_INTERVAL_BYTES {
-            store.sync_staged().await?;
+            store.sync_staged_batches().await?;
         }
         bytes += chunk;
     }
@@ -187,6 +187,6 @@ pub(crate) async fn receive(
     store.finish_staging(&snapshot).await?;
     let response = raft.install_full_snapshot(vote, Arc::new(snapshot).into_snapshot()).await;
     let response = response.map_err(io::Error::other)?;
-    node.shared.events.snapshot_received(bytes);
-    writer.send(&Coded(response.vote), &[], TRANSFER_TIMEOUT).await
+    node.shared.events.log_snapshot_received(bytes);
+    writer.send(&ViaCodec(response.vote), &[], TRANSFER_TIMEOUT).await
 }

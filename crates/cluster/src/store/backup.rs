@@ -5,18 +5,18 @@ use std::path::Path;
 use corelog::Client;
 use corelog::backup::Expected;
 
-use super::checkpoint::{Checkpoint, FILE_NAMES};
-use super::history_forks::may_be_stale;
+use super::checkpoint::{Checkpoint, COPY_FILE_NAMES};
+use super::history_forks::may_have_stale_partition_dir;
 use super::identity::Identity;
 use crate::DIRECTORY;
 
 /// The state of a node's process that its files do not show. The default describes a stopped node.
 #[derive(Default)]
-pub(crate) struct ProcessState {
+pub(crate) struct NodeCatchUpState {
     pub(crate) is_lagging: bool,
     /// Whether startup is waiting for a peer to confirm that the local partitions match the
     /// cluster's.
-    pub(crate) is_waiting_for_peer: bool,
+    pub(crate) awaits_log_confirmation_by_peer: bool,
     /// Whether a snapshot transfer is still incomplete. This is more accurate than the node's
     /// files: normal replication can supply the rest of an interrupted snapshot, which the files
     /// show only after the next checkpoint.
@@ -29,14 +29,14 @@ pub(crate) struct ProcessState {
 pub(crate) fn backup_requirements(
     data: &Path,
     client: &Client,
-    process: &ProcessState,
+    process: &NodeCatchUpState,
 ) -> Expected {
-    let (dir, &ProcessState { is_lagging, is_waiting_for_peer, is_receiving_snapshot }) =
+    let (dir, &NodeCatchUpState { is_lagging, awaits_log_confirmation_by_peer: is_waiting_for_peer, is_receiving_snapshot }) =
         (data.join(DIRECTORY), process);
     let identity = Identity::load(&dir);
-    let copies = FILE_NAMES.iter().filter_map(|name| Checkpoint::read(&dir.join(name)).ok()?);
-    let checkpoint = copies.max_by_key(Checkpoint::index);
-    let index = checkpoint.as_ref().and_then(Checkpoint::index);
+    let copies = COPY_FILE_NAMES.iter().filter_map(|name| Checkpoint::read(&dir.join(name)).ok()?);
+    let checkpoint = copies.max_by_key(Checkpoint::last_log_index);
+    let index = checkpoint.as_ref().and_then(Checkpoint::last_log_index);
     let problem = match identity {
         // The node is in no cluster. If it has data, it is a standalone broker that waits for
         // `cluster init`, and its data is complete.
@@ -51,7 +51,7 @@ pub(crate) fn backup_requirements(
             Some("has not received its whole snapshot")
         }
         _ if is_receiving_snapshot.is_none()
-            && (is_waiting_for_peer || may_be_stale(data, &client.catalog())) =>
+            && (is_waiting_for_peer || may_have_stale_partition_dir(data, &client.catalog())) =>
         {
             Some("may hold messages of an abandoned history")
         }

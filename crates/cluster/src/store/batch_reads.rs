@@ -9,10 +9,10 @@ use corelog::format::{BatchHeader, UnverifiedBatch};
 use corelog::stats::Condition;
 
 use super::Store;
-use super::engine_calls::{damage_end, partition_error, retry};
+use super::engine_calls::{offset_after_damage, partition_error, retry};
 use super::wal::InlineBatchReader;
-use crate::entry::{Batch, ClusterLevel, PartitionIncarnation, batch_of};
-use crate::net::peers::{Query, Response};
+use crate::entry::{Batch, FeatureLevel, PartitionIncarnation, batch_of};
+use crate::net::peers::{PeerQuery, QueryResponse};
 
 const RESPONSE_BYTES: usize = 1 << 20;
 
@@ -21,9 +21,9 @@ pub(crate) enum ReadOutcome {
     /// The batch that holds the offset, and possibly later ones.
     Batches(Vec<(BatchHeader, Bytes)>),
     /// Everything below this offset was deleted.
-    Deleted(u64),
+    DeletedBelow(u64),
     /// The batches up to this offset are damaged or missing.
-    Missing(u64),
+    MissingUpTo(u64),
 }
 
 /// Iterates over the batches in `bytes`, up to the first that fails verification.
@@ -50,7 +50,7 @@ impl Store {
         bytes: usize,
     ) -> io::Result<ReadOutcome> {
         let Some(log) = self.partition_log(partition) else {
-            return Ok(ReadOutcome::Deleted(u64::MAX));
+            return Ok(ReadOutcome::DeletedBelow(u64::MAX));
         };
         let result = match retry(|| log.read_batches(Poll::offset(offset).max_bytes(bytes))).await {
             Ok(records) if records.first_offset().is_some_and(|first| first <= offset) => {
@@ -63,18 +63,18 @@ impl Store {
             Err(error) => Err(error),
         };
         let level = self.state().level;
-        let start = self.with_progress(partition, |progress| progress.start_offset);
+        let start = self.with_partition_progress(partition, |progress| progress.start_offset);
         match result {
-            _ if !self.is_current(partition) => Ok(ReadOutcome::Deleted(u64::MAX)),
-            _ if offset < start => Ok(ReadOutcome::Deleted(start)),
+            _ if !self.is_current_incarnation(partition) => Ok(ReadOutcome::DeletedBelow(u64::MAX)),
+            _ if offset < start => Ok(ReadOutcome::DeletedBelow(start)),
             // Feature level 1 stores no committed start offsets, so everything below the first
             // local offset counts as deleted.
-            Ok(first) if first > offset && level == ClusterLevel::One => {
-                Ok(ReadOutcome::Deleted(first))
+            Ok(first) if first > offset && level == FeatureLevel::One => {
+                Ok(ReadOutcome::DeletedBelow(first))
             }
-            Ok(first) => Ok(ReadOutcome::Missing(if first > offset { first } else { u64::MAX })),
-            Err(error) => damage_end(&error)
-                .map(ReadOutcome::Missing)
+            Ok(first) => Ok(ReadOutcome::MissingUpTo(if first > offset { first } else { u64::MAX })),
+            Err(error) => offset_after_damage(&error)
+                .map(ReadOutcome::MissingUpTo)
                 .ok_or_else(|| partition_error(partition)(error)),
         }
     }
@@ -87,8 +87,8 @@ impl Store {
         bytes: usize,
     ) -> io::Result<ReadOutcome> {
         let local = self.read_local(partition, offset, bytes).await?;
-        let ReadOutcome::Missing(_) = local else { return Ok(local) };
-        Ok(self.quarantined_committed(partition, offset).await.map_or(local, ReadOutcome::Batches))
+        let ReadOutcome::MissingUpTo(_) = local else { return Ok(local) };
+        Ok(self.committed_batches_in_quarantine(partition, offset).await.map_or(local, ReadOutcome::Batches))
     }
 
     /// Reads about `bytes` of committed batches at `offset`, from this node or from any peer that
@@ -99,13 +99,13 @@ impl Store {
         offset: u64,
         bytes: usize,
     ) -> io::Result<ReadOutcome> {
-        let start = self.with_progress(partition, |progress| progress.start_offset);
+        let start = self.with_partition_progress(partition, |progress| progress.start_offset);
         if offset < start {
-            return Ok(ReadOutcome::Deleted(start));
+            return Ok(ReadOutcome::DeletedBelow(start));
         }
         let local = self.read_local_or_quarantined(partition, offset, bytes).await;
-        if matches!(local, Ok(ReadOutcome::Missing(_)) | Err(_)) {
-            let found = self.peers.read(&Query::Committed(partition, offset)).await;
+        if matches!(local, Ok(ReadOutcome::MissingUpTo(_)) | Err(_)) {
+            let found = self.peers.fetch_batches(&PeerQuery::Committed(partition, offset)).await;
             let batches: Vec<_> = verified_batches(found.unwrap_or_default()).collect();
             if batches.first().is_some_and(|(first, _)| first.base_offset == offset) {
                 return Ok(ReadOutcome::Batches(batches));
@@ -114,16 +114,16 @@ impl Store {
         local
     }
 
-    /// Responds to [`Query::Committed`].
-    pub(crate) async fn serve_committed(
+    /// Responds to [`PeerQuery::Committed`].
+    pub(crate) async fn serve_committed_batches(
         &self,
         partition: PartitionIncarnation,
         offset: u64,
-    ) -> Response {
+    ) -> QueryResponse {
         let committed =
             self.state().partitions.get(&partition).map_or(0, |progress| progress.committed_end);
         if offset >= committed {
-            return Response::Behind;
+            return QueryResponse::Behind;
         }
         build_response(
             self.read_local_or_quarantined(partition, offset, RESPONSE_BYTES).await,
@@ -131,38 +131,38 @@ impl Store {
         )
     }
 
-    /// Responds to [`Query::AcceptedLoss`].
-    pub(crate) async fn serve_accepted_loss(
+    /// Responds to [`PeerQuery::AcceptedLoss`].
+    pub(crate) async fn serve_offsets_accepted_as_lost(
         &self,
         partition: PartitionIncarnation,
         offset: u64,
-    ) -> Response {
+    ) -> QueryResponse {
         let committed =
             self.state().partitions.get(&partition).map_or(0, |progress| progress.committed_end);
         let Some(log) = self.partition_log(partition).filter(|_| offset < committed) else {
-            return Response::Behind;
+            return QueryResponse::Behind;
         };
         match log.accepted_losses().await {
-            Ok(all) => Response::AcceptedLoss(all.into_iter().find(|it| it.contains(&offset))),
-            Err(error) => Response::Failed(error.to_string()),
+            Ok(all) => QueryResponse::AcceptedLoss(all.into_iter().find(|it| it.contains(&offset))),
+            Err(error) => QueryResponse::Failed(error.to_string()),
         }
     }
 
-    /// Responds to [`Query::AdoptLoss`].
-    pub(crate) async fn adopt_loss(
+    /// Responds to [`PeerQuery::AdoptLoss`].
+    pub(crate) async fn record_offsets_accepted_as_lost(
         &self,
         partition: PartitionIncarnation,
         offsets: Range<u64>,
-    ) -> Response {
-        let Some(log) = self.partition_log(partition) else { return Response::Behind };
+    ) -> QueryResponse {
+        let Some(log) = self.partition_log(partition) else { return QueryResponse::Behind };
         match retry(|| log.adopt_loss(offsets.clone())).await {
-            Ok(()) => Response::AcceptedLoss(Some(offsets)),
-            Err(error) => Response::Failed(error.to_string()),
+            Ok(()) => QueryResponse::AcceptedLoss(Some(offsets)),
+            Err(error) => QueryResponse::Failed(error.to_string()),
         }
     }
 
     /// Updates the count of messages that the engine still has to verify or copy from the peers.
-    pub(crate) async fn count_missing(&self) -> io::Result<()> {
+    pub(crate) async fn recount_missing_messages(&self) -> io::Result<()> {
         let before = self.state().missing_messages;
         let stats = retry(|| self.client.stats()).await.map_err(io::Error::other)?;
         let all = || stats.shards.iter().flat_map(|shard| &shard.partitions).map(|(_, it)| it);
@@ -175,26 +175,26 @@ impl Store {
         Ok(())
     }
 
-    /// Responds to [`Query::Batch`]. The responses `Damaged` and `Deleted` imply that this node has
+    /// Responds to [`PeerQuery::Batch`]. The responses `Damaged` and `Deleted` imply that this node has
     /// the entry, but not its batch.
-    pub(crate) async fn serve_batch(&self, index: u64, wanted: &Batch) -> Response {
-        let held = self.state().slots.get(&index).and_then(|slot| {
+    pub(crate) async fn serve_batch(&self, index: u64, wanted: &Batch) -> QueryResponse {
+        let held = self.state().entries_by_index.get(&index).and_then(|slot| {
             let is_same = batch_of(&slot.entry)?.checksum == wanted.checksum;
-            is_same.then(|| slot.wal_offset.filter(|_| slot.is_inline))
+            is_same.then(|| slot.wal_offset.filter(|_| slot.is_batch_inline))
         });
         if let Some(Some(at)) = held
             && let Ok(body) = InlineBatchReader::default()
                 .read_batch(&self.wal_client, at, wanted.len as usize)
                 .await
         {
-            return Response::Batches(body);
+            return QueryResponse::Batches(body);
         }
         let has_entry = held.is_some() || index < self.state().next_to_apply();
         let local = self.read_local(wanted.partition, wanted.base, 1).await;
         match build_response(local, |header| wanted.matches_header(header)) {
-            found @ Response::Batches(_) => found,
-            _ if let Some(body) = self.quarantined_batch(wanted).await => Response::Batches(body),
-            Response::Damaged | Response::Deleted if !has_entry => Response::Behind,
+            found @ QueryResponse::Batches(_) => found,
+            _ if let Some(body) = self.quarantined_batch(wanted).await => QueryResponse::Batches(body),
+            QueryResponse::Damaged | QueryResponse::Deleted if !has_entry => QueryResponse::Behind,
             response => response,
         }
     }
@@ -203,15 +203,15 @@ impl Store {
 fn build_response(
     read: io::Result<ReadOutcome>,
     is_wanted: impl Fn(&BatchHeader) -> bool,
-) -> Response {
+) -> QueryResponse {
     match read {
         Ok(ReadOutcome::Batches(batches)) => {
             let wanted = batches.into_iter().take_while(|(header, _)| is_wanted(header));
             let bytes = wanted.map(|(_, batch)| batch).collect::<Vec<_>>().concat();
-            if bytes.is_empty() { Response::Behind } else { Response::Batches(bytes.into()) }
+            if bytes.is_empty() { QueryResponse::Behind } else { QueryResponse::Batches(bytes.into()) }
         }
-        Ok(ReadOutcome::Deleted(_)) => Response::Deleted,
-        Ok(ReadOutcome::Missing(_)) => Response::Damaged,
-        Err(error) => Response::Failed(error.to_string()),
+        Ok(ReadOutcome::DeletedBelow(_)) => QueryResponse::Deleted,
+        Ok(ReadOutcome::MissingUpTo(_)) => QueryResponse::Damaged,
+        Err(error) => QueryResponse::Failed(error.to_string()),
     }
 }

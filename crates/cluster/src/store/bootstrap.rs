@@ -13,8 +13,8 @@ use super::engine_calls::{partition_error, retry};
 use super::state::HardState;
 use super::state_machine::APPLY_CHUNK_ENTRIES;
 use super::{Checkpoint, Store};
-use crate::entry::{Addresses, LeaderId, LogEnd, LogId, PartitionIncarnation, SnapshotMeta, Types};
-use crate::sync::random;
+use crate::entry::{Addresses, LeaderId, PartitionLogEnd, LogId, PartitionIncarnation, SnapshotMeta, Types};
+use crate::sync::random_bytes;
 
 impl Store {
     /// Bootstraps a single-node cluster from all data in this node's engine. That data becomes the
@@ -34,7 +34,7 @@ impl Store {
                 offsets.into_iter().map(|(consumer, offset)| (consumer.into(), offset)).collect();
             io::Result::Ok((
                 partition,
-                LogEnd { offset: bounds.end, timestamp: bounds.last_timestamp },
+                PartitionLogEnd { offset: bounds.end, timestamp: bounds.last_timestamp },
                 offsets,
             ))
         };
@@ -53,7 +53,7 @@ impl Store {
         let checkpoint = Checkpoint {
             meta: single_node_meta(id, addresses, last)?,
             catalog: (self.catalog.applied(), export.into()),
-            record: (index, self.record.current().into()),
+            record: (index, self.embedder_state.current().into()),
             partitions,
             starts: Some(self.initial_start_offsets(&[]).await?),
         };
@@ -71,7 +71,7 @@ impl Store {
         loop {
             let chunk: Vec<_> = {
                 let state = self.state();
-                let rest = state.slots.range(state.next_to_apply()..).take(APPLY_CHUNK_ENTRIES);
+                let rest = state.entries_by_index.range(state.next_to_apply()..).take(APPLY_CHUNK_ENTRIES);
                 rest.map(|(_, slot)| (slot.entry.clone(), None)).collect()
             };
             if chunk.is_empty() {
@@ -79,7 +79,7 @@ impl Store {
             }
             self.apply_entries(chunk).await?;
         }
-        if self.is_suspect() {
+        if self.may_have_lost_entries() {
             // The engine may hold batches whose entries were lost, so bootstrap from the engine's
             // contents.
             self.bootstrap(addresses).await?;
@@ -97,7 +97,7 @@ impl Store {
     }
 
     async fn assign_new_cluster_id(&self) -> io::Result<()> {
-        let cluster = u128::from_le_bytes(random()?);
+        let cluster = u128::from_le_bytes(random_bytes()?);
         self.save_hard_state(|hard_state| hard_state.cluster = Some(cluster)).await.map(drop)
     }
 }

@@ -17,13 +17,13 @@ use super::Store;
 use super::engine_calls::PendingCalls;
 use super::state::StoreState;
 use crate::entry::{
-    ClusterLevel, Consumer, LogEnd, PartitionIncarnation, SnapshotMeta, StartOffsets, Types,
+    FeatureLevel, Consumer, PartitionLogEnd, PartitionIncarnation, SnapshotMeta, StartOffsets, Types,
 };
 use crate::sync::run_blocking;
 use crate::{codec, events};
 
 /// The file names of the two copies of the checkpoint.
-pub(crate) const FILE_NAMES: [&str; 2] = ["checkpoint", "checkpoint.copy"];
+pub(crate) const COPY_FILE_NAMES: [&str; 2] = ["checkpoint", "checkpoint.copy"];
 
 pub(crate) type Snapshot = SnapshotOf<Types, Arc<Checkpoint>>;
 
@@ -36,7 +36,7 @@ pub(crate) struct Checkpoint {
     pub(super) catalog: (Option<u64>, Bytes),
     pub(super) record: (u64, Bytes),
     /// Each partition that has ever had messages, with its end and its consumer offsets.
-    pub(crate) partitions: Vec<(PartitionIncarnation, LogEnd, BTreeMap<Consumer, u64>)>,
+    pub(crate) partitions: Vec<(PartitionIncarnation, PartitionLogEnd, BTreeMap<Consumer, u64>)>,
     /// The partitions' start offsets, from feature level 2 on. They are stored and sent after the
     /// other fields.
     #[serde(skip)]
@@ -48,12 +48,12 @@ impl Checkpoint {
         Snapshot { meta: self.meta.clone(), snapshot: self }
     }
 
-    pub(super) fn index(&self) -> Option<u64> {
+    pub(super) fn last_log_index(&self) -> Option<u64> {
         self.meta.last_log_id.map(|last| last.index)
     }
 
-    pub(crate) fn level(&self) -> ClusterLevel {
-        if self.starts.is_some() { ClusterLevel::Two } else { ClusterLevel::One }
+    pub(crate) fn level(&self) -> FeatureLevel {
+        if self.starts.is_some() { FeatureLevel::Two } else { FeatureLevel::One }
     }
 
     /// Loads the newer of the two copies, and overwrites the other one if they differ. Blocks.
@@ -61,20 +61,20 @@ impl Checkpoint {
     /// # Errors
     /// `InvalidData` if both are damaged.
     pub(super) fn load(dir: &Path) -> io::Result<Option<Checkpoint>> {
-        let [first, second] = FILE_NAMES.map(|name| Checkpoint::read(&dir.join(name)));
+        let [first, second] = COPY_FILE_NAMES.map(|name| Checkpoint::read(&dir.join(name)));
         let is_damaged = !matches!(first, Ok(Some(_))) || second.is_err();
         let later = match (first, second) {
             (Ok(Some(first)), Ok(Some(second))) if first.meta == second.meta => {
                 return Ok(Some(first));
             }
-            (Ok(Some(first)), Ok(Some(second))) if first.index() < second.index() => second,
+            (Ok(Some(first)), Ok(Some(second))) if first.last_log_index() < second.last_log_index() => second,
             (Ok(Some(intact)), _) | (_, Ok(Some(intact))) => intact,
             (first, second) => return first.and(second),
         };
         // A failure, as on a full disk, is ignored. The next checkpoint then restores the other
         // copy.
         if later.store(dir).is_ok() && is_damaged {
-            events::state_repaired("the checkpoint");
+            events::log_state_file_repaired("the checkpoint");
         }
         Ok(Some(later))
     }
@@ -105,7 +105,7 @@ impl Checkpoint {
         let bytes = [&checkpoint_header(self.level() as u32, &body)[..], &body].concat();
         let replace =
             |name| corelog::replace_file(&dir.join(name), &format!("{name}.new"), &bytes, 0o600);
-        FILE_NAMES.into_iter().try_for_each(replace)
+        COPY_FILE_NAMES.into_iter().try_for_each(replace)
     }
 
     /// Makes this checkpoint the applied state.
@@ -120,9 +120,9 @@ impl Checkpoint {
             let progress = state.progress_mut(*partition);
             progress.start_offset = progress.start_offset.max(*start);
         }
-        (state.level, state.are_start_offsets_unchecked) = (self.level(), true);
-        (state.applied, state.record) = (self.meta.clone(), self.record.clone());
-        state.recompute_logged_ends();
+        (state.level, state.needs_missing_prefix_check) = (self.level(), true);
+        (state.applied, state.versioned_embedder_state) = (self.meta.clone(), self.record.clone());
+        state.recompute_partition_ends_from_entries();
     }
 }
 
@@ -134,8 +134,8 @@ impl RaftSnapshotBuilder<Types> for PendingCheckpoint {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let PendingCheckpoint(store, checkpoint, dirty) = self;
-        store.fail_on_error(store.flush_partitions(dirty).await)?;
-        store.fail_on_error(store.save_checkpoint(Arc::clone(checkpoint)).await)?;
+        store.stop_node_on_error(store.flush_partitions(dirty).await)?;
+        store.stop_node_on_error(store.save_checkpoint(Arc::clone(checkpoint)).await)?;
         Ok(Arc::clone(checkpoint).into_snapshot())
     }
 }
@@ -146,8 +146,8 @@ impl Store {
         let (mut state, mut partitions, mut dirty) = (self.state(), Vec::new(), Vec::new());
         let mut starts = StartOffsets::new();
         state.partitions.retain(|partition, progress| {
-            if !self.is_current(*partition) {
-                return progress.logged_end != progress.applied_end;
+            if !self.is_current_incarnation(*partition) {
+                return progress.end_in_raft_log != progress.applied_end;
             }
             let ends = [progress.applied_end.offset, progress.committed_end, progress.stored_end];
             assert!(
@@ -164,17 +164,17 @@ impl Store {
                 .extend((progress.applied_end.offset > 0).then(|| {
                     (*partition, progress.applied_end, progress.consumer_offsets.clone())
                 }));
-            dirty.extend(std::mem::take(&mut progress.is_dirty).then_some(*partition));
+            dirty.extend(std::mem::take(&mut progress.needs_flush).then_some(*partition));
             true
         });
-        state.logged_bytes = 0;
+        state.wal_bytes_since_checkpoint = 0;
         let catalog = (self.catalog.applied(), self.catalog.export().into());
         let checkpoint = Checkpoint {
             meta: state.applied.clone(),
             catalog,
-            record: state.record.clone(),
+            record: state.versioned_embedder_state.clone(),
             partitions,
-            starts: (state.level >= ClusterLevel::Two).then_some(starts),
+            starts: (state.level >= FeatureLevel::Two).then_some(starts),
         };
         PendingCheckpoint(self.clone(), Arc::new(checkpoint), dirty)
     }
@@ -188,9 +188,9 @@ impl Store {
             pending
                 .submit(Some(*partition), || self.client.flush(partition.id(), Ack::Durable))
                 .await;
-            pending.finish_if_full(self).await?;
+            pending.wait_for_all_if_full(self).await?;
         }
-        pending.finish(self).await
+        pending.wait_for_all(self).await
     }
 
     /// Stores `checkpoint`, unless a later one is stored.
@@ -203,7 +203,7 @@ impl Store {
         let (dir, stored) = (self.dir.clone(), Arc::clone(&checkpoint));
         let failed = |error| io::Error::other(format!("cannot store the checkpoint: {error}"));
         run_blocking(move || stored.store(&dir)).await.map_err(failed)?;
-        self.save_identity(|identity| identity.checkpointed = checkpoint.index()).await?;
+        self.save_identity(|identity| identity.checkpointed = checkpoint.last_log_index()).await?;
         self.state().checkpoint = Some(checkpoint);
         Ok(())
     }

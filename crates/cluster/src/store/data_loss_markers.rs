@@ -14,7 +14,7 @@ const MARKER_DIR: &str = "shortened";
 /// Creates a marker if the partition's `end` is below `committed`. Returns true in that case, or if
 /// the partition was marked earlier, as by an interrupted startup. `dir` is the cluster's
 /// directory.
-pub(super) fn mark_if_shortened(
+pub(super) fn mark_if_committed_batches_lost(
     dir: &Path,
     partition: PartitionIncarnation,
     end: u64,
@@ -28,7 +28,7 @@ pub(super) fn mark_if_shortened(
 }
 
 /// Records that a partition has lost its directory, so that the batch of any entry may be missing.
-pub(crate) fn mark_lost(dir: &Path, incarnation: u64) -> io::Result<()> {
+pub(crate) fn mark_partition_data_lost(dir: &Path, incarnation: u64) -> io::Result<()> {
     write_marker(dir, incarnation, 0)
 }
 
@@ -42,6 +42,6 @@ fn write_marker(dir: &Path, incarnation: u64, committed: u64) -> io::Result<()> 
 }
 
 /// Removes all markers durably, so that a later torn write is not mistaken for damage.
-pub(super) fn clear(dir: &Path) -> io::Result<()> {
+pub(super) fn remove_all_markers(dir: &Path) -> io::Result<()> {
     Ok(durable::remove_matching(dir, |name| name == MARKER_DIR)?)
 }

@@ -20,7 +20,7 @@ use super::batch_reads::ReadOutcome;
 use super::engine_calls::{partition_error, retry};
 use super::state::PartitionProgress;
 use super::wal::InlineBatchReader;
-use crate::entry::{Batch, ClusterLevel, LogEnd, PartitionIncarnation};
+use crate::entry::{Batch, FeatureLevel, PartitionLogEnd, PartitionIncarnation};
 use crate::events;
 use crate::sync::run_blocking;
 
@@ -32,16 +32,16 @@ const TEMP_FILE_NAME: &str = "unproven.tmp";
 pub(super) enum DiscardReason {
     /// The leader has a different batch at the offset of the first truncated batch, so none of the
     /// truncated batches is committed.
-    Contradicted,
+    ConflictsWithLeader,
     /// The Raft log ends before these batches.
-    BeyondLog,
+    BeyondRaftLogEnd,
     /// A snapshot being received has a gap that ends at this offset. The local batches in the gap
     /// cannot be compared with the leader's, so they may or may not be committed.
-    Unproven(u64),
+    UnverifiableBelow(u64),
     /// The startup check could not match the batches to the Raft log, possibly at committed
     /// offsets. They may be a mix of committed and abandoned batches, so their quarantined copy
     /// gets a name from which the `salvage` module never restores.
-    Stale,
+    FromAbandonedHistory,
 }
 
 impl Store {
@@ -51,16 +51,16 @@ impl Store {
         partition: PartitionIncarnation,
         start: u64,
     ) -> io::Result<()> {
-        let is_decided = self.with_progress(partition, |progress| start <= progress.start_offset);
+        let is_decided = self.with_partition_progress(partition, |progress| start <= progress.start_offset);
         assert!(
-            is_decided || self.state().level == ClusterLevel::One,
+            is_decided || self.state().level == FeatureLevel::One,
             "no start deletes up to {start}"
         );
         retry(|| self.client.log(partition.id()).reset_to(start))
             .await
             .map_err(partition_error(partition))?;
-        self.with_progress(partition, |it| {
-            (it.stored_end, it.committed_end, it.unconfirmed_end) = (start, start, 0)
+        self.with_partition_progress(partition, |it| {
+            (it.stored_end, it.committed_end, it.orphaned_batches_end) = (start, start, 0)
         });
         Ok(())
     }
@@ -72,22 +72,22 @@ impl Store {
         &self,
         end: impl Fn(&PartitionProgress) -> u64,
     ) -> io::Result<()> {
-        self.lower_forks(|progress| end(progress).max(progress.committed_end)).await?;
+        self.lower_divergence_offsets(|progress| end(progress).max(progress.committed_end)).await?;
         let beyond = |(partition, progress): (&PartitionIncarnation, &PartitionProgress)| {
             let end = end(progress).max(progress.committed_end);
             (progress.stored_end > end).then_some((*partition, end))
         };
         let truncations: Vec<_> = self.state().partitions.iter().filter_map(beyond).collect();
         for (partition, end) in
-            truncations.into_iter().filter(|(partition, _)| self.is_current(*partition))
+            truncations.into_iter().filter(|(partition, _)| self.is_current_incarnation(*partition))
         {
-            if self.is_suspect() {
-                self.with_progress(partition, |it| {
-                    (it.unconfirmed_end, it.stored_end) =
-                        (it.unconfirmed_end.max(it.stored_end), end)
+            if self.may_have_lost_entries() {
+                self.with_partition_progress(partition, |it| {
+                    (it.orphaned_batches_end, it.stored_end) =
+                        (it.orphaned_batches_end.max(it.stored_end), end)
                 });
             } else {
-                self.truncate_partition(partition, end, DiscardReason::BeyondLog).await?;
+                self.truncate_partition(partition, end, DiscardReason::BeyondRaftLogEnd).await?;
             }
         }
         Ok(())
@@ -102,14 +102,14 @@ impl Store {
         why: DiscardReason,
     ) -> io::Result<()> {
         let (committed, physical_end) =
-            self.with_progress(partition, |it| (it.committed_end, it.physical_end()));
-        let is_stale = matches!(why, DiscardReason::Stale);
+            self.with_partition_progress(partition, |it| (it.committed_end, it.end_including_orphaned_batches()));
+        let is_stale = matches!(why, DiscardReason::FromAbandonedHistory);
         assert!(
             end >= committed || is_stale,
             "{}: committed batches are truncated at {end}",
             partition.id()
         );
-        if let DiscardReason::Unproven(gap_end) = why {
+        if let DiscardReason::UnverifiableBelow(gap_end) = why {
             self.copy_to_quarantine(partition, end..gap_end, why).await?;
             if physical_end <= end {
                 return Ok(());
@@ -122,7 +122,7 @@ impl Store {
             // Record that the partition's history diverges at `end`. For stale batches, that was
             // recorded before this call.
             if !is_stale {
-                self.begin_fork(partition, end).await?;
+                self.record_new_history_fork(partition, end).await?;
             }
             match (retry(|| log.truncate_to(end)).await, why) {
                 (Ok(_), _) => break,
@@ -140,21 +140,21 @@ impl Store {
                 // tiering evicts only visible batches.
                 (
                     Err(ControlError::Log(LogError::Visible { visible, .. })),
-                    DiscardReason::Unproven(gap_end),
+                    DiscardReason::UnverifiableBelow(gap_end),
                 ) if visible > end => {
                     end = visible.min(gap_end);
-                    self.with_progress(partition, |progress| progress.commit(end));
+                    self.with_partition_progress(partition, |progress| progress.mark_committed_up_to(end));
                     if end >= gap_end.min(physical_end) {
-                        return self.finish_fork(partition).await;
+                        return self.mark_dir_with_latest_generation(partition).await;
                     }
                 }
                 (Err(error), _) => return Err(partition_error(partition)(error)),
             }
         }
-        self.with_progress(partition, |progress| {
-            (progress.stored_end, progress.unconfirmed_end) = (end, 0)
+        self.with_partition_progress(partition, |progress| {
+            (progress.stored_end, progress.orphaned_batches_end) = (end, 0)
         });
-        self.finish_fork(partition).await
+        self.mark_dir_with_latest_generation(partition).await
     }
 
     /// Durably copies the partition's batches from `gap.start` on to its quarantine. The batches in
@@ -167,7 +167,7 @@ impl Store {
         why: DiscardReason,
     ) -> io::Result<()> {
         let (mut next, physical_end) =
-            self.with_progress(partition, |it| (gap.start.max(it.start_offset), it.physical_end()));
+            self.with_partition_progress(partition, |it| (gap.start.max(it.start_offset), it.end_including_orphaned_batches()));
         let inline = self.state().inline_batches(partition, next.max(physical_end)..gap.end);
         if next >= physical_end && inline.is_empty() {
             return Ok(());
@@ -179,7 +179,7 @@ impl Store {
             .map_err(partition_error(partition))?;
         next = next.max(bounds.local_start);
         let mut copy =
-            QuarantineWriter { dir: self.quarantine.lock().await.dir(partition.id()), span: None };
+            QuarantineWriter { dir: self.quarantine.lock().await.dir(partition.id()), written_range: None };
         while next < physical_end {
             match self.read_local(partition, next, READ_BYTES).await? {
                 ReadOutcome::Batches(batches) => {
@@ -189,7 +189,7 @@ impl Store {
                         next = batch.end.offset;
                     }
                 }
-                ReadOutcome::Deleted(resume) | ReadOutcome::Missing(resume) => {
+                ReadOutcome::DeletedBelow(resume) | ReadOutcome::MissingUpTo(resume) => {
                     next = resume.max(next + 1)
                 }
             }
@@ -210,14 +210,14 @@ impl Store {
 struct QuarantineWriter {
     dir: PathBuf,
     /// The first offset and the end of its batches.
-    span: Option<(u64, LogEnd)>,
+    written_range: Option<(u64, PartitionLogEnd)>,
 }
 
 impl QuarantineWriter {
     async fn append(&mut self, batch: &Batch, body: Bytes) -> io::Result<()> {
         let (dir, path, is_new) =
-            (self.dir.clone(), self.dir.join(TEMP_FILE_NAME), self.span.is_none());
-        self.span = Some((self.span.map_or(batch.base, |(first, _)| first), batch.end));
+            (self.dir.clone(), self.dir.join(TEMP_FILE_NAME), self.written_range.is_none());
+        self.written_range = Some((self.written_range.map_or(batch.base, |(first, _)| first), batch.end));
         let write = move || {
             if is_new {
                 durable::create_dir(&dir, 0o755)?;
@@ -234,14 +234,14 @@ impl QuarantineWriter {
     /// Gives the file its final name. The name identifies the batches, so a retry overwrites only a
     /// copy of the same batches.
     async fn finish(self, why: DiscardReason) -> io::Result<()> {
-        let Some((first, LogEnd { offset, timestamp })) = self.span else { return Ok(()) };
+        let Some((first, PartitionLogEnd { offset, timestamp })) = self.written_range else { return Ok(()) };
         let name = match why {
-            DiscardReason::Stale => format!("{first:020}.stale-{offset}-{timestamp}"),
+            DiscardReason::FromAbandonedHistory => format!("{first:020}.stale-{offset}-{timestamp}"),
             _ => format!("{}.unproven-{offset}-{timestamp}", segment_file_name(first)),
         };
         let (temp_path, path) = (self.dir.join(TEMP_FILE_NAME), self.dir.join(name));
         let install = move || Ok(durable::install(&temp_path, &path).map(|()| path)?);
-        events::batches_quarantined(&run_blocking(install).await?);
+        events::log_batches_quarantined(&run_blocking(install).await?);
         Ok(())
     }
 }

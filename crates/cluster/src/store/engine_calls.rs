@@ -70,7 +70,7 @@ where
 }
 
 /// Repeats a call until the engine has queued it, so that calls keep their order.
-pub(super) async fn submit<T, E>(call: impl Fn() -> Call<T, E>) -> Call<T, E>
+pub(super) async fn retry_until_queued<T, E>(call: impl Fn() -> Call<T, E>) -> Call<T, E>
 where
     E: RetryableError + From<Unavailable>,
 {
@@ -85,7 +85,7 @@ where
 }
 
 /// If `error` reports damage, returns the first offset after the damage.
-pub(super) fn damage_end(error: &PollError) -> Option<u64> {
+pub(super) fn offset_after_damage(error: &PollError) -> Option<u64> {
     use corelog::error::storage::PollError::{Corrupt, Unreadable};
     match error {
         PollError::Storage(Corrupt { resume_offset, .. } | Unreadable { resume_offset, .. }) => {
@@ -107,13 +107,13 @@ type CallFuture = BoxFuture<'static, Result<(), String>>;
 #[derive(Default)]
 pub(super) struct PendingCalls {
     calls: Vec<(Option<PartitionIncarnation>, CallFuture)>,
-    is_applying: bool,
+    counts_as_apply_progress: bool,
 }
 
 impl PendingCalls {
-    /// Creates a set whose completed calls count towards [`Store::apply_steps`].
-    pub(super) fn for_apply() -> PendingCalls {
-        PendingCalls { calls: Vec::new(), is_applying: true }
+    /// Creates a set whose completed calls count towards [`Store::apply_progress_counter`].
+    pub(super) fn for_applying_entries() -> PendingCalls {
+        PendingCalls { calls: Vec::new(), counts_as_apply_progress: true }
     }
 
     pub(super) async fn submit<T, E>(
@@ -124,7 +124,7 @@ impl PendingCalls {
         T: Send + 'static,
         E: RetryableError + From<Unavailable>,
     {
-        let call = submit(call).await;
+        let call = retry_until_queued(call).await;
         self.calls.push((
             partition,
             Box::pin(async { call.await.map(drop).map_err(|why| why.to_string()) }),
@@ -133,14 +133,14 @@ impl PendingCalls {
 
     /// Waits for all calls. Errors are ignored for partitions that have been deleted or purged
     /// meanwhile.
-    pub(super) async fn finish(&mut self, store: &Store) -> io::Result<()> {
+    pub(super) async fn wait_for_all(&mut self, store: &Store) -> io::Result<()> {
         for (partition, call) in std::mem::take(&mut self.calls) {
             match (partition, call.await) {
-                (Some(partition), Err(why)) if store.is_current(partition) => {
+                (Some(partition), Err(why)) if store.is_current_incarnation(partition) => {
                     return Err(partition_error(partition)(why));
                 }
                 (None, Err(why)) => return Err(io::Error::other(format!("the entry log: {why}"))),
-                _ if self.is_applying => store.state().applied_calls += 1,
+                _ if self.counts_as_apply_progress => store.state().completed_apply_calls += 1,
                 _ => {}
             }
         }
@@ -148,7 +148,7 @@ impl PendingCalls {
     }
 
     /// Waits for all calls if too many are in flight.
-    pub(super) async fn finish_if_full(&mut self, store: &Store) -> io::Result<()> {
-        if self.calls.len() >= 256 { self.finish(store).await } else { Ok(()) }
+    pub(super) async fn wait_for_all_if_full(&mut self, store: &Store) -> io::Result<()> {
+        if self.calls.len() >= 256 { self.wait_for_all(store).await } else { Ok(()) }
     }
 }

@@ -23,46 +23,46 @@ use tokio::sync::Mutex;
 use super::batch_reads::ReadOutcome;
 use super::discard::DiscardReason;
 use super::engine_calls::partition_error;
-use super::peer_batch_fetcher::{NoPeerCopy, PeerEvidence, WAITING_FOR_PEER};
-use super::{Store, mark_lost};
-use crate::entry::{Batch, LogEnd, PartitionIncarnation, batch_of};
+use super::peer_batch_fetcher::{PeerCopyUnavailable, PeerBatchFetcher, WAITING_FOR_PEER_MESSAGE};
+use super::{Store, mark_partition_data_lost};
+use crate::entry::{Batch, PartitionLogEnd, PartitionIncarnation, batch_of};
 
 const READ_BYTES: usize = 1 << 20;
 
 /// The result of comparing a stored batch with the batch that the Raft log has at its offsets.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum BatchMatch {
     Same,
     Different,
     /// The batch's timestamp differs from the one in the checkpoint, and no peer has supplied a
     /// copy to compare with. That is not conclusive: if a partition has had no append since the
     /// cluster was initialised, the checkpoint's timestamp may come from a recovery instead of from
     /// the batch.
-    Inconclusive(NoPeerCopy),
-    Unknown(NoPeerCopy),
+    DiffersFromCheckpointOnly(PeerCopyUnavailable),
+    NothingToCompareWith(PeerCopyUnavailable),
 }
 
 /// The evidence against which the partitions are checked during one startup.
-pub(super) struct HistoryCheck<'s> {
+pub(super) struct PartitionHistoryCheck<'s> {
     store: &'s Store,
     /// For each partition, the batches that the entries describe above its committed offset, in
     /// order.
-    entries: HashMap<PartitionIncarnation, Vec<Batch>>,
-    peer_evidence: Mutex<PeerEvidence<'s>>,
+    batches_in_raft_log: HashMap<PartitionIncarnation, Vec<Batch>>,
+    peer_batches: Mutex<PeerBatchFetcher<'s>>,
     /// Whether the operator has run `force-init`, so that the node does not wait for its peers.
     is_force_init: bool,
 }
 
-impl<'s> HistoryCheck<'s> {
+impl<'s> PartitionHistoryCheck<'s> {
     pub(super) fn new(store: &'s Store, is_force_init: bool) -> Self {
-        let peer_evidence = PeerEvidence::new(store).into();
+        let peer_evidence = PeerBatchFetcher::new(store).into();
         let (state, mut entries) = (store.state(), HashMap::<_, Vec<_>>::new());
-        for batch in state.slots.values().filter_map(|slot| batch_of(&slot.entry)) {
+        for batch in state.entries_by_index.values().filter_map(|slot| batch_of(&slot.entry)) {
             if batch.base >= state.partitions[&batch.partition].committed_end {
                 entries.entry(batch.partition).or_default().push(batch.clone());
             }
         }
-        HistoryCheck { store, entries, peer_evidence, is_force_init }
+        PartitionHistoryCheck { store, batches_in_raft_log: entries, peer_batches: peer_evidence, is_force_init }
     }
 
     /// Checks a partition with these `bounds`, and quarantines the tail that fails the check.
@@ -70,7 +70,7 @@ impl<'s> HistoryCheck<'s> {
     /// # Errors
     /// A storage error, or the partition diverges from the log and only an unavailable peer can
     /// show from which offset.
-    pub(super) async fn check(
+    pub(super) async fn quarantine_diverging_tail(
         &self,
         partition: PartitionIncarnation,
         bounds: LogBounds,
@@ -78,12 +78,12 @@ impl<'s> HistoryCheck<'s> {
         let store = self.store;
         // An earlier run has already verified the batches that are visible or evicted.
         let proven = bounds.visible.max(bounds.local_start);
-        let (stale_from, mut end) = (store.stale_from(partition).await?, bounds.end);
+        let (stale_from, mut end) = (store.first_stale_offset(partition).await?, bounds.end);
         if let Some(fork) = stale_from {
             end = self.first_unverified_offset(partition, fork.max(proven)..end).await?;
         }
-        let last = LogEnd { offset: end, timestamp: bounds.last_timestamp };
-        let logged = self.entry_at(partition, end.wrapping_sub(1)).map(|it| it.end);
+        let last = PartitionLogEnd { offset: end, timestamp: bounds.last_timestamp };
+        let logged = self.logged_batch_at(partition, end.wrapping_sub(1)).map(|it| it.end);
         if logged.unwrap_or(self.checkpointed_end(partition)) != last {
             end = self
                 .first_diverging_offset(partition, proven.max(self.start_offset(partition))..end)
@@ -92,14 +92,14 @@ impl<'s> HistoryCheck<'s> {
         if stale_from.is_some() || end < bounds.end {
             // Mark the partition as having lost data, so that recovery keeps the Raft entries whose
             // batches this directory lacks. Those entries may have been acknowledged.
-            mark_lost(&store.dir, partition.incarnation())?;
+            mark_partition_data_lost(&store.dir, partition.incarnation())?;
         }
         if end < bounds.end {
             if stale_from.is_none_or(|fork| end < fork) {
-                store.begin_fork(partition, end).await?;
+                store.record_new_history_fork(partition, end).await?;
             }
-            store.with_progress(partition, |progress| progress.stored_end = bounds.end);
-            store.truncate_partition(partition, end, DiscardReason::Stale).await?;
+            store.with_partition_progress(partition, |progress| progress.stored_end = bounds.end);
+            store.truncate_partition(partition, end, DiscardReason::FromAbandonedHistory).await?;
         }
         Ok(())
     }
@@ -125,7 +125,7 @@ impl<'s> HistoryCheck<'s> {
             let batches = match self.store.read_local(partition, next, READ_BYTES).await? {
                 ReadOutcome::Batches(batches) => batches,
                 // Continue after the damage, because a later batch may be the last intact copy.
-                ReadOutcome::Missing(resume) | ReadOutcome::Deleted(resume) => {
+                ReadOutcome::MissingUpTo(resume) | ReadOutcome::DeletedBelow(resume) => {
                     first.get_or_insert(next);
                     next = resume.max(next + 1);
                     continue;
@@ -137,9 +137,9 @@ impl<'s> HistoryCheck<'s> {
                 if next <= self.start_offset(partition) {
                     continue;
                 }
-                match self.classify_batch(partition, &header).await {
-                    Verdict::Same => first = None,
-                    Verdict::Unknown(_) if is_sole => {}
+                match self.compare_with_cluster_history(partition, &header).await {
+                    BatchMatch::Same => first = None,
+                    BatchMatch::NothingToCompareWith(_) if is_sole => {}
                     _ => return Ok(unproven),
                 }
             }
@@ -159,11 +159,11 @@ impl<'s> HistoryCheck<'s> {
         // fault of the Raft entry rather than of the stored batch. In that case check only the
         // committed batches here. The others are compared with the leader's batches when those
         // arrive.
-        let are_entries_sound = !store.is_suspect() && !store.has_staged_batches();
+        let are_entries_sound = !store.may_have_lost_entries() && !store.has_staged_batches();
         let last =
-            self.entries.get(&partition).and_then(|it| it.last()).filter(|_| are_entries_sound);
+            self.batches_in_raft_log.get(&partition).and_then(|it| it.last()).filter(|_| are_entries_sound);
         let logged =
-            last.map_or(store.with_progress(partition, |it| it.committed_end), |it| it.end.offset);
+            last.map_or(store.with_partition_progress(partition, |it| it.committed_end), |it| it.end.offset);
         let mut end = offsets.end;
         // The search stops at an unreadable batch, which the engine repairs later.
         while end.min(logged) > offsets.start
@@ -171,17 +171,17 @@ impl<'s> HistoryCheck<'s> {
                 store.read_local(partition, end.min(logged) - 1, 1).await
         {
             let header = &found[0].0;
-            match self.classify_batch(partition, header).await {
-                Verdict::Different => end = header.base_offset,
+            match self.compare_with_cluster_history(partition, header).await {
+                BatchMatch::Different => end = header.base_offset,
                 // There is nothing to compare the last batch with, and no other sign that it is
                 // stale, so keep it.
-                Verdict::Unknown(_) if end == offsets.end => break,
-                Verdict::Inconclusive(NoPeerCopy::Temporary)
-                | Verdict::Unknown(NoPeerCopy::Temporary)
+                BatchMatch::NothingToCompareWith(_) if end == offsets.end => break,
+                BatchMatch::DiffersFromCheckpointOnly(PeerCopyUnavailable::Temporary)
+                | BatchMatch::NothingToCompareWith(PeerCopyUnavailable::Temporary)
                     if !self.is_force_init =>
                 {
                     return Err(partition_error(partition)(format!(
-                        "its messages differ from the cluster's, so this node is {WAITING_FOR_PEER}; start \
+                        "its messages differ from the cluster's, so this node is {WAITING_FOR_PEER_MESSAGE}; start \
                          the other nodes, or run `corelog-broker cluster force-init` if they are lost"
                     )));
                 }
@@ -191,39 +191,39 @@ impl<'s> HistoryCheck<'s> {
         Ok(end)
     }
 
-    async fn classify_batch(
+    async fn compare_with_cluster_history(
         &self,
         partition: PartitionIncarnation,
         header: &BatchHeader,
-    ) -> Verdict {
+    ) -> BatchMatch {
         let verdict =
-            |it: &Batch| if it.matches_header(header) { Verdict::Same } else { Verdict::Different };
+            |it: &Batch| if it.matches_header(header) { BatchMatch::Same } else { BatchMatch::Different };
         let (Batch { base, end, .. }, checkpointed) =
             (Batch::new(partition, header), self.checkpointed_end(partition));
         if end == checkpointed {
-            return Verdict::Same;
-        } else if let Some(logged) = self.entry_at(partition, end.offset - 1) {
+            return BatchMatch::Same;
+        } else if let Some(logged) = self.logged_batch_at(partition, end.offset - 1) {
             return verdict(logged);
         } else if (base + 1..end.offset).contains(&checkpointed.offset) {
-            return Verdict::Different;
+            return BatchMatch::Different;
         }
-        match self.peer_evidence.lock().await.committed_batch(partition, base).await {
+        match self.peer_batches.lock().await.committed_batch(partition, base).await {
             Ok(committed) => verdict(&committed),
-            Err(why) if end.offset == checkpointed.offset => Verdict::Inconclusive(why),
-            Err(why) => Verdict::Unknown(why),
+            Err(why) if end.offset == checkpointed.offset => BatchMatch::DiffersFromCheckpointOnly(why),
+            Err(why) => BatchMatch::NothingToCompareWith(why),
         }
     }
 
     fn start_offset(&self, partition: PartitionIncarnation) -> u64 {
-        self.store.with_progress(partition, |progress| progress.start_offset)
+        self.store.with_partition_progress(partition, |progress| progress.start_offset)
     }
 
-    fn checkpointed_end(&self, partition: PartitionIncarnation) -> LogEnd {
-        self.store.with_progress(partition, |progress| progress.applied_end)
+    fn checkpointed_end(&self, partition: PartitionIncarnation) -> PartitionLogEnd {
+        self.store.with_partition_progress(partition, |progress| progress.applied_end)
     }
 
-    fn entry_at(&self, partition: PartitionIncarnation, offset: u64) -> Option<&Batch> {
-        let entries = self.entries.get(&partition)?;
+    fn logged_batch_at(&self, partition: PartitionIncarnation, offset: u64) -> Option<&Batch> {
+        let entries = self.batches_in_raft_log.get(&partition)?;
         let at = entries.partition_point(|it| it.end.offset <= offset);
         entries.get(at).filter(|it| it.base <= offset)
     }

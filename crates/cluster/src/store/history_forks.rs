@@ -26,44 +26,44 @@ use crate::entry::PartitionIncarnation;
 use crate::sync::run_blocking;
 use crate::{DIRECTORY, clock};
 
-const FORKS_DIR: &str = "forks";
+const FORK_MARKERS_DIR: &str = "forks";
 /// If a partition has more forks than this, the oldest ones are merged.
-const FORKS_MAX: usize = 8;
+const FORKS_PER_PARTITION_MAX: usize = 8;
 
 /// A point at which a partition's history has diverged, as after a truncation. A copy of the
 /// partition's directory with a lower `generation` may hold abandoned batches from
 /// `divergence_offset` on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Fork {
+pub(super) struct HistoryFork {
     generation: u64,
-    offset: u64,
+    divergence_offset: u64,
 }
 
-impl Fork {
+impl HistoryFork {
     fn file_name(self, incarnation: u64) -> String {
-        format!("{incarnation}-{}-{}", self.generation, self.offset)
+        format!("{incarnation}-{}-{}", self.generation, self.divergence_offset)
     }
 
     /// Parses a file name into the partition's incarnation and the fork.
-    fn parse(name: &str) -> Option<(u64, Fork)> {
+    fn parse(name: &str) -> Option<(u64, HistoryFork)> {
         let mut numbers = name.splitn(3, '-').map(|it| it.parse().ok());
-        Some((numbers.next()??, Fork { generation: numbers.next()??, offset: numbers.next()?? }))
+        Some((numbers.next()??, HistoryFork { generation: numbers.next()??, divergence_offset: numbers.next()?? }))
     }
 }
 
 /// Adds the `latest` fork to the sorted `forks`, and drops the forks that it makes redundant.
-fn with_fork(forks: &[Fork], latest: Fork) -> Vec<Fork> {
-    let mut forks: Vec<_> = forks.iter().copied().filter(|it| it.offset < latest.offset).collect();
+fn merge_latest_fork(forks: &[HistoryFork], latest: HistoryFork) -> Vec<HistoryFork> {
+    let mut forks: Vec<_> = forks.iter().copied().filter(|it| it.divergence_offset < latest.divergence_offset).collect();
     forks.push(latest);
-    while forks.len() > FORKS_MAX {
+    while forks.len() > FORKS_PER_PARTITION_MAX {
         let oldest = forks.remove(0);
-        forks[0].offset = forks[0].offset.min(oldest.offset);
+        forks[0].divergence_offset = forks[0].divergence_offset.min(oldest.divergence_offset);
     }
     forks
 }
 
-fn stale_from(forks: &[Fork], generation: u64) -> Option<u64> {
-    forks.iter().filter(|it| it.generation > generation).map(|it| it.offset).min()
+fn first_stale_offset(forks: &[HistoryFork], generation: u64) -> Option<u64> {
+    forks.iter().filter(|it| it.generation > generation).map(|it| it.divergence_offset).min()
 }
 
 /// Returns the values that `parse` extracts from the file names in `dir`, sorted. Blocks.
@@ -80,7 +80,7 @@ fn parse_file_names<T: Ord>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> io
     Ok(found)
 }
 
-fn generation_of(dir: &Path) -> io::Result<u64> {
+fn read_dir_generation(dir: &Path) -> io::Result<u64> {
     Ok(parse_file_names(dir, parse_generation_file_name)?.pop().unwrap_or(0))
 }
 
@@ -89,14 +89,14 @@ fn partition_dir(data: &Path, id: PartitionId) -> PathBuf {
 }
 
 /// True unless every partition in the data directory is known to have its latest generation. Blocks.
-pub(super) fn may_be_stale(data: &Path, catalog: &Catalog) -> bool {
-    let Ok(forks) = parse_file_names(&data.join(DIRECTORY).join(FORKS_DIR), Fork::parse) else {
+pub(super) fn may_have_stale_partition_dir(data: &Path, catalog: &Catalog) -> bool {
+    let Ok(forks) = parse_file_names(&data.join(DIRECTORY).join(FORK_MARKERS_DIR), HistoryFork::parse) else {
         return true;
     };
-    let latest: HashMap<u64, Fork> = forks.into_iter().collect();
+    let latest: HashMap<u64, HistoryFork> = forks.into_iter().collect();
     catalog.incarnations().into_iter().any(|(id, incarnation)| {
         latest.get(&incarnation).is_some_and(|fork| {
-            generation_of(&partition_dir(data, id)).unwrap_or(0) < fork.generation
+            read_dir_generation(&partition_dir(data, id)).unwrap_or(0) < fork.generation
         })
     })
 }
@@ -110,18 +110,18 @@ impl Store {
             .into_iter()
             .map(|partition| (partition.incarnation(), partition))
             .collect();
-        let (dir, mut has_obsolete) = (self.dir.join(FORKS_DIR), false);
-        for (incarnation, fork) in parse_file_names(&dir, Fork::parse)? {
+        let (dir, mut has_obsolete) = (self.dir.join(FORK_MARKERS_DIR), false);
+        for (incarnation, fork) in parse_file_names(&dir, HistoryFork::parse)? {
             match partitions.get(&incarnation) {
                 Some(partition) => {
-                    self.with_progress(*partition, |progress| progress.forks.push(fork))
+                    self.with_partition_progress(*partition, |progress| progress.history_forks.push(fork))
                 }
                 None => has_obsolete = true,
             }
         }
         if has_obsolete {
             durable::remove_matching(&dir, |name| {
-                Fork::parse(name)
+                HistoryFork::parse(name)
                     .is_some_and(|(incarnation, _)| !partitions.contains_key(&incarnation))
             })?;
         }
@@ -130,35 +130,35 @@ impl Store {
 
     /// Returns the offset from which the partition's directory may hold abandoned batches, if its
     /// generation is older than a recorded fork.
-    pub(super) async fn stale_from(
+    pub(super) async fn first_stale_offset(
         &self,
         partition: PartitionIncarnation,
     ) -> io::Result<Option<u64>> {
-        let forks = self.with_progress(partition, |progress| progress.forks.clone());
+        let forks = self.with_partition_progress(partition, |progress| progress.history_forks.clone());
         if forks.is_empty() {
             return Ok(None);
         }
-        Ok(stale_from(&forks, self.generation(partition).await?))
+        Ok(first_stale_offset(&forks, self.partition_dir_generation(partition).await?))
     }
 
     /// Records a fork, which marks every copy of the partition's directory as stale from `offset`
     /// on, including the current directory.
-    pub(super) async fn begin_fork(
+    pub(super) async fn record_new_history_fork(
         &self,
         partition: PartitionIncarnation,
         offset: u64,
     ) -> io::Result<()> {
-        let generation = self.generation(partition).await?.max(self.latest_generation(partition));
+        let generation = self.partition_dir_generation(partition).await?.max(self.latest_fork_generation(partition));
         // The new generation must exceed that of every copy of the partition's directory. A copy
         // that is not mounted may have a generation unknown here, if the fork records were lost.
         // Using at least the current time covers that case.
         let generation = generation.saturating_add(1).max(clock::now_us());
-        self.record_fork(partition, Fork { generation, offset }).await
+        self.write_fork_marker(partition, HistoryFork { generation, divergence_offset: offset }).await
     }
 
     /// Marks the partition's directory as current, by giving it the latest generation.
-    pub(super) async fn finish_fork(&self, partition: PartitionIncarnation) -> io::Result<()> {
-        let (dir, latest) = (self.partition_dir(partition), self.latest_generation(partition));
+    pub(super) async fn mark_dir_with_latest_generation(&self, partition: PartitionIncarnation) -> io::Result<()> {
+        let (dir, latest) = (self.partition_dir(partition), self.latest_fork_generation(partition));
         let mark = move || {
             let path = |generation| dir.join(generation_file_name(generation));
             Ok(match parse_file_names(&dir, parse_generation_file_name)?.pop() {
@@ -173,27 +173,27 @@ impl Store {
     /// returns, because the batches above that offset may be abandoned. This is needed even if the
     /// partition has nothing to truncate, because an outdated copy of its directory can still hold
     /// those batches.
-    pub(super) async fn lower_forks(
+    pub(super) async fn lower_divergence_offsets(
         &self,
         end: impl Fn(&PartitionProgress) -> u64,
     ) -> io::Result<()> {
         let lower = |(partition, progress): (&PartitionIncarnation, &PartitionProgress)| {
-            let (latest, offset) = (*progress.forks.last()?, end(progress));
-            (offset < latest.offset).then_some((*partition, Fork { offset, ..latest }))
+            let (latest, offset) = (*progress.history_forks.last()?, end(progress));
+            (offset < latest.divergence_offset).then_some((*partition, HistoryFork { divergence_offset: offset, ..latest }))
         };
         let lowered: Vec<_> = self.state().partitions.iter().filter_map(lower).collect();
         for (partition, fork) in lowered {
-            self.record_fork(partition, fork).await?;
+            self.write_fork_marker(partition, fork).await?;
         }
         Ok(())
     }
 
-    async fn record_fork(&self, partition: PartitionIncarnation, fork: Fork) -> io::Result<()> {
+    async fn write_fork_marker(&self, partition: PartitionIncarnation, fork: HistoryFork) -> io::Result<()> {
         let (dir, old) =
-            (self.dir.join(FORKS_DIR), self.with_progress(partition, |it| it.forks.clone()));
+            (self.dir.join(FORK_MARKERS_DIR), self.with_partition_progress(partition, |it| it.history_forks.clone()));
         let store = move || {
-            let new = with_fork(&old, fork);
-            let path = |fork: &Fork| dir.join(fork.file_name(partition.incarnation()));
+            let new = merge_latest_fork(&old, fork);
+            let path = |fork: &HistoryFork| dir.join(fork.file_name(partition.incarnation()));
             durable::create_dirs(&dir)?;
             for added in new.iter().filter(|it| !old.contains(it)) {
                 durable::create_marker(&path(added), "")?;
@@ -204,20 +204,20 @@ impl Store {
             Ok(new)
         };
         let forks = run_blocking(store).await.map_err(partition_error(partition))?;
-        self.with_progress(partition, |progress| progress.forks = forks);
+        self.with_partition_progress(partition, |progress| progress.history_forks = forks);
         Ok(())
     }
 
-    fn latest_generation(&self, partition: PartitionIncarnation) -> u64 {
-        self.with_progress(partition, |progress| {
-            progress.forks.last().map_or(0, |it| it.generation)
+    fn latest_fork_generation(&self, partition: PartitionIncarnation) -> u64 {
+        self.with_partition_progress(partition, |progress| {
+            progress.history_forks.last().map_or(0, |it| it.generation)
         })
     }
 
     /// The generation of the partition's directory.
-    async fn generation(&self, partition: PartitionIncarnation) -> io::Result<u64> {
+    async fn partition_dir_generation(&self, partition: PartitionIncarnation) -> io::Result<u64> {
         let dir = self.partition_dir(partition);
-        run_blocking(move || generation_of(&dir)).await.map_err(partition_error(partition))
+        run_blocking(move || read_dir_generation(&dir)).await.map_err(partition_error(partition))
     }
 
     fn partition_dir(&self, partition: PartitionIncarnation) -> PathBuf {
@@ -231,25 +231,25 @@ mod tests {
 
     #[test]
     fn fork_and_generation_file_names_keep_their_format() {
-        let fork = Fork { generation: 2, offset: 100 };
-        assert_eq!((&*fork.file_name(7), Fork::parse("7-2-100")), ("7-2-100", Some((7, fork))));
-        assert_eq!([Fork::parse("7-2"), Fork::parse("7-2-100-1")], [None, None]);
+        let fork = HistoryFork { generation: 2, divergence_offset: 100 };
+        assert_eq!((&*fork.file_name(7), HistoryFork::parse("7-2-100")), ("7-2-100", Some((7, fork))));
+        assert_eq!([HistoryFork::parse("7-2"), HistoryFork::parse("7-2-100-1")], [None, None]);
         assert_eq!(generation_file_name(2), "00000000000000000002.generation");
         assert_eq!(parse_generation_file_name("00000000000000000002.generation"), Some(2));
     }
 
     #[test]
-    fn merging_forks_never_raises_the_offset_from_which_a_directory_is_stale() {
+    fn compacting_the_fork_list_never_raises_the_first_stale_offset_of_an_old_directory() {
         let (mut all, mut kept) = (Vec::new(), Vec::new());
         for (generation, offset) in (1..).zip((10..30).chain([25, 40, 5, 6])) {
-            all.push(Fork { generation, offset });
-            kept = with_fork(&kept, Fork { generation, offset });
-            assert!(kept.len() <= FORKS_MAX);
+            all.push(HistoryFork { generation, divergence_offset: offset });
+            kept = merge_latest_fork(&kept, HistoryFork { generation, divergence_offset: offset });
+            assert!(kept.len() <= FORKS_PER_PARTITION_MAX);
             for earlier in 0..generation {
-                assert!(stale_from(&kept, earlier).unwrap() <= stale_from(&all, earlier).unwrap());
+                assert!(first_stale_offset(&kept, earlier).unwrap() <= first_stale_offset(&all, earlier).unwrap());
             }
-            assert_eq!(stale_from(&kept, generation - 1), Some(offset));
-            assert_eq!(stale_from(&kept, generation), None);
+            assert_eq!(first_stale_offset(&kept, generation - 1), Some(offset));
+            assert_eq!(first_stale_offset(&kept, generation), None);
         }
     }
 }

@@ -38,7 +38,7 @@ pub(super) struct Identity {
 
 /// Returns the paths of both copies. One is outside the cluster's directory `dir`, so that it
 /// survives the loss of that directory.
-fn paths(dir: &Path) -> [PathBuf; 2] {
+fn identity_file_paths(dir: &Path) -> [PathBuf; 2] {
     [dir.join("node"), dir.with_file_name("cluster-node")]
 }
 
@@ -52,14 +52,14 @@ impl Identity {
             (head.strip_prefix(MAGIC)? == xxh3(body).to_le_bytes()).then_some(())?;
             postcard::from_bytes::<Identity>(body).ok()
         };
-        paths(dir).iter().filter_map(read).max_by_key(|copy| copy.sequence)
+        identity_file_paths(dir).iter().filter_map(read).max_by_key(|copy| copy.sequence)
     }
 
     fn store(&self, dir: &Path) -> io::Result<()> {
         let mut body = [0; FILE_BYTES - BODY_POSITION];
         postcard::to_slice(self, &mut body).map_err(io::Error::other)?;
         let bytes = [&MAGIC[..], &xxh3(&body).to_le_bytes(), &body].concat();
-        for path in paths(dir) {
+        for path in identity_file_paths(dir) {
             durable::overwrite(&path, &bytes, 0o600).map_err(io::Error::other)?;
         }
         Ok(())

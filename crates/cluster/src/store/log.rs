@@ -24,7 +24,7 @@ impl RaftLogStorage<Types> for Store {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let state = self.state();
-        Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last_log_id() })
+        Ok(LogState { last_purged_log_id: state.last_purged, last_log_id: state.last_log_id() })
     }
 
     async fn get_log_reader(&mut self) -> Store {
@@ -47,24 +47,24 @@ impl RaftLogStorage<Types> for Store {
         for mut entry in entries {
             entry.payload = match entry.payload {
                 EntryPayload::Normal(Command::Send(send)) => {
-                    EntryPayload::Normal(self.stamp_batch(&mut state, *send))
+                    EntryPayload::Normal(self.assign_offsets_and_timestamp(&mut state, *send))
                 }
                 EntryPayload::Normal(Command::Delete(planned_at, plans)) => {
-                    EntryPayload::Normal(self.check_deletion(&mut state, planned_at, plans))
+                    EntryPayload::Normal(self.command_for_still_valid_deletions(&mut state, planned_at, plans))
                 }
                 other => other,
             };
-            assert!(!state.slots.contains_key(&entry.log_id.index), "{} overwrites", entry.log_id);
+            assert!(!state.entries_by_index.contains_key(&entry.log_id.index), "{} overwrites", entry.log_id);
             indexes.push(entry.log_id.index);
-            state.push(EntrySlot { entry, wal_offset: None, is_inline: false });
+            state.push(EntrySlot { entry, wal_offset: None, is_batch_inline: false });
         }
         self.write_jobs
-            .send(WriteJob { indexes, callback })
+            .send(WriteJob { entry_indexes: indexes, callback })
             .map_err(|_| io::Error::other("the writer has ended"))
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        self.fail_on_error(self.truncate_log(last.map_or(0, |last| last.index + 1)).await)
+        self.stop_node_on_error(self.truncate_log(last.map_or(0, |last| last.index + 1)).await)
     }
 
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
@@ -75,18 +75,18 @@ impl RaftLogStorage<Types> for Store {
         self.state().purge(last);
         // Deleting files must not hold up openraft's core.
         let store = self.clone();
-        tokio::spawn(async move { store.fail_on_error(store.trim_wal().await) });
+        tokio::spawn(async move { store.stop_node_on_error(store.trim_wal().await) });
         Ok(())
     }
 }
 
 impl Store {
-    fn stamp_batch(&self, state: &mut StoreState, send: UnstampedBatch) -> Command {
-        let UnstampedBatch { partition, mut admitted, mut bytes } = send;
-        if !self.is_current(partition) {
+    fn assign_offsets_and_timestamp(&self, state: &mut StoreState, send: UnstampedBatch) -> Command {
+        let UnstampedBatch { partition, validation_proof: mut admitted, mut bytes } = send;
+        if !self.is_current_incarnation(partition) {
             return Command::Dropped;
         }
-        let tail = state.progress_mut(partition).logged_end;
+        let tail = state.progress_mut(partition).end_in_raft_log;
         let now_us = clock::now_us();
         let timestamp = state
             .clock_bounds
@@ -102,8 +102,8 @@ impl Store {
 
     /// Waits until the entry at `index` is flushed, if the log has it.
     pub(super) async fn wait_until_flushed(&self, index: u64) {
-        if self.state().slots.contains_key(&index) {
-            let _ = self.flushed.subscribe().wait_for(|flushed| *flushed > index).await;
+        if self.state().entries_by_index.contains_key(&index) {
+            let _ = self.flushed_below_index.subscribe().wait_for(|flushed| *flushed > index).await;
         }
     }
 
@@ -129,12 +129,12 @@ impl Store {
             assert!(hard_state.vote.map(|it| it.leader_id) >= term, "the node's vote goes back");
             let at = wal.add_hard_state(&hard_state, &mut pending).await?;
             wal.write(&mut pending).await?;
-            pending.finish(self).await?;
+            pending.wait_for_all(self).await?;
             self.save_identity(|identity| identity.copy_from(&hard_state)).await?;
             self.state().hard_state = hard_state;
             Ok(at)
         };
-        self.fail_on_error(save.await)
+        self.stop_node_on_error(save.await)
     }
 
     pub(super) async fn truncate_log(&self, from: u64) -> io::Result<()> {
@@ -142,10 +142,10 @@ impl Store {
         let (mut wal, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
         wal.add_record(&WalRecord::Truncate(from), &mut pending).await?;
         wal.write(&mut pending).await?;
-        pending.finish(self).await?;
+        pending.wait_for_all(self).await?;
         self.state().truncate(from);
-        self.flushed.send_modify(|flushed| *flushed = from.min(*flushed));
-        self.truncate_partitions(|progress| progress.logged_end.offset).await
+        self.flushed_below_index.send_modify(|flushed| *flushed = from.min(*flushed));
+        self.truncate_partitions(|progress| progress.end_in_raft_log.offset).await
     }
 
     /// Deletes the Raft WAL's records of purged entries, if a checkpoint covers them.
@@ -153,10 +153,10 @@ impl Store {
         let hard_state_at = self.save_hard_state(|_| {}).await?;
         let first = {
             let state = self.state();
-            if state.purged > state.checkpoint.as_ref().and_then(|it| it.meta.last_log_id) {
+            if state.last_purged > state.checkpoint.as_ref().and_then(|it| it.meta.last_log_id) {
                 return Ok(());
             }
-            state.slots.values().next().and_then(|slot| slot.wal_offset)
+            state.entries_by_index.values().next().and_then(|slot| slot.wal_offset)
         };
         wal::trim(&self.wal_client, first.unwrap_or(hard_state_at).min(hard_state_at)).await
     }

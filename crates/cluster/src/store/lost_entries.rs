@@ -10,27 +10,27 @@ use std::io;
 use super::Store;
 use super::discard::DiscardReason;
 use super::engine_calls::PendingCalls;
-use super::partition_writes::Comparison;
+use super::partition_writes::StoredBatchComparison;
 use super::wal::{self, InlineBatchReader, WalRecord};
-use crate::entry::{ClusterLevel, batch_of};
+use crate::entry::{FeatureLevel, batch_of};
 use crate::events;
 
 impl Store {
-    pub(crate) fn is_suspect(&self) -> bool {
+    pub(crate) fn may_have_lost_entries(&self) -> bool {
         self.state().hard_state.is_suspect
     }
 
     /// Finds the partitions whose stored batches differ from the log's entries, and returns the
     /// lowest index of an entry for such a partition. The lost part of the Raft WAL may have held a
     /// truncation that removed this entry.
-    pub(super) async fn first_contradicted_entry(&self) -> io::Result<Option<u64>> {
+    pub(super) async fn first_entry_of_diverged_partitions(&self) -> io::Result<Option<u64>> {
         let mut spans = std::collections::HashMap::new();
         {
             let state = self.state();
             for (index, batch) in
-                state.slots.iter().filter_map(|(at, slot)| Some((*at, batch_of(&slot.entry)?)))
+                state.entries_by_index.iter().filter_map(|(at, slot)| Some((*at, batch_of(&slot.entry)?)))
             {
-                if self.is_current(batch.partition)
+                if self.is_current_incarnation(batch.partition)
                     && batch.base < state.partitions[&batch.partition].stored_end
                 {
                     spans.entry(batch.partition).or_insert((index, batch.clone())).1 =
@@ -40,7 +40,7 @@ impl Store {
         }
         let mut contradicted = Vec::new();
         for (first, last) in spans.into_values() {
-            if self.compare_with_stored(&last).await? == Comparison::Different {
+            if self.compare_with_stored(&last).await? == StoredBatchComparison::Different {
                 contradicted.push(first);
             }
         }
@@ -49,13 +49,13 @@ impl Store {
 
     /// Clears `HardState::is_suspect`, so that the node votes again. Call it once the node holds
     /// every entry that it may have acknowledged.
-    pub(crate) async fn clear_suspect(&self) -> io::Result<()> {
+    pub(crate) async fn clear_lost_entries_flag(&self) -> io::Result<()> {
         let write_guard = self.write_lock.lock().await;
         for partition in self.partitions() {
             let (stored, unconfirmed_end) =
-                self.with_progress(partition, |it| (it.stored_end, it.unconfirmed_end));
+                self.with_partition_progress(partition, |it| (it.stored_end, it.orphaned_batches_end));
             if unconfirmed_end > stored {
-                self.truncate_partition(partition, stored, DiscardReason::BeyondLog).await?;
+                self.truncate_partition(partition, stored, DiscardReason::BeyondRaftLogEnd).await?;
             }
         }
         // Clear the flag before releasing the lock. While the flag is set, truncating the Raft log
@@ -63,12 +63,12 @@ impl Store {
         self.state().hard_state.is_suspect = false;
         drop(write_guard);
         self.save_hard_state(|hard_state| hard_state.is_suspect = false).await?;
-        if self.state().level == ClusterLevel::One {
+        if self.state().level == FeatureLevel::One {
             // Remove the `WalRecord::Suspect` records from the log. Older releases cannot read
             // them, so they would prevent a downgrade.
             self.rewrite_wal().await?;
         }
-        events::node_trusted();
+        events::log_node_votes_again();
         Ok(())
     }
 
@@ -76,15 +76,15 @@ impl Store {
     /// segments. A crash during the rewrite leaves duplicate entries, which replay tolerates.
     pub(super) async fn rewrite_wal(&self) -> io::Result<()> {
         let (mut wal, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
-        wal.fill_segment(&mut pending).await?;
-        pending.finish(self).await?;
-        let (hard_state, flushed) = (self.state().hard_state.clone(), *self.flushed.borrow());
+        wal.pad_until_segment_sealed(&mut pending).await?;
+        pending.wait_for_all(self).await?;
+        let (hard_state, flushed) = (self.state().hard_state.clone(), *self.flushed_below_index.borrow());
         let start = wal.add_hard_state(&hard_state, &mut pending).await?;
         let written: Vec<_> = self
             .state()
-            .slots
+            .entries_by_index
             .values()
-            .filter_map(|it| Some((it.entry.clone(), it.wal_offset?, it.is_inline)))
+            .filter_map(|it| Some((it.entry.clone(), it.wal_offset?, it.is_batch_inline)))
             .collect();
         let (mut inline_reader, mut moved) = (InlineBatchReader::default(), Vec::new());
         for (entry, at, is_inline) in written {
@@ -96,12 +96,12 @@ impl Store {
                 inline_at = Some(wal.add_inline_batch(&body, &mut pending).await?);
             }
             wal.add_record(&WalRecord::Entry { entry, inline_at, flushed }, &mut pending).await?;
-            pending.finish_if_full(self).await?;
+            pending.wait_for_all_if_full(self).await?;
         }
         wal.write(&mut pending).await?;
-        pending.finish(self).await?;
+        pending.wait_for_all(self).await?;
         for (index, at) in moved {
-            self.state().slots.entry(index).and_modify(|slot| slot.wal_offset = Some(at));
+            self.state().entries_by_index.entry(index).and_modify(|slot| slot.wal_offset = Some(at));
         }
         wal::trim(&self.wal_client, start).await
     }

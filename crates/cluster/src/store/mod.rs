@@ -11,22 +11,22 @@
 //! | `identity` | two copies of the node's id and vote, outside the entry log |
 //! | `log`, `writer`, `reader` | openraft's log: appends, their writes, and reads for replication |
 //! | `partition_writes` | appends batches to their partitions |
-//! | `footprint` | the disk space that a leader's batches would take |
+//! | `space_estimates` | the disk space that a leader's batches would take |
 //! | `discard` | truncates partitions, and quarantines batches that may be committed |
 //! | `state_machine` | openraft's state machine |
 //! | `checkpoint` | the applied state as a file, which is also the snapshot |
-//! | `staging` | receives the batches of a snapshot |
-//! | `gaps` | proves that local batches are committed where a snapshot lacks them |
+//! | `snapshot_staging` | receives the batches of a snapshot |
+//! | `snapshot_gaps` | proves that local batches are committed where a snapshot lacks them |
 //! | `start_offsets` | the partitions' replicated start offsets |
 //! | `batch_reads` | reads batches from this node or a peer, and serves the peers' reads |
 //! | `replay` | reads the entry log at startup, and decides whether damage has lost entries |
-//! | `suspect` | handles a node that may have lost acknowledged entries |
+//! | `lost_entries` | handles a node that may have lost acknowledged entries |
 //! | `recover` | makes the partitions match the entry log at startup |
-//! | `forks` | distinguishes a partition's current directory from stale copies of it |
-//! | `history_check`, `peer_evidence` | verify each partition's history at startup, with the peers' help if necessary |
+//! | `history_forks` | distinguishes a partition's current directory from stale copies of it |
+//! | `history_check`, `peer_batch_fetcher` | verify each partition's history at startup, with the peers' help if necessary |
 //! | `salvage` | finds the quarantined batches that belong to the log, for this node and its peers |
-//! | `shortened` | keeps the evidence of damage across an interrupted startup |
-//! | `history` | reads the members and the catalog's rows before the engine opens |
+//! | `data_loss_markers` | keeps the evidence of damage across an interrupted startup |
+//! | `stored_metadata` | reads the members and the catalog's rows before the engine opens |
 //! | `bootstrap` | turns the node into a single-node cluster |
 //! | `backup` | determines the data that a backup of this node must hold |
 //! | `engine_calls` | retries engine calls |
@@ -91,13 +91,13 @@ use corelog::streams::Catalog;
 use tokio::sync::{mpsc, watch};
 
 pub(crate) use batch_reads::{ReadOutcome, verified_batches};
-pub(crate) use checkpoint::{Checkpoint, FILE_NAMES as CHECKPOINT_FILES, Snapshot};
+pub(crate) use checkpoint::{Checkpoint, COPY_FILE_NAMES as CHECKPOINT_FILES, Snapshot};
 pub(crate) use engine_calls::retry;
-pub(crate) use stored_metadata::StoredHistory;
-pub(crate) use peer_batch_fetcher::WAITING_FOR_PEER;
-pub(crate) use data_loss_markers::mark_lost;
+pub(crate) use stored_metadata::StoredClusterMetadata;
+pub(crate) use peer_batch_fetcher::WAITING_FOR_PEER_MESSAGE;
+pub(crate) use data_loss_markers::mark_partition_data_lost;
 pub(crate) use wal_files::{DIR_NAME as WAL_DIRECTORY, open as open_wal};
-pub(crate) use writer::BY_REFERENCE_BYTES_MIN;
+pub(crate) use writer::WAL_BYPASS_BATCH_BYTES_MIN;
 
 use self::state::{PartitionProgress, StoreState};
 use self::wal::Wal;
@@ -108,12 +108,12 @@ use crate::sync::lock;
 
 /// The log and the state machine of one run of a node. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Store(Arc<Inner>);
+pub(crate) struct Store(Arc<StoreInner>);
 
-pub(crate) struct Inner {
+pub(crate) struct StoreInner {
     pub(crate) client: Client,
     pub(crate) catalog: Catalog,
-    pub(crate) record: Arc<dyn Record>,
+    pub(crate) embedder_state: Arc<dyn Record>,
     pub(crate) peers: Peers,
     dir: PathBuf,
     state: Mutex<StoreState>,
@@ -128,14 +128,14 @@ pub(crate) struct Inner {
     identity: tokio::sync::Mutex<identity::Identity>,
     write_jobs: mpsc::UnboundedSender<writer::WriteJob>,
     /// The entries below this index are flushed.
-    pub(crate) flushed: watch::Sender<u64>,
-    failure: watch::Sender<Option<String>>,
+    pub(crate) flushed_below_index: watch::Sender<u64>,
+    first_fatal_error: watch::Sender<Option<String>>,
 }
 
 impl std::ops::Deref for Store {
-    type Target = Inner;
+    type Target = StoreInner;
 
-    fn deref(&self) -> &Inner {
+    fn deref(&self) -> &StoreInner {
         &self.0
     }
 }
@@ -146,12 +146,12 @@ impl Store {
     }
 
     /// Returns this node's cluster id and node id.
-    pub(crate) fn identity(&self) -> (Option<u128>, u64) {
+    pub(crate) fn cluster_and_node_id(&self) -> (Option<u128>, u64) {
         let state = self.state();
         (state.hard_state.cluster, state.hard_state.id)
     }
 
-    pub(crate) fn with_progress<T>(
+    pub(crate) fn with_partition_progress<T>(
         &self,
         partition: PartitionIncarnation,
         access: impl FnOnce(&mut PartitionProgress) -> T,
@@ -161,7 +161,7 @@ impl Store {
 
     /// Whether the catalog has this incarnation. It is false after a deletion or purge, and until
     /// the partition's creation is applied.
-    pub(crate) fn is_current(&self, partition: PartitionIncarnation) -> bool {
+    pub(crate) fn is_current_incarnation(&self, partition: PartitionIncarnation) -> bool {
         self.catalog.incarnation(partition.id()) == Some(partition.incarnation())
     }
 
@@ -179,23 +179,23 @@ impl Store {
     pub(crate) fn partition_log(&self, partition: PartitionIncarnation) -> Option<Log> {
         // The handle is pinned to an incarnation before the check, so a concurrent purge cannot
         // redirect it.
-        Some(self.client.log(partition.id())).filter(|_| self.is_current(partition))
+        Some(self.client.log(partition.id())).filter(|_| self.is_current_incarnation(partition))
     }
 
     /// Returns `result` unchanged. An error also ends this run of the node, because memory and disk
     /// may disagree after it.
-    pub(crate) fn fail_on_error<T>(&self, result: io::Result<T>) -> io::Result<T> {
+    pub(crate) fn stop_node_on_error<T>(&self, result: io::Result<T>) -> io::Result<T> {
         if let Err(error) = &result {
-            self.failure
+            self.first_fatal_error
                 .send_modify(|failure| *failure = failure.take().or(Some(error.to_string())));
         }
         result
     }
 
-    /// Waits for the first error that is passed to [`Store::fail_on_error`], and returns its
+    /// Waits for the first error that is passed to [`Store::stop_node_on_error`], and returns its
     /// message.
     pub(crate) async fn wait_for_failure(&self) -> String {
-        let mut failure = self.failure.subscribe();
+        let mut failure = self.first_fatal_error.subscribe();
         let failure = failure.wait_for(Option::is_some).await;
         failure.ok().and_then(|failure| failure.clone()).unwrap_or_default()
     }

@@ -11,11 +11,11 @@ use super::batch_reads::ReadOutcome;
 use super::discard::DiscardReason;
 use super::engine_calls::{PendingCalls, partition_error, retry};
 use super::wal::InlineBatchReader;
-use crate::entry::{Batch, ClusterLevel, PartitionIncarnation};
+use crate::entry::{Batch, FeatureLevel, PartitionIncarnation};
 
 /// The result of comparing a stored batch with the batch that belongs at its offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Comparison {
+pub(super) enum StoredBatchComparison {
     Same,
     /// The stored batch is damaged, missing or deleted, so it cannot be compared. A later repair
     /// replaces a damaged or missing batch with the committed one.
@@ -36,7 +36,7 @@ impl Store {
         state
             .partitions
             .get(&partition)
-            .is_some_and(|progress| progress.pending_entries.iter().any(lacks_payload))
+            .is_some_and(|progress| progress.unwritten_batch_entry_indexes.iter().any(lacks_payload))
     }
 
     /// Appends the pending batches of `partition`, up to the entry at index `last`.
@@ -51,7 +51,7 @@ impl Store {
             let (batch, at) = {
                 let mut state = self.state();
                 let progress = state.progress_mut(partition);
-                let Some(index) = progress.pending_entries.pop_front_if(|index| *index <= last)
+                let Some(index) = progress.unwritten_batch_entry_indexes.pop_front_if(|index| *index <= last)
                 else {
                     break;
                 };
@@ -59,7 +59,7 @@ impl Store {
                 let Some(batch) = state.batch(index).filter(|it| it.end.offset > stored) else {
                     continue;
                 };
-                (batch.clone(), state.slots[&index].wal_offset)
+                (batch.clone(), state.entries_by_index[&index].wal_offset)
             };
             if batch.lacks_payload {
                 resume = batch.end.offset;
@@ -108,17 +108,17 @@ impl Store {
         if self.state().progress_mut(partition).stored_end >= offset {
             return Ok(());
         }
-        pending.finish(self).await?;
+        pending.wait_for_all(self).await?;
         let level = self.state().level;
         match level {
-            ClusterLevel::One => self.reset_partition(partition, offset).await,
-            ClusterLevel::Two => self.leave_hole(partition, offset).await,
+            FeatureLevel::One => self.reset_partition(partition, offset).await,
+            FeatureLevel::Two => self.extend_with_missing_offsets(partition, offset).await,
         }
     }
 
     /// If the partition ends below `end`, advances it to `end`. The skipped offsets are marked as
     /// missing, and the engine fetches their batches from the peers.
-    pub(super) async fn leave_hole(
+    pub(super) async fn extend_with_missing_offsets(
         &self,
         partition: PartitionIncarnation,
         end: u64,
@@ -145,34 +145,34 @@ impl Store {
     }
 
     /// Compares `batch` with the batch that its partition stores at the same offsets.
-    pub(super) async fn compare_with_stored(&self, batch: &Batch) -> io::Result<Comparison> {
+    pub(super) async fn compare_with_stored(&self, batch: &Batch) -> io::Result<StoredBatchComparison> {
         let (partition, end) = (batch.partition, batch.end.offset);
-        if self.with_progress(partition, |progress| progress.physical_end()) < end {
-            return Ok(Comparison::Different);
+        if self.with_partition_progress(partition, |progress| progress.end_including_orphaned_batches()) < end {
+            return Ok(StoredBatchComparison::Different);
         }
         // The stored batch may still be queued for writing.
         retry(|| self.client.flush(partition.id(), Ack::Written))
             .await
             .map_err(partition_error(partition))?;
         Ok(match self.read_local(partition, batch.base, 1).await? {
-            ReadOutcome::Batches(found) if batch.matches_header(&found[0].0) => Comparison::Same,
-            ReadOutcome::Deleted(next) | ReadOutcome::Missing(next) if next >= end => {
-                Comparison::Unreadable
+            ReadOutcome::Batches(found) if batch.matches_header(&found[0].0) => StoredBatchComparison::Same,
+            ReadOutcome::DeletedBelow(next) | ReadOutcome::MissingUpTo(next) if next >= end => {
+                StoredBatchComparison::Unreadable
             }
-            _ => Comparison::Different,
+            _ => StoredBatchComparison::Different,
         })
     }
 
     /// Compares `batch` with a stored batch that is not known to be committed, and truncates the
     /// partition there if they differ.
-    pub(super) async fn confirm_or_truncate(&self, batch: &Batch) -> io::Result<Comparison> {
+    pub(super) async fn truncate_if_stored_batch_differs(&self, batch: &Batch) -> io::Result<StoredBatchComparison> {
         let comparison = self.compare_with_stored(batch).await?;
         match comparison {
-            Comparison::Different => {
-                self.truncate_partition(batch.partition, batch.base, DiscardReason::Contradicted)
+            StoredBatchComparison::Different => {
+                self.truncate_partition(batch.partition, batch.base, DiscardReason::ConflictsWithLeader)
                     .await?
             }
-            _ => self.with_progress(batch.partition, |progress| {
+            _ => self.with_partition_progress(batch.partition, |progress| {
                 progress.stored_end = progress.stored_end.max(batch.end.offset)
             }),
         }

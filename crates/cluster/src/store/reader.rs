@@ -14,14 +14,14 @@ use super::Store;
 use super::batch_reads::{ReadOutcome, verified_batches};
 use super::engine_calls::partition_error;
 use super::wal::InlineBatchReader;
-use crate::entry::{Batch, ClusterLevel, Entry, LogId, Types, Vote, batch_of_mut, estimated_bytes};
-use crate::net::peers::Query;
+use crate::entry::{Batch, FeatureLevel, Entry, LogId, Types, Vote, batch_of_mut, estimated_bytes};
+use crate::net::peers::PeerQuery;
 
 /// A request to a follower includes no further entries once it has this many bytes.
-const REQUEST_BYTES: usize = 1 << 20;
+const APPEND_REQUEST_TARGET_BYTES: usize = 1 << 20;
 /// How long a leader waits for the commit of an entry whose batch it cannot find.
-const COMMIT_WAIT: Duration = Duration::from_secs(2);
-const NO_COPY_ADVICE: &str = "no other node has it; if the others cannot elect a leader, run \
+const MISSING_BATCH_TIMEOUT: Duration = Duration::from_secs(2);
+const BATCH_LOST_EVERYWHERE_ADVICE: &str = "no other node has it; if the others cannot elect a leader, run \
     `corelog-broker cluster force-init` on the most current node";
 
 impl RaftLogReader<Types> for Store {
@@ -30,7 +30,7 @@ impl RaftLogReader<Types> for Store {
         R: RangeBounds<u64> + Clone + Debug + Send,
     {
         let state = self.state();
-        let slots = state.slots.range((range.start_bound(), Bound::Unbounded));
+        let slots = state.entries_by_index.range((range.start_bound(), Bound::Unbounded));
         let described = slots.take_while(|(index, _)| range.contains(index)).map(|(_, slot)| {
             let mut entry = slot.entry.clone();
             batch_of_mut(&mut entry).into_iter().for_each(|batch| batch.body = None);
@@ -45,10 +45,10 @@ impl RaftLogReader<Types> for Store {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let (mut found, mut bytes) = (Vec::new(), 0);
-        for (_, slot) in self.state().slots.range(start..).take_while(|(index, _)| **index < end) {
-            found.push((slot.entry.clone(), slot.wal_offset.filter(|_| slot.is_inline)));
+        for (_, slot) in self.state().entries_by_index.range(start..).take_while(|(index, _)| **index < end) {
+            found.push((slot.entry.clone(), slot.wal_offset.filter(|_| slot.is_batch_inline)));
             bytes += estimated_bytes(&slot.entry, true);
-            if bytes >= REQUEST_BYTES {
+            if bytes >= APPEND_REQUEST_TARGET_BYTES {
                 break;
             }
         }
@@ -69,12 +69,12 @@ impl RaftLogReader<Types> for Store {
                 batch.lacks_payload = matches!(body, Ok(None));
                 batch.body = body.as_ref().ok().cloned().flatten();
                 let slot =
-                    self.state().slots.get(&entry.log_id.index).map(|slot| slot.entry.log_id);
+                    self.state().entries_by_index.get(&entry.log_id.index).map(|slot| slot.entry.log_id);
                 // The entry was truncated or purged during the read.
                 if slot != Some(entry.log_id) {
                     break;
                 }
-                self.fail_on_error(body)?;
+                self.stop_node_on_error(body)?;
             }
             entries.push(entry);
         }
@@ -92,11 +92,11 @@ impl Store {
                 Ok(ReadOutcome::Batches(mut found)) if batch.matches_header(&found[0].0) => {
                     return Ok(Some(found.swap_remove(0).1));
                 }
-                Ok(ReadOutcome::Deleted(start)) if start >= batch.end.offset => return Ok(None),
+                Ok(ReadOutcome::DeletedBelow(start)) if start >= batch.end.offset => return Ok(None),
                 _ if let Some(body) = self.quarantined_batch(batch).await => return Ok(Some(body)),
                 _ => {}
             }
-            let found = self.peers.read(&Query::Batch(id.index, batch.clone())).await;
+            let found = self.peers.fetch_batches(&PeerQuery::Batch(id.index, batch.clone())).await;
             // These two errors mean that a peer has this entry too, but not its batch. The entry is
             // then sent without payload, as a committed entry would be. Waiting for its commit
             // might never end: after a restart no entry is known to be committed, and the leader
@@ -111,8 +111,8 @@ impl Store {
                 let state = self.state();
                 // Send the entry without payload. The follower then lacks the batch, like every
                 // other node.
-                if state.level >= ClusterLevel::Two
-                    && id.index >= state.upgraded_at
+                if state.level >= FeatureLevel::Two
+                    && id.index >= state.upgrade_entry_index
                     && (peer_has_entry || id.index < state.next_to_apply())
                 {
                     return Ok(None);
@@ -120,12 +120,12 @@ impl Store {
             }
             // The entry may never have been acknowledged. Fail, so that this node pauses and the
             // others can elect a leader that lacks the entry.
-            if began.elapsed() > COMMIT_WAIT {
+            if began.elapsed() > MISSING_BATCH_TIMEOUT {
                 let advice = match found {
                     Err(SourceError::Unavailable(why)) => {
                         format!("a node that may have it is unavailable ({why})")
                     }
-                    _ => NO_COPY_ADVICE.to_owned(),
+                    _ => BATCH_LOST_EVERYWHERE_ADVICE.to_owned(),
                 };
                 let why = format!("the batch at offset {} is damaged, and {advice}", batch.base);
                 return Err(partition_error(batch.partition)(why));

@@ -14,15 +14,15 @@ use openraft::EntryPayload;
 use tokio::sync::{mpsc, watch};
 
 use super::engine_calls::{partition_error, retry};
-use super::history_check::HistoryCheck;
+use super::history_check::PartitionHistoryCheck;
 use super::identity::Identity;
-use super::replay::Replay;
+use super::replay::WalReplay;
 use super::state::{EntrySlot, StoreState};
 use super::wal::{ReplayItem, Wal};
-use super::{Checkpoint, Inner, Store, data_loss_markers, wal_files};
+use super::{Checkpoint, StoreInner, Store, data_loss_markers, wal_files};
 use crate::entry::{Command, PartitionIncarnation, batch_of};
 use crate::net::peers::Peers;
-use crate::sync::random;
+use crate::sync::random_bytes;
 use crate::{Record, canary, events};
 
 /// Returns the error for damage that the node cannot repair by itself.
@@ -65,34 +65,34 @@ impl Store {
             loaded => (loaded?, None),
         };
         let mut replay =
-            Replay::new(checkpoint.as_ref().and_then(Checkpoint::index).map_or(0, |last| last + 1));
+            WalReplay::new(checkpoint.as_ref().and_then(Checkpoint::last_log_index).map_or(0, |last| last + 1));
         let writer = Wal::replay(wal_client.clone(), |found| replay.process(found)).await?;
         if wal_files::has_lost_tail(dir, writer.next_offset, replay.next_index())? {
-            replay.process(ReplayItem::Damage(writer.next_offset));
+            replay.process(ReplayItem::DamagedUpTo(writer.next_offset));
         }
         let identity = Identity::load(dir);
-        loss = loss.or(replay.finish(identity).map_err(unrepairable_error)?);
-        let Replay { mut state, flushed_below, has_damage, .. } = replay;
+        loss = loss.or(replay.finish_and_detect_loss(identity).map_err(unrepairable_error)?);
+        let WalReplay { mut state, flushed_below_index: flushed_below, has_damage, .. } = replay;
         let is_member = state.hard_state.cluster.is_some();
         // The other fields are left empty, so that the save below sees a change and rewrites both
         // copies. That repairs a damaged copy.
         let identity = Identity {
             sequence: identity.map_or(0, |it| it.sequence),
-            checkpointed: checkpoint.as_ref().and_then(Checkpoint::index).filter(|_| is_member),
+            checkpointed: checkpoint.as_ref().and_then(Checkpoint::last_log_index).filter(|_| is_member),
             ..Identity::default()
         };
         // Ignore the checkpoint of a node without a cluster id. It is left over from an interrupted
         // initialisation.
         if let Some(checkpoint) = checkpoint.filter(|_| is_member) {
             checkpoint.restore(&mut state);
-            state.purged = checkpoint.meta.last_log_id;
+            state.last_purged = checkpoint.meta.last_log_id;
             state.checkpoint = Some(Arc::new(checkpoint));
         }
         let (write_jobs, to_write) = mpsc::unbounded_channel();
-        let store = Store(Arc::new(Inner {
+        let store = Store(Arc::new(StoreInner {
             catalog: client.catalog(),
             client,
-            record,
+            embedder_state: record,
             dir: dir.to_owned(),
             state: Mutex::new(state),
             write_lock: writer.into(),
@@ -102,16 +102,16 @@ impl Store {
             identity: identity.into(),
             peers,
             write_jobs,
-            flushed: watch::Sender::new(0),
-            failure: watch::Sender::new(None),
+            flushed_below_index: watch::Sender::new(0),
+            first_fatal_error: watch::Sender::new(None),
         }));
         let loss = loss
-            .or(store.is_older_than_catalog().then_some("the entry log is older than the catalog"));
+            .or(store.is_raft_log_behind_catalog().then_some("the entry log is older than the catalog"));
         let loss = loss.filter(|_| is_member && !canary::is_enabled("trusted-damage"));
         // A node id has 12 digits, which is short enough to read and to type.
-        let new_id = 100_000_000_000 + u64::from_le_bytes(random()?) % 900_000_000_000;
+        let new_id = 100_000_000_000 + u64::from_le_bytes(random_bytes()?) % 900_000_000_000;
         let is_rewritten = has_damage || loss.is_some();
-        if is_rewritten && !store.is_suspect() {
+        if is_rewritten && !store.may_have_lost_entries() {
             wal_files::preserve_damaged_files(dir)?;
         }
         // Durably record that entries may have been lost, before truncation removes the evidence.
@@ -122,43 +122,43 @@ impl Store {
             })
             .await?;
         wal_files::clear_quarantine(dir)?;
-        if store.is_suspect() {
-            events::node_suspect(loss.unwrap_or("it was marked before this start"));
+        if store.may_have_lost_entries() {
+            events::log_node_may_have_lost_entries(loss.unwrap_or("it was marked before this start"));
         }
         if is_member {
             store.recover(flushed_below, is_force_init).await?;
         }
         if is_rewritten {
             store.rewrite_wal().await?;
-            events::state_repaired("the entry log");
+            events::log_state_file_repaired("the entry log");
         }
         let writing = store.clone();
-        tokio::spawn(async move { writing.fail_on_error(writing.run_writer(to_write).await) });
+        tokio::spawn(async move { writing.stop_node_on_error(writing.run_writer(to_write).await) });
         Ok(store)
     }
 
     /// Makes the partitions match the Raft WAL. The entries below `flushed_below` are known to have
     /// been durable, with their batches.
     async fn recover(&self, flushed_below: u64, is_force_init: bool) -> io::Result<()> {
-        self.check_catalog().await?;
-        self.check_record().await?;
+        self.verify_catalog_covers_checkpoint().await?;
+        self.reconcile_embedder_state().await?;
         self.load_forks()?;
         let shortened = self.recover_partitions(is_force_init).await?;
         let contradicted =
-            if self.is_suspect() { self.first_contradicted_entry().await? } else { None };
+            if self.may_have_lost_entries() { self.first_entry_of_diverged_partitions().await? } else { None };
         let next = contradicted.unwrap_or(self.state().next_index());
-        let next = self.keep_damaged_entries(next, flushed_below, shortened).await?;
-        data_loss_markers::clear(&self.dir)?;
-        self.flushed.send_replace(u64::MAX);
+        let next = self.reconcile_entries_with_missing_batches(next, flushed_below, shortened).await?;
+        data_loss_markers::remove_all_markers(&self.dir)?;
+        self.flushed_below_index.send_replace(u64::MAX);
         self.truncate_log(next).await?;
         let mut state = self.state();
-        let StoreState { slots, partitions, all_offsets_stale_until, .. } = &mut *state;
+        let StoreState { entries_by_index: slots, partitions, resync_consumer_offsets_at_index: all_offsets_stale_until, .. } = &mut *state;
         *all_offsets_stale_until = Some(next);
         for (partition, progress) in
-            partitions.iter().filter(|(partition, _)| self.is_current(**partition))
+            partitions.iter().filter(|(partition, _)| self.is_current_incarnation(**partition))
         {
             let allowed =
-                progress.committed_end..=progress.logged_end.offset.max(progress.committed_end);
+                progress.committed_end..=progress.end_in_raft_log.offset.max(progress.committed_end);
             assert!(
                 allowed.contains(&progress.stored_end),
                 "{} does not match the entry log",
@@ -167,15 +167,15 @@ impl Store {
         }
         for (index, slot) in slots.iter() {
             if let Some(batch) =
-                batch_of(&slot.entry).filter(|it| slot.is_inline || it.lacks_payload)
+                batch_of(&slot.entry).filter(|it| slot.is_batch_inline || it.lacks_payload)
             {
-                partitions.entry(batch.partition).or_default().pending_entries.push_back(*index);
+                partitions.entry(batch.partition).or_default().unwritten_batch_entry_indexes.push_back(*index);
             }
         }
         Ok(())
     }
 
-    async fn check_catalog(&self) -> io::Result<()> {
+    async fn verify_catalog_covers_checkpoint(&self) -> io::Result<()> {
         if self.catalog.applied().is_some() {
             // This empty change waits for any change that the previous run has left in flight.
             retry(|| self.catalog.apply(0, Vec::new())).await.map_err(io::Error::other)?;
@@ -190,30 +190,30 @@ impl Store {
     /// Finds the Raft entry from which the embedding application's current state (its `Record`)
     /// came. If neither an entry nor the checkpoint matches, the state was lost or changed outside
     /// the cluster, and the checkpoint's state is restored.
-    async fn check_record(&self) -> io::Result<()> {
-        let current = self.record.current();
+    async fn reconcile_embedder_state(&self) -> io::Result<()> {
+        let current = self.embedder_state.current();
         let is_source = |slot: &EntrySlot| match &slot.entry.payload {
             EntryPayload::Normal(Command::Record(_, bytes)) => *bytes == current,
             _ => false,
         };
         let (version, bytes) = {
             let mut state = self.state();
-            if state.checkpoint.is_none() || state.record.1 == current {
+            if state.checkpoint.is_none() || state.versioned_embedder_state.1 == current {
                 return Ok(());
-            } else if let Some((&index, _)) = state.slots.iter().find(|(_, it)| is_source(it)) {
-                state.startup_record_index = index;
+            } else if let Some((&index, _)) = state.entries_by_index.iter().find(|(_, it)| is_source(it)) {
+                state.embedder_state_version_at_startup = index;
                 return Ok(());
             }
-            state.record.clone()
+            state.versioned_embedder_state.clone()
         };
-        self.set_record(version, bytes).await?;
-        events::state_repaired("the users");
+        self.replace_embedder_state(version, bytes).await?;
+        events::log_state_file_repaired("the users");
         Ok(())
     }
 
     /// Whether the catalog has applied an entry that the log lacks. A crash cannot cause that,
     /// because an entry is applied only after it is flushed.
-    fn is_older_than_catalog(&self) -> bool {
+    fn is_raft_log_behind_catalog(&self) -> bool {
         let (applied, is_staging, state) =
             (self.catalog.applied(), self.has_staged_batches(), self.state());
         let imported = state.checkpoint.as_ref().and_then(|checkpoint| checkpoint.catalog.0);
@@ -232,26 +232,26 @@ impl Store {
             let progress = state.progress_mut(partition);
             progress.committed_end = progress.committed_end.max(end);
         }
-        let history_check = HistoryCheck::new(self, is_force_init);
+        let history_check = PartitionHistoryCheck::new(self, is_force_init);
         let recover_one = async |&partition: &PartitionIncarnation| {
-            let (start, committed) = self.with_progress(partition, |progress| {
+            let (start, committed) = self.with_partition_progress(partition, |progress| {
                 (progress.start_offset, progress.committed_end)
             });
             let log = self.client.log(partition.id());
             history_check
-                .check(partition, retry(|| log.bounds()).await.map_err(partition_error(partition))?)
+                .quarantine_diverging_tail(partition, retry(|| log.bounds()).await.map_err(partition_error(partition))?)
                 .await?;
             let bounds =
                 retry(|| log.set_visible(committed)).await.map_err(partition_error(partition))?;
             // The engine may have stayed open since the previous run. Its visible offset may then
             // be ahead of the checkpoint.
-            self.with_progress(partition, |it| {
+            self.with_partition_progress(partition, |it| {
                 (it.stored_end, it.committed_end) = (bounds.end, committed.max(bounds.visible))
             });
             let is_shortened =
-                data_loss_markers::mark_if_shortened(&self.dir, partition, bounds.end, committed)
+                data_loss_markers::mark_if_committed_batches_lost(&self.dir, partition, bounds.end, committed)
                     .map_err(partition_error(partition))?;
-            self.salvage(partition, committed).await?;
+            self.extend_with_quarantined_batches(partition, committed).await?;
             retry(|| log.set_start(start)).await.map_err(partition_error(partition))?;
             io::Result::Ok(is_shortened.then_some(partition))
         };
@@ -276,7 +276,7 @@ impl Store {
     /// Checks the entries below `next` whose batches are missing from their partitions. An entry is
     /// kept if damage explains the loss, and its batch is repaired. Returns the index of the first
     /// entry that was never durable, or else `next`.
-    async fn keep_damaged_entries(
+    async fn reconcile_entries_with_missing_batches(
         &self,
         mut next: u64,
         flushed_below: u64,
@@ -287,9 +287,9 @@ impl Store {
             shortened.into_iter().map(|partition| (partition, 0)).collect();
         {
             let state = self.state();
-            for (&index, slot) in state.slots.range(..next).filter(|(_, slot)| !slot.is_inline) {
+            for (&index, slot) in state.entries_by_index.range(..next).filter(|(_, slot)| !slot.is_batch_inline) {
                 let Some(batch) = batch_of(&slot.entry)
-                    .filter(|it| !it.lacks_payload && self.is_current(it.partition))
+                    .filter(|it| !it.lacks_payload && self.is_current_incarnation(it.partition))
                 else {
                     continue;
                 };
@@ -305,7 +305,7 @@ impl Store {
                 let is_membership =
                     |slot: &EntrySlot| matches!(slot.entry.payload, EntryPayload::Membership(_));
                 let is_needed =
-                    || !is_staging || state.slots.range(index..).any(|(_, it)| is_membership(it));
+                    || !is_staging || state.entries_by_index.range(index..).any(|(_, it)| is_membership(it));
                 let uncommitted = state.partitions[&partition].committed_end..=stored;
                 if ends.contains_key(&partition)
                     || (index < flushed_below && is_needed())
@@ -323,14 +323,14 @@ impl Store {
         }
         drop(quarantine);
         for (partition, end) in ends {
-            self.salvage(partition, end).await?;
+            self.extend_with_quarantined_batches(partition, end).await?;
             // Mark older copies of the partition's directory as stale beyond the end of the Raft
             // log. If the lost volume is mounted again, it may hold batches there that no entry
             // refers to.
             let logged_end =
-                self.with_progress(partition, |it| it.logged_end.offset.max(it.committed_end));
-            self.begin_fork(partition, logged_end).await?;
-            self.finish_fork(partition).await?;
+                self.with_partition_progress(partition, |it| it.end_in_raft_log.offset.max(it.committed_end));
+            self.record_new_history_fork(partition, logged_end).await?;
+            self.mark_dir_with_latest_generation(partition).await?;
         }
         Ok(next)
     }

@@ -7,43 +7,43 @@ use super::wal::{ReplayItem, WalRecord};
 use crate::entry::Entry;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Continuity {
+enum EntryContinuity {
     #[default]
     Contiguous,
     /// A damaged range was skipped. The next entry shows whether it held any entries.
-    AfterDamage,
+    UnknownAfterDamage,
     /// Entries are missing, so the later ones cannot be used.
-    Broken,
+    EntriesMissing,
 }
 
 #[derive(Default)]
-pub(super) struct Replay {
+pub(super) struct WalReplay {
     pub(super) state: StoreState,
     /// The entries below this index are known to have been durable, with their batches.
-    pub(super) flushed_below: u64,
+    pub(super) flushed_below_index: u64,
     pub(super) has_damage: bool,
     /// The index of the first entry after the checkpoint.
-    first_index: u64,
-    continuity: Continuity,
+    first_index_after_checkpoint: u64,
+    continuity: EntryContinuity,
     /// The offset in the Raft WAL after the last damaged range.
-    intact_from: u64,
+    intact_from_wal_offset: u64,
     /// Whether damage follows the last `WalRecord::HardState`, so that a newer hard state may be
     /// lost.
     may_lack_hard_state: bool,
 }
 
-impl Replay {
-    pub(super) fn new(first_index: u64) -> Replay {
-        Replay { first_index, ..Replay::default() }
+impl WalReplay {
+    pub(super) fn new(first_index: u64) -> WalReplay {
+        WalReplay { first_index_after_checkpoint: first_index, ..WalReplay::default() }
     }
 
     pub(super) fn process(&mut self, item: ReplayItem) {
         match item {
-            ReplayItem::Start(offset) => self.intact_from = offset,
-            ReplayItem::Damage(end) => {
-                (self.intact_from, self.has_damage, self.may_lack_hard_state) = (end, true, true);
-                if self.continuity == Continuity::Contiguous {
-                    self.continuity = Continuity::AfterDamage;
+            ReplayItem::StartOffset(offset) => self.intact_from_wal_offset = offset,
+            ReplayItem::DamagedUpTo(end) => {
+                (self.intact_from_wal_offset, self.has_damage, self.may_lack_hard_state) = (end, true, true);
+                if self.continuity == EntryContinuity::Contiguous {
+                    self.continuity = EntryContinuity::UnknownAfterDamage;
                 }
             }
             ReplayItem::WalRecord(_, WalRecord::HardState(hard_state)) => {
@@ -58,49 +58,49 @@ impl Replay {
     }
 
     fn truncate(&mut self, from: u64) {
-        self.state.slots.split_off(&from);
-        self.flushed_below = from.min(self.flushed_below);
-        if from <= self.first_index {
+        self.state.entries_by_index.split_off(&from);
+        self.flushed_below_index = from.min(self.flushed_below_index);
+        if from <= self.first_index_after_checkpoint {
             // No lost entry matters any more: this truncation discards the entries from `from` on,
             // and the checkpoint covers all earlier ones.
-            self.continuity = Continuity::Contiguous;
+            self.continuity = EntryContinuity::Contiguous;
         }
     }
 
     fn process_entry(&mut self, at: u64, entry: Entry, inline_at: Option<u64>, flushed: u64) {
         let id = entry.log_id;
-        if self.continuity != Continuity::Contiguous && id.index <= self.first_index {
+        if self.continuity != EntryContinuity::Contiguous && id.index <= self.first_index_after_checkpoint {
             self.truncate(id.index);
         }
-        if id.index < self.first_index {
+        if id.index < self.first_index_after_checkpoint {
             return;
         }
         let follows = match self.continuity {
             // The index may be lower than the previous one, because a rewrite of the Raft WAL
             // repeats entries.
-            Continuity::Contiguous => id.index <= self.next_index(),
+            EntryContinuity::Contiguous => id.index <= self.next_index(),
             // An entry with the next index and the same leader shows that the damage hid no entry,
             // because logs that agree on an entry agree on all earlier ones.
-            Continuity::AfterDamage => self
+            EntryContinuity::UnknownAfterDamage => self
                 .state
                 .last_log_id()
                 .is_some_and(|last| (last.leader_id, last.index + 1) == (id.leader_id, id.index)),
-            Continuity::Broken => false,
+            EntryContinuity::EntriesMissing => false,
         };
-        if follows && inline_at.is_none_or(|at| at >= self.intact_from) {
-            (self.continuity, self.flushed_below) = (Continuity::Contiguous, flushed);
+        if follows && inline_at.is_none_or(|at| at >= self.intact_from_wal_offset) {
+            (self.continuity, self.flushed_below_index) = (EntryContinuity::Contiguous, flushed);
             self.state.push(EntrySlot {
                 entry,
                 wal_offset: Some(inline_at.unwrap_or(at)),
-                is_inline: inline_at.is_some(),
+                is_batch_inline: inline_at.is_some(),
             });
         } else {
-            self.continuity = Continuity::Broken;
+            self.continuity = EntryContinuity::EntriesMissing;
         }
     }
 
     pub(super) fn next_index(&self) -> u64 {
-        self.state.next_index().max(self.first_index)
+        self.state.next_index().max(self.first_index_after_checkpoint)
     }
 
     /// Completes the node's hard state from `identity`. Returns the reason to believe that entries
@@ -108,11 +108,11 @@ impl Replay {
     ///
     /// # Errors
     /// The vote is lost.
-    pub(super) fn finish(
+    pub(super) fn finish_and_detect_loss(
         &mut self,
         identity: Option<Identity>,
     ) -> Result<Option<&'static str>, &'static str> {
-        let mut loss = (self.continuity != Continuity::Contiguous)
+        let mut loss = (self.continuity != EntryContinuity::Contiguous)
             .then_some("the entry log lacks entries after the checkpoint");
         let (next, hard_state) = (self.next_index(), &mut self.state.hard_state);
         let Some(identity) = identity.filter(|it| [0, it.id].contains(&hard_state.id)) else {
@@ -126,7 +126,7 @@ impl Replay {
             loss = Some("the entry log is missing or outdated");
         } else if identity.checkpointed >= Some(next) {
             loss = Some("the checkpoint is missing or outdated");
-        } else if self.may_lack_hard_state && identity.staging_until >= Some(self.first_index) {
+        } else if self.may_lack_hard_state && identity.staging_until >= Some(self.first_index_after_checkpoint) {
             loss = Some("the progress of a snapshot is lost");
         }
         if is_ahead {

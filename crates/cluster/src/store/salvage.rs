@@ -16,7 +16,7 @@ use corelog::{Ack, Quarantine};
 use super::Store;
 use super::batch_reads::{ReadOutcome, verified_batches};
 use super::engine_calls::{partition_error, retry};
-use crate::entry::{Batch, LogEnd, PartitionIncarnation, batch_of};
+use crate::entry::{Batch, PartitionLogEnd, PartitionIncarnation, batch_of};
 use crate::events;
 use crate::sync::run_blocking;
 
@@ -25,36 +25,36 @@ type Batches = Vec<(BatchHeader, Bytes)>;
 impl Store {
     /// Extends the partition to `end` with its quarantined batches. Offsets that the quarantine
     /// lacks are marked as missing, for repair from the peers.
-    pub(super) async fn salvage(
+    pub(super) async fn extend_with_quarantined_batches(
         &self,
         partition: PartitionIncarnation,
         end: u64,
     ) -> io::Result<()> {
         let (stored, committed) =
-            self.with_progress(partition, |it| (it.stored_end, it.committed_end));
+            self.with_partition_progress(partition, |it| (it.stored_end, it.committed_end));
         if stored < end && self.has_quarantine(partition).await {
             // If the node may have lost entries, or holds part of a snapshot, its Raft entries may
             // conflict with the committed batches, so they must not be used to identify quarantined
             // batches.
             let are_entries_unreliable =
-                (self.has_staged_batches() || self.is_suspect()) && stored < committed;
+                (self.has_staged_batches() || self.may_have_lost_entries()) && stored < committed;
             for anchor in
                 self.known_batch_ends(partition, if are_entries_unreliable { 0 } else { u64::MAX })
             {
                 if let Err(error) = self.restore_from_quarantine(partition, anchor, end).await {
-                    events::salvage_failed(self.dir.parent().unwrap_or(&self.dir), &error);
+                    events::log_salvage_failed(self.dir.parent().unwrap_or(&self.dir), &error);
                     break;
                 }
             }
             self.flush_partitions(&[partition]).await?;
         }
-        self.leave_hole(partition, end).await
+        self.extend_with_missing_offsets(partition, end).await
     }
 
     async fn restore_from_quarantine(
         &self,
         partition: PartitionIncarnation,
-        anchor: LogEnd,
+        anchor: PartitionLogEnd,
         end: u64,
     ) -> io::Result<()> {
         let (log, stored) =
@@ -65,7 +65,7 @@ impl Store {
             next = batches.last().and_then(|(last, _)| last.end_offset()).unwrap_or(end);
             for (header, body) in batches {
                 if (stored()..end).contains(&header.base_offset) {
-                    self.leave_hole(partition, header.base_offset).await?;
+                    self.extend_with_missing_offsets(partition, header.base_offset).await?;
                     let append = || log.append_stamped(body.clone(), Ack::Appended);
                     retry(append).await.map_err(partition_error(partition))?;
                     self.state().progress_mut(partition).stored_end =
@@ -84,7 +84,7 @@ impl Store {
     }
 
     /// Returns quarantined batches that are committed, starting with the batch that holds `offset`.
-    pub(crate) async fn quarantined_committed(
+    pub(crate) async fn committed_batches_in_quarantine(
         &self,
         partition: PartitionIncarnation,
         offset: u64,
@@ -95,7 +95,7 @@ impl Store {
             // After a snapshot is installed, the log may still hold uncommitted entries that
             // conflict with it. So trust the entries only if the log contains the last applied one.
             let last = state.applied.last_log_id?;
-            let has_last = state.slots.get(&last.index).is_some_and(|it| it.entry.log_id == last);
+            let has_last = state.entries_by_index.get(&last.index).is_some_and(|it| it.entry.log_id == last);
             (
                 state.partitions.get(&partition)?.committed_end,
                 if has_last { last.index + 1 } else { 0 },
@@ -108,7 +108,7 @@ impl Store {
         let mut next = offset;
         while next < anchor.map_or(committed, |it| it.offset) {
             match self.read_local(partition, next, 1).await {
-                Ok(ReadOutcome::Missing(resume)) if resume > next => next = resume,
+                Ok(ReadOutcome::MissingUpTo(resume)) if resume > next => next = resume,
                 Ok(ReadOutcome::Batches(found)) => {
                     next = anchor.insert(Batch::new(partition, &found[0].0).end).offset
                 }
@@ -121,9 +121,9 @@ impl Store {
 
     /// Returns the ends of the batches that the checkpoint, the applied state and the entries below
     /// `index` refer to, in order.
-    fn known_batch_ends(&self, partition: PartitionIncarnation, index: u64) -> Vec<LogEnd> {
+    fn known_batch_ends(&self, partition: PartitionIncarnation, index: u64) -> Vec<PartitionLogEnd> {
         let state = self.state();
-        let batches = state.slots.range(..index).filter_map(|(_, slot)| batch_of(&slot.entry));
+        let batches = state.entries_by_index.range(..index).filter_map(|(_, slot)| batch_of(&slot.entry));
         let mut ends: Vec<_> =
             batches.filter(|it| it.partition == partition).map(|it| it.end).collect();
         let checkpointed =
@@ -145,11 +145,11 @@ impl Store {
         &self,
         partition: PartitionIncarnation,
         offset: u64,
-        anchor: LogEnd,
+        anchor: PartitionLogEnd,
     ) -> Batches {
         let anchor = (anchor.offset, anchor.timestamp);
         let read = self.with_quarantine(move |it| {
-            it.read(partition.id(), offset, anchor, events::salvage_failed)
+            it.read(partition.id(), offset, anchor, events::log_salvage_failed)
         });
         verified_batches(read.await).collect()
     }

@@ -22,12 +22,12 @@ use super::engine_calls::PendingCalls;
 use super::state::StoreState;
 use super::wal::InlineBatchReader;
 use super::{Checkpoint, Store};
-use crate::entry::{Batch, Entry, LogEnd, PartitionIncarnation, batch_of};
+use crate::entry::{Batch, Entry, PartitionLogEnd, PartitionIncarnation, batch_of};
 
 impl StoreState {
     /// Records which local batches `snapshot` proves to be committed.
-    pub(super) fn mark_proven_by_snapshot(&mut self, snapshot: &Checkpoint) {
-        let ends: HashMap<PartitionIncarnation, LogEnd> =
+    pub(super) fn infer_committed_batches_from_snapshot(&mut self, snapshot: &Checkpoint) {
+        let ends: HashMap<PartitionIncarnation, PartitionLogEnd> =
             snapshot.partitions.iter().map(|it| (it.0, it.1)).collect();
         for (partition, end) in &ends {
             self.progress_mut(*partition).snapshot_end = *end;
@@ -35,7 +35,7 @@ impl StoreState {
         let term = snapshot.meta.last_log_id.map(|last| last.leader_id);
         let is_last = |batch: &Batch| ends.get(&batch.partition) == Some(&batch.end);
         let (mut is_covered, mut is_proven) = (false, false);
-        for (_, slot) in self.slots.range(..=snapshot.index().unwrap_or(0)).rev() {
+        for (_, slot) in self.entries_by_index.range(..=snapshot.last_log_index().unwrap_or(0)).rev() {
             // An entry of the snapshot's last term is covered by the snapshot, and so are all
             // earlier entries.
             is_covered |= Some(slot.entry.log_id.leader_id) == term;
@@ -45,17 +45,17 @@ impl StoreState {
             else {
                 continue;
             };
-            progress.proven_end = progress.proven_end.max(batch.end.offset);
+            progress.snapshot_proven_commit_end = progress.snapshot_proven_commit_end.max(batch.end.offset);
             if is_covered && progress.stored_end >= batch.end.offset {
                 progress.committed_end = progress.committed_end.max(batch.end.offset);
             }
         }
     }
 
-    fn has_entry(&self, batch: &Batch) -> bool {
+    fn has_entry_for_batch(&self, batch: &Batch) -> bool {
         let key = |it: &Batch| (it.partition, it.end, it.checksum);
         let is_same = |entry: &Entry| batch_of(entry).map(key) == Some(key(batch));
-        self.slots.values().any(|slot| is_same(&slot.entry))
+        self.entries_by_index.values().any(|slot| is_same(&slot.entry))
     }
 }
 
@@ -63,14 +63,14 @@ impl Store {
     /// Marks the batches below `gap_end` that are proven to be committed, and copies the small ones
     /// from the Raft WAL into the partition. `next` is the committed batch at `gap_end`. The caller
     /// holds `write_lock`.
-    pub(super) async fn keep_proven_batches(
+    pub(super) async fn keep_committed_batches_in_gap(
         &self,
         partition: PartitionIncarnation,
         gap_end: u64,
         next: Option<&Batch>,
     ) -> io::Result<()> {
         let (last, proven, physical_end) =
-            self.with_progress(partition, |it| (it.snapshot_end, it.proven_end, it.physical_end()));
+            self.with_partition_progress(partition, |it| (it.snapshot_end, it.snapshot_proven_commit_end, it.end_including_orphaned_batches()));
         // Look for the snapshot's last batch in the partition's own data, because this node may
         // have lost the Raft entry for it. If it is there, all earlier batches are committed too.
         if (gap_end..=physical_end).contains(&last.offset)
@@ -78,10 +78,10 @@ impl Store {
                 self.read_local(partition, last.offset - 1, 1).await?
             && Batch::new(partition, &found[0].0).end == last
         {
-            self.with_progress(partition, |progress| progress.commit(gap_end));
+            self.with_partition_progress(partition, |progress| progress.mark_committed_up_to(gap_end));
             return Ok(());
         }
-        let has_next = next.is_some_and(|batch| self.state().has_entry(batch));
+        let has_next = next.is_some_and(|batch| self.state().has_entry_for_batch(batch));
         let proven = if has_next { gap_end } else { proven.min(gap_end) };
         let inline = self.state().inline_batches(partition, physical_end..proven);
         let (mut inline_reader, mut pending) =
@@ -90,10 +90,10 @@ impl Store {
             let body = inline_reader.read_batch(&self.wal_client, at, batch.len as usize).await?;
             self.skip_to(partition, batch.base, &mut pending).await?;
             self.store_batch(partition, body, batch.end.offset, Ack::Appended, &mut pending).await;
-            pending.finish_if_full(self).await?;
+            pending.wait_for_all_if_full(self).await?;
         }
-        pending.finish(self).await?;
-        self.with_progress(partition, |progress| progress.commit(proven.min(progress.stored_end)));
+        pending.wait_for_all(self).await?;
+        self.with_partition_progress(partition, |progress| progress.mark_committed_up_to(proven.min(progress.stored_end)));
         Ok(())
     }
 }

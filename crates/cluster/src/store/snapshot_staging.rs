@@ -18,7 +18,7 @@ use corelog::format::BatchHeader;
 
 use super::discard::DiscardReason;
 use super::engine_calls::{PendingCalls, partition_error};
-use super::partition_writes::Comparison;
+use super::partition_writes::StoredBatchComparison;
 use super::{Checkpoint, Store};
 use crate::entry::{Batch, PartitionIncarnation};
 
@@ -26,7 +26,7 @@ impl Store {
     /// True if partitions may hold batches of a snapshot that no checkpoint covers.
     pub(crate) fn has_staged_batches(&self) -> bool {
         let state = self.state();
-        state.hard_state.staging_until > state.checkpoint.as_ref().and_then(|it| it.index())
+        state.hard_state.staging_until > state.checkpoint.as_ref().and_then(|it| it.last_log_index())
     }
 
     /// True from the start of a snapshot transfer until the applied index has reached the
@@ -39,9 +39,9 @@ impl Store {
     /// Imports the snapshot's catalog. Returns, for each of its partitions, the offset from which
     /// this node needs batches.
     pub(crate) async fn begin_staging(&self, snapshot: &Checkpoint) -> io::Result<Vec<u64>> {
-        if self.state().hard_state.staging_until < snapshot.index() {
+        if self.state().hard_state.staging_until < snapshot.last_log_index() {
             self.save_hard_state(|hard_state| {
-                hard_state.staging_until = hard_state.staging_until.max(snapshot.index())
+                hard_state.staging_until = hard_state.staging_until.max(snapshot.last_log_index())
             })
             .await?;
         }
@@ -55,9 +55,9 @@ impl Store {
         };
         let imported;
         (write_guard, imported) = self.change_catalog(write_guard, import).await;
-        self.fail_on_error(imported.map_err(io::Error::other))?;
-        self.state().mark_proven_by_snapshot(snapshot);
-        self.fail_on_error(self.lower_forks(|progress| progress.committed_end).await)?;
+        self.stop_node_on_error(imported.map_err(io::Error::other))?;
+        self.state().infer_committed_batches_from_snapshot(snapshot);
+        self.stop_node_on_error(self.lower_divergence_offsets(|progress| progress.committed_end).await)?;
         drop(write_guard);
         let mut state = self.state();
         Ok(snapshot
@@ -70,7 +70,7 @@ impl Store {
     /// Records that the sender has deleted the batches below `start`, which is not beyond the
     /// snapshot's end.
     pub(crate) fn stage_start_offset(&self, partition: PartitionIncarnation, start: u64) {
-        self.with_progress(partition, |progress| {
+        self.with_partition_progress(partition, |progress| {
             progress.start_offset = progress.start_offset.max(start)
         });
     }
@@ -78,24 +78,24 @@ impl Store {
     /// Frees space before the rest of `snapshot` arrives: deletes the batches below its start
     /// offsets, and lets tiering evict segments.
     pub(crate) async fn stage_deletions(&self, snapshot: &Checkpoint) -> io::Result<()> {
-        self.sync_staged().await?;
+        self.sync_staged_batches().await?;
         let (_write_guard, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
         let delete = async {
             for &(partition, start) in snapshot.starts.iter().flatten() {
                 let (committed, physical_end) =
-                    self.with_progress(partition, |it| (it.committed_end, it.physical_end()));
+                    self.with_partition_progress(partition, |it| (it.committed_end, it.end_including_orphaned_batches()));
                 // Local batches that are not visible yet and extend beyond the start offset may
                 // belong to the log, so keep them.
                 let start = if physical_end > start { start.min(committed) } else { start };
-                if self.is_current(partition) {
+                if self.is_current_incarnation(partition) {
                     self.stage_start_offset(partition, start);
                     self.advance_over_gap(partition, start, None).await?;
                     self.raise_start_offsets(&[(partition, start)], &mut pending).await?;
                 }
             }
-            pending.finish(self).await
+            pending.wait_for_all(self).await
         };
-        self.fail_on_error(delete.await)
+        self.stop_node_on_error(delete.await)
     }
 
     /// Stores consecutive committed batches. Any offsets that the partition lacks between its start
@@ -108,15 +108,15 @@ impl Store {
         let _write_guard = self.write_lock.lock().await;
         let mut pending = PendingCalls::default();
         let stage = async {
-            for body in batches.into_iter().filter(|_| self.is_current(partition)) {
-                self.stage_one(partition, body, &mut pending).await?;
+            for body in batches.into_iter().filter(|_| self.is_current_incarnation(partition)) {
+                self.stage_batch(partition, body, &mut pending).await?;
             }
-            pending.finish(self).await
+            pending.wait_for_all(self).await
         };
-        self.fail_on_error(stage.await)
+        self.stop_node_on_error(stage.await)
     }
 
-    async fn stage_one(
+    async fn stage_batch(
         &self,
         partition: PartitionIncarnation,
         body: Bytes,
@@ -130,19 +130,19 @@ impl Store {
             return Ok(());
         }
         // If the partition already has this batch, the batches before it match too.
-        if base > committed && self.compare_with_stored(&batch).await? != Comparison::Same {
-            pending.finish(self).await?;
+        if base > committed && self.compare_with_stored(&batch).await? != StoredBatchComparison::Same {
+            pending.wait_for_all(self).await?;
             self.advance_over_gap(partition, base, Some(&batch)).await?;
         }
-        if base < self.with_progress(partition, |progress| progress.physical_end()) {
-            self.confirm_or_truncate(&batch).await?;
+        if base < self.with_partition_progress(partition, |progress| progress.end_including_orphaned_batches()) {
+            self.truncate_if_stored_batch_differs(&batch).await?;
         }
         if self.state().progress_mut(partition).stored_end < end {
             self.store_batch(partition, body, end, Ack::Appended, pending).await;
         }
         let mut state = self.state();
         let progress = state.progress_mut(partition);
-        (progress.committed_end, progress.is_dirty) = (end, true);
+        (progress.committed_end, progress.needs_flush) = (end, true);
         Ok(())
     }
 
@@ -157,13 +157,13 @@ impl Store {
         offset: u64,
         next: Option<&Batch>,
     ) -> io::Result<()> {
-        let start = self.with_progress(partition, |progress| progress.start_offset);
-        let committed = || self.with_progress(partition, |progress| progress.committed_end);
+        let start = self.with_partition_progress(partition, |progress| progress.start_offset);
+        let committed = || self.with_partition_progress(partition, |progress| progress.committed_end);
         if offset > committed().max(start) {
-            self.keep_proven_batches(partition, offset, next).await?;
+            self.keep_committed_batches_in_gap(partition, offset, next).await?;
         }
         if offset > committed() {
-            self.truncate_partition(partition, committed(), DiscardReason::Unproven(offset))
+            self.truncate_partition(partition, committed(), DiscardReason::UnverifiableBelow(offset))
                 .await?;
         }
         if offset <= committed() {
@@ -172,13 +172,13 @@ impl Store {
         if start > committed() {
             self.reset_partition(partition, start.min(offset)).await?;
         }
-        self.leave_hole(partition, offset).await?;
+        self.extend_with_missing_offsets(partition, offset).await?;
         self.state().progress_mut(partition).committed_end = offset;
         Ok(())
     }
 
     /// Makes the staged batches durable and then visible, so that tiering can free disk space.
-    pub(crate) async fn sync_staged(&self) -> io::Result<()> {
+    pub(crate) async fn sync_staged_batches(&self) -> io::Result<()> {
         let ahead =
             |(partition, progress): (&PartitionIncarnation, &super::state::PartitionProgress)| {
                 (progress.committed_end > progress.applied_end.offset)
@@ -186,20 +186,20 @@ impl Store {
             };
         let staged: Vec<_> = self.state().partitions.iter().filter_map(ahead).collect();
         let partitions: Vec<_> = staged.iter().map(|(partition, _)| *partition).collect();
-        self.fail_on_error(self.flush_partitions(&partitions).await)?;
+        self.stop_node_on_error(self.flush_partitions(&partitions).await)?;
         if self.state().hard_state.staged != staged {
             self.save_hard_state(|hard_state| hard_state.staged.clone_from(&staged)).await?;
         }
         let (_write_guard, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
         for (partition, end) in
-            staged.into_iter().filter(|(partition, _)| self.is_current(*partition))
+            staged.into_iter().filter(|(partition, _)| self.is_current_incarnation(*partition))
         {
             pending
                 .submit(Some(partition), || self.client.log(partition.id()).set_visible(end))
                 .await;
-            self.fail_on_error(pending.finish_if_full(self).await)?;
+            self.stop_node_on_error(pending.wait_for_all_if_full(self).await)?;
         }
-        self.fail_on_error(pending.finish(self).await)
+        self.stop_node_on_error(pending.wait_for_all(self).await)
     }
 
     /// Completes the transfer, after all batches that the sender has for `snapshot` are staged.
@@ -208,13 +208,13 @@ impl Store {
         let finish = async {
             let _write_guard = self.write_lock.lock().await;
             for (partition, end, _) in
-                snapshot.partitions.iter().filter(|(partition, ..)| self.is_current(*partition))
+                snapshot.partitions.iter().filter(|(partition, ..)| self.is_current_incarnation(*partition))
             {
                 self.advance_over_gap(*partition, end.offset, None).await?;
             }
             let has_last = {
                 let state = self.state();
-                let found = snapshot.index().and_then(|index| state.slots.get(&index));
+                let found = snapshot.last_log_index().and_then(|index| state.entries_by_index.get(&index));
                 found.map(|slot| slot.entry.log_id) == snapshot.meta.last_log_id
                     || state.applied.last_log_id >= snapshot.meta.last_log_id
             };
@@ -222,15 +222,15 @@ impl Store {
             // conflicting entries, so truncate them.
             if has_last { Ok(()) } else { self.truncate_partitions(|_| 0).await }
         };
-        self.fail_on_error(finish.await)?;
-        self.sync_staged().await
+        self.stop_node_on_error(finish.await)?;
+        self.sync_staged_batches().await
     }
 
     /// Makes a staged snapshot the applied state.
-    pub(super) async fn install_staged(&self, snapshot: Arc<Checkpoint>) -> io::Result<()> {
+    pub(super) async fn install_staged_snapshot(&self, snapshot: Arc<Checkpoint>) -> io::Result<()> {
         let write_guard = self.write_lock.lock().await;
         let (version, record) = snapshot.record.clone();
-        self.set_record(version, record).await?;
+        self.replace_embedder_state(version, record).await?;
         // Flush first, because the checkpoint also covers the batches that were applied earlier.
         let partitions: Vec<_> =
             snapshot.partitions.iter().map(|(partition, ..)| *partition).collect();
@@ -240,7 +240,7 @@ impl Store {
             let mut state = self.state();
             assert!(state.applied.last_log_id <= snapshot.meta.last_log_id, "a snapshot goes back");
             snapshot.restore(&mut state);
-            (state.all_offsets_stale_until, state.snapshots_installed) =
+            (state.resync_consumer_offsets_at_index, state.snapshots_installed) =
                 (Some(0), state.snapshots_installed + 1);
         }
         let (starts, mut pending) = (
@@ -248,7 +248,7 @@ impl Store {
             PendingCalls::default(),
         );
         self.raise_start_offsets(&starts, &mut pending).await?;
-        pending.finish(self).await?;
+        pending.wait_for_all(self).await?;
         drop(write_guard);
         match self.has_staged_batches() {
             true => Ok(()),

@@ -10,27 +10,27 @@ use corelog::format::BatchHeader;
 
 use super::Store;
 use super::engine_calls::partition_error;
-use super::partition_writes::Comparison;
+use super::partition_writes::StoredBatchComparison;
 use crate::entry::{Batch, LogId, PartitionIncarnation};
 
 impl Store {
     /// Returns the additional disk bytes that `batch` needs when it arrives with the entry `id`.
-    pub(crate) async fn bytes_to_append(&self, id: LogId, batch: &Batch) -> io::Result<u64> {
+    pub(crate) async fn disk_bytes_needed_for_entry(&self, id: LogId, batch: &Batch) -> io::Result<u64> {
         let is_repeated = {
             let state = self.state();
             id.index < state.next_to_apply()
-                || state.slots.get(&id.index).is_some_and(|slot| slot.entry.log_id == id)
+                || state.entries_by_index.get(&id.index).is_some_and(|slot| slot.entry.log_id == id)
         };
         if is_repeated {
             return Ok(0);
         }
         let in_entry_log =
-            if self.can_write_by_reference(batch) { 0 } else { u64::from(batch.len) };
-        Ok(in_entry_log + self.bytes_in_partition(batch).await?)
+            if self.can_bypass_wal(batch) { 0 } else { u64::from(batch.len) };
+        Ok(in_entry_log + self.disk_bytes_needed_in_partition(batch).await?)
     }
 
     /// Returns the additional disk bytes that `batches` need when they arrive with a snapshot.
-    pub(crate) async fn bytes_to_stage(
+    pub(crate) async fn disk_bytes_needed_for_snapshot_batches(
         &self,
         partition: PartitionIncarnation,
         batches: &[Bytes],
@@ -41,17 +41,17 @@ impl Store {
                 partition,
                 &BatchHeader::parse(body).map_err(partition_error(partition))?,
             );
-            bytes += self.bytes_in_partition(&batch).await?;
+            bytes += self.disk_bytes_needed_in_partition(&batch).await?;
         }
         Ok(bytes)
     }
 
-    async fn bytes_in_partition(&self, batch: &Batch) -> io::Result<u64> {
+    async fn disk_bytes_needed_in_partition(&self, batch: &Batch) -> io::Result<u64> {
         let _write_guard = self.write_lock.lock().await;
-        let is_stored = self.is_current(batch.partition)
+        let is_stored = self.is_current_incarnation(batch.partition)
             && (batch.end.offset
-                <= self.with_progress(batch.partition, |progress| progress.committed_end)
-                || self.compare_with_stored(batch).await? == Comparison::Same);
+                <= self.with_partition_progress(batch.partition, |progress| progress.committed_end)
+                || self.compare_with_stored(batch).await? == StoredBatchComparison::Same);
         Ok(if is_stored { 0 } else { u64::from(batch.len) })
     }
 }

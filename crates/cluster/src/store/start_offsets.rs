@@ -14,25 +14,25 @@ use openraft::EntryPayload;
 use super::Store;
 use super::engine_calls::{PendingCalls, partition_error, retry};
 use super::state::StoreState;
-use crate::entry::{ClusterLevel, Command, Consumer, PartitionIncarnation, StartOffsets};
-use crate::net::peers::StoredRange;
+use crate::entry::{FeatureLevel, Command, Consumer, PartitionIncarnation, StartOffsets};
+use crate::net::peers::StoredOffsetRange;
 
 impl Store {
     /// Converts `plans`, the proposed new start offsets of partitions, into the command to append
     /// to the Raft log. It omits plans that an earlier entry has invalidated, such as a change of
     /// the catalog or of a consumer offset. Every node applies the same entries before this one, so
     /// a single check on the leader holds for all nodes.
-    pub(super) fn check_deletion(
+    pub(super) fn command_for_still_valid_deletions(
         &self,
         state: &mut StoreState,
         planned_at: u64,
         mut plans: Vec<(PartitionIncarnation, PlannedStart)>,
     ) -> Command {
-        if state.catalog_changes_end > planned_at {
+        if state.index_after_last_catalog_change > planned_at {
             return Command::Dropped;
         }
         let mut unapplied: HashMap<PartitionIncarnation, Vec<u64>> = HashMap::new();
-        for (_, slot) in state.slots.range(state.next_to_apply()..) {
+        for (_, slot) in state.entries_by_index.range(state.next_to_apply()..) {
             if let EntryPayload::Normal(Command::Offsets(offsets)) = &slot.entry.payload {
                 offsets.iter().for_each(|(partition, _, offset)| {
                     unapplied.entry(*partition).or_default().extend(offset)
@@ -53,8 +53,8 @@ impl Store {
         });
         match (state.level, &plans[..]) {
             (_, []) => Command::Dropped,
-            (ClusterLevel::One, [(partition, plan), ..]) => Command::Trim(*partition, plan.offset),
-            (ClusterLevel::Two, _) => Command::Starts(
+            (FeatureLevel::One, [(partition, plan), ..]) => Command::Trim(*partition, plan.offset),
+            (FeatureLevel::Two, _) => Command::Starts(
                 plans.iter().map(|(partition, plan)| (*partition, plan.offset)).collect(),
             ),
         }
@@ -82,27 +82,27 @@ impl Store {
     ) -> io::Result<()> {
         for &(partition, start) in starts {
             let Some(log) = self.partition_log(partition) else { continue };
-            let start = self.with_progress(partition, |progress| {
+            let start = self.with_partition_progress(partition, |progress| {
                 progress.start_offset =
                     progress.start_offset.max(start.min(progress.applied_end.offset));
                 progress.start_offset
             });
             pending.submit(Some(partition), || log.set_start(start)).await;
-            pending.finish_if_full(self).await?;
+            pending.wait_for_all_if_full(self).await?;
         }
         Ok(())
     }
 
     /// Returns the stored range of each partition that has ever had messages.
-    pub(crate) async fn stored_ranges(&self) -> io::Result<Vec<StoredRange>> {
+    pub(crate) async fn stored_ranges(&self) -> io::Result<Vec<StoredOffsetRange>> {
         let find = async |&partition: &PartitionIncarnation| {
             let Some(log) = self.partition_log(partition) else { return Ok(None) };
             let bounds = match retry(|| log.bounds()).await {
-                Err(_) if !self.is_current(partition) => return Ok(None),
+                Err(_) if !self.is_current_incarnation(partition) => return Ok(None),
                 bounds => bounds.map_err(partition_error(partition))?,
             };
-            let committed_start = self.with_progress(partition, |progress| progress.start_offset);
-            io::Result::Ok(Some(StoredRange {
+            let committed_start = self.with_partition_progress(partition, |progress| progress.start_offset);
+            io::Result::Ok(Some(StoredOffsetRange {
                 partition,
                 committed_start,
                 stored: bounds.start..bounds.end,
@@ -110,7 +110,7 @@ impl Store {
         };
         let (mut ranges, mut partitions) = (Vec::new(), self.partitions());
         partitions
-            .retain(|partition| self.with_progress(*partition, |progress| progress.stored_end > 0));
+            .retain(|partition| self.with_partition_progress(*partition, |progress| progress.stored_end > 0));
         for partitions in partitions.chunks(256) {
             ranges.extend(try_join_all(partitions.iter().map(&find)).await?.into_iter().flatten());
         }
@@ -122,9 +122,9 @@ impl Store {
     /// have deleted locally stay in the partition if another node still holds them.
     pub(crate) async fn initial_start_offsets(
         &self,
-        others: &[StoredRange],
+        others: &[StoredOffsetRange],
     ) -> io::Result<StartOffsets> {
-        let mut all: HashMap<PartitionIncarnation, StoredRange> =
+        let mut all: HashMap<PartitionIncarnation, StoredOffsetRange> =
             self.stored_ranges().await?.into_iter().map(|it| (it.partition, it)).collect();
         for other in others {
             let Some(own) = all.get_mut(&other.partition) else { continue };
@@ -140,23 +140,23 @@ impl Store {
 
     /// Makes the engine repair the partitions whose first stored offset is above their committed
     /// start offset. It does nothing until the entries that may have trimmed them are applied.
-    pub(crate) async fn check_start_offsets(&self) -> io::Result<()> {
+    pub(crate) async fn request_repair_of_missing_prefixes(&self) -> io::Result<()> {
         let is_due = |state: &StoreState| {
-            state.are_start_offsets_unchecked
-                && state.level >= ClusterLevel::Two
-                && state.all_offsets_stale_until.is_none()
+            state.needs_missing_prefix_check
+                && state.level >= FeatureLevel::Two
+                && state.resync_consumer_offsets_at_index.is_none()
                 && !state.hard_state.is_suspect
         };
         if !is_due(&self.state()) || self.is_receiving_snapshot() {
             return Ok(());
         }
         let _write_guard = self.write_lock.lock().await;
-        for StoredRange { partition, committed_start, stored } in self.stored_ranges().await? {
+        for StoredOffsetRange { partition, committed_start, stored } in self.stored_ranges().await? {
             if stored.start > committed_start {
                 self.mark_missing(partition, committed_start..stored.start).await?;
             }
         }
-        self.state().are_start_offsets_unchecked = false;
+        self.state().needs_missing_prefix_check = false;
         Ok(())
     }
 }

@@ -10,16 +10,16 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use super::Checkpoint;
-use super::history_forks::Fork;
+use super::history_forks::HistoryFork;
 use crate::clock::ClockBounds;
 use crate::entry::{
-    Batch, ClusterLevel, Command, Consumer, Entry, LogEnd, LogId, PartitionIncarnation,
+    Batch, FeatureLevel, Command, Consumer, Entry, PartitionLogEnd, LogId, PartitionIncarnation,
     SnapshotMeta, Vote, batch_of, batch_of_mut, estimated_bytes,
 };
 
 /// The maximum bytes of flushed batches that stay in memory for followers that have not received
 /// them yet.
-const CACHE_BYTES: usize = 64 << 20;
+const BATCH_CACHE_BYTES_MAX: usize = 64 << 20;
 
 /// The node's own persistent state: its node and cluster ids, its vote and the progress of a
 /// snapshot transfer. It is stored in the Raft WAL.
@@ -50,15 +50,15 @@ pub(crate) struct EntrySlot {
     /// written.
     pub(super) wal_offset: Option<u64>,
     /// Whether the entry's batch is stored in the Raft WAL too, at that offset.
-    pub(super) is_inline: bool,
+    pub(super) is_batch_inline: bool,
 }
 
 /// The replication state of one incarnation of a partition.
 #[derive(Default)]
 pub(crate) struct PartitionProgress {
     /// The partition's end once all entries in the log are applied.
-    pub(super) logged_end: LogEnd,
-    pub(super) applied_end: LogEnd,
+    pub(super) end_in_raft_log: PartitionLogEnd,
+    pub(super) applied_end: PartitionLogEnd,
     /// The partition's end offset once the engine calls in flight have completed.
     pub(super) stored_end: u64,
     /// The partition's batches below this offset are committed, even if the log's entries disagree.
@@ -67,87 +67,87 @@ pub(crate) struct PartitionProgress {
     pub(crate) start_offset: u64,
     /// The batches from `stored_end` up to this offset are in the partition, but their Raft entries
     /// were lost. They are kept until they can be compared with the leader's.
-    pub(super) unconfirmed_end: u64,
+    pub(super) orphaned_batches_end: u64,
     /// The partition's end in the latest snapshot that has begun to arrive.
-    pub(super) snapshot_end: LogEnd,
+    pub(super) snapshot_end: PartitionLogEnd,
     /// A snapshot has proved that the entries for the batches below this offset are committed.
-    pub(super) proven_end: u64,
+    pub(super) snapshot_proven_commit_end: u64,
     /// The indexes of entries whose batches may not be in the partition yet.
-    pub(super) pending_entries: VecDeque<u64>,
+    pub(super) unwritten_batch_entry_indexes: VecDeque<u64>,
     /// Whether the partition has applied batches that no checkpoint has flushed.
-    pub(super) is_dirty: bool,
+    pub(super) needs_flush: bool,
     /// The partition's recorded forks, oldest first.
-    pub(super) forks: Vec<Fork>,
+    pub(super) history_forks: Vec<HistoryFork>,
     /// The replicated consumer offsets. The engine's offsets are kept in sync with them.
     pub(crate) consumer_offsets: BTreeMap<Consumer, u64>,
 }
 
 impl PartitionProgress {
     /// Records that the partition holds committed batches up to `end`.
-    pub(super) fn commit(&mut self, end: u64) {
+    pub(super) fn mark_committed_up_to(&mut self, end: u64) {
         (self.committed_end, self.stored_end) =
             (self.committed_end.max(end), self.stored_end.max(end));
-        self.is_dirty = true;
+        self.needs_flush = true;
     }
 
     /// Returns the partition's end, including the batches that have lost their entries.
-    pub(crate) fn physical_end(&self) -> u64 {
-        self.stored_end.max(self.unconfirmed_end)
+    pub(crate) fn end_including_orphaned_batches(&self) -> u64 {
+        self.stored_end.max(self.orphaned_batches_end)
     }
 }
 
 #[derive(Default)]
 pub(crate) struct StoreState {
     pub(crate) hard_state: HardState,
-    pub(crate) slots: BTreeMap<u64, EntrySlot>,
-    pub(crate) purged: Option<LogId>,
+    pub(crate) entries_by_index: BTreeMap<u64, EntrySlot>,
+    pub(crate) last_purged: Option<LogId>,
     pub(crate) partitions: HashMap<PartitionIncarnation, PartitionProgress>,
     /// The log id of the last applied entry, and the last applied membership.
     pub(crate) applied: SnapshotMeta,
     /// The index of the last entry that this run has finished applying. It is set before the
     /// proposers are notified.
-    pub(crate) last_finished_index: u64,
+    pub(crate) last_fully_applied_index: u64,
     /// The version and the bytes of the embedding application's replicated state (its `Record`).
     /// The version is the index of the entry that set the state.
-    pub(crate) record: (u64, Bytes),
+    pub(crate) versioned_embedder_state: (u64, Bytes),
     /// The index of the entry that set the `Record` state which the embedding application already
     /// had at startup. Reapplying earlier entries must not overwrite that state with older
     /// versions.
-    pub(super) startup_record_index: u64,
+    pub(super) embedder_state_version_at_startup: u64,
     pub(crate) checkpoint: Option<Arc<Checkpoint>>,
     /// The consumer offsets whose value in the engine may differ from the replicated one.
-    pub(crate) stale_offsets: HashSet<(PartitionIncarnation, Consumer)>,
+    pub(crate) stale_consumer_offsets: HashSet<(PartitionIncarnation, Consumer)>,
     /// If set, any of the engine's consumer offsets may differ from the replicated one. All offsets
     /// are compared once the entries below this index are applied.
-    pub(crate) all_offsets_stale_until: Option<u64>,
+    pub(crate) resync_consumer_offsets_at_index: Option<u64>,
     /// Bytes written to the Raft WAL since the last checkpoint began.
-    pub(crate) logged_bytes: usize,
+    pub(crate) wal_bytes_since_checkpoint: usize,
     /// Snapshots that this run has installed.
     pub(crate) snapshots_installed: u64,
-    pub(crate) level: ClusterLevel,
+    pub(crate) level: FeatureLevel,
     /// The index of the entry that raised the feature level, if it was applied in this run.
-    pub(super) upgraded_at: u64,
+    pub(super) upgrade_entry_index: u64,
     /// No entry from this index on changes the catalog.
-    pub(super) catalog_changes_end: u64,
+    pub(super) index_after_last_catalog_change: u64,
     /// Whether a partition's first stored offset may be above its committed start offset.
-    pub(crate) are_start_offsets_unchecked: bool,
+    pub(crate) needs_missing_prefix_check: bool,
     /// The engine's last count of the messages to verify or copy from the peers, plus the messages
     /// that were marked as missing after that count.
     pub(crate) missing_messages: u64,
     /// Whether a change of the catalog is waiting for a backup to finish.
-    pub(crate) awaits_backup: bool,
+    pub(crate) is_deletion_blocked_by_backup: bool,
     /// A follower that still needs an entry below this index has delayed the purge for too long,
     /// and gets a snapshot instead.
-    pub(crate) purge_overdue_below: u64,
+    pub(crate) purge_overdue_below_index: u64,
     /// The bounds on the timestamps that this node assigns to batches.
     pub(crate) clock_bounds: Option<ClockBounds>,
     /// How long it took to store the last vote.
     pub(crate) vote_save_time: Duration,
     /// The number of completed engine calls that were made to apply entries.
-    pub(super) applied_calls: u64,
-    cached_bytes: usize,
+    pub(super) completed_apply_calls: u64,
+    cached_batch_bytes: usize,
     /// No entry below this index has its batch's body in memory.
-    evicted_below: u64,
+    cache_evicted_below_index: u64,
 }
 
 impl StoreState {
@@ -159,7 +159,7 @@ impl StoreState {
     }
 
     pub(super) fn batch(&self, index: u64) -> Option<&Batch> {
-        batch_of(&self.slots.get(&index)?.entry)
+        batch_of(&self.entries_by_index.get(&index)?.entry)
     }
 
     /// Returns the batches of `partition` that are stored in the Raft WAL and overlap `offsets`,
@@ -176,13 +176,13 @@ impl StoreState {
         let find = |slot: &EntrySlot| {
             let batch =
                 batch_of(&slot.entry).filter(|it| it.partition == partition && overlaps(it))?;
-            Some((batch.clone(), slot.wal_offset.filter(|_| slot.is_inline)?))
+            Some((batch.clone(), slot.wal_offset.filter(|_| slot.is_batch_inline)?))
         };
-        self.slots.values().filter_map(find).collect()
+        self.entries_by_index.values().filter_map(find).collect()
     }
 
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
-        self.slots.values().next_back().map(|slot| slot.entry.log_id).or(self.purged)
+        self.entries_by_index.values().next_back().map(|slot| slot.entry.log_id).or(self.last_purged)
     }
 
     pub(crate) fn next_to_apply(&self) -> u64 {
@@ -195,14 +195,14 @@ impl StoreState {
 
     /// Returns the bytes of the applied entries from `index` on. Purged entries are not counted.
     pub(crate) fn applied_bytes_from(&self, index: u64) -> u64 {
-        let slots = self.slots.range(index..self.next_to_apply().max(index));
+        let slots = self.entries_by_index.range(index..self.next_to_apply().max(index));
         slots.map(|(_, slot)| estimated_bytes(&slot.entry, true) as u64).sum()
     }
 
     /// Bytes that applying the entries will add to the partitions.
-    pub(crate) fn pending_partition_bytes(&self) -> u64 {
+    pub(crate) fn bytes_not_yet_in_partitions(&self) -> u64 {
         let batches =
-            self.slots.range(self.next_to_apply()..).filter_map(|it| batch_of(&it.1.entry));
+            self.entries_by_index.range(self.next_to_apply()..).filter_map(|it| batch_of(&it.1.entry));
         let stored =
             |partition| self.partitions.get(&partition).map_or(0, |progress| progress.stored_end);
         let pending = batches.filter(|it| !it.lacks_payload && it.base >= stored(it.partition));
@@ -211,64 +211,64 @@ impl StoreState {
 
     pub(super) fn push(&mut self, slot: EntrySlot) {
         if let Some(batch) = batch_of(&slot.entry) {
-            self.progress_mut(batch.partition).logged_end = batch.end;
-            self.cached_bytes += batch.body.as_ref().map_or(0, Bytes::len);
+            self.progress_mut(batch.partition).end_in_raft_log = batch.end;
+            self.cached_batch_bytes += batch.body.as_ref().map_or(0, Bytes::len);
         }
         if matches!(slot.entry.payload, EntryPayload::Normal(Command::Catalog(_))) {
-            self.catalog_changes_end = self.catalog_changes_end.max(slot.entry.log_id.index + 1);
+            self.index_after_last_catalog_change = self.index_after_last_catalog_change.max(slot.entry.log_id.index + 1);
         }
-        self.evicted_below = self.evicted_below.min(slot.entry.log_id.index);
-        self.slots.insert(slot.entry.log_id.index, slot);
+        self.cache_evicted_below_index = self.cache_evicted_below_index.min(slot.entry.log_id.index);
+        self.entries_by_index.insert(slot.entry.log_id.index, slot);
     }
 
     /// Drops the entries from `index` on.
     pub(super) fn truncate(&mut self, index: u64) {
-        let dropped = self.slots.split_off(&index);
+        let dropped = self.entries_by_index.split_off(&index);
         assert!(
-            index > self.last_finished_index || self.last_finished_index == 0,
+            index > self.last_fully_applied_index || self.last_fully_applied_index == 0,
             "applied entry {index} is truncated"
         );
-        self.uncache(&dropped);
-        self.catalog_changes_end = self.catalog_changes_end.min(index);
-        self.all_offsets_stale_until = self.all_offsets_stale_until.map(|until| until.min(index));
-        self.recompute_logged_ends();
+        self.subtract_cached_bytes(&dropped);
+        self.index_after_last_catalog_change = self.index_after_last_catalog_change.min(index);
+        self.resync_consumer_offsets_at_index = self.resync_consumer_offsets_at_index.map(|until| until.min(index));
+        self.recompute_partition_ends_from_entries();
     }
 
     /// Drops the entries up to `last`.
     pub(super) fn purge(&mut self, last: LogId) {
-        let kept = self.slots.split_off(&(last.index + 1));
-        let dropped = std::mem::replace(&mut self.slots, kept);
-        self.uncache(&dropped);
-        self.purged = self.purged.max(Some(last));
+        let kept = self.entries_by_index.split_off(&(last.index + 1));
+        let dropped = std::mem::replace(&mut self.entries_by_index, kept);
+        self.subtract_cached_bytes(&dropped);
+        self.last_purged = self.last_purged.max(Some(last));
     }
 
-    /// Recomputes each partition's `logged_end` from the entries that are not applied yet.
-    pub(super) fn recompute_logged_ends(&mut self) {
-        let (first, slots) = (self.next_to_apply(), &self.slots);
+    /// Recomputes each partition's `end_in_raft_log` from the entries that are not applied yet.
+    pub(super) fn recompute_partition_ends_from_entries(&mut self) {
+        let (first, slots) = (self.next_to_apply(), &self.entries_by_index);
         for progress in self.partitions.values_mut() {
-            progress.logged_end = progress.applied_end;
-            progress.pending_entries.retain(|index| *index >= first && slots.contains_key(index));
+            progress.end_in_raft_log = progress.applied_end;
+            progress.unwritten_batch_entry_indexes.retain(|index| *index >= first && slots.contains_key(index));
         }
         for batch in slots.range(first..).filter_map(|(_, slot)| batch_of(&slot.entry)) {
-            self.partitions.entry(batch.partition).or_default().logged_end = batch.end;
+            self.partitions.entry(batch.partition).or_default().end_in_raft_log = batch.end;
         }
     }
 
     /// Frees the cached batch bodies of the entries below `needed_from`, and more if the cache is
     /// full. Entries from `flushed` on keep their bodies.
-    pub(super) fn evict(&mut self, needed_from: u64, flushed: u64) {
-        for (index, slot) in self.slots.range_mut(self.evicted_below..) {
-            if *index >= flushed || (*index >= needed_from && self.cached_bytes <= CACHE_BYTES) {
+    pub(super) fn evict_cached_batches(&mut self, needed_from: u64, flushed: u64) {
+        for (index, slot) in self.entries_by_index.range_mut(self.cache_evicted_below_index..) {
+            if *index >= flushed || (*index >= needed_from && self.cached_batch_bytes <= BATCH_CACHE_BYTES_MAX) {
                 break;
             }
             let body = batch_of_mut(&mut slot.entry).and_then(|batch| batch.body.take());
-            self.cached_bytes -= body.map_or(0, |body| body.len());
-            self.evicted_below = index + 1;
+            self.cached_batch_bytes -= body.map_or(0, |body| body.len());
+            self.cache_evicted_below_index = index + 1;
         }
     }
 
-    fn uncache(&mut self, dropped: &BTreeMap<u64, EntrySlot>) {
+    fn subtract_cached_bytes(&mut self, dropped: &BTreeMap<u64, EntrySlot>) {
         let bodies = dropped.values().filter_map(|slot| batch_of(&slot.entry)?.body.as_ref());
-        self.cached_bytes -= bodies.map(Bytes::len).sum::<usize>();
+        self.cached_batch_bytes -= bodies.map(Bytes::len).sum::<usize>();
     }
 }

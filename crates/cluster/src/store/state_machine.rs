@@ -18,7 +18,7 @@ use super::engine_calls::{PendingCalls, partition_error, retry};
 use super::wal::Wal;
 use super::{Checkpoint, Snapshot, Store};
 use crate::entry::{
-    ApplyOutcome, ClusterLevel, Command, Entry, LogId, PartitionIncarnation, SnapshotMeta, Types,
+    ApplyOutcome, FeatureLevel, Command, Entry, LogId, PartitionIncarnation, SnapshotMeta, Types,
     batch_of,
 };
 use crate::sync::run_blocking;
@@ -27,7 +27,7 @@ use crate::sync::run_blocking;
 pub(super) const APPLY_CHUNK_ENTRIES: usize = 256;
 
 /// The partitions that have received batches, each with the index of the entry of its last batch.
-type TouchedPartitions = HashMap<PartitionIncarnation, u64>;
+type LastEntryIndexByPartition = HashMap<PartitionIncarnation, u64>;
 
 impl RaftStateMachine<Types> for Store {
     type SnapshotData = Arc<Checkpoint>;
@@ -44,7 +44,7 @@ impl RaftStateMachine<Types> for Store {
     {
         let mut chunks = entries.ready_chunks(APPLY_CHUNK_ENTRIES);
         while let Some(chunk) = chunks.next().await {
-            self.fail_on_error(
+            self.stop_node_on_error(
                 self.apply_entries(chunk.into_iter().collect::<io::Result<_>>()?).await,
             )?;
         }
@@ -60,7 +60,7 @@ impl RaftStateMachine<Types> for Store {
         _: &SnapshotMeta,
         snapshot: Arc<Checkpoint>,
     ) -> io::Result<()> {
-        self.fail_on_error(self.install_staged(snapshot).await)
+        self.stop_node_on_error(self.install_staged_snapshot(snapshot).await)
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
@@ -71,19 +71,19 @@ impl RaftStateMachine<Types> for Store {
 impl Store {
     /// Returns a counter that rises while entries are applied. It also rises during a single slow
     /// entry that affects many partitions.
-    pub(crate) fn apply_steps(&self) -> u64 {
-        self.state().applied_calls + self.catalog.progress()
+    pub(crate) fn apply_progress_counter(&self) -> u64 {
+        self.state().completed_apply_calls + self.catalog.progress()
     }
 
     pub(super) async fn apply_entries(&self, chunk: Vec<EntryResponder<Types>>) -> io::Result<()> {
         let Some(last) = chunk.last().map(|(entry, _)| entry.log_id) else { return Ok(()) };
         self.wait_until_flushed(last.index).await;
         let mut write_guard = self.write_lock.lock().await;
-        let (mut touched, mut pending) = (TouchedPartitions::new(), PendingCalls::for_apply());
+        let (mut touched, mut pending) = (LastEntryIndexByPartition::new(), PendingCalls::for_applying_entries());
         let mut outcomes = Vec::with_capacity(chunk.len());
         for (entry, responder) in &chunk {
             if batch_of(entry).is_none() {
-                self.make_visible(&mut touched, &mut pending).await?;
+                self.make_applied_batches_visible(&mut touched, &mut pending).await?;
             }
             outcomes.push(match &entry.payload {
                 EntryPayload::Normal(Command::Catalog(rows)) => {
@@ -97,16 +97,16 @@ impl Store {
                         }
                     }
                 }
-                _ => self.apply_one(entry, responder.is_some(), &mut touched, &mut pending).await?,
+                _ => self.apply_entry(entry, responder.is_some(), &mut touched, &mut pending).await?,
             });
             let before = self.state().applied.last_log_id.replace(entry.log_id);
             assert!(before < Some(entry.log_id), "{} is applied out of order", entry.log_id);
         }
-        self.make_visible(&mut touched, &mut pending).await?;
+        self.make_applied_batches_visible(&mut touched, &mut pending).await?;
         drop(write_guard);
         // Finish the calls before acknowledging, so that a client's next poll finds its batch.
-        pending.finish(self).await?;
-        self.state().last_finished_index = last.index;
+        pending.wait_for_all(self).await?;
+        self.state().last_fully_applied_index = last.index;
         for ((_, responder), outcome) in chunk.into_iter().zip(outcomes) {
             responder.into_iter().for_each(|responder| responder.send(outcome));
         }
@@ -126,7 +126,7 @@ impl Store {
         loop {
             let result = retry(&change).await;
             let must_wait = matches!(result, Err(ChangeError::BackupRunning));
-            self.state().awaits_backup = must_wait;
+            self.state().is_deletion_blocked_by_backup = must_wait;
             if !must_wait {
                 return (write_guard, result);
             }
@@ -137,11 +137,11 @@ impl Store {
     }
 
     /// Applies one entry. `is_own` means that this node proposed the entry during its current run.
-    async fn apply_one(
+    async fn apply_entry(
         &self,
         entry: &Entry,
         is_own: bool,
-        touched: &mut TouchedPartitions,
+        touched: &mut LastEntryIndexByPartition,
         pending: &mut PendingCalls,
     ) -> io::Result<ApplyOutcome> {
         let index = entry.log_id.index;
@@ -157,14 +157,14 @@ impl Store {
         match command {
             Command::Batch(batch) => {
                 assert!(
-                    index < *self.flushed.borrow(),
+                    index < *self.flushed_below_index.borrow(),
                     "entry {index} is applied before it is flushed"
                 );
                 let before = std::mem::replace(
                     &mut self.state().progress_mut(batch.partition).applied_end,
                     batch.end,
                 );
-                if !self.is_current(batch.partition) {
+                if !self.is_current_incarnation(batch.partition) {
                     return Ok(ApplyOutcome::Discarded);
                 }
                 assert_eq!(
@@ -190,10 +190,10 @@ impl Store {
                     };
                     // Skip this node's own proposals. Its engine stored the offset before it was
                     // proposed, and may have a later one by now.
-                    state.stale_offsets.extend((!is_own).then_some((partition, consumer)));
+                    state.stale_consumer_offsets.extend((!is_own).then_some((partition, consumer)));
                 }
             }
-            Command::Trim(partition, _) if !self.is_current(*partition) => {
+            Command::Trim(partition, _) if !self.is_current_incarnation(*partition) => {
                 return Ok(ApplyOutcome::Discarded);
             }
             Command::Trim(partition, start) => {
@@ -203,25 +203,25 @@ impl Store {
             Command::Upgrade(starts) => {
                 self.raise_start_offsets(starts, pending).await?;
                 let mut state = self.state();
-                (state.level, state.upgraded_at, state.are_start_offsets_unchecked) =
-                    (ClusterLevel::Two, index, true);
+                (state.level, state.upgrade_entry_index, state.needs_missing_prefix_check) =
+                    (FeatureLevel::Two, index, true);
             }
-            Command::Record(base, _) if *base != self.state().record.0 => {
+            Command::Record(base, _) if *base != self.state().versioned_embedder_state.0 => {
                 return Ok(ApplyOutcome::Outdated);
             }
-            Command::Record(_, bytes) if index < self.state().startup_record_index => {
-                self.state().record = (index, bytes.clone());
+            Command::Record(_, bytes) if index < self.state().embedder_state_version_at_startup => {
+                self.state().versioned_embedder_state = (index, bytes.clone());
             }
-            Command::Record(_, bytes) => self.set_record(index, bytes.clone()).await?,
+            Command::Record(_, bytes) => self.replace_embedder_state(index, bytes.clone()).await?,
         }
         Ok(ApplyOutcome::Done)
     }
 
     /// Makes the applied batches of the `touched` partitions visible, and appends the batches that
     /// are still only in the Raft WAL.
-    async fn make_visible(
+    async fn make_applied_batches_visible(
         &self,
-        touched: &mut TouchedPartitions,
+        touched: &mut LastEntryIndexByPartition,
         pending: &mut PendingCalls,
     ) -> io::Result<()> {
         for (partition, index) in std::mem::take(touched) {
@@ -241,15 +241,15 @@ impl Store {
                     progress.stored_end
                 )));
             }
-            (progress.committed_end, progress.is_dirty) = (progress.committed_end.max(end), true);
+            (progress.committed_end, progress.needs_flush) = (progress.committed_end.max(end), true);
         }
         Ok(())
     }
 
-    pub(super) async fn set_record(&self, version: u64, bytes: Bytes) -> io::Result<()> {
-        let (record, contents) = (Arc::clone(&self.record), bytes.clone());
+    pub(super) async fn replace_embedder_state(&self, version: u64, bytes: Bytes) -> io::Result<()> {
+        let (record, contents) = (Arc::clone(&self.embedder_state), bytes.clone());
         run_blocking(move || record.replace(&contents)).await?;
-        self.state().record = (version, bytes);
+        self.state().versioned_embedder_state = (version, bytes);
         Ok(())
     }
 }

@@ -9,15 +9,15 @@ use corelog::format::{BATCH_HEADER_LEN, admit};
 use corelog::{Ack, BatchBuilder, Client, Message, PartitionId, Poll, Records};
 use serde::{Deserialize, Serialize};
 
-use super::engine_calls::{PendingCalls, damage_end, retry};
+use super::engine_calls::{PendingCalls, offset_after_damage, retry};
 use super::state::HardState;
-use crate::entry::{ClusterLevel, Entry};
+use crate::entry::{FeatureLevel, Entry};
 use crate::{clock, codec};
 
 pub(super) const WAL_PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 /// The id of a message that holds padding or a chunk of an inline batch. Every other message's id
 /// is the version of its record.
-const CHUNK_ID: u128 = u128::MAX;
+const RAW_CHUNK_MESSAGE_ID: u128 = u128::MAX;
 pub(super) const MIB: usize = 1 << 20;
 pub(super) const SEGMENT_BYTES: usize = 32 * MIB;
 
@@ -42,11 +42,11 @@ pub(super) enum WalRecord {
 impl WalRecord {
     /// Returns the feature level that the record requires, which is stored as its version. Releases
     /// that support only a lower level refuse the log.
-    fn level(&self) -> ClusterLevel {
+    fn required_feature_level(&self) -> FeatureLevel {
         match self {
-            WalRecord::Entry { entry, .. } => ClusterLevel::required_by(entry),
-            WalRecord::Suspect => ClusterLevel::Two,
-            WalRecord::HardState(_) | WalRecord::Truncate(_) => ClusterLevel::One,
+            WalRecord::Entry { entry, .. } => FeatureLevel::required_by(entry),
+            WalRecord::Suspect => FeatureLevel::Two,
+            WalRecord::HardState(_) | WalRecord::Truncate(_) => FeatureLevel::One,
         }
     }
 
@@ -54,8 +54,8 @@ impl WalRecord {
     /// an inline batch.
     pub(super) fn decode(id: u128, payload: &[u8]) -> io::Result<Option<WalRecord>> {
         match id {
-            CHUNK_ID => Ok(None),
-            _ if id <= ClusterLevel::HIGHEST as u128 => {
+            RAW_CHUNK_MESSAGE_ID => Ok(None),
+            _ if id <= FeatureLevel::HIGHEST as u128 => {
                 codec::decode("the entry log", payload).map(Some)
             }
             _ => Err(codec::newer_release_error("the entry log")),
@@ -66,10 +66,10 @@ impl WalRecord {
 /// An item that is read while the Raft WAL is replayed.
 pub(super) enum ReplayItem {
     /// The log's first offset.
-    Start(u64),
+    StartOffset(u64),
     WalRecord(u64, WalRecord),
     /// A damaged range that ends at this offset.
-    Damage(u64),
+    DamagedUpTo(u64),
 }
 
 /// The writer of the Raft WAL.
@@ -93,9 +93,9 @@ impl Wal {
             retry(|| client.log(WAL_PARTITION).bounds()).await.map_err(io::Error::other)?;
         retry(|| client.flush(WAL_PARTITION, Ack::Durable)).await.map_err(io::Error::other)?;
         let mut next_offset = bounds.start;
-        visit(ReplayItem::Start(next_offset));
+        visit(ReplayItem::StartOffset(next_offset));
         while next_offset < bounds.end {
-            match read(&client, next_offset).await? {
+            match read_messages_or_damage_end(&client, next_offset).await? {
                 Ok(messages) => {
                     for message in &messages {
                         let message = message.map_err(io::Error::other)?;
@@ -107,7 +107,7 @@ impl Wal {
                 }
                 Err(end) => {
                     next_offset = end.clamp(next_offset + 1, bounds.end);
-                    visit(ReplayItem::Damage(next_offset));
+                    visit(ReplayItem::DamagedUpTo(next_offset));
                 }
             }
         }
@@ -127,7 +127,7 @@ impl Wal {
     ) -> io::Result<u64> {
         let at = self.next_offset;
         for chunk in body.chunks(4 * MIB) {
-            self.add_message(CHUNK_ID, chunk, pending).await?;
+            self.add_message(RAW_CHUNK_MESSAGE_ID, chunk, pending).await?;
         }
         Ok(at)
     }
@@ -140,7 +140,7 @@ impl Wal {
     ) -> io::Result<u64> {
         let (at, bytes) =
             (self.next_offset, postcard::to_stdvec(record).map_err(io::Error::other)?);
-        self.add_message(record.level() as u128, &bytes, pending).await.map(|()| at)
+        self.add_message(record.required_feature_level() as u128, &bytes, pending).await.map(|()| at)
     }
 
     /// Adds the records for `hard_state`, and returns the offset of the first.
@@ -157,10 +157,10 @@ impl Wal {
     }
 
     /// Pads the active segment until it is sealed, so that all records so far can be trimmed.
-    pub(super) async fn fill_segment(&mut self, pending: &mut PendingCalls) -> io::Result<()> {
+    pub(super) async fn pad_until_segment_sealed(&mut self, pending: &mut PendingCalls) -> io::Result<()> {
         let padding = vec![0xff; MIB];
         for _ in 0..SEGMENT_BYTES / MIB {
-            self.add_message(CHUNK_ID, &padding, pending).await?;
+            self.add_message(RAW_CHUNK_MESSAGE_ID, &padding, pending).await?;
         }
         self.write(pending).await
     }
@@ -206,11 +206,11 @@ pub(super) async fn trim(client: &Client, offset: u64) -> io::Result<()> {
 
 /// Reads messages from `offset` on. If the log is damaged there, the inner error is the offset
 /// after the damage.
-async fn read(client: &Client, offset: u64) -> io::Result<Result<Records, u64>> {
+async fn read_messages_or_damage_end(client: &Client, offset: u64) -> io::Result<Result<Records, u64>> {
     match retry(|| client.poll(WAL_PARTITION, Poll::offset(offset).max_bytes(MIB))).await {
         Ok(records) if records.first_offset() == Some(offset) => Ok(Ok(records)),
         Ok(_) => Err(io::Error::other(format!("the entry log lacks offset {offset}"))),
-        Err(error) => damage_end(&error).map(Err).ok_or_else(|| io::Error::other(error)),
+        Err(error) => offset_after_damage(&error).map(Err).ok_or_else(|| io::Error::other(error)),
     }
 }
 
@@ -233,7 +233,7 @@ impl InlineBatchReader {
             if !(self.first_offset..self.first_offset + self.messages.len() as u64).contains(&at) {
                 let damaged =
                     |_| io::Error::other(format!("the entry log is damaged at offset {at}"));
-                let messages = read(client, at).await?.map_err(damaged)?.to_owned().into_iter();
+                let messages = read_messages_or_damage_end(client, at).await?.map_err(damaged)?.to_owned().into_iter();
                 let payloads = messages.map(|message| message.map(corelog::Record::into_payload));
                 (self.messages, self.first_offset) =
                     (payloads.collect::<Result<_, _>>().map_err(io::Error::other)?, at);

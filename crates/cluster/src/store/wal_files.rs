@@ -28,7 +28,7 @@ pub(crate) fn open(dir: &Path, options: &Options) -> io::Result<Engine> {
             if !matches!(error, CatalogError::Io(_) | CatalogError::Newer { .. }) =>
         {
             rebuild_catalog(&root, topic_config()).map_err(io::Error::other)?;
-            events::state_repaired("the entry log's catalog");
+            events::log_state_file_repaired("the entry log's catalog");
             open_engine(&root, options)
         }
         opened => opened,

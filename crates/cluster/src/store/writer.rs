@@ -9,21 +9,21 @@ use tokio::sync::mpsc;
 
 use super::Store;
 use super::engine_calls::{PendingCalls, partition_error};
-use super::partition_writes::Comparison;
+use super::partition_writes::StoredBatchComparison;
 use super::wal::{Wal, WalRecord};
 use crate::entry::{Batch, Types, batch_of, estimated_bytes};
 
 /// A batch of at least this many bytes is written only to its partition, and its entry refers to
 /// it. A smaller batch is also copied into the Raft WAL, which costs less than a separate sync of
 /// the partition.
-pub(crate) const BY_REFERENCE_BYTES_MIN: u32 = 64 << 10;
+pub(crate) const WAL_BYPASS_BATCH_BYTES_MIN: u32 = 64 << 10;
 /// The maximum number of groups of appends whose writes are in flight. Appends that arrive
 /// meanwhile form the next group.
-const GROUPS_IN_FLIGHT: usize = 8;
+const WRITE_GROUPS_IN_FLIGHT_MAX: usize = 8;
 
 /// The entries of one append call from openraft, and the callback for when they are durable.
 pub(super) struct WriteJob {
-    pub(super) indexes: Vec<u64>,
+    pub(super) entry_indexes: Vec<u64>,
     pub(super) callback: IOFlushed<Types>,
 }
 
@@ -35,13 +35,13 @@ impl Store {
         mut jobs: mpsc::UnboundedReceiver<WriteJob>,
     ) -> io::Result<()> {
         let (written, mut to_report) =
-            mpsc::channel::<(Vec<WriteJob>, PendingCalls)>(GROUPS_IN_FLIGHT);
+            mpsc::channel::<(Vec<WriteJob>, PendingCalls)>(WRITE_GROUPS_IN_FLIGHT_MAX);
         let write = async {
             while let Ok(permit) = written.reserve().await {
                 let (mut group, mut pending) = (Vec::new(), PendingCalls::default());
                 jobs.recv_many(&mut group, 256).await;
                 let mut wal = self.write_lock.lock().await;
-                for index in group.iter().flat_map(|job| &job.indexes) {
+                for index in group.iter().flat_map(|job| &job.entry_indexes) {
                     self.write_entry(&mut wal, *index, &mut pending).await?;
                 }
                 wal.write(&mut pending).await?;
@@ -51,16 +51,16 @@ impl Store {
         };
         let report = async {
             while let Some((group, mut pending)) = to_report.recv().await {
-                pending.finish(self).await?;
-                for WriteJob { indexes, callback } in group {
+                pending.wait_for_all(self).await?;
+                for WriteJob { entry_indexes: indexes, callback } in group {
                     if let Some(last) = indexes.last() {
                         let is_written = self
                             .state()
-                            .slots
+                            .entries_by_index
                             .get(last)
                             .is_some_and(|slot| slot.wal_offset.is_some());
                         assert!(is_written, "entry {last} is reported as flushed without a record");
-                        self.flushed.send_replace(last + 1);
+                        self.flushed_below_index.send_replace(last + 1);
                     }
                     callback.io_completed(Ok(()));
                 }
@@ -74,8 +74,8 @@ impl Store {
     /// Frees the cached batches of the entries below the index `needed_from`, and more if the cache
     /// is full.
     pub(crate) fn evict_cached_batches(&self, needed_from: u64) {
-        let flushed = *self.flushed.borrow();
-        self.state().evict(needed_from, flushed);
+        let flushed = *self.flushed_below_index.borrow();
+        self.state().evict_cached_batches(needed_from, flushed);
     }
 
     async fn write_entry(
@@ -84,15 +84,15 @@ impl Store {
         index: u64,
         pending: &mut PendingCalls,
     ) -> io::Result<()> {
-        let entry = self.state().slots[&index].entry.clone();
+        let entry = self.state().entries_by_index[&index].entry.clone();
         let has_bytes =
             batch_of(&entry).is_none_or(|batch| batch.lacks_payload || batch.body.is_some());
         assert!(has_bytes, "the batch of entry {index} was evicted before it was flushed");
         let mut inline_at = None;
         if let Some(batch) = batch_of(&entry)
-            && !self.write_by_reference(batch, pending).await?
+            && !self.try_write_directly_to_partition(batch, pending).await?
         {
-            self.state().progress_mut(batch.partition).pending_entries.push_back(index);
+            self.state().progress_mut(batch.partition).unwritten_batch_entry_indexes.push_back(index);
             if let Some(body) = &batch.body {
                 // Verify the batch first. If it was damaged in transit and became durable, its
                 // entry could never be applied.
@@ -101,39 +101,39 @@ impl Store {
             }
         }
         let (bytes, flushed) =
-            (estimated_bytes(&entry, inline_at.is_some()), *self.flushed.borrow());
+            (estimated_bytes(&entry, inline_at.is_some()), *self.flushed_below_index.borrow());
         let at = wal.add_record(&WalRecord::Entry { entry, inline_at, flushed }, pending).await?;
         let mut state = self.state();
-        state.logged_bytes += bytes;
-        let slot = state.slots.get_mut(&index).expect("an entry stays until it is flushed");
-        (slot.wal_offset, slot.is_inline) = (Some(inline_at.unwrap_or(at)), inline_at.is_some());
+        state.wal_bytes_since_checkpoint += bytes;
+        let slot = state.entries_by_index.get_mut(&index).expect("an entry stays until it is flushed");
+        (slot.wal_offset, slot.is_batch_inline) = (Some(inline_at.unwrap_or(at)), inline_at.is_some());
         Ok(())
     }
 
     /// True if `batch` can go straight into its partition, without a copy in the Raft WAL.
-    pub(super) fn can_write_by_reference(&self, batch: &Batch) -> bool {
-        batch.len >= BY_REFERENCE_BYTES_MIN
-            && self.is_current(batch.partition)
+    pub(super) fn can_bypass_wal(&self, batch: &Batch) -> bool {
+        batch.len >= WAL_BYPASS_BATCH_BYTES_MIN
+            && self.is_current_incarnation(batch.partition)
             && !self.has_pending_entry_without_payload(batch.partition)
     }
 
     /// Writes the batch directly to its partition. Returns false instead if the batch is small or
     /// has no payload, or if its partition cannot accept it until more entries are applied.
-    async fn write_by_reference(
+    async fn try_write_directly_to_partition(
         &self,
         batch: &Batch,
         pending: &mut PendingCalls,
     ) -> io::Result<bool> {
-        let unconfirmed = self.with_progress(batch.partition, |progress| {
-            progress.stored_end..progress.unconfirmed_end
+        let unconfirmed = self.with_partition_progress(batch.partition, |progress| {
+            progress.stored_end..progress.orphaned_batches_end
         });
         if unconfirmed.contains(&batch.base)
-            && self.is_current(batch.partition)
-            && self.confirm_or_truncate(batch).await? == Comparison::Unreadable
+            && self.is_current_incarnation(batch.partition)
+            && self.truncate_if_stored_batch_differs(batch).await? == StoredBatchComparison::Unreadable
         {
             return Ok(false);
         }
-        let Some(body) = batch.body.clone().filter(|_| self.can_write_by_reference(batch)) else {
+        let Some(body) = batch.body.clone().filter(|_| self.can_bypass_wal(batch)) else {
             return Ok(false);
         };
         let partition = batch.partition;

@@ -48,8 +48,8 @@ fn main() -> ExitCode {
     let campaign = Campaign {
         dir: args.dir,
         seed: args.seed,
-        journal: args.journal,
-        rounds: args.rounds.unwrap_or(if args.minutes.is_some() { u64::MAX } else { 20 }),
+        uses_journal: args.journal,
+        max_rounds: args.rounds.unwrap_or(if args.minutes.is_some() { u64::MAX } else { 20 }),
         deadline: args
             .minutes
             .map(|minutes| begin + Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9))),

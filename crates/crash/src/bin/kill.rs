@@ -96,18 +96,18 @@ fn main() -> ExitCode {
         }
     };
     let campaign = Campaign {
-        exe,
+        writer_program: exe,
         dir: args.dir,
         seed: args.seed,
-        rounds: args.rounds.unwrap_or(if args.minutes.is_some() { u64::MAX } else { 100 }),
+        max_rounds: args.rounds.unwrap_or(if args.minutes.is_some() { u64::MAX } else { 100 }),
         deadline: args
             .minutes
             .map(|minutes| begin + Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9))),
         partitions: args.partitions,
         shards: args.shards,
-        journal: args.journal,
+        uses_journal: args.journal,
         producers: args.producers,
-        keep_copy: args.copies,
+        copy_data_before_recovery: args.copies,
     };
     let (summary, result) = campaign.run();
     println!("{summary}");

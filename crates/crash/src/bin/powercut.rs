@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use clap::{Parser, Subcommand};
 use corelog::machine::Runtime;
 use corelog_crash::power::device::FileSystem;
-use corelog_crash::power::machine::{self, Trouble};
+use corelog_crash::power::machine::{self, HarnessError};
 use corelog_crash::power::plan::WorkloadPlan;
-use corelog_crash::power::round::{Harness, RoundError, replay};
+use corelog_crash::power::round::{Harness, RoundError, replay_saved_failure};
 use corelog_crash::power::stats::{PowerCutStats, format_check_stats};
 use corelog_crash::power::{replica, verify, writer};
 use corelog_crash::{damage_events, runtime};
@@ -32,7 +32,7 @@ struct Args {
 #[derive(Subcommand)]
 enum PowerCutCommand {
     /// Record a workload, cut the power at random points and verify each image
-    Run(Run),
+    Run(CampaignArgs),
     /// Verify the image saved by a failed run again
     Replay {
         /// Directory named in the failure report
@@ -67,7 +67,7 @@ enum PowerCutCommand {
 }
 
 #[derive(clap::Args)]
-struct Run {
+struct CampaignArgs {
     /// Record a replica with truncations, resets and a backup instead of ordinary appends
     #[arg(long)]
     replica: bool,
@@ -107,9 +107,9 @@ fn main() -> ExitCode {
         PowerCutCommand::Run(run) => run_campaign(run),
         PowerCutCommand::Replay { dir, work } => replay_saved_image(&dir, &work),
         PowerCutCommand::Write { seed, dir, journal } => {
-            run_as_child(|| writer::write(&WorkloadPlan::generate(seed, journal), &dir))
+            run_with_parent_death_signal(|| writer::run_workload(&WorkloadPlan::generate(seed, journal), &dir))
         }
-        PowerCutCommand::Verify { seed, dir, ledger, journal } => run_as_child(|| {
+        PowerCutCommand::Verify { seed, dir, ledger, journal } => run_with_parent_death_signal(|| {
             if journal {
                 damage_events::install_subscriber();
             }
@@ -117,14 +117,14 @@ fn main() -> ExitCode {
             println!("{}", format_check_stats(&stats));
             Ok(())
         }),
-        PowerCutCommand::WriteReplica { seed, dir } => run_as_child(|| replica::write(seed, &dir)),
+        PowerCutCommand::WriteReplica { seed, dir } => run_with_parent_death_signal(|| replica::run_recorded_replica(seed, &dir)),
         PowerCutCommand::VerifyReplica { seed, dir, done, begun } => {
-            run_as_child(|| replica::verify(seed, &dir, done, begun))
+            run_with_parent_death_signal(|| replica::verify(seed, &dir, done, begun))
         }
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
-        Err(RoundError::Engine { report }) => {
+        Err(RoundError::Violation { report }) => {
             eprintln!("{report}");
             ExitCode::from(1)
         }
@@ -136,40 +136,40 @@ fn main() -> ExitCode {
 }
 
 /// Calls `run` after arranging for this process to be killed when its parent exits.
-fn run_as_child(run: impl FnOnce() -> Result<(), String>) -> Result<(), RoundError> {
+fn run_with_parent_death_signal(run: impl FnOnce() -> Result<(), String>) -> Result<(), RoundError> {
     let result = set_parent_process_death_signal(Some(Signal::KILL));
-    result.map_err(|error| RoundError::Engine { report: error.to_string() })?;
-    run().map_err(|report| RoundError::Engine { report })
+    result.map_err(|error| RoundError::Violation { report: error.to_string() })?;
+    run().map_err(|report| RoundError::Violation { report })
 }
 
-fn current_program() -> Result<PathBuf, Trouble> {
+fn current_program() -> Result<PathBuf, HarnessError> {
     let found = std::env::current_exe();
-    found.map_err(|error| Trouble {
-        doing: "locate its own executable".into(),
-        what: error.to_string(),
+    found.map_err(|error| HarnessError {
+        action: "locate its own executable".into(),
+        reason: error.to_string(),
     })
 }
 
 /// Creates the directory and returns its absolute path, which is valid in every process.
-fn create_absolute_dir(path: PathBuf) -> Result<PathBuf, Trouble> {
+fn create_absolute_dir(path: PathBuf) -> Result<PathBuf, HarnessError> {
     let made = std::fs::create_dir_all(&path).and_then(|()| path.canonicalize());
-    made.map_err(|error| Trouble::new("make", &path, &error))
+    made.map_err(|error| HarnessError::new("make", &path, &error))
 }
 
-fn run_campaign(run: Run) -> Result<(), RoundError> {
+fn run_campaign(run: CampaignArgs) -> Result<(), RoundError> {
     let systems = run.fs.map_or(vec![FileSystem::Ext4, FileSystem::Xfs], |fs| vec![fs]);
-    let programs: Vec<&str> = systems.iter().map(|fs| fs.mkfs()).collect();
-    machine::check(&programs)?;
-    machine::apart()?;
+    let programs: Vec<&str> = systems.iter().map(|fs| fs.mkfs_program()).collect();
+    machine::check_power_cut_prerequisites(&programs)?;
+    machine::reexec_in_mount_namespace()?;
     let work_dir = create_absolute_dir(run.work)?;
     let keep = run.keep.map_or(Ok(work_dir.clone()), create_absolute_dir)?;
     let mut harnesses = Vec::new();
     for fs in systems {
         let pristine = fs.create_image(&work_dir)?;
         let (program, work_dir, keep) = (current_program()?, work_dir.clone(), keep.clone());
-        let Run { cuts, lies: ignored_flushes, journal, .. } = run;
+        let CampaignArgs { cuts, lies: ignored_flushes, journal, .. } = run;
         let harness =
-            Harness { program, work_dir, keep, fs, pristine, cuts, ignored_flushes, journal };
+            Harness { program, work_dir, saved_failures_dir: keep, fs, empty_fs_image: pristine, cuts_per_recording: cuts, ignored_flushes, uses_journal: journal };
         harnesses.push((harness, PowerCutStats::default(), replica::ReplicaStats::default()));
     }
     let began = Instant::now();
@@ -180,7 +180,7 @@ fn run_campaign(run: Run) -> Result<(), RoundError> {
     'all: for seed in (run.seed..).take(rounds.try_into().unwrap_or(usize::MAX)) {
         for (harness, stats, replica_stats) in &mut harnesses {
             done = match run.replica {
-                true => replica::round(harness, seed, replica_stats),
+                true => replica::run_round(harness, seed, replica_stats),
                 false => harness.run_round(seed, stats),
             };
             if done.is_err() || minutes.is_some_and(|minutes| began.elapsed() > minutes) {
@@ -198,9 +198,9 @@ fn run_campaign(run: Run) -> Result<(), RoundError> {
 }
 
 fn replay_saved_image(dir: &std::path::Path, work: &std::path::Path) -> Result<(), RoundError> {
-    machine::check(&[])?;
-    machine::apart()?;
-    let replay = if replica::has_saved_image(dir) { replica::replay } else { replay };
+    machine::check_power_cut_prerequisites(&[])?;
+    machine::reexec_in_mount_namespace()?;
+    let replay = if replica::has_saved_image(dir) { replica::replay_saved_failure } else { replay_saved_failure };
     replay(&current_program()?, &create_absolute_dir(work.to_owned())?, dir)?;
     println!("no violation found in this replay");
     Ok(())

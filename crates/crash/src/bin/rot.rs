@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, Subcommand, ValueEnum};
 use corelog::machine::Runtime;
 use corelog_crash::rot::{
-    Campaign, Case, CaseFailure, Ending, ReferenceDir, Summary, write_and_wait,
+    Campaign, FaultCase, CaseFailure, WriterExit, ReferenceDir, CampaignStats, write_reference_dir,
 };
 use corelog_crash::runtime;
 
@@ -23,7 +23,7 @@ struct Args {
     dir: Option<PathBuf>,
     /// How the writer of the data exited [default: both]
     #[arg(long)]
-    ending: Option<End>,
+    ending: Option<WriterExitArg>,
     /// Run one case, as printed in a failure report
     #[arg(long, conflicts_with_all = ["minutes", "every"])]
     case: Option<String>,
@@ -49,37 +49,37 @@ struct Args {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     #[command(subcommand)]
-    child: Option<Child>,
+    child: Option<ChildCommand>,
 }
 
 /// Subcommands used internally.
 #[derive(Subcommand)]
-enum Child {
+enum ChildCommand {
     /// Write a data directory (used internally)
     #[command(hide = true)]
-    Write { dir: PathBuf, ending: End },
+    Write { dir: PathBuf, ending: WriterExitArg },
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum End {
+enum WriterExitArg {
     Clean,
     Killed,
 }
 
-impl End {
+impl WriterExitArg {
     fn name(self) -> &'static str {
         match self {
-            End::Clean => "clean",
-            End::Killed => "killed",
+            WriterExitArg::Clean => "clean",
+            WriterExitArg::Killed => "killed",
         }
     }
 }
 
-impl From<End> for Ending {
-    fn from(end: End) -> Ending {
+impl From<WriterExitArg> for WriterExit {
+    fn from(end: WriterExitArg) -> WriterExit {
         match end {
-            End::Clean => Ending::Clean,
-            End::Killed => Ending::Killed,
+            WriterExitArg::Clean => WriterExit::Clean,
+            WriterExitArg::Killed => WriterExit::Killed,
         }
     }
 }
@@ -90,10 +90,10 @@ fn main() -> ExitCode {
     let args = Args::parse();
     runtime::choose(args.runtime);
     let done = match &args.child {
-        Some(Child::Write { dir, ending }) => {
-            write_and_wait(dir, (*ending).into(), args.journal).map(|()| true)
+        Some(ChildCommand::Write { dir, ending }) => {
+            write_reference_dir(dir, (*ending).into(), args.journal).map(|()| true)
         }
-        None => run(&args),
+        None => run_selected_cases(&args),
     };
     match done {
         Ok(true) => ExitCode::SUCCESS,
@@ -106,9 +106,9 @@ fn main() -> ExitCode {
 }
 
 /// Runs the selected cases. Returns whether all of them passed.
-fn run(args: &Args) -> Result<bool, Error> {
+fn run_selected_cases(args: &Args) -> Result<bool, Error> {
     let dir = args.dir.as_deref().ok_or("--dir is missing")?;
-    let endings = args.ending.map_or(vec![End::Clean, End::Killed], |end| vec![end]);
+    let endings = args.ending.map_or(vec![WriterExitArg::Clean, WriterExitArg::Killed], |end| vec![end]);
     let time_limit =
         args.minutes.map(|minutes| Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9)));
     for end in &endings {
@@ -121,7 +121,7 @@ fn run(args: &Args) -> Result<bool, Error> {
         let mut campaign = Campaign::new(&reference, work, args.seed, args.failures)?;
         let begin = Instant::now();
         match (&args.case, args.every) {
-            (Some(case), _) => match case.parse::<Case>()? {
+            (Some(case), _) => match case.parse::<FaultCase>()? {
                 case if case.applies_to(&reference) => campaign.run_case(case),
                 case => return Err(format!("\"{case}\" needs --journal and shard 0 or 1").into()),
             },
@@ -144,21 +144,21 @@ fn run(args: &Args) -> Result<bool, Error> {
     Ok(true)
 }
 
-fn print_progress(summary: Summary, left: usize) {
+fn print_progress(summary: CampaignStats, left: usize) {
     if summary.startups.is_multiple_of(200) {
         println!("  {} cases, {left} left", summary.cases);
     }
 }
 
 fn print_summary(
-    end: End,
+    end: WriterExitArg,
     journal: bool,
-    summary: Summary,
+    summary: CampaignStats,
     took: Duration,
     failures: &[CaseFailure],
 ) {
-    let Summary {
-        cases, startups, failed_startups, journal_cases, gap_cases, read_only_cases, ..
+    let CampaignStats {
+        cases, startups, failed_startups, journal_cases, cases_with_journal_gap: gap_cases, cases_with_read_only_partitions: read_only_cases, ..
     } = summary;
     let (ending, seconds) = (end.name(), took.as_secs());
     println!(
@@ -174,6 +174,6 @@ fn print_summary(
     }
     let journal = if journal { " --journal" } else { "" };
     for failure in failures {
-        println!("{failure} --ending {ending}{journal} {}", runtime::flag());
+        println!("{failure} --ending {ending}{journal} {}", runtime::command_line_flag());
     }
 }

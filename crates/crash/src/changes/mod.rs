@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | `operator` | applies changes to a running engine, and writes a ledger entry before and after each |
 //! | `snapshot` | reads the whole stream from an engine, batch by batch |
-//! | `text` | the ledger's text format for changes and snapshots |
+//! | `text_format` | the ledger's text format for changes and snapshots |
 //!
 //! `history/stream_model.rs` defines which states are valid after a crash.
 //!
@@ -24,12 +24,12 @@ use corelog::{Ack, PartitionId};
 
 use crate::batch_generator::BatchKey;
 
-pub use operator::Operator;
+pub use operator::SimulatedOperator;
 pub use snapshot::read_snapshot;
 pub(crate) use text_format::{format_snapshot, parse_snapshot};
 
 /// The id of the operator's stream.
-pub const STREAM: u32 = 1;
+pub const OPERATOR_STREAM_ID: u32 = 1;
 /// The maximum number of topics in the stream at any time.
 const MAX_TOPICS: u32 = 4;
 /// The maximum number of partitions in a topic at any time.
@@ -113,7 +113,7 @@ pub struct StreamSnapshot {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicSnapshot {
     /// The number from which the topic's name is built.
-    pub name: u64,
+    pub name_suffix: u64,
     /// The topic's `enforce_fsync` option.
     pub enforce_fsync: bool,
     /// The partitions, in the order of their ids.
@@ -124,13 +124,13 @@ pub struct TopicSnapshot {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PartitionSnapshot {
     /// The first retained offset.
-    pub start: u64,
+    pub start_offset: u64,
     /// The offset after the last message.
-    pub end: u64,
+    pub end_offset: u64,
     /// All batches, in order.
     pub batches: Vec<BatchLocation>,
     /// Stored offsets by consumer.
-    pub offsets: BTreeMap<u32, u64>,
+    pub offsets_by_consumer: BTreeMap<u32, u64>,
 }
 
 /// A batch's key, with its offsets and timestamp in a log.

@@ -12,7 +12,7 @@ use corelog_format::OptionsBuilder;
 use corelog_io::sim::Rng;
 
 use super::snapshot::check_not_served;
-use super::{CONSUMER_COUNT, Change, MAX_PARTITIONS, MAX_TOPICS, STREAM, consumer_key, topic_name};
+use super::{CONSUMER_COUNT, Change, MAX_PARTITIONS, MAX_TOPICS, OPERATOR_STREAM_ID, consumer_key, topic_name};
 use crate::batch_generator::{BatchGenerator, BatchKey};
 use crate::ledger::Event;
 
@@ -22,7 +22,7 @@ const MAX_CONSECUTIVE_APPENDS: u64 = 8;
 const OPERATOR_PRODUCER_ID: u32 = 1_000_000;
 
 /// Makes random administrative changes during one run of an engine.
-pub struct Operator<'a> {
+pub struct SimulatedOperator<'a> {
     client: &'a Client,
     generator: BatchGenerator,
     run_number: u32,
@@ -31,18 +31,18 @@ pub struct Operator<'a> {
     batches_submitted: u32,
     names_generated: u32,
     /// The number of bytes that the operator may still append.
-    remaining_bytes: u64,
+    append_budget_bytes: u64,
 }
 
 /// Why the operator stops.
 enum StopReason {
     /// The engine is closed.
-    Closed,
+    EngineClosed,
     /// The engine returned a result that it must not return.
     Violation(String),
 }
 
-impl<'a> Operator<'a> {
+impl<'a> SimulatedOperator<'a> {
     /// Creates the operator for run `run_number` of a data directory. It appends at most
     /// `remaining_bytes`.
     #[must_use]
@@ -51,16 +51,16 @@ impl<'a> Operator<'a> {
         generator: BatchGenerator,
         run_number: u32,
         remaining_bytes: u64,
-    ) -> Operator<'a> {
+    ) -> SimulatedOperator<'a> {
         let random = Rng::from_words(&[generator.seed(), u64::from(run_number), 0x0be7]);
-        Operator {
+        SimulatedOperator {
             client,
             generator,
             run_number,
             random,
             batches_submitted: 0,
             names_generated: 0,
-            remaining_bytes,
+            append_budget_bytes: remaining_bytes,
         }
     }
 
@@ -71,13 +71,13 @@ impl<'a> Operator<'a> {
     pub fn run(mut self, should_stop: impl Fn() -> bool) -> Result<(), String> {
         match self.ensure_stream() {
             Ok(()) => {}
-            Err(StopReason::Closed) => return Ok(()),
+            Err(StopReason::EngineClosed) => return Ok(()),
             Err(StopReason::Violation(what)) => return Err(what),
         }
         while !should_stop() {
             match self.perform_random_operation() {
                 Ok(()) => {}
-                Err(StopReason::Closed) => return Ok(()),
+                Err(StopReason::EngineClosed) => return Ok(()),
                 Err(StopReason::Violation(what)) => return Err(what),
             }
         }
@@ -88,7 +88,7 @@ impl<'a> Operator<'a> {
     /// already.
     fn ensure_stream(&mut self) -> Result<(), StopReason> {
         let catalog = self.client.catalog();
-        while catalog.stream(STREAM).is_none() {
+        while catalog.stream(OPERATOR_STREAM_ID).is_none() {
             let id = catalog.streams().len();
             match catalog.create_stream(&format!("stream {id}")).wait() {
                 Ok(_) | Err(ChangeError::Busy) => {}
@@ -99,7 +99,7 @@ impl<'a> Operator<'a> {
     }
 
     fn perform_random_operation(&mut self) -> Result<(), StopReason> {
-        let topics = self.client.catalog().topics(STREAM).unwrap_or_default();
+        let topics = self.client.catalog().topics(OPERATOR_STREAM_ID).unwrap_or_default();
         let with_logs: Vec<&TopicInfo> =
             topics.iter().filter(|t| !t.partitions.is_empty()).collect();
         let draw = self.random.below(32);
@@ -111,7 +111,7 @@ impl<'a> Operator<'a> {
         match draw {
             0 => self.change_catalog(Change::DeleteTopic { topic }),
             1 => {
-                let name = self.next_name();
+                let name = self.next_topic_name_suffix();
                 self.change_catalog(Change::RenameTopic { topic, name })
             }
             2 => self.change_catalog(Change::PurgeTopic { topic }),
@@ -134,7 +134,7 @@ impl<'a> Operator<'a> {
                 };
                 let one = with_logs[pick(&mut self.random, with_logs.len())];
                 let partition = pick(&mut self.random, one.partitions.len()) as u32;
-                let partition = PartitionId::new(STREAM, one.id, partition);
+                let partition = PartitionId::new(OPERATOR_STREAM_ID, one.id, partition);
                 match draw {
                     5..=9 => self.trim(partition),
                     10..=19 => self.store_offset(partition),
@@ -144,7 +144,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    fn next_name(&mut self) -> u64 {
+    fn next_topic_name_suffix(&mut self) -> u64 {
         self.names_generated += 1;
         u64::from(self.run_number) << 32 | u64::from(self.names_generated)
     }
@@ -155,7 +155,7 @@ impl<'a> Operator<'a> {
         if topic >= MAX_TOPICS {
             return Ok(());
         }
-        let name = self.next_name();
+        let name = self.next_topic_name_suffix();
         let partitions = self.random.below(u64::from(MAX_PARTITIONS)) as u32;
         let enforce_fsync = self.random.once_in(2);
         self.change_catalog(Change::CreateTopic { topic, name, partitions, enforce_fsync })
@@ -163,14 +163,14 @@ impl<'a> Operator<'a> {
 
     /// Changes the catalog, and checks that the change took effect.
     fn change_catalog(&mut self, change: Change) -> Result<(), StopReason> {
-        Event::Changing(change.clone()).print();
+        Event::ChangeRequested(change.clone()).print();
         while let Err(error) = self.request_change(&change) {
             match error {
                 ChangeError::Busy => thread::sleep(BUSY_RETRY_DELAY),
                 error => return Err(stop_reason(error)),
             }
         }
-        Event::Changed { change: change.clone(), start: 0 }.print();
+        Event::ChangeAcked { change: change.clone(), start_offset_after_trim: 0 }.print();
         self.check_applied(&change)
             .map_err(|what| StopReason::Violation(format!("after {change}: {what}")))
     }
@@ -185,21 +185,21 @@ impl<'a> Operator<'a> {
                     segment_bytes: 1 << 20,
                     ..TopicConfig::default()
                 };
-                let ids = catalog.create_topic(STREAM, &topic_name(name), config).wait()?;
-                assert_eq!(ids, (STREAM, topic), "the lowest free id");
+                let ids = catalog.create_topic(OPERATOR_STREAM_ID, &topic_name(name), config).wait()?;
+                assert_eq!(ids, (OPERATOR_STREAM_ID, topic), "the lowest free id");
             }
             Change::RenameTopic { topic, name } => {
                 let nothing = OptionsBuilder::new();
                 let (name, patch) = (topic_name(name), nothing.block());
-                catalog.update_topic(STREAM, topic, &name, &patch).wait()?;
+                catalog.update_topic(OPERATOR_STREAM_ID, topic, &name, &patch).wait()?;
             }
-            Change::PurgeTopic { topic } => catalog.purge_topic(STREAM, topic).wait()?,
-            Change::DeleteTopic { topic } => catalog.delete_topic(STREAM, topic).wait()?,
+            Change::PurgeTopic { topic } => catalog.purge_topic(OPERATOR_STREAM_ID, topic).wait()?,
+            Change::DeleteTopic { topic } => catalog.delete_topic(OPERATOR_STREAM_ID, topic).wait()?,
             Change::AddPartitions { topic, count } => {
-                catalog.add_partitions(STREAM, topic, count).wait()?;
+                catalog.add_partitions(OPERATOR_STREAM_ID, topic, count).wait()?;
             }
             Change::RemovePartitions { topic, count } => {
-                catalog.remove_partitions(STREAM, topic, count).wait()?;
+                catalog.remove_partitions(OPERATOR_STREAM_ID, topic, count).wait()?;
             }
             Change::StoreOffset { .. } | Change::Trim { .. } => unreachable!("not of the catalog"),
         }
@@ -210,9 +210,9 @@ impl<'a> Operator<'a> {
     fn check_applied(&self, change: &Change) -> Result<(), String> {
         match *change {
             Change::CreateTopic { topic, .. } | Change::PurgeTopic { topic } => {
-                let info = self.client.catalog().topic(STREAM, topic).ok_or("it does not exist")?;
+                let info = self.client.catalog().topic(OPERATOR_STREAM_ID, topic).ok_or("it does not exist")?;
                 for partition in 0..info.partitions.len() as u32 {
-                    let id = PartitionId::new(STREAM, topic, partition);
+                    let id = PartitionId::new(OPERATOR_STREAM_ID, topic, partition);
                     match self.client.watermarks_blocking(id) {
                         Ok(marks) if (marks.start(), marks.appended()) == (0, 0) => {}
                         Err(corelog::error::PollError::Closed) => {}
@@ -222,12 +222,12 @@ impl<'a> Operator<'a> {
                 Ok(())
             }
             Change::DeleteTopic { topic } => {
-                let all = (0..MAX_PARTITIONS).map(|number| PartitionId::new(STREAM, topic, number));
+                let all = (0..MAX_PARTITIONS).map(|number| PartitionId::new(OPERATOR_STREAM_ID, topic, number));
                 all.into_iter().try_for_each(|id| check_not_served(self.client, id))
             }
             Change::RemovePartitions { topic, .. } => {
-                let info = self.client.catalog().topic(STREAM, topic).ok_or("it does not exist")?;
-                let gone = PartitionId::new(STREAM, topic, info.partitions.len() as u32);
+                let info = self.client.catalog().topic(OPERATOR_STREAM_ID, topic).ok_or("it does not exist")?;
+                let gone = PartitionId::new(OPERATOR_STREAM_ID, topic, info.partitions.len() as u32);
                 check_not_served(self.client, gone)
             }
             _ => Ok(()),
@@ -238,18 +238,18 @@ impl<'a> Operator<'a> {
         for _ in 0..self.random.between(1, MAX_CONSECUTIVE_APPENDS) {
             let key = BatchKey::new(OPERATOR_PRODUCER_ID, self.run_number, self.batches_submitted);
             let batch = self.generator.batch(partition, key);
-            let Some(rest) = self.remaining_bytes.checked_sub(batch.len() as u64) else {
+            let Some(rest) = self.append_budget_bytes.checked_sub(batch.len() as u64) else {
                 thread::sleep(BUSY_RETRY_DELAY);
                 return Ok(());
             };
-            (self.remaining_bytes, self.batches_submitted) = (rest, self.batches_submitted + 1);
+            (self.append_budget_bytes, self.batches_submitted) = (rest, self.batches_submitted + 1);
             let level = self.random.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
             Event::Submitted { partition, key, level }.print();
             let appended = loop {
                 match self.client.append_blocking(partition, batch.clone(), level) {
                     Ok(appended) => break appended,
                     Err(AppendError::Busy) => thread::sleep(BUSY_RETRY_DELAY),
-                    Err(AppendError::Closed) => return Err(StopReason::Closed),
+                    Err(AppendError::Closed) => return Err(StopReason::EngineClosed),
                     Err(error) => {
                         return Err(StopReason::Violation(format!("{partition}: {error}")));
                     }
@@ -263,11 +263,11 @@ impl<'a> Operator<'a> {
     fn store_offset(&mut self, partition: PartitionId) -> Result<(), StopReason> {
         let marks = match self.client.watermarks_blocking(partition) {
             Ok(marks) => marks,
-            Err(corelog::error::PollError::Closed) => return Err(StopReason::Closed),
+            Err(corelog::error::PollError::Closed) => return Err(StopReason::EngineClosed),
             Err(error) => return Err(StopReason::Violation(format!("{partition}: {error}"))),
         };
         // Only store offsets of messages that a poll could have served.
-        let info = self.client.catalog().topic(STREAM, partition.topic);
+        let info = self.client.catalog().topic(OPERATOR_STREAM_ID, partition.topic);
         let sync = info.is_some_and(|topic| topic.options.config().enforce_fsync);
         let end = if sync { marks.durable() } else { marks.appended() };
         let consumer_id = self.random.below(u64::from(CONSUMER_COUNT)) as u32;
@@ -282,7 +282,7 @@ impl<'a> Operator<'a> {
             return Ok(());
         }
         let change = Change::StoreOffset { partition, consumer_id, offset, level };
-        Event::Changing(change.clone()).print();
+        Event::ChangeRequested(change.clone()).print();
         loop {
             let call = match offset {
                 Some(offset) => {
@@ -296,18 +296,18 @@ impl<'a> Operator<'a> {
                 Err(
                     OffsetError::Unavailable(Unavailable::Closed)
                     | OffsetError::Storage(corelog::error::storage::OffsetError::Closed),
-                ) => return Err(StopReason::Closed),
+                ) => return Err(StopReason::EngineClosed),
                 Err(error) => return Err(StopReason::Violation(format!("{change}: {error}"))),
             }
         }
-        Event::Changed { change, start: 0 }.print();
+        Event::ChangeAcked { change, start_offset_after_trim: 0 }.print();
         Ok(())
     }
 
     fn trim(&mut self, partition: PartitionId) -> Result<(), StopReason> {
         let count = self.random.between(1, 3) as u32;
         let change = Change::Trim { partition, count };
-        Event::Changing(change.clone()).print();
+        Event::ChangeRequested(change.clone()).print();
         let start = loop {
             match self.client.delete_segments(partition, count).wait() {
                 Ok(trimmed) => break trimmed.start,
@@ -317,11 +317,11 @@ impl<'a> Operator<'a> {
                 Err(
                     ControlError::Unavailable(Unavailable::Closed)
                     | ControlError::Trim(corelog::error::storage::TrimError::Closed),
-                ) => return Err(StopReason::Closed),
+                ) => return Err(StopReason::EngineClosed),
                 Err(error) => return Err(StopReason::Violation(format!("{change}: {error}"))),
             }
         };
-        Event::Changed { change, start }.print();
+        Event::ChangeAcked { change, start_offset_after_trim: start }.print();
         Ok(())
     }
 }
@@ -332,7 +332,7 @@ fn stop_reason(error: ChangeError) -> StopReason {
     match error {
         ChangeError::Closed
         | ChangeError::Partition { why: ControlError::Unavailable(Unavailable::Closed), .. } => {
-            StopReason::Closed
+            StopReason::EngineClosed
         }
         error => StopReason::Violation(format!("a change failed: {error}")),
     }

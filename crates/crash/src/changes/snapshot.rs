@@ -4,38 +4,38 @@ use corelog::error::PollError;
 use corelog::{Client, PartitionId, Poll};
 
 use super::{
-    BatchLocation, CONSUMER_COUNT, MAX_PARTITIONS, MAX_TOPICS, PartitionSnapshot, STREAM,
+    BatchLocation, CONSUMER_COUNT, MAX_PARTITIONS, MAX_TOPICS, PartitionSnapshot, OPERATOR_STREAM_ID,
     StreamSnapshot, TopicSnapshot, consumer_key,
 };
 use crate::batch_generator::BatchGenerator;
 
 /// The maximum number of bytes requested per poll.
-const POLL_BYTES: usize = 1 << 20;
+const MAX_POLL_BYTES: usize = 1 << 20;
 
 /// Reads the operator's stream, and checks that partitions absent from the catalog are not served.
 ///
 /// # Errors
 /// A description of a state that no sequence of changes could produce.
 pub fn read_snapshot(client: &Client, generator: BatchGenerator) -> Result<StreamSnapshot, String> {
-    let mut found = StreamSnapshot::default();
-    let topics = client.catalog().topics(STREAM).unwrap_or_default();
+    let mut snapshot = StreamSnapshot::default();
+    let topics = client.catalog().topics(OPERATOR_STREAM_ID).unwrap_or_default();
     for topic in &topics {
         let number = topic.name.strip_prefix("name ").and_then(|number| number.parse().ok());
         let name = number.ok_or_else(|| format!("a topic is named {:?}", topic.name))?;
         let count = topic.partitions.len() as u32;
-        let ids = (0..count).map(|partition| PartitionId::new(STREAM, topic.id, partition));
+        let ids = (0..count).map(|partition| PartitionId::new(OPERATOR_STREAM_ID, topic.id, partition));
         let partitions =
             ids.map(|id| read_partition(client, generator, id)).collect::<Result<_, _>>()?;
         let enforce_fsync = topic.options.config().enforce_fsync;
-        found.topics.insert(topic.id, TopicSnapshot { name, enforce_fsync, partitions });
+        snapshot.topics.insert(topic.id, TopicSnapshot { name_suffix: name, enforce_fsync, partitions });
     }
     for topic in 0..=MAX_TOPICS {
-        let count = found.topics.get(&topic).map_or(0, |found| found.partitions.len() as u32);
+        let count = snapshot.topics.get(&topic).map_or(0, |found| found.partitions.len() as u32);
         for partition in count..=count.max(MAX_PARTITIONS) {
-            check_not_served(client, PartitionId::new(STREAM, topic, partition))?;
+            check_not_served(client, PartitionId::new(OPERATOR_STREAM_ID, topic, partition))?;
         }
     }
-    Ok(found)
+    Ok(snapshot)
 }
 
 /// Checks that the engine does not serve `id`, a partition that is absent from the catalog.
@@ -59,18 +59,18 @@ fn read_partition(
         return Err(format!("{id}: not fully durable: {marks:?}"));
     }
     let (start, end) = (marks.start(), marks.appended());
-    let mut snapshot = PartitionSnapshot { start, end, ..PartitionSnapshot::default() };
+    let mut snapshot = PartitionSnapshot { start_offset: start, end_offset: end, ..PartitionSnapshot::default() };
     let mut next = start;
     loop {
         let poll_error = |error: &dyn std::fmt::Display| format!("{id}: a poll at {next}: {error}");
-        let records = client.poll_blocking(id, Poll::offset(next).max_bytes(POLL_BYTES));
+        let records = client.poll_blocking(id, Poll::offset(next).max_bytes(MAX_POLL_BYTES));
         let records = records.map_err(|error| poll_error(&error))?;
         if records.is_empty() {
             break;
         }
         for batch in records.batches() {
             let batch = batch.map_err(|error| poll_error(&error))?;
-            let stored = generator.identify(id, batch.bytes());
+            let stored = generator.identify_and_verify(id, batch.bytes());
             let stored = stored.map_err(|mismatch| poll_error(&format_args!("{mismatch:?}")))?;
             let (key, header) = (stored.key, stored.header);
             let (base, time) = (header.base_offset, header.base_timestamp);
@@ -82,7 +82,7 @@ fn read_partition(
     for consumer_id in 0..CONSUMER_COUNT {
         let stored = client.offset(id, consumer_key(consumer_id)).wait();
         let stored = stored.map_err(|error| format!("{id}: consumer {consumer_id}: {error}"))?;
-        snapshot.offsets.extend(stored.map(|offset| (consumer_id, offset)));
+        snapshot.offsets_by_consumer.extend(stored.map(|offset| (consumer_id, offset)));
     }
     Ok(snapshot)
 }

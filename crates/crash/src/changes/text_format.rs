@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use super::{BatchLocation, Change, PartitionSnapshot, StreamSnapshot, TopicSnapshot};
 use crate::batch_generator::BatchKey;
-use crate::ledger::{level, level_name, partition, partition_name};
+use crate::ledger::{parse_ack_level, level_name, parse_partition_id, partition_name};
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -51,13 +51,13 @@ impl Change {
                 Change::RemovePartitions { topic: parse_next(words)?, count: parse_next(words)? }
             }
             "store" | "forget" => {
-                let (partition, consumer_id) = (partition(words.next()?)?, parse_next(words)?);
-                let level = level(words.next()?)?;
+                let (partition, consumer_id) = (parse_partition_id(words.next()?)?, parse_next(words)?);
+                let level = parse_ack_level(words.next()?)?;
                 let offset = if verb == "store" { Some(parse_next(words)?) } else { None };
                 Change::StoreOffset { partition, consumer_id, offset, level }
             }
             "trim" => {
-                Change::Trim { partition: partition(words.next()?)?, count: parse_next(words)? }
+                Change::Trim { partition: parse_partition_id(words.next()?)?, count: parse_next(words)? }
             }
             _ => return None,
         })
@@ -70,14 +70,14 @@ fn parse_next<'a, T: FromStr>(words: &mut impl Iterator<Item = &'a str>) -> Opti
 
 /// Formats a snapshot as words. A keyword precedes each topic, partition, batch and stored offset,
 /// so no counts are needed.
-pub(crate) fn format_snapshot(found: &StreamSnapshot) -> String {
+pub(crate) fn format_snapshot(snapshot: &StreamSnapshot) -> String {
     let mut text = String::new();
     let mut write = |words: fmt::Arguments<'_>| {
         let _ = fmt::Write::write_fmt(&mut text, words);
     };
-    for (topic, TopicSnapshot { name, enforce_fsync, partitions }) in &found.topics {
+    for (topic, TopicSnapshot { name_suffix: name, enforce_fsync, partitions }) in &snapshot.topics {
         write(format_args!(" topic {topic} {name} {enforce_fsync}"));
-        for PartitionSnapshot { start, end, batches, offsets } in partitions {
+        for PartitionSnapshot { start_offset: start, end_offset: end, batches, offsets_by_consumer: offsets } in partitions {
             write(format_args!(" partition {start} {end}"));
             for BatchLocation { key, base, end, time } in batches {
                 let BatchKey { producer, number } = key;
@@ -95,40 +95,40 @@ pub(crate) fn format_snapshot(found: &StreamSnapshot) -> String {
 pub(crate) fn parse_snapshot<'a>(
     words: &mut impl Iterator<Item = &'a str>,
 ) -> Option<StreamSnapshot> {
-    let mut found = StreamSnapshot::default();
-    while let Some(mark) = words.next() {
-        match mark {
+    let mut snapshot = StreamSnapshot::default();
+    while let Some(keyword) = words.next() {
+        match keyword {
             "topic" => {
                 let id = parse_next(words)?;
                 let (name, enforce_fsync) = (parse_next(words)?, parse_next(words)?);
-                let topic = TopicSnapshot { name, enforce_fsync, partitions: Vec::new() };
-                found.topics.insert(id, topic);
+                let topic = TopicSnapshot { name_suffix: name, enforce_fsync, partitions: Vec::new() };
+                snapshot.topics.insert(id, topic);
             }
             "partition" => {
                 let (start, end) = (parse_next(words)?, parse_next(words)?);
-                let partition = PartitionSnapshot { start, end, ..PartitionSnapshot::default() };
-                last_topic(&mut found)?.partitions.push(partition);
+                let partition = PartitionSnapshot { start_offset: start, end_offset: end, ..PartitionSnapshot::default() };
+                last_topic(&mut snapshot)?.partitions.push(partition);
             }
             "batch" => {
                 let key = BatchKey { producer: parse_next(words)?, number: parse_next(words)? };
                 let (base, end, time) =
                     (parse_next(words)?, parse_next(words)?, parse_next(words)?);
-                let partition = last_topic(&mut found)?.partitions.last_mut()?;
+                let partition = last_topic(&mut snapshot)?.partitions.last_mut()?;
                 partition.batches.push(BatchLocation { key, base, end, time });
             }
             "stored" => {
                 let (consumer_id, offset) = (parse_next(words)?, parse_next(words)?);
-                last_topic(&mut found)?.partitions.last_mut()?.offsets.insert(consumer_id, offset);
+                last_topic(&mut snapshot)?.partitions.last_mut()?.offsets_by_consumer.insert(consumer_id, offset);
             }
             _ => return None,
         }
     }
-    Some(found)
+    Some(snapshot)
 }
 
 /// Returns the topic being parsed. Topics are listed by ascending id, so it is the last one.
-fn last_topic(found: &mut StreamSnapshot) -> Option<&mut TopicSnapshot> {
-    found.topics.values_mut().next_back()
+fn last_topic(snapshot: &mut StreamSnapshot) -> Option<&mut TopicSnapshot> {
+    snapshot.topics.values_mut().next_back()
 }
 
 #[cfg(test)]
@@ -165,17 +165,17 @@ mod tests {
     fn snapshots_round_trip_through_text() {
         let key = BatchKey::new(9, 1, 2);
         let full = PartitionSnapshot {
-            start: 3,
-            end: 8,
+            start_offset: 3,
+            end_offset: 8,
             batches: vec![
                 BatchLocation { key, base: 3, end: 5, time: 10 },
                 BatchLocation { key: BatchKey::new(9, 1, 3), base: 5, end: 8, time: 11 },
             ],
-            offsets: [(0, 4), (2, 7)].into(),
+            offsets_by_consumer: [(0, 4), (2, 7)].into(),
         };
         let partitions = vec![PartitionSnapshot::default(), full];
-        let one = TopicSnapshot { name: 6, enforce_fsync: false, partitions };
-        let none = TopicSnapshot { name: 7, enforce_fsync: true, partitions: Vec::new() };
+        let one = TopicSnapshot { name_suffix: 6, enforce_fsync: false, partitions };
+        let none = TopicSnapshot { name_suffix: 7, enforce_fsync: true, partitions: Vec::new() };
         for topics in [[].into(), [(2, one.clone())].into(), [(2, one), (5, none)].into()] {
             let snapshot = StreamSnapshot { topics };
             let text = format_snapshot(&snapshot);

@@ -5,8 +5,8 @@ use std::fmt;
 
 use corelog::{Ack, Appended, PartitionId};
 
-use super::LOST_ACK_MARKER;
-use super::{Crash, Violation, effective_level};
+use super::LOST_ACK_REPORT_PHRASE;
+use super::{Crash, Violation, effective_ack_level};
 use crate::batch_generator::{BatchGenerator, BatchKey, IdentifiedBatch, Mismatch};
 use crate::ledger::Event;
 
@@ -52,21 +52,21 @@ pub(super) struct LogModel {
     enforce_fsync: bool,
     submissions: HashMap<BatchKey, Submission>,
     submission_count: u64,
-    /// The keys submitted in this run. `unverified_run_keys` holds the keys of earlier runs whose
+    /// The keys submitted in this run. `unverified_earlier_run_keys` holds the keys of earlier runs whose
     /// data has not been verified since their crash.
     current_run_keys: Vec<BatchKey>,
-    unverified_run_keys: Vec<BatchKey>,
+    unverified_earlier_run_keys: Vec<BatchKey>,
     /// The batches that were acknowledged or read, by base offset.
-    batches: BTreeMap<u64, LoggedBatch>,
+    batches_by_offset: BTreeMap<u64, LoggedBatch>,
     /// Everything below this offset must survive a kill. Everything below `durable_end` must
     /// survive a power cut.
     written_end: u64,
     durable_end: u64,
-    /// The log's end at the last startup. `max_time_at_open` is the highest timestamp assigned
+    /// The log's end at the last startup. `max_timestamp_at_open` is the highest timestamp assigned
     /// before that startup.
-    end_at_open: u64,
-    max_time_at_open: u64,
-    max_time: u64,
+    end_offset_at_open: u64,
+    max_timestamp_at_open: u64,
+    max_timestamp: u64,
 }
 
 /// A violated guarantee, without the context that `into_violation` adds.
@@ -82,7 +82,7 @@ impl LogViolation {
         LogViolation { offset: None, expected: expected.to_string(), found: found.to_string() }
     }
 
-    pub(super) fn at(
+    pub(super) fn at_offset(
         offset: u64,
         expected: impl fmt::Display,
         found: impl fmt::Display,
@@ -105,18 +105,18 @@ impl LogModel {
             submissions: HashMap::new(),
             submission_count: 0,
             current_run_keys: Vec::new(),
-            unverified_run_keys: Vec::new(),
-            batches: BTreeMap::new(),
+            unverified_earlier_run_keys: Vec::new(),
+            batches_by_offset: BTreeMap::new(),
             written_end: 0,
             durable_end: 0,
-            end_at_open: 0,
-            max_time_at_open: 0,
-            max_time: 0,
+            end_offset_at_open: 0,
+            max_timestamp_at_open: 0,
+            max_timestamp: 0,
         }
     }
 
-    pub(super) fn known_end(&self) -> u64 {
-        self.batches.last_key_value().map_or(0, |(_, known)| known.end)
+    pub(super) fn known_end_offset(&self) -> u64 {
+        self.batches_by_offset.last_key_value().map_or(0, |(_, known)| known.end)
     }
 
     pub(super) fn highest_sequence_number(&self, producer: u32) -> Option<u64> {
@@ -133,15 +133,15 @@ impl LogModel {
             .filter(|(_, submission)| submission.state != BatchState::Absent)
             .collect();
         exported.sort_by_key(|(_, submission)| submission.order);
-        let offered =
+        let submitted =
             exported.iter().map(|(key, _)| Event::Submitted { partition, key: **key, level });
-        let acked = self.batches.iter().map(|(base, known)| {
+        let acked = self.batches_by_offset.iter().map(|(base, known)| {
             let LoggedBatch { key, end, time } = *known;
             let message_count = (end - base) as u32;
             let appended = Appended { base_offset: *base, base_timestamp: time, message_count };
             Event::Acked { partition, key, level, appended }
         });
-        offered.chain(acked).collect()
+        submitted.chain(acked).collect()
     }
 
     pub(super) fn record_submission(
@@ -149,7 +149,7 @@ impl LogModel {
         key: BatchKey,
         level: Ack,
     ) -> Result<(), LogViolation> {
-        let level = effective_level(self.enforce_fsync, level);
+        let level = effective_ack_level(self.enforce_fsync, level);
         let submission = Submission {
             order: self.submission_count,
             level,
@@ -177,7 +177,7 @@ impl LogModel {
     ) -> Result<(), LogViolation> {
         let Appended { base_offset: base, base_timestamp: time, message_count } = appended;
         let Some(submission) = self.submissions.get_mut(&key) else {
-            return Err(LogViolation::at(
+            return Err(LogViolation::at_offset(
                 base,
                 "a response to a submitted batch",
                 format!("{key:?}"),
@@ -185,44 +185,44 @@ impl LogModel {
         };
         if submission.state != BatchState::Pending {
             let found = format!("another one to {key:?}, which is {:?}", submission.state);
-            return Err(LogViolation::at(base, "one response per submitted batch", found));
+            return Err(LogViolation::at_offset(base, "one response per submitted batch", found));
         }
         submission.state = BatchState::Stored(base);
         let level = submission.level;
         let end = base + u64::from(message_count);
-        if base < self.end_at_open {
-            let expected = format!("new offsets, from {} on", self.end_at_open);
-            return Err(LogViolation::at(base, expected, format!("the response to {key:?}")));
+        if base < self.end_offset_at_open {
+            let expected = format!("new offsets, from {} on", self.end_offset_at_open);
+            return Err(LogViolation::at_offset(base, expected, format!("the response to {key:?}")));
         }
-        if time <= self.max_time_at_open {
+        if time <= self.max_timestamp_at_open {
             let expected =
-                format!("a time after {}, which was assigned earlier", self.max_time_at_open);
-            return Err(LogViolation::at(
+                format!("a time after {}, which was assigned earlier", self.max_timestamp_at_open);
+            return Err(LogViolation::at_offset(
                 base,
                 expected,
                 format!("{time} in the response to {key:?}"),
             ));
         }
-        self.insert(base, LoggedBatch { key, end, time })?;
-        self.record_guarantee(end, level);
+        self.insert_acked_batch(base, LoggedBatch { key, end, time })?;
+        self.record_ack_level_reached(end, level);
         Ok(())
     }
 
     /// Adds an acknowledged batch, and checks its offsets and timestamp against its neighbours.
     /// Acknowledgements may be recorded in any order.
-    fn insert(&mut self, base: u64, known: LoggedBatch) -> Result<(), LogViolation> {
-        let before = self.batches.range(..=base).next_back();
-        let after = self.batches.range(base + 1..).next();
+    fn insert_acked_batch(&mut self, base: u64, known: LoggedBatch) -> Result<(), LogViolation> {
+        let before = self.batches_by_offset.range(..=base).next_back();
+        let after = self.batches_by_offset.range(base + 1..).next();
         for (at, other) in before.into_iter().chain(after) {
             let apart = if *at < base { other.end <= base } else { *at >= known.end };
             let in_order = (*at < base) == (other.time < known.time);
             if !(apart && in_order) || *at == base {
                 let found = format!("{known:?} there, beside {other:?} at {at}");
-                return Err(LogViolation::at(base, "unique offsets and ordered timestamps", found));
+                return Err(LogViolation::at_offset(base, "unique offsets and ordered timestamps", found));
             }
         }
-        self.max_time = self.max_time.max(known.time);
-        self.batches.insert(base, known);
+        self.max_timestamp = self.max_timestamp.max(known.time);
+        self.batches_by_offset.insert(base, known);
         Ok(())
     }
 
@@ -244,8 +244,8 @@ impl LogModel {
         }
     }
 
-    pub(super) fn record_guarantee(&mut self, end: u64, level: Ack) {
-        let level = effective_level(self.enforce_fsync, level);
+    pub(super) fn record_ack_level_reached(&mut self, end: u64, level: Ack) {
+        let level = effective_ack_level(self.enforce_fsync, level);
         if level >= Ack::Written {
             self.written_end = self.written_end.max(end);
         }
@@ -256,15 +256,15 @@ impl LogModel {
 
     /// Polls of an `enforce_fsync` topic only return durable data, so everything served must
     /// survive a power cut.
-    pub(super) fn record_served(&mut self, end: u64) {
+    pub(super) fn record_polled_up_to(&mut self, end: u64) {
         if self.enforce_fsync {
-            self.record_guarantee(end, Ack::Durable);
+            self.record_ack_level_reached(end, Ack::Durable);
         }
     }
 
     /// After a clean shutdown, everything is durable.
     pub(super) fn record_clean_shutdown(&mut self) {
-        self.record_guarantee(self.known_end(), Ack::Durable);
+        self.record_ack_level_reached(self.known_end_offset(), Ack::Durable);
     }
 
     pub(super) fn record_crash(&mut self, crash: Crash) {
@@ -283,7 +283,7 @@ impl LogModel {
         let IdentifiedBatch { key, header } = *stored;
         let base = header.base_offset;
         if base != next {
-            return Err(LogViolation::at(
+            return Err(LogViolation::at_offset(
                 next,
                 "dense offsets",
                 format!("{key:?} at offset {base}"),
@@ -294,18 +294,18 @@ impl LogModel {
             end: base + u64::from(header.message_count),
             time: header.base_timestamp,
         };
-        for (at, acked) in self.batches.range(base..known.end) {
+        for (at, acked) in self.batches_by_offset.range(base..known.end) {
             if (*at, acked.key, acked.end) != (base, key, known.end) {
                 let expected = format!("{acked:?}, as acknowledged");
-                return Err(LogViolation::at(*at, expected, format!("{known:?} at offset {base}")));
+                return Err(LogViolation::at_offset(*at, expected, format!("{known:?} at offset {base}")));
             }
             if acked.time != known.time {
                 let expected = format!("{key:?} of time {}, as acknowledged", acked.time);
-                return Err(LogViolation::at(base, expected, format!("time {}", known.time)));
+                return Err(LogViolation::at_offset(base, expected, format!("time {}", known.time)));
             }
         }
         let Some(submission) = self.submissions.get_mut(&key) else {
-            return Err(LogViolation::at(
+            return Err(LogViolation::at_offset(
                 base,
                 "a submitted batch",
                 format!("{key:?}, which was never submitted"),
@@ -313,7 +313,7 @@ impl LogModel {
         };
         if base >= submission.offset_limit {
             let expected = format!("{key:?} below {} or nowhere", submission.offset_limit);
-            return Err(LogViolation::at(
+            return Err(LogViolation::at_offset(
                 base,
                 expected,
                 "the batch, although it was lost in a crash",
@@ -324,15 +324,15 @@ impl LogModel {
             BatchState::Stored(at) if at == base => {}
             BatchState::Stored(at) => {
                 let found = format!("it at {base} as well");
-                return Err(LogViolation::at(base, format!("{key:?} at offset {at} only"), found));
+                return Err(LogViolation::at_offset(base, format!("{key:?} at offset {at} only"), found));
             }
             BatchState::Absent => {
                 let found = format!("{key:?}, which was rejected, or missing after a crash");
-                return Err(LogViolation::at(base, "no batch that was rejected or lost", found));
+                return Err(LogViolation::at_offset(base, "no batch that was rejected or lost", found));
             }
         }
-        self.max_time = self.max_time.max(known.time);
-        self.batches.insert(base, known);
+        self.max_timestamp = self.max_timestamp.max(known.time);
+        self.batches_by_offset.insert(base, known);
         Ok(known)
     }
 
@@ -341,7 +341,7 @@ impl LogModel {
         self.set_recovered_end(end)?;
         for key in self.current_run_keys.drain(..) {
             self.submissions.get_mut(&key).expect("it was offered").offset_limit = end;
-            self.unverified_run_keys.push(key);
+            self.unverified_earlier_run_keys.push(key);
         }
         Ok(())
     }
@@ -350,7 +350,7 @@ impl LogModel {
     fn finish_verification(&mut self, end: u64) -> Result<(), LogViolation> {
         self.check_no_holes(end)?;
         self.set_recovered_end(end)?;
-        for key in self.current_run_keys.drain(..).chain(self.unverified_run_keys.drain(..)) {
+        for key in self.current_run_keys.drain(..).chain(self.unverified_earlier_run_keys.drain(..)) {
             let submission = self.submissions.get_mut(&key).expect("it was offered");
             if let BatchState::Pending | BatchState::Failed = submission.state {
                 submission.state = BatchState::Absent;
@@ -364,19 +364,19 @@ impl LogModel {
     fn set_recovered_end(&mut self, end: u64) -> Result<(), LogViolation> {
         if end < self.written_end {
             let kept = self.written_end;
-            let lost = self.batches.range(end..).find(|(_, known)| known.end <= kept);
+            let lost = self.batches_by_offset.range(end..).find(|(_, known)| known.end <= kept);
             let lost = lost.map_or(String::new(), |(_, known)| format!(", {:?} first", known.key));
-            let expected = format!("everything below {kept}, {LOST_ACK_MARKER}{lost}");
-            return Err(LogViolation::at(end, expected, format!("the log ends at {end}")));
+            let expected = format!("everything below {kept}, {LOST_ACK_REPORT_PHRASE}{lost}");
+            return Err(LogViolation::at_offset(end, expected, format!("the log ends at {end}")));
         }
-        for (_, known) in self.batches.split_off(&end) {
+        for (_, known) in self.batches_by_offset.split_off(&end) {
             self.submissions.get_mut(&known.key).expect("it was offered").state =
                 BatchState::Absent;
         }
         self.written_end = end;
         self.durable_end = end;
-        self.end_at_open = end;
-        self.max_time_at_open = self.max_time;
+        self.end_offset_at_open = end;
+        self.max_timestamp_at_open = self.max_timestamp;
         Ok(())
     }
 
@@ -400,7 +400,7 @@ impl LogModel {
                 && order < *later
             {
                 let expected = format!("{key:?} before it, which was submitted earlier");
-                return Err(LogViolation::at(
+                return Err(LogViolation::at_offset(
                     *base,
                     expected,
                     "a batch from the middle is missing",
@@ -415,29 +415,29 @@ impl LogModel {
 #[must_use = "`finish` says whether all is there"]
 pub struct LogVerifier<'a> {
     log: &'a mut LogModel,
-    context: Violation,
-    next: u64,
-    last_time: u64,
+    violation_template: Violation,
+    next_offset: u64,
+    last_timestamp: u64,
     /// For each producer, the submission index of the batch that was read last.
-    last_order_by_producer: HashMap<u32, u64>,
-    batches: u64,
+    last_submission_index_by_producer: HashMap<u32, u64>,
+    batches_checked: u64,
 }
 
 impl<'a> LogVerifier<'a> {
     pub(super) fn new(log: &'a mut LogModel, context: Violation) -> LogVerifier<'a> {
         LogVerifier {
             log,
-            context,
-            next: 0,
-            last_time: 0,
-            last_order_by_producer: HashMap::new(),
-            batches: 0,
+            violation_template: context,
+            next_offset: 0,
+            last_timestamp: 0,
+            last_submission_index_by_producer: HashMap::new(),
+            batches_checked: 0,
         }
     }
 
     /// Returns the offset at which the next batch must begin.
     pub fn next_offset(&self) -> u64 {
-        self.next
+        self.next_offset
     }
 
     /// Checks the next batch, given as its stored bytes.
@@ -446,28 +446,28 @@ impl<'a> LogVerifier<'a> {
     /// The history does not allow this batch at this offset.
     pub fn check_batch(&mut self, bytes: &[u8]) -> Result<IdentifiedBatch, Violation> {
         let id = self.log.id;
-        self.check(bytes).map_err(|fault| fault.into_violation(id, self.context.clone()))
+        self.check_batch_and_advance(bytes).map_err(|fault| fault.into_violation(id, self.violation_template.clone()))
     }
 
-    fn check(&mut self, bytes: &[u8]) -> Result<IdentifiedBatch, LogViolation> {
-        let next = self.next;
-        let stored = self.log.generator.identify(self.log.id, bytes);
+    fn check_batch_and_advance(&mut self, bytes: &[u8]) -> Result<IdentifiedBatch, LogViolation> {
+        let next = self.next_offset;
+        let stored = self.log.generator.identify_and_verify(self.log.id, bytes);
         let stored = stored
-            .map_err(|Mismatch { expected, found }| LogViolation::at(next, expected, found))?;
+            .map_err(|Mismatch { expected, found }| LogViolation::at_offset(next, expected, found))?;
         let known = self.log.check_read_batch(next, &stored)?;
-        if known.time <= self.last_time {
-            let expected = format!("a time after {}, of the batch before", self.last_time);
-            return Err(LogViolation::at(next, expected, known.time));
+        if known.time <= self.last_timestamp {
+            let expected = format!("a time after {}, of the batch before", self.last_timestamp);
+            return Err(LogViolation::at_offset(next, expected, known.time));
         }
         let order = self.log.submissions[&known.key].order;
-        if let Some(last) = self.last_order_by_producer.insert(known.key.producer, order)
+        if let Some(last) = self.last_submission_index_by_producer.insert(known.key.producer, order)
             && last >= order
         {
             let found = format!("{:?} after one that was submitted later", known.key);
-            return Err(LogViolation::at(next, "the order of each producer", found));
+            return Err(LogViolation::at_offset(next, "the order of each producer", found));
         }
-        (self.next, self.last_time) = (known.end, known.time);
-        self.batches += 1;
+        (self.next_offset, self.last_timestamp) = (known.end, known.time);
+        self.batches_checked += 1;
         Ok(stored)
     }
 
@@ -479,12 +479,12 @@ impl<'a> LogVerifier<'a> {
     /// A guaranteed batch is missing.
     pub fn finish(self, end: u64) -> Result<u64, Violation> {
         let id = self.log.id;
-        let fault = match self.next == end {
+        let fault = match self.next_offset == end {
             true => self.log.finish_verification(end).err(),
             false => {
-                Some(LogViolation::at(self.next, format!("more batches, up to {end}"), "none"))
+                Some(LogViolation::at_offset(self.next_offset, format!("more batches, up to {end}"), "none"))
             }
         };
-        fault.map_or(Ok(self.batches), |fault| Err(fault.into_violation(id, self.context)))
+        fault.map_or(Ok(self.batches_checked), |fault| Err(fault.into_violation(id, self.violation_template)))
     }
 }

@@ -5,13 +5,13 @@
 //! | --- | --- |
 //! | a `written` batch survives a kill and a `durable` one a power cut, with all earlier batches | [`LogVerifier::finish`] checks the log's end |
 //! | only a suffix is lost, never a batch from the middle | [`LogVerifier::check_batch`]: offsets are contiguous, and each acknowledged batch is at its offset; [`LogVerifier::finish`]: no producer's batch is missing before a later one |
-//! | batches are unchanged, byte for byte | [`LogVerifier::check_batch`], using `BatchGenerator::identify` |
+//! | batches are unchanged, byte for byte | [`LogVerifier::check_batch`], using `BatchGenerator::identify_and_verify` |
 //! | each producer's order is kept | [`LogVerifier::check_batch`] |
 //! | timestamps strictly increase, also across restarts | [`LogVerifier::check_batch`], [`History::record`] |
 //! | guaranteed offsets are not reassigned | [`History::record`] |
 //! | a rejected or lost batch does not reappear | [`LogVerifier::check_batch`] |
 //! | data served after recovery is durable | [`LogVerifier::finish`] requires it to survive the next crash |
-//! | polls of `enforce_fsync` topics end at `durable` | [`Event::Served`] marks the data as durable |
+//! | polls of `enforce_fsync` topics end at `durable` | [`Event::PollServed`] marks the data as durable |
 //! | a catalog change is atomic, and durable once acknowledged; stored offsets and a log's start never move back | [`History::check_snapshot`] |
 //!
 //! After a crash, every partition must be verified before anything more is recorded. Alternatively,
@@ -40,7 +40,7 @@ use stream_model::{StreamModel, StreamViolation};
 pub use log_model::LogVerifier;
 
 /// The phrase that identifies a violation report about the loss of an acknowledged message.
-pub(crate) const LOST_ACK_MARKER: &str = "which was acknowledged";
+pub(crate) const LOST_ACK_REPORT_PHRASE: &str = "which was acknowledged";
 
 /// How a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub enum Crash {
 pub struct History {
     generator: BatchGenerator,
     replay_command: String,
-    round: u64,
+    crash_count: u64,
     logs: BTreeMap<PartitionId, LogModel>,
     stream_model: StreamModel,
 }
@@ -77,7 +77,7 @@ pub struct Violation {
     /// A description of the actual state.
     pub found: String,
     /// The command that reproduces the run.
-    pub replay: String,
+    pub replay_command: String,
 }
 
 impl History {
@@ -86,7 +86,7 @@ impl History {
     pub fn new(generator: BatchGenerator, replay_command: impl Into<String>) -> History {
         let (replay_command, logs, stream_model) =
             (replay_command.into(), BTreeMap::new(), StreamModel::default());
-        History { generator, replay_command, round: 0, logs, stream_model }
+        History { generator, replay_command, crash_count: 0, logs, stream_model }
     }
 
     /// Sets the command that reproduces the run. Later violation reports include it.
@@ -110,13 +110,13 @@ impl History {
     }
 
     /// Returns the number of crashes so far.
-    pub fn round(&self) -> u64 {
-        self.round
+    pub fn crash_count(&self) -> u64 {
+        self.crash_count
     }
 
     /// Returns the offset after the last batch of `id` that was acknowledged or read.
-    pub fn known_end(&self, id: PartitionId) -> u64 {
-        self.logs.get(&id).map_or(0, LogModel::known_end)
+    pub fn known_end_offset(&self, id: PartitionId) -> u64 {
+        self.logs.get(&id).map_or(0, LogModel::known_end_offset)
     }
 
     /// Records all events of a run's ledger.
@@ -134,35 +134,35 @@ impl History {
     pub fn record_event(&mut self, event: &Event) -> Result<(), Violation> {
         match *event {
             // The previous run may have been killed, losing anything that was not yet written.
-            Event::Opening => {
+            Event::EngineOpening => {
                 self.stream_model.record_crash(Crash::Kill);
                 Ok(())
             }
-            Event::Opened | Event::Journaled(_) | Event::Closing => Ok(()),
-            Event::Closed => {
+            Event::EngineOpened | Event::JournalStatsDelta(_) | Event::EngineClosing => Ok(()),
+            Event::EngineClosed => {
                 self.logs.values_mut().for_each(LogModel::record_clean_shutdown);
                 self.stream_model.record_clean_shutdown();
                 Ok(())
             }
-            Event::StreamObserved(ref found) => self.check_snapshot(found),
-            Event::StreamImported(ref found) => {
+            Event::SnapshotObserved(ref found) => self.check_snapshot(found),
+            Event::SnapshotImported(ref found) => {
                 self.stream_model.import_snapshot(found);
                 Ok(())
             }
-            Event::Changing(_) | Event::Changed { .. } => {
+            Event::ChangeRequested(_) | Event::ChangeAcked { .. } => {
                 self.update_stream_model(|model| model.record_event(event))
             }
             Event::Submitted { partition, .. }
             | Event::Acked { partition, .. }
             | Event::Failed { partition, .. }
-                if partition.stream == changes::STREAM =>
+                if partition.stream == changes::OPERATOR_STREAM_ID =>
             {
                 self.update_stream_model(|model| model.record_event(event))
             }
             Event::Violation(ref what) => {
                 Err(self.violation("no violation reported by the writer", what))
             }
-            Event::Recovered { partition, end } => {
+            Event::Recovered { partition, end_offset: end } => {
                 self.update_log(partition, |log| log.record_recovery(end))
             }
             Event::Submitted { partition, key, level } => {
@@ -177,12 +177,12 @@ impl History {
             Event::Failed { partition, key } => {
                 self.update_log(partition, |log| log.record_failure(key))
             }
-            Event::LevelReached { partition, end, level } => self.update_log(partition, |log| {
-                log.record_guarantee(end, level);
+            Event::AckLevelReached { partition, end_offset: end, level } => self.update_log(partition, |log| {
+                log.record_ack_level_reached(end, level);
                 Ok(())
             }),
-            Event::Served { partition, end } => self.update_log(partition, |log| {
-                log.record_served(end);
+            Event::PollServed { partition, end_offset: end } => self.update_log(partition, |log| {
+                log.record_polled_up_to(end);
                 Ok(())
             }),
         }
@@ -193,13 +193,13 @@ impl History {
     ///
     /// # Errors
     /// The snapshot is not a state that the recorded events allow.
-    pub fn check_snapshot(&mut self, found: &StreamSnapshot) -> Result<(), Violation> {
-        self.update_stream_model(|model| model.check_snapshot(found))
+    pub fn check_snapshot(&mut self, snapshot: &StreamSnapshot) -> Result<(), Violation> {
+        self.update_stream_model(|model| model.check_snapshot(snapshot))
     }
 
     /// Records that the current run has ended.
     pub fn record_crash(&mut self, crash: Crash) {
-        self.round += 1;
+        self.crash_count += 1;
         self.logs.values_mut().for_each(|log| log.record_crash(crash));
         self.stream_model.record_crash(crash);
     }
@@ -216,7 +216,7 @@ impl History {
     ) -> Result<LogVerifier<'_>, Violation> {
         if start != 0 {
             let fault =
-                LogViolation::at(0, "the first retained offset, as nothing was trimmed", start);
+                LogViolation::at_offset(0, "the first retained offset, as nothing was trimmed", start);
             return Err(self.partition_violation(id, fault));
         }
         let context = self.violation("a partition that was added", "none");
@@ -230,12 +230,12 @@ impl History {
     pub fn violation(&self, expected: impl fmt::Display, found: impl fmt::Display) -> Violation {
         Violation {
             seed: self.generator.seed(),
-            round: self.round,
+            round: self.crash_count,
             partition: None,
             offset: None,
             expected: expected.to_string(),
             found: found.to_string(),
-            replay: self.replay_command.clone(),
+            replay_command: self.replay_command.clone(),
         }
     }
 
@@ -251,7 +251,7 @@ impl History {
     /// stored, and the batches that may be stored. Lost batches are omitted, so the other history
     /// treats them as never submitted.
     pub fn export_events(&self) -> Vec<Event> {
-        let imported = Event::StreamImported(self.stream_model.snapshot());
+        let imported = Event::SnapshotImported(self.stream_model.snapshot());
         self.logs.values().flat_map(LogModel::export_events).chain([imported]).collect()
     }
 
@@ -287,13 +287,13 @@ impl History {
 
 /// Returns the level that an acknowledgement guarantees: always `Durable` in an `enforce_fsync`
 /// topic.
-fn effective_level(enforce_fsync: bool, level: Ack) -> Ack {
+fn effective_ack_level(enforce_fsync: bool, level: Ack) -> Ack {
     if enforce_fsync { Ack::Durable } else { level }
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Violation { seed, round, partition, offset, expected, found, replay } = self;
+        let Violation { seed, round, partition, offset, expected, found, replay_command: replay } = self;
         write!(f, "guarantee violated: seed {seed:#x}, round {round}")?;
         if let Some(partition) = partition {
             write!(f, ", {partition}")?;

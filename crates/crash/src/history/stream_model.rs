@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, VecDeque};
 use corelog::{Ack, Appended, PartitionId};
 
 use super::log_model::LogViolation;
-use super::{Crash, effective_level};
+use super::{Crash, effective_ack_level};
 use crate::changes::{
-    BatchLocation, Change, PartitionSnapshot, STREAM, StreamSnapshot, TopicSnapshot,
+    BatchLocation, Change, PartitionSnapshot, OPERATOR_STREAM_ID, StreamSnapshot, TopicSnapshot,
 };
 use crate::batch_generator::BatchKey;
 use crate::ledger::Event;
@@ -30,7 +30,7 @@ pub(super) struct StreamModel {
     /// The lowest acknowledgement level that guarantees that a batch has survived the crashes since
     /// the last snapshot: `Written` after a kill, `Durable` after a power cut. `None` if there was
     /// no crash.
-    surviving_level: Option<Ack>,
+    min_ack_level_to_survive: Option<Ack>,
 }
 
 type Topics = BTreeMap<u32, TopicModel>;
@@ -43,7 +43,7 @@ enum Request {
 
 #[derive(Debug, Clone)]
 struct TopicModel {
-    name: u64,
+    name_suffix: u64,
     enforce_fsync: bool,
     partitions: Vec<PartitionModel>,
 }
@@ -51,38 +51,38 @@ struct TopicModel {
 /// The model of one incarnation of a partition. A purge starts a new one.
 #[derive(Debug, Clone, Default)]
 struct PartitionModel {
-    start: u64,
+    start_offset: u64,
     /// The batches in the log, each with the level that it is known to have reached.
     batches: Vec<(BatchLocation, Ack)>,
     /// The highest timestamp ever assigned in this incarnation.
-    max_time: u64,
+    max_timestamp: u64,
     /// The unacknowledged batches that may follow `batches`, in order.
     unacknowledged_keys: Vec<BatchKey>,
     /// Whether an unacknowledged trim may have advanced the start.
     may_be_trimmed: bool,
-    offsets: BTreeMap<u32, ConsumerOffset>,
+    offsets_by_consumer: BTreeMap<u32, ConsumerOffset>,
 }
 
 /// The values that a consumer's stored offset may have.
 #[derive(Debug, Clone, Default)]
 struct ConsumerOffset {
     /// The last value that was stored durably.
-    durable: Option<u64>,
+    durable_value: Option<u64>,
     /// The values stored since then, any of which may have survived a crash.
-    later_values: Vec<Option<u64>>,
+    non_durable_values: Vec<Option<u64>>,
 }
 
 impl StreamModel {
     /// Records an event of the operator's stream.
     pub(super) fn record_event(&mut self, event: &Event) -> Result<(), StreamViolation> {
         match event {
-            Event::Changing(change) => {
+            Event::ChangeRequested(change) => {
                 self.unacknowledged.push_back(Request::Change(change.clone()));
                 Ok(())
             }
-            Event::Changed { change, start } => {
+            Event::ChangeAcked { change, start_offset_after_trim: start } => {
                 self.complete_request(&Request::Change(change.clone()))?;
-                apply(&mut self.topics, change, Some(*start))
+                apply_change(&mut self.topics, change, Some(*start))
             }
             Event::Submitted { partition, key, level } => {
                 let (partition, key, level) = (*partition, *key, *level);
@@ -92,8 +92,8 @@ impl StreamModel {
             Event::Acked { partition, key, level, appended } => {
                 let (partition, key, level) = (*partition, *key, *level);
                 self.complete_request(&Request::Append { partition, key, level })?;
-                let (topic, part) = find_partition(&mut self.topics, partition)?;
-                let level = effective_level(topic, level);
+                let (enforce_fsync, part) = fsync_flag_and_partition(&mut self.topics, partition)?;
+                let level = effective_ack_level(enforce_fsync, level);
                 part.record_ack(key, *appended, level).map_err(|fault| (Some(partition), fault))
             }
             // The append may or may not be stored, so it stays in `unacknowledged`.
@@ -120,8 +120,8 @@ impl StreamModel {
         let topics = self.topics.values_mut();
         for part in topics.flat_map(|topic| &mut topic.partitions) {
             part.batches.iter_mut().for_each(|(_, level)| *level = Ack::Durable);
-            for offset in part.offsets.values_mut() {
-                *offset = ConsumerOffset { durable: offset.latest(), later_values: Vec::new() };
+            for offset in part.offsets_by_consumer.values_mut() {
+                *offset = ConsumerOffset { durable_value: offset.latest(), non_durable_values: Vec::new() };
             }
         }
     }
@@ -131,38 +131,38 @@ impl StreamModel {
             Crash::Kill => Ack::Written,
             Crash::PowerCut => Ack::Durable,
         };
-        self.surviving_level = self.surviving_level.max(Some(kept));
+        self.min_ack_level_to_survive = self.min_ack_level_to_survive.max(Some(kept));
     }
 
     /// Replaces the model's state with the snapshot, without checking it.
-    pub(super) fn import_snapshot(&mut self, found: &StreamSnapshot) {
+    pub(super) fn import_snapshot(&mut self, snapshot: &StreamSnapshot) {
         *self = StreamModel::default();
-        for (id, TopicSnapshot { name, enforce_fsync, partitions }) in &found.topics {
+        for (id, TopicSnapshot { name_suffix: name, enforce_fsync, partitions }) in &snapshot.topics {
             let partitions = partitions.iter().map(|_| PartitionModel::default()).collect();
-            let topic = TopicModel { name: *name, enforce_fsync: *enforce_fsync, partitions };
+            let topic = TopicModel { name_suffix: *name, enforce_fsync: *enforce_fsync, partitions };
             self.topics.insert(*id, topic);
         }
-        self.adopt_snapshot(found);
+        self.adopt_snapshot(snapshot);
     }
 
     /// Returns the known state, in the form that [`StreamModel::import_snapshot`] takes.
     pub(super) fn snapshot(&self) -> StreamSnapshot {
         let part = |part: &PartitionModel| PartitionSnapshot {
-            start: part.start,
-            end: part.end(),
+            start_offset: part.start_offset,
+            end_offset: part.end_offset(),
             batches: part.batches.iter().map(|(batch, _)| *batch).collect(),
-            offsets: part
-                .offsets
+            offsets_by_consumer: part
+                .offsets_by_consumer
                 .iter()
                 .filter_map(|(consumer_id, o)| Some((*consumer_id, o.latest()?)))
                 .collect(),
         };
         let topic = |(id, topic): (&u32, &TopicModel)| {
-            let TopicModel { name, enforce_fsync, ref partitions } = *topic;
+            let TopicModel { name_suffix: name, enforce_fsync, ref partitions } = *topic;
             (
                 *id,
                 TopicSnapshot {
-                    name,
+                    name_suffix: name,
                     enforce_fsync,
                     partitions: partitions.iter().map(part).collect(),
                 },
@@ -173,16 +173,16 @@ impl StreamModel {
 
     /// Checks a snapshot taken after startup. From now on, everything in it must survive, and
     /// anything absent from it must not reappear.
-    pub(super) fn check_snapshot(&mut self, found: &StreamSnapshot) -> Result<(), StreamViolation> {
+    pub(super) fn check_snapshot(&mut self, snapshot: &StreamSnapshot) -> Result<(), StreamViolation> {
         let changes =
             self.unacknowledged.iter().filter(|request| request.is_catalog_change()).count();
         let mut violation = None;
         for applied_changes in (0..=changes).rev() {
-            let topics = self.candidate_state(applied_changes)?;
-            match self.check_against_candidate(&topics, found) {
+            let topics = self.state_after_unacked_changes(applied_changes)?;
+            match self.check_snapshot_against_topics(&topics, snapshot) {
                 Ok(()) => {
                     self.topics = topics;
-                    self.adopt_snapshot(found);
+                    self.adopt_snapshot(snapshot);
                     return Ok(());
                 }
                 // If no candidate state matches, the closest mismatch is reported. One within a
@@ -199,7 +199,7 @@ impl StreamModel {
 
     /// Returns the state that results if the first `changes` unacknowledged catalog changes took
     /// effect.
-    fn candidate_state(&self, mut changes: usize) -> Result<Topics, StreamViolation> {
+    fn state_after_unacked_changes(&self, mut changes: usize) -> Result<Topics, StreamViolation> {
         let mut topics = self.topics.clone();
         for request in &self.unacknowledged {
             if request.is_catalog_change() {
@@ -209,29 +209,29 @@ impl StreamModel {
                 changes -= 1;
             }
             match request {
-                Request::Change(change) => apply(&mut topics, change, None)?,
+                Request::Change(change) => apply_change(&mut topics, change, None)?,
                 Request::Append { partition, key, .. } => {
-                    find_partition(&mut topics, *partition)?.1.unacknowledged_keys.push(*key);
+                    fsync_flag_and_partition(&mut topics, *partition)?.1.unacknowledged_keys.push(*key);
                 }
             }
         }
         Ok(topics)
     }
 
-    fn check_against_candidate(
+    fn check_snapshot_against_topics(
         &self,
         topics: &Topics,
-        found: &StreamSnapshot,
+        snapshot: &StreamSnapshot,
     ) -> Result<(), StreamViolation> {
         let names = |one: Vec<(u32, u64, bool, usize)>| format!("topics {one:?}");
         let expected: Vec<_> = topics
             .iter()
-            .map(|(id, topic)| (*id, topic.name, topic.enforce_fsync, topic.partitions.len()))
+            .map(|(id, topic)| (*id, topic.name_suffix, topic.enforce_fsync, topic.partitions.len()))
             .collect();
-        let actual: Vec<_> = found
+        let actual: Vec<_> = snapshot
             .topics
             .iter()
-            .map(|(id, topic)| (*id, topic.name, topic.enforce_fsync, topic.partitions.len()))
+            .map(|(id, topic)| (*id, topic.name_suffix, topic.enforce_fsync, topic.partitions.len()))
             .collect();
         if expected != actual {
             let description =
@@ -239,10 +239,10 @@ impl StreamModel {
             return Err((None, LogViolation::new(description, names(actual))));
         }
         for (id, topic) in topics {
-            let observed = &found.topics[id].partitions;
+            let observed = &snapshot.topics[id].partitions;
             for ((part, observed), partition) in topic.partitions.iter().zip(observed).zip(0..) {
-                let partition_id = PartitionId::new(STREAM, *id, partition);
-                part.check_snapshot(observed, self.surviving_level)
+                let partition_id = PartitionId::new(OPERATOR_STREAM_ID, *id, partition);
+                part.check_snapshot(observed, self.min_ack_level_to_survive)
                     .map_err(|fault| (Some(partition_id), fault))?;
             }
         }
@@ -250,15 +250,15 @@ impl StreamModel {
     }
 
     /// Makes a snapshot that has passed the checks the new known state.
-    fn adopt_snapshot(&mut self, found: &StreamSnapshot) {
-        for (id, observed) in &found.topics {
+    fn adopt_snapshot(&mut self, snapshot: &StreamSnapshot) {
+        for (id, observed) in &snapshot.topics {
             let topic = self.topics.get_mut(id).expect("it fits");
             for (part, observed) in topic.partitions.iter_mut().zip(&observed.partitions) {
                 part.adopt_snapshot(observed);
             }
         }
         self.unacknowledged.clear();
-        self.surviving_level = None;
+        self.min_ack_level_to_survive = None;
     }
 }
 
@@ -269,7 +269,7 @@ impl Request {
 }
 
 /// Returns the topic's `enforce_fsync` option and the partition's model.
-fn find_partition(
+fn fsync_flag_and_partition(
     topics: &mut Topics,
     id: PartitionId,
 ) -> Result<(bool, &mut PartitionModel), StreamViolation> {
@@ -284,7 +284,7 @@ fn find_partition(
 /// Applies `change` to the model. `acked_start` is set if the change was acknowledged, and for a
 /// trim holds the log's new start. An unacknowledged offset store or trim is only recorded as
 /// possible.
-fn apply(
+fn apply_change(
     topics: &mut Topics,
     change: &Change,
     acked_start: Option<u64>,
@@ -300,13 +300,13 @@ fn apply(
     match change {
         Change::CreateTopic { topic, name, partitions, enforce_fsync } => {
             let partitions = fresh(*partitions).collect();
-            let new = TopicModel { name: *name, enforce_fsync: *enforce_fsync, partitions };
+            let new = TopicModel { name_suffix: *name, enforce_fsync: *enforce_fsync, partitions };
             if topics.insert(*topic, new).is_some() {
                 let found = format!("topic {topic}, which existed");
                 return Err((None, LogViolation::new("a free id", found)));
             }
         }
-        Change::RenameTopic { topic, name } => find_topic(topics, topic)?.name = *name,
+        Change::RenameTopic { topic, name } => find_topic(topics, topic)?.name_suffix = *name,
         Change::PurgeTopic { topic } => {
             let partitions = &mut find_topic(topics, topic)?.partitions;
             partitions.iter_mut().for_each(|part| *part = PartitionModel::default());
@@ -323,17 +323,17 @@ fn apply(
             partitions.truncate(partitions.len().saturating_sub(*count as usize));
         }
         Change::StoreOffset { partition, consumer_id, offset, level } => {
-            let (sync, part) = find_partition(topics, *partition)?;
-            let stored = part.offsets.entry(*consumer_id).or_default();
+            let (sync, part) = fsync_flag_and_partition(topics, *partition)?;
+            let stored = part.offsets_by_consumer.entry(*consumer_id).or_default();
             match acked_start {
-                Some(_) if effective_level(sync, *level) >= Ack::Written => {
-                    *stored = ConsumerOffset { durable: *offset, later_values: Vec::new() };
+                Some(_) if effective_ack_level(sync, *level) >= Ack::Written => {
+                    *stored = ConsumerOffset { durable_value: *offset, non_durable_values: Vec::new() };
                 }
-                _ => stored.later_values.push(*offset),
+                _ => stored.non_durable_values.push(*offset),
             }
         }
         Change::Trim { partition, .. } => {
-            let (_, part) = find_partition(topics, *partition)?;
+            let (_, part) = fsync_flag_and_partition(topics, *partition)?;
             match acked_start {
                 Some(start) => {
                     part.record_trim(start).map_err(|fault| (Some(*partition), fault))?
@@ -347,13 +347,13 @@ fn apply(
 
 impl ConsumerOffset {
     fn latest(&self) -> Option<u64> {
-        self.later_values.last().copied().unwrap_or(self.durable)
+        self.non_durable_values.last().copied().unwrap_or(self.durable_value)
     }
 }
 
 impl PartitionModel {
-    fn end(&self) -> u64 {
-        self.batches.last().map_or(self.start, |(last, _)| last.end)
+    fn end_offset(&self) -> u64 {
+        self.batches.last().map_or(self.start_offset, |(last, _)| last.end)
     }
 
     fn record_ack(
@@ -363,17 +363,17 @@ impl PartitionModel {
         level: Ack,
     ) -> Result<(), LogViolation> {
         let Appended { base_offset: base, base_timestamp: time, message_count } = appended;
-        if base != self.end() {
-            return Err(LogViolation::at(
+        if base != self.end_offset() {
+            return Err(LogViolation::at_offset(
                 base,
-                format!("the next offset, {}", self.end()),
+                format!("the next offset, {}", self.end_offset()),
                 "another",
             ));
         }
-        if time <= self.max_time {
-            return Err(LogViolation::at(base, format!("a time after {}", self.max_time), time));
+        if time <= self.max_timestamp {
+            return Err(LogViolation::at_offset(base, format!("a time after {}", self.max_timestamp), time));
         }
-        self.max_time = time;
+        self.max_timestamp = time;
         let batch = BatchLocation { key, base, end: base + u64::from(message_count), time };
         self.batches.push((batch, level));
         Ok(())
@@ -381,25 +381,25 @@ impl PartitionModel {
 
     /// Checks and records an acknowledged trim that deleted everything below `start`.
     fn record_trim(&mut self, start: u64) -> Result<(), LogViolation> {
-        self.check_start(start, start)?;
-        let lowest = self.offsets.values().filter_map(ConsumerOffset::latest).min();
-        if lowest.is_some_and(|lowest| start > self.start && start > lowest + 1) {
+        self.check_start_offset(start, start)?;
+        let lowest = self.offsets_by_consumer.values().filter_map(ConsumerOffset::latest).min();
+        if lowest.is_some_and(|lowest| start > self.start_offset && start > lowest + 1) {
             let expected = format!("everything above {lowest:?}, which a consumer has stored");
-            return Err(LogViolation::at(start, expected, "deleted up to here"));
+            return Err(LogViolation::at_offset(start, expected, "deleted up to here"));
         }
-        self.start = start;
+        self.start_offset = start;
         self.batches.retain(|(batch, _)| batch.base >= start);
         Ok(())
     }
 
     /// Checks that `start` is at a batch boundary, and has not moved back.
-    fn check_start(&self, start: u64, end: u64) -> Result<(), LogViolation> {
+    fn check_start_offset(&self, start: u64, end: u64) -> Result<(), LogViolation> {
         let known = self.batches.iter().any(|(batch, _)| batch.base == start);
-        match start >= self.start && (known || start == end) {
+        match start >= self.start_offset && (known || start == end) {
             true => Ok(()),
             false => {
-                let expected = format!("a start of a batch from {} on", self.start);
-                Err(LogViolation::at(start, expected, "the first retained offset"))
+                let expected = format!("a start of a batch from {} on", self.start_offset);
+                Err(LogViolation::at_offset(start, expected, "the first retained offset"))
             }
         }
     }
@@ -412,42 +412,42 @@ impl PartitionModel {
         surviving_level: Option<Ack>,
     ) -> Result<(), LogViolation> {
         let known: Vec<_> =
-            self.batches.iter().filter(|(batch, _)| batch.base >= observed.start).collect();
+            self.batches.iter().filter(|(batch, _)| batch.base >= observed.start_offset).collect();
         let first = observed.batches.first();
         let first_key_index = first
             .and_then(|first| self.unacknowledged_keys.iter().position(|key| *key == first.key));
         // A trim may have deleted all acknowledged batches, and some unacknowledged ones too.
         let trimmed_keys =
             first_key_index.filter(|_| self.may_be_trimmed && known.is_empty()).unwrap_or(0);
-        if observed.start != self.start {
+        if observed.start_offset != self.start_offset {
             if !self.may_be_trimmed {
-                let expected = format!("{}, as the first retained offset", self.start);
-                return Err(LogViolation::at(self.start, expected, observed.start));
+                let expected = format!("{}, as the first retained offset", self.start_offset);
+                return Err(LogViolation::at_offset(self.start_offset, expected, observed.start_offset));
             }
             if trimmed_keys == 0 && first_key_index.is_none() {
-                self.check_start(observed.start, observed.end)?;
+                self.check_start_offset(observed.start_offset, observed.end_offset)?;
             }
         }
-        let (mut next, mut time) = (observed.start, 0);
+        let (mut next, mut time) = (observed.start_offset, 0);
         for (number, batch) in observed.batches.iter().enumerate() {
             if batch.base != next || batch.time <= time {
                 let expected = format!("offset {next}, and a time after {time}");
-                return Err(LogViolation::at(next, expected, format!("{batch:?}")));
+                return Err(LogViolation::at_offset(next, expected, format!("{batch:?}")));
             }
             let (is_known, expected) = match known.get(number) {
                 Some((known, _)) => (known == batch, format!("{known:?}")),
                 None => {
                     let submitted_key =
                         self.unacknowledged_keys.get(trimmed_keys + number - known.len());
-                    let fits = submitted_key == Some(&batch.key) && batch.time > self.max_time;
+                    let fits = submitted_key == Some(&batch.key) && batch.time > self.max_timestamp;
                     (
                         fits,
-                        format!("nothing, or {submitted_key:?} at a time after {}", self.max_time),
+                        format!("nothing, or {submitted_key:?} at a time after {}", self.max_timestamp),
                     )
                 }
             };
             if !is_known {
-                return Err(LogViolation::at(next, expected, format!("{batch:?}")));
+                return Err(LogViolation::at_offset(next, expected, format!("{batch:?}")));
             }
             (next, time) = (batch.end, batch.time);
         }
@@ -455,10 +455,10 @@ impl PartitionModel {
         let lost = known.iter().skip(observed.batches.len()).rfind(|(_, level)| kept(level));
         if let Some((lost, level)) = lost {
             let expected = format!("{lost:?}, which was {level:?}");
-            return Err(LogViolation::at(next, expected, "the end of the log"));
+            return Err(LogViolation::at_offset(next, expected, "the end of the log"));
         }
-        if observed.end != next {
-            return Err(LogViolation::at(next, format!("batches up to {}", observed.end), "none"));
+        if observed.end_offset != next {
+            return Err(LogViolation::at_offset(next, format!("batches up to {}", observed.end_offset), "none"));
         }
         self.check_consumer_offsets(observed, surviving_level.is_some())
     }
@@ -470,16 +470,16 @@ impl PartitionModel {
         observed: &PartitionSnapshot,
         crashed: bool,
     ) -> Result<(), LogViolation> {
-        let clamp_to_end = |offset: u64| observed.end.checked_sub(1).map(|last| offset.min(last));
+        let clamp_to_end = |offset: u64| observed.end_offset.checked_sub(1).map(|last| offset.min(last));
         let unknown = ConsumerOffset::default();
-        for consumer_id in self.offsets.keys().chain(observed.offsets.keys()) {
-            let stored = self.offsets.get(consumer_id).unwrap_or(&unknown);
+        for consumer_id in self.offsets_by_consumer.keys().chain(observed.offsets_by_consumer.keys()) {
+            let stored = self.offsets_by_consumer.get(consumer_id).unwrap_or(&unknown);
             let mut allowed: Vec<_> = vec![stored.latest()];
             if crashed {
-                allowed.push(stored.durable);
-                allowed.extend(&stored.later_values);
+                allowed.push(stored.durable_value);
+                allowed.extend(&stored.non_durable_values);
             }
-            let actual = observed.offsets.get(consumer_id).copied();
+            let actual = observed.offsets_by_consumer.get(consumer_id).copied();
             if !allowed.iter().any(|allowed| allowed.and_then(clamp_to_end) == actual) {
                 let expected =
                     format!("of consumer {consumer_id} one of {allowed:?}, or the last offset");
@@ -490,16 +490,16 @@ impl PartitionModel {
     }
 
     fn adopt_snapshot(&mut self, observed: &PartitionSnapshot) {
-        self.start = observed.start;
+        self.start_offset = observed.start_offset;
         self.batches = observed.batches.iter().map(|batch| (*batch, Ack::Durable)).collect();
-        self.max_time =
-            observed.batches.last().map_or(self.max_time, |last| last.time.max(self.max_time));
+        self.max_timestamp =
+            observed.batches.last().map_or(self.max_timestamp, |last| last.time.max(self.max_timestamp));
         self.unacknowledged_keys.clear();
         self.may_be_trimmed = false;
         let to_durable = |(consumer_id, offset): (&u32, &u64)| {
-            (*consumer_id, ConsumerOffset { durable: Some(*offset), later_values: Vec::new() })
+            (*consumer_id, ConsumerOffset { durable_value: Some(*offset), non_durable_values: Vec::new() })
         };
-        self.offsets = observed.offsets.iter().map(to_durable).collect();
+        self.offsets_by_consumer = observed.offsets_by_consumer.iter().map(to_durable).collect();
     }
 }
 

@@ -22,20 +22,20 @@ use corelog::{Client, Engine, PartitionId};
 use corelog_io::sim::Rng;
 
 use super::faults::{self, FaultPeriod};
-use super::fixture::{builder, create_topics, histories, histories_with_generator};
+use super::fixture::{builder, create_topics, empty_histories, empty_histories_with_generator};
 use super::traffic::{Traffic, TrafficCounters, TrafficCounts, await_drain, verify_partition};
-use super::{Answer, Disk, Kind};
+use super::{FaultResponse, FuseDisk, FileRole};
 use crate::damage_events;
 use crate::history::{Crash, History};
 use crate::runtime;
-use crate::setup::{JournalStats, Setup, generator_for_journals};
+use crate::setup::{JournalStats, Setup, batch_generator_for_journal_runs};
 
 /// How long the traffic may take to resume after the faults end.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// A round takes a few seconds. After this long it is considered hung.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(240);
 /// Words that show that an error message suggests a remedy.
-const REMEDY_WORDS: &[&str] = &["retry", "reopen", "again"];
+const ERROR_ADVICE_KEYWORDS: &[&str] = &["retry", "reopen", "again"];
 
 type Histories = Vec<(PartitionId, History)>;
 
@@ -48,16 +48,16 @@ pub struct Campaign {
     /// The seed of the first round. It is incremented for each further round.
     pub seed: u64,
     /// The maximum number of rounds.
-    pub rounds: u64,
+    pub max_rounds: u64,
     /// No round begins after this time.
     pub deadline: Option<Instant>,
     /// Whether to use journals, and a random [`Setup`] for each run.
-    pub journal: bool,
+    pub uses_journal: bool,
 }
 
 /// The statistics of a campaign.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct CampaignStats {
     /// The number of completed rounds.
     pub rounds: u64,
     /// The number of fault periods while an engine was running.
@@ -65,33 +65,33 @@ pub struct Summary {
     /// The number of fault periods during a startup or shutdown.
     pub faulty_startups_and_shutdowns: u64,
     /// The number of file operations that a fault rule was applied to.
-    pub affected_ops: u64,
+    pub faulted_file_ops: u64,
     /// Appends that were acknowledged.
-    pub acked: u64,
+    pub acked_appends: u64,
     /// Appends that were rejected without storing anything.
-    pub refused: u64,
+    pub rejected_appends: u64,
     /// Appends that failed with `Poisoned`.
-    pub poisoned: u64,
+    pub poisoned_appends: u64,
     /// Partitions that were reopened and verified.
-    pub reopened: u64,
+    pub reopened_partitions: u64,
     /// Polls that failed with an I/O error.
     pub poll_errors: u64,
     /// Engine startups that failed with a message that names an injected error.
     pub failed_startups: u64,
     /// How much the journals were used.
     pub journal: JournalStats,
-    /// How many of `affected_ops` were operations on a journal.
-    pub affected_journal_ops: u64,
+    /// How many of `faulted_file_ops` were operations on a journal.
+    pub faulted_journal_ops: u64,
 }
 
 /// Why a campaign ended early.
 #[derive(Debug, thiserror::Error)]
-#[error("{message}\n{log}  rerun this seed (timing will differ): {replay_command}")]
-pub struct Failure {
+#[error("{message}\n{round_log}  rerun this seed (timing will differ): {replay_command}")]
+pub struct CampaignFailure {
     replay_command: String,
     message: String,
     /// The round's log, with one line per step.
-    log: String,
+    round_log: String,
     /// Whether the engine violated a guarantee, as opposed to a failure of the harness.
     is_violation: bool,
 }
@@ -100,50 +100,50 @@ impl Campaign {
     /// Runs the campaign and returns its statistics.
     ///
     /// # Errors
-    /// The first [`Failure`]. The statistics cover the work up to it.
-    pub fn run(&self) -> (Summary, Result<(), Failure>) {
-        let mut summary = Summary::default();
+    /// The first [`CampaignFailure`]. The statistics cover the work up to it.
+    pub fn run(&self) -> (CampaignStats, Result<(), CampaignFailure>) {
+        let mut summary = CampaignStats::default();
         for seed in self.seed.. {
             let is_late = self.deadline.is_some_and(|until| Instant::now() >= until);
-            if summary.rounds == self.rounds || is_late {
+            if summary.rounds == self.max_rounds || is_late {
                 break;
             }
             let dirs = ["backing", "point"].map(|name| self.dir.join(name));
             let made = dirs.iter().try_for_each(|dir| recreate_dir(dir));
-            let disk = made.and_then(|()| Disk::mount(&dirs[0], &dirs[1]));
+            let disk = made.and_then(|()| FuseDisk::mount(&dirs[0], &dirs[1]));
             let disk = match disk {
                 Ok(disk) => disk,
                 Err(error) => {
                     return (
                         summary,
-                        Err(Failure::harness_error(self.replay_command(seed), &error)),
+                        Err(CampaignFailure::harness_error(self.replay_command(seed), &error)),
                     );
                 }
             };
             let log = self.dir.join("log");
-            let mut round = match Round::new(&disk, &dirs[1], &log, seed, self.journal) {
+            let mut round = match Round::new(&disk, &dirs[1], &log, seed, self.uses_journal) {
                 Ok(round) => round,
                 Err(error) => {
                     return (
                         summary,
-                        Err(Failure::harness_error(self.replay_command(seed), &error)),
+                        Err(CampaignFailure::harness_error(self.replay_command(seed), &error)),
                     );
                 }
             };
-            let watch = disk.watch(ROUND_TIMEOUT, format!("the round of seed {seed}"));
+            let watch = disk.start_watchdog(ROUND_TIMEOUT, format!("the round of seed {seed}"));
             let replay_command = self.replay_command(seed);
             let done = round.run(&replay_command, &mut summary);
             drop(watch);
-            for (rule, hits) in disk.hits() {
-                summary.affected_ops += hits;
-                summary.affected_journal_ops +=
-                    if rule.kind == Some(Kind::Journal) { hits } else { 0 };
+            for (rule, hits) in disk.hits_per_rule() {
+                summary.faulted_file_ops += hits;
+                summary.faulted_journal_ops +=
+                    if rule.kind == Some(FileRole::Journal) { hits } else { 0 };
             }
             if let Err(message) = done {
                 let log = fs::read_to_string(&log).unwrap_or_default();
                 return (
                     summary,
-                    Err(Failure { replay_command, message, log, is_violation: true }),
+                    Err(CampaignFailure { replay_command, message, round_log: log, is_violation: true }),
                 );
             }
             summary.rounds += 1;
@@ -152,8 +152,8 @@ impl Campaign {
     }
 
     fn replay_command(&self, seed: u64) -> String {
-        let journal = if self.journal { " --journal" } else { "" };
-        format!("corelog-hostile --dir DIR --seed {seed} --rounds 1{journal} {}", runtime::flag())
+        let journal = if self.uses_journal { " --journal" } else { "" };
+        format!("corelog-hostile --dir DIR --seed {seed} --rounds 1{journal} {}", runtime::command_line_flag())
     }
 }
 
@@ -167,24 +167,24 @@ fn recreate_dir(dir: &Path) -> io::Result<()> {
 
 /// The state of one round, which uses one data directory.
 struct Round<'a> {
-    disk: &'a Disk,
+    disk: &'a FuseDisk,
     dir: &'a Path,
     seed: u64,
     random: Rng,
-    journal: bool,
+    uses_journal: bool,
     /// How the engine is opened in the current run.
     setup: Setup,
     was_opened_during_faults: bool,
     /// The steps of the round, for the failure report. It is a file so that it is also available
     /// after a hang.
-    log: fs::File,
+    step_log: fs::File,
     /// The texts of the OS errors injected so far, which the engine's error messages may name.
     injected_errors: BTreeSet<String>,
 }
 
 impl<'a> Round<'a> {
     fn new(
-        disk: &'a Disk,
+        disk: &'a FuseDisk,
         dir: &'a Path,
         log: &Path,
         seed: u64,
@@ -192,30 +192,30 @@ impl<'a> Round<'a> {
     ) -> io::Result<Round<'a>> {
         let random = Rng::from_words(&[seed, 0x4057]);
         let log = fs::File::create(log)?;
-        let setup = Setup::plain(2);
+        let setup = Setup::without_journal(2);
         Ok(Round {
             disk,
             dir,
             seed,
             random,
-            journal,
+            uses_journal: journal,
             setup,
             was_opened_during_faults: false,
-            log,
+            step_log: log,
             injected_errors: BTreeSet::new(),
         })
     }
 
-    fn run(&mut self, replay: &str, summary: &mut Summary) -> Result<(), String> {
-        let mut partition_histories = match self.journal {
-            true => histories_with_generator(generator_for_journals(self.seed), replay),
-            false => histories(self.seed, replay),
+    fn run(&mut self, replay: &str, summary: &mut CampaignStats) -> Result<(), String> {
+        let mut partition_histories = match self.uses_journal {
+            true => empty_histories_with_generator(batch_generator_for_journal_runs(self.seed), replay),
+            false => empty_histories(self.seed, replay),
         };
         for run_number in 0..self.random.between(1, 3) as u32 {
             partition_histories = self.run_engine(run_number, partition_histories, summary)?;
         }
         // The last run has no faults, so everything in it must succeed.
-        let engine = self.open(false, &partition_histories, summary)?;
+        let engine = self.open_engine(false, &partition_histories, summary)?;
         self.verify_recovery(&engine, &mut partition_histories)?;
         engine.close_blocking().map_err(|error| format!("the last close: {error}"))
     }
@@ -224,11 +224,11 @@ impl<'a> Round<'a> {
         &mut self,
         run_number: u32,
         mut partition_histories: Histories,
-        summary: &mut Summary,
+        summary: &mut CampaignStats,
     ) -> Result<Histories, String> {
         self.write_log(format!("life {run_number}"));
         let with_faults = run_number > 0 && self.random.once_in(2);
-        let engine = self.open(with_faults, &partition_histories, summary)?;
+        let engine = self.open_engine(with_faults, &partition_histories, summary)?;
         let client = engine.client();
         create_topics(&client).map_err(|error| format!("topics on a healthy disk: {error}"))?;
         self.verify_recovery(&engine, &mut partition_histories)?;
@@ -244,7 +244,7 @@ impl<'a> Round<'a> {
         running.traffic.allow_reopen(true);
         for (counts, (_, counters)) in running.counts().iter().zip(&running.counters) {
             summary.add(counts);
-            done = done.and_then(|()| self.check_error_messages(&counters.messages()));
+            done = done.and_then(|()| self.check_error_messages(&counters.error_messages()));
         }
         // Report a violation from the worker threads before the error in `done`. A worker exits
         // when it finds a violation, which then also shows up as a lack of progress.
@@ -257,14 +257,14 @@ impl<'a> Round<'a> {
         }
         summary.journal += JournalStats::current(&client).unwrap_or_default();
         drop(client);
-        self.close(engine, summary)?;
+        self.close_engine(engine, summary)?;
         Ok(partition_histories)
     }
 
     fn random_faults(&mut self) -> FaultPeriod {
         match self.setup.journal_bytes {
-            Some(_) => faults::random_running_faults_with_journal(&mut self.random),
-            None => faults::random_running_faults(&mut self.random),
+            Some(_) => faults::random_workload_faults_with_journal(&mut self.random),
+            None => faults::random_workload_faults(&mut self.random),
         }
     }
 
@@ -275,9 +275,9 @@ impl<'a> Round<'a> {
         period: &FaultPeriod,
     ) -> Result<(), String> {
         self.inject(period);
-        running.traffic.allow_reopen(period.allows_reopen);
+        running.traffic.allow_reopen(period.allows_partition_reopen);
         thread::sleep(period.duration);
-        self.disk.end();
+        self.disk.clear_faults();
         running.traffic.allow_reopen(true);
         running.wait_for_progress(&running.counts())
     }
@@ -285,38 +285,38 @@ impl<'a> Round<'a> {
     fn inject(&mut self, period: &FaultPeriod) {
         self.write_log(period.to_string());
         for rule in &period.rules {
-            if let Answer::Errno(errno) | Answer::Held { then: Some(errno) } = rule.answer {
+            if let FaultResponse::Errno(errno) | FaultResponse::Held { then: Some(errno) } = rule.fault {
                 self.injected_errors.insert(io::Error::from_raw_os_error(errno).to_string());
             }
         }
-        self.disk.begin(&period.rules);
+        self.disk.inject_faults(&period.rules);
     }
 
     fn write_log(&mut self, what: String) {
         // Ignore write errors: a failure is reported even without the log.
-        let _ = writeln!(self.log, "  {what}");
+        let _ = writeln!(self.step_log, "  {what}");
     }
 
     /// Opens the engine. With `with_faults`, the first attempt runs under faults, and is repeated
     /// without them if it fails.
-    fn open(
+    fn open_engine(
         &mut self,
         with_faults: bool,
         known: &Histories,
-        summary: &mut Summary,
+        summary: &mut CampaignStats,
     ) -> Result<Engine, String> {
-        if self.journal {
+        if self.uses_journal {
             self.setup = Setup::random(&mut self.random);
             self.write_log(format!("{:?}", self.setup));
         }
         self.was_opened_during_faults = with_faults;
         let builder = self.setup.apply(builder(self.dir));
-        let counted = |engine: Engine, summary: &mut Summary| {
+        let counted = |engine: Engine, summary: &mut CampaignStats| {
             summary.journal += JournalStats::at_startup(&engine);
             engine
         };
         if with_faults {
-            let period = match self.journal {
+            let period = match self.uses_journal {
                 true => faults::random_startup_faults_with_journal(&mut self.random),
                 false => faults::random_startup_faults(&mut self.random),
             };
@@ -329,7 +329,7 @@ impl<'a> Round<'a> {
                 // the faults are active. `verify_recovery` checks the outcome.
                 known.iter().for_each(|(id, _)| drop(engine.client().watermarks_blocking(*id)));
             }
-            self.disk.end();
+            self.disk.clear_faults();
             match opened {
                 Ok(engine) => return Ok(counted(engine, summary)),
                 Err(error) => {
@@ -393,11 +393,11 @@ impl<'a> Round<'a> {
             verify_partition(history, &client, *id).map_err(|violation| violation.to_string())?;
         }
         let damaged = |event| Err(format!("corruption after a transient fault: {event}"));
-        damage_events::take_reported().map_or(Ok(()), damaged)
+        damage_events::take_first_report().map_or(Ok(()), damaged)
     }
 
     /// Closes the engine, sometimes under faults. In that case the close may return an error.
-    fn close(&mut self, engine: Engine, summary: &mut Summary) -> Result<(), String> {
+    fn close_engine(&mut self, engine: Engine, summary: &mut CampaignStats) -> Result<(), String> {
         let fails_drains = self.setup.journal_bytes.is_some() && self.random.once_in(2);
         if !fails_drains && !self.random.once_in(3) {
             return engine
@@ -405,7 +405,7 @@ impl<'a> Round<'a> {
                 .map_err(|error| format!("shutdown without faults: {error}"));
         }
         let period = if fails_drains {
-            faults::drain_faults(&mut self.random)
+            faults::faults_that_fail_drains(&mut self.random)
         } else {
             self.random_faults()
         };
@@ -415,7 +415,7 @@ impl<'a> Round<'a> {
         thread::scope(|scope| {
             let closing = scope.spawn(|| engine.close_blocking());
             thread::sleep(period.duration);
-            self.disk.end();
+            self.disk.clear_faults();
             let closed = closing.join();
             closed.map(drop).map_err(|_| "a close that panics".to_owned())
         })
@@ -426,7 +426,7 @@ impl<'a> Round<'a> {
         for text in messages {
             let is_named = self.injected_errors.iter().any(|known| text.contains(known.as_str()));
             let is_busy = text.contains("too much is in flight");
-            if !(is_named || is_busy) || !REMEDY_WORDS.iter().any(|action| text.contains(action)) {
+            if !(is_named || is_busy) || !ERROR_ADVICE_KEYWORDS.iter().any(|action| text.contains(action)) {
                 return Err(format!("an error without a cause and a remedy: {text}"));
             }
         }
@@ -453,15 +453,15 @@ impl RunningTraffic {
 
     /// Waits until every partition has served polls and acknowledged appends of all levels since
     /// the `baseline` counts were taken.
-    fn wait_for_progress(&self, then: &[TrafficCounts]) -> Result<(), String> {
+    fn wait_for_progress(&self, baseline: &[TrafficCounts]) -> Result<(), String> {
         let deadline = Instant::now() + PROGRESS_TIMEOUT;
         loop {
             let now = self.counts();
-            let new = now.iter().zip(then).map(|(now, then)| now.since(then));
+            let new = now.iter().zip(baseline).map(|(now, then)| now.since(then));
             let pairs = self.counters.iter().zip(new);
             let stalled: Vec<String> = pairs
                 .filter(|(_, new)| !new.shows_progress(2))
-                .map(|((id, counters), new)| format!("{id}: {new:?} {:?}", counters.messages()))
+                .map(|((id, counters), new)| format!("{id}: {new:?} {:?}", counters.error_messages()))
                 .collect();
             if stalled.is_empty() {
                 return Ok(());
@@ -474,28 +474,28 @@ impl RunningTraffic {
     }
 }
 
-impl Summary {
+impl CampaignStats {
     fn add(&mut self, counts: &TrafficCounts) {
-        self.acked += counts.acked.iter().sum::<u64>();
-        self.refused += counts.refused;
-        self.poisoned += counts.poisoned;
-        self.reopened += counts.reopened;
+        self.acked_appends += counts.acked.iter().sum::<u64>();
+        self.rejected_appends += counts.refused;
+        self.poisoned_appends += counts.poisoned;
+        self.reopened_partitions += counts.reopened;
         self.poll_errors += counts.poll_errors;
-        self.journal.replayed += counts.replayed;
+        self.journal.replayed_batches += counts.replayed;
     }
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for CampaignStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Summary {
+        let CampaignStats {
             rounds,
             fault_periods,
             faulty_startups_and_shutdowns,
-            affected_ops,
-            acked,
+            faulted_file_ops: affected_ops,
+            acked_appends: acked,
             ..
         } = self;
-        let Summary { refused, poisoned, reopened, poll_errors, failed_startups, .. } = self;
+        let CampaignStats { rejected_appends: refused, poisoned_appends: poisoned, reopened_partitions: reopened, poll_errors, failed_startups, .. } = self;
         write!(
             f,
             "{rounds} rounds, {fault_periods} fault periods and {faulty_startups_and_shutdowns} startups and"
@@ -511,17 +511,17 @@ impl fmt::Display for Summary {
             write!(
                 f,
                 "\n  {}, {} journal operations affected",
-                self.journal, self.affected_journal_ops
+                self.journal, self.faulted_journal_ops
             )?;
         }
         Ok(())
     }
 }
 
-impl Failure {
-    fn harness_error(replay_command: String, error: &io::Error) -> Failure {
+impl CampaignFailure {
+    fn harness_error(replay_command: String, error: &io::Error) -> CampaignFailure {
         let message = format!("test harness failed: {error}");
-        Failure { replay_command, message, log: String::new(), is_violation: false }
+        CampaignFailure { replay_command, message, round_log: String::new(), is_violation: false }
     }
 
     /// Whether the engine violated a guarantee, as opposed to a failure of the harness.

@@ -10,9 +10,9 @@ use crate::batch_generator::BatchGenerator;
 use crate::history::History;
 
 /// The number of partitions per topic. The first and the third belong to the same shard.
-pub const PARTITIONS: u32 = 3;
+pub const PARTITIONS_PER_TOPIC: u32 = 3;
 /// The id of the topic without `enforce_fsync`.
-pub const PLAIN_TOPIC: u32 = 0;
+pub const NO_FSYNC_TOPIC: u32 = 0;
 /// The id of the topic with `enforce_fsync`.
 pub const FSYNC_TOPIC: u32 = 1;
 
@@ -31,17 +31,17 @@ pub fn builder(dir: &Path) -> EngineBuilder {
 
 /// Returns an empty history for each partition.
 #[must_use]
-pub fn histories(seed: u64, replay: &str) -> Vec<(PartitionId, History)> {
-    histories_with_generator(BatchGenerator::new(seed).max_batch_bytes(100 << 10), replay)
+pub fn empty_histories(seed: u64, replay: &str) -> Vec<(PartitionId, History)> {
+    empty_histories_with_generator(BatchGenerator::new(seed).max_batch_bytes(100 << 10), replay)
 }
 
-pub(super) fn histories_with_generator(
+pub(super) fn empty_histories_with_generator(
     generator: BatchGenerator,
     replay: &str,
 ) -> Vec<(PartitionId, History)> {
     let mut histories = Vec::new();
-    for topic in [PLAIN_TOPIC, FSYNC_TOPIC] {
-        for partition in 0..PARTITIONS {
+    for topic in [NO_FSYNC_TOPIC, FSYNC_TOPIC] {
+        for partition in 0..PARTITIONS_PER_TOPIC {
             let id = PartitionId::new(0, topic, partition);
             let mut history = History::new(generator, replay);
             history.add_partition(id, topic == FSYNC_TOPIC);
@@ -56,9 +56,9 @@ pub(super) fn histories_with_generator(
 /// # Errors
 /// The engine's error if a creation fails.
 pub fn create_topics(client: &Client) -> Result<(), ChangeError> {
-    for topic in [PLAIN_TOPIC, FSYNC_TOPIC] {
+    for topic in [NO_FSYNC_TOPIC, FSYNC_TOPIC] {
         let config = TopicConfig {
-            partitions: PARTITIONS,
+            partitions: PARTITIONS_PER_TOPIC,
             segment_bytes: 1 << 20,
             enforce_fsync: topic == FSYNC_TOPIC,
             ..TopicConfig::default()

@@ -12,9 +12,9 @@ mod faults;
 mod fixture;
 mod traffic;
 
-pub use campaign::{Campaign, Failure, Summary};
-pub use corelog_testkit::fuse::{Answer, Disk, Kind, Op, Rule, Watch, When};
+pub use campaign::{Campaign, CampaignFailure, CampaignStats};
+pub use corelog_testkit::fuse::{FaultResponse, FuseDisk, FileRole, Op, Rule, WatchdogGuard, Occurrence};
 pub use fixture::{
-    FSYNC_TOPIC, PARTITIONS, PLAIN_TOPIC, builder, create_topics, histories, limits,
+    FSYNC_TOPIC, PARTITIONS_PER_TOPIC, NO_FSYNC_TOPIC, builder, create_topics, empty_histories, limits,
 };
 pub use traffic::{Traffic, TrafficCounters, TrafficCounts, verify_partition};

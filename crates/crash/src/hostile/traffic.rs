@@ -28,14 +28,14 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The live counters and error messages of one partition's producer and consumer.
 #[derive(Debug, Default)]
 pub struct TrafficCounters {
-    acked: [AtomicU64; 3],
-    refused: AtomicU64,
-    poisoned: AtomicU64,
-    reopened: AtomicU64,
-    replayed: AtomicU64,
+    acked_by_level: [AtomicU64; 3],
+    rejected_appends: AtomicU64,
+    poisoned_appends: AtomicU64,
+    partition_reopens: AtomicU64,
+    replayed_batches: AtomicU64,
     polls: AtomicU64,
     poll_errors: AtomicU64,
-    messages: Mutex<Vec<String>>,
+    error_messages: Mutex<Vec<String>>,
 }
 
 /// A snapshot of one partition's traffic counters.
@@ -60,23 +60,23 @@ pub struct TrafficCounts {
 impl TrafficCounts {
     /// Returns the increase of each count since `baseline`.
     #[must_use]
-    pub fn since(&self, then: &TrafficCounts) -> TrafficCounts {
+    pub fn since(&self, baseline: &TrafficCounts) -> TrafficCounts {
         TrafficCounts {
-            acked: [0, 1, 2].map(|level: usize| self.acked[level] - then.acked[level]),
-            refused: self.refused - then.refused,
-            poisoned: self.poisoned - then.poisoned,
-            reopened: self.reopened - then.reopened,
-            replayed: self.replayed - then.replayed,
-            polls: self.polls - then.polls,
-            poll_errors: self.poll_errors - then.poll_errors,
+            acked: [0, 1, 2].map(|level: usize| self.acked[level] - baseline.acked[level]),
+            refused: self.refused - baseline.refused,
+            poisoned: self.poisoned - baseline.poisoned,
+            reopened: self.reopened - baseline.reopened,
+            replayed: self.replayed - baseline.replayed,
+            polls: self.polls - baseline.polls,
+            poll_errors: self.poll_errors - baseline.poll_errors,
         }
     }
 
     /// Whether polls, and appends of each acknowledgement level, have each succeeded at least
     /// `min_successes` times.
     #[must_use]
-    pub fn shows_progress(&self, times: u64) -> bool {
-        self.acked.iter().all(|acked| *acked >= times) && self.polls >= times
+    pub fn shows_progress(&self, min_successes: u64) -> bool {
+        self.acked.iter().all(|acked| *acked >= min_successes) && self.polls >= min_successes
     }
 }
 
@@ -85,11 +85,11 @@ impl TrafficCounters {
     pub fn counts(&self) -> TrafficCounts {
         let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
         TrafficCounts {
-            acked: [0, 1, 2].map(|level: usize| of(&self.acked[level])),
-            refused: of(&self.refused),
-            poisoned: of(&self.poisoned),
-            reopened: of(&self.reopened),
-            replayed: of(&self.replayed),
+            acked: [0, 1, 2].map(|level: usize| of(&self.acked_by_level[level])),
+            refused: of(&self.rejected_appends),
+            poisoned: of(&self.poisoned_appends),
+            reopened: of(&self.partition_reopens),
+            replayed: of(&self.replayed_batches),
             polls: of(&self.polls),
             poll_errors: of(&self.poll_errors),
         }
@@ -97,12 +97,12 @@ impl TrafficCounters {
 
     /// Returns the distinct error messages seen so far. Messages that differ only in their numbers
     /// count as one.
-    pub fn messages(&self) -> Vec<String> {
-        locked(&self.messages).clone()
+    pub fn error_messages(&self) -> Vec<String> {
+        lock_ignoring_poison(&self.error_messages).clone()
     }
 
-    fn record_message(&self, text: String) {
-        let mut messages = locked(&self.messages);
+    fn record_error_message(&self, text: String) {
+        let mut messages = lock_ignoring_poison(&self.error_messages);
         let kind = |text: &str| text.chars().filter(|c| !c.is_ascii_digit()).collect::<String>();
         if messages.len() < 16 && messages.iter().all(|known| kind(known) != kind(&text)) {
             messages.push(text);
@@ -114,7 +114,7 @@ fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -198,7 +198,7 @@ impl Traffic {
         for one in ended {
             one.expect("actors do not panic")?;
         }
-        let history = |pair: &Arc<PartitionWorkers>| (pair.id, locked(&pair.history).clone());
+        let history = |pair: &Arc<PartitionWorkers>| (pair.id, lock_ignoring_poison(&pair.history).clone());
         Ok(self.workers.iter().map(history).collect())
     }
 }
@@ -212,7 +212,7 @@ impl Drop for Traffic {
 /// An append in flight.
 struct PendingAppend {
     key: BatchKey,
-    level_index: usize,
+    ack_level_index: usize,
     call: Call<Appended, AppendError>,
 }
 
@@ -222,11 +222,11 @@ impl PartitionWorkers {
     }
 
     fn record_event(&self, event: &Event) -> Result<(), Violation> {
-        locked(&self.history).record_event(event)
+        lock_ignoring_poison(&self.history).record_event(event)
     }
 
     fn violation(&self, expected: &str, found: impl std::fmt::Display) -> Violation {
-        let violation = locked(&self.history).violation(expected, found);
+        let violation = lock_ignoring_poison(&self.history).violation(expected, found);
         Violation { partition: Some(self.id), ..violation }
     }
 
@@ -262,7 +262,7 @@ impl PartitionWorkers {
         let batch = self.generator.batch(self.id, key);
         Ok(PendingAppend {
             key,
-            level_index,
+            ack_level_index: level_index,
             call: self.client.append(self.id, batch, LEVELS[level_index]),
         })
     }
@@ -272,14 +272,14 @@ impl PartitionWorkers {
         let (partition, key, counters) = (self.id, pending.key, &self.counters);
         let error = match pending.call.wait() {
             Ok(appended) => {
-                let level = LEVELS[pending.level_index];
+                let level = LEVELS[pending.ack_level_index];
                 self.record_event(&Event::Acked { partition, key, level, appended })?;
-                increment(&counters.acked[pending.level_index]);
+                increment(&counters.acked_by_level[pending.ack_level_index]);
                 return Ok(false);
             }
             Err(error) => error,
         };
-        counters.record_message(error.to_string());
+        counters.record_error_message(error.to_string());
         match error {
             AppendError::Busy
             | AppendError::Storage(
@@ -289,13 +289,13 @@ impl PartitionWorkers {
                 | storage::AppendError::Offsets(_),
             ) => {
                 self.record_event(&Event::Refused { partition, key })?;
-                increment(&counters.refused);
+                increment(&counters.rejected_appends);
                 thread::sleep(RETRY_DELAY);
                 Ok(false)
             }
             AppendError::Storage(storage::AppendError::Poisoned(_)) => {
                 self.record_event(&Event::Failed { partition, key })?;
-                increment(&counters.poisoned);
+                increment(&counters.poisoned_appends);
                 Ok(true)
             }
             other => Err(self.violation("a response of the right kind", other)),
@@ -307,7 +307,7 @@ impl PartitionWorkers {
     fn try_reopen(&self) -> Result<bool, Violation> {
         match self.client.reopen_partition_blocking(self.id) {
             Ok(report) if report.damage.is_empty() => {
-                self.counters.replayed.fetch_add(report.replayed_batches, Ordering::Relaxed);
+                self.counters.replayed_batches.fetch_add(report.replayed_batches, Ordering::Relaxed);
                 if report.replayed_batches > 0 && (report.unsynced || report.read_only) {
                     let drained = await_drain(&self.client, self.id);
                     if !drained.map_err(|error| self.violation("a drain that ends", error))? {
@@ -315,17 +315,17 @@ impl PartitionWorkers {
                         return Ok(false);
                     }
                 }
-                let mut history = locked(&self.history);
+                let mut history = lock_ignoring_poison(&self.history);
                 history.record_crash(Crash::Kill);
                 verify_partition(&mut history, &self.client, self.id)?;
-                increment(&self.counters.reopened);
+                increment(&self.counters.partition_reopens);
                 Ok(true)
             }
             Ok(report) => {
                 Err(self.violation("no corruption after a transient fault", format!("{report:?}")))
             }
             Err(error) => {
-                self.counters.record_message(error.to_string());
+                self.counters.record_error_message(error.to_string());
                 thread::sleep(RETRY_DELAY);
                 Ok(false)
             }
@@ -345,7 +345,7 @@ impl PartitionWorkers {
                     for batch in records.batches() {
                         let batch =
                             batch.map_err(|error| self.violation("whole batches", error))?;
-                        let stored = self.generator.identify(self.id, batch.bytes());
+                        let stored = self.generator.identify_and_verify(self.id, batch.bytes());
                         let stored = stored.map_err(|mismatch| {
                             self.violation(&mismatch.expected, &mismatch.found)
                         })?;
@@ -355,7 +355,7 @@ impl PartitionWorkers {
                         }
                         next += u64::from(stored.header.message_count);
                     }
-                    self.record_event(&Event::Served { partition: self.id, end: next })?;
+                    self.record_event(&Event::PollServed { partition: self.id, end_offset: next })?;
                     increment(&self.counters.polls);
                 }
                 Err(
@@ -363,7 +363,7 @@ impl PartitionWorkers {
                         storage::PollError::Io(_) | storage::PollError::Unreadable { .. },
                     ),
                 ) => {
-                    self.counters.record_message(error.to_string());
+                    self.counters.record_error_message(error.to_string());
                     increment(&self.counters.poll_errors);
                     thread::sleep(RETRY_DELAY);
                 }

@@ -18,7 +18,7 @@ use crate::setup::{JournalStats, Setup};
 
 use super::plan::{KillPoint, MAX_RUNS_PER_ROUND, PlannedRun, RoundPlan};
 use super::writer::WriterRun;
-use super::{generator_for_seed, partitions, supervisor};
+use super::{generator_for_seed, partitions_with_fsync_flag, supervisor};
 
 /// The number of rounds per data directory. The next directory starts empty, with the next seed.
 const ROUNDS_PER_DIRECTORY: u64 = 8;
@@ -28,13 +28,13 @@ const ROUNDS_PER_DIRECTORY: u64 = 8;
 pub struct Campaign {
     /// The program that runs each writer process (a [`WriterRun`]). It is started with its internal
     /// subcommand, `life`.
-    pub exe: PathBuf,
+    pub writer_program: PathBuf,
     /// The parent of the data directory. Its contents are kept after a violation.
     pub dir: PathBuf,
     /// The seed of the first directory.
     pub seed: u64,
     /// The maximum number of rounds.
-    pub rounds: u64,
+    pub max_rounds: u64,
     /// No round begins after this time.
     pub deadline: Option<Instant>,
     /// The number of partitions per topic.
@@ -42,36 +42,36 @@ pub struct Campaign {
     /// The number of shards in the engine that is killed.
     pub shards: usize,
     /// Whether to use journals, and a random [`Setup`] for each run instead of `shards`.
-    pub journal: bool,
+    pub uses_journal: bool,
     /// The number of producers of each kind: blocking, pipelined and on a shard.
     pub producers: u32,
     /// Whether to keep a copy of the last round's data directory from before recovery.
-    pub keep_copy: bool,
+    pub copy_data_before_recovery: bool,
 }
 
 /// The statistics of a campaign.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct CampaignStats {
     /// The number of completed rounds.
     pub rounds: u64,
     /// The number of runs, by the phase in which they ended.
-    pub runs_by_ending: BTreeMap<&'static str, u64>,
+    pub run_counts_by_kill_phase: BTreeMap<&'static str, u64>,
     /// Batches that were submitted.
-    pub submitted: u64,
+    pub submitted_batches: u64,
     /// Batches that were acknowledged.
-    pub acked: u64,
+    pub acked_batches: u64,
     /// Catalog changes, offset stores and trims that were acknowledged.
-    pub changed: u64,
+    pub acked_admin_changes: u64,
     /// Trims after which the log started above offset 0.
-    pub trimmed: u64,
+    pub trims_past_offset_zero: u64,
     /// Batches that were read and compared.
-    pub read: u64,
+    pub batches_read: u64,
     /// Partitions in which recovery found batches above the durable mark.
-    pub recovered: u64,
+    pub recovered_partitions: u64,
     /// Bytes of torn writes that recovery truncated.
     pub truncated_bytes: u64,
     /// Files that were moved to quarantine.
-    pub quarantined: u64,
+    pub quarantined_files: u64,
     /// How much the journals were used.
     pub journal: JournalStats,
 }
@@ -79,7 +79,7 @@ pub struct Summary {
 /// Why a campaign ended early.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Failure {
+pub enum CampaignFailure {
     /// The engine violated a guarantee. The directory holds the evidence.
     #[error("{0}")]
     Violation(#[source] Box<Violation>),
@@ -89,7 +89,7 @@ pub enum Failure {
 }
 
 /// The state of the rounds that share one data directory: their seed and history.
-struct DirectoryRounds<'a> {
+struct RoundRunner<'a> {
     campaign: &'a Campaign,
     seed: u64,
     history: History,
@@ -99,12 +99,12 @@ impl Campaign {
     /// Runs the campaign and returns its statistics.
     ///
     /// # Errors
-    /// The first [`Failure`]. The statistics cover the work up to it.
-    pub fn run(&self) -> (Summary, Result<(), Failure>) {
-        let mut summary = Summary::default();
+    /// The first [`CampaignFailure`]. The statistics cover the work up to it.
+    pub fn run(&self) -> (CampaignStats, Result<(), CampaignFailure>) {
+        let mut summary = CampaignStats::default();
         let mut directory = 0;
-        while summary.rounds < self.rounds && self.has_time() {
-            if let Err(failure) = self.run_directory(directory, &mut summary) {
+        while summary.rounds < self.max_rounds && self.is_before_deadline() {
+            if let Err(failure) = self.run_rounds_in_fresh_directory(directory, &mut summary) {
                 return (summary, Err(failure));
             }
             directory += 1;
@@ -112,7 +112,7 @@ impl Campaign {
         (summary, Ok(()))
     }
 
-    fn has_time(&self) -> bool {
+    fn is_before_deadline(&self) -> bool {
         self.deadline.is_none_or(|until| Instant::now() < until)
     }
 
@@ -120,7 +120,7 @@ impl Campaign {
         self.dir.join("data")
     }
 
-    fn copy_dir(&self) -> PathBuf {
+    fn pre_recovery_copy_path(&self) -> PathBuf {
         self.dir.join("killed")
     }
 
@@ -129,75 +129,75 @@ impl Campaign {
     }
 
     /// Runs the rounds of one data directory.
-    fn run_directory(&self, number: u64, summary: &mut Summary) -> Result<(), Failure> {
-        self.clear()?;
+    fn run_rounds_in_fresh_directory(&self, number: u64, summary: &mut CampaignStats) -> Result<(), CampaignFailure> {
+        self.remove_work_files()?;
         let data = self.data_dir();
-        fs::create_dir_all(&data).map_err(|error| Failure::Io(data.clone(), error))?;
-        let mut rounds = DirectoryRounds::new(self, self.seed.wrapping_add(number));
+        fs::create_dir_all(&data).map_err(|error| CampaignFailure::Io(data.clone(), error))?;
+        let mut rounds = RoundRunner::new(self, self.seed.wrapping_add(number));
         for round in 0..ROUNDS_PER_DIRECTORY {
-            if summary.rounds == self.rounds || !self.has_time() {
+            if summary.rounds == self.max_rounds || !self.is_before_deadline() {
                 break;
             }
             rounds.run_round(round, summary)?;
             summary.rounds += 1;
         }
-        self.clear()
+        self.remove_work_files()
     }
 
     /// Removes the data directory, its copy and the ledger.
-    fn clear(&self) -> Result<(), Failure> {
+    fn remove_work_files(&self) -> Result<(), CampaignFailure> {
         remove_dir_if_exists(&self.data_dir())?;
-        remove_dir_if_exists(&self.copy_dir())?;
+        remove_dir_if_exists(&self.pre_recovery_copy_path())?;
         match fs::remove_file(self.ledger_path()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(Failure::Io(self.ledger_path(), error))
+                Err(CampaignFailure::Io(self.ledger_path(), error))
             }
             _ => Ok(()),
         }
     }
 
     /// Appends `text` to the ledger file immediately, because the checker might crash this process.
-    fn append_to_ledger(&self, text: &str) -> Result<(), Failure> {
+    fn append_to_ledger(&self, text: &str) -> Result<(), CampaignFailure> {
         let path = self.ledger_path();
         let file = fs::OpenOptions::new().create(true).append(true).open(&path);
         let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
-        written.map_err(|error| Failure::Io(path, error))
+        written.map_err(|error| CampaignFailure::Io(path, error))
     }
 
     /// Returns the command that reruns this directory's rounds, up to and including `round`.
     fn replay_command(&self, seed: u64, round: u64) -> String {
         let Campaign { partitions, shards, producers, .. } = self;
         let setup =
-            if self.journal { "--journal".to_owned() } else { format!("--shards {shards}") };
+            if self.uses_journal { "--journal".to_owned() } else { format!("--shards {shards}") };
         format!(
             "corelog-kill --dir DIR --copies --seed {seed} --rounds {} --partitions {partitions} \
              {setup} --producers {producers} {} (timing varies; repeat if it passes)",
             round + 1,
-            runtime::flag()
+            runtime::command_line_flag()
         )
     }
 }
 
-fn remove_dir_if_exists(dir: &Path) -> Result<(), Failure> {
+fn remove_dir_if_exists(dir: &Path) -> Result<(), CampaignFailure> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(Failure::Io(dir.to_owned(), error))
+            Err(CampaignFailure::Io(dir.to_owned(), error))
         }
         _ => Ok(()),
     }
 }
 
-impl DirectoryRounds<'_> {
-    fn new(campaign: &Campaign, seed: u64) -> DirectoryRounds<'_> {
-        let mut history = History::new(generator_for_seed(seed, campaign.journal), "");
-        for (id, enforce_fsync) in partitions(campaign.partitions) {
+impl RoundRunner<'_> {
+    fn new(campaign: &Campaign, seed: u64) -> RoundRunner<'_> {
+        let mut history = History::new(generator_for_seed(seed, campaign.uses_journal), "");
+        for (id, enforce_fsync) in partitions_with_fsync_flag(campaign.partitions) {
             history.add_partition(id, enforce_fsync);
         }
-        DirectoryRounds { campaign, seed, history }
+        RoundRunner { campaign, seed, history }
     }
 
-    fn run_round(&mut self, round: u64, summary: &mut Summary) -> Result<(), Failure> {
-        let draw = if self.campaign.journal {
+    fn run_round(&mut self, round: u64, summary: &mut CampaignStats) -> Result<(), CampaignFailure> {
+        let draw = if self.campaign.uses_journal {
             RoundPlan::generate_with_journal
         } else {
             RoundPlan::generate
@@ -209,20 +209,20 @@ impl DirectoryRounds<'_> {
             self.run_writer(number, *run, summary)?;
         }
         self.history.record_crash(Crash::Kill);
-        if self.campaign.keep_copy {
+        if self.campaign.copy_data_before_recovery {
             self.copy_data()?;
         }
         let checks = CheckOptions {
             setup: plan.checker_setup,
             check_appends: true,
-            reopen: plan.reopen_setup,
+            reopen_setup: plan.reopen_setup,
         };
         let stats = self.run_checker(checks)?;
-        summary.read += stats.batches;
-        summary.recovered += stats.recovered;
+        summary.batches_read += stats.batches_read;
+        summary.recovered_partitions += stats.recovered_partitions;
         summary.truncated_bytes += stats.truncated_bytes;
-        summary.quarantined += stats.quarantined;
-        summary.journal.replayed += stats.replayed;
+        summary.quarantined_files += stats.quarantined_files;
+        summary.journal.replayed_batches += stats.replayed_batches;
         Ok(())
     }
 
@@ -250,25 +250,25 @@ impl DirectoryRounds<'_> {
         &mut self,
         number: u64,
         planned: PlannedRun,
-        summary: &mut Summary,
-    ) -> Result<(), Failure> {
-        let Campaign { exe, partitions, shards, producers, journal, .. } = self.campaign;
+        summary: &mut CampaignStats,
+    ) -> Result<(), CampaignFailure> {
+        let Campaign { writer_program: exe, partitions, shards, producers, uses_journal: journal, .. } = self.campaign;
         let PlannedRun { kill_point, only_opens, setup } = planned;
         let run = WriterRun {
             data: self.campaign.data_dir(),
             seed: self.seed,
             life: number as u32,
             partitions: *partitions,
-            setup: setup.unwrap_or(Setup::plain(*shards)),
+            setup: setup.unwrap_or(Setup::without_journal(*shards)),
             journal: *journal,
             producers: *producers,
-            close_after: kill_point.close_after(),
+            close_after: kill_point.acks_before_shutdown(),
             only_open: only_opens,
         };
-        let result = supervisor::run(exe, &run, kill_point);
-        let result = result.map_err(|error| Failure::Io(exe.clone(), error))?;
+        let result = supervisor::run_writer_until_kill_point(exe, &run, kill_point);
+        let result = result.map_err(|error| CampaignFailure::Io(exe.clone(), error))?;
         self.campaign.append_to_ledger(&result.output)?;
-        summary.record_run(planned, result.had_opened, &result.ledger);
+        summary.record_run(planned, result.engine_had_opened, &result.ledger);
         self.history.record(&result.ledger)?;
         match result.process_error {
             None => Ok(()),
@@ -280,18 +280,18 @@ impl DirectoryRounds<'_> {
     }
 
     /// Copies the data directory as the killed process left it, for debugging.
-    fn copy_data(&self) -> Result<(), Failure> {
-        let (from, to) = (self.campaign.data_dir(), self.campaign.copy_dir());
+    fn copy_data(&self) -> Result<(), CampaignFailure> {
+        let (from, to) = (self.campaign.data_dir(), self.campaign.pre_recovery_copy_path());
         remove_dir_if_exists(&to)?;
         let copied = Command::new("cp").args(["-a", "--"]).arg(&from).arg(&to).status();
-        match copied.map_err(|error| Failure::Io(to.clone(), error))? {
+        match copied.map_err(|error| CampaignFailure::Io(to.clone(), error))? {
             status if status.success() => Ok(()),
-            status => Err(Failure::Io(to, io::Error::other(format!("cp: {status}")))),
+            status => Err(CampaignFailure::Io(to, io::Error::other(format!("cp: {status}")))),
         }
     }
 }
 
-impl Summary {
+impl CampaignStats {
     fn record_run(&mut self, run: PlannedRun, had_opened: bool, ledger: &Ledger) {
         let name = match (run.kill_point, run.only_opens, had_opened) {
             (KillPoint::Opening(_), true, false) => "while recovering",
@@ -299,23 +299,23 @@ impl Summary {
             (KillPoint::Opening(_), false, true) => "just opened",
             _ => run.kill_point.name(),
         };
-        *self.runs_by_ending.entry(name).or_default() += 1;
+        *self.run_counts_by_kill_phase.entry(name).or_default() += 1;
         for entry in &ledger.entries {
-            self.submitted += u64::from(matches!(entry.event, Event::Submitted { .. }));
-            self.changed += u64::from(matches!(entry.event, Event::Changed { .. }));
-            self.trimmed += u64::from(matches!(entry.event, Event::Changed { start: 1.., .. }));
-            self.acked += u64::from(matches!(entry.event, Event::Acked { .. }));
-            if let Event::Journaled(used) = entry.event {
+            self.submitted_batches += u64::from(matches!(entry.event, Event::Submitted { .. }));
+            self.acked_admin_changes += u64::from(matches!(entry.event, Event::ChangeAcked { .. }));
+            self.trims_past_offset_zero += u64::from(matches!(entry.event, Event::ChangeAcked { start_offset_after_trim: 1.., .. }));
+            self.acked_batches += u64::from(matches!(entry.event, Event::Acked { .. }));
+            if let Event::JournalStatsDelta(used) = entry.event {
                 self.journal += used;
             }
         }
     }
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for CampaignStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Summary { rounds, runs_by_ending, submitted, acked, changed, read, .. } = self;
-        let Summary { recovered, truncated_bytes, quarantined, trimmed, .. } = self;
+        let CampaignStats { rounds, run_counts_by_kill_phase: runs_by_ending, submitted_batches: submitted, acked_batches: acked, acked_admin_changes: changed, batches_read: read, .. } = self;
+        let CampaignStats { recovered_partitions: recovered, truncated_bytes, quarantined_files: quarantined, trims_past_offset_zero: trimmed, .. } = self;
         writeln!(f, "{rounds} rounds")?;
         for (name, count) in runs_by_ending {
             writeln!(f, "  {count:6} runs ended {name}")?;
@@ -337,15 +337,15 @@ impl fmt::Display for Summary {
     }
 }
 
-impl Failure {
+impl CampaignFailure {
     /// Whether the engine violated a guarantee, as opposed to a failure of the harness.
     pub fn is_violation(&self) -> bool {
-        matches!(self, Failure::Violation(_))
+        matches!(self, CampaignFailure::Violation(_))
     }
 }
 
-impl From<Violation> for Failure {
-    fn from(violation: Violation) -> Failure {
-        Failure::Violation(Box::new(violation))
+impl From<Violation> for CampaignFailure {
+    fn from(violation: Violation) -> CampaignFailure {
+        CampaignFailure::Violation(Box::new(violation))
     }
 }

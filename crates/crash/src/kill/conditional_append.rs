@@ -50,7 +50,7 @@ impl ConditionalAppendCampaign {
     /// A lost or duplicated batch, or a failure of the harness.
     pub fn run(&self) -> Result<(), Box<dyn Error>> {
         if let Some(offset) = self.write_from {
-            return self.write(offset);
+            return self.append_until_killed(offset);
         }
         let data = self.dir.join("once");
         if data.exists() {
@@ -59,7 +59,7 @@ impl ConditionalAppendCampaign {
         let (mut random, mut next, mut repeated) = (Rng::new(self.seed), 0, 0);
         for _ in 0..self.rounds {
             let mut writer = Command::new(env::current_exe()?)
-                .args(["once", &runtime::flag(), &format!("--write-from={next}")])
+                .args(["once", &runtime::command_line_flag(), &format!("--write-from={next}")])
                 .args([&format!("--seed={}", random.next_u64()), "--dir"])
                 .arg(&self.dir)
                 .stdout(Stdio::piped())
@@ -92,7 +92,7 @@ impl ConditionalAppendCampaign {
 
     /// Appends batches and prints a line for each, until the process is killed or its output is
     /// closed.
-    fn write(&self, mut offset: u64) -> Result<(), Box<dyn Error>> {
+    fn append_until_killed(&self, mut offset: u64) -> Result<(), Box<dyn Error>> {
         let (engine, id) = self.open()?;
         let (client, mut calls) = (engine.client(), VecDeque::new());
         let incarnation = client.catalog().incarnation(id).ok_or("the partition is missing")?;
@@ -114,12 +114,12 @@ impl ConditionalAppendCampaign {
         }
     }
 
-    fn verify(&self, acknowledged: u64) -> Result<(), Box<dyn Error>> {
+    fn verify(&self, acked_end_offset: u64) -> Result<(), Box<dyn Error>> {
         let ((engine, id), mut offset) = (self.open()?, 0);
         let end = engine.client().watermarks_blocking(id)?.appended();
-        if end < acknowledged {
+        if end < acked_end_offset {
             return Err(
-                format!("the log ends at {end}, but {acknowledged} was acknowledged").into()
+                format!("the log ends at {end}, but {acked_end_offset} was acknowledged").into()
             );
         }
         while offset < end {

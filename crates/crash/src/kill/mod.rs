@@ -21,7 +21,7 @@ mod reader;
 mod supervisor;
 mod writer;
 
-pub use campaign::{Campaign, Failure, Summary};
+pub use campaign::{Campaign, CampaignFailure, CampaignStats};
 pub use conditional_append::ConditionalAppendCampaign;
 pub use writer::WriterRun;
 
@@ -30,14 +30,14 @@ use std::time::Duration;
 use corelog::{PartitionId, TopicConfig};
 
 use crate::batch_generator::BatchGenerator;
-use crate::setup::generator_for_journals;
+use crate::setup::batch_generator_for_journal_runs;
 
 /// The id of the stream that the producers append to.
-const STREAM: u32 = 0;
+const PRODUCER_STREAM_ID: u32 = 0;
 
 /// Returns the batch generator for the directory of `seed`.
 fn generator_for_seed(seed: u64, journal: bool) -> BatchGenerator {
-    if journal { generator_for_journals(seed) } else { BatchGenerator::new(seed) }
+    if journal { batch_generator_for_journal_runs(seed) } else { BatchGenerator::new(seed) }
 }
 
 /// Returns three topics: one with default write options, one with `enforce_fsync`, and one that
@@ -58,10 +58,10 @@ fn topics(partitions: u32) -> [(u32, TopicConfig); 3] {
 }
 
 /// Returns all partitions, each with its topic's `enforce_fsync` option.
-fn partitions(count: u32) -> Vec<(PartitionId, bool)> {
+fn partitions_with_fsync_flag(count: u32) -> Vec<(PartitionId, bool)> {
     let of = |(topic, config): (u32, TopicConfig)| {
         (0..count).map(move |partition| {
-            (PartitionId::new(STREAM, topic, partition), config.enforce_fsync)
+            (PartitionId::new(PRODUCER_STREAM_ID, topic, partition), config.enforce_fsync)
         })
     };
     topics(count).into_iter().flat_map(of).collect()

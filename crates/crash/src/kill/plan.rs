@@ -68,8 +68,8 @@ impl RoundPlan {
             runs.push(PlannedRun { kill_point, only_opens, setup: None });
         }
         let (reopens, shards) = (random.once_in(4), random.between(1, 3) as usize);
-        let reopen_setup = reopens.then_some(Setup::plain(shards + 1));
-        RoundPlan { runs, reopen_setup, checker_setup: Setup::plain(shards) }
+        let reopen_setup = reopens.then_some(Setup::without_journal(shards + 1));
+        RoundPlan { runs, reopen_setup, checker_setup: Setup::without_journal(shards) }
     }
 
     /// Like [`RoundPlan::generate`], but with a random setup, usually with journals, for each
@@ -142,7 +142,7 @@ impl KillPoint {
     }
 
     /// Returns the number of acknowledgements after which the writer shuts down, if it does.
-    pub(super) fn close_after(self) -> Option<u64> {
+    pub(super) fn acks_before_shutdown(self) -> Option<u64> {
         match self {
             KillPoint::Closing(acks, _) | KillPoint::CleanShutdown(acks) => Some(acks),
             _ => None,

@@ -64,11 +64,11 @@ fn producer_rng(workload: &Workload, producer: u32) -> Rng {
 }
 
 /// Appends one batch at a time from this thread, and occasionally flushes.
-pub(super) fn run_blocking(number: u32, client: &Client, workload: &Workload) {
-    let mut random = producer_rng(workload, number);
-    let mut ends: HashMap<PartitionId, u64> = HashMap::new();
+pub(super) fn run_blocking(producer_id: u32, client: &Client, workload: &Workload) {
+    let mut random = producer_rng(workload, producer_id);
+    let mut acked_end_offsets: HashMap<PartitionId, u64> = HashMap::new();
     for nth in 0.. {
-        let Some(request) = workload.next_append(&mut random, number, nth) else { return };
+        let Some(request) = workload.next_append(&mut random, producer_id, nth) else { return };
         let info = AppendInfo::from(&request);
         let response = loop {
             match client.append_blocking(request.partition, request.batch.clone(), request.level) {
@@ -77,12 +77,12 @@ pub(super) fn run_blocking(number: u32, client: &Client, workload: &Workload) {
             }
         };
         if let Ok(Appended { base_offset, message_count, .. }) = response {
-            ends.insert(request.partition, base_offset + u64::from(message_count));
+            acked_end_offsets.insert(request.partition, base_offset + u64::from(message_count));
         }
         if !record_response(workload, info, response) {
             return;
         }
-        if random.once_in(32) && !flush(&mut random, client, request.partition, &ends) {
+        if random.once_in(32) && !flush_and_record(&mut random, client, request.partition, &acked_end_offsets) {
             return;
         }
     }
@@ -91,15 +91,15 @@ pub(super) fn run_blocking(number: u32, client: &Client, workload: &Workload) {
 /// Flushes the partition at a random acknowledgement level, and records in the ledger that this
 /// thread's acknowledged appends to it have reached that level. Returns `false` if the producer
 /// must stop.
-fn flush(
+fn flush_and_record(
     random: &mut Rng,
     client: &Client,
     partition: PartitionId,
-    ends: &HashMap<PartitionId, u64>,
+    acked_end_offsets: &HashMap<PartitionId, u64>,
 ) -> bool {
     let level = random.pick(&[Ack::Written, Ack::Durable]);
     match client.flush_blocking(partition, level) {
-        Ok(()) => Event::LevelReached { partition, end: ends[&partition], level }.print(),
+        Ok(()) => Event::AckLevelReached { partition, end_offset: acked_end_offsets[&partition], level }.print(),
         Err(AppendError::Busy) => {}
         Err(AppendError::Closed) => return false,
         Err(error) => {
@@ -112,13 +112,13 @@ fn flush(
 
 /// Keeps several appends in flight from this thread. The engine's `Producer` handles preserve their
 /// order.
-pub(super) fn run_pipelined(number: u32, client: &Client, workload: &Workload) {
-    let mut random = producer_rng(workload, number);
+pub(super) fn run_pipelined(producer_id: u32, client: &Client, workload: &Workload) {
+    let mut random = producer_rng(workload, producer_id);
     let mut handles: HashMap<PartitionId, Producer> = HashMap::new();
     let mut in_flight: VecDeque<(AppendInfo, Call<Appended, AppendError>)> = VecDeque::new();
     let depth = random.between(2, 24) as usize;
     for nth in 0.. {
-        let request = workload.next_append(&mut random, number, nth);
+        let request = workload.next_append(&mut random, producer_id, nth);
         while in_flight.len() >= if request.is_some() { depth } else { 1 } {
             let (info, call) = in_flight.pop_front().expect("it is not empty");
             if !record_response(workload, info, call.wait()) {
@@ -150,19 +150,19 @@ fn record_remaining_responses(in_flight: VecDeque<(AppendInfo, Call<Appended, Ap
 
 /// Starts a producer task on a shard. Its appends to that shard's own partitions bypass the
 /// mailbox.
-pub(super) fn start_on_shard(number: u32, engine: &Engine, workload: Arc<Workload>) {
-    let shard = number as usize % engine.shards();
+pub(super) fn start_on_shard(producer_id: u32, engine: &Engine, workload: Arc<Workload>) {
+    let shard = producer_id as usize % engine.shards();
     // Dropping the future does not cancel the task.
-    drop(engine.run_on_shard(shard, move |context| run_on_shard(number, context, workload)));
+    drop(engine.run_on_shard(shard, move |context| run_on_shard(producer_id, context, workload)));
 }
 
-async fn run_on_shard(number: u32, context: ShardContext, workload: Arc<Workload>) {
-    let mut random = producer_rng(&workload, number);
+async fn run_on_shard(producer_id: u32, context: ShardContext, workload: Arc<Workload>) {
+    let mut random = producer_rng(&workload, producer_id);
     let mut nth = 0;
     loop {
         let mut in_flight = Vec::new();
         for _ in 0..random.between(1, 4) {
-            let Some(request) = workload.next_append(&mut random, number, nth) else { break };
+            let Some(request) = workload.next_append(&mut random, producer_id, nth) else { break };
             nth += 1;
             let info = AppendInfo::from(&request);
             in_flight.push((info, context.append(request.partition, request.batch, request.level)));

@@ -32,7 +32,7 @@ pub(super) fn run_reader(client: &Client, workload: &Workload) {
                     let known = ends.entry(partition).or_insert(0);
                     if end > *known {
                         *known = end;
-                        Event::Served { partition, end }.print();
+                        Event::PollServed { partition, end_offset: end }.print();
                     }
                 }
                 Err(what) => {
@@ -60,7 +60,7 @@ fn check_records(
     let mut next = from;
     for batch in records.batches() {
         let batch = batch.map_err(|error| format!("at {next}: {error}"))?;
-        let stored = workload.generator.identify(partition, batch.bytes());
+        let stored = workload.generator.identify_and_verify(partition, batch.bytes());
         let header = stored.map_err(|mismatch| format!("at {next}: {mismatch:?}"))?.header;
         if header.base_offset != next {
             return Err(format!("served offset {} at {next}", header.base_offset));

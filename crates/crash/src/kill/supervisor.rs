@@ -29,7 +29,7 @@ pub(super) struct RunResult {
     /// Set if the process hung, exited unexpectedly or printed an invalid ledger.
     pub(super) process_error: Option<String>,
     /// Whether the engine had finished opening when the process was killed.
-    pub(super) had_opened: bool,
+    pub(super) engine_had_opened: bool,
 }
 
 /// Kills and reaps the child process when dropped, also during a panic.
@@ -47,7 +47,7 @@ impl Drop for KillOnDrop {
 ///
 /// # Errors
 /// The process cannot be started.
-pub(super) fn run(
+pub(super) fn run_writer_until_kill_point(
     exe: &Path,
     writer: &WriterRun,
     kill_point: KillPoint,
@@ -68,9 +68,9 @@ pub(super) fn run(
     });
 
     let mut monitor =
-        LedgerMonitor { lines, kill_point, acks: 0, changes: 0, output: Vec::new(), opened: false };
+        LedgerMonitor { lines, kill_point, ack_count: 0, catalog_change_count: 0, output: Vec::new(), engine_has_opened: false };
     let end = monitor.wait_for_kill_point();
-    let (had_opened, killed) = (monitor.opened, matches!(end, WaitOutcome::KillPointReached));
+    let (had_opened, killed) = (monitor.engine_has_opened, matches!(end, WaitOutcome::KillPointReached));
     if killed || matches!(end, WaitOutcome::Hung) {
         child.0.kill()?;
     }
@@ -87,7 +87,7 @@ pub(super) fn run(
         Err(error) => (Ledger::default(), Some(error.to_string())),
     };
     let process_error = process_error.or_else(|| describe_unexpected_exit(&end, status, &ledger));
-    Ok(RunResult { output, ledger, process_error, had_opened })
+    Ok(RunResult { output, ledger, process_error, engine_had_opened: had_opened })
 }
 
 enum WaitOutcome {
@@ -102,17 +102,17 @@ enum WaitOutcome {
 struct LedgerMonitor {
     lines: Receiver<Vec<u8>>,
     kill_point: KillPoint,
-    acks: u64,
-    changes: u64,
+    ack_count: u64,
+    catalog_change_count: u64,
     output: Vec<u8>,
-    opened: bool,
+    engine_has_opened: bool,
 }
 
 impl LedgerMonitor {
     fn wait_for_kill_point(&mut self) -> WaitOutcome {
         let mut deadline = None;
         loop {
-            let idle = if self.may_idle() { IDLE_TIMEOUT } else { HANG_TIMEOUT };
+            let idle = if self.writer_may_be_silent() { IDLE_TIMEOUT } else { HANG_TIMEOUT };
             let wait =
                 deadline.map_or(idle, |at: Instant| at.saturating_duration_since(Instant::now()));
             match self.lines.recv_timeout(wait) {
@@ -122,7 +122,7 @@ impl LedgerMonitor {
                     }
                 }
                 Err(RecvTimeoutError::Disconnected) => return WaitOutcome::Exited,
-                Err(RecvTimeoutError::Timeout) if deadline.is_some() || self.may_idle() => {
+                Err(RecvTimeoutError::Timeout) if deadline.is_some() || self.writer_may_be_silent() => {
                     return WaitOutcome::KillPointReached;
                 }
                 Err(RecvTimeoutError::Timeout) => return WaitOutcome::Hung,
@@ -134,8 +134,8 @@ impl LedgerMonitor {
     }
 
     /// Whether the writer may be silent: its engine is open, and no shutdown is planned.
-    fn may_idle(&self) -> bool {
-        self.opened && self.kill_point.close_after().is_none()
+    fn writer_may_be_silent(&self) -> bool {
+        self.engine_has_opened && self.kill_point.acks_before_shutdown().is_none()
     }
 
     /// Records a ledger line. If the line triggers the kill, returns the delay until the kill.
@@ -144,22 +144,22 @@ impl LedgerMonitor {
         let entry: Entry = std::str::from_utf8(line).ok()?.trim_end().parse().ok()?;
         match (entry.event, self.kill_point) {
             (Event::Violation(_), _) => Some(Duration::ZERO),
-            (Event::Opening, KillPoint::Opening(after)) => Some(after),
-            (Event::Opened, kill_point) => {
-                self.opened = true;
+            (Event::EngineOpening, KillPoint::Opening(after)) => Some(after),
+            (Event::EngineOpened, kill_point) => {
+                self.engine_has_opened = true;
                 if let KillPoint::Running(after) = kill_point { Some(after) } else { None }
             }
             (Event::Acked { .. }, KillPoint::AfterAcks(nth, after)) => {
-                self.acks += 1;
-                (self.acks == nth).then_some(after)
+                self.ack_count += 1;
+                (self.ack_count == nth).then_some(after)
             }
-            (Event::Changing(change), KillPoint::DuringChange(nth, after))
+            (Event::ChangeRequested(change), KillPoint::DuringChange(nth, after))
                 if change.is_catalog_change() =>
             {
-                self.changes += 1;
-                (self.changes == nth).then_some(after)
+                self.catalog_change_count += 1;
+                (self.catalog_change_count == nth).then_some(after)
             }
-            (Event::Closing, KillPoint::Closing(_, after)) => Some(after),
+            (Event::EngineClosing, KillPoint::Closing(_, after)) => Some(after),
             _ => None,
         }
     }
@@ -172,7 +172,7 @@ fn describe_unexpected_exit(
     status: ExitStatus,
     ledger: &Ledger,
 ) -> Option<String> {
-    let closed = ledger.entries.iter().any(|entry| entry.event == Event::Closed);
+    let closed = ledger.entries.iter().any(|entry| entry.event == Event::EngineClosed);
     match end {
         WaitOutcome::Hung => Some("the writer hung".to_owned()),
         _ if status.signal() == Some(SIGKILL) && matches!(end, WaitOutcome::KillPointReached) => {

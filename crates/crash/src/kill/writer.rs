@@ -11,7 +11,7 @@ use std::time::Duration;
 use corelog::{Ack, Engine, PartitionId};
 use corelog_io::sim::Rng;
 
-use crate::changes::{Operator, read_snapshot};
+use crate::changes::{SimulatedOperator, read_snapshot};
 use crate::checker::{open_after_crash, small_engine};
 use crate::batch_generator::{BatchGenerator, BatchKey};
 use crate::damage_events;
@@ -19,7 +19,7 @@ use crate::ledger::Event;
 use crate::runtime;
 use crate::setup::{JournalStats, Setup};
 
-use super::{STREAM, generator_for_seed, partitions, producer, reader, topics};
+use super::{PRODUCER_STREAM_ID, generator_for_seed, partitions_with_fsync_flag, producer, reader, topics};
 use crate::topics::create_topic;
 
 /// The producers idle after submitting about this many bytes, which keeps directories small.
@@ -27,7 +27,7 @@ const PRODUCER_BYTES_PER_RUN: u64 = 6 << 20;
 /// The number of bytes that the operator may append in one run, in addition to the producers'
 /// bytes.
 const OPERATOR_BYTES_PER_RUN: u64 = 4 << 20;
-const CHECK_INTERVAL: Duration = Duration::from_millis(1);
+const SHUTDOWN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// One run of the process under test.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
@@ -82,7 +82,7 @@ impl WriterRun {
             format!("--life={life}"),
             format!("--partitions={partitions}"),
             format!("--producers={producers}"),
-            runtime::flag(),
+            runtime::command_line_flag(),
         ];
         args.extend(self.setup.to_args());
         args.extend(self.journal.then(|| "--journal".to_owned()));
@@ -96,7 +96,7 @@ impl WriterRun {
         if self.journal {
             damage_events::install_subscriber();
         }
-        Event::Opening.print();
+        Event::EngineOpening.print();
         let builder = self.setup.apply(small_engine(&self.data, self.setup.shards));
         let engine = match open_after_crash(&builder) {
             Ok(engine) => engine,
@@ -105,33 +105,33 @@ impl WriterRun {
             }
         };
         if self.journal {
-            Event::Journaled(JournalStats::at_startup(&engine)).print();
+            Event::JournalStatsDelta(JournalStats::at_startup(&engine)).print();
         }
         if self.only_open {
-            Event::Opened.print();
+            Event::EngineOpened.print();
             wait_to_be_killed();
         }
         for (topic, config) in topics(self.partitions) {
-            if let Err(error) = create_topic(&engine.client(), STREAM, topic, config) {
+            if let Err(error) = create_topic(&engine.client(), PRODUCER_STREAM_ID, topic, config) {
                 return Event::Violation(format!("topic {topic}: {error}")).print();
             }
         }
-        let ids: Vec<_> = partitions(self.partitions).into_iter().map(|(id, _)| id).collect();
+        let ids: Vec<_> = partitions_with_fsync_flag(self.partitions).into_iter().map(|(id, _)| id).collect();
         for &partition in &ids {
             match engine.client().watermarks_blocking(partition) {
-                Ok(marks) => Event::Recovered { partition, end: marks.appended() }.print(),
+                Ok(marks) => Event::Recovered { partition, end_offset: marks.appended() }.print(),
                 Err(error) => return Event::Violation(format!("{partition}: {error}")).print(),
             }
         }
         let generator = generator_for_seed(self.seed, self.journal);
         match read_snapshot(&engine.client(), generator) {
-            Ok(found) => Event::StreamObserved(found).print(),
+            Ok(found) => Event::SnapshotObserved(found).print(),
             Err(what) => return Event::Violation(what).print(),
         }
-        if let Some(event) = damage_events::take_reported() {
+        if let Some(event) = damage_events::take_first_report() {
             return Event::Violation(format!("corruption after a kill: {event}")).print();
         }
-        Event::Opened.print();
+        Event::EngineOpened.print();
         let workload = Arc::new(Workload {
             generator,
             run_number: self.life,
@@ -160,7 +160,7 @@ impl WriterRun {
         let (client, shared) = (engine.client(), Arc::clone(workload));
         threads.push(thread::spawn(move || {
             let operator =
-                Operator::new(&client, shared.generator, shared.run_number, OPERATOR_BYTES_PER_RUN);
+                SimulatedOperator::new(&client, shared.generator, shared.run_number, OPERATOR_BYTES_PER_RUN);
             if let Err(what) = operator.run(|| shared.is_stopping()) {
                 Event::Violation(what).print();
             }
@@ -168,18 +168,18 @@ impl WriterRun {
         if self.setup.journal_bytes.is_some() {
             let (client, shared) = (engine.client(), Arc::clone(workload));
             threads.push(thread::spawn(move || {
-                JournalStats::report(&client, || shared.is_stopping())
+                JournalStats::report_periodically(&client, || shared.is_stopping())
             }));
         }
         let Some(acks) = self.close_after else { wait_to_be_killed() };
         while workload.acks.load(Ordering::Relaxed) < acks && workload.has_byte_budget() {
-            thread::sleep(CHECK_INTERVAL);
+            thread::sleep(SHUTDOWN_CHECK_INTERVAL);
         }
         // The workload continues during the shutdown. Each request must succeed or fail, and never
         // hang.
-        Event::Closing.print();
+        Event::EngineClosing.print();
         match engine.close_blocking() {
-            Ok(()) => Event::Closed.print(),
+            Ok(()) => Event::EngineClosed.print(),
             Err(error) => Event::Violation(format!("cannot close the engine: {error}")).print(),
         }
         workload.stop();

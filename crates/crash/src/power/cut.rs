@@ -10,23 +10,23 @@ use std::fmt;
 use corelog_io::sim::Rng;
 
 use super::image::Image;
-use super::trace::{DeviceTrace, Write};
+use super::trace::{DeviceTrace, TracedWrite};
 
 /// Which unflushed writes survive a power cut. Reports call this the cut's "shape".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LossPattern {
     /// No write survives.
-    None,
+    KeepNone,
     /// All writes survive.
-    All,
+    KeepAll,
     /// A prefix of the writes survives, in submission order.
-    Prefix,
+    KeepPrefix,
     /// A random subset survives.
-    RandomSubset,
+    KeepRandomSubset,
     /// All writes but one survive.
-    AllButOne,
+    KeepAllButOne,
     /// A single write survives.
-    One,
+    KeepOne,
     /// A random subset of each write's aligned 512-byte sectors survives. Writes that the file
     /// system needs to be atomic are torn at 4096 bytes instead.
     Torn512,
@@ -38,12 +38,12 @@ pub enum LossPattern {
 
 /// Every loss pattern, with its name in reports.
 pub const LOSS_PATTERNS: [(LossPattern, &str); 9] = [
-    (LossPattern::None, "none"),
-    (LossPattern::All, "all"),
-    (LossPattern::Prefix, "prefix"),
-    (LossPattern::RandomSubset, "any"),
-    (LossPattern::AllButOne, "all-but-one"),
-    (LossPattern::One, "one"),
+    (LossPattern::KeepNone, "none"),
+    (LossPattern::KeepAll, "all"),
+    (LossPattern::KeepPrefix, "prefix"),
+    (LossPattern::KeepRandomSubset, "any"),
+    (LossPattern::KeepAllButOne, "all-but-one"),
+    (LossPattern::KeepOne, "one"),
     (LossPattern::Torn512, "torn-512"),
     (LossPattern::Torn4096, "torn-4096"),
     (LossPattern::Reordered, "reordered"),
@@ -53,7 +53,7 @@ pub const LOSS_PATTERNS: [(LossPattern, &str); 9] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PowerCut {
     /// The number of trace entries before the cut. Reports call this the cut's "place".
-    pub position: usize,
+    pub trace_position: usize,
     /// Which unflushed writes survive.
     pub pattern: LossPattern,
     /// The seed for the pattern's random choices.
@@ -67,7 +67,7 @@ impl fmt::Display for PowerCut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let pattern = LOSS_PATTERNS.iter().find(|(pattern, _)| *pattern == self.pattern);
         let name = pattern.map_or("?", |(_, name)| name);
-        write!(f, "{}:{name}:{}", self.position, self.seed)?;
+        write!(f, "{}:{name}:{}", self.trace_position, self.seed)?;
         if self.ignored_flushes > 0 {
             write!(f, ":{}", self.ignored_flushes)?;
         }
@@ -88,27 +88,27 @@ impl PowerCut {
         survives_tearing: impl Fn(u64, &[u8]) -> bool,
     ) -> Image {
         let mut random = Rng::new(self.seed);
-        let flushed = trace.last_effective_flush(self.position, self.ignored_flushes);
-        let is_flushed = |write: &Write<'_>| write.is_flushed_by(flushed);
-        let mut writes = trace.writes_before(self.position);
+        let flushed = trace.last_effective_flush(self.trace_position, self.ignored_flushes);
+        let is_flushed = |write: &TracedWrite<'_>| write.is_flushed_by(flushed);
+        let mut writes = trace.writes_before(self.trace_position);
         if self.pattern == LossPattern::Reordered {
             // Each write takes effect at a random moment between its submission and its completion.
             writes.sort_by_cached_key(|write| {
-                let until = write.completed.unwrap_or(self.position);
+                let until = write.completion_index.unwrap_or(self.trace_position);
                 // The trace indices are doubled, so that the random moment can also fall between
                 // two entries. It always precedes the write's completion, and so any write
                 // submitted after that.
-                2 * write.submitted as u64 + random.below(2 * (until - write.submitted) as u64)
+                2 * write.submission_index as u64 + random.below(2 * (until - write.submission_index) as u64)
             });
         }
         let unflushed = writes.iter().filter(|write| !is_flushed(write)).count() as u64;
-        let mut filter = WriteFilter::random(self.pattern, unflushed, &mut random);
+        let mut filter = UnflushedWriteFilter::random(self.pattern, unflushed, &mut random);
         let mut image = base.clone();
         for write in &writes {
             if is_flushed(write) {
-                image.write(write.at, write.bytes);
+                image.write(write.device_position, write.bytes);
             } else {
-                let sector = if survives_tearing(write.at, write.bytes) { 512 } else { 4096 };
+                let sector = if survives_tearing(write.device_position, write.bytes) { 512 } else { 4096 };
                 filter.apply(write, sector, &mut image, &mut random);
             }
         }
@@ -117,56 +117,56 @@ impl PowerCut {
 }
 
 /// Decides for each unflushed write in turn whether it survives.
-struct WriteFilter {
+struct UnflushedWriteFilter {
     pattern: LossPattern,
     /// The probability, in per cent, that a write or a piece of a torn write survives.
     kept_percent: u64,
     /// The index of the only write that `KeepOne` keeps, the only one that `KeepAllButOne` loses,
     /// or the first one that `KeepPrefix` loses.
-    chosen_index: u64,
+    target_write_index: u64,
     /// The index of the next unflushed write.
-    next_index: u64,
+    next_write_index: u64,
 }
 
-impl WriteFilter {
+impl UnflushedWriteFilter {
     fn random(pattern: LossPattern, unflushed: u64, random: &mut Rng) -> Self {
         let kept_percent = random.pick(&[10, 50, 90]);
-        WriteFilter {
+        UnflushedWriteFilter {
             pattern,
             kept_percent,
-            chosen_index: random.below(unflushed + 1),
-            next_index: 0,
+            target_write_index: random.below(unflushed + 1),
+            next_write_index: 0,
         }
     }
 
-    fn apply(&mut self, write: &Write<'_>, sector: u64, image: &mut Image, random: &mut Rng) {
-        let number = self.next_index;
-        self.next_index += 1;
+    fn apply(&mut self, write: &TracedWrite<'_>, sector: u64, image: &mut Image, random: &mut Rng) {
+        let number = self.next_write_index;
+        self.next_write_index += 1;
         let kept = match self.pattern {
-            LossPattern::None => false,
-            LossPattern::All => true,
-            LossPattern::Prefix => number < self.chosen_index,
-            LossPattern::AllButOne => number != self.chosen_index,
-            LossPattern::One => number == self.chosen_index,
-            LossPattern::RandomSubset | LossPattern::Reordered => {
+            LossPattern::KeepNone => false,
+            LossPattern::KeepAll => true,
+            LossPattern::KeepPrefix => number < self.target_write_index,
+            LossPattern::KeepAllButOne => number != self.target_write_index,
+            LossPattern::KeepOne => number == self.target_write_index,
+            LossPattern::KeepRandomSubset | LossPattern::Reordered => {
                 random.below(100) < self.kept_percent
             }
-            LossPattern::Torn512 => return self.tear(write, sector, image, random),
-            LossPattern::Torn4096 => return self.tear(write, 4096, image, random),
+            LossPattern::Torn512 => return self.apply_torn_write(write, sector, image, random),
+            LossPattern::Torn4096 => return self.apply_torn_write(write, 4096, image, random),
         };
         if kept {
-            image.write(write.at, write.bytes);
+            image.write(write.device_position, write.bytes);
         }
     }
 
     /// Applies a random subset of the write's aligned pieces of `size` bytes.
-    fn tear(&self, write: &Write<'_>, size: u64, image: &mut Image, random: &mut Rng) {
-        let end = write.at + write.bytes.len() as u64;
-        let mut from = write.at;
+    fn apply_torn_write(&self, write: &TracedWrite<'_>, size: u64, image: &mut Image, random: &mut Rng) {
+        let end = write.device_position + write.bytes.len() as u64;
+        let mut from = write.device_position;
         while from < end {
             let to = end.min((from / size + 1) * size);
             if random.below(100) < self.kept_percent {
-                let range = (from - write.at) as usize..(to - write.at) as usize;
+                let range = (from - write.device_position) as usize..(to - write.device_position) as usize;
                 image.write(from, &write.bytes[range]);
             }
             from = to;

@@ -8,7 +8,7 @@ use corelog_testkit::block::BlockDevice;
 use tempfile::TempDir;
 
 use super::image::Image;
-use super::machine::{Trouble, run};
+use super::machine::{HarnessError, run};
 use super::recorder::{Recorder, Recording};
 
 /// The UUID of every XFS file system created here. XFS stores the UUID in each metadata block, so a
@@ -35,7 +35,7 @@ impl FileSystem {
     }
 
     /// Returns the name of the program that creates this file system.
-    pub fn mkfs(self) -> &'static str {
+    pub fn mkfs_program(self) -> &'static str {
         match self {
             FileSystem::Ext4 => "mkfs.ext4",
             FileSystem::Xfs => "mkfs.xfs",
@@ -48,7 +48,7 @@ impl FileSystem {
     /// whole block is new, and refuses to mount (Linux 6.18: "Metadata CRC error"). ext4 repairs
     /// torn blocks from its journal, except for the superblock (bytes 1024 to 2047, two sectors),
     /// whose checksum is verified before the replay (Linux 6.18: "invalid superblock checksum").
-    pub fn survives_tearing(self, at: u64, bytes: &[u8]) -> bool {
+    pub fn tolerates_torn_write(self, at: u64, bytes: &[u8]) -> bool {
         match self {
             FileSystem::Ext4 => at >= 2048,
             FileSystem::Xfs => {
@@ -68,9 +68,9 @@ impl FileSystem {
     ///
     /// # Errors
     /// A step failed on this host. The error names the step.
-    pub fn create_image(self, work: &Path) -> Result<Image, Trouble> {
+    pub fn create_image(self, work: &Path) -> Result<Image, HarnessError> {
         let device = Device::attach(Image::new(self.device_bytes()), work, 0)?;
-        let mut command = Command::new(self.mkfs());
+        let mut command = Command::new(self.mkfs_program());
         match self {
             // Disable lazy initialization, so that the kernel does not write inode tables or the
             // journal in the background after mounting.
@@ -81,7 +81,7 @@ impl FileSystem {
                 command.args(["-q", "-f", "-K", "-m"]).arg(format!("uuid={XFS_UUID}"))
             }
         };
-        run(command.arg(device.block.node()))?;
+        run(command.arg(device.block.device_path()))?;
         device.detach()
     }
 }
@@ -100,14 +100,14 @@ impl Device {
     ///
     /// # Errors
     /// The directories, the FUSE mount or the loop device cannot be set up.
-    pub fn attach(image: Image, work: &Path, seed: u64) -> Result<Device, Trouble> {
+    pub fn attach(image: Image, work: &Path, seed: u64) -> Result<Device, HarnessError> {
         let dir = tempfile::Builder::new().prefix("device-").tempdir_in(work);
-        let dir = dir.map_err(|error| Trouble::new("make a directory", work, &error))?;
+        let dir = dir.map_err(|error| HarnessError::new("make a directory", work, &error))?;
         let (fuse, point) = (dir.path().join("fuse"), dir.path().join("disk"));
         for made in [&fuse, &point] {
-            fs::create_dir(made).map_err(|error| Trouble::new("make", made, &error))?;
+            fs::create_dir(made).map_err(|error| HarnessError::new("make", made, &error))?;
         }
-        let failed = |error| Trouble::new("start the recorder of", &fuse, &error);
+        let failed = |error| HarnessError::new("start the recorder of", &fuse, &error);
         let (recorder, recording) = Recorder::new(image, seed).map_err(failed)?;
         Ok(Device { block: BlockDevice::attach(recorder, &fuse)?, recording, dir })
     }
@@ -117,7 +117,7 @@ impl Device {
     ///
     /// # Errors
     /// The kernel rejects the file system. The kernel log gives the reason.
-    pub fn mount(&mut self, fs: FileSystem) -> Result<PathBuf, Trouble> {
+    pub fn mount(&mut self, fs: FileSystem) -> Result<PathBuf, HarnessError> {
         let point = self.dir.path().join("disk");
         let mut arguments = vec!["-t", fs.name()];
         if fs == FileSystem::Xfs {
@@ -137,7 +137,7 @@ impl Device {
     ///
     /// # Errors
     /// The mount or the device is still in use.
-    pub fn detach(mut self) -> Result<Image, Trouble> {
+    pub fn detach(mut self) -> Result<Image, HarnessError> {
         self.block.detach()?;
         Ok(self.recording.image())
     }
@@ -152,11 +152,11 @@ mod tests {
         let hex: Vec<String> = XFS_UUID_BYTES.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex.concat(), XFS_UUID.replace('-', ""));
         let mut bytes = vec![7; 8192];
-        assert!(FileSystem::Xfs.survives_tearing(0, &bytes));
+        assert!(FileSystem::Xfs.tolerates_torn_write(0, &bytes));
         bytes[5_000..5_016].copy_from_slice(XFS_UUID_BYTES);
-        assert!(!FileSystem::Xfs.survives_tearing(0, &bytes));
-        assert!(FileSystem::Ext4.survives_tearing(4096, &bytes));
-        assert!(!FileSystem::Ext4.survives_tearing(0, &bytes));
-        assert!(!FileSystem::Ext4.survives_tearing(1024, &bytes[..1024]));
+        assert!(!FileSystem::Xfs.tolerates_torn_write(0, &bytes));
+        assert!(FileSystem::Ext4.tolerates_torn_write(4096, &bytes));
+        assert!(!FileSystem::Ext4.tolerates_torn_write(0, &bytes));
+        assert!(!FileSystem::Ext4.tolerates_torn_write(1024, &bytes[..1024]));
     }
 }

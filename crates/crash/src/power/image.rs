@@ -8,12 +8,12 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-const BLOCK: usize = 4096;
+const BLOCK_BYTES: usize = 4096;
 
 /// The contents of a fixed-size device. Unwritten bytes are zero.
 #[derive(Debug, Clone)]
 pub struct Image {
-    blocks: HashMap<u64, Arc<[u8; BLOCK]>>,
+    blocks: HashMap<u64, Arc<[u8; BLOCK_BYTES]>>,
     len: u64,
 }
 
@@ -23,7 +23,7 @@ impl Image {
     /// # Panics
     /// Unless `len` is a multiple of 4096.
     pub fn new(len: u64) -> Self {
-        assert!(len.is_multiple_of(BLOCK as u64), "{len} bytes are not whole blocks");
+        assert!(len.is_multiple_of(BLOCK_BYTES as u64), "{len} bytes are not whole blocks");
         Image { blocks: HashMap::new(), len }
     }
 
@@ -58,11 +58,11 @@ impl Image {
         for (block, inside, range) in split_into_blocks(at, bytes.len()) {
             let piece = &bytes[range];
             let all_zero = piece.iter().all(|byte| *byte == 0);
-            if all_zero && (piece.len() == BLOCK || !self.blocks.contains_key(&block)) {
+            if all_zero && (piece.len() == BLOCK_BYTES || !self.blocks.contains_key(&block)) {
                 self.blocks.remove(&block);
                 continue;
             }
-            let stored = self.blocks.entry(block).or_insert_with(|| Arc::new([0; BLOCK]));
+            let stored = self.blocks.entry(block).or_insert_with(|| Arc::new([0; BLOCK_BYTES]));
             Arc::make_mut(stored)[inside..][..piece.len()].copy_from_slice(piece);
         }
     }
@@ -75,7 +75,7 @@ impl Image {
         let file = File::create(path)?;
         file.set_len(self.len)?;
         for (block, bytes) in &self.blocks {
-            file.write_all_at(&bytes[..], block * BLOCK as u64)?;
+            file.write_all_at(&bytes[..], block * BLOCK_BYTES as u64)?;
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ impl Image {
     pub fn load(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         let mut image = Image::new(file.metadata()?.len());
-        let mut bytes = vec![0; 256 * BLOCK];
+        let mut bytes = vec![0; 256 * BLOCK_BYTES];
         let mut at = 0;
         while at < image.len {
             let len = bytes.len().min((image.len - at) as usize);
@@ -107,9 +107,9 @@ fn split_into_blocks(
 ) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
-        let inside = ((at + done as u64) % BLOCK as u64) as usize;
-        let range = done..len.min(done + BLOCK - inside);
-        let block = (at + done as u64) / BLOCK as u64;
+        let inside = ((at + done as u64) % BLOCK_BYTES as u64) as usize;
+        let range = done..len.min(done + BLOCK_BYTES - inside);
+        let block = (at + done as u64) / BLOCK_BYTES as u64;
         done = range.end;
         (!range.is_empty()).then_some((block, inside, range))
     })
@@ -121,8 +121,8 @@ mod tests {
 
     #[test]
     fn reads_return_written_bytes_at_any_alignment() {
-        let mut image = Image::new(16 * BLOCK as u64);
-        let mut plain = vec![0u8; 16 * BLOCK];
+        let mut image = Image::new(16 * BLOCK_BYTES as u64);
+        let mut plain = vec![0u8; 16 * BLOCK_BYTES];
         for (number, (at, len)) in
             [(0, 512), (4_000, 200), (8_192, 4_096), (3_584, 9_728), (65_024, 512)]
                 .iter()
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_clone_is_unaffected_by_later_writes() {
-        let mut image = Image::new(2 * BLOCK as u64);
+        let mut image = Image::new(2 * BLOCK_BYTES as u64);
         image.write(0, &[1; 600]);
         let before = image.clone();
         image.write(512, &[2; 512]);
@@ -160,8 +160,8 @@ mod tests {
     #[test]
     fn an_image_round_trips_through_a_file() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
-        let mut image = Image::new(600 * BLOCK as u64);
-        image.write(300 * BLOCK as u64 + 512, &[7; 5_000]);
+        let mut image = Image::new(600 * BLOCK_BYTES as u64);
+        image.write(300 * BLOCK_BYTES as u64 + 512, &[7; 5_000]);
         image.save(file.path()).expect("it is written");
         let loaded = Image::load(file.path()).expect("it is read");
         assert_eq!((loaded.len, loaded.blocks), (image.len, image.blocks));

@@ -8,7 +8,7 @@ use corelog::{Ack, PartitionId, TopicConfig};
 use corelog_io::sim::Rng;
 
 use crate::batch_generator::BatchGenerator;
-use crate::setup::{Setup, generator_for_journals};
+use crate::setup::{Setup, batch_generator_for_journal_runs};
 
 /// The engine and its load in one round.
 #[derive(Debug, Clone)]
@@ -28,13 +28,13 @@ pub struct WorkloadPlan {
     /// Whether the last run ends with a clean shutdown too. Otherwise it is killed.
     pub ends_cleanly: bool,
     /// The percentage of appends that request `Ack::Written`.
-    pub written_percent: u64,
+    pub written_ack_percent: u64,
     /// The percentage of appends that request `Ack::Durable`.
-    pub durable_percent: u64,
+    pub durable_ack_percent: u64,
     /// Whether an operator also changes topics in a separate stream.
-    pub has_operator: bool,
+    pub makes_admin_changes: bool,
     /// Whether journals are used, with a random [`Setup`] for each start instead of `shards`.
-    pub journal: bool,
+    pub uses_journal: bool,
 }
 
 impl WorkloadPlan {
@@ -43,7 +43,7 @@ impl WorkloadPlan {
         let mut random = Rng::from_words(&[seed, 1]);
         let generator =
             BatchGenerator::new(seed).max_batch_bytes(random.pick(&[4 << 10, 30 << 10, 300 << 10]));
-        let generator = if journal { generator_for_journals(seed) } else { generator };
+        let generator = if journal { batch_generator_for_journal_runs(seed) } else { generator };
         // A device flush makes all completed writes durable, whichever partition caused it. A
         // missing sync is therefore easiest to detect when no other partition syncs.
         let topics: &[bool] = random.pick(&[&[false], &[false], &[true], &[false, true]]);
@@ -62,19 +62,19 @@ impl WorkloadPlan {
                 .map(|_| Duration::from_millis(random.between(100, 500)))
                 .collect(),
             ends_cleanly: random.once_in(3),
-            written_percent: random.pick(&[0, 30, 60]),
-            durable_percent: random.pick(&[2, 10, 30, 90]),
+            written_ack_percent: random.pick(&[0, 30, 60]),
+            durable_ack_percent: random.pick(&[2, 10, 30, 90]),
             // Only in some rounds, because the operator's syncs can hide missing syncs elsewhere.
-            has_operator: random.once_in(3),
-            journal,
+            makes_admin_changes: random.once_in(3),
+            uses_journal: journal,
         }
     }
 
     /// Returns how the writer opens the engine in the given run. In a plan with journals, the last
     /// run always has them.
     pub fn setup(&self, run_number: usize) -> Setup {
-        if !self.journal {
-            return Setup::plain(self.shards);
+        if !self.uses_journal {
+            return Setup::without_journal(self.shards);
         }
         let mut random = Rng::from_words(&[self.generator.seed(), 4, run_number as u64]);
         loop {
@@ -94,21 +94,21 @@ impl WorkloadPlan {
 
     /// Returns the setups for the checker's first and second startup on a disk image. `image_seed`
     /// makes them differ between images.
-    pub fn checker_setups(&self, image: u64) -> [Setup; 2] {
-        let mut random = Rng::from_words(&[self.generator.seed(), 5, image]);
-        match self.journal {
+    pub fn checker_setups(&self, image_seed: u64) -> [Setup; 2] {
+        let mut random = Rng::from_words(&[self.generator.seed(), 5, image_seed]);
+        match self.uses_journal {
             true => [Setup::random(&mut random), Setup::random(&mut random)],
-            false => [Setup::plain(self.shards), Setup::plain(self.shards + 1)],
+            false => [Setup::without_journal(self.shards), Setup::without_journal(self.shards + 1)],
         }
     }
 
     /// Returns a producer's pause after each append. Without it, bursts would bypass the journal.
-    pub fn pause(&self) -> Duration {
-        Duration::from_micros(if self.journal { 700 } else { 0 }) * self.producers
+    pub fn pause_between_appends(&self) -> Duration {
+        Duration::from_micros(if self.uses_journal { 700 } else { 0 }) * self.producers
     }
 
     /// Returns all partitions, each with its topic's `enforce_fsync` option.
-    pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, bool)> + '_ {
+    pub fn partitions_with_fsync_flag(&self) -> impl Iterator<Item = (PartitionId, bool)> + '_ {
         self.topics.iter().zip(0..).flat_map(|(config, topic)| {
             let of = move |partition| PartitionId::new(0, topic, partition);
             (0..config.partitions).map(move |partition| (of(partition), config.enforce_fsync))
@@ -118,8 +118,8 @@ impl WorkloadPlan {
     /// Picks the acknowledgement level for an append.
     pub fn random_level(&self, random: &mut Rng) -> Ack {
         match random.below(100) {
-            one if one < self.durable_percent => Ack::Durable,
-            one if one < self.durable_percent + self.written_percent => Ack::Written,
+            one if one < self.durable_ack_percent => Ack::Durable,
+            one if one < self.durable_ack_percent + self.written_ack_percent => Ack::Written,
             _ => Ack::Appended,
         }
     }

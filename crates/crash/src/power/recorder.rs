@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_io::sim::Rng;
-use corelog_testkit::block::{Completion, Medium};
+use corelog_testkit::block::{Completion, DeviceBackend};
 
 use super::image::Image;
 use super::trace::{DeviceTrace, TraceEntry};
@@ -36,13 +36,13 @@ impl Recording {
     }
 
     /// Returns the current position in the trace: the number of its entries.
-    pub fn position(&self) -> usize {
+    pub fn trace_position(&self) -> usize {
         self.lock().trace.entries().len()
     }
 
     /// Returns the number of bytes written so far.
-    pub fn bytes(&self) -> u64 {
-        self.lock().trace.bytes()
+    pub fn bytes_written(&self) -> u64 {
+        self.lock().trace.bytes_written()
     }
 
     /// Returns the current contents, including unflushed writes.
@@ -64,7 +64,7 @@ pub struct Recorder {
 
 /// A write that has been applied to the image, but not yet reported as complete.
 struct PendingCompletion {
-    write: usize,
+    write_entry_index: usize,
     completion: Completion,
 }
 
@@ -101,15 +101,15 @@ fn complete_writes(recording: &Recording, waiting: &Receiver<PendingCompletion>,
         completions.extend(waiting.try_iter());
         while !completions.is_empty() {
             let next = random.below(completions.len() as u64) as usize;
-            let PendingCompletion { write, completion } = completions.swap_remove(next);
-            recording.lock().trace.push(TraceEntry::Completed { write });
+            let PendingCompletion { write_entry_index: write, completion } = completions.swap_remove(next);
+            recording.lock().trace.push(TraceEntry::WriteCompleted { write_entry_index: write });
             completion.complete();
         }
     }
 }
 
-impl Medium for Recorder {
-    fn bytes(&self) -> u64 {
+impl DeviceBackend for Recorder {
+    fn capacity_bytes(&self) -> u64 {
         self.recording.lock().image.len()
     }
 
@@ -121,10 +121,10 @@ impl Medium for Recorder {
         let bytes = Bytes::copy_from_slice(data);
         let mut record = self.recording.lock();
         record.image.write(at, data);
-        let write = record.trace.push(TraceEntry::Write { at, bytes });
+        let write = record.trace.push(TraceEntry::Write { device_position: at, bytes });
         drop(record);
         // The send cannot fail: the completion thread runs until the recorder is dropped.
-        let _ = self.completions.send(PendingCompletion { write, completion });
+        let _ = self.completions.send(PendingCompletion { write_entry_index: write, completion });
     }
 
     fn flush(&self) {

@@ -13,13 +13,13 @@ use corelog_io::sim::Rng;
 use super::cut::{LOSS_PATTERNS, LossPattern, PowerCut};
 use super::device::{Device, FileSystem};
 use super::image::Image;
-use super::machine::Trouble;
+use super::machine::HarnessError;
 use super::plan::WorkloadPlan;
 use super::stats::{PowerCutStats, parse_check_stats};
 use super::supervisor::{KillLimits, ProcessOutput, ProcessResult, supervise};
 use super::trace::DeviceTrace;
 use crate::checker::CheckStats;
-use crate::history::LOST_ACK_MARKER;
+use crate::history::LOST_ACK_REPORT_PHRASE;
 use crate::ledger::{Event, Ledger};
 use crate::runtime;
 
@@ -29,10 +29,10 @@ pub(super) const PROCESS_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_RECORDED_BYTES: u64 = 48 << 20;
 /// The maximum number of consecutive power cuts. The first interrupts the workload, and each
 /// further one interrupts the recovery from the previous one.
-const MAX_NESTED_CUTS: usize = 3;
+const MAX_CONSECUTIVE_POWER_CUTS: usize = 3;
 
 /// The suffix of the rerun command and of a saved failure's `about` file, if journals are used.
-const JOURNAL_SUFFIX: &str = " --journal";
+const JOURNAL_FLAG_SUFFIX: &str = " --journal";
 
 /// The configuration shared by all rounds on one file system.
 #[derive(Debug)]
@@ -42,46 +42,46 @@ pub struct Harness {
     /// The directory for temporary files.
     pub work_dir: PathBuf,
     /// The directory in which the image and ledger of a failure are saved.
-    pub keep: PathBuf,
+    pub saved_failures_dir: PathBuf,
     /// The file system on the device.
     pub fs: FileSystem,
     /// The image of a device with a newly created file system.
-    pub pristine: Image,
+    pub empty_fs_image: Image,
     /// The number of power cuts per recording.
-    pub cuts: usize,
+    pub cuts_per_recording: usize,
     /// For the harness's self-test: the number of flushes before each cut that have no effect.
     pub ignored_flushes: usize,
     /// Whether the engine uses journals.
-    pub journal: bool,
+    pub uses_journal: bool,
 }
 
 /// Why a round ended early.
 #[derive(Debug)]
 pub enum RoundError {
     /// The harness or the file system failed. This says nothing about the engine.
-    Harness(Trouble),
+    Harness(HarnessError),
     /// The engine violated a guarantee.
-    Engine {
+    Violation {
         /// A description of the violation and of how to reproduce it.
         report: String,
     },
 }
 
-impl From<Trouble> for RoundError {
-    fn from(trouble: Trouble) -> Self {
+impl From<HarnessError> for RoundError {
+    fn from(trouble: HarnessError) -> Self {
         RoundError::Harness(trouble)
     }
 }
 
 /// A process's recorded run: the initial image, the device's trace and the process's output.
 struct RecordedRun {
-    base: Image,
+    initial_image: Image,
     trace: DeviceTrace,
     output: ProcessOutput,
-    /// The cuts that led to `base`, for reports.
-    cuts: Vec<PowerCut>,
-    /// The ledger that `base` was checked against.
-    base_ledger: Ledger,
+    /// The cuts that led to `initial_image`, for reports.
+    earlier_power_cuts: Vec<PowerCut>,
+    /// The ledger that `initial_image` was checked against.
+    initial_ledger: Ledger,
 }
 
 impl Harness {
@@ -90,54 +90,54 @@ impl Harness {
     /// # Errors
     /// A violated guarantee, or a failure of the harness.
     pub fn run_round(&self, seed: u64, stats: &mut PowerCutStats) -> Result<(), RoundError> {
-        let plan = WorkloadPlan::generate(seed, self.journal);
-        let recorded = self.record(seed, &plan)?;
-        stats.recordings += 1;
+        let plan = WorkloadPlan::generate(seed, self.uses_journal);
+        let recorded = self.record_workload(seed, &plan)?;
+        stats.recorded_workloads += 1;
         stats.acks += recorded.output.ack_positions().len() as u64;
-        for entry in &recorded.output.entries {
-            if let Event::Journaled(used) = entry.event {
+        for entry in &recorded.output.ledger_entries {
+            if let Event::JournalStatsDelta(used) = entry.event {
                 stats.journal += used;
             }
         }
         let mut random = Rng::from_words(&[seed, 3]);
-        for _ in 0..self.cuts {
-            self.cut_and_check(seed, &plan, &recorded, &mut random, stats)?;
+        for _ in 0..self.cuts_per_recording {
+            self.cut_power_and_check(seed, &plan, &recorded, &mut random, stats)?;
         }
         Ok(())
     }
 
     /// Runs the engine on a fresh file system.
-    fn record(&self, seed: u64, plan: &WorkloadPlan) -> Result<RecordedRun, RoundError> {
-        let mut device = Device::attach(self.pristine.clone(), &self.work_dir, seed)?;
+    fn record_workload(&self, seed: u64, plan: &WorkloadPlan) -> Result<RecordedRun, RoundError> {
+        let mut device = Device::attach(self.empty_fs_image.clone(), &self.work_dir, seed)?;
         let point = device.mount(self.fs)?;
         let recording = device.recording();
         let lasts = plan.run_durations[0];
         let time_after_open =
             (plan.run_durations.len() == 1 && !plan.ends_cleanly).then_some(lasts);
         let limits =
-            KillLimits { timeout: PROCESS_TIMEOUT, time_after_open, max_bytes: MAX_RECORDED_BYTES };
+            KillLimits { timeout: PROCESS_TIMEOUT, max_time_after_open: time_after_open, max_bytes_written: MAX_RECORDED_BYTES };
         let mut command = Command::new(&self.program);
-        command.arg(runtime::flag()).arg("write").arg(seed.to_string()).arg(point.join("data"));
+        command.arg(runtime::command_line_flag()).arg("write").arg(seed.to_string()).arg(point.join("data"));
         command.args(self.journal_flag());
         let result = supervise(&mut command, &recording, limits)
-            .map_err(|error| Trouble::new("run", &self.program, &error))?;
+            .map_err(|error| HarnessError::new("run", &self.program, &error))?;
         if result.hung || result.status.is_some_and(|status| !status.success()) {
             let report = self.failure_report(seed, &[], "the recorded engine", &result);
-            return Err(RoundError::Engine { report });
+            return Err(RoundError::Violation { report });
         }
         device.detach()?;
         Ok(RecordedRun {
-            base: self.pristine.clone(),
+            initial_image: self.empty_fs_image.clone(),
             trace: recording.trace(),
             output: result.output,
-            cuts: Vec::new(),
-            base_ledger: Ledger::default(),
+            earlier_power_cuts: Vec::new(),
+            initial_ledger: Ledger::default(),
         })
     }
 
     /// Cuts the power once in `recorded` and checks the image. Sometimes it cuts the power again
     /// during that check.
-    fn cut_and_check(
+    fn cut_power_and_check(
         &self,
         seed: u64,
         plan: &WorkloadPlan,
@@ -146,40 +146,40 @@ impl Harness {
         stats: &mut PowerCutStats,
     ) -> Result<(), RoundError> {
         let cut = self.random_cut(recorded, random);
-        let nested = !recorded.cuts.is_empty();
+        let nested = !recorded.earlier_power_cuts.is_empty();
         let ledger = match nested {
-            false => recorded.output.ledger_at(cut.position),
-            true => recorded.output.checker_ledger_at(cut.position, &recorded.base_ledger),
+            false => recorded.output.ledger_for_cut_at(cut.trace_position),
+            true => recorded.output.checker_ledger_for_cut_at(cut.trace_position, &recorded.initial_ledger),
         };
         let fs = self.fs;
         let image =
-            cut.build_image(&recorded.base, &recorded.trace, |at, b| fs.survives_tearing(at, b));
-        let mut cuts = recorded.cuts.clone();
+            cut.build_image(&recorded.initial_image, &recorded.trace, |at, b| fs.tolerates_torn_write(at, b));
+        let mut cuts = recorded.earlier_power_cuts.clone();
         cuts.push(cut);
-        let case = ImageCase { seed, cuts: &cuts, image: &image, ledger: &ledger };
+        let case = ImageToCheck { seed, cuts: &cuts, image: &image, ledger: &ledger };
         let (trace, output, check_stats) = match self.check_image(plan, &case) {
             Ok(checked) => checked,
             // The harness's self-test ignores flushes to show that the loss of an acknowledged
             // append is detected. Ignoring them can also cause other failures, such as a corrupt
             // file. Skip those.
-            Err(RoundError::Engine { report })
-                if self.ignored_flushes > 0 && !report.contains(LOST_ACK_MARKER) =>
+            Err(RoundError::Violation { report })
+                if self.ignored_flushes > 0 && !report.contains(LOST_ACK_REPORT_PHRASE) =>
             {
                 return Ok(());
             }
             Err(failed) => {
-                self.keep(&case)?;
-                return Err(self.add_image_path(failed, &case));
+                self.save_failure(&case)?;
+                return Err(self.add_image_path_to_error(failed, &case));
             }
         };
-        stats.images += 1;
-        stats.nested_cuts += u64::from(nested);
+        stats.images_checked += 1;
+        stats.cuts_during_recovery += u64::from(nested);
         stats.unflushed_writes +=
-            recorded.trace.count_unflushed_before(cut.position, cut.ignored_flushes) as u64;
+            recorded.trace.count_unflushed_before(cut.trace_position, cut.ignored_flushes) as u64;
         stats.add(&check_stats);
-        if cuts.len() < MAX_NESTED_CUTS && random.once_in(3) {
-            let next = RecordedRun { base: image, trace, output, cuts, base_ledger: ledger };
-            self.cut_and_check(seed, plan, &next, random, stats)?;
+        if cuts.len() < MAX_CONSECUTIVE_POWER_CUTS && random.once_in(3) {
+            let next = RecordedRun { initial_image: image, trace, output, earlier_power_cuts: cuts, initial_ledger: ledger };
+            self.cut_power_and_check(seed, plan, &next, random, stats)?;
         }
         Ok(())
     }
@@ -204,11 +204,11 @@ impl Harness {
             }
         };
         let pattern = match random.once_in(4) {
-            true => LossPattern::None,
+            true => LossPattern::KeepNone,
             false => random.pick(&LOSS_PATTERNS).0,
         };
         PowerCut {
-            position: position.min(end),
+            trace_position: position.min(end),
             pattern,
             seed: random.next_u64(),
             ignored_flushes: self.ignored_flushes,
@@ -219,22 +219,22 @@ impl Harness {
     fn check_image(
         &self,
         plan: &WorkloadPlan,
-        case: &ImageCase<'_>,
+        case: &ImageToCheck<'_>,
     ) -> Result<(DeviceTrace, ProcessOutput, CheckStats), RoundError> {
         let mut device = Device::attach(case.image.clone(), &self.work_dir, case.seed)?;
         let point = device.mount(self.fs)?;
         let recording = device.recording();
         let ledger = tempfile::NamedTempFile::new_in(&self.work_dir)
             .and_then(|file| write_ledger(case.ledger, file.path()).map(|()| file))
-            .map_err(|error| Trouble::new("write a ledger in", &self.work_dir, &error))?;
+            .map_err(|error| HarnessError::new("write a ledger in", &self.work_dir, &error))?;
         let mut command = Command::new(&self.program);
-        command.arg(runtime::flag()).arg("verify").arg(plan.generator.seed().to_string());
+        command.arg(runtime::command_line_flag()).arg("verify").arg(plan.generator.seed().to_string());
         command.arg(point.join("data")).arg(ledger.path()).args(self.journal_flag());
         let limits =
-            KillLimits { timeout: PROCESS_TIMEOUT, time_after_open: None, max_bytes: u64::MAX };
+            KillLimits { timeout: PROCESS_TIMEOUT, max_time_after_open: None, max_bytes_written: u64::MAX };
         let result = supervise(&mut command, &recording, limits)
-            .map_err(|error| Trouble::new("run", &self.program, &error))?;
-        let check_stats = result.output.other_lines.iter().find_map(|line| parse_check_stats(line));
+            .map_err(|error| HarnessError::new("run", &self.program, &error))?;
+        let check_stats = result.output.non_ledger_lines.iter().find_map(|line| parse_check_stats(line));
         match check_stats {
             Some(check_stats) if result.status.is_some_and(|status| status.success()) => {
                 device.detach()?;
@@ -243,45 +243,45 @@ impl Harness {
             _ => {
                 let report =
                     self.failure_report(case.seed, case.cuts, "the engine after the cut", &result);
-                Err(RoundError::Engine { report })
+                Err(RoundError::Violation { report })
             }
         }
     }
 
     /// Adds the saved image's path to a harness error. If the file system rejects an image, the bug
     /// is in the harness or the file system, and needs investigating too.
-    fn add_image_path(&self, failed: RoundError, case: &ImageCase<'_>) -> RoundError {
+    fn add_image_path_to_error(&self, failed: RoundError, case: &ImageToCheck<'_>) -> RoundError {
         match failed {
-            RoundError::Harness(Trouble { doing, what }) => {
+            RoundError::Harness(HarnessError { action: doing, reason: what }) => {
                 let (seed, kept) = (case.seed, self.failure_dir(case.seed));
                 let what = format!("{what}\n  seed {seed}; the image is in {}", kept.display());
-                RoundError::Harness(Trouble { doing, what })
+                RoundError::Harness(HarnessError { action: doing, reason: what })
             }
             engine => engine,
         }
     }
 
     /// Saves the image, ledger and parameters needed to repeat the check.
-    fn keep(&self, case: &ImageCase<'_>) -> Result<(), Trouble> {
+    fn save_failure(&self, case: &ImageToCheck<'_>) -> Result<(), HarnessError> {
         let dir = self.failure_dir(case.seed);
-        let about = format!("{} {}{}\n", self.fs.name(), case.seed, self.journal_suffix());
+        let about = format!("{} {}{}\n", self.fs.name(), case.seed, self.journal_flag_suffix());
         let kept = fs::create_dir_all(&dir)
             .and_then(|()| case.image.save(&dir.join("image")))
             .and_then(|()| write_ledger(case.ledger, &dir.join("ledger")))
             .and_then(|()| fs::write(dir.join("about"), about));
-        kept.map_err(|error| Trouble::new("keep a failure in", &dir, &error))
+        kept.map_err(|error| HarnessError::new("keep a failure in", &dir, &error))
     }
 
     fn journal_flag(&self) -> Option<&'static str> {
-        self.journal.then_some("--journal")
+        self.uses_journal.then_some("--journal")
     }
 
-    fn journal_suffix(&self) -> &'static str {
-        if self.journal { JOURNAL_SUFFIX } else { "" }
+    fn journal_flag_suffix(&self) -> &'static str {
+        if self.uses_journal { JOURNAL_FLAG_SUFFIX } else { "" }
     }
 
     fn failure_dir(&self, seed: u64) -> PathBuf {
-        self.keep.join(format!("{}-{seed}", self.fs.name()))
+        self.saved_failures_dir.join(format!("{}-{seed}", self.fs.name()))
     }
 
     fn failure_report(
@@ -314,16 +314,16 @@ impl Harness {
             "\n  rerun this seed (timing will differ): corelog-powercut run --fs {} --seed \
              {seed} --rounds 1 --cuts {}{}\n  (add {} to either command)",
             self.fs.name(),
-            self.cuts,
-            self.journal_suffix(),
-            runtime::flag()
+            self.cuts_per_recording,
+            self.journal_flag_suffix(),
+            runtime::command_line_flag()
         );
         report
     }
 }
 
 /// An image after a power cut, and the ledger to check it against.
-struct ImageCase<'a> {
+struct ImageToCheck<'a> {
     seed: u64,
     cuts: &'a [PowerCut],
     image: &'a Image,
@@ -334,11 +334,11 @@ struct ImageCase<'a> {
 ///
 /// # Errors
 /// A violated guarantee, or a failure of the harness.
-pub fn replay(program: &Path, work: &Path, dir: &Path) -> Result<(), RoundError> {
-    let unreadable = |error: &dyn fmt::Display| Trouble::new("read what was kept in", dir, error);
+pub fn replay_saved_failure(program: &Path, work: &Path, dir: &Path) -> Result<(), RoundError> {
+    let unreadable = |error: &dyn fmt::Display| HarnessError::new("read what was kept in", dir, error);
     let about = fs::read_to_string(dir.join("about")).map_err(|error| unreadable(&error))?;
-    let journal = about.trim().ends_with(JOURNAL_SUFFIX);
-    let words = about.trim().trim_end_matches(JOURNAL_SUFFIX);
+    let journal = about.trim().ends_with(JOURNAL_FLAG_SUFFIX);
+    let words = about.trim().trim_end_matches(JOURNAL_FLAG_SUFFIX);
     let (fs, seed) = words.split_once(' ').ok_or_else(|| unreadable(&about))?;
     let fs = [FileSystem::Ext4, FileSystem::Xfs].into_iter().find(|known| known.name() == fs);
     let fs = fs.ok_or_else(|| unreadable(&about))?;
@@ -349,14 +349,14 @@ pub fn replay(program: &Path, work: &Path, dir: &Path) -> Result<(), RoundError>
     let harness = Harness {
         program: program.to_owned(),
         work_dir: work.to_owned(),
-        keep: dir.to_owned(),
+        saved_failures_dir: dir.to_owned(),
         fs,
-        pristine: image.clone(),
-        cuts: 1,
+        empty_fs_image: image.clone(),
+        cuts_per_recording: 1,
         ignored_flushes: 0,
-        journal,
+        uses_journal: journal,
     };
-    let case = ImageCase { seed, cuts: &[], image: &image, ledger: &ledger };
+    let case = ImageToCheck { seed, cuts: &[], image: &image, ledger: &ledger };
     harness.check_image(&WorkloadPlan::generate(seed, journal), &case).map(drop)
 }
 

@@ -9,23 +9,23 @@ use crate::setup::JournalStats;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PowerCutStats {
     /// The number of recorded workloads.
-    pub recordings: u64,
+    pub recorded_workloads: u64,
     /// The number of acknowledgements in the recordings.
     pub acks: u64,
     /// The number of images checked.
-    pub images: u64,
+    pub images_checked: u64,
     /// How many of the images came from a cut during the check of another image.
-    pub nested_cuts: u64,
+    pub cuts_during_recovery: u64,
     /// Writes that no flush covered, in all images.
     pub unflushed_writes: u64,
     /// Batches that were read back.
-    pub batches: u64,
+    pub batches_read: u64,
     /// Partitions in which recovery found batches above the durable mark.
-    pub recovered: u64,
+    pub recovered_partitions: u64,
     /// Bytes of torn writes that recovery truncated.
     pub truncated_bytes: u64,
     /// Files that were moved to quarantine.
-    pub quarantined: u64,
+    pub quarantined_files: u64,
     /// How much the journals were used.
     pub journal: JournalStats,
 }
@@ -33,19 +33,19 @@ pub struct PowerCutStats {
 impl PowerCutStats {
     /// Adds the statistics of one image's check.
     pub(super) fn add(&mut self, stats: &CheckStats) {
-        let CheckStats { batches, recovered, truncated_bytes, quarantined, replayed } = stats;
-        self.journal.replayed += replayed;
-        self.batches += batches;
-        self.recovered += recovered;
+        let CheckStats { batches_read: batches, recovered_partitions: recovered, truncated_bytes, quarantined_files: quarantined, replayed_batches: replayed } = stats;
+        self.journal.replayed_batches += replayed;
+        self.batches_read += batches;
+        self.recovered_partitions += recovered;
         self.truncated_bytes += truncated_bytes;
-        self.quarantined += quarantined;
+        self.quarantined_files += quarantined;
     }
 }
 
 impl fmt::Display for PowerCutStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let PowerCutStats { recordings, acks, images, nested_cuts, unflushed_writes, .. } = self;
-        let PowerCutStats { batches, recovered, truncated_bytes, quarantined, .. } = self;
+        let PowerCutStats { recorded_workloads: recordings, acks, images_checked: images, cuts_during_recovery: nested_cuts, unflushed_writes, .. } = self;
+        let PowerCutStats { batches_read: batches, recovered_partitions: recovered, truncated_bytes, quarantined_files: quarantined, .. } = self;
         write!(
             f,
             "{recordings} recordings with {acks} acknowledgements; {images} images, {nested_cuts} \
@@ -70,7 +70,7 @@ impl fmt::Display for PowerCutStats {
 
 /// Formats the last line that the checker process prints after a successful check.
 pub fn format_check_stats(stats: &CheckStats) -> String {
-    let CheckStats { batches, recovered, truncated_bytes, quarantined, replayed } = stats;
+    let CheckStats { batches_read: batches, recovered_partitions: recovered, truncated_bytes, quarantined_files: quarantined, replayed_batches: replayed } = stats;
     format!("verdict {batches} {recovered} {truncated_bytes} {quarantined} {replayed}")
 }
 
@@ -81,7 +81,7 @@ pub(super) fn parse_check_stats(line: &str) -> Option<CheckStats> {
     let [batches, recovered, truncated_bytes, quarantined, replayed] = numbers[..] else {
         return None;
     };
-    Some(CheckStats { batches, recovered, truncated_bytes, quarantined, replayed })
+    Some(CheckStats { batches_read: batches, recovered_partitions: recovered, truncated_bytes, quarantined_files: quarantined, replayed_batches: replayed })
 }
 
 #[cfg(test)]
@@ -91,11 +91,11 @@ mod tests {
     #[test]
     fn check_statistics_round_trip_through_text() {
         let stats = CheckStats {
-            batches: 1,
-            recovered: 2,
+            batches_read: 1,
+            recovered_partitions: 2,
             truncated_bytes: 3,
-            quarantined: u64::MAX,
-            replayed: 5,
+            quarantined_files: u64::MAX,
+            replayed_batches: 5,
         };
         assert_eq!(parse_check_stats(&format_check_stats(&stats)), Some(stats));
         for other in ["", "verdict", "verdict 1 2 3 4", "verdict 1 2 3 4 5 6", "verdict 1 2 3 4 x"]

@@ -12,52 +12,52 @@ use super::recorder::Recording;
 use super::verify::CHECKPOINT_MARKER;
 use crate::ledger::{Entry, Event, Ledger};
 
-/// A process's parsed standard output. Each entry's `at_us` holds a trace position instead of a
+/// A process's parsed standard output. Each entry's `timestamp_us` holds a trace position instead of a
 /// time.
 #[derive(Debug, Clone, Default)]
 pub struct ProcessOutput {
     /// The entries, in order.
-    pub entries: Vec<Entry>,
+    pub ledger_entries: Vec<Entry>,
     /// For each checkpoint marker, the number of entries before it and its trace position.
-    checkpoints: Vec<(usize, u64)>,
+    checkpoint_indexes_and_positions: Vec<(usize, u64)>,
     /// The lines that are not ledger entries.
-    pub other_lines: Vec<String>,
+    pub non_ledger_lines: Vec<String>,
 }
 
 impl ProcessOutput {
     fn record(&mut self, line: String, position: u64) {
         match line.parse::<Entry>() {
-            Ok(entry) => self.entries.push(Entry { at_us: position, ..entry }),
+            Ok(entry) => self.ledger_entries.push(Entry { timestamp_us: position, ..entry }),
             Err(_) if line == CHECKPOINT_MARKER => {
-                self.checkpoints.push((self.entries.len(), position))
+                self.checkpoint_indexes_and_positions.push((self.ledger_entries.len(), position))
             }
-            Err(_) => self.other_lines.push(line),
+            Err(_) => self.non_ledger_lines.push(line),
         }
     }
 
     /// Returns the ledger that a cut at `position` is checked against. Later acknowledgements are
     /// omitted. Submissions, rejections and failures are always included, because their lines may
     /// have been read late.
-    pub fn ledger_at(&self, position: usize) -> Ledger {
+    pub fn ledger_for_cut_at(&self, position: usize) -> Ledger {
         let is_included = |entry: &&Entry| match entry.event {
             Event::Submitted { .. }
-            | Event::Changing(_)
+            | Event::ChangeRequested(_)
             | Event::Refused { .. }
             | Event::Failed { .. } => true,
-            _ => entry.at_us <= position as u64,
+            _ => entry.timestamp_us <= position as u64,
         };
-        Ledger { entries: self.entries.iter().filter(is_included).cloned().collect() }
+        Ledger { entries: self.ledger_entries.iter().filter(is_included).cloned().collect() }
     }
 
     /// Returns the ledger for a cut at `position` during a checker's run: its last checkpoint
     /// before the cut (or `before` if there is none), plus all of its submissions.
-    pub fn checker_ledger_at(&self, position: usize, before: &Ledger) -> Ledger {
-        let until = self.checkpoints.iter().rposition(|(_, at)| *at <= position as u64);
+    pub fn checker_ledger_for_cut_at(&self, position: usize, before: &Ledger) -> Ledger {
+        let until = self.checkpoint_indexes_and_positions.iter().rposition(|(_, at)| *at <= position as u64);
         let mut entries = match until {
             None => before.entries.clone(),
             Some(known) => {
-                let from = known.checked_sub(1).map_or(0, |before| self.checkpoints[before].0);
-                self.entries[from..self.checkpoints[known].0].to_vec()
+                let from = known.checked_sub(1).map_or(0, |before| self.checkpoint_indexes_and_positions[before].0);
+                self.ledger_entries[from..self.checkpoint_indexes_and_positions[known].0].to_vec()
             }
         };
         let submission = |entry: &Entry| match entry.event {
@@ -65,7 +65,7 @@ impl ProcessOutput {
             _ => None,
         };
         let mut submitted: HashSet<_> = entries.iter().filter_map(submission).collect();
-        for entry in &self.entries {
+        for entry in &self.ledger_entries {
             if submission(entry).is_some_and(|new| submitted.insert(new)) {
                 entries.push(entry.clone());
             }
@@ -75,17 +75,17 @@ impl ProcessOutput {
 
     /// Returns the trace positions of all acknowledgements and checkpoints.
     pub fn ack_positions(&self) -> Vec<usize> {
-        let acks = self.entries.iter().filter(|entry| {
+        let acks = self.ledger_entries.iter().filter(|entry| {
             matches!(
                 entry.event,
                 Event::Acked { .. }
-                    | Event::Changed { .. }
-                    | Event::LevelReached { .. }
-                    | Event::Served { .. }
+                    | Event::ChangeAcked { .. }
+                    | Event::AckLevelReached { .. }
+                    | Event::PollServed { .. }
             )
         });
-        let checkpoints = self.checkpoints.iter().map(|(_, position)| *position);
-        acks.map(|entry| entry.at_us).chain(checkpoints).map(|position| position as usize).collect()
+        let checkpoints = self.checkpoint_indexes_and_positions.iter().map(|(_, position)| *position);
+        acks.map(|entry| entry.timestamp_us).chain(checkpoints).map(|position| position as usize).collect()
     }
 }
 
@@ -95,9 +95,9 @@ pub struct KillLimits {
     /// The total run time after which the process is considered hung.
     pub timeout: Duration,
     /// How long the process may run after it has opened its engine.
-    pub time_after_open: Option<Duration>,
+    pub max_time_after_open: Option<Duration>,
     /// The number of bytes that may be written to the device.
-    pub max_bytes: u64,
+    pub max_bytes_written: u64,
 }
 
 /// The output and exit status of a child process.
@@ -131,9 +131,9 @@ pub fn supervise(
         let mut output = ProcessOutput::default();
         for line in stdout.into_iter().flat_map(|out| BufReader::new(out).lines()) {
             let Ok(line) = line else { break };
-            let position = reader_recording.position() as u64;
+            let position = reader_recording.trace_position() as u64;
             output.record(line, position);
-            if output.entries.last().is_some_and(|entry| entry.event == Event::Opened) {
+            if output.ledger_entries.last().is_some_and(|entry| entry.event == Event::EngineOpened) {
                 let _ = opened.send(());
             }
         }
@@ -146,13 +146,13 @@ pub fn supervise(
         }
         text
     });
-    let (status, hung) = wait(&mut child, recording, limits, &has_opened)?;
+    let (status, hung) = wait_for_exit_or_kill(&mut child, recording, limits, &has_opened)?;
     let joined = "the thread only reads";
     let output = stdout_reader.join().expect(joined);
     Ok(ProcessResult { output, stderr: stderr_reader.join().expect(joined), status, hung })
 }
 
-fn wait(
+fn wait_for_exit_or_kill(
     child: &mut Child,
     recording: &Recording,
     limits: KillLimits,
@@ -169,8 +169,8 @@ fn wait(
         }
         let hung = began.elapsed() > limits.timeout;
         let long =
-            opened.zip(limits.time_after_open).is_some_and(|(since, long)| since.elapsed() > long);
-        if hung || long || recording.bytes() > limits.max_bytes {
+            opened.zip(limits.max_time_after_open).is_some_and(|(since, long)| since.elapsed() > long);
+        if hung || long || recording.bytes_written() > limits.max_bytes_written {
             child.kill()?;
             child.wait()?;
             return Ok((None, hung));
@@ -205,7 +205,7 @@ mod tests {
     fn record(output: &mut ProcessOutput, position: u64, events: &[Event]) {
         for event in events {
             // The line's own timestamp is ignored, and replaced by the trace position.
-            output.record(Entry { at_us: 99, event: event.clone() }.to_string(), position);
+            output.record(Entry { timestamp_us: 99, event: event.clone() }.to_string(), position);
         }
     }
 
@@ -214,33 +214,33 @@ mod tests {
     }
 
     #[test]
-    fn a_cuts_ledger_has_earlier_acknowledgements_and_all_submissions() {
+    fn the_ledger_for_a_power_cut_has_all_submissions_but_only_earlier_acknowledgements() {
         let mut output = ProcessOutput::default();
-        record(&mut output, 10, &[Event::Opened, submitted(0), acked(0)]);
+        record(&mut output, 10, &[Event::EngineOpened, submitted(0), acked(0)]);
         record(&mut output, 20, &[submitted(1), acked(1)]);
         output.record("verdict 1 2 3 4".to_owned(), 21);
-        assert_eq!(events(&output.ledger_at(9)), [submitted(0), submitted(1)]);
+        assert_eq!(events(&output.ledger_for_cut_at(9)), [submitted(0), submitted(1)]);
         assert_eq!(
-            events(&output.ledger_at(10)),
-            [Event::Opened, submitted(0), acked(0), submitted(1)],
+            events(&output.ledger_for_cut_at(10)),
+            [Event::EngineOpened, submitted(0), acked(0), submitted(1)],
             "the line was read at 10, so it is owed from there on"
         );
-        assert_eq!(output.ledger_at(20).entries.len(), 5);
+        assert_eq!(output.ledger_for_cut_at(20).entries.len(), 5);
         assert_eq!(
-            (output.ack_positions(), output.other_lines),
+            (output.ack_positions(), output.non_ledger_lines),
             (vec![10, 20], vec!["verdict 1 2 3 4".into()])
         );
     }
 
     #[test]
-    fn a_cut_during_a_check_uses_the_checkers_last_checkpoint() {
+    fn a_power_cut_while_the_checker_runs_is_verified_against_its_last_checkpoint() {
         let mut output = ProcessOutput::default();
-        let before = Ledger { entries: vec![Entry { at_us: 3, event: submitted(7) }] };
+        let before = Ledger { entries: vec![Entry { timestamp_us: 3, event: submitted(7) }] };
         record(&mut output, 10, &[submitted(0), acked(0)]);
         output.record(CHECKPOINT_MARKER.to_owned(), 11);
         record(&mut output, 20, &[submitted(0), submitted(5), acked(0)]);
         output.record(CHECKPOINT_MARKER.to_owned(), 21);
-        let at = |position| events(&output.checker_ledger_at(position, &before));
+        let at = |position| events(&output.checker_ledger_for_cut_at(position, &before));
         assert_eq!(
             at(10),
             [submitted(7), submitted(0), submitted(5)],

@@ -6,17 +6,17 @@ use bytes::Bytes;
 /// An event at the device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TraceEntry {
-    /// A write of `bytes` at position `at` was submitted.
+    /// A write of `bytes` at position `device_position` was submitted.
     Write {
         /// The byte position on the device.
-        at: u64,
+        device_position: u64,
         /// The data written.
         bytes: Bytes,
     },
     /// A write completed. Only flushes after this entry cover it.
-    Completed {
+    WriteCompleted {
         /// The index of the write's entry.
-        write: usize,
+        write_entry_index: usize,
     },
     /// A flush was submitted and completed.
     Flush,
@@ -26,14 +26,14 @@ pub enum TraceEntry {
 #[derive(Debug, Clone, Default)]
 pub struct DeviceTrace {
     entries: Vec<TraceEntry>,
-    bytes: u64,
+    bytes_written: u64,
 }
 
 impl DeviceTrace {
     /// Adds an entry and returns its index.
     pub fn push(&mut self, entry: TraceEntry) -> usize {
         if let TraceEntry::Write { bytes, .. } = &entry {
-            self.bytes += bytes.len() as u64;
+            self.bytes_written += bytes.len() as u64;
         }
         self.entries.push(entry);
         self.entries.len() - 1
@@ -45,23 +45,23 @@ impl DeviceTrace {
     }
 
     /// Returns the total number of bytes written.
-    pub fn bytes(&self) -> u64 {
-        self.bytes
+    pub fn bytes_written(&self) -> u64 {
+        self.bytes_written
     }
 
     /// Returns the writes submitted before `position`, each with its completion state at that
     /// point.
-    pub fn writes_before(&self, position: usize) -> Vec<Write<'_>> {
-        let mut writes: Vec<Write<'_>> = Vec::new();
+    pub fn writes_before(&self, position: usize) -> Vec<TracedWrite<'_>> {
+        let mut writes: Vec<TracedWrite<'_>> = Vec::new();
         let mut number_of = vec![usize::MAX; position];
         for (number, entry) in self.entries[..position].iter().enumerate() {
             match entry {
-                TraceEntry::Write { at, bytes } => {
+                TraceEntry::Write { device_position: at, bytes } => {
                     number_of[number] = writes.len();
-                    writes.push(Write { at: *at, bytes, submitted: number, completed: None });
+                    writes.push(TracedWrite { device_position: *at, bytes, submission_index: number, completion_index: None });
                 }
-                TraceEntry::Completed { write } => {
-                    writes[number_of[*write]].completed = Some(number)
+                TraceEntry::WriteCompleted { write_entry_index: write } => {
+                    writes[number_of[*write]].completion_index = Some(number)
                 }
                 TraceEntry::Flush => {}
             }
@@ -90,20 +90,20 @@ impl DeviceTrace {
 
 /// A write, with the trace indices of its submission and completion.
 #[derive(Debug, Clone, Copy)]
-pub struct Write<'a> {
+pub struct TracedWrite<'a> {
     /// The byte position on the device.
-    pub at: u64,
+    pub device_position: u64,
     /// The data written.
     pub bytes: &'a Bytes,
     /// The index of the write's submission entry.
-    pub submitted: usize,
+    pub submission_index: usize,
     /// The index of the write's completion entry, or `None` if it was still in flight.
-    pub completed: Option<usize>,
+    pub completion_index: Option<usize>,
 }
 
-impl Write<'_> {
+impl TracedWrite<'_> {
     /// Whether this write completed before the flush at `flush_index` in the trace.
-    pub fn is_flushed_by(&self, flushed: Option<usize>) -> bool {
-        self.completed.is_some() && self.completed < flushed
+    pub fn is_flushed_by(&self, flush_index: Option<usize>) -> bool {
+        self.completion_index.is_some() && self.completion_index < flush_index
     }
 }

@@ -32,21 +32,21 @@ fn check_against_ledger(
     ledger: &Ledger,
 ) -> Result<CheckStats, Violation> {
     let mut history = History::new(plan.generator, "see below");
-    for (id, enforce_fsync) in plan.partitions() {
+    for (id, enforce_fsync) in plan.partitions_with_fsync_flag() {
         history.add_partition(id, enforce_fsync);
     }
     history.record(ledger)?;
     history.record_crash(Crash::PowerCut);
-    let created = ledger.entries.iter().any(|entry| entry.event == Event::Opened);
+    let topics_created = ledger.entries.iter().any(|entry| entry.event == Event::EngineOpened);
     let [setup, again] = plan.checker_setups(ledger.entries.len() as u64);
-    let checks = CheckOptions { setup, check_appends: true, reopen: Some(again) };
+    let checks = CheckOptions { setup, check_appends: true, reopen_setup: Some(again) };
     let stats = check_directory_with_progress(&mut history, dir, checks, &mut |history| {
-        print_checkpoint(history, created)
+        print_checkpoint(history, topics_created)
     })?;
     // The checker has appended a batch to every partition that exists. If the history has no batch
     // for a partition, that partition was therefore lost.
-    if created
-        && let Some(id) = plan.partitions().map(|(id, _)| id).find(|id| history.known_end(*id) == 0)
+    if topics_created
+        && let Some(id) = plan.partitions_with_fsync_flag().map(|(id, _)| id).find(|id| history.known_end_offset(*id) == 0)
     {
         let violation =
             history.violation("every partition whose creation was acknowledged", "an unknown one");
@@ -55,9 +55,9 @@ fn check_against_ledger(
     Ok(stats)
 }
 
-fn print_checkpoint(history: &History, created: bool) {
-    if created {
-        Event::Opened.print();
+fn print_checkpoint(history: &History, topics_created: bool) {
+    if topics_created {
+        Event::EngineOpened.print();
     }
     for event in history.export_events() {
         event.print();

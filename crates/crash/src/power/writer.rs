@@ -13,7 +13,7 @@ use corelog::{Ack, Appended, Client, PartitionId, Poll};
 use corelog_io::sim::Rng;
 
 use super::plan::WorkloadPlan;
-use crate::changes::{Operator, read_snapshot};
+use crate::changes::{SimulatedOperator, read_snapshot};
 use crate::checker::small_engine;
 use crate::batch_generator::BatchKey;
 use crate::ledger::Event;
@@ -27,9 +27,9 @@ const OPERATOR_BYTES_PER_RUN: u64 = 4 << 20;
 ///
 /// # Errors
 /// The engine returned an error, although the device is healthy.
-pub fn write(plan: &WorkloadPlan, dir: &Path) -> Result<(), String> {
+pub fn run_workload(plan: &WorkloadPlan, dir: &Path) -> Result<(), String> {
     for (run_number, duration) in plan.run_durations.iter().enumerate() {
-        Event::Opening.print();
+        Event::EngineOpening.print();
         let builder = plan.setup(run_number).apply(small_engine(dir, plan.shards));
         let builder = plan
             .sync_method(run_number)
@@ -43,19 +43,19 @@ pub fn write(plan: &WorkloadPlan, dir: &Path) -> Result<(), String> {
                 created.map_err(|error| error.to_string())?;
             }
         }
-        if plan.has_operator {
-            Event::StreamObserved(read_snapshot(&client, plan.generator)?).print();
+        if plan.makes_admin_changes {
+            Event::SnapshotObserved(read_snapshot(&client, plan.generator)?).print();
         }
-        Event::Opened.print();
+        Event::EngineOpened.print();
         let killed = run_number + 1 == plan.run_durations.len() && !plan.ends_cleanly;
         // A run that is to be killed must not end by itself, so give it an hour. The harness kills
         // it long before.
         let end = Instant::now() + if killed { Duration::from_secs(3600) } else { *duration };
         produce(plan, &client, run_number as u32, end)?;
         drop(client);
-        Event::Closing.print();
+        Event::EngineClosing.print();
         engine.close_blocking().map_err(|error| error.to_string())?;
-        Event::Closed.print();
+        Event::EngineClosed.print();
     }
     Ok(())
 }
@@ -70,25 +70,25 @@ fn produce(
     let should_stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let mut threads = Vec::new();
-        for (partition, enforce_fsync) in plan.partitions() {
+        for (partition, enforce_fsync) in plan.partitions_with_fsync_flag() {
             for number in 0..plan.producers {
                 let producer = Producer {
                     plan,
                     client,
                     partition,
                     enforce_fsync,
-                    number,
+                    id: number,
                     in_flight: VecDeque::new(),
                 };
                 threads.push(scope.spawn(move || producer.run(run_number, end)));
             }
         }
-        if plan.journal {
-            scope.spawn(|| JournalStats::report(client, || should_stop.load(Ordering::Relaxed)));
+        if plan.uses_journal {
+            scope.spawn(|| JournalStats::report_periodically(client, || should_stop.load(Ordering::Relaxed)));
         }
-        if plan.has_operator {
+        if plan.makes_admin_changes {
             let operator =
-                Operator::new(client, plan.generator, run_number, OPERATOR_BYTES_PER_RUN);
+                SimulatedOperator::new(client, plan.generator, run_number, OPERATOR_BYTES_PER_RUN);
             threads.push(scope.spawn(move || operator.run(|| Instant::now() >= end)));
         }
         let ended =
@@ -103,7 +103,7 @@ struct Producer<'a> {
     client: &'a Client,
     partition: PartitionId,
     enforce_fsync: bool,
-    number: u32,
+    id: u32,
     in_flight: VecDeque<(BatchKey, Ack, Call<Appended, AppendError>)>,
 }
 
@@ -116,13 +116,13 @@ impl Producer<'_> {
         random = Rng::from_words(&[
             random.next_u64(),
             u64::from(partition.partition),
-            u64::from(self.number),
+            u64::from(self.id),
         ]);
         for nth in 0.. {
             if Instant::now() >= end {
                 break;
             }
-            let key = BatchKey::new(self.number, run_number, nth);
+            let key = BatchKey::new(self.id, run_number, nth);
             let level = self.plan.random_level(&mut random);
             let batch = self.plan.generator.batch(partition, key);
             Event::Submitted { partition, key, level }.print();
@@ -130,7 +130,7 @@ impl Producer<'_> {
             while self.in_flight.len() >= self.plan.max_in_flight {
                 self.await_oldest_response()?;
             }
-            thread::sleep(self.plan.pause());
+            thread::sleep(self.plan.pause_between_appends());
             if random.once_in(50) {
                 self.record_watermarks(&mut random)?;
             }
@@ -163,13 +163,13 @@ impl Producer<'_> {
             let Some(last) = marks.durable().checked_sub(1) else { return Ok(()) };
             let records = client.poll_blocking(partition, Poll::offset(last));
             let end = records.map_err(|error| describe(&error))?.next_offset();
-            Event::Served { partition, end }.print();
+            Event::PollServed { partition, end_offset: end }.print();
         } else {
             let level = random.pick(&[Ack::Written, Ack::Durable]);
             client.flush_blocking(partition, level).map_err(|error| describe(&error))?;
             let marks = client.watermarks_blocking(partition).map_err(|error| describe(&error))?;
             for (level, end) in [(Ack::Written, marks.written()), (Ack::Durable, marks.durable())] {
-                Event::LevelReached { partition, end, level }.print();
+                Event::AckLevelReached { partition, end_offset: end, level }.print();
             }
         }
         Ok(())

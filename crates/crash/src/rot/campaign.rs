@@ -19,12 +19,12 @@ use corelog_io::sim::Rng;
 
 use crate::setup::{JournalStats, Setup};
 
-use super::case::Case;
-use super::checker::{self, OpenResult, PartitionChecker};
-use super::corruption::{self, ENGINE_FILES};
-use super::dump_tool::{DumpVerdict, dump_verdict};
+use super::case::FaultCase;
+use super::checker::{self, PartitionOpenResult, PartitionChecker};
+use super::corruption::{self, TOP_LEVEL_FILES};
+use super::dump_tool::{DumpVerdict, verify_with_dump_tool};
 use super::expected_damage::ExpectedDamage;
-use super::journal_fault::{self, ACCEPT_LOSS_DIR};
+use super::journal_fault::{self, ACCEPT_LOSS_MARKER_DIR};
 use super::file_fault;
 use super::reference_dir::ReferenceDir;
 use super::working_copy::WorkingCopy;
@@ -33,25 +33,25 @@ use super::working_copy::WorkingCopy;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The kind of fault in random rounds rotates with this period. The last round of each rotation
 /// damages a top-level file (the catalog, clock or lock file).
-const ROUNDS_PER_CYCLE: u64 = 5;
+const ROUNDS_PER_FAULT_ROTATION: u64 = 5;
 /// This many rounds of each rotation damage a journal, if the reference directory has any.
-const JOURNAL_ROUNDS_PER_CYCLE: u64 = 3;
+const JOURNAL_ROUNDS_PER_ROTATION: u64 = 3;
 /// How many times in a row the engine opens each damaged data directory.
-const RUNS_PER_ROUND: u32 = 2;
+const ENGINE_STARTS_PER_ROUND: u32 = 2;
 
 /// Injects faults into copies of a reference directory, and checks how the engine handles them.
 pub struct Campaign<'a> {
     reference: &'a ReferenceDir,
     working_copy: WorkingCopy,
     rng: Rng,
-    summary: Summary,
+    summary: CampaignStats,
     failures: Vec<CaseFailure>,
     max_failures: usize,
 }
 
 /// The statistics of a campaign.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Summary {
+pub struct CampaignStats {
     /// The number of cases checked.
     pub cases: u64,
     /// The number of engine startups.
@@ -65,9 +65,9 @@ pub struct Summary {
     /// The number of cases that damaged a journal.
     pub journal_cases: u64,
     /// The number of journal cases in which lost batches were reported as corrupt.
-    pub gap_cases: u64,
+    pub cases_with_journal_gap: u64,
     /// The number of journal cases in which partitions were read-only until the loss was accepted.
-    pub read_only_cases: u64,
+    pub cases_with_read_only_partitions: u64,
 }
 
 /// A failed case.
@@ -99,13 +99,13 @@ impl<'a> Campaign<'a> {
         max_failures: usize,
     ) -> io::Result<Campaign<'a>> {
         let working_copy = WorkingCopy::new(&reference.dir, scratch)?;
-        let summary = Summary { journal: reference.journal_stats, ..Summary::default() };
+        let summary = CampaignStats { journal: reference.journal_stats, ..CampaignStats::default() };
         let (rng, failures) = (Rng::new(seed), Vec::new());
         Ok(Campaign { reference, working_copy, rng, summary, failures, max_failures })
     }
 
     /// Returns the statistics so far.
-    pub fn summary(&self) -> Summary {
+    pub fn summary(&self) -> CampaignStats {
         self.summary
     }
 
@@ -126,7 +126,7 @@ impl<'a> Campaign<'a> {
                 break;
             }
             if !self.reference.journals.is_empty()
-                && round % ROUNDS_PER_CYCLE < JOURNAL_ROUNDS_PER_CYCLE
+                && round % ROUNDS_PER_FAULT_ROTATION < JOURNAL_ROUNDS_PER_ROTATION
             {
                 let nth = self.summary.journal_cases;
                 let case = journal_fault::random_case(self.reference, &mut self.rng, nth);
@@ -134,43 +134,43 @@ impl<'a> Campaign<'a> {
                 continue;
             }
             let mut cases = Vec::new();
-            let targets_engine_files = round % ROUNDS_PER_CYCLE == ROUNDS_PER_CYCLE - 1;
+            let targets_engine_files = round % ROUNDS_PER_FAULT_ROTATION == ROUNDS_PER_FAULT_ROTATION - 1;
             for _ in 0..if targets_engine_files { 1 } else { 3 * self.reference.partitions.len() } {
                 let (reference, rng) = (self.reference, &mut self.rng);
                 cases.push(match (targets_engine_files, rng.below(4)) {
                     (_, 0) => file_fault::random_case(reference, rng, targets_engine_files),
-                    (true, _) => corruption::random_engine_file_case(reference, rng)?,
+                    (true, _) => corruption::random_top_level_file_case(reference, rng)?,
                     (false, _) => corruption::random_case(reference, rng)?,
                 });
             }
             // A case is dropped if an earlier case of this round damages the same partition.
-            self.run_compatible_cases(cases);
+            self.run_one_round_and_return_rest(cases);
         }
         Ok(())
     }
 
-    /// Runs all cases: see `corruption::all_cases` and `misplaced::all_cases`. `progress` is called
+    /// Runs all cases: see `corruption::all_cases` and `file_fault::all_cases`. `progress` is called
     /// after each round with the number of remaining cases.
     ///
     /// # Errors
     /// The reference directory cannot be read.
-    pub fn run_all_cases(&mut self, mut progress: impl FnMut(Summary, usize)) -> io::Result<()> {
+    pub fn run_all_cases(&mut self, mut progress: impl FnMut(CampaignStats, usize)) -> io::Result<()> {
         let (reference, rng) = (self.reference, &mut self.rng);
         let mut cases = file_fault::all_cases(reference, rng, false);
         cases.extend(file_fault::all_cases(reference, rng, true));
         cases.extend(journal_fault::all_cases(reference, rng));
-        cases.extend(corruption::all_engine_file_cases(reference, rng)?);
+        cases.extend(corruption::all_top_level_file_cases(reference, rng)?);
         cases.extend(corruption::all_cases(reference)?);
         while !cases.is_empty() && !self.has_reached_failure_limit() {
-            cases = self.run_compatible_cases(cases);
+            cases = self.run_one_round_and_return_rest(cases);
             progress(self.summary, cases.len());
         }
         Ok(())
     }
 
     /// Runs a single case, which must [apply to](Case::applies_to) the reference directory.
-    pub fn run_case(&mut self, case: Case) {
-        self.run_compatible_cases(vec![case]);
+    pub fn run_case(&mut self, case: FaultCase) {
+        self.run_one_round_and_return_rest(vec![case]);
     }
 
     fn has_reached_failure_limit(&self) -> bool {
@@ -179,8 +179,8 @@ impl<'a> Campaign<'a> {
 
     /// Runs one round with the first case and all others that can share the round. Returns the
     /// remaining cases.
-    fn run_compatible_cases(&mut self, cases: Vec<Case>) -> Vec<Case> {
-        let mut round: Vec<(Case, Vec<(usize, ExpectedDamage)>)> = Vec::new();
+    fn run_one_round_and_return_rest(&mut self, cases: Vec<FaultCase>) -> Vec<FaultCase> {
+        let mut round: Vec<(FaultCase, Vec<(usize, ExpectedDamage)>)> = Vec::new();
         let (mut rest, mut engine_file_case) = (Vec::new(), None);
         let mut taken = vec![false; self.reference.partitions.len()];
         for case in cases {
@@ -201,7 +201,7 @@ impl<'a> Campaign<'a> {
         let names: Vec<String> = engine_file_case
             .iter()
             .chain(round.iter().map(|(case, _)| case))
-            .map(Case::to_string)
+            .map(FaultCase::to_string)
             .collect();
         let watchdog = Watchdog::start(names.join("\n"));
         let result = self.run_round(&round, engine_file_case.as_ref());
@@ -212,11 +212,11 @@ impl<'a> Campaign<'a> {
 
     fn run_round(
         &mut self,
-        round: &[(Case, Vec<(usize, ExpectedDamage)>)],
-        engine_file_case: Option<&Case>,
+        round: &[(FaultCase, Vec<(usize, ExpectedDamage)>)],
+        engine_file_case: Option<&FaultCase>,
     ) -> Result<(), CaseFailure> {
         self.working_copy.restore().map_err(|error| harness_failure("restore", &error))?;
-        ENGINE_FILES.iter().for_each(|file| self.working_copy.mark_dirty(file.as_ref()));
+        TOP_LEVEL_FILES.iter().for_each(|file| self.working_copy.mark_dirty(file.as_ref()));
         for case in round.iter().map(|(case, _)| case).chain(engine_file_case) {
             case.affected_paths(self.reference)
                 .iter()
@@ -237,7 +237,7 @@ impl<'a> Campaign<'a> {
         }
         let untouched = ExpectedDamage::default();
         let all: Vec<String> = round.iter().map(|(case, _)| case.to_string()).collect();
-        let all_case_names = engine_file_case.map_or(all.join(", "), Case::to_string);
+        let all_case_names = engine_file_case.map_or(all.join(", "), FaultCase::to_string);
         let mut checkers: Vec<(String, PartitionChecker<'_>)> = Vec::new();
         for (number, partition) in self.reference.partitions.iter().enumerate() {
             let (case, expect) = match case_by_partition.remove(&number) {
@@ -248,7 +248,7 @@ impl<'a> Campaign<'a> {
                 // A journal fault leaves the partition's own files intact, so checking them with
                 // `corelog-dump` says nothing about what the engine will serve.
                 Some(_) => DumpVerdict::Inconclusive,
-                None => dump_verdict(self.working_copy.dir(), partition),
+                None => verify_with_dump_tool(self.working_copy.dir(), partition),
             };
             checkers.push((case, PartitionChecker::new(partition, expect, verdict)));
         }
@@ -258,52 +258,52 @@ impl<'a> Campaign<'a> {
             Rng::from_words(&all_case_names.bytes().map(u64::from).collect::<Vec<_>>());
         let has_journals = !self.reference.journals.is_empty();
         let mut setup = || match (has_journals, journal_damage) {
-            (false, _) => Setup::plain(1),
+            (false, _) => Setup::without_journal(1),
             // Checking damage to a partition's files needs the startup's report, so do not open
             // lazily.
-            (true, None) => Setup::random(&mut setups).eager(),
+            (true, None) => Setup::random(&mut setups).with_eager_opening(),
             (true, Some(_)) => Setup::random(&mut setups),
         };
-        for _ in 0..RUNS_PER_ROUND {
-            if !self.run_engine(&mut checkers, setup(), engine_file_case, &all_case_names)? {
+        for _ in 0..ENGINE_STARTS_PER_ROUND {
+            if !self.open_engine_and_check(&mut checkers, setup(), engine_file_case, &all_case_names)? {
                 break;
             }
         }
         let Some(fault) = journal_damage else { return Ok(()) };
         let expects = || round.iter().flat_map(|(_, all)| all).map(|(_, expect)| expect);
-        self.summary.gap_cases += u64::from(expects().any(|expect| expect.has_journal_gap));
+        self.summary.cases_with_journal_gap += u64::from(expects().any(|expect| expect.has_journal_gap));
         if expects().any(|expect| expect.must_be_read_only) {
-            self.summary.read_only_cases += 1;
-            let accept = self.working_copy.dir().join(JOURNAL_DIR).join(ACCEPT_LOSS_DIR);
+            self.summary.cases_with_read_only_partitions += 1;
+            let accept = self.working_copy.dir().join(JOURNAL_DIR).join(ACCEPT_LOSS_MARKER_DIR);
             std::fs::create_dir(accept)
                 .map_err(|error| harness_failure(&all_case_names, &error))?;
-            checkers.iter_mut().for_each(|(_, checker)| checker.accept_loss());
-            self.run_engine(&mut checkers, setup(), engine_file_case, &all_case_names)?;
+            checkers.iter_mut().for_each(|(_, checker)| checker.mark_journal_loss_accepted());
+            self.open_engine_and_check(&mut checkers, setup(), engine_file_case, &all_case_names)?;
         }
-        let remains = fault.check_final_state(self.reference, self.working_copy.dir());
+        let remains = fault.check_quarantine_and_marker_cleanup(self.reference, self.working_copy.dir());
         remains.map_err(|reason| CaseFailure { case: all_case_names, reason })
     }
 
     /// Opens the engine, checks all partitions and closes it. Returns `false` if the engine refused
     /// to open for a valid reason.
-    fn run_engine(
+    fn open_engine_and_check(
         &mut self,
         checkers: &mut [(String, PartitionChecker<'_>)],
         setup: Setup,
-        engine_file_case: Option<&Case>,
+        engine_file_case: Option<&FaultCase>,
         all_case_names: &str,
     ) -> Result<bool, CaseFailure> {
         let failed = |case: &str, why: String| CaseFailure {
             case: case.to_owned(),
             reason: format!("{why}\n  opened with {setup:?}"),
         };
-        let panics = PANICS.load(Ordering::SeqCst);
+        let panics = ENGINE_PANIC_COUNT.load(Ordering::SeqCst);
         self.summary.startups += 1;
         let engine = match setup.apply(checker::builder(self.working_copy.dir())).open() {
             Ok(engine) => engine,
             Err(error) => {
                 self.summary.failed_startups += 1;
-                let is_named = engine_file_case.is_some() && names_a_file(&error);
+                let is_named = engine_file_case.is_some() && error_names_top_level_file(&error);
                 let why = || failed(all_case_names, format!("the engine did not open: {error}"));
                 return if is_named { Ok(false) } else { Err(why()) };
             }
@@ -312,8 +312,8 @@ impl<'a> Campaign<'a> {
         self.summary.journal += JournalStats::at_startup(&engine);
         for (case, checker) in &mut *checkers {
             let partition_open_result =
-                if setup.lazy { OpenResult::Deferred } else { open_result(&engine, checker) };
-            let result = checker.check_run(
+                if setup.lazy { PartitionOpenResult::Deferred } else { open_result(&engine, checker) };
+            let result = checker.check_after_startup(
                 &client,
                 self.working_copy.dir(),
                 &partition_open_result,
@@ -332,7 +332,7 @@ impl<'a> Campaign<'a> {
             }
             Err(error) => return Err(failed(all_case_names, format!("the close: {error}"))),
         }
-        match PANICS.load(Ordering::SeqCst) - panics {
+        match ENGINE_PANIC_COUNT.load(Ordering::SeqCst) - panics {
             0 => Ok(true),
             _ => {
                 Err(failed(all_case_names, "a thread of the engine panicked, see above".to_owned()))
@@ -341,20 +341,20 @@ impl<'a> Campaign<'a> {
     }
 }
 
-fn open_result<'e>(engine: &'e Engine, checker: &PartitionChecker<'_>) -> OpenResult<'e> {
+fn open_result<'e>(engine: &'e Engine, checker: &PartitionChecker<'_>) -> PartitionOpenResult<'e> {
     let found = engine.opened().not_clean.iter().find(|(id, _)| *id == checker.id());
     match found {
-        None => OpenResult::Clean,
-        Some((_, Ok(report))) => OpenResult::Report(report),
-        Some((_, Err(error))) => OpenResult::Refused(error),
+        None => PartitionOpenResult::Clean,
+        Some((_, Ok(report))) => PartitionOpenResult::NotClean(report),
+        Some((_, Err(error))) => PartitionOpenResult::Failed(error),
     }
 }
 
 /// Whether the error message names the catalog, clock or lock file, so that an operator can find
 /// the damage.
-fn names_a_file(error: &OpenError) -> bool {
+fn error_names_top_level_file(error: &OpenError) -> bool {
     let text = error.to_string();
-    ENGINE_FILES.iter().any(|file| text.contains(file))
+    TOP_LEVEL_FILES.iter().any(|file| text.contains(file))
 }
 
 /// Returns the failure for an I/O error in the harness itself.
@@ -364,10 +364,10 @@ fn harness_failure(case: &str, error: &io::Error) -> CaseFailure {
 
 /// The number of panics on the engine's threads. The catalog's thread is excluded, because it
 /// catches the panics of its database.
-static PANICS: AtomicU64 = AtomicU64::new(0);
+static ENGINE_PANIC_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// Installs a panic hook that counts the engine's panics.
-pub(super) fn count_panics() {
+pub(super) fn install_panic_counter() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
@@ -377,7 +377,7 @@ pub(super) fn count_panics() {
                 return;
             }
             if name.starts_with("corelog") {
-                PANICS.fetch_add(1, Ordering::SeqCst);
+                ENGINE_PANIC_COUNT.fetch_add(1, Ordering::SeqCst);
             }
             before(panic);
         }));
@@ -389,7 +389,7 @@ struct Watchdog(Option<(mpsc::Sender<()>, thread::JoinHandle<()>)>);
 
 impl Watchdog {
     fn start(cases: String) -> Watchdog {
-        count_panics();
+        install_panic_counter();
         let (done, ended) = mpsc::channel();
         let cases = Arc::new(cases);
         let watch = thread::spawn(move || {

@@ -13,16 +13,16 @@ use super::reference_dir::ReferenceDir;
 
 /// One fault to inject into a data directory. Passing its `Display` form to `--case` reproduces it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Case(pub(super) Fault);
+pub struct FaultCase(pub(super) Fault);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Fault {
     Corruption(Corruption),
-    Misplaced(FileFault),
+    WholeFile(FileFault),
     Journal(JournalFault),
 }
 
-impl Case {
+impl FaultCase {
     /// Returns `false` if the case damages a journal that `reference` does not have.
     pub fn applies_to(&self, reference: &ReferenceDir) -> bool {
         self.as_journal_fault().is_none_or(|fault| fault.applies_to(reference))
@@ -31,14 +31,14 @@ impl Case {
     pub(super) fn as_journal_fault(&self) -> Option<&JournalFault> {
         match &self.0 {
             Fault::Journal(fault) => Some(fault),
-            Fault::Corruption(_) | Fault::Misplaced(_) => None,
+            Fault::Corruption(_) | Fault::WholeFile(_) => None,
         }
     }
 
     pub(super) fn apply(&self, reference: &ReferenceDir, dir: &Path) -> io::Result<()> {
         match &self.0 {
             Fault::Corruption(fault) => fault.apply(dir),
-            Fault::Misplaced(misplaced) => misplaced.apply(reference, dir),
+            Fault::WholeFile(misplaced) => misplaced.apply(reference, dir),
             Fault::Journal(fault) => fault.apply(reference, dir),
         }
     }
@@ -47,7 +47,7 @@ impl Case {
     pub(super) fn affected_paths(&self, reference: &ReferenceDir) -> Vec<PathBuf> {
         match &self.0 {
             Fault::Corruption(fault) => vec![fault.file().to_owned()],
-            Fault::Misplaced(misplaced) => misplaced.affected_paths(reference),
+            Fault::WholeFile(misplaced) => misplaced.affected_paths(reference),
             Fault::Journal(fault) => vec![fault.file(reference)],
         }
     }
@@ -60,29 +60,29 @@ impl Case {
     ) -> Option<Vec<(usize, ExpectedDamage)>> {
         match &self.0 {
             Fault::Corruption(fault) => fault.expected_damage(reference).map(|one| vec![one]),
-            Fault::Misplaced(misplaced) => misplaced.expected_damage(reference),
+            Fault::WholeFile(misplaced) => misplaced.expected_damage(reference),
             Fault::Journal(fault) => Some(fault.expected_damage(reference)),
         }
     }
 }
 
-impl fmt::Display for Case {
+impl fmt::Display for FaultCase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Fault::Corruption(fault) => fault.fmt(f),
-            Fault::Misplaced(misplaced) => misplaced.fmt(f),
+            Fault::WholeFile(misplaced) => misplaced.fmt(f),
             Fault::Journal(fault) => fault.fmt(f),
         }
     }
 }
 
-impl FromStr for Case {
+impl FromStr for FaultCase {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Case, String> {
+    fn from_str(text: &str) -> Result<FaultCase, String> {
         let fault = Corruption::parse(text).map(Fault::Corruption);
-        let parsed = fault.or_else(|| FileFault::parse(text).map(Fault::Misplaced));
+        let parsed = fault.or_else(|| FileFault::parse(text).map(Fault::WholeFile));
         let parsed = parsed.or_else(|| JournalFault::parse(text).map(Fault::Journal));
-        parsed.map(Case).ok_or_else(|| format!("unknown case {text:?}"))
+        parsed.map(FaultCase).ok_or_else(|| format!("unknown case {text:?}"))
     }
 }

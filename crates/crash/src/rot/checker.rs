@@ -15,7 +15,7 @@ use super::expected_damage::ExpectedDamage;
 use super::reference_dir::{ReferencePartition, StoredBatch, generate_batch, parse_header};
 
 /// The maximum number of bytes requested per poll.
-const POLL_BYTES: usize = 1 << 20;
+const MAX_POLL_BYTES: usize = 1 << 20;
 /// The number of random batches per partition that are looked up by timestamp, in addition to those
 /// near the damage.
 const RANDOM_TIME_LOOKUPS: usize = 4;
@@ -32,15 +32,15 @@ pub(super) struct PartitionChecker<'a> {
     partition: &'a ReferencePartition,
     allowed_damage: &'a ExpectedDamage,
     /// The verdict of `corelog-dump` on the partition's files before the first run.
-    dump_verdict: DumpVerdict,
+    dump_tool_verdict: DumpVerdict,
     /// The batches that the log must hold: the original ones (with their index) that recovery has
     /// not truncated, and those appended since.
     expected_batches: Vec<(Option<usize>, StoredBatch)>,
     /// Offsets below this one must not be assigned again.
-    end: u64,
+    assigned_end_offset: u64,
     /// The highest timestamp assigned so far.
-    max_time: u64,
-    appended: u64,
+    max_timestamp: u64,
+    batches_appended: u64,
     is_first_run: bool,
     /// Whether the journal may have lost batches of this partition, and the operator has not yet
     /// accepted the loss.
@@ -48,22 +48,22 @@ pub(super) struct PartitionChecker<'a> {
 }
 
 /// The result of opening a partition.
-pub(super) enum OpenResult<'a> {
+pub(super) enum PartitionOpenResult<'a> {
     Clean,
     /// The partition is opened on first use, so there is no report.
     Deferred,
-    Report(&'a OpenReport),
-    Refused(&'a ControlError),
+    NotClean(&'a OpenReport),
+    Failed(&'a ControlError),
 }
 
 /// The result of reading a partition to its end.
 #[derive(Default)]
 struct ReadResult {
     /// The base offsets of the batches that were served.
-    served: BTreeSet<u64>,
+    served_base_offsets: BTreeSet<u64>,
     /// The offset ranges that polls reported as damaged.
-    reported_corrupt: Vec<Range<u64>>,
-    end: u64,
+    corrupt_offset_ranges: Vec<Range<u64>>,
+    end_offset: u64,
 }
 
 type Violation = String;
@@ -78,11 +78,11 @@ impl<'a> PartitionChecker<'a> {
         PartitionChecker {
             partition,
             allowed_damage,
-            dump_verdict,
+            dump_tool_verdict: dump_verdict,
             expected_batches: expected.map(|(number, stored)| (Some(number), stored)).collect(),
-            end: partition.end_offset(),
-            max_time: partition.batches.last().map_or(0, |last| last.time),
-            appended: 0,
+            assigned_end_offset: partition.end_offset(),
+            max_timestamp: partition.batches.last().map_or(0, |last| last.base_timestamp),
+            batches_appended: 0,
             is_first_run: true,
             must_be_read_only: allowed_damage.must_be_read_only,
         }
@@ -99,45 +99,45 @@ impl<'a> PartitionChecker<'a> {
     }
 
     /// Records that the operator has accepted the loss in the journal.
-    pub(super) fn accept_loss(&mut self) {
+    pub(super) fn mark_journal_loss_accepted(&mut self) {
         self.must_be_read_only = false;
     }
 
     /// Checks the partition in one engine run: reads everything, then appends a batch and reads it
     /// back. `dir` is the data directory, and `rng` picks the timestamps to look up.
-    pub(super) fn check_run(
+    pub(super) fn check_after_startup(
         &mut self,
         client: &Client,
         dir: &Path,
-        open_result: &OpenResult<'_>,
+        open_result: &PartitionOpenResult<'_>,
         rng: &mut Rng,
     ) -> Result<(), Violation> {
         let is_expected_journal_loss =
             |damage: &OpenDamage| self.must_be_read_only && *damage == OpenDamage::Journal;
         match open_result {
-            OpenResult::Refused(error) => return self.check_open_failure(client, error),
-            OpenResult::Report(report)
+            PartitionOpenResult::Failed(error) => return self.check_open_failure(client, error),
+            PartitionOpenResult::NotClean(report)
                 if report.created && !self.allowed_damage.may_restart_empty =>
             {
                 return Err(format!("it restarted empty although its files exist: {report:?}"));
             }
-            OpenResult::Report(report)
-                if self.allowed_damage.is_harmless()
+            PartitionOpenResult::NotClean(report)
+                if self.allowed_damage.leaves_log_intact()
                     && !report.damage.iter().all(is_expected_journal_loss) =>
             {
                 return Err(format!("its log is intact but was reported as corrupt: {report:?}"));
             }
-            OpenResult::Clean | OpenResult::Report(_) => {
+            PartitionOpenResult::Clean | PartitionOpenResult::NotClean(_) => {
                 self.check_journal_report(report_of(open_result))?
             }
-            OpenResult::Deferred => {}
+            PartitionOpenResult::Deferred => {}
         }
-        let read = self.read(client, 0)?;
+        let read = self.read_to_end(client, 0)?;
         if self.is_first_run {
-            self.check_agrees_with_dump(open_result, &read)?;
+            self.check_agrees_with_dump_tool(open_result, &read)?;
         }
         self.check_missing_batches(dir, open_result, &read)?;
-        for number in self.pick_lookup_targets(rng) {
+        for number in self.pick_batches_for_time_lookup(rng) {
             self.check_lookup_by_time(client, number, &read)?;
         }
         match self.must_be_read_only {
@@ -183,33 +183,33 @@ impl<'a> PartitionChecker<'a> {
 
     /// Checks the engine against `corelog-dump`. If the tool finds the partition clean, the engine
     /// must serve it completely. If the tool finds damage, the engine must report it too.
-    fn check_agrees_with_dump(
+    fn check_agrees_with_dump_tool(
         &self,
-        open_result: &OpenResult<'_>,
+        open_result: &PartitionOpenResult<'_>,
         read: &ReadResult,
     ) -> Result<(), Violation> {
         let missing = self
             .expected_batches
             .iter()
-            .filter(|(_, stored)| !read.served.contains(&stored.base_offset));
-        let (missing, reported_corrupt) = (missing.count(), !read.reported_corrupt.is_empty());
+            .filter(|(_, stored)| !read.served_base_offsets.contains(&stored.base_offset));
+        let (missing, reported_corrupt) = (missing.count(), !read.corrupt_offset_ranges.is_empty());
         let reported = match open_result {
-            OpenResult::Clean | OpenResult::Deferred => false,
-            OpenResult::Refused(_) => true,
-            OpenResult::Report(report) => {
+            PartitionOpenResult::Clean | PartitionOpenResult::Deferred => false,
+            PartitionOpenResult::Failed(_) => true,
+            PartitionOpenResult::NotClean(report) => {
                 let has_skipped_files =
                     !(report.ignored.is_empty() && report.quarantined.is_empty());
                 report.cut_bytes > 0 || !report.damage.is_empty() || has_skipped_files
             }
         };
-        match &self.dump_verdict {
+        match &self.dump_tool_verdict {
             // A silent loss leaves no trace in the files, so `corelog-dump` cannot notice it.
-            DumpVerdict::Clean if missing > 0 && !self.allowed_damage.may_lose_silently => {
+            DumpVerdict::Clean if missing > 0 && !self.allowed_damage.may_lose_batches_silently => {
                 Err(format!("corelog-dump reports it clean, but {missing} batches are not served"))
             }
             DumpVerdict::Clean if reported_corrupt => Err(format!(
                 "corelog-dump reports it clean, but {:?} are reported as corrupt",
-                read.reported_corrupt
+                read.corrupt_offset_ranges
             )),
             DumpVerdict::Damaged(what) if missing == 0 && !reported_corrupt && !reported => {
                 Err(format!(
@@ -245,17 +245,17 @@ impl<'a> PartitionChecker<'a> {
     fn check_missing_batches(
         &mut self,
         dir: &Path,
-        open_result: &OpenResult<'_>,
+        open_result: &PartitionOpenResult<'_>,
         read: &ReadResult,
     ) -> Result<(), Violation> {
-        let (reported_corrupt, served) = (&read.reported_corrupt, &read.served);
-        if self.allowed_damage.is_harmless() && !reported_corrupt.is_empty() {
+        let (reported_corrupt, served) = (&read.corrupt_offset_ranges, &read.served_base_offsets);
+        if self.allowed_damage.leaves_log_intact() && !reported_corrupt.is_empty() {
             return Err(format!(
                 "its log is intact, but {reported_corrupt:?} were reported as corrupt"
             ));
         }
         let report = match open_result {
-            OpenResult::Report(report) => Some(*report),
+            PartitionOpenResult::NotClean(report) => Some(*report),
             _ => None,
         };
         let mut truncated = BTreeSet::new();
@@ -279,12 +279,12 @@ impl<'a> PartitionChecker<'a> {
                 continue;
             }
             let may_truncate = number
-                .zip(self.allowed_damage.may_truncate_from)
+                .zip(self.allowed_damage.may_truncate_from_batch)
                 .is_some_and(|(it, from)| it >= from);
             if !may_truncate || !self.is_first_run {
                 return Err(format!("offset {base} is missing without a reported gap"));
             }
-            if is_damaged && self.allowed_damage.may_lose_silently {
+            if is_damaged && self.allowed_damage.may_lose_batches_silently {
                 truncated.insert(base);
                 continue;
             }
@@ -300,14 +300,14 @@ impl<'a> PartitionChecker<'a> {
         }
         self.expected_batches.retain(|(_, stored)| !truncated.contains(&stored.base_offset));
         if !truncated.is_empty() {
-            self.end = read.end;
+            self.assigned_end_offset = read.end_offset;
         }
         Ok(())
     }
 
     /// Returns the indices in `expected_batches` to look up by timestamp: those near the damage,
     /// the first, the last and some random ones.
-    fn pick_lookup_targets(&self, rng: &mut Rng) -> BTreeSet<usize> {
+    fn pick_batches_for_time_lookup(&self, rng: &mut Rng) -> BTreeSet<usize> {
         let last = match self.expected_batches.len().checked_sub(1) {
             Some(last) => last,
             None => return BTreeSet::new(),
@@ -323,15 +323,15 @@ impl<'a> PartitionChecker<'a> {
     fn check_lookup_by_time(
         &self,
         client: &Client,
-        number: usize,
+        batch_index: usize,
         read: &ReadResult,
     ) -> Result<(), Violation> {
-        let stored = &self.expected_batches[number].1;
-        let poll = Poll::timestamp(stored.time).max_bytes(1);
+        let stored = &self.expected_batches[batch_index].1;
+        let poll = Poll::timestamp(stored.base_timestamp).max_bytes(1);
         match client.poll_blocking(self.partition.id, poll) {
             Ok(records) if records.first_offset() == Some(stored.base_offset) => Ok(()),
             Err(PollError::Storage(storage::PollError::Corrupt { resume_offset, .. }))
-                if !read.reported_corrupt.is_empty() =>
+                if !read.corrupt_offset_ranges.is_empty() =>
             {
                 match resume_offset.is_none_or(|resume| resume > 0) {
                     true => Ok(()),
@@ -344,7 +344,7 @@ impl<'a> PartitionChecker<'a> {
                 Ok(())
             }
             other => {
-                let (time, base) = (stored.time, stored.base_offset);
+                let (time, base) = (stored.base_timestamp, stored.base_offset);
                 Err(format!("looked up by time {time}, offset {base}: {other:?}"))
             }
         }
@@ -352,45 +352,45 @@ impl<'a> PartitionChecker<'a> {
 
     fn check_append(&mut self, client: &Client, read: &ReadResult) -> Result<(), Violation> {
         let id = self.partition.id;
-        let number = self.partition.batches.len() as u64 + self.appended;
+        let number = self.partition.batches.len() as u64 + self.batches_appended;
         let bytes = generate_batch(id, number);
         let appended = client.append_blocking(id, bytes.clone(), Ack::Durable);
         let appended = appended.map_err(|error| format!("an append: {error}"))?;
-        if appended.base_offset < self.end {
-            let (given, end) = (appended.base_offset, self.end);
+        if appended.base_offset < self.assigned_end_offset {
+            let (given, end) = (appended.base_offset, self.assigned_end_offset);
             return Err(format!("offset {given} was assigned twice, {end} is the end"));
         }
-        if appended.base_timestamp <= self.max_time {
+        if appended.base_timestamp <= self.max_timestamp {
             return Err(format!("time went back to {}", appended.base_timestamp));
         }
-        self.appended += 1;
-        self.max_time = appended.base_timestamp;
-        self.end = appended.base_offset + u64::from(appended.message_count);
+        self.batches_appended += 1;
+        self.max_timestamp = appended.base_timestamp;
+        self.assigned_end_offset = appended.base_offset + u64::from(appended.message_count);
         self.expected_batches.push((
             None,
             StoredBatch {
-                segment: 0,
+                segment_base_offset: 0,
                 position: 0,
                 base_offset: appended.base_offset,
-                end_offset: self.end,
-                time: appended.base_timestamp,
+                end_offset: self.assigned_end_offset,
+                base_timestamp: appended.base_timestamp,
                 bytes,
             },
         ));
-        let again = self.read(client, read.end)?;
-        match again.served.contains(&appended.base_offset) {
+        let again = self.read_to_end(client, read.end_offset)?;
+        match again.served_base_offsets.contains(&appended.base_offset) {
             true => Ok(()),
             false => Err(format!("offset {} was appended, and not served", appended.base_offset)),
         }
     }
 
     /// Polls from `offset` to the end, and compares each batch with the one expected at its offset.
-    fn read(&self, client: &Client, offset: u64) -> Result<ReadResult, Violation> {
+    fn read_to_end(&self, client: &Client, offset: u64) -> Result<ReadResult, Violation> {
         let (id, expected) = (self.partition.id, self.expected_by_offset());
-        let mut reading = ReadResult { end: offset, ..ReadResult::default() };
+        let mut reading = ReadResult { end_offset: offset, ..ReadResult::default() };
         loop {
-            let at = reading.end;
-            let to = match client.poll_blocking(id, Poll::offset(at).max_bytes(POLL_BYTES)) {
+            let at = reading.end_offset;
+            let to = match client.poll_blocking(id, Poll::offset(at).max_bytes(MAX_POLL_BYTES)) {
                 Ok(records) if records.is_empty() => return Ok(reading),
                 Ok(records) => {
                     let mut next = at;
@@ -402,9 +402,9 @@ impl<'a> PartitionChecker<'a> {
                         }
                         check_same_bytes(expected.get(&base).copied(), batch.bytes(), base)?;
                         next = base + u64::from(batch.header().message_count);
-                        reading.served.insert(base);
+                        reading.served_base_offsets.insert(base);
                     }
-                    reading.end = records.next_offset();
+                    reading.end_offset = records.next_offset();
                     continue;
                 }
                 Err(PollError::Storage(storage::PollError::Corrupt { resume_offset, .. })) => {
@@ -415,24 +415,24 @@ impl<'a> PartitionChecker<'a> {
                 Err(PollError::Storage(storage::PollError::Io(_)))
                     if self.allowed_damage.may_report_errors =>
                 {
-                    let next = expected.values().find(|b| b.base_offset > at && b.segment > at);
-                    next.map(|batch| batch.segment.min(batch.base_offset))
+                    let next = expected.values().find(|b| b.base_offset > at && b.segment_base_offset > at);
+                    next.map(|batch| batch.segment_base_offset.min(batch.base_offset))
                 }
                 Err(error) => return Err(format!("a poll at {at}: {error}")),
             };
             if to.is_some_and(|to| to <= at) {
                 return Err(format!("damage at {at} has the invalid resume offset {to:?}"));
             }
-            reading.reported_corrupt.push(at..to.unwrap_or(u64::MAX));
+            reading.corrupt_offset_ranges.push(at..to.unwrap_or(u64::MAX));
             let Some(to) = to else { return Ok(reading) };
-            reading.end = to;
+            reading.end_offset = to;
         }
     }
 }
 
-fn report_of<'a>(open_result: &OpenResult<'a>) -> Option<&'a OpenReport> {
+fn report_of<'a>(open_result: &PartitionOpenResult<'a>) -> Option<&'a OpenReport> {
     match open_result {
-        OpenResult::Report(report) => Some(report),
+        PartitionOpenResult::NotClean(report) => Some(report),
         _ => None,
     }
 }
@@ -448,7 +448,7 @@ fn check_same_bytes(
         return Err(format!("a batch at offset {base} is served unexpectedly"));
     };
     let is_same = match parse_header(&expected.bytes).map(|header| header.base_timestamp) {
-        Some(time) if time == expected.time => expected.bytes == bytes,
+        Some(time) if time == expected.base_timestamp => expected.bytes == bytes,
         _ => expected.bytes[BATCH_HEADER_LEN..] == bytes[BATCH_HEADER_LEN..],
     };
     match is_same {
@@ -460,7 +460,7 @@ fn check_same_bytes(
 /// Whether a file in quarantine holds the batch at its original position.
 fn is_in_quarantine(dir: &Path, partition: &ReferencePartition, stored: &StoredBatch) -> bool {
     let dir = dir.join(&partition.dir).join("quarantine");
-    let log = corelog_format::segment_file_name(stored.segment);
+    let log = corelog_format::segment_file_name(stored.segment_base_offset);
     std::fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| {
         let name = entry.file_name().into_string().unwrap_or_default();
         let Some(rest) = name.strip_prefix(&log) else { return false };

@@ -10,50 +10,50 @@ use std::path::{Path, PathBuf};
 use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN, SLOT_LEN};
 use corelog_io::sim::Rng;
 
-use super::case::{Case, Fault};
+use super::case::{FaultCase, Fault};
 use super::expected_damage::ExpectedDamage;
 use super::reference_dir::{ReferenceDir, ReferencePartition};
 
-const SECTOR: u64 = 512;
+const SECTOR_BYTES: u64 = 512;
 /// The number of bytes that the fields of a manifest or clock slot occupy. The rest of the slot is
 /// zero, but is covered by the checksum too.
-const SLOT_FIELD_BYTES: u64 = 96;
+const MANIFEST_OR_CLOCK_FIELD_BYTES: u64 = 96;
 /// The files at the top of the data directory, which belong to no partition.
-pub(super) const ENGINE_FILES: [&str; 3] = ["catalog.redb", "clock", "LOCK"];
+pub(super) const TOP_LEVEL_FILES: [&str; 3] = ["catalog.redb", "clock", "LOCK"];
 
 /// A flipped bit or a zeroed sector in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Corruption {
-    Bit { file: PathBuf, byte: u64, bit: u8 },
-    Sector { file: PathBuf, sector: u64 },
+    FlippedBit { file: PathBuf, byte: u64, bit: u8 },
+    ZeroedSector { file: PathBuf, sector: u64 },
 }
 
 impl Corruption {
     pub(super) fn file(&self) -> &Path {
         match self {
-            Corruption::Bit { file, .. } | Corruption::Sector { file, .. } => file,
+            Corruption::FlippedBit { file, .. } | Corruption::ZeroedSector { file, .. } => file,
         }
     }
 
     fn byte_range(&self) -> Range<u64> {
         match self {
-            Corruption::Bit { byte, .. } => *byte..byte + 1,
-            Corruption::Sector { sector, .. } => sector * SECTOR..(sector + 1) * SECTOR,
+            Corruption::FlippedBit { byte, .. } => *byte..byte + 1,
+            Corruption::ZeroedSector { sector, .. } => sector * SECTOR_BYTES..(sector + 1) * SECTOR_BYTES,
         }
     }
 
     pub(super) fn apply(&self, dir: &Path) -> io::Result<()> {
         let file = OpenOptions::new().read(true).write(true).open(dir.join(self.file()))?;
         match self {
-            Corruption::Bit { byte, bit, .. } => {
+            Corruption::FlippedBit { byte, bit, .. } => {
                 let mut contents = [0];
                 file.read_exact_at(&mut contents, *byte)?;
                 file.write_all_at(&[contents[0] ^ 1 << bit], *byte)
             }
-            Corruption::Sector { sector, .. } => {
-                let at = sector * SECTOR;
-                let len = file.metadata()?.len().saturating_sub(at).min(SECTOR);
-                file.write_all_at(&[0; SECTOR as usize][..len as usize], at)
+            Corruption::ZeroedSector { sector, .. } => {
+                let at = sector * SECTOR_BYTES;
+                let len = file.metadata()?.len().saturating_sub(at).min(SECTOR_BYTES);
+                file.write_all_at(&[0; SECTOR_BYTES as usize][..len as usize], at)
             }
         }
     }
@@ -67,7 +67,7 @@ impl Corruption {
         let mut partitions = reference.partitions.iter().enumerate();
         let (number, partition) = partitions.find(|(_, p)| self.file().starts_with(&p.dir))?;
         let log =
-            partition.logs.iter().find(|(first, _)| partition.log_path(*first) == self.file());
+            partition.segment_offsets_and_lens.iter().find(|(first, _)| partition.log_path(*first) == self.file());
         let expect = match log {
             Some((segment, _)) => {
                 ExpectedDamage::for_byte_range(partition, *segment, self.byte_range())
@@ -80,13 +80,13 @@ impl Corruption {
     pub(super) fn parse(text: &str) -> Option<Corruption> {
         let words: Vec<&str> = text.split(' ').collect();
         match words[..] {
-            ["bit", file, byte, bit] => Some(Corruption::Bit {
+            ["bit", file, byte, bit] => Some(Corruption::FlippedBit {
                 file: file.into(),
                 byte: byte.parse().ok()?,
                 bit: bit.parse().ok().filter(|bit| *bit < 8)?,
             }),
             ["sector", file, sector] => {
-                Some(Corruption::Sector { file: file.into(), sector: sector.parse().ok()? })
+                Some(Corruption::ZeroedSector { file: file.into(), sector: sector.parse().ok()? })
             }
             _ => None,
         }
@@ -96,19 +96,19 @@ impl Corruption {
 impl fmt::Display for Corruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Corruption::Bit { file, byte, bit } => write!(f, "bit {} {byte} {bit}", file.display()),
-            Corruption::Sector { file, sector } => write!(f, "sector {} {sector}", file.display()),
+            Corruption::FlippedBit { file, byte, bit } => write!(f, "bit {} {byte} {bit}", file.display()),
+            Corruption::ZeroedSector { file, sector } => write!(f, "sector {} {sector}", file.display()),
         }
     }
 }
 
 /// Returns a random corruption of one of a partition's files.
-pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result<Case> {
-    let partition = pick_ref(&reference.partitions, rng);
-    let (segment, len) = rng.pick(&partition.logs);
+pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result<FaultCase> {
+    let partition = pick_random(&reference.partitions, rng);
+    let (segment, len) = rng.pick(&partition.segment_offsets_and_lens);
     let batch = loop {
-        let batch = pick_ref(&partition.batches, rng);
-        if batch.segment == segment {
+        let batch = pick_random(&partition.batches, rng);
+        if batch.segment_base_offset == segment {
             break batch;
         }
     };
@@ -121,7 +121,7 @@ pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result
         }
         6 => (log, batch.position..batch.end_position(), false),
         7..=8 => (log, 0..len, true),
-        9 => (log, partition.log_end(segment).saturating_sub(8)..len, false),
+        9 => (log, partition.segment_end_position(segment).saturating_sub(8)..len, false),
         10..=12 => {
             let file = partition.index_path(segment);
             let len = fs::metadata(reference.dir.join(&file))?.len();
@@ -129,7 +129,7 @@ pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result
         }
         13..=14 => {
             let slot = rng.below(2) * SLOT_LEN as u64;
-            (partition.manifest_path(), slot..slot + SLOT_FIELD_BYTES, false)
+            (partition.manifest_path(), slot..slot + MANIFEST_OR_CLOCK_FIELD_BYTES, false)
         }
         _ => (partition.manifest_path(), 0..2 * SLOT_LEN as u64, rng.below(2) == 0),
     };
@@ -137,15 +137,15 @@ pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result
         return random_case(reference, rng);
     }
     let byte = bytes.start + rng.below(bytes.end - bytes.start);
-    Ok(case_at(file, byte, zeroes_sector.then_some(()), rng))
+    Ok(corruption_case_at_byte(file, byte, zeroes_sector.then_some(()), rng))
 }
 
 /// Returns a random corruption of the catalog, clock or lock file.
-pub(super) fn random_engine_file_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result<Case> {
-    let file = PathBuf::from(rng.pick(&ENGINE_FILES));
+pub(super) fn random_top_level_file_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result<FaultCase> {
+    let file = PathBuf::from(rng.pick(&TOP_LEVEL_FILES));
     let len = fs::metadata(reference.dir.join(&file))?.len();
     let byte = match (file.as_os_str() == "clock", rng.below(2)) {
-        (true, 0) => rng.below(2) * SLOT_LEN as u64 + rng.below(SLOT_FIELD_BYTES),
+        (true, 0) => rng.below(2) * SLOT_LEN as u64 + rng.below(MANIFEST_OR_CLOCK_FIELD_BYTES),
         _ => rng.below(len.max(1)),
     };
     // Most of the catalog's pages are empty, so pick a non-zero byte.
@@ -157,20 +157,20 @@ pub(super) fn random_engine_file_case(reference: &ReferenceDir, rng: &mut Rng) -
         }
     });
     let sector = (rng.below(4) == 0).then_some(());
-    Ok(case_at(file, byte, sector, rng))
+    Ok(corruption_case_at_byte(file, byte, sector, rng))
 }
 
-fn case_at(file: PathBuf, byte: u64, sector: Option<()>, rng: &mut Rng) -> Case {
-    Case(Fault::Corruption(match sector {
-        Some(()) => Corruption::Sector { file, sector: byte / SECTOR },
-        None => Corruption::Bit { file, byte, bit: rng.below(8) as u8 },
+fn corruption_case_at_byte(file: PathBuf, byte: u64, sector: Option<()>, rng: &mut Rng) -> FaultCase {
+    FaultCase(Fault::Corruption(match sector {
+        Some(()) => Corruption::ZeroedSector { file, sector: byte / SECTOR_BYTES },
+        None => Corruption::FlippedBit { file, byte, bit: rng.below(8) as u8 },
     }))
 }
 
 /// Returns cases for every bit of the most critical structures (one batch header per segment,
 /// indexes and manifests), and for every sector of the logs. A topic's partitions are alike, so the
 /// cases are divided among them.
-pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<Case>> {
+pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<FaultCase>> {
     let mut cases = Vec::new();
     for (number, partition) in reference.partitions.iter().enumerate() {
         let same = |other: &&ReferencePartition| {
@@ -183,7 +183,7 @@ pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<Case>> {
         let mut bits = |file: &Path, bytes: Range<u64>| {
             let mine = bytes.skip(share.0).step_by(share.1);
             for (byte, bit) in mine.flat_map(|byte| (0..8).map(move |bit| (byte, bit))) {
-                cases.push(Case(Fault::Corruption(Corruption::Bit {
+                cases.push(FaultCase(Fault::Corruption(Corruption::FlippedBit {
                     file: file.to_owned(),
                     byte,
                     bit,
@@ -191,10 +191,10 @@ pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<Case>> {
             }
         };
         for slot in [0, SLOT_LEN as u64] {
-            bits(&partition.manifest_path(), slot..slot + SLOT_FIELD_BYTES);
+            bits(&partition.manifest_path(), slot..slot + MANIFEST_OR_CLOCK_FIELD_BYTES);
         }
-        for (segment_index, (segment, _)) in partition.logs.iter().enumerate() {
-            let of: Vec<_> = partition.batches.iter().filter(|b| b.segment == *segment).collect();
+        for (segment_index, (segment, _)) in partition.segment_offsets_and_lens.iter().enumerate() {
+            let of: Vec<_> = partition.batches.iter().filter(|b| b.segment_base_offset == *segment).collect();
             let batch = of[[0, of.len() / 2, of.len() - 1][segment_index.min(2)]];
             let header = (BATCH_HEADER_LEN + FRAME_HEADER_LEN) as u64;
             bits(&partition.log_path(*segment), batch.position..batch.position + header);
@@ -203,15 +203,15 @@ pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<Case>> {
             // All index entries are alike, so the first 64 are enough.
             bits(&index, 0..len.min(64 * 24));
         }
-        for (segment, len) in &partition.logs {
+        for (segment, len) in &partition.segment_offsets_and_lens {
             let file = partition.log_path(*segment);
-            let sectors = (0..len.div_ceil(SECTOR)).skip(share.0).step_by(share.1);
+            let sectors = (0..len.div_ceil(SECTOR_BYTES)).skip(share.0).step_by(share.1);
             cases.extend(sectors.map(|sector| {
-                Case(Fault::Corruption(Corruption::Sector { file: file.clone(), sector }))
+                FaultCase(Fault::Corruption(Corruption::ZeroedSector { file: file.clone(), sector }))
             }));
         }
-        let sectors = (0..2 * SLOT_LEN as u64 / SECTOR).map(|sector| {
-            Case(Fault::Corruption(Corruption::Sector { file: partition.manifest_path(), sector }))
+        let sectors = (0..2 * SLOT_LEN as u64 / SECTOR_BYTES).map(|sector| {
+            FaultCase(Fault::Corruption(Corruption::ZeroedSector { file: partition.manifest_path(), sector }))
         });
         cases.extend(sectors);
     }
@@ -220,27 +220,27 @@ pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<Case>> {
 
 /// Returns cases for every bit of the clock record's fields and of the lock file, one bit of each
 /// non-zero byte of the catalog, and every sector of these three files.
-pub(super) fn all_engine_file_cases(
+pub(super) fn all_top_level_file_cases(
     reference: &ReferenceDir,
     rng: &mut Rng,
-) -> io::Result<Vec<Case>> {
+) -> io::Result<Vec<FaultCase>> {
     let mut cases = Vec::new();
-    for name in ENGINE_FILES {
+    for name in TOP_LEVEL_FILES {
         let (file, contents) = (PathBuf::from(name), fs::read(reference.dir.join(name))?);
-        let sectors = (0..contents.len() as u64).step_by(SECTOR as usize);
-        for sector in sectors.map(|at| at / SECTOR) {
-            cases.push(Case(Fault::Corruption(Corruption::Sector { file: file.clone(), sector })));
+        let sectors = (0..contents.len() as u64).step_by(SECTOR_BYTES as usize);
+        for sector in sectors.map(|at| at / SECTOR_BYTES) {
+            cases.push(FaultCase(Fault::Corruption(Corruption::ZeroedSector { file: file.clone(), sector })));
         }
         for byte in 0..contents.len() as u64 {
             let bits = match name {
                 "catalog.redb" if contents[byte as usize] == 0 => 0..0,
                 "catalog.redb" => 0..1,
-                "clock" if byte % SLOT_LEN as u64 >= SLOT_FIELD_BYTES => 0..0,
+                "clock" if byte % SLOT_LEN as u64 >= MANIFEST_OR_CLOCK_FIELD_BYTES => 0..0,
                 _ => 0..8,
             };
             for bit in bits {
                 let bit = if name == "catalog.redb" { rng.below(8) as u8 } else { bit };
-                cases.push(Case(Fault::Corruption(Corruption::Bit {
+                cases.push(FaultCase(Fault::Corruption(Corruption::FlippedBit {
                     file: file.clone(),
                     byte,
                     bit,
@@ -251,6 +251,6 @@ pub(super) fn all_engine_file_cases(
     Ok(cases)
 }
 
-fn pick_ref<'a, T>(items: &'a [T], rng: &mut Rng) -> &'a T {
+fn pick_random<'a, T>(items: &'a [T], rng: &mut Rng) -> &'a T {
     &items[rng.below(items.len() as u64) as usize]
 }

@@ -20,7 +20,7 @@ pub(super) enum DumpVerdict {
 }
 
 /// Verifies the files of `partition` below the data directory `root`.
-pub(super) fn dump_verdict(root: &Path, partition: &ReferencePartition) -> DumpVerdict {
+pub(super) fn verify_with_dump_tool(root: &Path, partition: &ReferencePartition) -> DumpVerdict {
     let dir = root.join(&partition.dir);
     let report = verdicts(&dir);
     if report.files.is_empty() {
@@ -29,8 +29,8 @@ pub(super) fn dump_verdict(root: &Path, partition: &ReferencePartition) -> DumpV
     // Bytes after the end of a sealed segment are not part of the log, and the engine never reads
     // them.
     let is_inside = |file: &&FileVerdict| {
-        let end = file.first_offset.map_or(0, |first| partition.log_end(first));
-        let is_sealed = file.first_offset.is_some_and(|first| first < partition.active_segment());
+        let end = file.first_offset.map_or(0, |first| partition.segment_end_position(first));
+        let is_sealed = file.first_offset.is_some_and(|first| first < partition.active_segment_base_offset());
         !is_sealed || file.faults.iter().any(|(at, _)| *at < end)
     };
     let damaged = report.files.iter().filter(|file| file.verdict != Verdict::Clean);

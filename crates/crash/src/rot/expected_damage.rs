@@ -13,7 +13,7 @@ pub(super) struct ExpectedDamage {
     pub(super) damaged_batches: BTreeSet<usize>,
     /// Batches from this index on are above the durable mark, so recovery may truncate them as a
     /// torn tail. It must report that, and keep the intact ones in quarantine.
-    pub(super) may_truncate_from: Option<usize>,
+    pub(super) may_truncate_from_batch: Option<usize>,
     /// The partition may fail to open with an error, because the fault needs manual repair.
     pub(super) may_fail_to_open: bool,
     /// All of the partition's files are gone, so it may be recreated empty. The startup must report
@@ -24,7 +24,7 @@ pub(super) struct ExpectedDamage {
     pub(super) may_report_errors: bool,
     /// The fault removes data without leaving evidence in the files. Batches above the durable mark
     /// then look as if they were never written, so they may be missing without a report.
-    pub(super) may_lose_silently: bool,
+    pub(super) may_lose_batches_silently: bool,
     /// Journaled batches with known offsets are lost. The first startup must report them.
     pub(super) has_journal_gap: bool,
     /// The journal may have lost the partition's last batches, so the partition must be read-only
@@ -52,7 +52,7 @@ impl ExpectedDamage {
     ) {
         let all = partition.batches.iter().enumerate();
         let touched = all.clone().filter(|(_, batch)| {
-            batch.segment == segment
+            batch.segment_base_offset == segment
                 && batch.position < bytes.end
                 && bytes.start < batch.end_position()
         });
@@ -66,11 +66,11 @@ impl ExpectedDamage {
             // batch.
             let from = bytes.start.max(if segment == mark.segment { mark.position } else { 0 });
             let following = all.clone().find(|(_, batch)| {
-                batch.segment > segment || batch.segment == segment && batch.end_position() > from
+                batch.segment_base_offset > segment || batch.segment_base_offset == segment && batch.end_position() > from
             });
             let first = following.map_or(partition.batches.len(), |(number, _)| number);
-            self.may_truncate_from =
-                Some(self.may_truncate_from.map_or(first, |cut| cut.min(first)));
+            self.may_truncate_from_batch =
+                Some(self.may_truncate_from_batch.map_or(first, |cut| cut.min(first)));
         }
         self.damaged_batches.extend(touched);
     }
@@ -80,9 +80,9 @@ impl ExpectedDamage {
         self.add_byte_range(partition, segment, 0..u64::MAX);
     }
 
-    pub(super) fn is_harmless(&self) -> bool {
+    pub(super) fn leaves_log_intact(&self) -> bool {
         self.damaged_batches.is_empty()
-            && self.may_truncate_from.is_none()
+            && self.may_truncate_from_batch.is_none()
             && !self.may_report_errors
     }
 }

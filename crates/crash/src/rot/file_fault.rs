@@ -14,8 +14,8 @@ use corelog_format::{Manifest, SLOT_LEN, Slot, segment_file_name};
 use corelog_io::sim::Rng;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
-use super::case::{Case, Fault};
-use super::corruption::ENGINE_FILES;
+use super::case::{FaultCase, Fault};
+use super::corruption::TOP_LEVEL_FILES;
 use super::expected_damage::ExpectedDamage;
 use super::reference_dir::{ReferenceDir, ReferencePartition};
 
@@ -26,10 +26,10 @@ pub(super) struct FileFault {
     kind: FileFaultKind,
     target: TargetFile,
     /// Ignored if the target is a top-level file.
-    partition: usize,
+    partition_index: usize,
     /// The segment's index in the partition or, for a top-level file, an index into
     /// `TOP_LEVEL_FILES`.
-    segment: usize,
+    segment_or_file_index: usize,
     seed: u64,
 }
 
@@ -40,22 +40,22 @@ enum TargetFile {
     Index,
     Manifest,
     /// The partition's directory with all its files.
-    Partition,
+    PartitionDir,
     /// The catalog, clock or lock file at the top of the data directory.
-    Engine,
+    TopLevel,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FileFaultKind {
     Missing,
     /// The file is swapped with the next segment's.
-    Swapped,
+    SwappedWithNextSegment,
     /// The file is swapped with that of the topic's next partition.
     SwappedAcrossPartitions,
     /// The file is replaced by a copy from the topic's next partition.
-    Foreign,
+    CopiedFromOtherPartition,
     /// The file is replaced by an older version of itself.
-    Stale,
+    ReplacedByOlderVersion,
     Truncated,
     ZerosAppended,
     GarbageAppended,
@@ -63,27 +63,27 @@ enum FileFaultKind {
     ReplacedBySymlink,
     ReplacedByFifo,
     /// A copy of the segment is added, named after an offset inside the segment.
-    CopyInsideSegment,
+    SegmentCopyAtOverlappingOffset,
     /// A copy of the segment is added, named after an offset at or beyond the log's end.
-    CopyAfterEnd,
+    SegmentCopyAfterLogEnd,
     /// An empty segment is added, named after an offset inside an existing segment.
-    EmptyFileInsideSegment,
+    EmptySegmentAtOverlappingOffset,
     /// A sparse file larger than any segment is added, named after an offset at or beyond the log's
     /// end.
-    HugeFileAfterEnd,
+    HugeSegmentAfterLogEnd,
     /// Stray files are added: copies with other extensions, and files with invalid names.
     StrayFiles,
     /// A FIFO or a symbolic link is added, named like a segment that starts inside an existing one.
-    SpecialFileInsideSegment,
+    SpecialFileAtOverlappingOffset,
 }
 
 use FileFaultKind::*;
 
 const FAULT_KINDS: [(FileFaultKind, &str, &[TargetFile]); 17] = {
     const ALL_FILES: &[TargetFile] =
-        &[TargetFile::Log, TargetFile::Index, TargetFile::Manifest, TargetFile::Engine];
+        &[TargetFile::Log, TargetFile::Index, TargetFile::Manifest, TargetFile::TopLevel];
     const PARTITION_FILES: &[TargetFile] =
-        &[TargetFile::Log, TargetFile::Index, TargetFile::Manifest, TargetFile::Partition];
+        &[TargetFile::Log, TargetFile::Index, TargetFile::Manifest, TargetFile::PartitionDir];
     const LOG_ONLY: &[TargetFile] = &[TargetFile::Log];
     [
         (
@@ -93,26 +93,26 @@ const FAULT_KINDS: [(FileFaultKind, &str, &[TargetFile]); 17] = {
                 TargetFile::Log,
                 TargetFile::Index,
                 TargetFile::Manifest,
-                TargetFile::Partition,
-                TargetFile::Engine,
+                TargetFile::PartitionDir,
+                TargetFile::TopLevel,
             ],
         ),
-        (Swapped, "swapped", &[TargetFile::Log, TargetFile::Index]),
+        (SwappedWithNextSegment, "swapped", &[TargetFile::Log, TargetFile::Index]),
         (SwappedAcrossPartitions, "swapped-across", PARTITION_FILES),
-        (Foreign, "foreign", PARTITION_FILES),
-        (Stale, "stale", &[TargetFile::Log, TargetFile::Manifest]),
+        (CopiedFromOtherPartition, "foreign", PARTITION_FILES),
+        (ReplacedByOlderVersion, "stale", &[TargetFile::Log, TargetFile::Manifest]),
         (Truncated, "cut", ALL_FILES),
         (ZerosAppended, "zeros", ALL_FILES),
         (GarbageAppended, "garbage", ALL_FILES),
         (ReplacedByDirectory, "directory", ALL_FILES),
         (ReplacedBySymlink, "link", ALL_FILES),
         (ReplacedByFifo, "fifo", ALL_FILES),
-        (CopyInsideSegment, "copy-inside", LOG_ONLY),
-        (CopyAfterEnd, "copy-behind", LOG_ONLY),
-        (EmptyFileInsideSegment, "empty-inside", LOG_ONLY),
-        (HugeFileAfterEnd, "huge-behind", LOG_ONLY),
-        (StrayFiles, "clutter", &[TargetFile::Partition]),
-        (SpecialFileInsideSegment, "odd-inside", LOG_ONLY),
+        (SegmentCopyAtOverlappingOffset, "copy-inside", LOG_ONLY),
+        (SegmentCopyAfterLogEnd, "copy-behind", LOG_ONLY),
+        (EmptySegmentAtOverlappingOffset, "empty-inside", LOG_ONLY),
+        (HugeSegmentAfterLogEnd, "huge-behind", LOG_ONLY),
+        (StrayFiles, "clutter", &[TargetFile::PartitionDir]),
+        (SpecialFileAtOverlappingOffset, "odd-inside", LOG_ONLY),
     ]
 };
 
@@ -120,8 +120,8 @@ const TARGET_NAMES: [(TargetFile, &str); 5] = [
     (TargetFile::Log, "log"),
     (TargetFile::Index, "index"),
     (TargetFile::Manifest, "manifest"),
-    (TargetFile::Partition, "partition"),
-    (TargetFile::Engine, "engine"),
+    (TargetFile::PartitionDir, "partition"),
+    (TargetFile::TopLevel, "engine"),
 ];
 
 /// Returns a random case that affects a top-level file (the catalog, clock or lock file) if
@@ -130,16 +130,16 @@ pub(super) fn random_case(
     reference: &ReferenceDir,
     rng: &mut Rng,
     targets_engine_files: bool,
-) -> Case {
+) -> FaultCase {
     loop {
         let (kind, _, targets) = rng.pick(&FAULT_KINDS);
         let target = rng.pick(targets);
         // Pick this case rarely: scanning a file of the maximum segment size takes a second.
-        let is_rare = kind == HugeFileAfterEnd && !rng.once_in(16);
-        if (target == TargetFile::Engine) == targets_engine_files && !is_rare {
+        let is_rare = kind == HugeSegmentAfterLogEnd && !rng.once_in(16);
+        if (target == TargetFile::TopLevel) == targets_engine_files && !is_rare {
             let partition = rng.below(reference.partitions.len() as u64) as usize;
             let (segment, seed) = (rng.below(3) as usize, rng.next_u64());
-            return Case(Fault::Misplaced(FileFault { kind, target, partition, segment, seed }));
+            return FaultCase(Fault::WholeFile(FileFault { kind, target, partition_index: partition, segment_or_file_index: segment, seed }));
         }
     }
 }
@@ -149,19 +149,19 @@ pub(super) fn all_cases(
     reference: &ReferenceDir,
     rng: &mut Rng,
     targets_engine_files: bool,
-) -> Vec<Case> {
+) -> Vec<FaultCase> {
     let mut cases = Vec::new();
     for (kind, _, targets) in FAULT_KINDS {
         for target in targets
             .iter()
             .copied()
-            .filter(|target| (*target == TargetFile::Engine) == targets_engine_files)
+            .filter(|target| (*target == TargetFile::TopLevel) == targets_engine_files)
         {
             let partitions = if targets_engine_files { 1 } else { reference.partitions.len() };
             for (partition, segment) in (0..partitions).flat_map(|p| (0..3).map(move |s| (p, s))) {
                 let seed = rng.next_u64();
-                let one = FileFault { kind, target, partition, segment, seed };
-                cases.push(Case(Fault::Misplaced(one)));
+                let one = FileFault { kind, target, partition_index: partition, segment_or_file_index: segment, seed };
+                cases.push(FaultCase(Fault::WholeFile(one)));
             }
         }
     }
@@ -176,59 +176,59 @@ impl FileFault {
         let (target, _) = *TARGET_NAMES.iter().find(|(_, name)| *name == target)?;
         let (partition, segment) = (partition.parse().ok()?, segment.parse().ok()?);
         let seed = seed.parse().ok()?;
-        targets.contains(&target).then_some(FileFault { kind, target, partition, segment, seed })
+        targets.contains(&target).then_some(FileFault { kind, target, partition_index: partition, segment_or_file_index: segment, seed })
     }
 
     fn target_partition<'a>(&self, reference: &'a ReferenceDir) -> &'a ReferencePartition {
-        &reference.partitions[self.partition]
+        &reference.partitions[self.partition_index]
     }
 
     /// Returns the index of the topic's next partition. Its batches carry a different partition id,
     /// so a mix-up is detectable.
-    fn sibling_index(&self, reference: &ReferenceDir) -> usize {
+    fn next_partition_index(&self, reference: &ReferenceDir) -> usize {
         let id = self.target_partition(reference).id;
         let same = |number: &usize| {
             let other = reference.partitions[*number].id;
             (other.stream, other.topic) == (id.stream, id.topic)
         };
-        let next = self.partition + 1;
+        let next = self.partition_index + 1;
         let all = (next..reference.partitions.len()).chain(0..next);
         all.into_iter().find(same).expect("the partition itself is one")
     }
 
-    fn segment(&self, partition: &ReferencePartition) -> u64 {
-        partition.logs[self.segment % partition.logs.len()].0
+    fn segment_base_offset(&self, partition: &ReferencePartition) -> u64 {
+        partition.segment_offsets_and_lens[self.segment_or_file_index % partition.segment_offsets_and_lens.len()].0
     }
 
-    fn next_segment(&self, partition: &ReferencePartition) -> u64 {
-        partition.logs[(self.segment + 1) % partition.logs.len()].0
+    fn next_segment_base_offset(&self, partition: &ReferencePartition) -> u64 {
+        partition.segment_offsets_and_lens[(self.segment_or_file_index + 1) % partition.segment_offsets_and_lens.len()].0
     }
 
     /// Returns the path of the target file in partition `owner`, relative to the data directory.
     fn path(&self, owner: &ReferencePartition) -> PathBuf {
         match self.target {
-            TargetFile::Log => owner.log_path(self.segment(owner)),
-            TargetFile::Index => owner.index_path(self.segment(owner)),
+            TargetFile::Log => owner.log_path(self.segment_base_offset(owner)),
+            TargetFile::Index => owner.index_path(self.segment_base_offset(owner)),
             TargetFile::Manifest => owner.manifest_path(),
-            TargetFile::Partition => owner.dir.clone(),
-            TargetFile::Engine => PathBuf::from(ENGINE_FILES[self.segment % ENGINE_FILES.len()]),
+            TargetFile::PartitionDir => owner.dir.clone(),
+            TargetFile::TopLevel => PathBuf::from(TOP_LEVEL_FILES[self.segment_or_file_index % TOP_LEVEL_FILES.len()]),
         }
     }
 
     /// Returns an offset inside the segment that has batches on both sides.
     fn offset_inside_segment(&self, owner: &ReferencePartition) -> u64 {
-        let segment = self.segment(owner);
-        let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment == segment).collect();
+        let segment = self.segment_base_offset(owner);
+        let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment_base_offset == segment).collect();
         let (first, last) = (batches[0].base_offset, batches[batches.len() - 1].base_offset);
         first + 1 + self.seed % (last - first - 1)
     }
 
     pub(super) fn affected_paths(&self, reference: &ReferenceDir) -> Vec<PathBuf> {
         match self.target {
-            TargetFile::Engine => vec![self.path(self.target_partition(reference))],
+            TargetFile::TopLevel => vec![self.path(self.target_partition(reference))],
             _ => vec![
                 self.target_partition(reference).dir.clone(),
-                reference.partitions[self.sibling_index(reference)].dir.clone(),
+                reference.partitions[self.next_partition_index(reference)].dir.clone(),
             ],
         }
     }
@@ -236,21 +236,21 @@ impl FileFault {
     pub(super) fn apply(&self, reference: &ReferenceDir, dir: &Path) -> io::Result<()> {
         let owner = self.target_partition(reference);
         let path = dir.join(self.path(owner));
-        let other = &reference.partitions[self.sibling_index(reference)];
+        let other = &reference.partitions[self.next_partition_index(reference)];
         // The other partition may have fewer segments, so wrap the index around.
         let across = dir.join(match self.target {
             TargetFile::Log | TargetFile::Index => {
-                let there = FileFault { segment: self.segment % other.logs.len(), ..self.clone() };
+                let there = FileFault { segment_or_file_index: self.segment_or_file_index % other.segment_offsets_and_lens.len(), ..self.clone() };
                 there.path(other)
             }
             _ => self.path(other),
         });
         let len = || -> io::Result<u64> { Ok(fs::metadata(&path)?.len()) };
         match self.kind {
-            Missing if self.target == TargetFile::Partition => fs::remove_dir_all(path),
+            Missing if self.target == TargetFile::PartitionDir => fs::remove_dir_all(path),
             Missing => fs::remove_file(path),
-            Swapped => {
-                let next = self.next_segment(owner);
+            SwappedWithNextSegment => {
+                let next = self.next_segment_base_offset(owner);
                 let next = if self.target == TargetFile::Log {
                     owner.log_path(next)
                 } else {
@@ -259,7 +259,7 @@ impl FileFault {
                 swap(&path, &dir.join(next))
             }
             SwappedAcrossPartitions => swap(&path, &across),
-            Foreign if self.target == TargetFile::Partition => {
+            CopiedFromOtherPartition if self.target == TargetFile::PartitionDir => {
                 fs::remove_dir_all(&path)?;
                 fs::create_dir(&path)?;
                 for entry in fs::read_dir(across)? {
@@ -268,9 +268,9 @@ impl FileFault {
                 }
                 Ok(())
             }
-            Foreign => fs::copy(across, path).map(drop),
-            Stale if self.target == TargetFile::Log => truncate(&path, self.stale_end(owner)),
-            Stale => roll_back_manifest(&path),
+            CopiedFromOtherPartition => fs::copy(across, path).map(drop),
+            ReplacedByOlderVersion if self.target == TargetFile::Log => truncate(&path, self.stale_segment_len(owner)),
+            ReplacedByOlderVersion => roll_back_manifest(&path),
             Truncated => truncate(&path, self.seed % len()?.max(1)),
             ZerosAppended => truncate(&path, len()? + 1 + self.seed % 20_000),
             GarbageAppended => {
@@ -286,23 +286,23 @@ impl FileFault {
                 symlink(away, path)
             }
             ReplacedByFifo => replace_file(&path, create_fifo),
-            CopyInsideSegment => {
+            SegmentCopyAtOverlappingOffset => {
                 fs::copy(&path, dir.join(owner.log_path(self.offset_inside_segment(owner))))
                     .map(drop)
             }
-            CopyAfterEnd => {
+            SegmentCopyAfterLogEnd => {
                 let after_end = owner.end_offset() + self.seed % 1_000;
                 fs::copy(&path, dir.join(owner.log_path(after_end))).map(drop)
             }
-            EmptyFileInsideSegment => {
+            EmptySegmentAtOverlappingOffset => {
                 fs::write(dir.join(owner.log_path(self.offset_inside_segment(owner))), b"")
             }
-            HugeFileAfterEnd => {
+            HugeSegmentAfterLogEnd => {
                 let after_end = dir.join(owner.log_path(owner.end_offset() + self.seed % 1_000));
                 fs::File::create(after_end)?.set_len(64 << 30)
             }
             StrayFiles => create_stray_files(&path, owner),
-            SpecialFileInsideSegment => {
+            SpecialFileAtOverlappingOffset => {
                 let odd = dir.join(owner.log_path(self.offset_inside_segment(owner)));
                 if self.seed.is_multiple_of(2) { create_fifo(&odd) } else { symlink(path, odd) }
             }
@@ -310,9 +310,9 @@ impl FileFault {
     }
 
     /// Returns the length of a stale copy of the segment, which ends at a batch boundary.
-    fn stale_end(&self, owner: &ReferencePartition) -> u64 {
-        let segment = self.segment(owner);
-        let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment == segment).collect();
+    fn stale_segment_len(&self, owner: &ReferencePartition) -> u64 {
+        let segment = self.segment_base_offset(owner);
+        let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment_base_offset == segment).collect();
         batches[self.seed as usize % batches.len()].position
     }
 
@@ -322,15 +322,15 @@ impl FileFault {
         &self,
         reference: &ReferenceDir,
     ) -> Option<Vec<(usize, ExpectedDamage)>> {
-        if self.target == TargetFile::Engine {
+        if self.target == TargetFile::TopLevel {
             return None;
         }
         let owner = self.target_partition(reference);
-        let mut all = vec![(self.partition, self.expected_damage_in(owner))];
+        let mut all = vec![(self.partition_index, self.expected_damage_in(owner))];
         if self.kind == SwappedAcrossPartitions {
             all.push((
-                self.sibling_index(reference),
-                self.expected_damage_in(&reference.partitions[self.sibling_index(reference)]),
+                self.next_partition_index(reference),
+                self.expected_damage_in(&reference.partitions[self.next_partition_index(reference)]),
             ));
         }
         Some(all)
@@ -338,54 +338,54 @@ impl FileFault {
 
     fn expected_damage_in(&self, owner: &ReferencePartition) -> ExpectedDamage {
         let mut expect = ExpectedDamage { may_report_errors: true, ..ExpectedDamage::default() };
-        let segment = self.segment(owner);
+        let segment = self.segment_base_offset(owner);
         match (self.kind, self.target) {
-            (Missing, TargetFile::Partition) => {
+            (Missing, TargetFile::PartitionDir) => {
                 expect.damaged_batches = (0..owner.batches.len()).collect();
                 expect.may_restart_empty = true;
             }
-            (SwappedAcrossPartitions | Foreign, TargetFile::Manifest | TargetFile::Partition) => {
+            (SwappedAcrossPartitions | CopiedFromOtherPartition, TargetFile::Manifest | TargetFile::PartitionDir) => {
                 expect.may_fail_to_open = true
             }
             (ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo, TargetFile::Manifest) => {
                 expect.may_fail_to_open = true
             }
             (ZerosAppended | GarbageAppended, _)
-                if segment == owner.active_segment() && self.target == TargetFile::Log =>
+                if segment == owner.active_segment_base_offset() && self.target == TargetFile::Log =>
             {
-                expect.may_truncate_from = Some(owner.batches.len());
+                expect.may_truncate_from_batch = Some(owner.batches.len());
             }
-            (Missing | Foreign | SwappedAcrossPartitions, TargetFile::Log) => {
+            (Missing | CopiedFromOtherPartition | SwappedAcrossPartitions, TargetFile::Log) => {
                 expect.add_whole_segment(owner, segment)
             }
-            (Swapped, TargetFile::Log) => {
+            (SwappedWithNextSegment, TargetFile::Log) => {
                 expect.add_whole_segment(owner, segment);
-                expect.add_whole_segment(owner, self.next_segment(owner));
+                expect.add_whole_segment(owner, self.next_segment_base_offset(owner));
             }
-            (Stale, TargetFile::Log) => {
-                expect.add_byte_range(owner, segment, self.stale_end(owner)..u64::MAX)
+            (ReplacedByOlderVersion, TargetFile::Log) => {
+                expect.add_byte_range(owner, segment, self.stale_segment_len(owner)..u64::MAX)
             }
             (Truncated, TargetFile::Log) => {
-                let len = owner.logs.iter().find(|(first, _)| *first == segment).map_or(1, |l| l.1);
+                let len = owner.segment_offsets_and_lens.iter().find(|(first, _)| *first == segment).map_or(1, |l| l.1);
                 expect.add_byte_range(owner, segment, self.seed % len.max(1)..u64::MAX);
             }
             (ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo, TargetFile::Log) => {
                 expect.add_whole_segment(owner, segment);
                 // The log cannot continue if the active segment's name is taken by something else.
-                expect.may_fail_to_open = segment == owner.active_segment();
+                expect.may_fail_to_open = segment == owner.active_segment_base_offset();
             }
-            (CopyInsideSegment | EmptyFileInsideSegment | SpecialFileInsideSegment, _) => {
+            (SegmentCopyAtOverlappingOffset | EmptySegmentAtOverlappingOffset | SpecialFileAtOverlappingOffset, _) => {
                 let from = self.offset_inside_segment(owner);
                 let hidden = owner.batches.iter().enumerate();
-                let hidden = hidden.filter(|(_, b)| b.segment == segment && b.end_offset > from);
+                let hidden = hidden.filter(|(_, b)| b.segment_base_offset == segment && b.end_offset > from);
                 expect.damaged_batches = hidden.map(|(number, _)| number).collect();
             }
             (Missing, TargetFile::Index | TargetFile::Manifest)
-            | (Swapped | SwappedAcrossPartitions | Foreign, TargetFile::Index)
-            | (Stale, TargetFile::Manifest)
+            | (SwappedWithNextSegment | SwappedAcrossPartitions | CopiedFromOtherPartition, TargetFile::Index)
+            | (ReplacedByOlderVersion, TargetFile::Manifest)
             | (
                 Truncated | ZerosAppended | GarbageAppended | ReplacedByDirectory
-                | ReplacedBySymlink | ReplacedByFifo | CopyAfterEnd | HugeFileAfterEnd | StrayFiles,
+                | ReplacedBySymlink | ReplacedByFifo | SegmentCopyAfterLogEnd | HugeSegmentAfterLogEnd | StrayFiles,
                 _,
             ) => {}
             (kind, target) => unreachable!("{kind:?} of {target:?} is not drawn"),
@@ -394,9 +394,9 @@ impl FileFault {
         // written.
         let is_gone = matches!(
             self.kind,
-            Missing | Stale | Truncated | ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo
+            Missing | ReplacedByOlderVersion | Truncated | ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo
         );
-        expect.may_lose_silently = is_gone && self.target == TargetFile::Log;
+        expect.may_lose_batches_silently = is_gone && self.target == TargetFile::Log;
         expect
     }
 }
@@ -411,7 +411,7 @@ impl fmt::Display for FileFault {
             .iter()
             .find(|(target, _)| *target == self.target)
             .map_or("", |(_, name)| name);
-        write!(f, "{kind} {target} {} {} {}", self.partition, self.segment, self.seed)
+        write!(f, "{kind} {target} {} {} {}", self.partition_index, self.segment_or_file_index, self.seed)
     }
 }
 
@@ -452,7 +452,7 @@ fn roll_back_manifest(path: &Path) -> io::Result<()> {
 }
 
 fn create_stray_files(dir: &Path, owner: &ReferencePartition) -> io::Result<()> {
-    let log = dir.join(segment_file_name(owner.active_segment()));
+    let log = dir.join(segment_file_name(owner.active_segment_base_offset()));
     for ending in ["log.bak", "log~", "log.tmp", "index.old", "LOG"] {
         fs::copy(&log, log.with_extension(ending))?;
     }

@@ -17,28 +17,28 @@ use super::reference_dir::ReferencePartition;
 
 /// One journal, as the writer left it.
 #[derive(Debug)]
-pub(super) struct ReferenceJournal {
+pub(super) struct UndamagedJournal {
     /// The file's path, relative to the data directory.
     pub(super) file: PathBuf,
     pub(super) bytes: Bytes,
     /// The indices of the partitions that the journal's shard owned.
-    pub(super) partitions: Vec<usize>,
+    pub(super) partition_indexes: Vec<usize>,
     /// The records that a startup reads, in order.
     pub(super) records: Vec<RecordLocation>,
     /// The file position at which the next group of records would be written, or `None` if the
     /// journal was closed.
-    pub(super) next_group: Option<usize>,
+    pub(super) next_write_position: Option<usize>,
 }
 
 /// The byte ranges of one record in the journal file.
 #[derive(Debug)]
 pub(super) struct RecordLocation {
-    pub(super) group_header: Range<usize>,
+    pub(super) write_group_header: Range<usize>,
     pub(super) header: Range<usize>,
     pub(super) batch: Range<usize>,
     /// The index of the record's partition. `batch_index` is the batch's index within that
     /// partition.
-    pub(super) partition: usize,
+    pub(super) partition_index: usize,
     pub(super) batch_index: usize,
 }
 
@@ -46,34 +46,34 @@ fn journal_path(shard: usize) -> PathBuf {
     Path::new(JOURNAL_DIR).join(journal_file_name(shard as u32))
 }
 
-fn pick_head(a: &[u8], b: &[u8]) -> io::Result<JournalHead> {
-    let picked = JournalHead::pick(a, b).map_err(io::Error::other)?;
+fn newest_valid_head(slot_a: &[u8], slot_b: &[u8]) -> io::Result<JournalHead> {
+    let picked = JournalHead::pick(slot_a, slot_b).map_err(io::Error::other)?;
     picked.map(|(head, _)| head).ok_or_else(|| io::Error::other("a journal has no head"))
 }
 
 fn scan(bytes: &[u8]) -> io::Result<(JournalHead, JournalScan)> {
     let (slots, ring) = bytes.split_at(JOURNAL_RING_AT as usize);
-    let head = pick_head(&slots[..SLOT_LEN], &slots[SLOT_LEN..])?;
+    let head = newest_valid_head(&slots[..SLOT_LEN], &slots[SLOT_LEN..])?;
     Ok((head, scan_journal(&head, ring, &[])))
 }
 
 /// Whether both copies (slots) of the journal's file header mark every record as synced. Only then
 /// does recovery report damage to any record as corruption, and not as a torn write.
-pub(super) fn is_head_up_to_date(root: &Path, shard: usize) -> io::Result<bool> {
+pub(super) fn head_marks_all_records_synced(root: &Path, shard: usize) -> io::Result<bool> {
     let bytes = fs::read(root.join(journal_path(shard)))?;
     let Ok((_, scan)) = scan(&bytes) else { return Ok(false) };
     let has_caught_up =
-        |slot: &[u8]| pick_head(slot, slot).is_ok_and(|head| head.synced == scan.end);
+        |slot: &[u8]| newest_valid_head(slot, slot).is_ok_and(|head| head.synced == scan.end);
     Ok(bytes.chunks(SLOT_LEN).take(2).all(has_caught_up))
 }
 
-impl ReferenceJournal {
+impl UndamagedJournal {
     /// Reads the journal of `shard`, and adds to `partitions` the batches that are only in it.
     pub(super) fn read(
         root: &Path,
         (shard, shards): (usize, usize),
         partitions: &mut [ReferencePartition],
-    ) -> io::Result<ReferenceJournal> {
+    ) -> io::Result<UndamagedJournal> {
         let file = journal_path(shard);
         let invalid = |what: &str| io::Error::other(format!("{}: {what}", file.display()));
         let bytes = Bytes::from(fs::read(root.join(&file))?);
@@ -97,11 +97,11 @@ impl ReferenceJournal {
             let partition = partition.ok_or_else(|| invalid("a record of no partition"))?;
             let batch_index = partitions[partition].add_journaled_batch(&bytes[batch.clone()])?;
             let group_header = byte(group)..byte(group) + journal_group::LEN;
-            records.push(RecordLocation { group_header, header, batch, partition, batch_index });
+            records.push(RecordLocation { write_group_header: group_header, header, batch, partition_index: partition, batch_index });
         }
         let is_owned = |batch_index: &usize| partitions[*batch_index].id.owner(shards) == shard;
         let partitions = (0..partitions.len()).filter(is_owned).collect();
         let next_group = (!head.is_closed).then(|| byte(scan.end));
-        Ok(ReferenceJournal { file, bytes, partitions, records, next_group })
+        Ok(UndamagedJournal { file, bytes, partition_indexes: partitions, records, next_write_position: next_group })
     }
 }

@@ -19,19 +19,19 @@ use std::path::{Path, PathBuf};
 use corelog_format::{JOURNAL_DIR, JOURNAL_RING_AT, SLOT_LEN};
 use corelog_io::sim::Rng;
 
-use super::case::{Case, Fault};
+use super::case::{FaultCase, Fault};
 use super::expected_damage::ExpectedDamage;
-use super::journal::{RecordLocation, ReferenceJournal};
+use super::journal::{RecordLocation, UndamagedJournal};
 use super::reference_dir::ReferenceDir;
 
-const SECTOR: usize = 512;
-const BLOCK: usize = 4096;
-const RING_START: usize = JOURNAL_RING_AT as usize;
+const SECTOR_BYTES: usize = 512;
+const BLOCK_BYTES: usize = 4096;
+const RING_START_POSITION: usize = JOURNAL_RING_AT as usize;
 /// The number of bytes at the start of a slot of the journal's head that hold its fields.
-const SLOT_FIELD_BYTES: usize = 72;
+const HEAD_SLOT_USED_BYTES: usize = 72;
 /// The directory that an operator creates to accept a loss of journaled batches, which makes the
 /// affected partitions writable again.
-pub(super) const ACCEPT_LOSS_DIR: &str = "accept-loss";
+pub(super) const ACCEPT_LOSS_MARKER_DIR: &str = "accept-loss";
 
 /// A fault in the journal of `shard`. `seed` determines its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,59 +45,59 @@ pub(super) struct JournalFault {
 enum JournalFaultKind {
     Removed,
     /// A bit flips in one of the two copies of the journal's file header.
-    BitInOneSlot,
+    BitFlipInOneHeadSlot,
     /// A bit flips in both copies of the journal's file header.
-    BitInBothSlots,
+    BitFlipInBothHeadSlots,
     /// A bit flips in a batch that is only in the journal.
-    BitInBatch,
+    BitFlipInBatch,
     /// A bit flips in a partition's last batch, which is only in the journal.
-    BitInLastBatch,
+    BitFlipInLastBatch,
     /// A bit flips in a batch that the segment has too.
-    BitInDrainedBatch,
-    BitInRecordHeader,
-    BitInLastRecordHeader,
-    BitInGroupHeader,
-    BitInLastGroupHeader,
+    BitFlipInDrainedBatch,
+    BitFlipInRecordHeader,
+    BitFlipInLastRecordHeader,
+    BitFlipInGroupHeader,
+    BitFlipInLastGroupHeader,
     /// A sector of a record reads as zeros.
     ZeroedSector,
     /// The file ends within a record.
     Truncated,
     /// The file ends before its ring buffer begins.
-    Emptied,
+    TruncatedBeforeRing,
     /// Both copies of the journal's file header read as zeros.
     ZeroedHead,
     /// A bit flips anywhere in the ring buffer.
-    BitInRing,
+    BitFlipAnywhereInRing,
 }
 
 const FAULT_KINDS: [(JournalFaultKind, &str); 15] = [
     (JournalFaultKind::Removed, "removed"),
-    (JournalFaultKind::BitInOneSlot, "slot"),
-    (JournalFaultKind::BitInBothSlots, "head"),
-    (JournalFaultKind::BitInBatch, "batch"),
-    (JournalFaultKind::BitInLastBatch, "last-batch"),
-    (JournalFaultKind::BitInDrainedBatch, "drained-batch"),
-    (JournalFaultKind::BitInRecordHeader, "record-header"),
-    (JournalFaultKind::BitInLastRecordHeader, "last-record-header"),
-    (JournalFaultKind::BitInGroupHeader, "group-header"),
-    (JournalFaultKind::BitInLastGroupHeader, "last-group-header"),
+    (JournalFaultKind::BitFlipInOneHeadSlot, "slot"),
+    (JournalFaultKind::BitFlipInBothHeadSlots, "head"),
+    (JournalFaultKind::BitFlipInBatch, "batch"),
+    (JournalFaultKind::BitFlipInLastBatch, "last-batch"),
+    (JournalFaultKind::BitFlipInDrainedBatch, "drained-batch"),
+    (JournalFaultKind::BitFlipInRecordHeader, "record-header"),
+    (JournalFaultKind::BitFlipInLastRecordHeader, "last-record-header"),
+    (JournalFaultKind::BitFlipInGroupHeader, "group-header"),
+    (JournalFaultKind::BitFlipInLastGroupHeader, "last-group-header"),
     (JournalFaultKind::ZeroedSector, "sector"),
     (JournalFaultKind::Truncated, "truncated"),
-    (JournalFaultKind::Emptied, "emptied"),
+    (JournalFaultKind::TruncatedBeforeRing, "emptied"),
     (JournalFaultKind::ZeroedHead, "blank-head"),
-    (JournalFaultKind::BitInRing, "ring"),
+    (JournalFaultKind::BitFlipAnywhereInRing, "ring"),
 ];
 
 /// Returns the `nth` random journal case. The fault kinds rotate, so even a short campaign covers
 /// them all.
-pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng, nth: u64) -> Case {
+pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng, nth: u64) -> FaultCase {
     let kind = FAULT_KINDS[nth as usize % FAULT_KINDS.len()].0;
     let shard = rng.below(reference.journals.len() as u64) as usize;
-    Case(Fault::Journal(JournalFault { kind, shard, seed: rng.next_u64() }))
+    FaultCase(Fault::Journal(JournalFault { kind, shard, seed: rng.next_u64() }))
 }
 
 /// Returns many cases of each fault kind, or none if the reference directory has no journals.
-pub(super) fn all_cases(reference: &ReferenceDir, rng: &mut Rng) -> Vec<Case> {
+pub(super) fn all_cases(reference: &ReferenceDir, rng: &mut Rng) -> Vec<FaultCase> {
     let count = 32 * FAULT_KINDS.len() * reference.journals.len();
     (0..count as u64).map(|nth| random_case(reference, rng, nth)).collect()
 }
@@ -107,10 +107,10 @@ pub(super) fn all_cases(reference: &ReferenceDir, rng: &mut Rng) -> Vec<Case> {
 enum RecordState {
     Intact,
     /// The batch is damaged, but the headers still identify it.
-    Damaged,
+    BatchDamaged,
     /// The batch is intact, and recovery can find it although a header in its group is damaged.
-    Salvaged,
-    Unidentified,
+    RecoverableDespiteBadHeader,
+    Unidentifiable,
 }
 
 /// The effect of a fault on a journal's records.
@@ -134,7 +134,7 @@ impl JournalFault {
         self.shard < reference.journals.len()
     }
 
-    fn journal<'a>(&self, reference: &'a ReferenceDir) -> &'a ReferenceJournal {
+    fn journal<'a>(&self, reference: &'a ReferenceDir) -> &'a UndamagedJournal {
         &reference.journals[self.shard]
     }
 
@@ -158,20 +158,20 @@ impl JournalFault {
     ) -> Option<&'a RecordLocation> {
         let records = &self.journal(reference).records;
         let is_candidate = |record: &&RecordLocation| {
-            let batches = &reference.partitions[record.partition].batches;
+            let batches = &reference.partitions[record.partition_index].batches;
             let is_drained = batches[record.batch_index].is_in_segment();
             match self.kind {
-                JournalFaultKind::BitInBatch => !is_drained,
-                JournalFaultKind::BitInLastBatch => {
+                JournalFaultKind::BitFlipInBatch => !is_drained,
+                JournalFaultKind::BitFlipInLastBatch => {
                     !is_drained && record.batch_index + 1 == batches.len()
                 }
-                JournalFaultKind::BitInDrainedBatch => is_drained,
+                JournalFaultKind::BitFlipInDrainedBatch => is_drained,
                 _ => true,
             }
         };
         let candidates: Vec<&RecordLocation> = records.iter().filter(is_candidate).collect();
         match self.kind {
-            JournalFaultKind::BitInLastRecordHeader | JournalFaultKind::BitInLastGroupHeader => {
+            JournalFaultKind::BitFlipInLastRecordHeader | JournalFaultKind::BitFlipInLastGroupHeader => {
                 records.last()
             }
             _ => (!candidates.is_empty()).then(|| rng.pick(&candidates)),
@@ -181,36 +181,36 @@ impl JournalFault {
     /// Returns the file's contents after the fault.
     fn damaged_bytes(&self, reference: &ReferenceDir) -> Vec<u8> {
         let mut bytes = self.journal(reference).bytes.to_vec();
-        let (mut rng, ring) = (Rng::new(self.seed), RING_START..bytes.len());
+        let (mut rng, ring) = (Rng::new(self.seed), RING_START_POSITION..bytes.len());
         let target = self.target_record(reference, &mut rng);
         let mut within = |range: Range<usize>| range.start + rng.below(range.len() as u64) as usize;
         let target_range = match (self.kind, target) {
-            (JournalFaultKind::BitInRing, _) | (_, None) => ring,
+            (JournalFaultKind::BitFlipAnywhereInRing, _) | (_, None) => ring,
             (
-                JournalFaultKind::BitInRecordHeader | JournalFaultKind::BitInLastRecordHeader,
+                JournalFaultKind::BitFlipInRecordHeader | JournalFaultKind::BitFlipInLastRecordHeader,
                 Some(record),
             ) => record.header.clone(),
             (
-                JournalFaultKind::BitInGroupHeader | JournalFaultKind::BitInLastGroupHeader,
+                JournalFaultKind::BitFlipInGroupHeader | JournalFaultKind::BitFlipInLastGroupHeader,
                 Some(one),
-            ) => one.group_header.clone(),
+            ) => one.write_group_header.clone(),
             (JournalFaultKind::ZeroedSector | JournalFaultKind::Truncated, Some(one)) => {
                 one.header.start..one.batch.end
             }
             (_, Some(record)) => record.batch.clone(),
         };
         let (at, bit, field) =
-            (within(target_range), 1 << within(0..8), within(0..SLOT_FIELD_BYTES));
+            (within(target_range), 1 << within(0..8), within(0..HEAD_SLOT_USED_BYTES));
         match self.kind {
             JournalFaultKind::Removed => bytes.clear(),
-            JournalFaultKind::BitInOneSlot => bytes[within(0..2) * SLOT_LEN + field] ^= bit,
-            JournalFaultKind::BitInBothSlots => {
+            JournalFaultKind::BitFlipInOneHeadSlot => bytes[within(0..2) * SLOT_LEN + field] ^= bit,
+            JournalFaultKind::BitFlipInBothHeadSlots => {
                 [0, SLOT_LEN].into_iter().for_each(|slot| bytes[slot + field] ^= bit)
             }
-            JournalFaultKind::ZeroedHead => bytes[..RING_START].fill(0),
-            JournalFaultKind::ZeroedSector => bytes[at / SECTOR * SECTOR..][..SECTOR].fill(0),
+            JournalFaultKind::ZeroedHead => bytes[..RING_START_POSITION].fill(0),
+            JournalFaultKind::ZeroedSector => bytes[at / SECTOR_BYTES * SECTOR_BYTES..][..SECTOR_BYTES].fill(0),
             JournalFaultKind::Truncated => bytes.truncate(at),
-            JournalFaultKind::Emptied => bytes.truncate([0, 100, RING_START][within(0..3)]),
+            JournalFaultKind::TruncatedBeforeRing => bytes.truncate([0, 100, RING_START_POSITION][within(0..3)]),
             _ => bytes[at] ^= bit,
         }
         bytes
@@ -220,36 +220,36 @@ impl JournalFault {
         let (journal, after) = (self.journal(reference), self.damaged_bytes(reference));
         let is_changed =
             |range: &Range<usize>| after.get(range.clone()) != journal.bytes.get(range.clone());
-        let is_head_lost = is_changed(&(0..SLOT_LEN)) && is_changed(&(SLOT_LEN..RING_START));
+        let is_head_lost = is_changed(&(0..SLOT_LEN)) && is_changed(&(SLOT_LEN..RING_START_POSITION));
         let (mut record_states, mut broken_group) = (Vec::new(), None);
         let mut hidden_group = None;
         for record in &journal.records {
             // Recovery locates a record by the lengths in the preceding headers of its group.
-            if is_changed(&record.group_header) || is_changed(&record.header) {
-                broken_group = Some(&record.group_header);
+            if is_changed(&record.write_group_header) || is_changed(&record.header) {
+                broken_group = Some(&record.write_group_header);
             }
             let changed = record.header.clone().filter(|at| is_changed(&(*at..at + 1))).count();
-            if broken_group == Some(&record.group_header)
+            if broken_group == Some(&record.write_group_header)
                 && (changed > 1 || is_changed(&record.batch))
             {
                 hidden_group = broken_group;
             }
-            record_states.push(match is_head_lost || broken_group == Some(&record.group_header) {
-                true if !is_head_lost && hidden_group != broken_group => RecordState::Salvaged,
-                true => RecordState::Unidentified,
-                false if is_changed(&record.batch) => RecordState::Damaged,
+            record_states.push(match is_head_lost || broken_group == Some(&record.write_group_header) {
+                true if !is_head_lost && hidden_group != broken_group => RecordState::RecoverableDespiteBadHeader,
+                true => RecordState::Unidentifiable,
+                false if is_changed(&record.batch) => RecordState::BatchDamaged,
                 false => RecordState::Intact,
             });
         }
         // If the file is truncated before the end of the block where the next group of records
         // would start, recovery cannot rule out that more records were written and lost.
-        let is_end_lost = journal.next_group.is_some_and(|at| at + BLOCK > after.len());
+        let is_end_lost = journal.next_write_position.is_some_and(|at| at + BLOCK_BYTES > after.len());
         let first_record_after_loss = match is_head_lost || is_end_lost {
             true => Some(record_states.len()),
             false => record_states
                 .iter()
                 .rposition(|state| {
-                    matches!(state, RecordState::Salvaged | RecordState::Unidentified)
+                    matches!(state, RecordState::RecoverableDespiteBadHeader | RecordState::Unidentifiable)
                 })
                 .map(|at| at + 1),
         };
@@ -262,12 +262,12 @@ impl JournalFault {
             (self.journal(reference), self.assess_damage(reference));
         let of = |number: usize| {
             let batches = &reference.partitions[number].batches;
-            let own = || journal.records.iter().enumerate().filter(|(_, r)| r.partition == number);
-            let last_known = own().rfind(|(at, _)| record_states[*at] != RecordState::Unidentified);
+            let own = || journal.records.iter().enumerate().filter(|(_, r)| r.partition_index == number);
+            let last_known = own().rfind(|(at, _)| record_states[*at] != RecordState::Unidentifiable);
             let last_known = last_known.map(|(at, _)| at);
             let mut expect = ExpectedDamage::default();
             for (at, record) in own() {
-                if matches!(record_states[at], RecordState::Intact | RecordState::Salvaged)
+                if matches!(record_states[at], RecordState::Intact | RecordState::RecoverableDespiteBadHeader)
                     || batches[record.batch_index].is_in_segment()
                 {
                     continue;
@@ -276,11 +276,11 @@ impl JournalFault {
                 if last_known.is_some_and(|last| at <= last) {
                     expect.has_journal_gap = true;
                 } else {
-                    expect.may_truncate_from.get_or_insert(record.batch_index);
-                    expect.may_lose_silently = true;
+                    expect.may_truncate_from_batch.get_or_insert(record.batch_index);
+                    expect.may_lose_batches_silently = true;
                 }
             }
-            expect.must_be_read_only = journal.partitions.contains(&number)
+            expect.must_be_read_only = journal.partition_indexes.contains(&number)
                 && first_record_after_loss
                     .is_some_and(|loss| last_known.is_none_or(|last| last < loss));
             (number, expect)
@@ -290,7 +290,7 @@ impl JournalFault {
 
     /// Checks the state after the last run: the journal is in quarantine exactly if it was damaged,
     /// and `accept-loss` has been removed.
-    pub(super) fn check_final_state(
+    pub(super) fn check_quarantine_and_marker_cleanup(
         &self,
         reference: &ReferenceDir,
         dir: &Path,
@@ -298,13 +298,13 @@ impl JournalFault {
         let JournalDamage { record_states, first_record_after_loss } =
             self.assess_damage(reference);
         let (dir, damaged) = (dir.join(JOURNAL_DIR), self.damaged_bytes(reference));
-        if dir.join(ACCEPT_LOSS_DIR).exists() {
-            return Err(format!("{ACCEPT_LOSS_DIR} was not removed, and would cover a later loss"));
+        if dir.join(ACCEPT_LOSS_MARKER_DIR).exists() {
+            return Err(format!("{ACCEPT_LOSS_MARKER_DIR} was not removed, and would cover a later loss"));
         }
         let files = fs::read_dir(dir.join("quarantine")).into_iter().flatten().flatten();
         let kept: Vec<_> = files.map(|file| fs::read(file.path()).unwrap_or_default()).collect();
         let is_damaged =
-            first_record_after_loss.is_some() || record_states.contains(&RecordState::Damaged);
+            first_record_after_loss.is_some() || record_states.contains(&RecordState::BatchDamaged);
         let expected = Vec::from_iter((is_damaged && !damaged.is_empty()).then_some(damaged));
         match kept == expected {
             true => Ok(()),

@@ -31,6 +31,6 @@ mod file_fault;
 mod reference_dir;
 mod working_copy;
 
-pub use campaign::{Campaign, CaseFailure, Summary};
-pub use case::Case;
-pub use reference_dir::{Ending, ReferenceDir, write_and_wait};
+pub use campaign::{Campaign, CaseFailure, CampaignStats};
+pub use case::FaultCase;
+pub use reference_dir::{WriterExit, ReferenceDir, write_reference_dir};

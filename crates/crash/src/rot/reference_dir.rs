@@ -20,16 +20,16 @@ use crate::batch_generator::{BatchGenerator, BatchKey};
 use crate::runtime;
 use crate::setup::{JournalStats, Setup};
 
-use super::journal::{ReferenceJournal, is_head_up_to_date};
+use super::journal::{UndamagedJournal, head_marks_all_records_synced};
 
 /// Enough batches for two sealed segments of 1 MiB and a third of about 100 KiB.
 const BATCHES_PER_PARTITION: u64 = 500;
 const SEED: u64 = 4;
-const BATCH_BYTES: usize = 12 << 10;
+const MAX_BATCH_BYTES: usize = 12 << 10;
 /// The number of final batches that are appended after the durable marks have had time to advance.
-const LATE_BATCHES: u64 = 6;
+const TAIL_BATCH_COUNT: u64 = 6;
 /// How long to wait for the durable mark to catch up. It lags by at most a second.
-const DURABLE_MARK_LAG: Duration = Duration::from_millis(1_200);
+const DURABLE_MARK_CATCH_UP_TIME: Duration = Duration::from_millis(1_200);
 const MAX_IN_FLIGHT: usize = 32;
 /// The batches' timestamps are this far ahead of the system clock, so the next run depends on the
 /// clock record to keep timestamps increasing.
@@ -40,14 +40,14 @@ const CLOCK_AHEAD_US: u64 = 3_600_000_000;
 const JOURNAL_SETUP: Setup = Setup { shards: 2, journal_bytes: Some(768 << 10), lazy: false };
 /// How long to wait for a journal's file header to mark all records as synced. The engine updates
 /// the header once a second.
-const JOURNAL_HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+const JOURNAL_HEAD_UPDATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The `segment_base_offset` of a batch that is only in a journal. It sorts after all real
 /// segments.
-const NO_SEGMENT: u64 = u64::MAX;
+const NOT_IN_ANY_SEGMENT: u64 = u64::MAX;
 
 /// How the process that wrote the reference directory ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub enum WriterExit {
     /// The engine was closed.
     Clean,
     /// The process was killed after all appends were acknowledged.
@@ -60,7 +60,7 @@ pub struct ReferenceDir {
     pub(super) dir: PathBuf,
     pub(super) partitions: Vec<ReferencePartition>,
     /// The journals, indexed by shard. Empty if the directory was written without journals.
-    pub(super) journals: Vec<ReferenceJournal>,
+    pub(super) journals: Vec<UndamagedJournal>,
     /// How much the writer used the journals.
     pub(super) journal_stats: JournalStats,
 }
@@ -76,24 +76,24 @@ pub(super) struct ReferencePartition {
     /// All batches, in order.
     pub(super) batches: Vec<StoredBatch>,
     /// The first offset and byte length of each segment's log file, in ascending order.
-    pub(super) logs: Vec<(u64, u64)>,
+    pub(super) segment_offsets_and_lens: Vec<(u64, u64)>,
     pub(super) durable_mark: Mark,
 }
 
 /// A batch and its location in the reference directory.
 #[derive(Debug, Clone)]
 pub(super) struct StoredBatch {
-    pub(super) segment: u64,
+    pub(super) segment_base_offset: u64,
     pub(super) position: u64,
     pub(super) base_offset: u64,
     pub(super) end_offset: u64,
-    pub(super) time: u64,
+    pub(super) base_timestamp: u64,
     pub(super) bytes: Bytes,
 }
 
 impl StoredBatch {
     pub(super) fn is_in_segment(&self) -> bool {
-        self.segment != NO_SEGMENT
+        self.segment_base_offset != NOT_IN_ANY_SEGMENT
     }
 
     pub(super) fn end_position(&self) -> u64 {
@@ -134,7 +134,7 @@ fn partition_ids() -> Vec<PartitionId> {
 /// Generates batch `number` of a partition, as its producer sends it.
 pub(super) fn generate_batch(id: PartitionId, number: u64) -> Bytes {
     BatchGenerator::new(SEED)
-        .max_batch_bytes(BATCH_BYTES)
+        .max_batch_bytes(MAX_BATCH_BYTES)
         .batch(id, BatchKey::new(0, 0, number as u32))
 }
 
@@ -145,7 +145,7 @@ pub(super) fn generate_batch(id: PartitionId, number: u64) -> Bytes {
 /// partition per shard also ends with one.
 fn reference_batch(id: PartitionId, number: u64, journal: bool) -> Bytes {
     let ends_drained = (id.stream, id.topic) == (0, 0) && id.partition < 2;
-    let is_large = number == BATCHES_PER_PARTITION - LATE_BATCHES - 1
+    let is_large = number == BATCHES_PER_PARTITION - TAIL_BATCH_COUNT - 1
         || (number == BATCHES_PER_PARTITION - 1 && ends_drained);
     if !(journal && is_large) {
         return generate_batch(id, number);
@@ -160,9 +160,9 @@ fn reference_batch(id: PartitionId, number: u64, journal: bool) -> Bytes {
 ///
 /// # Errors
 /// Any error from the engine. The disk is healthy, so none is expected.
-pub fn write_and_wait(
+pub fn write_reference_dir(
     dir: &Path,
-    ending: Ending,
+    ending: WriterExit,
     journal: bool,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros() as u64;
@@ -174,7 +174,7 @@ pub fn write_and_wait(
     clock.resize(2 * SLOT_LEN, 0);
     fs::create_dir_all(dir)?;
     fs::write(dir.join("clock"), clock)?;
-    let setup = if journal { JOURNAL_SETUP } else { Setup::plain(1) };
+    let setup = if journal { JOURNAL_SETUP } else { Setup::without_journal(1) };
     // Disable periodic syncs. They would make the durable marks depend on the machine's speed, so
     // the same seed would not always test the same situation.
     let engine = setup.apply(super::checker::builder(dir)).sync_interval(None).open()?;
@@ -183,18 +183,18 @@ pub fn write_and_wait(
         crate::topics::create_topic(&client, stream, topic, config)?;
     }
     let append = if journal { append_round_robin } else { append_partition_by_partition };
-    append(&client, 0..BATCHES_PER_PARTITION - LATE_BATCHES)?;
-    std::thread::sleep(DURABLE_MARK_LAG);
-    append(&client, BATCHES_PER_PARTITION - LATE_BATCHES..BATCHES_PER_PARTITION)?;
-    let JournalStats { batches, laps, .. } = JournalStats::current(&client).unwrap_or_default();
-    if ending == Ending::Clean {
+    append(&client, 0..BATCHES_PER_PARTITION - TAIL_BATCH_COUNT)?;
+    std::thread::sleep(DURABLE_MARK_CATCH_UP_TIME);
+    append(&client, BATCHES_PER_PARTITION - TAIL_BATCH_COUNT..BATCHES_PER_PARTITION)?;
+    let JournalStats { journaled_batches: batches, wraparounds: laps, .. } = JournalStats::current(&client).unwrap_or_default();
+    if ending == WriterExit::Clean {
         engine.close_blocking()?;
         println!("written {batches} {laps}");
         return Ok(());
     }
-    let deadline = Instant::now() + JOURNAL_HEAD_TIMEOUT;
+    let deadline = Instant::now() + JOURNAL_HEAD_UPDATE_TIMEOUT;
     for shard in (0..setup.shards).filter(|_| journal) {
-        while !is_head_up_to_date(dir, shard)? {
+        while !head_marks_all_records_synced(dir, shard)? {
             if Instant::now() > deadline {
                 return Err(format!("the head of journal {shard} does not catch up").into());
             }
@@ -230,7 +230,7 @@ fn append_partition_by_partition(client: &Client, numbers: Range<u64>) -> Result
 /// Appends one batch to each partition at a time, slowly enough for all to go to the journals.
 fn append_round_robin(client: &Client, numbers: Range<u64>) -> Result<(), AppendError> {
     for number in numbers {
-        let is_late = number + 1 >= BATCHES_PER_PARTITION - LATE_BATCHES;
+        let is_late = number + 1 >= BATCHES_PER_PARTITION - TAIL_BATCH_COUNT;
         let level = if is_late { Ack::Durable } else { Ack::Written };
         let append = |id| client.append(id, reference_batch(id, number, true), level);
         let calls: Vec<_> = partition_ids().into_iter().map(append).collect();
@@ -241,24 +241,24 @@ fn append_round_robin(client: &Client, numbers: Range<u64>) -> Result<(), Append
 }
 
 impl ReferenceDir {
-    /// Runs `program` to write a data directory below `parent` (see [`write_and_wait`]), and parses
+    /// Runs `program` to write a data directory below `parent` (see [`write_reference_dir`]), and parses
     /// it.
     ///
     /// # Errors
     /// The child process failed, or the directory does not have the expected contents.
     pub fn create(
         parent: &Path,
-        ending: Ending,
+        ending: WriterExit,
         journal: bool,
         program: &Path,
     ) -> io::Result<ReferenceDir> {
         let dir = parent.join("pristine");
         let end = match ending {
-            Ending::Clean => "clean",
-            Ending::Killed => "killed",
+            WriterExit::Clean => "clean",
+            WriterExit::Killed => "killed",
         };
         let mut child = Command::new(program)
-            .arg(runtime::flag())
+            .arg(runtime::command_line_flag())
             .arg("write")
             .arg(&dir)
             .arg(end)
@@ -267,7 +267,7 @@ impl ReferenceDir {
             .spawn()?;
         let mut line = String::new();
         let read_result = child.stdout.take().map(|out| BufReader::new(out).read_line(&mut line));
-        if ending == Ending::Killed {
+        if ending == WriterExit::Killed {
             child.kill()?;
         }
         let status = child.wait()?;
@@ -275,7 +275,7 @@ impl ReferenceDir {
         let counts = counts.and_then(|(a, b)| a.parse().ok().zip(b.parse().ok()));
         match (read_result, counts) {
             (Some(Ok(_)), Some((batches, laps))) => {
-                ReferenceDir::read(dir, journal, JournalStats { batches, laps, replayed: 0 })
+                ReferenceDir::read(dir, journal, JournalStats { journaled_batches: batches, wraparounds: laps, replayed_batches: 0 })
             }
             _ => Err(io::Error::other(format!("the writing child ended early: {status}"))),
         }
@@ -286,9 +286,9 @@ impl ReferenceDir {
             partition_ids().into_iter().map(|id| ReferencePartition::read(&dir, id, journal));
         let mut partitions = partitions.collect::<io::Result<Vec<_>>>()?;
         let shards = if journal { JOURNAL_SETUP.shards } else { 0 };
-        let read = |shard| ReferenceJournal::read(&dir, (shard, shards), &mut partitions);
+        let read = |shard| UndamagedJournal::read(&dir, (shard, shards), &mut partitions);
         let journals = (0..shards).map(read).collect::<io::Result<_>>()?;
-        for ReferencePartition { id, batches, logs, .. } in &partitions {
+        for ReferencePartition { id, batches, segment_offsets_and_lens: logs, .. } in &partitions {
             let (batches, logs) = (batches.len(), logs.len());
             if batches as u64 != BATCHES_PER_PARTITION || logs < 3 {
                 return Err(io::Error::other(format!("{id}: {batches} batches in {logs} logs")));
@@ -322,10 +322,10 @@ impl ReferencePartition {
             has_journal,
             dir,
             batches: Vec::new(),
-            logs,
+            segment_offsets_and_lens: logs,
             durable_mark,
         };
-        for (first, _) in read.logs.clone() {
+        for (first, _) in read.segment_offsets_and_lens.clone() {
             let bytes = fs::read(root.join(read.log_path(first)))?;
             read.scan_batches(first, &bytes)?;
         }
@@ -338,7 +338,7 @@ impl ReferencePartition {
         if let Some(number) = self.batches.iter().rposition(|batch| batch.bytes == bytes) {
             return Ok(number);
         }
-        self.scan_batches(NO_SEGMENT, bytes)?;
+        self.scan_batches(NOT_IN_ANY_SEGMENT, bytes)?;
         Ok(self.batches.len() - 1)
     }
 
@@ -357,11 +357,11 @@ impl ReferencePartition {
                 return Err(io::Error::other(format!("{}: not what was sent", self.id)));
             }
             self.batches.push(StoredBatch {
-                segment,
+                segment_base_offset: segment,
                 position,
                 base_offset: header.base_offset,
                 end_offset: next + u64::from(header.message_count),
-                time: header.base_timestamp,
+                base_timestamp: header.base_timestamp,
                 bytes,
             });
             rest = remainder;
@@ -370,13 +370,13 @@ impl ReferencePartition {
     }
 
     /// Returns the path of a segment's log file, relative to the data directory.
-    pub(super) fn log_path(&self, first: u64) -> PathBuf {
-        self.dir.join(corelog_format::segment_file_name(first))
+    pub(super) fn log_path(&self, base_offset: u64) -> PathBuf {
+        self.dir.join(corelog_format::segment_file_name(base_offset))
     }
 
     /// Returns the path of a segment's index file, relative to the data directory.
-    pub(super) fn index_path(&self, first: u64) -> PathBuf {
-        self.dir.join(corelog_format::index_file_name(first))
+    pub(super) fn index_path(&self, base_offset: u64) -> PathBuf {
+        self.dir.join(corelog_format::index_file_name(base_offset))
     }
 
     pub(super) fn manifest_path(&self) -> PathBuf {
@@ -388,13 +388,13 @@ impl ReferencePartition {
     }
 
     /// Returns the first offset of the active segment.
-    pub(super) fn active_segment(&self) -> u64 {
-        self.logs.last().map_or(0, |(first, _)| *first)
+    pub(super) fn active_segment_base_offset(&self) -> u64 {
+        self.segment_offsets_and_lens.last().map_or(0, |(first, _)| *first)
     }
 
     /// Returns the byte position after the segment's last batch.
-    pub(super) fn log_end(&self, segment: u64) -> u64 {
-        let of = self.batches.iter().filter(|batch| batch.segment == segment);
+    pub(super) fn segment_end_position(&self, segment: u64) -> u64 {
+        let of = self.batches.iter().filter(|batch| batch.segment_base_offset == segment);
         of.map(StoredBatch::end_position).max().unwrap_or(0)
     }
 }

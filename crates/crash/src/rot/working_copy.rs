@@ -8,12 +8,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 pub(super) struct WorkingCopy {
-    pristine: PathBuf,
+    original_dir: PathBuf,
     dir: PathBuf,
     /// The fingerprint of each file when it was copied, by relative path.
-    copied: BTreeMap<PathBuf, FileFingerprint>,
+    fingerprints_when_copied: BTreeMap<PathBuf, FileFingerprint>,
     /// The metadata of every path in the original, or `None` for a directory.
-    original: BTreeMap<PathBuf, Option<Metadata>>,
+    original_entries: BTreeMap<PathBuf, Option<Metadata>>,
 }
 
 /// Metadata that changes whenever a file is modified. Unlike the mtime, the ctime cannot be set
@@ -39,7 +39,7 @@ impl WorkingCopy {
         list_recursively(pristine, Path::new(""), &mut original)?;
         fs::create_dir_all(&dir)?;
         let pristine = pristine.to_owned();
-        Ok(WorkingCopy { pristine, dir, copied: BTreeMap::new(), original })
+        Ok(WorkingCopy { original_dir: pristine, dir, fingerprints_when_copied: BTreeMap::new(), original_entries: original })
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -49,7 +49,7 @@ impl WorkingCopy {
     /// Forces `path` and everything below it to be copied again. A change soon after the copy might
     /// not alter the ctime.
     pub(super) fn mark_dirty(&mut self, path: &Path) {
-        self.copied.retain(|copied, _| !copied.starts_with(path));
+        self.fingerprints_when_copied.retain(|copied, _| !copied.starts_with(path));
     }
 
     /// Makes the copy identical to the original again.
@@ -57,9 +57,9 @@ impl WorkingCopy {
         let mut there = BTreeMap::new();
         list_recursively(&self.dir, Path::new(""), &mut there)?;
         for (path, meta) in &there {
-            let is_right = match (self.original.get(path), meta) {
+            let is_right = match (self.original_entries.get(path), meta) {
                 (Some(Some(_)), Some(meta)) => {
-                    self.copied.get(path) == Some(&FileFingerprint::of(meta))
+                    self.fingerprints_when_copied.get(path) == Some(&FileFingerprint::of(meta))
                 }
                 (Some(None), None) => true,
                 _ => false,
@@ -68,20 +68,20 @@ impl WorkingCopy {
             if is_right {
                 continue;
             }
-            self.copied.remove(path);
+            self.fingerprints_when_copied.remove(path);
             match (meta, full.symlink_metadata()) {
                 (_, Err(_)) => {}
                 (None, Ok(_)) => fs::remove_dir_all(full)?,
                 (Some(_), Ok(_)) => fs::remove_file(full)?,
             }
         }
-        for (path, meta) in &self.original {
+        for (path, meta) in &self.original_entries {
             let full = self.dir.join(path);
             if meta.is_none() {
                 fs::create_dir_all(full)?;
-            } else if !full.exists() || !self.copied.contains_key(path) {
-                fs::copy(self.pristine.join(path), &full)?;
-                self.copied.insert(path.clone(), FileFingerprint::of(&full.symlink_metadata()?));
+            } else if !full.exists() || !self.fingerprints_when_copied.contains_key(path) {
+                fs::copy(self.original_dir.join(path), &full)?;
+                self.fingerprints_when_copied.insert(path.clone(), FileFingerprint::of(&full.symlink_metadata()?));
             }
         }
         Ok(())

@@ -10,9 +10,9 @@ use corelog_crash::history::{Crash, History};
 use corelog_crash::ledger::Event;
 use corelog_crash::setup::Setup;
 
-const P: PartitionId = PartitionId::new(0, 0, 0);
+const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 const ALL_CHECKS: CheckOptions =
-    CheckOptions { setup: Setup::plain(2), check_appends: true, reopen: Some(Setup::plain(3)) };
+    CheckOptions { setup: Setup::without_journal(2), check_appends: true, reopen_setup: Some(Setup::without_journal(3)) };
 const BATCHES: u32 = 40;
 
 fn key(nth: u32) -> BatchKey {
@@ -29,21 +29,21 @@ fn write_data_dir(name: &str) -> (PathBuf, History) {
     std::fs::create_dir_all(&dir).expect("the target is writable");
     let generator = BatchGenerator::new(1);
     let mut history = History::new(generator, "this test");
-    history.add_partition(P, false);
+    history.add_partition(PARTITION, false);
     let engine = small_engine(&dir, 1).open().expect("a fresh directory opens");
     let client = engine.client();
     let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
     corelog_crash::topics::create_topic(&client, 0, 0, config).expect("the topic is new");
     for nth in 0..BATCHES {
         let (key, level) = (key(nth), Ack::Appended);
-        history.record_event(&Event::Submitted { partition: P, key, level }).expect("it is new");
-        let appended = client.append_blocking(P, generator.batch(P, key), level).expect("it fits");
+        history.record_event(&Event::Submitted { partition: PARTITION, key, level }).expect("it is new");
+        let appended = client.append_blocking(PARTITION, generator.batch(PARTITION, key), level).expect("it fits");
         history
-            .record_event(&Event::Acked { partition: P, key, level, appended })
+            .record_event(&Event::Acked { partition: PARTITION, key, level, appended })
             .expect("it is true");
     }
     engine.close_blocking().expect("nothing is wrong");
-    history.record_event(&Event::Closed).expect("it is true");
+    history.record_event(&Event::EngineClosed).expect("it is true");
     history.record_crash(Crash::Kill);
     (dir, history)
 }
@@ -54,7 +54,7 @@ fn the_checker_accepts_intact_data_across_several_restarts() {
     for round in 0..3 {
         let stats = check_directory(&mut history, &dir, ALL_CHECKS).expect("all is there");
         let batches = u64::from(BATCHES) + round;
-        assert_eq!(stats, CheckStats { batches, ..CheckStats::default() }, "round {round}");
+        assert_eq!(stats, CheckStats { batches_read: batches, ..CheckStats::default() }, "round {round}");
         history.record_crash(Crash::Kill);
     }
 }
@@ -62,14 +62,14 @@ fn the_checker_accepts_intact_data_across_several_restarts() {
 #[test]
 fn the_checker_detects_an_acknowledged_batch_that_was_never_stored() {
     let (dir, mut history) = write_data_dir("missed");
-    let end = history.known_end(P);
+    let end = history.known_end_offset(PARTITION);
     let (key, level) = (key(BATCHES), Ack::Written);
-    history.record_event(&Event::Submitted { partition: P, key, level }).expect("it is new");
+    history.record_event(&Event::Submitted { partition: PARTITION, key, level }).expect("it is new");
     let appended =
         corelog::Appended { base_offset: end, base_timestamp: u64::MAX, message_count: 1 };
-    history.record_event(&Event::Acked { partition: P, key, level, appended }).expect("who knows");
+    history.record_event(&Event::Acked { partition: PARTITION, key, level, appended }).expect("who knows");
     let violation = check_directory(&mut history, &dir, ALL_CHECKS).expect_err("it is a lie");
-    assert_eq!((violation.partition, violation.offset), (Some(P), Some(end)), "{violation}");
+    assert_eq!((violation.partition, violation.offset), (Some(PARTITION), Some(end)), "{violation}");
 }
 
 /// The files are valid, so the engine cannot notice the swap. Only the acknowledged timestamps
@@ -94,5 +94,5 @@ fn the_checker_reports_a_flipped_bit_as_a_violation() {
     bytes[1000] ^= 1;
     std::fs::write(&segment, bytes).expect("it is writable");
     let violation = check_directory(&mut history, &dir, ALL_CHECKS).expect_err("a byte is another");
-    assert_eq!((violation.partition, violation.offset.is_some()), (Some(P), true), "{violation}");
+    assert_eq!((violation.partition, violation.offset.is_some()), (Some(PARTITION), true), "{violation}");
 }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::summary_count;
+use crate::parse_summary_count;
 
 /// The number of rounds per campaign. Fewer would not reach every kind of kill point.
 /// `scripts/kill.sh` runs more.
@@ -15,7 +15,7 @@ const JOURNAL_ROUNDS: u64 = 32;
 
 /// Runs the program and returns its summary. The seeds are arbitrary but fixed, so that a failure
 /// can recur.
-fn run(name: &str, seed: u64, rounds: u64, options: &[&str]) -> String {
+fn run_corelog_kill(name: &str, seed: u64, rounds: u64, options: &[&str]) -> String {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kills").join(name);
     std::fs::create_dir_all(&dir).expect("the target is writable");
     let output = Command::new(env!("CARGO_BIN_EXE_corelog-kill"))
@@ -33,8 +33,8 @@ fn run(name: &str, seed: u64, rounds: u64, options: &[&str]) -> String {
     stdout.into_owned()
 }
 
-fn campaign(name: &str, seed: u64, options: &[&str]) {
-    let stdout = run(name, seed, ROUNDS, options);
+fn check_kill_campaign(name: &str, seed: u64, options: &[&str]) {
+    let stdout = run_corelog_kill(name, seed, ROUNDS, options);
     // The campaign only proves something if it reached every kill point and had data to recover.
     for reached in [
         "runs ended after an acknowledgement",
@@ -54,41 +54,41 @@ fn campaign(name: &str, seed: u64, options: &[&str]) {
 
 #[test]
 fn acknowledged_appends_survive_kills_on_two_shards() {
-    campaign("two", 1_000, &["--shards=2"]);
+    check_kill_campaign("two", 1_000, &["--shards=2"]);
 }
 
 #[test]
 fn acknowledged_appends_survive_kills_on_the_ring_runtime() {
-    campaign("ring", 3_000, &["--shards=2", "--runtime=ring"]);
+    check_kill_campaign("ring", 3_000, &["--shards=2", "--runtime=ring"]);
 }
 
 #[test]
 fn acknowledged_data_survives_kills_without_io_uring() {
-    corelog_testkit::without_io_uring(libc::EPERM, || campaign_with_journals("epoll", 5_000));
+    corelog_testkit::without_io_uring(libc::EPERM, || check_kill_campaign_with_journals("epoll", 5_000));
 }
 
 #[test]
 fn acknowledged_appends_survive_kills_on_one_shard_with_more_producers() {
-    campaign("one", 2_000, &["--shards=1", "--producers=2", "--partitions=1"]);
+    check_kill_campaign("one", 2_000, &["--shards=1", "--producers=2", "--partitions=1"]);
 }
 
-fn campaign_with_journals(runtime: &str, seed: u64) {
+fn check_kill_campaign_with_journals(runtime: &str, seed: u64) {
     let options = ["--journal", "--runtime", runtime];
-    let stdout = run(&format!("journal-{runtime}"), seed, JOURNAL_ROUNDS, &options);
-    assert!(summary_count(&stdout, " batches journaled") > 1_000, "{stdout}");
-    assert!(summary_count(&stdout, " laps") > 10, "{stdout}");
-    assert!(summary_count(&stdout, " batches replayed") > 0, "{stdout}");
-    assert!(summary_count(&stdout, " catalog changes") > 0, "{stdout}");
+    let stdout = run_corelog_kill(&format!("journal-{runtime}"), seed, JOURNAL_ROUNDS, &options);
+    assert!(parse_summary_count(&stdout, " batches journaled") > 1_000, "{stdout}");
+    assert!(parse_summary_count(&stdout, " laps") > 10, "{stdout}");
+    assert!(parse_summary_count(&stdout, " batches replayed") > 0, "{stdout}");
+    assert!(parse_summary_count(&stdout, " catalog changes") > 0, "{stdout}");
 }
 
 #[test]
 fn acknowledged_appends_survive_kills_with_journals() {
-    campaign_with_journals("glommio", 4_000);
+    check_kill_campaign_with_journals("glommio", 4_000);
 }
 
 #[test]
 fn acknowledged_appends_survive_kills_with_journals_on_the_ring_runtime() {
-    campaign_with_journals("ring", 5_000);
+    check_kill_campaign_with_journals("ring", 5_000);
 }
 
 #[test]
@@ -101,5 +101,5 @@ fn conditional_appends_store_each_batch_once_across_kills() {
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
-    assert!(summary_count(&String::from_utf8_lossy(&output.stdout), " of them repeated") > 0);
+    assert!(parse_summary_count(&String::from_utf8_lossy(&output.stdout), " of them repeated") > 0);
 }

@@ -2,17 +2,17 @@
 
 use std::path::PathBuf;
 
-use corelog_crash::hostile::Disk;
+use corelog_crash::hostile::FuseDisk;
 use tempfile::TempDir;
 
 pub(crate) struct MountedDisk {
     /// Declared first, so that it is unmounted before the directories are removed.
-    pub(crate) disk: Disk,
+    pub(crate) disk: FuseDisk,
     /// The directory that holds the files.
-    pub(crate) backing: PathBuf,
+    pub(crate) backing_dir: PathBuf,
     pub(crate) mount_point: PathBuf,
     /// A path below the mount point that does not exist yet.
-    pub(crate) data: PathBuf,
+    pub(crate) data_dir: PathBuf,
     _dir: TempDir,
 }
 
@@ -29,6 +29,6 @@ pub(crate) fn mount_disk() -> MountedDisk {
     for dir in [&backing, &mount_point] {
         std::fs::create_dir(dir).expect("the directory is new");
     }
-    let disk = Disk::mount(&backing, &mount_point).unwrap_or_else(|error| panic!("{error}"));
-    MountedDisk { disk, backing, data: mount_point.join("data"), mount_point, _dir: dir }
+    let disk = FuseDisk::mount(&backing, &mount_point).unwrap_or_else(|error| panic!("{error}"));
+    MountedDisk { disk, backing_dir: backing, data_dir: mount_point.join("data"), mount_point, _dir: dir }
 }

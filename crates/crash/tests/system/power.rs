@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use crate::summary_count;
+use crate::parse_summary_count;
 
 /// Returns a fresh path for the test's temporary files. The devices themselves are in memory.
 fn fresh_work_dir(name: &str) -> PathBuf {
@@ -15,7 +15,7 @@ fn fresh_work_dir(name: &str) -> PathBuf {
     dir
 }
 
-fn powercut(args: &[&str], work: &Path) -> Output {
+fn run_corelog_powercut(args: &[&str], work: &Path) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-powercut"));
     command.args(args).arg("--work").arg(work).output().expect("it can be started")
 }
@@ -26,16 +26,16 @@ fn format_output(output: &Output) -> String {
     format!("{status}\n{stdout}{stderr}")
 }
 
-/// Repeats a campaign until each of the summary counters in `cases` has been non-zero, which
+/// Repeats a campaign until each of the summary counters in `counter_labels` has been non-zero, which
 /// depends on where the cuts fall. A violation fails the test at once.
-fn run_until_covered(name: &str, args: &[&str], cases: &[&str]) {
-    let mut missing = cases.to_vec();
+fn rerun_until_counters_nonzero(name: &str, args: &[&str], counter_labels: &[&str]) {
+    let mut missing = counter_labels.to_vec();
     for _ in 0..6 {
-        let done = powercut(args, &fresh_work_dir(name));
+        let done = run_corelog_powercut(args, &fresh_work_dir(name));
         let text = format_output(&done);
         assert!(done.status.success(), "{text}");
         println!("{text}");
-        missing.retain(|what| summary_count(&text, &format!(" {what}")) == 0);
+        missing.retain(|what| parse_summary_count(&text, &format!(" {what}")) == 0);
         if missing.is_empty() {
             return;
         }
@@ -52,7 +52,7 @@ fn check_power_cuts_on(fs: &str, runtime: &str) {
         "batches read",
         "partitions recovered",
     ];
-    run_until_covered(&format!("{fs}-{runtime}"), &args, &cases);
+    rerun_until_counters_nonzero(&format!("{fs}-{runtime}"), &args, &cases);
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn check_power_cuts_with_journals_on(fs: &str, runtime: &str, seed: &str) {
     let run = ["--runtime", runtime, "run", "--journal", "--fs", fs, "--seed", seed];
     let args = [&run[..], &["--rounds", "2", "--cuts", "6"]].concat();
     let cases = ["unflushed writes", "batches journaled", "laps", "batches replayed"];
-    run_until_covered(&format!("journal-{fs}-{runtime}"), &args, &cases);
+    rerun_until_counters_nonzero(&format!("journal-{fs}-{runtime}"), &args, &cases);
 }
 
 #[test]
@@ -95,25 +95,25 @@ fn acknowledged_data_survives_power_cuts_with_journals_on_xfs_and_the_ring_runti
 /// The harness's self-test: if the last flush before each cut is ignored, it must report a lost
 /// acknowledgement, and so must a replay of the saved image.
 #[test]
-fn ignored_flushes_are_detected_and_the_saved_image_reproduces_the_failure() {
+fn a_disk_that_ignores_flushes_is_detected_and_its_saved_image_fails_again() {
     check_lost_flushes_are_detected("lies", &["--lies", "1"]);
 }
 
 #[test]
-fn ignored_flushes_are_detected_with_journals_too() {
+fn a_disk_that_ignores_flushes_is_detected_with_journals_enabled() {
     check_lost_flushes_are_detected("journal-lies", &["--lies", "1", "--journal"]);
 }
 
 fn check_lost_flushes_are_detected(name: &str, options: &[&str]) {
     let work = fresh_work_dir(name);
-    let done = powercut(&[&["run", "--fs", "ext4", "--cuts", "40"], options].concat(), &work);
+    let done = run_corelog_powercut(&[&["run", "--fs", "ext4", "--cuts", "40"], options].concat(), &work);
     let report = format_output(&done);
     assert_eq!(done.status.code(), Some(1), "{report}");
     assert!(report.contains("guarantee violated"), "{report}");
     assert!(report.contains("which was acknowledged"), "{report}");
     let kept = report.split("corelog-powercut replay ").nth(1).and_then(|rest| rest.lines().next());
     let kept = kept.unwrap_or_else(|| panic!("how to see it again: {report}"));
-    let again = powercut(&["replay", kept], &work);
+    let again = run_corelog_powercut(&["replay", kept], &work);
     assert_eq!(again.status.code(), Some(1), "{}", format_output(&again));
     assert!(format_output(&again).contains("which was acknowledged"), "{}", format_output(&again));
 }
@@ -121,7 +121,7 @@ fn check_lost_flushes_are_detected(name: &str, options: &[&str]) {
 fn check_replica_power_cuts_on(fs: &str, seed: &str) {
     let args = ["run", "--replica", "--fs", fs, "--seed", seed, "--rounds", "1", "--cuts", "16"];
     let cases = ["during truncations", "during resets", "incomplete backups", "complete backups"];
-    run_until_covered(&format!("replica-{fs}"), &args, &cases);
+    rerun_until_counters_nonzero(&format!("replica-{fs}"), &args, &cases);
 }
 
 #[test]
@@ -135,12 +135,12 @@ fn a_replica_and_its_backup_survive_power_cuts_on_xfs() {
 }
 
 #[test]
-fn the_replica_checker_detects_ignored_flushes_also_in_a_replay() {
+fn a_replica_disk_that_ignores_flushes_is_detected_and_its_saved_image_fails_again() {
     let work = fresh_work_dir("replica-lies");
-    let done = powercut(&["run", "--replica", "--fs", "ext4", "--lies", "3"], &work);
+    let done = run_corelog_powercut(&["run", "--replica", "--fs", "ext4", "--lies", "3"], &work);
     let report = format_output(&done);
     let kept = report.split("corelog-powercut replay ").nth(1).and_then(|rest| rest.lines().next());
-    let again = powercut(&["replay", kept.unwrap_or_else(|| panic!("{report}"))], &work);
+    let again = run_corelog_powercut(&["replay", kept.unwrap_or_else(|| panic!("{report}"))], &work);
     for failed in [done, again] {
         assert_eq!(failed.status.code(), Some(1), "{}", format_output(&failed));
         assert!(

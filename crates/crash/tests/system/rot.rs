@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use corelog_crash::rot::{Campaign, Case, Ending, ReferenceDir};
-use corelog_testkit::campaign_size;
+use corelog_crash::rot::{Campaign, FaultCase, WriterExit, ReferenceDir};
+use corelog_testkit::sample_or_full_size;
 
-use crate::summary_count;
+use crate::parse_summary_count;
 
 /// Cases that once found a bug, or that a random sample may miss.
 const REGRESSION_CASES: &[&str] = &[
@@ -32,7 +32,7 @@ const REGRESSION_CASES: &[&str] = &[
     "fifo engine 0 2 0",
 ];
 
-fn campaign(ending: Ending, name: &str) {
+fn check_bit_rot_campaign(ending: WriterExit, name: &str) {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rot").join(name);
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).expect("the target is writable");
@@ -41,11 +41,11 @@ fn campaign(ending: Ending, name: &str) {
         ReferenceDir::create(&dir, ending, false, program).expect("nothing is wrong yet");
     let mut campaign = Campaign::new(&reference, dir.join("work"), 1, 1).expect("it can be listed");
     for case in REGRESSION_CASES {
-        campaign.run_case(case.parse::<Case>().expect("it is a case's name"));
+        campaign.run_case(case.parse::<FaultCase>().expect("it is a case's name"));
     }
     // A round runs up to eight cases, one per partition, or a single case that damages the catalog,
     // clock or lock file.
-    let rounds = campaign_size(10, 24);
+    let rounds = sample_or_full_size(10, 24);
     campaign.run_random_cases(rounds, None).expect("the specimen can be read");
     let failures: Vec<String> = campaign.failures().iter().map(ToString::to_string).collect();
     assert!(failures.is_empty(), "{name}: {}", failures.join("\n"));
@@ -79,12 +79,12 @@ fn corruption_is_reported_and_intact_data_is_served_on_the_ring_runtime() {
 
 #[test]
 fn corruption_after_a_clean_shutdown_is_reported_and_intact_data_is_served() {
-    campaign(Ending::Clean, "clean");
+    check_bit_rot_campaign(WriterExit::Clean, "clean");
 }
 
 #[test]
 fn corruption_after_a_kill_is_reported_and_intact_data_is_served() {
-    campaign(Ending::Killed, "killed");
+    check_bit_rot_campaign(WriterExit::Killed, "killed");
 }
 
 /// Runs the program with journals. Three rounds in five damage a journal, cycling through the 15
@@ -101,8 +101,8 @@ fn run_with_journals(ending: &str, runtime: &str, rounds: &str) -> String {
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
     assert!(
-        summary_count(&stdout, " batches journaled") > 1_000
-            && summary_count(&stdout, " laps") >= 5,
+        parse_summary_count(&stdout, " batches journaled") > 1_000
+            && parse_summary_count(&stdout, " laps") >= 5,
         "{stdout}"
     );
     let _ = std::fs::remove_dir_all(&dir);
@@ -111,10 +111,10 @@ fn run_with_journals(ending: &str, runtime: &str, rounds: &str) -> String {
 
 fn check_journal_damage_after_kill(runtime: &str) {
     let stdout = run_with_journals("killed", runtime, "24");
-    assert_eq!(summary_count(&stdout, " journals damaged"), 15, "{stdout}");
-    assert!(summary_count(&stdout, " batches replayed") > 100, "{stdout}");
-    assert!(summary_count(&stdout, " with corrupt batches") >= 2, "{stdout}");
-    assert!(summary_count(&stdout, " with read-only partitions") >= 6, "{stdout}");
+    assert_eq!(parse_summary_count(&stdout, " journals damaged"), 15, "{stdout}");
+    assert!(parse_summary_count(&stdout, " batches replayed") > 100, "{stdout}");
+    assert!(parse_summary_count(&stdout, " with corrupt batches") >= 2, "{stdout}");
+    assert!(parse_summary_count(&stdout, " with read-only partitions") >= 6, "{stdout}");
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn journal_damage_is_always_reported_and_never_served_on_the_ring_runtime() {
 #[test]
 fn damage_to_a_closed_journal_loses_no_batch() {
     let stdout = run_with_journals("clean", "glommio", "4");
-    assert_eq!(summary_count(&stdout, " journals damaged"), 3, "{stdout}");
-    assert_eq!(summary_count(&stdout, " batches replayed"), 0, "{stdout}");
-    assert_eq!(summary_count(&stdout, " with corrupt batches"), 0, "{stdout}");
+    assert_eq!(parse_summary_count(&stdout, " journals damaged"), 3, "{stdout}");
+    assert_eq!(parse_summary_count(&stdout, " batches replayed"), 0, "{stdout}");
+    assert_eq!(parse_summary_count(&stdout, " with corrupt batches"), 0, "{stdout}");
 }

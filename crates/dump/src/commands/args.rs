@@ -20,7 +20,7 @@ use crate::output::style::ColourChoice;
 
 /// Inspect and repair Corelog and Iggy segment files. Nothing is modified without --apply.
 #[derive(Debug, Parser)]
-#[command(name = "corelog-dump", version = env!("CORELOG_VERSION"), max_term_width = 100, after_help = EXIT_CODES)]
+#[command(name = "corelog-dump", version = env!("CORELOG_VERSION"), max_term_width = 100, after_help = EXIT_CODES_HELP)]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -46,7 +46,7 @@ pub(crate) struct Args {
     pub(crate) color: ColourChoice,
 }
 
-const EXIT_CODES: &str = "Exit codes: 0 clean, 1 damage, 2 usage or I/O error, 3 repair \
+const EXIT_CODES_HELP: &str = "Exit codes: 0 clean, 1 damage, 2 usage or I/O error, 3 repair \
 refused. Data goes to standard output, messages to standard error.";
 
 /// What to do. Each command's help stands on its arguments.

@@ -18,7 +18,7 @@ use crate::commands::follow::StartFrom;
 use crate::commands::follow::args::FollowArgs;
 use crate::commands::hex;
 use crate::commands::hex::args::HexArgs;
-use crate::commands::hex::{HexOptions, Target};
+use crate::commands::hex::{HexOptions, SearchTarget};
 use crate::commands::journal;
 use crate::commands::journal::args::JournalArgs;
 use crate::commands::ls;
@@ -54,27 +54,27 @@ pub(crate) struct Job {
 
 enum Task {
     Ls { args: LsArgs, wide: bool },
-    Show { found: Discovery, rows: RowPrinter },
-    Hex { found: Discovery, target: Target, options: HexOptions },
-    Follow { path: PathBuf, topics: TopicArgs, from: StartFrom, rows: RowPrinter },
-    Stats { found: Discovery, selection: Selection, output: stats::StatsOutput },
+    Show { discovery: Discovery, row_printer: RowPrinter },
+    Hex { discovery: Discovery, target: SearchTarget, options: HexOptions },
+    Follow { path: PathBuf, topics: TopicArgs, from: StartFrom, row_printer: RowPrinter },
+    Stats { discovery: Discovery, selection: Selection, output: stats::StatsOutputOptions },
     Diff(DiffArgs),
     Offsets(OffsetsArgs),
-    Extract { found: Discovery, selection: Selection, target: extract::Target },
-    HexRecord { path: PathBuf, at: u64, options: HexOptions },
+    Extract { discovery: Discovery, selection: Selection, target: extract::ExtractDestination },
+    HexRecord { path: PathBuf, position: u64, options: HexOptions },
     Journal(JournalArgs),
     Bucket(BucketArgs),
     Maintenance(MaintenanceTask),
-    DecodeOne { wire_type: WireType, hex: String },
-    DecodeLines { wire_type: WireType },
+    DecodeArgument { wire_type: WireType, hex: String },
+    DecodeStdin { wire_type: WireType },
 }
 
 impl Task {
     /// Whether the task continues even if the reader of its output closes the pipe. That is
     /// necessary if its exit code reports the result of checking the whole input.
-    fn needs_whole_input(&self) -> bool {
+    fn continues_after_closed_pipe(&self) -> bool {
         match self {
-            Task::Diff(_) | Task::Bucket(_) | Task::DecodeOne { .. } => true,
+            Task::Diff(_) | Task::Bucket(_) | Task::DecodeArgument { .. } => true,
             Task::Journal(args) => !args.prints_messages(),
             Task::Maintenance(maintenance) => matches!(
                 maintenance,
@@ -101,114 +101,114 @@ impl Job {
         let task = match args.command {
             Command::Ls(ls) => Task::Ls { args: ls, wide: args.wide },
             Command::Show(show) => Task::Show {
-                found: show.topics.discover(&show.paths, AcceptedInputs::AnySegments),
-                rows: RowPrinter {
+                discovery: show.topics.discover(&show.paths, AcceptedInputs::SegmentsFromAnySource),
+                row_printer: RowPrinter {
                     format: RowFormat {
                         ndjson: show.json || show.rows.ndjson,
-                        in_list: show.json,
+                        is_in_json_array: show.json,
                         ..show.rows.row_format()
                     },
-                    selection: Selection { tail_count: show.tail, ..show.select.resolve(now_us()) },
+                    selection: Selection { last_messages_count: show.tail, ..show.select.resolve(now_us()) },
                     order: if show.reverse { Order::Backwards } else { Order::Forwards },
-                    skip: show.skip,
-                    limit: show.limit.unwrap_or(u64::MAX),
-                    list: None,
+                    rows_to_skip: show.skip,
+                    rows_remaining: show.limit.unwrap_or(u64::MAX),
+                    json_list: None,
                 },
             },
             Command::Hex(hex) => hex_task(hex),
             Command::Follow(follow) => follow_task(follow),
             Command::Stats(StatsArgs { paths, topics, select, svg, json }) => Task::Stats {
-                found: topics.discover(&paths, AcceptedInputs::AnySegments),
+                discovery: topics.discover(&paths, AcceptedInputs::SegmentsFromAnySource),
                 selection: select.resolve(now_us()),
-                output: stats::StatsOutput { json, svg },
+                output: stats::StatsOutputOptions { json, svg },
             },
             Command::Diff(args) => Task::Diff(args),
             Command::Offsets(args) => Task::Offsets(args),
             Command::Extract(extract) => extract_task(extract),
-            Command::Verify(args) => Task::Maintenance(MaintenanceTask::verify(args)),
+            Command::Verify(args) => Task::Maintenance(MaintenanceTask::from_verify_args(args)),
             Command::Journal(args) => Task::Journal(args),
             Command::Bucket(args) => Task::Bucket(args),
-            Command::Index(args) => Task::Maintenance(MaintenanceTask::index(args.command)),
-            Command::Repair(args) => Task::Maintenance(MaintenanceTask::repair(&args)),
+            Command::Index(args) => Task::Maintenance(MaintenanceTask::from_index_command(args.command)),
+            Command::Repair(args) => Task::Maintenance(MaintenanceTask::from_repair_args(&args)),
             Command::Schema(args) => Task::Maintenance(MaintenanceTask::Schema(args.output)),
             Command::Completions(args) => {
                 Task::Maintenance(MaintenanceTask::Completions(args.shell))
             }
             Command::Man(args) => Task::Maintenance(MaintenanceTask::Man(args.command)),
             Command::Decode(DecodeArgs { wire_type, hex }) if hex.is_empty() || hex == ["-"] => {
-                Task::DecodeLines { wire_type }
+                Task::DecodeStdin { wire_type }
             }
             Command::Decode(DecodeArgs { wire_type, hex }) => {
-                Task::DecodeOne { wire_type, hex: hex.join(" ") }
+                Task::DecodeArgument { wire_type, hex: hex.join(" ") }
             }
         };
         let progress = !matches!(task, Task::Show { .. } | Task::Follow { .. });
         let access = AccessOptions {
-            map: !args.no_mmap,
+            use_mmap: !args.no_mmap,
             use_direct_io: args.direct,
             ignore_locks: false,
-            progress,
+            show_progress: progress,
         };
         Job { access, style: Style::for_stdout(args.color, args.wide), warnings, task }
     }
 
     pub(crate) fn run(self, session: &mut Session) -> Result<(), Failure> {
-        if self.task.needs_whole_input() {
+        if self.task.continues_after_closed_pipe() {
             session.ignore_closed_pipe();
         }
         for warning in self.warnings {
-            session.report(warning)?;
+            session.print_diagnostic(warning)?;
         }
         match self.task {
             Task::Ls { args, wide } => ls::run(session, &args, wide),
-            Task::Show { found, rows } => {
+            Task::Show { discovery: found, row_printer: rows } => {
                 let partitions = report_discovery(session, found)?;
                 show::run(session, &partitions, rows)
             }
-            Task::Hex { found, target, options } => {
+            Task::Hex { discovery: found, target, options } => {
                 let partitions = report_discovery(session, found)?;
                 for partition in &partitions {
-                    Backlog::of(session, partition)?.report_omitted(session, partition, "hex")?;
+                    Backlog::read(session, partition)?.report_omitted_by_command(session, partition, "hex")?;
                 }
                 match partitions[..] {
                     [] => Ok(()),
                     _ => hex::run(session, &partitions, target, options),
                 }
             }
-            Task::Follow { path, topics, from, rows } => {
+            Task::Follow { path, topics, from, row_printer: rows } => {
                 follow::run(session, &path, &topics, from, rows)
             }
-            Task::Stats { found, selection, output } => {
+            Task::Stats { discovery: found, selection, output } => {
                 let partitions = report_discovery(session, found)?;
                 stats::run(session, &partitions, &selection, &output)
             }
             Task::Diff(args) => diff::run(session, &args),
             Task::Offsets(args) => offsets::run(session, &args),
-            Task::Extract { found, selection, target } => {
+            Task::Extract { discovery: found, selection, target } => {
                 let partitions = report_discovery(session, found)?;
                 extract::run(session, &partitions, &selection, target)
             }
-            Task::HexRecord { path, at, options } => hex::show_record(session, &path, at, options),
+            Task::HexRecord { path, position: at, options } => hex::show_index_or_manifest_record(session, &path, at, options),
             Task::Journal(args) => journal::run(session, &args),
             Task::Bucket(args) => bucket::run(session, &args),
             Task::Maintenance(maintenance) => maintenance.run(session),
-            Task::DecodeOne { wire_type, hex } => decode::decode_argument(session, wire_type, hex),
-            Task::DecodeLines { wire_type } => decode::decode_stdin(session, wire_type),
+            Task::DecodeArgument { wire_type, hex } => decode::decode_argument(session, wire_type, hex),
+            Task::DecodeStdin { wire_type } => decode::decode_stdin(session, wire_type),
         }
     }
 }
 
 fn hex_task(hex: HexArgs) -> Task {
     let HexArgs { path, offset, at, all, json } = hex;
-    let options = HexOptions { all, json };
+    let options = HexOptions { show_all_frames: all, json };
     let has_fixed_size_records =
         kind::has_index_name(&path) || path.file_name().is_some_and(|name| name == "manifest");
     match (at, offset) {
-        (Some(at), _) if has_fixed_size_records => Task::HexRecord { path, at, options },
+        (Some(at), _) if has_fixed_size_records => Task::HexRecord { path, position: at, options },
         (at, offset) => {
-            let target = at.map(Target::Position).or(offset.map(Target::Offset));
-            let target = target.unwrap_or(Target::Position(0));
-            Task::Hex { found: discover::discover(&[path]), target, options }
+            let target = at.map(SearchTarget::Position).or(offset.map(SearchTarget::Offset));
+            let target = target.unwrap_or(SearchTarget::Position(0));
+            Task::Hex { discovery: discover::discover(&[path]), target, options }
         }
     }
 }
@@ -216,13 +216,13 @@ fn hex_task(hex: HexArgs) -> Task {
 fn follow_task(follow: FollowArgs) -> Task {
     let rows = RowPrinter {
         format: RowFormat { ndjson: follow.json || follow.rows.ndjson, ..follow.rows.row_format() },
-        selection: Selection { tail_count: follow.tail, ..follow.select.resolve(now_us()) },
+        selection: Selection { last_messages_count: follow.tail, ..follow.select.resolve(now_us()) },
         order: Order::Forwards,
-        skip: 0,
-        limit: follow.limit.unwrap_or(u64::MAX),
-        list: None,
+        rows_to_skip: 0,
+        rows_remaining: follow.limit.unwrap_or(u64::MAX),
+        json_list: None,
     };
-    Task::Follow { path: follow.path, topics: follow.topics, from: follow.from, rows }
+    Task::Follow { path: follow.path, topics: follow.topics, from: follow.from, row_printer: rows }
 }
 
 fn extract_task(extract: ExtractArgs) -> Task {
@@ -230,11 +230,11 @@ fn extract_task(extract: ExtractArgs) -> Task {
         extract;
     let output = output.filter(|path| !is_stdout(path));
     let target = match pipe {
-        Some(command) => extract::Target::Pipe { command, framing },
-        None => extract::Target::Copy { format, payload, output },
+        Some(command) => extract::ExtractDestination::Pipe { command, framing },
+        None => extract::ExtractDestination::FileOrStdout { format, payload_encoding: payload, output },
     };
-    let selection = Selection { tail_count: tail, ..select.resolve(now_us()) };
-    Task::Extract { found: topics.discover(&paths, AcceptedInputs::AnySegments), selection, target }
+    let selection = Selection { last_messages_count: tail, ..select.resolve(now_us()) };
+    Task::Extract { discovery: topics.discover(&paths, AcceptedInputs::SegmentsFromAnySource), selection, target }
 }
 
 /// Returns the current time in microseconds, which is the reference for relative times.
@@ -248,15 +248,15 @@ pub(crate) fn report_discovery(
     session: &mut Session,
     found: Discovery,
 ) -> Result<Vec<Partition>, Failure> {
-    for line in found.ignored {
-        session.report(line)?;
+    for line in found.ignored_entry_messages {
+        session.print_diagnostic(line)?;
     }
-    for line in found.missing {
-        session.damage_found();
-        session.report(line)?;
+    for line in found.missing_data_messages {
+        session.record_damage();
+        session.print_diagnostic(line)?;
     }
     for failure in found.failures {
-        session.fail(failure)?;
+        session.report_failure(failure)?;
     }
     Ok(found.partitions)
 }

@@ -14,16 +14,16 @@ use crate::failure::Failure;
 use crate::output::{protected_paths, destination};
 use crate::source::input;
 
-use Effect::{Always, IgnoredIf, Input, Output};
+use ArgumentEffect::{AlwaysApplies, IgnoredIf, InputPath, OutputPath};
 
 /// How an argument takes effect.
-enum Effect {
+enum ArgumentEffect {
     /// The argument takes effect in every combination that clap accepts.
-    Always,
+    AlwaysApplies,
     /// The argument names something that the command reads.
-    Input,
+    InputPath,
     /// The argument names a file that the command creates.
-    Output,
+    OutputPath,
     /// The option is ignored if the function returns true. The text is the end of the resulting
     /// warning.
     IgnoredIf(fn(&Invocation<'_>) -> bool, &'static str),
@@ -31,34 +31,34 @@ enum Effect {
 
 /// A comma-separated list of commands, a comma-separated list of argument ids, and their effect.
 /// All matching rows apply.
-type Row = (&'static str, &'static str, Effect);
+type ArgumentRule = (&'static str, &'static str, ArgumentEffect);
 
-const SELECTING_COMMANDS: &str = "show,follow,stats,extract";
+const COMMANDS_WITH_MESSAGE_FILTERS: &str = "show,follow,stats,extract";
 /// The commands that open no segment, index or journal.
 const COMMANDS_WITHOUT_FILES: &str = "bucket,decode,schema,completions,man";
-const NOT_APPLICABLE: Effect = IgnoredIf(|_| true, "has no effect on this command; omit it");
+const NOT_APPLICABLE: ArgumentEffect = IgnoredIf(|_| true, "has no effect on this command; omit it");
 
-const TABLE: &[Row] = &[
+const ARGUMENT_RULES: &[ArgumentRule] = &[
     // Paths.
     (
         "ls,show,stats,offsets,extract,verify,journal,repair,index check,index rebuild,index show",
         "paths",
-        Input,
+        InputPath,
     ),
-    ("follow,hex", "path", Input),
-    ("diff", "a,b", Input),
-    ("bucket", "url", Input),
-    ("extract", "output", Output),
-    ("stats", "svg", Output),
+    ("follow,hex", "path", InputPath),
+    ("diff", "a,b", InputPath),
+    ("bucket", "url", InputPath),
+    ("extract", "output", OutputPath),
+    ("stats", "svg", OutputPath),
     // Global options. `--color` causes a warning only with the value `always`.
     (COMMANDS_WITHOUT_FILES, "no_mmap,direct", NOT_APPLICABLE),
     (
         "ls,show,follow,hex,stats,offsets,diff,extract,verify,journal,repair,index check,\
          index rebuild,index show",
         "no_mmap",
-        Always,
+        AlwaysApplies,
     ),
-    ("follow,offsets", "direct", Always),
+    ("follow,offsets", "direct", AlwaysApplies),
     (
         "ls,show,hex,stats,diff,extract,verify,journal,index check,index show",
         "direct",
@@ -76,7 +76,7 @@ const TABLE: &[Row] = &[
         "index rebuild",
         "direct",
         IgnoredIf(
-            |it| it.has_any("apply"),
+            |it| it.has_any_option("apply"),
             "applies to the check, but not to the rebuilding; omit it",
         ),
     ),
@@ -96,7 +96,7 @@ const TABLE: &[Row] = &[
     (
         "journal",
         "wide,color",
-        IgnoredIf(|it| !it.has_any("messages,payload"), "applies only to messages; add --messages"),
+        IgnoredIf(|it| !it.has_any_option("messages,payload"), "applies only to messages; add --messages"),
     ),
     (
         "stats",
@@ -107,22 +107,22 @@ const TABLE: &[Row] = &[
         ),
     ),
     // Selection options.
-    ("ls,show,follow,stats,offsets,extract,verify", "stream,topic,partition", Always),
-    (SELECTING_COMMANDS, "id,key,grep,not_grep", Always),
+    ("ls,show,follow,stats,offsets,extract,verify", "stream,topic,partition", AlwaysApplies),
+    (COMMANDS_WITH_MESSAGE_FILTERS, "id,key,grep,not_grep", AlwaysApplies),
     (
-        SELECTING_COMMANDS,
+        COMMANDS_WITH_MESSAGE_FILTERS,
         "ignore_case",
         IgnoredIf(
-            |it| !it.has_any("grep,not_grep"),
+            |it| !it.has_any_option("grep,not_grep"),
             "applies only to --grep and --not-grep; add one",
         ),
     ),
-    ("show,stats,extract", "offset,time", Always),
+    ("show,stats,extract", "offset,time", AlwaysApplies),
     (
         "follow",
         "offset,time",
         IgnoredIf(
-            |it| !it.has_any("from,tail"),
+            |it| !it.has_any_option("from,tail"),
             "filters only new messages, because follow starts at the end; add --from start to \
              include the stored ones",
         ),
@@ -132,16 +132,16 @@ const TABLE: &[Row] = &[
         "ls,show,follow,hex,stats,offsets,diff,verify,journal,bucket,repair,index check,\
          index rebuild,index show",
         "json",
-        Always,
+        AlwaysApplies,
     ),
-    ("ls", "summary", Always),
-    ("show,follow", "tail,messages,ndjson,payload,limit", Always),
-    ("show", "skip,reverse", Always),
-    ("follow", "from", Always),
-    ("hex", "offset,at,all", Always),
-    ("offsets", "consumer,group", Always),
-    ("diff", "shared", Always),
-    ("extract", "tail,format,pipe", Always),
+    ("ls", "summary", AlwaysApplies),
+    ("show,follow", "tail,messages,ndjson,payload,limit", AlwaysApplies),
+    ("show", "skip,reverse", AlwaysApplies),
+    ("follow", "from", AlwaysApplies),
+    ("hex", "offset,at,all", AlwaysApplies),
+    ("offsets", "consumer,group", AlwaysApplies),
+    ("diff", "shared", AlwaysApplies),
+    ("extract", "tail,format,pipe", AlwaysApplies),
     (
         "extract",
         "payload",
@@ -156,7 +156,7 @@ const TABLE: &[Row] = &[
         "extract",
         "framing",
         IgnoredIf(
-            |it| !it.has_any("pipe"),
+            |it| !it.has_any_option("pipe"),
             "applies only to --pipe; use --pipe cat for framed payloads",
         ),
     ),
@@ -171,33 +171,33 @@ const TABLE: &[Row] = &[
             "is a directory, so the NDJSON file is named like a segment; pass a file name",
         ),
     ),
-    ("verify", "level,jobs", Always),
-    ("journal", "records,messages,incarnation,payload,ndjson", Always),
-    ("bucket", "verify,segments,incarnation", Always),
-    ("repair,index rebuild", "apply", Always),
-    ("repair", "ignore_bucket", Always),
-    ("index show", "ndjson", Always),
-    ("decode", "wire_type,hex", Always),
-    ("schema", "output", Always),
-    ("completions", "shell", Always),
-    ("man", "command", Always),
+    ("verify", "level,jobs", AlwaysApplies),
+    ("journal", "records,messages,incarnation,payload,ndjson", AlwaysApplies),
+    ("bucket", "verify,segments,incarnation", AlwaysApplies),
+    ("repair,index rebuild", "apply", AlwaysApplies),
+    ("repair", "ignore_bucket", AlwaysApplies),
+    ("index show", "ndjson", AlwaysApplies),
+    ("decode", "wire_type,hex", AlwaysApplies),
+    ("schema", "output", AlwaysApplies),
+    ("completions", "shell", AlwaysApplies),
+    ("man", "command", AlwaysApplies),
 ];
 
-const TEXT_ONLY: Effect =
-    IgnoredIf(|it| it.has_any("json,ndjson"), "has no effect on JSON; omit it");
+const TEXT_ONLY: ArgumentEffect =
+    IgnoredIf(|it| it.has_any_option("json,ndjson"), "has no effect on JSON; omit it");
 
-fn is_input(effect: &Effect) -> bool {
-    matches!(effect, Input)
+fn is_input(effect: &ArgumentEffect) -> bool {
+    matches!(effect, InputPath)
 }
 
-fn is_output(effect: &Effect) -> bool {
-    matches!(effect, Output)
+fn is_output(effect: &ArgumentEffect) -> bool {
+    matches!(effect, OutputPath)
 }
 
 /// The argument ids of `command` with their effects.
-fn effects_of_command(command: &str) -> impl Iterator<Item = (&'static str, &'static Effect)> {
+fn effects_of_command(command: &str) -> impl Iterator<Item = (&'static str, &'static ArgumentEffect)> {
     let rows =
-        TABLE.iter().filter(move |(commands, ..)| commands.split(',').any(|it| it == command));
+        ARGUMENT_RULES.iter().filter(move |(commands, ..)| commands.split(',').any(|it| it == command));
     rows.flat_map(|(_, ids, effect)| ids.split(',').map(move |id| (id, effect)))
 }
 
@@ -219,28 +219,28 @@ impl<'a> Invocation<'a> {
 
     /// Fails if writing an output could harm stored data. Otherwise returns warnings about ignored
     /// options and misplaced output files.
-    pub(crate) fn check(&self) -> Result<Vec<String>, Failure> {
+    pub(crate) fn check_arguments(&self) -> Result<Vec<String>, Failure> {
         let inputs = self.paths(is_input);
         let mut misplaced = Vec::new();
         for output in self.paths(is_output) {
-            misplaced.extend(protected_paths::check_output(&output, &inputs)?);
+            misplaced.extend(protected_paths::check_output_path_is_safe(&output, &inputs)?);
         }
         let ignored = effects_of_command(&self.command).filter_map(|(id, effect)| match effect {
-            IgnoredIf(is_ignored, why) if self.is_requested(id) && is_ignored(self) => {
+            IgnoredIf(is_ignored, why) if self.is_option_requested(id) && is_ignored(self) => {
                 Some(format!("warning: --{} {why}", id.replace('_', "-")))
             }
             _ => None,
         });
-        Ok(ignored.chain(misplaced).chain(protected_paths::check_stdout(&inputs)?).collect())
+        Ok(ignored.chain(misplaced).chain(protected_paths::check_stdout_redirect_is_safe(&inputs)?).collect())
     }
 
-    fn is_requested(&self, id: &str) -> bool {
-        if id == "color" { self.has_value(id, "always") } else { self.has_any(id) }
+    fn is_option_requested(&self, id: &str) -> bool {
+        if id == "color" { self.has_value(id, "always") } else { self.has_any_option(id) }
     }
 
     /// Whether any of the comma-separated `ids` was given on the command line. Ids that the command
     /// does not define are allowed.
-    fn has_any(&self, ids: &str) -> bool {
+    fn has_any_option(&self, ids: &str) -> bool {
         ids.split(',').any(|id| {
             self.matches.ids().any(|present| present == id)
                 && self.matches.value_source(id) == Some(ValueSource::CommandLine)
@@ -251,7 +251,7 @@ impl<'a> Invocation<'a> {
         self.matches.get_raw(id).into_iter().flatten().any(|raw| raw == value)
     }
 
-    fn paths(&self, is_wanted: fn(&Effect) -> bool) -> Vec<PathBuf> {
+    fn paths(&self, is_wanted: fn(&ArgumentEffect) -> bool) -> Vec<PathBuf> {
         let ids = effects_of_command(&self.command).filter(|(_, effect)| is_wanted(effect));
         ids.filter_map(|(id, _)| self.matches.get_raw(id)).flatten().map(PathBuf::from).collect()
     }
@@ -280,11 +280,11 @@ mod tests {
     }
 
     #[test]
-    fn the_table_has_exactly_the_arguments_of_every_command() {
+    fn the_argument_rules_list_exactly_the_arguments_that_each_command_defines() {
         let (mut program, mut defined) = (Args::command(), BTreeSet::new());
         program.build();
         collect_arguments(&program, "", &mut defined);
-        let commands = TABLE.iter().flat_map(|(commands, ..)| commands.split(','));
+        let commands = ARGUMENT_RULES.iter().flat_map(|(commands, ..)| commands.split(','));
         let listed: BTreeSet<String> = commands
             .flat_map(|command| {
                 effects_of_command(command).map(move |(id, _)| format!("{command}: {id}"))

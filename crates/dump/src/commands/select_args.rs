@@ -14,7 +14,7 @@ use crate::scan::time_range::{self, TimeRange};
 #[derive(Debug, Args)]
 pub(crate) struct SelectArgs {
     /// Select offsets: A..B (excluding B), A.., ..B or a single offset.
-    #[arg(long, value_name = "A..B", value_parser = offset_parsing::offsets, allow_hyphen_values = true)]
+    #[arg(long, value_name = "A..B", value_parser = offset_parsing::parse_offset_range, allow_hyphen_values = true)]
     offset: Option<Range<u64>>,
     /// Select batches by server timestamp: A..B, A.., ..B or a single day. Each bound is a date or
     /// time (2026-11-29 20:22:26, in UTC unless a zone is given), a relative time (-1h30m, now,
@@ -78,14 +78,14 @@ impl SelectArgs {
             })
         };
         Selection {
-            is_range_explicit: self.offset.is_some(),
+            has_explicit_offset_range: self.offset.is_some(),
             offsets: self.offset.unwrap_or(0..u64::MAX),
-            times: self.time.map_or(0..u64::MAX, |time| time.resolve(now)),
-            ids: self.id.into_iter().flatten().collect(),
-            keys: self.key,
+            timestamps: self.time.map_or(0..u64::MAX, |time| time.resolve(now)),
+            message_ids: self.id.into_iter().flatten().collect(),
+            user_header_filters: self.key,
             grep: self.grep.map(with_case),
             not_grep: self.not_grep.map(with_case),
-            tail_count: None,
+            last_messages_count: None,
             partition_end_offsets: Default::default(),
         }
     }

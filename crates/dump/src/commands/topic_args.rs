@@ -31,26 +31,26 @@ pub(crate) struct TopicArgs {
 }
 
 /// The catalog of each data directory, or why it cannot be used.
-type Catalogs = BTreeMap<PathBuf, Result<Topics, String>>;
+type CatalogsByDataDir = BTreeMap<PathBuf, Result<Topics, String>>;
 
 impl TopicArgs {
     /// Finds the selected partitions under `paths`, with their names if the catalog is readable.
     pub(crate) fn discover(&self, paths: &[PathBuf], accept: AcceptedInputs) -> Discovery {
         let mut found = discover::discover_accepting(paths, accept);
-        let mut catalogs = add_names(&mut found);
-        if self.selects_topics() {
+        let mut catalogs = add_names_from_catalogs(&mut found);
+        if self.has_stream_or_topic_filter() {
             self.select_by_name(&mut found, &catalogs);
         }
         if let Some(id) = self.partition.filter(|_| !found.partitions.is_empty()) {
             let has_export = found.partitions.iter().any(discover::Partition::has_export);
             found.partitions.retain(|partition| partition.id == Some(id));
             if has_export {
-                found.ignored.push(format!(
+                found.ignored_entry_messages.push(format!(
                     "warning: --partition selects no batches of an export; read it without the \
                      option, or export its source with `extract --partition {id}`"
                 ));
             } else if found.partitions.is_empty() {
-                found.ignored.push(format!("warning: --partition: no directory has the id {id}"));
+                found.ignored_entry_messages.push(format!("warning: --partition: no directory has the id {id}"));
             }
         }
         let roots: Vec<PathBuf> = paths.iter().flat_map(|path| path.canonicalize()).collect();
@@ -68,20 +68,20 @@ impl TopicArgs {
             // Skip the checks for missing files if the user named only individual files.
             if !found.data_dirs.contains(data_dir)
                 && !enclosing_data_dirs.contains(&data_dir.as_path())
-                && !found.partitions.iter().any(|it| it.is_whole_dir)
+                && !found.partitions.iter().any(|it| it.has_all_segments)
             {
                 continue;
             }
-            found.missing.extend(IncompleteBackup::at(data_dir).map(|it| it.to_string()));
+            found.missing_data_messages.extend(IncompleteBackup::detect_in(data_dir).map(|it| it.to_string()));
             let lost =
-                topics.as_ref().map(|it| self.lost_files(&roots, data_dir, it)).unwrap_or_default();
+                topics.as_ref().map(|it| self.missing_paths(&roots, data_dir, it)).unwrap_or_default();
             // A running engine updates its catalog before it deletes files, so read the catalog
             // again to confirm the loss.
             if !lost.is_empty()
                 && let Ok(now) = Topics::read(&data_dir.join(CATALOG_FILE))
             {
-                for path in self.lost_files(&roots, data_dir, &now).intersection(&lost) {
-                    found.missing.push(format!(
+                for path in self.missing_paths(&roots, data_dir, &now).intersection(&lost) {
+                    found.missing_data_messages.push(format!(
                         "{}: missing, with any messages in it; restore it, or accept its loss with \
                          `corelog-broker losses`",
                         EscapedPath(path)
@@ -92,18 +92,18 @@ impl TopicArgs {
         found
     }
 
-    pub(crate) fn selects_topics(&self) -> bool {
+    pub(crate) fn has_stream_or_topic_filter(&self) -> bool {
         self.stream.is_some() || self.topic.is_some()
     }
 
     pub(crate) fn selects_all(&self) -> bool {
-        !self.selects_topics() && self.partition.is_none()
+        !self.has_stream_or_topic_filter() && self.partition.is_none()
     }
 
     /// The keys of the selected topics. `--topic` is read as `STREAM/TOPIC` only if no topic has
     /// exactly that name.
-    fn selected_topics(&self, topics: &Topics) -> BTreeSet<u32> {
-        let mut all: Vec<_> = topics.all().collect();
+    fn selected_topic_keys(&self, topics: &Topics) -> BTreeSet<u32> {
+        let mut all: Vec<_> = topics.keys_and_names().collect();
         if let Some(stream) = &self.stream {
             all = matching_topics(&all, NameLevel::Stream, stream);
         }
@@ -116,7 +116,7 @@ impl TopicArgs {
 
     /// Returns a predicate for whether the partition with a given key is selected.
     fn partition_filter(&self, topics: &Topics) -> impl Fn(u64) -> bool {
-        let selected = self.selected_topics(topics);
+        let selected = self.selected_topic_keys(topics);
         move |key| {
             selected.contains(&((key >> 20) as u32))
                 && self.partition.is_none_or(|id| id == key & 0xf_ffff)
@@ -125,7 +125,7 @@ impl TopicArgs {
 
     /// Returns the selected partitions under `paths` that are not in `found` because they have
     /// never been used. If the engine uses a journal, such partitions have no directory yet.
-    pub(crate) fn unused_partitions(
+    pub(crate) fn never_used_partitions(
         &self,
         paths: &[PathBuf],
         found: &[Partition],
@@ -142,7 +142,7 @@ impl TopicArgs {
                 let dir =
                     path.join(data_dir.join(partition_directory(key)).strip_prefix(&root).ok()?);
                 let (id, segments, ignored) = (Some(key & 0xf_ffff), Vec::new(), Vec::new());
-                Some(Partition { dir, id, names, segments, is_whole_dir: true, ignored })
+                Some(Partition { dir, id, names, segments, has_all_segments: true, ignored_entry_messages: ignored })
             }));
         }
         unused.retain(|partition| !found.contains(&partition.dir));
@@ -151,12 +151,12 @@ impl TopicArgs {
 
     /// Returns the selected partition directories under `roots`, and the journal files, that are
     /// missing from `data_dir`.
-    fn lost_files(&self, roots: &[PathBuf], data_dir: &Path, topics: &Topics) -> BTreeSet<PathBuf> {
+    fn missing_paths(&self, roots: &[PathBuf], data_dir: &Path, topics: &Topics) -> BTreeSet<PathBuf> {
         let is_selected = &self.partition_filter(topics);
-        let dirs = topics.catalog.directories().map(|dir| data_dir.join(dir));
+        let dirs = topics.catalog.expected_partition_dirs().map(|dir| data_dir.join(dir));
         let mut lost: BTreeSet<PathBuf> = dirs
             .filter(|dir| roots.iter().any(|root| dir.starts_with(root)))
-            .filter(|dir| metadata_files::is_lost(dir) && partition_key(dir).is_some_and(is_selected))
+            .filter(|dir| metadata_files::is_partition_dir_lost(dir) && partition_key(dir).is_some_and(is_selected))
             .collect();
         let dir = data_dir.join(JOURNAL_DIR);
         if !dir.join(ACCEPT_LOSS).exists() {
@@ -167,14 +167,14 @@ impl TopicArgs {
         lost
     }
 
-    fn select_by_name(&self, found: &mut Discovery, catalogs: &Catalogs) {
+    fn select_by_name(&self, found: &mut Discovery, catalogs: &CatalogsByDataDir) {
         let unnamed = |path: &Path, why: &str| {
             let remedy = "omit --stream and --topic, and select by path";
             Failure::unusable_path(path, format!("{why}, so names are unknown; {remedy}"))
         };
         let selected: BTreeMap<_, _> = catalogs
             .iter()
-            .map(|(data_dir, it)| (data_dir, it.as_ref().map(|it| self.selected_topics(it))))
+            .map(|(data_dir, it)| (data_dir, it.as_ref().map(|it| self.selected_topic_keys(it))))
             .collect();
         let exists = selected.values().flatten().any(|keys| !keys.is_empty());
         for (data_dir, keys) in &selected {
@@ -188,10 +188,10 @@ impl TopicArgs {
         }
         for partition in std::mem::take(&mut found.partitions) {
             let (dir, own) = (&partition.dir, partition_dir(&partition));
-            match metadata_files::data_dir(own).and_then(|data_dir| selected.get(&data_dir)) {
+            match metadata_files::data_dir_of_partition(own).and_then(|data_dir| selected.get(&data_dir)) {
                 None => found.failures.push(unnamed(dir, "is not in a data directory")),
                 Some(Ok(_)) if partition.names.is_none() => {
-                    found.ignore(dir, "the catalog does not list it")
+                    found.record_ignored(dir, "the catalog does not list it")
                 }
                 Some(Ok(keys))
                     if partition_key(own)
@@ -219,7 +219,7 @@ impl TopicArgs {
 }
 
 /// A topic's key in the catalog, and its names.
-type Topic<'a> = (u32, &'a TopicNames);
+type TopicKeyAndNames<'a> = (u32, &'a TopicNames);
 
 #[derive(Clone, Copy)]
 enum NameLevel {
@@ -229,13 +229,13 @@ enum NameLevel {
 
 /// Returns the topics whose stream or topic (according to `level`) has the name `wanted`. If no
 /// name matches, `wanted` is taken as an id.
-fn matching_topics<'a>(all: &[Topic<'a>], level: NameLevel, wanted: &str) -> Vec<Topic<'a>> {
-    let name_and_id = |&(key, names): &Topic<'a>| match level {
+fn matching_topics<'a>(all: &[TopicKeyAndNames<'a>], level: NameLevel, wanted: &str) -> Vec<TopicKeyAndNames<'a>> {
+    let name_and_id = |&(key, names): &TopicKeyAndNames<'a>| match level {
         NameLevel::Stream => (&names.stream_name, key >> 12),
         NameLevel::Topic => (&names.topic_name, key & 0xfff),
     };
     let is_name = all.iter().any(|it| name_and_id(it).0 == wanted);
-    let is_wanted = |topic: &Topic<'a>| {
+    let is_wanted = |topic: &TopicKeyAndNames<'a>| {
         let (name, id) = name_and_id(topic);
         if is_name { name == wanted } else { wanted.parse() == Ok(id) }
     };
@@ -244,7 +244,7 @@ fn matching_topics<'a>(all: &[Topic<'a>], level: NameLevel, wanted: &str) -> Vec
 
 /// Returns the topics that `STREAM/TOPIC` denotes. The form that `ls` prints quotes unusual names
 /// and is unambiguous. If a shell has removed the quotes, any slash may be the separator.
-fn topics_by_qualified_name<'a>(all: &[Topic<'a>], wanted: &str) -> Vec<Topic<'a>> {
+fn topics_by_qualified_name<'a>(all: &[TopicKeyAndNames<'a>], wanted: &str) -> Vec<TopicKeyAndNames<'a>> {
     if let Some(printed) = all.iter().find(|(_, names)| names.to_string() == wanted) {
         return vec![*printed];
     }
@@ -258,11 +258,11 @@ fn topics_by_qualified_name<'a>(all: &[Topic<'a>], wanted: &str) -> Vec<Topic<'a
     wanted.match_indices('/').flat_map(split_at).collect()
 }
 
-pub(super) fn add_names(found: &mut Discovery) -> Catalogs {
+pub(super) fn add_names_from_catalogs(found: &mut Discovery) -> CatalogsByDataDir {
     let read = |data_dir: &PathBuf| Topics::read(&data_dir.join(CATALOG_FILE));
-    let mut catalogs: Catalogs = found.data_dirs.iter().map(|it| (it.clone(), read(it))).collect();
+    let mut catalogs: CatalogsByDataDir = found.data_dirs.iter().map(|it| (it.clone(), read(it))).collect();
     for partition in &mut found.partitions {
-        if let Some(data_dir) = metadata_files::data_dir(partition_dir(partition))
+        if let Some(data_dir) = metadata_files::data_dir_of_partition(partition_dir(partition))
             && let Ok(topics) = catalogs.entry(data_dir).or_insert_with_key(read)
         {
             partition.names = topics.names_of(partition_dir(partition));

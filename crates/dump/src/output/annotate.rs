@@ -7,33 +7,33 @@ use std::ops::Range;
 use corelog_format::layout::{Field, batch_header, frame_header, producer_section, tagged_field};
 use corelog_format::{BATCH_BYTES_MAX, HeaderKind, HeaderValue, checksum};
 
-use crate::output::render::HumanValue;
+use crate::output::render::HeaderValueDisplay;
 use crate::output::style::Colour;
-use crate::output::time::Utc;
+use crate::output::time::UtcTimestamp;
 
 /// The length of the shortest batch: a header, and the frame of an empty message.
 pub(crate) const BATCH_BYTES_MIN: usize = batch_header::LEN + frame_header::LEN;
 
 /// The structure that an [`AnnotatedSpan`] belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
-    Batch,
+pub(crate) enum EnclosingStructure {
+    BatchHeader,
     /// The frame with this index.
     Frame(u32),
     /// The fixed-size record with this index, such as an index entry or a manifest slot.
-    Record(u64),
+    FixedSizeRecord(u64),
     /// Bytes that could not be parsed.
     Unparsed,
 }
 
 /// A named range of bytes, usually one field.
 #[derive(Debug, Clone)]
-pub(crate) struct Piece {
+pub(crate) struct AnnotatedSpan {
     /// The position of the first byte, relative to the start of the annotated bytes.
-    pub(crate) at: usize,
+    pub(crate) start: usize,
     /// Number of bytes.
     pub(crate) len: usize,
-    pub(crate) part: Part,
+    pub(crate) structure: EnclosingStructure,
     /// The name of the field.
     pub(crate) name: &'static str,
     /// The decoded value, as text.
@@ -44,57 +44,57 @@ pub(crate) struct Piece {
     pub(crate) error: Option<String>,
 }
 
-pub(crate) type OnPiece<'f> = dyn FnMut(Piece) + 'f;
+pub(crate) type SpanCallback<'f> = dyn FnMut(AnnotatedSpan) + 'f;
 
 /// Annotates the batch at the start of `bytes`. All of `bytes` is covered, regardless of the length
 /// in the header. Takes linear time, and a few bytes of memory per frame.
-pub(crate) fn annotate_batch(bytes: &[u8], on: &mut OnPiece<'_>) {
+pub(crate) fn annotate_batch(bytes: &[u8], on: &mut SpanCallback<'_>) {
     let Some((header, body)) = bytes.split_at_checked(batch_header::LEN) else {
-        on(unparsed_piece(0, bytes.len(), "batch_header", "truncated header"));
+        on(unparsed_span(0, bytes.len(), "batch_header", "truncated header"));
         return;
     };
-    let frames = FrameRanges::walk(header, body);
+    let frames = FrameRanges::parse(header, body);
     for field in batch_header::FIELDS {
         let error = frames.header_field_error(header, body, &field);
         match error {
             Some(_) if field == batch_header::RESERVED => annotate_reserved(header, on),
-            error => on(field_piece(header, 0, &field, Part::Batch, error)),
+            error => on(field_span(header, 0, &field, EnclosingStructure::BatchHeader, error)),
         }
     }
     for (index, range) in (0..).zip(&frames.ranges) {
         annotate_frame(&body[range.clone()], batch_header::LEN + range.start, index, on);
     }
-    if frames.end < body.len() {
-        let why = match frames.is_complete() {
+    if frames.last_frame_end < body.len() {
+        let why = match frames.has_all_declared_frames() {
             true => "bytes after the last frame",
             false => "not a valid frame",
         };
-        on(unparsed_piece(batch_header::LEN + frames.end, body.len() - frames.end, "rest", why));
+        on(unparsed_span(batch_header::LEN + frames.last_frame_end, body.len() - frames.last_frame_end, "rest", why));
     }
 }
 
 /// The byte ranges of the complete frames in a batch, relative to the end of its header.
 struct FrameRanges {
     ranges: Vec<Range<usize>>,
-    end: usize,
-    declared_count: u64,
+    last_frame_end: usize,
+    declared_message_count: u64,
 }
 
 impl FrameRanges {
-    fn walk(header: &[u8], body: &[u8]) -> FrameRanges {
+    fn parse(header: &[u8], body: &[u8]) -> FrameRanges {
         let declared_count = read_number(header, &batch_header::MESSAGE_COUNT) as u64;
-        let mut frames = FrameRanges { ranges: Vec::new(), end: 0, declared_count };
+        let mut frames = FrameRanges { ranges: Vec::new(), last_frame_end: 0, declared_message_count: declared_count };
         while (frames.ranges.len() as u64) < declared_count {
-            let left = &body[frames.end..];
+            let left = &body[frames.last_frame_end..];
             let Some(len) = frame_len(left).filter(|len| *len <= left.len()) else { break };
-            frames.ranges.push(frames.end..frames.end + len);
-            frames.end += len;
+            frames.ranges.push(frames.last_frame_end..frames.last_frame_end + len);
+            frames.last_frame_end += len;
         }
         frames
     }
 
-    fn is_complete(&self) -> bool {
-        self.ranges.len() as u64 == self.declared_count
+    fn has_all_declared_frames(&self) -> bool {
+        self.ranges.len() as u64 == self.declared_message_count
     }
 
     /// Returns the rule that a header field violates, if any.
@@ -113,14 +113,14 @@ impl FrameRanges {
                 }
             }
             batch_header::MESSAGE_COUNT => match self.ranges.len() {
-                _ if self.declared_count == 0 => {
+                _ if self.declared_message_count == 0 => {
                     Some("a batch needs at least one message".to_string())
                 }
-                fit if !self.is_complete() => Some(format!("found {fit} frames")),
+                fit if !self.has_all_declared_frames() => Some(format!("found {fit} frames")),
                 _ => None,
             },
-            batch_header::BATCH_CHECKSUM if self.declared_count > 0 && self.is_complete() => {
-                let computed = u128::from(self.checksum(header, body));
+            batch_header::BATCH_CHECKSUM if self.declared_message_count > 0 && self.has_all_declared_frames() => {
+                let computed = u128::from(self.compute_batch_checksum(header, body));
                 (computed != value()).then(|| checksum_error(computed))
             }
             batch_header::RESERVED => {
@@ -135,7 +135,7 @@ impl FrameRanges {
     }
 
     /// Computes the batch checksum. All frames must be present.
-    fn checksum(&self, header: &[u8], body: &[u8]) -> u64 {
+    fn compute_batch_checksum(&self, header: &[u8], body: &[u8]) -> u64 {
         let count = batch_header::MESSAGE_COUNT;
         let mut covered = header[..batch_header::BATCH_LENGTH.end()].to_vec();
         covered.extend_from_slice(&header[count.at..count.end()]);
@@ -149,31 +149,31 @@ impl FrameRanges {
 /// Annotates reserved header bytes that are not all zero. Newer producers store additional fields
 /// there (`producer_section`). If that section's flag is set, its fields are named, and the bytes
 /// between them become separate spans.
-fn annotate_reserved(header: &[u8], on: &mut OnPiece<'_>) {
+fn annotate_reserved(header: &[u8], on: &mut SpanCallback<'_>) {
     let field = batch_header::RESERVED;
     let has_producer_section = read_number(header, &producer_section::FLAG) != 0;
     let named: &[Field] = if has_producer_section { &producer_section::FIELDS } else { &[] };
     let mut at = field.at;
-    let gap = |from: usize, to: usize, on: &mut OnPiece<'_>| {
+    let gap = |from: usize, to: usize, on: &mut SpanCallback<'_>| {
         if from < to {
             let part = Field { at: from, size: to - from, ..field };
             let is_nonzero = header[from..to].iter().any(|byte| *byte != 0);
             let error = is_nonzero.then(|| "reserved bytes must be zero".to_string());
-            on(field_piece(header, 0, &part, Part::Batch, error));
+            on(field_span(header, 0, &part, EnclosingStructure::BatchHeader, error));
         }
     };
     for known in named {
         gap(at, known.at, on);
         let error = "section from a newer producer; the engine rejects it".to_string();
-        on(field_piece(header, 0, known, Part::Batch, Some(error)));
+        on(field_span(header, 0, known, EnclosingStructure::BatchHeader, Some(error)));
         at = known.end();
     }
     gap(at, field.end(), on);
 }
 
 /// Annotates one frame, which starts at byte `at` of the batch.
-fn annotate_frame(bytes: &[u8], at: usize, index: u32, on: &mut OnPiece<'_>) {
-    let part = Part::Frame(index);
+fn annotate_frame(bytes: &[u8], at: usize, index: u32, on: &mut SpanCallback<'_>) {
+    let part = EnclosingStructure::Frame(index);
     for field in frame_header::FIELDS {
         let value = read_number(bytes, &field);
         let error = match field {
@@ -186,13 +186,13 @@ fn annotate_frame(bytes: &[u8], at: usize, index: u32, on: &mut OnPiece<'_>) {
             }
             _ => None,
         };
-        on(field_piece(bytes, at, &field, part, error));
+        on(field_span(bytes, at, &field, part, error));
     }
     let payload = read_number(bytes, &frame_header::PAYLOAD_LENGTH) as usize;
-    let (body, colour) = (&bytes[frame_header::LEN..], Colour::Data);
+    let (body, colour) = (&bytes[frame_header::LEN..], Colour::UserData);
     if payload > 0 {
         let (at, value) = (at + frame_header::LEN, format!("{payload} bytes"));
-        on(Piece { at, len: payload, part, name: "payload", value, colour, error: None });
+        on(AnnotatedSpan { start: at, len: payload, structure: part, name: "payload", value, colour, error: None });
     }
     annotate_user_headers(&body[payload..], at + frame_header::LEN + payload, part, on);
 }
@@ -209,11 +209,11 @@ pub(crate) fn frame_len(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Annotates a block of user headers, which starts at byte `at` of the batch.
-fn annotate_user_headers(block: &[u8], at: usize, part: Part, on: &mut OnPiece<'_>) {
-    const NAMES: [[&str; 3]; 2] =
+fn annotate_user_headers(block: &[u8], at: usize, part: EnclosingStructure, on: &mut SpanCallback<'_>) {
+    const KEY_AND_VALUE_FIELD_NAMES: [[&str; 3]; 2] =
         [["key kind", "key length", "key"], ["value kind", "value length", "value"]];
     let mut from = 0;
-    for [kind_name, length_name, data_name] in NAMES.into_iter().cycle() {
+    for [kind_name, length_name, data_name] in KEY_AND_VALUE_FIELD_NAMES.into_iter().cycle() {
         let left = &block[from..];
         if left.is_empty() {
             return;
@@ -225,52 +225,52 @@ fn annotate_user_headers(block: &[u8], at: usize, part: Part, on: &mut OnPiece<'
         let end = tagged_field::LEN + length;
         if !(1..=255).contains(&length) || end > left.len() || left[0] == 0 {
             let why = "expected a non-zero kind, a length of 1 to 255, and that many bytes";
-            on(Piece { part, ..unparsed_piece(at + from, left.len(), "user_headers", why) });
+            on(AnnotatedSpan { structure: part, ..unparsed_span(at + from, left.len(), "user_headers", why) });
             return;
         }
         let (kind, data) = (left[0], &left[tagged_field::LEN..end]);
         let kind_text = HeaderKind::from_code(kind).map_or("unknown", HeaderKind::name);
-        let value = HumanValue(&HeaderValue::from_parts(kind, data)).to_string();
-        let pieces = [
+        let value = HeaderValueDisplay(&HeaderValue::from_parts(kind, data)).to_string();
+        let spans = [
             (tagged_field::KIND, kind_name, kind_text.to_string(), Colour::Dim),
             (tagged_field::LENGTH, length_name, length.to_string(), Colour::Size),
             (
                 Field { at: tagged_field::LEN, size: length, ..tagged_field::KIND },
                 data_name,
                 value,
-                Colour::Data,
+                Colour::UserData,
             ),
         ];
-        for (field, name, value, colour) in pieces {
+        for (field, name, value, colour) in spans {
             let at = at + from + field.at;
-            on(Piece { at, len: field.size, part, name, value, colour, error: None });
+            on(AnnotatedSpan { start: at, len: field.size, structure: part, name, value, colour, error: None });
         }
         from += end;
     }
 }
 
 /// Annotates consecutive records of `len` bytes each.
-pub(crate) fn annotate_records(bytes: &[u8], fields: &[Field], len: usize, on: &mut OnPiece<'_>) {
+pub(crate) fn annotate_fixed_size_records(bytes: &[u8], fields: &[Field], len: usize, on: &mut SpanCallback<'_>) {
     for (record, index) in bytes.chunks(len).zip(0..) {
         let at = index as usize * len;
         if record.len() < len {
-            on(unparsed_piece(at, record.len(), "rest", "truncated record"));
+            on(unparsed_span(at, record.len(), "rest", "truncated record"));
             return;
         }
         for field in fields {
-            on(field_piece(record, at, field, Part::Record(index), None));
+            on(field_span(record, at, field, EnclosingStructure::FixedSizeRecord(index), None));
         }
     }
 }
 
 /// Creates the span for a field of a fixed-size record that starts at byte `base`.
-fn field_piece(
+fn field_span(
     record: &[u8],
     base: usize,
     field: &Field,
-    part: Part,
+    part: EnclosingStructure,
     error: Option<String>,
-) -> Piece {
+) -> AnnotatedSpan {
     let name = field.name;
     let (value, colour) = match (name, field.kind) {
         (name, _) if name.ends_with("checksum") => {
@@ -283,7 +283,7 @@ fn field_piece(
         }
         (name, _) if name.ends_with("timestamp") || name == "ceiling_us" => {
             let value = read_number(record, field) as u64;
-            (format!("{value} {}", Utc(value)), Colour::ServerAssigned)
+            (format!("{value} {}", UtcTimestamp(value)), Colour::ServerAssigned)
         }
         ("base_offset" | "partition_id", _) => {
             (read_number(record, field).to_string(), Colour::ServerAssigned)
@@ -291,12 +291,12 @@ fn field_piece(
         ("reserved", _) => (read_number(record, field).to_string(), Colour::Dim),
         _ => (read_number(record, field).to_string(), Colour::Size),
     };
-    Piece { at: base + field.at, len: field.size, part, name, value, colour, error }
+    AnnotatedSpan { start: base + field.at, len: field.size, structure: part, name, value, colour, error }
 }
 
-fn unparsed_piece(at: usize, len: usize, name: &'static str, why: &str) -> Piece {
+fn unparsed_span(at: usize, len: usize, name: &'static str, why: &str) -> AnnotatedSpan {
     let (value, error) = (format!("{len} bytes"), Some(why.to_string()));
-    Piece { at, len, part: Part::Unparsed, name, value, colour: Colour::Dim, error }
+    AnnotatedSpan { start: at, len, structure: EnclosingStructure::Unparsed, name, value, colour: Colour::Dim, error }
 }
 
 fn checksum_error(computed: u128) -> String {
@@ -325,29 +325,29 @@ mod tests {
         builder.finish().expect("a batch")
     }
 
-    fn pieces(bytes: &[u8]) -> Vec<Piece> {
-        let mut pieces = Vec::new();
-        annotate_batch(bytes, &mut |piece| pieces.push(piece));
-        pieces
+    fn collect_spans(bytes: &[u8]) -> Vec<AnnotatedSpan> {
+        let mut spans = Vec::new();
+        annotate_batch(bytes, &mut |span| spans.push(span));
+        spans
     }
 
     /// Annotates `bytes`, and asserts that the spans cover every byte exactly once and in order.
-    fn checked_pieces(bytes: &[u8]) -> Vec<Piece> {
-        let pieces = pieces(bytes);
-        let end = pieces.iter().fold(0, |at, piece| {
-            assert_eq!(piece.at, at, "{piece:?}");
-            at + piece.len
+    fn collect_spans_asserting_full_coverage(bytes: &[u8]) -> Vec<AnnotatedSpan> {
+        let spans = collect_spans(bytes);
+        let end = spans.iter().fold(0, |at, span| {
+            assert_eq!(span.start, at, "{span:?}");
+            at + span.len
         });
         assert_eq!(end, bytes.len());
-        pieces
+        spans
     }
 
     #[test]
-    fn a_valid_batch_has_no_invalid_pieces() {
-        let pieces = checked_pieces(&example_batch());
-        assert!(pieces.iter().all(|piece| piece.error.is_none()), "{pieces:#?}");
+    fn annotating_a_valid_batch_marks_no_field_as_invalid() {
+        let spans = collect_spans_asserting_full_coverage(&example_batch());
+        assert!(spans.iter().all(|piece| piece.error.is_none()), "{spans:#?}");
         let value = |name: &str| {
-            pieces.iter().filter(|p| p.name == name).map(|p| p.value.clone()).collect::<Vec<_>>()
+            spans.iter().filter(|p| p.name == name).map(|p| p.value.clone()).collect::<Vec<_>>()
         };
         assert_eq!(value("key"), ["\"k\"", "\"text\""]);
         assert_eq!(value("value"), ["7", "\"x\""]);
@@ -362,27 +362,27 @@ mod tests {
             for bit in 0..8 {
                 let mut bytes = good.clone();
                 bytes[at] ^= 1 << bit;
-                let error = checked_pieces(&bytes).into_iter().any(|piece| piece.error.is_some());
+                let error = collect_spans_asserting_full_coverage(&bytes).into_iter().any(|span| span.error.is_some());
                 assert!(error, "byte {at}, bit {bit}");
             }
         }
         for len in 0..good.len() {
             assert!(
-                checked_pieces(&good[..len]).iter().any(|p| p.error.is_some()) || len == 0,
+                collect_spans_asserting_full_coverage(&good[..len]).iter().any(|p| p.error.is_some()) || len == 0,
                 "{len}"
             );
         }
     }
 
     #[test]
-    fn the_producer_section_is_annotated_only_if_its_flag_is_set() {
+    fn reserved_header_bytes_are_shown_as_producer_fields_only_if_the_producer_flag_is_set() {
         let mut bytes = example_batch();
         bytes[52] = 1;
         bytes[56] = 9;
-        let pieces = checked_pieces(&bytes);
-        let id = pieces.iter().find(|piece| piece.name == "producer_id").expect("named");
+        let spans = collect_spans_asserting_full_coverage(&bytes);
+        let id = spans.iter().find(|span| span.name == "producer_id").expect("named");
         assert!(id.value == "9" && id.error.is_some());
         bytes[52] = 0;
-        assert!(checked_pieces(&bytes).iter().all(|piece| piece.name != "producer_id"));
+        assert!(collect_spans_asserting_full_coverage(&bytes).iter().all(|piece| piece.name != "producer_id"));
     }
 }

@@ -6,10 +6,10 @@ use std::io::{self, Write};
 use serde::{Serialize, Serializer};
 
 /// The writer that receives output.
-pub(crate) type Out<'w> = &'w mut dyn Write;
+pub(crate) type DynWriter<'w> = &'w mut dyn Write;
 
 /// Writes one value. I/O errors keep their kind, so a closed pipe is still recognised.
-pub(crate) fn write(out: Out<'_>, value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn write(out: DynWriter<'_>, value: &impl Serialize) -> io::Result<()> {
     Ok(value.serialize(&mut serde_json::Serializer::with_formatter(out, TerminalSafeFormatter))?)
 }
 
@@ -42,30 +42,30 @@ pub(crate) struct ListWriter {
 
 impl ListWriter {
     /// Opens the document.
-    pub(crate) fn begin(out: Out<'_>, name: &str) -> io::Result<ListWriter> {
+    pub(crate) fn begin(out: DynWriter<'_>, name: &str) -> io::Result<ListWriter> {
         write!(out, "{{\"schema\":1,\"{name}\":[")?;
         Ok(ListWriter { separator: "\n" })
     }
 
     /// Writes the separator that precedes an item.
-    pub(crate) fn before_item(&mut self, out: Out<'_>) -> io::Result<()> {
+    pub(crate) fn write_item_separator(&mut self, out: DynWriter<'_>) -> io::Result<()> {
         out.write_all(std::mem::replace(&mut self.separator, ",\n").as_bytes())
     }
 
     /// Closes this list, and opens another one in the same document.
-    pub(crate) fn begin_next(&mut self, out: Out<'_>, name: &str) -> io::Result<()> {
+    pub(crate) fn begin_next_list(&mut self, out: DynWriter<'_>, name: &str) -> io::Result<()> {
         self.separator = "\n";
         write!(out, "\n],\"{name}\":[")
     }
 
     /// Closes the document.
-    pub(crate) fn end(self, out: Out<'_>) -> io::Result<()> {
+    pub(crate) fn end(self, out: DynWriter<'_>) -> io::Result<()> {
         writeln!(out, "\n]}}")
     }
 }
 
 /// Writes one value and a newline.
-pub(crate) fn write_line(out: Out<'_>, value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn write_line(out: DynWriter<'_>, value: &impl Serialize) -> io::Result<()> {
     write(out, value)?;
     out.write_all(b"\n")
 }
@@ -115,9 +115,9 @@ impl Serialize for Hex<'_> {
 
 /// Serialises a float as a JSON number if it is finite, and otherwise as `"NaN"`, `"Infinity"` or
 /// `"-Infinity"`. It also serves for `f32` values, which convert to `f64` without loss.
-pub(crate) struct Float(pub(crate) f64);
+pub(crate) struct JsonFloat(pub(crate) f64);
 
-impl Serialize for Float {
+impl Serialize for JsonFloat {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0 {
             value if value.is_nan() => serializer.serialize_str("NaN"),
@@ -152,15 +152,15 @@ mod tests {
 
     #[test]
     fn non_finite_floats_are_written_as_strings() {
-        assert_eq!(to_json(Float(f64::NAN)), "\"NaN\"");
-        assert_eq!(to_json(Float(f64::INFINITY)), "\"Infinity\"");
-        assert_eq!(to_json(Float(f64::NEG_INFINITY)), "\"-Infinity\"");
-        assert_eq!(to_json(Float(-0.0)), "-0.0");
-        assert_eq!(to_json(Float(f64::from(0.1_f32))), "0.10000000149011612");
+        assert_eq!(to_json(JsonFloat(f64::NAN)), "\"NaN\"");
+        assert_eq!(to_json(JsonFloat(f64::INFINITY)), "\"Infinity\"");
+        assert_eq!(to_json(JsonFloat(f64::NEG_INFINITY)), "\"-Infinity\"");
+        assert_eq!(to_json(JsonFloat(-0.0)), "-0.0");
+        assert_eq!(to_json(JsonFloat(f64::from(0.1_f32))), "0.10000000149011612");
     }
 
     #[test]
-    fn hex_encodes_input_longer_than_one_chunk() {
+    fn hex_encoding_is_correct_for_input_longer_than_its_internal_buffer() {
         let bytes: Vec<u8> = (0..=255).chain(0..=3).collect();
         let expected: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
         assert_eq!(to_json(Hex(&bytes)), format!("\"{expected}\""));

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display};
 
 /// The width that tables and reports are laid out for.
-pub(crate) const COLUMNS: usize = 120;
+pub(crate) const LINE_WIDTH_MAX: usize = 120;
 
 /// The indentation of continuation lines. It equals the width of a report's first column, which
 /// holds a verdict such as `clean` or `corrupt`.
@@ -17,11 +17,11 @@ impl Display for WrappedLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let WrappedLine(subject, details) = self;
         let line = format!("{subject}: {details}");
-        if line.chars().count() <= COLUMNS {
+        if line.chars().count() <= LINE_WIDTH_MAX {
             return f.write_str(&line);
         }
         write!(f, "{subject}:")?;
-        wrap_lines(details, COLUMNS - INDENT)
+        wrap_lines(details, LINE_WIDTH_MAX - INDENT)
             .try_for_each(|line| write!(f, "\n{:INDENT$}{line}", ""))
     }
 }

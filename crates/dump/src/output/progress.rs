@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::failure::EscapedPath;
-use crate::output::units::Bytes;
+use crate::output::units::HumanBytes;
 
 /// Files up to this length are read too quickly to need a progress line.
 const LARGE_FILE_BYTES: u64 = 1 << 30;
@@ -16,10 +16,10 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(crate) struct Progress {
     path: PathBuf,
-    len: u64,
+    file_len: u64,
     started: Instant,
     last_printed: Option<Instant>,
-    calls: u32,
+    update_count: u32,
 }
 
 impl Progress {
@@ -27,14 +27,14 @@ impl Progress {
     pub(crate) fn for_file(path: &Path, len: u64) -> Option<Progress> {
         let shown = len > LARGE_FILE_BYTES && std::io::stderr().is_terminal();
         let path = path.to_path_buf();
-        shown.then(|| Progress { path, len, started: Instant::now(), last_printed: None, calls: 0 })
+        shown.then(|| Progress { path, file_len: len, started: Instant::now(), last_printed: None, update_count: 0 })
     }
 
     /// Records that the file has been read up to `at`, and updates the line if it is due.
     pub(crate) fn update(&mut self, at: u64) {
         // Read the clock only on every 64th call, because there may be one call per batch.
-        self.calls = self.calls.wrapping_add(1);
-        if !self.calls.is_multiple_of(64) {
+        self.update_count = self.update_count.wrapping_add(1);
+        if !self.update_count.is_multiple_of(64) {
             return;
         }
         let now = Instant::now();
@@ -43,9 +43,9 @@ impl Progress {
         }
         self.last_printed = Some(now);
         let seconds = (now - self.started).as_secs_f64();
-        let rate = Bytes((at as f64 / seconds) as u64);
-        let percent = at as f64 * 100.0 / self.len as f64;
-        let (path, len) = (EscapedPath(&self.path), Bytes(self.len));
+        let rate = HumanBytes((at as f64 / seconds) as u64);
+        let percent = at as f64 * 100.0 / self.file_len as f64;
+        let (path, len) = (EscapedPath(&self.path), HumanBytes(self.file_len));
         let _ = write!(std::io::stderr(), "\r\x1b[K{path}: {percent:.1} % of {len}, {rate}/s");
     }
 }

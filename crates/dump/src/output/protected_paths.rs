@@ -15,7 +15,7 @@ use crate::source::discover::{self, INCOMPLETE_RESTORE_FILE};
 use crate::source::input::is_stdin;
 
 /// Any of these files identifies a data directory.
-const DATA_DIR_FILES: [&str; 4] =
+const DATA_DIR_MARKER_FILES: [&str; 4] =
     ["catalog.redb", OWNER_FILE, INCOMPLETE_BACKUP_FILE, INCOMPLETE_RESTORE_FILE];
 
 /// Checks an output path against the protected directories: inputs, partitions and data
@@ -26,15 +26,15 @@ const DATA_DIR_FILES: [&str; 4] =
 /// directory, the file created in it is named like a segment, which is a name that an engine uses.
 /// An existing file passes this check, because [`super::destination::create`] refuses to overwrite
 /// it.
-pub(crate) fn check_output(output: &Path, inputs: &[PathBuf]) -> Result<Option<String>, Failure> {
+pub(crate) fn check_output_path_is_safe(output: &Path, inputs: &[PathBuf]) -> Result<Option<String>, Failure> {
     let (dir, is_reserved_name) = match fs::metadata(output) {
         _ if is_stdout(output) => return Ok(None),
         Ok(metadata) if metadata.is_dir() => (output, true),
         Ok(_) => return Ok(None),
-        Err(_) => (parent(output), discover::has_reserved_name(output)),
+        Err(_) => (parent_or_current_dir(output), discover::has_reserved_name(output)),
     };
-    match protected_location(dir, is_reserved_name, inputs) {
-        Some(location) if is_reserved_name => Err(refusal(output, &format!("into {location}"))),
+    match describe_enclosing_protected_dir(dir, is_reserved_name, inputs) {
+        Some(location) if is_reserved_name => Err(write_refused_error(output, &format!("into {location}"))),
         location => Ok(location.map(|location| {
             format!(
                 "warning: {} is in {location}; write it to another directory",
@@ -46,22 +46,22 @@ pub(crate) fn check_output(output: &Path, inputs: &[PathBuf]) -> Result<Option<S
 
 /// Fails if standard output is redirected to an input, or to a file that an engine uses. Any other
 /// file in a protected directory gets a warning: the shell has created it already, and it does no harm.
-pub(crate) fn check_stdout(inputs: &[PathBuf]) -> Result<Option<String>, Failure> {
+pub(crate) fn check_stdout_redirect_is_safe(inputs: &[PathBuf]) -> Result<Option<String>, Failure> {
     let link = Path::new("/proc/self/fd/1");
     let Some(file) = fs::metadata(link).ok().filter(Metadata::is_file) else { return Ok(None) };
     let name = Path::new("standard output");
     if let Some(input) = inputs.iter().find_map(|input| find_same_file(input, &file)) {
-        return Err(refusal(name, &format!("to the input {}", EscapedPath(&input))));
+        return Err(write_refused_error(name, &format!("to the input {}", EscapedPath(&input))));
     }
     let Ok(path) = link.canonicalize() else { return Ok(None) };
     let is_reserved_name = discover::has_reserved_name(&path);
-    match protected_location(parent(&path), is_reserved_name, inputs) {
+    match describe_enclosing_protected_dir(parent_or_current_dir(&path), is_reserved_name, inputs) {
         Some(location) if is_reserved_name => {
             let note = match file.len() {
                 0 => " (the shell has created or emptied that file; if it is new, delete it)",
                 _ => "",
             };
-            Err(refusal(name, &format!("to {} in {location}{note}", EscapedPath(&path))))
+            Err(write_refused_error(name, &format!("to {} in {location}{note}", EscapedPath(&path))))
         }
         Some(location) => Ok(Some(format!(
             "warning: standard output is a file in {location}; redirect it to another directory"
@@ -70,7 +70,7 @@ pub(crate) fn check_stdout(inputs: &[PathBuf]) -> Result<Option<String>, Failure
     }
 }
 
-fn refusal(output: &Path, location: &str) -> Failure {
+fn write_refused_error(output: &Path, location: &str) -> Failure {
     Failure::unusable_path(
         output,
         format!("refusing to write {location}; choose another directory"),
@@ -78,7 +78,7 @@ fn refusal(output: &Path, location: &str) -> Failure {
 }
 
 /// Describes the protected directory that a new file in `dir` would be in, if there is one.
-fn protected_location(dir: &Path, is_reserved_name: bool, inputs: &[PathBuf]) -> Option<String> {
+fn describe_enclosing_protected_dir(dir: &Path, is_reserved_name: bool, inputs: &[PathBuf]) -> Option<String> {
     let real = dir.canonicalize().ok()?;
     let enclosing = enclosing_dirs(dir);
     let described = |what: &str, dir: &Path| Some(format!("the {what} {}", EscapedPath(dir)));
@@ -89,7 +89,7 @@ fn protected_location(dir: &Path, is_reserved_name: bool, inputs: &[PathBuf]) ->
     // directory into which `streams` was copied. Then only that directory itself and `streams` are
     // protected, not its other subdirectories.
     let is_data_dir = |dir: &&PathBuf| {
-        DATA_DIR_FILES.iter().any(|name| dir.join(name).exists())
+        DATA_DIR_MARKER_FILES.iter().any(|name| dir.join(name).exists())
             || (**dir == real || enclosing.contains(&dir.join("streams"))) && has_streams(dir)
     };
     if let Some(dir) = enclosing.iter().find(is_data_dir) {
@@ -106,10 +106,10 @@ fn protected_location(dir: &Path, is_reserved_name: bool, inputs: &[PathBuf]) ->
     // A directory that holds copies of segments may receive other files, but not a file whose name
     // would make it part of the same log.
     let is_input_here = |input: &PathBuf| {
-        let is_here = |path: PathBuf| has_log_name(&path) && parent(&path) == real;
+        let is_here = |path: PathBuf| has_segment_or_index_name(&path) && parent_or_current_dir(&path) == real;
         input.canonicalize().is_ok_and(is_here)
     };
-    let is_index = |path: &Path| has_log_name(path) && path.extension() != Some("log".as_ref());
+    let is_index = |path: &Path| has_segment_or_index_name(path) && path.extension() != Some("log".as_ref());
     if is_reserved_name && (inputs.iter().any(is_input_here) || has_entry(&real, is_index)) {
         return described("segment directory", &real);
     }
@@ -139,7 +139,7 @@ fn is_partition(dir: &Path) -> bool {
     match (dir.join("manifest").is_file(), discover::partition_id(dir).is_some()) {
         (true, true) => true,
         (false, false) => false,
-        _ => has_entry(dir, has_log_name),
+        _ => has_entry(dir, has_segment_or_index_name),
     }
 }
 
@@ -160,9 +160,9 @@ fn find_same_file(input: &Path, file: &Metadata) -> Option<PathBuf> {
         for (entry, _) in discover::list(&dir).unwrap_or_default() {
             let path = entry.path();
             let Ok(metadata) = fs::metadata(&path) else { continue };
-            if metadata.is_dir() && visited.insert(file_id(&metadata)) {
+            if metadata.is_dir() && visited.insert(device_and_inode(&metadata)) {
                 dirs.push(path);
-            } else if file_id(&metadata) == file_id(file) && discover::has_reserved_name(&path) {
+            } else if device_and_inode(&metadata) == device_and_inode(file) && discover::has_reserved_name(&path) {
                 return Some(path);
             }
         }
@@ -170,7 +170,7 @@ fn find_same_file(input: &Path, file: &Metadata) -> Option<PathBuf> {
     None
 }
 
-fn has_log_name(path: &Path) -> bool {
+fn has_segment_or_index_name(path: &Path) -> bool {
     path.file_name().and_then(|name| parse_file_name(name.to_str()?)).is_some()
 }
 
@@ -178,14 +178,14 @@ fn has_entry(dir: &Path, is_wanted: impl Fn(&Path) -> bool) -> bool {
     fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| is_wanted(&entry.path()))
 }
 
-fn file_id(metadata: &Metadata) -> (u64, u64) {
+fn device_and_inode(metadata: &Metadata) -> (u64, u64) {
     (metadata.dev(), metadata.ino())
 }
 
 fn is_same_file(path: &Path, other: &Metadata) -> bool {
-    fs::metadata(path).is_ok_and(|metadata| file_id(&metadata) == file_id(other))
+    fs::metadata(path).is_ok_and(|metadata| device_and_inode(&metadata) == device_and_inode(other))
 }
 
-fn parent(path: &Path) -> &Path {
+fn parent_or_current_dir(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -12,10 +12,10 @@ use corelog_format::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::output::json::{DisplayString, Float, Hex, LazySeq};
+use crate::output::json::{DisplayString, JsonFloat, Hex, LazySeq};
 
 /// `{"kind": "numeric" | "string", "value": ..}`
-pub(crate) fn identifier(id: &Identifier<'_>) -> Value {
+pub(crate) fn identifier_json(id: &Identifier<'_>) -> Value {
     match id {
         Identifier::Numeric(value) => json!({"kind": "numeric", "value": value}),
         Identifier::String(value) => json!({"kind": "string", "value": value.as_str()}),
@@ -23,16 +23,16 @@ pub(crate) fn identifier(id: &Identifier<'_>) -> Value {
 }
 
 /// `{"kind": "consumer" | "consumer_group", "id": identifier}`
-pub(crate) fn consumer(consumer: &Consumer<'_>) -> Value {
+pub(crate) fn consumer_json(consumer: &Consumer<'_>) -> Value {
     let kind = match consumer.kind {
         ConsumerKind::Consumer => "consumer",
         ConsumerKind::ConsumerGroup => "consumer_group",
     };
-    json!({"kind": kind, "id": identifier(&consumer.id)})
+    json!({"kind": kind, "id": identifier_json(&consumer.id)})
 }
 
 /// `{"kind": "balanced"}`, or `"partition_id"` or `"messages_key"` with a value.
-pub(crate) fn partitioning(partitioning: &Partitioning<'_>) -> Value {
+pub(crate) fn partitioning_json(partitioning: &Partitioning<'_>) -> Value {
     match partitioning {
         Partitioning::Balanced => json!({"kind": "balanced"}),
         Partitioning::PartitionId(id) => json!({"kind": "partition_id", "value": id}),
@@ -43,7 +43,7 @@ pub(crate) fn partitioning(partitioning: &Partitioning<'_>) -> Value {
 }
 
 /// `{"kind": "offset" | "timestamp" | "first" | "last" | "next", "value": u64}`
-pub(crate) fn polling_strategy(strategy: PollingStrategy) -> Value {
+pub(crate) fn polling_strategy_json(strategy: PollingStrategy) -> Value {
     let kind = match strategy.kind {
         PollingKind::Offset => "offset",
         PollingKind::Timestamp => "timestamp",
@@ -61,7 +61,7 @@ enum HeaderEntry<'a> {
     Pair {
         key: HeaderKey<'a>,
         #[serde(flatten)]
-        value: TypedValue<'a>,
+        value: TypedHeaderValue<'a>,
     },
     Malformed {
         error: DisplayString<FormatError>,
@@ -73,25 +73,25 @@ enum HeaderEntry<'a> {
 #[serde(untagged)]
 enum HeaderKey<'a> {
     String(&'a str),
-    Other(TypedValue<'a>),
+    Other(TypedHeaderValue<'a>),
 }
 
 #[derive(Serialize)]
-struct TypedValue<'a> {
+struct TypedHeaderValue<'a> {
     kind: &'static str,
     /// The numeric code, present only if the kind is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<u8>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<Scalar<'a>>,
+    value: Option<JsonScalar<'a>>,
     /// Replaces `value` if the data does not fit the kind.
     #[serde(skip_serializing_if = "Option::is_none")]
-    invalid: Option<Scalar<'a>>,
+    invalid: Option<JsonScalar<'a>>,
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Scalar<'a> {
+enum JsonScalar<'a> {
     Bytes(Hex<'a>),
     String(&'a str),
     Bool(bool),
@@ -99,33 +99,33 @@ enum Scalar<'a> {
     Uint(u64),
     WideInt(DisplayString<i128>),
     WideUint(DisplayString<u128>),
-    Float(Float),
+    Float(JsonFloat),
 }
 
-fn typed_value(header_value: HeaderValue<'_>) -> TypedValue<'_> {
+fn typed_value(header_value: HeaderValue<'_>) -> TypedHeaderValue<'_> {
     let scalar = Some(match header_value {
         HeaderValue::Raw(bytes)
         | HeaderValue::Unknown { bytes, .. }
-        | HeaderValue::Invalid { bytes, .. } => Scalar::Bytes(Hex(bytes)),
-        HeaderValue::String(text) => Scalar::String(text),
-        HeaderValue::Bool(value) => Scalar::Bool(value),
-        HeaderValue::Int8(value) => Scalar::Int(value.into()),
-        HeaderValue::Int16(value) => Scalar::Int(value.into()),
-        HeaderValue::Int32(value) => Scalar::Int(value.into()),
-        HeaderValue::Int64(value) => Scalar::Int(value),
-        HeaderValue::Uint8(value) => Scalar::Uint(value.into()),
-        HeaderValue::Uint16(value) => Scalar::Uint(value.into()),
-        HeaderValue::Uint32(value) => Scalar::Uint(value.into()),
-        HeaderValue::Uint64(value) => Scalar::Uint(value),
-        HeaderValue::Int128(value) => Scalar::WideInt(DisplayString(value)),
-        HeaderValue::Uint128(value) => Scalar::WideUint(DisplayString(value)),
-        HeaderValue::Float32(value) => Scalar::Float(Float(value.into())),
-        HeaderValue::Float64(value) => Scalar::Float(Float(value)),
+        | HeaderValue::Invalid { bytes, .. } => JsonScalar::Bytes(Hex(bytes)),
+        HeaderValue::String(text) => JsonScalar::String(text),
+        HeaderValue::Bool(value) => JsonScalar::Bool(value),
+        HeaderValue::Int8(value) => JsonScalar::Int(value.into()),
+        HeaderValue::Int16(value) => JsonScalar::Int(value.into()),
+        HeaderValue::Int32(value) => JsonScalar::Int(value.into()),
+        HeaderValue::Int64(value) => JsonScalar::Int(value),
+        HeaderValue::Uint8(value) => JsonScalar::Uint(value.into()),
+        HeaderValue::Uint16(value) => JsonScalar::Uint(value.into()),
+        HeaderValue::Uint32(value) => JsonScalar::Uint(value.into()),
+        HeaderValue::Uint64(value) => JsonScalar::Uint(value),
+        HeaderValue::Int128(value) => JsonScalar::WideInt(DisplayString(value)),
+        HeaderValue::Uint128(value) => JsonScalar::WideUint(DisplayString(value)),
+        HeaderValue::Float32(value) => JsonScalar::Float(JsonFloat(value.into())),
+        HeaderValue::Float64(value) => JsonScalar::Float(JsonFloat(value)),
     });
     let is_invalid = matches!(header_value, HeaderValue::Invalid { .. });
     let (value, invalid) = if is_invalid { (None, scalar) } else { (scalar, None) };
     let kind = header_value.kind().map_or("unknown", |kind| kind.name());
-    TypedValue {
+    TypedHeaderValue {
         kind,
         code: header_value.kind().is_none().then(|| header_value.code()),
         value,
@@ -134,14 +134,14 @@ fn typed_value(header_value: HeaderValue<'_>) -> TypedValue<'_> {
 }
 
 /// Renders one header as `{"key", "kind", "value"}`.
-pub(crate) fn header<'a>(key: &'a str, value: HeaderValue<'a>) -> impl Serialize {
+pub(crate) fn user_header_json<'a>(key: &'a str, value: HeaderValue<'a>) -> impl Serialize {
     HeaderEntry::Pair { key: HeaderKey::String(key), value: typed_value(value) }
 }
 
 /// Renders the user headers of a stored message as a list. Nothing is omitted: a key that is not a
 /// string is rendered as a typed value, and a malformed block ends with
 /// `{"error": .., "block": hex}`.
-pub(crate) fn stored_headers(headers: UserHeaders<'_>) -> impl Serialize {
+pub(crate) fn user_headers_json(headers: UserHeaders<'_>) -> impl Serialize {
     LazySeq(move || {
         headers.untyped().map(move |pair| match pair {
             Ok((HeaderValue::String(key), value)) => {
@@ -160,7 +160,7 @@ pub(crate) fn stored_headers(headers: UserHeaders<'_>) -> impl Serialize {
 
 /// The fields of a batch header.
 #[derive(Serialize)]
-pub(crate) struct BatchFields {
+pub(crate) struct BatchHeaderJson {
     partition_id: u64,
     base_offset: u64,
     base_timestamp: u64,
@@ -170,9 +170,9 @@ pub(crate) struct BatchFields {
     message_count: u32,
 }
 
-impl From<&BatchHeader> for BatchFields {
+impl From<&BatchHeader> for BatchHeaderJson {
     fn from(header: &BatchHeader) -> Self {
-        BatchFields {
+        BatchHeaderJson {
             partition_id: header.partition_id,
             base_offset: header.base_offset,
             base_timestamp: header.base_timestamp,
@@ -185,7 +185,7 @@ impl From<&BatchHeader> for BatchFields {
 }
 
 /// The fields of a message, without its payload.
-pub(crate) fn message<'a>(header: &BatchHeader, frame: &Frame<'a>) -> impl Serialize + use<'a> {
+pub(crate) fn message_json<'a>(header: &BatchHeader, frame: &Frame<'a>) -> impl Serialize + use<'a> {
     #[derive(Serialize)]
     struct Message<H> {
         id: DisplayString<u128>,
@@ -196,15 +196,15 @@ pub(crate) fn message<'a>(header: &BatchHeader, frame: &Frame<'a>) -> impl Seria
     }
     Message {
         id: DisplayString(frame.id()),
-        offset: offset(header, frame),
+        offset: message_offset(header, frame),
         origin_timestamp: origin_timestamp(header, frame),
         payload_length: frame.payload().len(),
-        user_headers: stored_headers(frame.user_headers()),
+        user_headers: user_headers_json(frame.user_headers()),
     }
 }
 
 /// Returns a message's offset. The addition saturates, because a stored batch may hold any delta.
-pub(crate) fn offset(header: &BatchHeader, frame: &Frame<'_>) -> u64 {
+pub(crate) fn message_offset(header: &BatchHeader, frame: &Frame<'_>) -> u64 {
     header.base_offset.saturating_add(u64::from(frame.offset_delta()))
 }
 
@@ -214,16 +214,16 @@ pub(crate) fn origin_timestamp(header: &BatchHeader, frame: &Frame<'_>) -> u64 {
 }
 
 /// Displays user headers as `key=value key=value`, with strings quoted and escaped.
-pub(crate) struct HumanHeaders<'a>(pub(crate) UserHeaders<'a>);
+pub(crate) struct UserHeadersDisplay<'a>(pub(crate) UserHeaders<'a>);
 
-impl Display for HumanHeaders<'_> {
+impl Display for UserHeadersDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, pair) in self.0.untyped().enumerate() {
             if index > 0 {
                 f.write_str(" ")?;
             }
             match pair {
-                Ok((key, value)) => write!(f, "{}={}", HumanValue(&key), HumanValue(&value))?,
+                Ok((key, value)) => write!(f, "{}={}", HeaderValueDisplay(&key), HeaderValueDisplay(&value))?,
                 Err(error) => write!(f, "[{error}]")?,
             }
         }
@@ -232,9 +232,9 @@ impl Display for HumanHeaders<'_> {
 }
 
 /// Displays one header value as text.
-pub(crate) struct HumanValue<'a>(pub(crate) &'a HeaderValue<'a>);
+pub(crate) struct HeaderValueDisplay<'a>(pub(crate) &'a HeaderValue<'a>);
 
-impl Display for HumanValue<'_> {
+impl Display for HeaderValueDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             HeaderValue::Raw(bytes) => write!(f, "0x{}", Hex(bytes)),

@@ -11,62 +11,62 @@ use clap::ValueEnum;
 use corelog_format::{BatchHeader, Frame};
 use serde::Serialize;
 
-use crate::output::json::{self, DisplayString, Hex, Out};
+use crate::output::json::{self, DisplayString, Hex, DynWriter};
 use crate::output::topic_names::TopicNames;
-use crate::output::render::{self, BatchFields, HumanHeaders};
+use crate::output::render::{self, BatchHeaderJson, UserHeadersDisplay};
 use crate::output::style::{Colour, Style};
-use crate::output::time::Utc;
+use crate::output::time::UtcTimestamp;
 
-const SCHEMA: u64 = 1;
+const JSON_SCHEMA_VERSION: u64 = 1;
 
 /// The format and the context of an output line.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RowFormat<'a> {
     /// Whether to print one line per message instead of one per batch.
-    pub(crate) messages: bool,
+    pub(crate) one_row_per_message: bool,
     /// Whether a message's text line includes its partition id.
     pub(crate) show_partition: bool,
     /// Whether to print JSON objects instead of text.
     pub(crate) ndjson: bool,
     /// Whether the JSON objects are items of a list, so that no newline follows them.
-    pub(crate) in_list: bool,
+    pub(crate) is_in_json_array: bool,
     /// How payloads are printed.
-    pub(crate) payload: Payload,
+    pub(crate) payload_encoding: PayloadEncoding,
     /// For a batch in a journal, the incarnation of its partition.
-    pub(crate) journal: Option<u64>,
+    pub(crate) journal_record_incarnation: Option<u64>,
     /// The batch's stream and topic, if they are known.
     pub(crate) names: Option<&'a TopicNames>,
 }
 
 /// Marks a row as coming from a journal.
 #[derive(Serialize)]
-struct InJournal {
+struct JournalOriginJson {
     incarnation: u64,
 }
 
 impl RowFormat<'_> {
-    fn in_journal(self) -> Option<InJournal> {
-        self.journal.map(|incarnation| InJournal { incarnation })
+    fn journal_origin(self) -> Option<JournalOriginJson> {
+        self.journal_record_incarnation.map(|incarnation| JournalOriginJson { incarnation })
     }
 
     /// Prefixes a text line with `journal` if its batch comes from a journal.
-    fn write_journal_label(self, out: Out<'_>, style: Style) -> io::Result<()> {
-        self.journal.map_or(Ok(()), |_| write!(out, "{} ", style.paint(Colour::Title, "journal")))
+    fn write_journal_label(self, out: DynWriter<'_>, style: Style) -> io::Result<()> {
+        self.journal_record_incarnation.map_or(Ok(()), |_| write!(out, "{} ", style.paint(Colour::Title, "journal")))
     }
 
-    fn write_topic(self, out: Out<'_>, style: Style) -> io::Result<()> {
+    fn write_topic(self, out: DynWriter<'_>, style: Style) -> io::Result<()> {
         let Some(names) = self.names else { return Ok(()) };
-        write!(out, " {} {names}", style.paint(Colour::Name, "topic"))
+        write!(out, " {} {names}", style.paint(Colour::FieldName, "topic"))
     }
 
-    fn write_json(self, out: Out<'_>, row: &impl Serialize) -> io::Result<()> {
-        if self.in_list { json::write(out, row) } else { json::write_line(out, row) }
+    fn write_json(self, out: DynWriter<'_>, row: &impl Serialize) -> io::Result<()> {
+        if self.is_in_json_array { json::write(out, row) } else { json::write_line(out, row) }
     }
 }
 
 /// How payloads are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Payload {
+pub(crate) enum PayloadEncoding {
     /// UTF-8, with invalid bytes replaced by U+FFFD and control characters escaped.
     Text,
     /// Two hex digits per byte.
@@ -83,11 +83,11 @@ struct BatchRow<'a> {
     path: Cow<'a, str>,
     position: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    journal: Option<InJournal>,
+    journal: Option<JournalOriginJson>,
     #[serde(flatten)]
     names: Option<&'a TopicNames>,
     #[serde(flatten)]
-    header: BatchFields,
+    header: BatchHeaderJson,
 }
 
 #[derive(Serialize)]
@@ -96,7 +96,7 @@ struct MessageRow<'a, M> {
     partition_id: u64,
     batch_position: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    journal: Option<InJournal>,
+    journal: Option<JournalOriginJson>,
     #[serde(flatten)]
     names: Option<&'a TopicNames>,
     base_timestamp: u64,
@@ -115,12 +115,12 @@ fn base64(bytes: &[u8]) -> Base64<'_> {
     DisplayString(Base64Display::new(bytes, &STANDARD))
 }
 
-/// Whether the row of a message needs a warning. Pass it to `Session::warn_if_lossy`.
+/// Whether the row of a message needs a warning. Pass it to `Session::warn_if_payload_is_not_utf8`.
 #[must_use]
 pub(crate) enum RowStatus {
-    AsRequested,
+    NoWarningNeeded,
     /// The row is JSON, and invalid UTF-8 in its `payload` was replaced.
-    Lossy {
+    InvalidUtf8Replaced {
         offset: u64,
     },
 }
@@ -133,12 +133,12 @@ enum EncodedPayload<'a> {
     Base64(Base64<'a>),
 }
 
-fn encode(payload: &[u8], encoding: Payload) -> Option<EncodedPayload<'_>> {
+fn encode(payload: &[u8], encoding: PayloadEncoding) -> Option<EncodedPayload<'_>> {
     match encoding {
-        Payload::Text => Some(EncodedPayload::Text(String::from_utf8_lossy(payload))),
-        Payload::Hex => Some(EncodedPayload::Hex(Hex(payload))),
-        Payload::Base64 => Some(EncodedPayload::Base64(base64(payload))),
-        Payload::None => None,
+        PayloadEncoding::Text => Some(EncodedPayload::Text(String::from_utf8_lossy(payload))),
+        PayloadEncoding::Hex => Some(EncodedPayload::Hex(Hex(payload))),
+        PayloadEncoding::Base64 => Some(EncodedPayload::Base64(base64(payload))),
+        PayloadEncoding::None => None,
     }
 }
 
@@ -153,13 +153,13 @@ pub(crate) fn write_batch_row(
 ) -> io::Result<()> {
     if row_format.ndjson {
         let (path, journal, header) =
-            (path.to_string_lossy(), row_format.in_journal(), header.into());
+            (path.to_string_lossy(), row_format.journal_origin(), header.into());
         let names = row_format.names;
-        let row = BatchRow { schema: SCHEMA, path, position: at, journal, names, header };
+        let row = BatchRow { schema: JSON_SCHEMA_VERSION, path, position: at, journal, names, header };
         return row_format.write_json(out, &row);
     }
     row_format.write_journal_label(out, style)?;
-    let name = |name| style.paint(Colour::Name, name);
+    let name = |name| style.paint(Colour::FieldName, name);
     write!(
         out,
         "@{at} {} {}..{} {} {} {} {} {} {} {} {}",
@@ -167,7 +167,7 @@ pub(crate) fn write_batch_row(
         header.base_offset,
         header.base_offset.saturating_add(u64::from(header.message_count)),
         name("time"),
-        style.paint(Colour::ServerAssigned, Utc(header.base_timestamp)),
+        style.paint(Colour::ServerAssigned, UtcTimestamp(header.base_timestamp)),
         name("messages"),
         header.message_count,
         name("bytes"),
@@ -175,9 +175,9 @@ pub(crate) fn write_batch_row(
         name("partition"),
         header.partition_id,
     )?;
-    if !style.is_brief {
+    if !style.omits_detail_columns {
         let sum = format_args!("{:#018x}", header.batch_checksum);
-        let (origin, sum) = (Utc(header.origin_timestamp), style.paint(Colour::Checksum, sum));
+        let (origin, sum) = (UtcTimestamp(header.origin_timestamp), style.paint(Colour::Checksum, sum));
         write!(out, " {} {origin} {} {sum}", name("origin"), name("sum"))?;
     }
     row_format.write_topic(out, style)?;
@@ -194,35 +194,35 @@ pub(crate) fn write_message_row(
     style: Style,
 ) -> io::Result<RowStatus> {
     if row_format.ndjson {
-        let payload = encode(frame.payload(), row_format.payload);
+        let payload = encode(frame.payload(), row_format.payload_encoding);
         let is_lossy = matches!(payload, Some(EncodedPayload::Text(Cow::Owned(_))));
         let row = MessageRow {
-            schema: SCHEMA,
+            schema: JSON_SCHEMA_VERSION,
             partition_id: header.partition_id,
             batch_position: at,
-            journal: row_format.in_journal(),
+            journal: row_format.journal_origin(),
             names: row_format.names,
             base_timestamp: header.base_timestamp,
-            message: render::message(header, frame),
+            message: render::message_json(header, frame),
             payload,
             payload_base64: is_lossy.then(|| base64(frame.payload())),
         };
         row_format.write_json(out, &row)?;
-        let offset = render::offset(header, frame);
-        return Ok(if is_lossy { RowStatus::Lossy { offset } } else { RowStatus::AsRequested });
+        let offset = render::message_offset(header, frame);
+        return Ok(if is_lossy { RowStatus::InvalidUtf8Replaced { offset } } else { RowStatus::NoWarningNeeded });
     }
     row_format.write_journal_label(out, style)?;
-    let name = |name| style.paint(Colour::Name, name);
+    let name = |name| style.paint(Colour::FieldName, name);
     write!(
         out,
         "{} {} {} {}",
         name("offset"),
-        render::offset(header, frame),
+        render::message_offset(header, frame),
         name("time"),
-        style.paint(Colour::ServerAssigned, Utc(header.base_timestamp)),
+        style.paint(Colour::ServerAssigned, UtcTimestamp(header.base_timestamp)),
     )?;
-    if !style.is_brief {
-        let origin = Utc(render::origin_timestamp(header, frame));
+    if !style.omits_detail_columns {
+        let origin = UtcTimestamp(render::origin_timestamp(header, frame));
         write!(out, " {} {origin} {} {}", name("origin"), name("id"), frame.id())?;
     }
     row_format.write_topic(out, style)?;
@@ -231,23 +231,23 @@ pub(crate) fn write_message_row(
     }
     write!(out, " {} {}", name("payload"), style.paint(Colour::Size, frame.payload().len()))?;
     if !frame.user_headers().is_empty() {
-        write!(out, " {} {}", name("headers"), HumanHeaders(frame.user_headers()))?;
+        write!(out, " {} {}", name("headers"), UserHeadersDisplay(frame.user_headers()))?;
     }
-    write_text_payload(out, frame.payload(), row_format.payload, style)?;
-    out.write_all(b"\n").map(|()| RowStatus::AsRequested)
+    write_text_payload(out, frame.payload(), row_format.payload_encoding, style)?;
+    out.write_all(b"\n").map(|()| RowStatus::NoWarningNeeded)
 }
 
 fn write_text_payload(
-    out: Out<'_>,
+    out: DynWriter<'_>,
     payload: &[u8],
-    encoding: Payload,
+    encoding: PayloadEncoding,
     style: Style,
 ) -> io::Result<()> {
     match encode(payload, encoding) {
         None => Ok(()),
         // Debug formatting escapes terminal control characters.
         Some(EncodedPayload::Text(text)) => {
-            write!(out, " {}", style.paint(Colour::Data, format_args!("{text:?}")))
+            write!(out, " {}", style.paint(Colour::UserData, format_args!("{text:?}")))
         }
         Some(EncodedPayload::Hex(hex)) => write!(out, " {hex}"),
         Some(EncodedPayload::Base64(DisplayString(base64))) => write!(out, " {base64}"),
@@ -262,7 +262,7 @@ mod tests {
     fn base64_is_rfc_4648_with_padding() {
         let text = |bytes: &[u8]| {
             let mut out = Vec::new();
-            write_text_payload(&mut out, bytes, Payload::Base64, Style::default())
+            write_text_payload(&mut out, bytes, PayloadEncoding::Base64, Style::default())
                 .expect("written");
             String::from_utf8(out).expect("ASCII").split_off(1)
         };

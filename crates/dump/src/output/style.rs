@@ -24,7 +24,7 @@ pub(crate) struct Style {
     use_colour: bool,
     /// Whether lines omit the origin time, checksum and id. This is never set unless the output is
     /// a terminal.
-    pub(crate) is_brief: bool,
+    pub(crate) omits_detail_columns: bool,
 }
 
 /// The role of a piece of text, which determines its colour. Only basic ANSI colours are used,
@@ -36,7 +36,7 @@ pub(crate) enum Colour {
     /// A title.
     Title,
     /// Names of fields.
-    Name,
+    FieldName,
     /// Checksums.
     Checksum,
     /// Values that the server assigns, such as offsets and timestamps.
@@ -44,7 +44,7 @@ pub(crate) enum Colour {
     /// Lengths and counts.
     Size,
     /// Payloads and user headers.
-    Data,
+    UserData,
     /// Secondary information.
     Dim,
 }
@@ -54,7 +54,7 @@ impl Style {
     pub(crate) fn for_stdout(when: ColourChoice, is_wide: bool) -> Style {
         let is_terminal = std::io::stdout().is_terminal();
         let colours = Style::from_environment(when, is_terminal, |name| std::env::var_os(name));
-        Style { is_brief: is_terminal && !is_wide, ..colours }
+        Style { omits_detail_columns: is_terminal && !is_wide, ..colours }
     }
 
     fn from_environment(
@@ -71,25 +71,25 @@ impl Style {
                 is_terminal && !unwanted && !is_dumb
             }
         };
-        Style { use_colour, is_brief: false }
+        Style { use_colour, omits_detail_columns: false }
     }
 
     /// Wraps `value` so that it is displayed in `colour`, if colours are enabled.
     pub(crate) fn paint<T: Display>(self, colour: Colour, value: T) -> Painted<T> {
-        Painted { code: self.use_colour.then_some(colour.code()), value }
+        Painted { ansi_code: self.use_colour.then_some(colour.ansi_code()), value }
     }
 }
 
 impl Colour {
-    const fn code(self) -> &'static str {
+    const fn ansi_code(self) -> &'static str {
         match self {
             Colour::Error => "1;31",
             Colour::Title => "1",
-            Colour::Name => "36",
+            Colour::FieldName => "36",
             Colour::Checksum => "35",
             Colour::ServerAssigned => "33",
             Colour::Size => "34",
-            Colour::Data => "32",
+            Colour::UserData => "32",
             Colour::Dim => "2",
         }
     }
@@ -97,13 +97,13 @@ impl Colour {
 
 /// A value that is displayed in a colour. Padding applies to the value, not to the escape codes.
 pub(crate) struct Painted<T> {
-    code: Option<&'static str>,
+    ansi_code: Option<&'static str>,
     value: T,
 }
 
 impl<T: Display> Display for Painted<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(code) = self.code else { return self.value.fmt(f) };
+        let Some(code) = self.ansi_code else { return self.value.fmt(f) };
         write!(f, "\x1b[{code}m")?;
         self.value.fmt(f)?;
         f.write_str("\x1b[0m")
@@ -132,8 +132,8 @@ mod tests {
     }
 
     #[test]
-    fn painted_text_keeps_its_width() {
-        let (plain, on) = (Style::default(), Style { use_colour: true, is_brief: false });
+    fn colour_escape_codes_do_not_count_towards_the_padding_width() {
+        let (plain, on) = (Style::default(), Style { use_colour: true, omits_detail_columns: false });
         assert_eq!(format!("{:>4}|", plain.paint(Colour::Error, 7)), "   7|");
         assert_eq!(format!("{:>4}|", on.paint(Colour::Error, 7)), "\x1b[1;31m   7\x1b[0m|");
     }

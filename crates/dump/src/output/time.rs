@@ -11,19 +11,19 @@ use regex::Regex;
 /// Prints as `2026-11-29T21:55:44.844316Z`. Years beyond 9999 print with all their digits: a u64 of
 /// microseconds reaches the year 586,524, and a damaged header may hold any value.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Utc(pub(crate) u64);
+pub(crate) struct UtcTimestamp(pub(crate) u64);
 
 /// Timestamps that a real clock may have produced: from 1973 to 5138. The range spans a factor of
 /// 1,000, so a number is plausible in at most one of s, ms, us and ns.
-pub(crate) const PLAUSIBLE_US: Range<u64> = 100_000_000_000_000..100_000_000_000_000_000;
+pub(crate) const PLAUSIBLE_TIMESTAMPS_US: Range<u64> = 100_000_000_000_000..100_000_000_000_000_000;
 
 const US_PER_SECOND: u64 = 1_000_000;
 const SECONDS_PER_DAY: u64 = 86_400;
 /// The number of days in 400 Gregorian years, after which the calendar repeats.
-const DAYS_PER_ERA: u64 = 146_097;
+const DAYS_PER_400_YEARS: u64 = 146_097;
 const EPOCH: Date = jiff::civil::date(1970, 1, 1);
 
-impl fmt::Display for Utc {
+impl fmt::Display for UtcTimestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.0 / US_PER_SECOND;
         let (year, month, day) = civil_date(seconds / SECONDS_PER_DAY);
@@ -39,8 +39,8 @@ impl fmt::Display for Utc {
 /// Returns the year, month and day for a number of days since 1970-01-01. jiff stops at the year
 /// 9999, so whole 400-year cycles are added separately.
 fn civil_date(days: u64) -> (u64, u64, u64) {
-    let date = EPOCH + SignedDuration::from_hours(24 * (days % DAYS_PER_ERA) as i64);
-    (days / DAYS_PER_ERA * 400 + date.year() as u64, date.month() as u64, date.day() as u64)
+    let date = EPOCH + SignedDuration::from_hours(24 * (days % DAYS_PER_400_YEARS) as i64);
+    (days / DAYS_PER_400_YEARS * 400 + date.year() as u64, date.month() as u64, date.day() as u64)
 }
 
 /// RFC 3339 with optional time, seconds and zone. jiff's timestamp parser needs a zone and clamps
@@ -59,7 +59,7 @@ static RFC_3339: LazyLock<Regex> = LazyLock::new(|| {
 /// Parses `2026-11-29T20:22:24.844316Z`, the same with an offset such as `+01:00`, or a date alone,
 /// into microseconds. The default zone is UTC. Digits finer than a microsecond are dropped. Times
 /// before 1970 are rejected.
-pub(crate) fn parse(text: &str) -> Option<u64> {
+pub(crate) fn parse_timestamp_us(text: &str) -> Option<u64> {
     let parts = RFC_3339.captures(text)?;
     let part = |name| parts.name(name).map_or("0", |part| part.as_str());
     let number = |name| part(name).parse::<i64>().ok();
@@ -77,13 +77,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn printed_times_and_other_valid_forms_are_parsed() {
+    fn formatted_timestamps_and_rfc_3339_variants_are_parsed_and_invalid_ones_rejected() {
         for us in [0, 951_782_399_999_999, 951_782_400_000_000, 1_795_982_544_844_316] {
-            assert_eq!(parse(&Utc(us).to_string()), Some(us));
+            assert_eq!(parse_timestamp_us(&UtcTimestamp(us).to_string()), Some(us));
         }
-        for day in 0..2 * DAYS_PER_ERA {
+        for day in 0..2 * DAYS_PER_400_YEARS {
             let us = day * SECONDS_PER_DAY * US_PER_SECOND;
-            assert_eq!(parse(&Utc(us).to_string()[..10]), Some(us));
+            assert_eq!(parse_timestamp_us(&UtcTimestamp(us).to_string()[..10]), Some(us));
         }
         let noon = 43_200 * US_PER_SECOND;
         for (text, us) in [
@@ -97,7 +97,7 @@ mod tests {
             ("1970-01-01T13:30:00+01:30", noon),
             ("1970-01-01T04:00:00-08:00", noon),
         ] {
-            assert_eq!(parse(text), Some(us), "{text}");
+            assert_eq!(parse_timestamp_us(text), Some(us), "{text}");
         }
         for bad in [
             "",
@@ -117,18 +117,18 @@ mod tests {
             "2026-01-01T10:00:00Zx",
             "é026-01-01",
         ] {
-            assert_eq!(parse(bad), None, "{bad}");
+            assert_eq!(parse_timestamp_us(bad), None, "{bad}");
         }
     }
 
     #[test]
     fn known_timestamps_are_formatted_correctly() {
-        assert_eq!(Utc(0).to_string(), "1970-01-01T00:00:00.000000Z");
-        assert_eq!(Utc(951_782_399_999_999).to_string(), "2000-02-28T23:59:59.999999Z");
-        assert_eq!(Utc(951_782_400_000_000).to_string(), "2000-02-29T00:00:00.000000Z");
-        assert_eq!(Utc(1_700_000_000_000_001).to_string(), "2023-11-14T22:13:20.000001Z");
-        assert_eq!(Utc(4_107_542_400_000_000).to_string(), "2100-03-01T00:00:00.000000Z");
-        assert_eq!(Utc(u64::MAX).to_string(), "586524-01-19T08:01:49.551615Z");
+        assert_eq!(UtcTimestamp(0).to_string(), "1970-01-01T00:00:00.000000Z");
+        assert_eq!(UtcTimestamp(951_782_399_999_999).to_string(), "2000-02-28T23:59:59.999999Z");
+        assert_eq!(UtcTimestamp(951_782_400_000_000).to_string(), "2000-02-29T00:00:00.000000Z");
+        assert_eq!(UtcTimestamp(1_700_000_000_000_001).to_string(), "2023-11-14T22:13:20.000001Z");
+        assert_eq!(UtcTimestamp(4_107_542_400_000_000).to_string(), "2100-03-01T00:00:00.000000Z");
+        assert_eq!(UtcTimestamp(u64::MAX).to_string(), "586524-01-19T08:01:49.551615Z");
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
         let leap =
             |y: u64| y.is_multiple_of(4) && (!y.is_multiple_of(100) || y.is_multiple_of(400));
         let (mut year, mut month, mut day) = (1970, 1, 1);
-        for days in 0..2 * DAYS_PER_ERA {
+        for days in 0..2 * DAYS_PER_400_YEARS {
             assert_eq!(civil_date(days), (year, month, day), "day {days}");
             let length = match month {
                 2 => 28 + u64::from(leap(year)),

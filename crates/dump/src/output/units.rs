@@ -5,9 +5,9 @@ use std::fmt;
 /// Displays a number of bytes as `17 B`, `705 kB` or `1.07 GB`: three significant digits and powers
 /// of 1,000.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Bytes(pub(crate) u64);
+pub(crate) struct HumanBytes(pub(crate) u64);
 
-impl fmt::Display for Bytes {
+impl fmt::Display for HumanBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match self.0 {
             bytes @ 0..1000 => format!("{bytes} B"),
@@ -20,32 +20,32 @@ impl fmt::Display for Bytes {
 }
 
 /// A number and its noun, as `1 batch` or `2 batches`.
-pub(crate) struct Count(pub(crate) u64, pub(crate) &'static str);
+pub(crate) struct PluralizedCount(pub(crate) u64, pub(crate) &'static str);
 
-impl fmt::Display for Count {
+impl fmt::Display for PluralizedCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Count(1, noun) => write!(f, "1 {noun}"),
-            Count(count, noun) if noun.ends_with("ch") => write!(f, "{count} {noun}es"),
-            Count(count, noun) => write!(f, "{count} {noun}s"),
+            PluralizedCount(1, noun) => write!(f, "1 {noun}"),
+            PluralizedCount(count, noun) if noun.ends_with("ch") => write!(f, "{count} {noun}es"),
+            PluralizedCount(count, noun) => write!(f, "{count} {noun}s"),
         }
     }
 }
 
 /// A span of time in microseconds, as `17 us`, `2.50 ms`, `1.20 h`.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Micros(pub(crate) u64);
+pub(crate) struct HumanDuration(pub(crate) u64);
 
-impl fmt::Display for Micros {
+impl fmt::Display for HumanDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const SECOND: f64 = 1_000_000.0;
+        const MICROS_PER_SECOND: f64 = 1_000_000.0;
         let us = self.0 as f64;
         let text = match self.0 {
             us @ 0..1000 => format!("{us} us"),
             1000..60_000_000 => format_scaled(us / 1000.0, &["ms", "s"], 1000.0),
-            60_000_000..3_600_000_000 => format_three_digits(us / SECOND / 60.0, "min"),
-            3_600_000_000..86_400_000_000 => format_three_digits(us / SECOND / 3600.0, "h"),
-            _ => format_three_digits(us / SECOND / 86_400.0, "d"),
+            60_000_000..3_600_000_000 => format_three_significant_digits(us / MICROS_PER_SECOND / 60.0, "min"),
+            3_600_000_000..86_400_000_000 => format_three_significant_digits(us / MICROS_PER_SECOND / 3600.0, "h"),
+            _ => format_three_significant_digits(us / MICROS_PER_SECOND / 86_400.0, "d"),
         };
         f.pad(&text)
     }
@@ -58,11 +58,11 @@ fn format_scaled(mut value: f64, units: &[&str], factor: f64) -> String {
         value /= factor;
         unit += 1;
     }
-    format_three_digits(value, units[unit])
+    format_three_significant_digits(value, units[unit])
 }
 
 /// Formats `value` with three significant digits, followed by `unit`.
-fn format_three_digits(value: f64, unit: &str) -> String {
+fn format_three_significant_digits(value: f64, unit: &str) -> String {
     match value {
         v if v < 9.995 => format!("{v:.2} {unit}"),
         v if v < 99.95 => format!("{v:.1} {unit}"),
@@ -87,7 +87,7 @@ mod tests {
             (u64::MAX, "18.4 EB"),
         ];
         for (value, text) in bytes {
-            assert_eq!(Bytes(value).to_string(), text);
+            assert_eq!(HumanBytes(value).to_string(), text);
         }
         let spans = [
             (0, "0 us"),
@@ -98,7 +98,7 @@ mod tests {
             (172_800_000_000, "2.00 d"),
         ];
         for (value, text) in spans {
-            assert_eq!(Micros(value).to_string(), text);
+            assert_eq!(HumanDuration(value).to_string(), text);
         }
     }
 }

@@ -15,13 +15,13 @@ use redb::{
 use crate::scan::metadata_files::read_small_file;
 
 /// The maximum size of a catalog that is read. A million partitions take about a fifth of this.
-const BYTES_MAX: u64 = 512 << 20;
+const CATALOG_BYTES_MAX: u64 = 512 << 20;
 
 /// The maximum number of reads of a catalog that keeps changing.
-const READS_MAX: usize = 50;
+const READ_ATTEMPTS_MAX: usize = 50;
 
 /// The versions that the engine opens.
-const VERSIONS: RangeInclusive<u64> = 2..=5;
+const SUPPORTED_VERSIONS: RangeInclusive<u64> = 2..=5;
 
 /// The facts from the catalog that the journals and directories are checked against.
 #[derive(Debug, Clone, Default)]
@@ -33,19 +33,19 @@ pub(crate) struct Catalog {
     /// The catalog's version, if the engine of this release cannot open it.
     pub(crate) unknown_version: Option<u64>,
     /// The keys of the partitions that have had a directory: `stream << 32 | topic << 20 | partition`.
-    created_partition_keys: Vec<u64>,
+    partition_keys_with_dirs: Vec<u64>,
 }
 
 impl Catalog {
     /// The partition directories that must exist, relative to the data directory.
-    pub(crate) fn directories(&self) -> impl Iterator<Item = String> {
-        self.created_partition_keys.iter().copied().map(partition_directory)
+    pub(crate) fn expected_partition_dirs(&self) -> impl Iterator<Item = String> {
+        self.partition_keys_with_dirs.iter().copied().map(partition_directory)
     }
 
     /// Whether the partition with this key has had a directory. False if the directory is only
     /// created on first use.
-    pub(super) fn has_created(&self, key: u64) -> bool {
-        self.created_partition_keys.binary_search(&key).is_ok()
+    pub(super) fn was_partition_dir_created(&self, key: u64) -> bool {
+        self.partition_keys_with_dirs.binary_search(&key).is_ok()
     }
 }
 
@@ -66,9 +66,9 @@ pub(crate) fn read(path: &Path, is_live: bool) -> Result<Catalog, String> {
 /// Reads a consistent copy of a catalog that may be in use, by repeating the read until two
 /// consecutive copies are equal. Equal copies show that nothing was written during the read. The
 /// copy is then a state that a crash could leave, which redb recovers to its last commit.
-pub(super) fn stable_copy(path: &Path) -> Result<Vec<u8>, String> {
+pub(super) fn read_consistent_copy(path: &Path) -> Result<Vec<u8>, String> {
     let mut bytes = read_bytes(path)?;
-    for _ in 1..READS_MAX {
+    for _ in 1..READ_ATTEMPTS_MAX {
         if std::mem::replace(&mut bytes, read_bytes(path)?) == bytes {
             return Ok(bytes);
         }
@@ -77,7 +77,7 @@ pub(super) fn stable_copy(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
-    match read_small_file(path, BYTES_MAX) {
+    match read_small_file(path, CATALOG_BYTES_MAX) {
         Ok(Some(bytes)) if bytes.starts_with(b"redb") => Ok(bytes),
         Ok(Some(_)) => Err("is not a catalog".to_owned()),
         Ok(None) => Err("is missing".to_owned()),
@@ -110,31 +110,31 @@ pub(super) fn query<T>(
 pub(super) fn read_catalog_tables(read: &ReadTransaction) -> Result<Catalog, Box<dyn Error>> {
     let meta = read.open_table(TableDefinition::<&str, u64>::new("meta"))?;
     let version = meta.get("version")?.ok_or("no format version")?.value();
-    if !VERSIONS.contains(&version) {
+    if !SUPPORTED_VERSIONS.contains(&version) {
         return Ok(Catalog { unknown_version: Some(version), ..Catalog::default() });
     }
     let next_incarnation = meta.get("next_incarnation")?.map(|next| next.value());
     let journal_count = meta.get("journals")?.map_or(0, |count| count.value());
     let journal_count = u16::try_from(journal_count).map_err(|_| "it has too many journals")?;
     let created =
-        created_partition_keys(read, meta.get("created_below")?.map_or(0, |below| below.value()))?;
+        read_partition_keys_with_dirs(read, meta.get("created_below")?.map_or(0, |below| below.value()))?;
     Ok(Catalog {
         journal_count,
         next_incarnation,
         unknown_version: None,
-        created_partition_keys: created,
+        partition_keys_with_dirs: created,
     })
 }
 
 /// Returns the keys of the partitions whose incarnation is less than `below`, except partitions
 /// that get their directory on first use.
-fn created_partition_keys(read: &ReadTransaction, below: u64) -> Result<Vec<u64>, Box<dyn Error>> {
+fn read_partition_keys_with_dirs(read: &ReadTransaction, below: u64) -> Result<Vec<u64>, Box<dyn Error>> {
     let unmade = match read.open_table(TableDefinition::<u64, ()>::new("unmade")) {
         Err(TableError::TableDoesNotExist(_)) => None,
         table => Some(table?),
     };
     let mut keys = Vec::new();
-    for (key, incarnation) in incarnations(read)? {
+    for (key, incarnation) in read_partition_keys_and_incarnations(read)? {
         let unmade = unmade.as_ref().map(|table| table.get(incarnation)).transpose()?.flatten();
         keys.extend((incarnation < below && unmade.is_none()).then_some(key));
     }
@@ -142,7 +142,7 @@ fn created_partition_keys(read: &ReadTransaction, below: u64) -> Result<Vec<u64>
 }
 
 /// The key and incarnation of each partition, sorted by key.
-pub(super) fn incarnations(read: &ReadTransaction) -> Result<Vec<(u64, u64)>, Box<dyn Error>> {
+pub(super) fn read_partition_keys_and_incarnations(read: &ReadTransaction) -> Result<Vec<(u64, u64)>, Box<dyn Error>> {
     let mut all = Vec::new();
     for row in read.open_table(TableDefinition::<u64, &[u8]>::new("partitions"))?.iter()? {
         let (key, record) = row?;

@@ -14,23 +14,23 @@ use corelog_format::BatchHeader;
 
 use crate::failure::Failure;
 use crate::scan::select::Selection;
-use crate::scan::visit::{Order, each_batch};
+use crate::scan::visit::{Order, for_each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::SymlinkPolicy;
 use crate::source::discover::{Partition, Segment};
 
 /// The maximum number of entries that all cursors hold together, at about 100 bytes each.
-const ENTRIES_MAX: usize = 1 << 19;
+const BUFFERED_ENTRIES_MAX: usize = 1 << 19;
 /// Each refill of a cursor buffers this many times as many batches as the previous one.
-const PASS_GROWTH_FACTOR: usize = 16;
+const REFILL_GROWTH_FACTOR: usize = 16;
 
 /// A verified batch and where it is stored.
 pub(crate) struct BatchEntry {
     pub(crate) file: Rc<Segment>,
     pub(crate) position: u64,
     /// For a batch in a journal, the incarnation of its partition.
-    pub(crate) journal: Option<u64>,
+    pub(crate) journal_record_incarnation: Option<u64>,
     pub(crate) header: BatchHeader,
 }
 
@@ -40,64 +40,64 @@ impl BatchEntry {
     }
 }
 
-pub(crate) struct Cursor<'a> {
+pub(crate) struct BatchCursor<'a> {
     partition: &'a Partition,
     selection: &'a Selection,
     order: Order,
     /// The selected offsets that no refill has read yet.
-    remaining: Range<u64>,
-    entries: VecDeque<BatchEntry>,
-    pass_len: usize,
-    pass_len_max: usize,
+    remaining_offsets: Range<u64>,
+    buffered_entries: VecDeque<BatchEntry>,
+    batches_per_refill: usize,
+    batches_per_refill_max: usize,
     /// In a file written by `extract`, the sort key of the last entry that was buffered.
-    last_sort_key: Option<(u64, u64)>,
+    last_export_sort_key: Option<(u64, u64)>,
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> BatchCursor<'a> {
     /// Creates a cursor. `count` is the number of cursors that share the memory budget.
     pub(crate) fn new(
         partition: &'a Partition,
         selection: &'a Selection,
         order: Order,
         count: usize,
-    ) -> Cursor<'a> {
-        Cursor {
+    ) -> BatchCursor<'a> {
+        BatchCursor {
             partition,
             selection,
             order,
-            remaining: selection.offsets.clone(),
-            entries: VecDeque::new(),
-            pass_len: 1,
-            pass_len_max: (ENTRIES_MAX / count).max(1),
-            last_sort_key: None,
+            remaining_offsets: selection.offsets.clone(),
+            buffered_entries: VecDeque::new(),
+            batches_per_refill: 1,
+            batches_per_refill_max: (BUFFERED_ENTRIES_MAX / count).max(1),
+            last_export_sort_key: None,
         }
     }
 
     pub(crate) fn next(&mut self, session: &mut Session) -> Result<Option<BatchEntry>, Failure> {
-        if self.entries.is_empty() && !self.remaining.is_empty() {
+        if self.buffered_entries.is_empty() && !self.remaining_offsets.is_empty() {
             // Successive refills may read the same bytes, so avoid reporting the same damage twice.
-            session.suppress_repeats();
+            session.suppress_duplicate_diagnostics();
             match &self.partition.segments[..] {
-                [file] if file.is_export => self.fill_from_export(session, file)?,
-                _ => self.fill(session)?,
+                [file] if file.is_export => self.refill_from_export_file(session, file)?,
+                _ => self.refill_entries(session)?,
             }
         }
-        Ok(self.entries.pop_front())
+        Ok(self.buffered_entries.pop_front())
     }
 
     /// Discards the buffered entries, and continues with the selected offsets before `end`.
-    pub(crate) fn restart_before(&mut self, end: u64) {
-        self.entries.clear();
-        self.remaining = self.selection.offsets.start..self.selection.offsets.end.min(end);
+    pub(crate) fn restart_with_end_offset(&mut self, end: u64) {
+        self.buffered_entries.clear();
+        self.remaining_offsets = self.selection.offsets.start..self.selection.offsets.end.min(end);
     }
 
     /// Buffers the next batches of an export: by ascending offset if the order is forwards, and by
     /// descending timestamp if it is backwards.
-    fn fill_from_export(&mut self, session: &mut Session, file: &Segment) -> Result<(), Failure> {
-        let Cursor { partition, selection, order, pass_len_max, last_sort_key, .. } = *self;
+    fn refill_from_export_file(&mut self, session: &mut Session, file: &Segment) -> Result<(), Failure> {
+        let BatchCursor { partition, selection, order, batches_per_refill_max: pass_len_max, last_export_sort_key: last_sort_key, .. } = *self;
         let (file, mut sorted) = (Rc::new(file.clone()), BTreeMap::new());
         let one = std::slice::from_ref(partition);
-        each_batch(session, one, selection, Order::Forwards, &mut |_, at, batch| {
+        for_each_batch(session, one, selection, Order::Forwards, &mut |_, at, batch| {
             let (position, header) = (at.position, *batch.header());
             let sort_key = match order {
                 Order::Forwards => (header.base_offset, position),
@@ -106,7 +106,7 @@ impl<'a> Cursor<'a> {
             if Some(sort_key) > last_sort_key && selection.matches_any_message(&batch) {
                 sorted.insert(
                     sort_key,
-                    BatchEntry { file: Rc::clone(&file), position, journal: None, header },
+                    BatchEntry { file: Rc::clone(&file), position, journal_record_incarnation: None, header },
                 );
                 if sorted.len() > pass_len_max {
                     sorted.pop_last();
@@ -115,37 +115,37 @@ impl<'a> Cursor<'a> {
             Ok(Flow::Continue)
         })?;
         if sorted.len() < pass_len_max {
-            self.remaining = 0..0;
+            self.remaining_offsets = 0..0;
         }
-        self.last_sort_key = sorted.keys().next_back().copied();
-        self.entries.extend(sorted.into_values());
+        self.last_export_sort_key = sorted.keys().next_back().copied();
+        self.buffered_entries.extend(sorted.into_values());
         Ok(())
     }
 
-    fn fill(&mut self, session: &mut Session) -> Result<(), Failure> {
-        let Cursor { partition, order, pass_len, .. } = *self;
-        let selection = Selection { offsets: self.remaining.clone(), ..self.selection.clone() };
-        let (entries, one) = (&mut self.entries, std::slice::from_ref(partition));
-        each_batch(session, one, &selection, order, &mut |_, at, batch| {
+    fn refill_entries(&mut self, session: &mut Session) -> Result<(), Failure> {
+        let BatchCursor { partition, order, batches_per_refill: pass_len, .. } = *self;
+        let selection = Selection { offsets: self.remaining_offsets.clone(), ..self.selection.clone() };
+        let (entries, one) = (&mut self.buffered_entries, std::slice::from_ref(partition));
+        for_each_batch(session, one, &selection, order, &mut |_, at, batch| {
             if selection.matches_any_message(&batch) {
                 let file = match entries.back() {
                     Some(last) if last.file.path == at.path => Rc::clone(&last.file),
                     _ => Rc::new(match partition.segments.iter().find(|it| it.path == at.path) {
                         Some(segment) => segment.clone(),
-                        None => Segment::unnamed(at.path.to_owned(), SymlinkPolicy::Refuse),
+                        None => Segment::without_offset(at.path.to_owned(), SymlinkPolicy::Refuse),
                     }),
                 };
-                let (position, journal, header) = (at.position, at.journal, *batch.header());
-                entries.push_back(BatchEntry { file, position, journal, header });
+                let (position, journal, header) = (at.position, at.journal_record_incarnation, *batch.header());
+                entries.push_back(BatchEntry { file, position, journal_record_incarnation: journal, header });
             }
             Ok(if entries.len() < pass_len { Flow::Continue } else { Flow::Stop })
         })?;
         match (entries.get(pass_len - 1), order) {
-            (Some(last), Order::Forwards) => self.remaining.start = last.offsets().end,
-            (Some(last), Order::Backwards) => self.remaining.end = last.offsets().start,
-            (None, _) => self.remaining = 0..0,
+            (Some(last), Order::Forwards) => self.remaining_offsets.start = last.offsets().end,
+            (Some(last), Order::Backwards) => self.remaining_offsets.end = last.offsets().start,
+            (None, _) => self.remaining_offsets = 0..0,
         }
-        self.pass_len = (pass_len * PASS_GROWTH_FACTOR).min(self.pass_len_max);
+        self.batches_per_refill = (pass_len * REFILL_GROWTH_FACTOR).min(self.batches_per_refill_max);
         Ok(())
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use corelog_format::{Manifest, Mark, SLOT_LEN, SlotError};
 
 use crate::failure::{EscapedPath, Failure};
-use crate::scan::walk::SegmentFacts;
+use crate::scan::walk::SegmentExpectations;
 use crate::session::Session;
 use crate::source::discover::{Partition, Segment};
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
@@ -71,7 +71,7 @@ impl DurableState {
 
     /// Returns the file position from which `segment` is known to have been written by a Corelog
     /// engine, and not imported from an Iggy server. `u64::MAX` if there is no such position.
-    pub(crate) fn engine_written_from(&self, segment: &Segment) -> u64 {
+    pub(crate) fn first_position_written_by_engine(&self, segment: &Segment) -> u64 {
         match self.compare_with_mark(segment) {
             Some((Ordering::Greater, _)) => 0,
             Some((Ordering::Equal, mark)) => mark.position,
@@ -84,13 +84,13 @@ impl DurableState {
     /// manifest.
     pub(crate) fn has_increasing_timestamps(&self, segment: &Segment) -> bool {
         let adopted_end = self.manifest.as_ref().map(|manifest| manifest.adopted_end);
-        adopted_end.is_some_and(|end| segment.named_offset.is_some_and(|first| first >= end))
+        adopted_end.is_some_and(|end| segment.offset_in_name.is_some_and(|first| first >= end))
     }
 
     /// Compares `segment` with the segment that contains the mark, and also returns the mark.
     fn compare_with_mark(&self, segment: &Segment) -> Option<(Ordering, Mark)> {
         let mark = self.manifest?.mark;
-        Some((segment.named_offset?.cmp(&mark.segment), mark))
+        Some((segment.offset_in_name?.cmp(&mark.segment), mark))
     }
 
     pub(crate) fn manifest(&self) -> Option<&Manifest> {
@@ -104,35 +104,35 @@ impl DurableState {
 
     /// Returns the base offset of the segment that contains the mark, if that segment has durable
     /// bytes.
-    pub(crate) fn marked_segment(&self) -> Option<u64> {
+    pub(crate) fn durable_mark_segment_offset(&self) -> Option<u64> {
         self.manifest.as_ref().filter(|m| m.mark.position > 0).map(|m| m.mark.segment)
     }
 
     /// Returns the first offset that is retained in local files. Segments that end below it are
     /// left over from a trim or an eviction.
-    pub(crate) fn first_retained(&self) -> Option<u64> {
+    pub(crate) fn first_local_offset(&self) -> Option<u64> {
         self.manifest.as_ref().map(|m| m.first_offset)
     }
 }
 
 /// Returns what is known about a segment from its name, its directory and the manifest.
-pub(crate) fn segment_facts(
+pub(crate) fn segment_expectations(
     partition: &Partition,
     segment: &Segment,
     durable: &DurableState,
-) -> SegmentFacts {
-    SegmentFacts {
+) -> SegmentExpectations {
+    SegmentExpectations {
         partition_id: partition.id,
-        first_offset: segment.named_offset,
-        durable_to: durable.durable_len(segment),
-        time_rises_from: durable.engine_written_from(segment),
-        is_export: segment.is_export,
+        first_offset: segment.offset_in_name,
+        durable_len: durable.durable_len(segment),
+        monotonic_time_from_position: durable.first_position_written_by_engine(segment),
+        is_export_file: segment.is_export,
     }
 }
 
 /// Reads the partition's manifest and reports any problem with it. A missing manifest is not an
 /// error, because an Iggy server writes none.
-pub(crate) fn load(session: &mut Session, dir: &Path) -> Result<DurableState, Failure> {
+pub(crate) fn read_and_report_problems(session: &mut Session, dir: &Path) -> Result<DurableState, Failure> {
     let path = dir.join("manifest");
     match DurableState::read(dir) {
         Ok((durable, problem)) => {
@@ -142,7 +142,7 @@ pub(crate) fn load(session: &mut Session, dir: &Path) -> Result<DurableState, Fa
             Ok(durable)
         }
         Err(failure) => {
-            session.fail(failure)?;
+            session.report_failure(failure)?;
             Ok(DurableState::unknown())
         }
     }
@@ -157,13 +157,13 @@ pub(crate) fn report_manifest_problem(
     match problem {
         ManifestProblem::Damaged(why) => {
             let path = EscapedPath(path);
-            session.report(format_args!(
+            session.print_diagnostic(format_args!(
                 "{path}: {why}; without a durable mark, damage at the end of a file is reported \
                  as a torn tail"
             ))
         }
         ManifestProblem::UnknownVersion(why) => {
-            session.fail(Failure::unusable_path(path, why.clone()))
+            session.report_failure(Failure::unusable_path(path, why.clone()))
         }
     }
 }

@@ -14,89 +14,89 @@ use crate::scan::visit::Order;
 use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
 
-const DELETED: &str = "were deleted before they could be read";
-const EVICTED: &str = "were moved to the bucket before they could be read";
+const OFFSETS_DELETED_MESSAGE: &str = "were deleted before they could be read";
+const OFFSETS_EVICTED_MESSAGE: &str = "were moved to the bucket before they could be read";
 
 /// One end of a gap.
 #[derive(Clone, Copy)]
 struct GapEdge {
     offset: u64,
     /// The timestamp of the adjacent batch, if it bounds the timestamps in the gap.
-    time: Option<u64>,
+    adjacent_batch_timestamp: Option<u64>,
 }
 
 /// Detects missing offsets during one pass over a partition.
 ///
 /// Create it before opening the segments, because it reads the durable mark and expects the
 /// segments to reach it. A mark that was read later could be beyond the data that the pass sees.
-pub(crate) struct Coverage {
+pub(crate) struct GapDetector {
     dir: PathBuf,
     incarnation: Option<u64>,
-    offsets: Range<u64>,
-    times: Range<u64>,
+    selected_offsets: Range<u64>,
+    selected_timestamps: Range<u64>,
     order: Order,
     /// Timestamps increase from this offset on.
-    ordered_from: u64,
+    monotonic_time_from_offset: u64,
     /// Offsets from this one on were on the disk when the read began, so their deletion counts as a
     /// gap.
-    expected_from: u64,
+    first_expected_offset: u64,
     /// Offsets that the journal supplies.
     journaled_offsets: Range<u64>,
     /// The requested offsets before the start of the log. Cleared once they have been reported.
     trimmed_offsets: Range<u64>,
     /// The offset that the pass has reached, or `None` if it is unknown.
-    reached: Option<GapEdge>,
+    read_up_to: Option<GapEdge>,
     /// The offset at which the pass must end.
-    goal: GapEdge,
+    expected_end: GapEdge,
     accepted_losses: OnceCell<AcceptedLosses>,
 }
 
-impl Coverage {
+impl GapDetector {
     pub(crate) fn new(
         partition: &Partition,
         backlog: &Backlog,
         selection: &Selection,
         order: Order,
-    ) -> Coverage {
+    ) -> GapDetector {
         let Partition { dir, segments, .. } = partition;
         let manifest = local_manifest(dir);
         let last = last_base_offset(partition);
         let start = manifest.map_or(first_base_offset(partition), |it| it.log_start);
         let ordered_from = manifest.map_or(u64::MAX, |it| it.local.adopted_end);
-        let has_rolled = || discover::relist(dir).is_some_and(|now| last_base_offset(&now) > last);
-        let mut end = GapEdge { offset: last.unwrap_or(0), time: None };
+        let has_rolled = || discover::relist_partition(dir).is_some_and(|now| last_base_offset(&now) > last);
+        let mut end = GapEdge { offset: last.unwrap_or(0), adjacent_batch_timestamp: None };
         if let Some(mark) = manifest.map(|it| it.local.mark)
             && mark.next_offset >= end.offset
             && (Some(mark.segment) <= last || !has_rolled())
         {
             let time = mark.last_timestamp.checked_add(1).filter(|_| ordered_from <= start);
-            end = GapEdge { offset: mark.next_offset, time };
+            end = GapEdge { offset: mark.next_offset, adjacent_batch_timestamp: time };
         }
         // If the user passed individual segment files, gaps between them are intended and are not
         // reported. The exception is when the files are all of the partition's segments, as with
         // `*.log`.
-        let bases = |of: &Partition| Vec::from_iter(of.segments.iter().map(|it| it.named_offset));
-        let is_whole = partition.is_whole_dir
+        let bases = |of: &Partition| Vec::from_iter(of.segments.iter().map(|it| it.offset_in_name));
+        let is_whole = partition.has_all_segments
             || manifest.is_some()
                 && segments.len() > 1
-                && discover::relist(dir).is_some_and(|all| bases(&all) == bases(partition));
-        let trimmed = if is_whole && selection.is_range_explicit { 0..start } else { 0..0 };
-        let start = GapEdge { offset: start, time: None };
+                && discover::relist_partition(dir).is_some_and(|all| bases(&all) == bases(partition));
+        let trimmed = if is_whole && selection.has_explicit_offset_range { 0..start } else { 0..0 };
+        let start = GapEdge { offset: start, adjacent_batch_timestamp: None };
         let (reached, goal) = if order == Order::Forwards { (start, end) } else { (end, start) };
-        Coverage {
+        GapDetector {
             dir: dir.clone(),
             incarnation: manifest.map(|it| it.local.incarnation),
-            offsets: if is_whole { selection.offsets.clone() } else { 0..0 },
-            times: selection.times.clone(),
+            selected_offsets: if is_whole { selection.offsets.clone() } else { 0..0 },
+            selected_timestamps: selection.timestamps.clone(),
             order,
-            ordered_from,
-            expected_from: u64::MAX,
+            monotonic_time_from_offset: ordered_from,
+            first_expected_offset: u64::MAX,
             journaled_offsets: backlog
                 .summary()
                 .map_or(0..0, |(_, it)| it.first_offset..it.last_offset + 1),
-            trimmed_offsets: overlap(&trimmed, &selection.offsets),
-            reached: Some(reached),
-            goal,
+            trimmed_offsets: intersection(&trimmed, &selection.offsets),
+            read_up_to: Some(reached),
+            expected_end: goal,
             accepted_losses: OnceCell::new(),
         }
     }
@@ -106,12 +106,12 @@ impl Coverage {
     /// are read. Without this call, deleted offsets are ignored, which suits a command such as `ls`
     /// that only describes the existing files.
     pub(crate) fn expect_offsets(&mut self, offsets: Range<u64>) {
-        self.expected_from = offsets.start;
+        self.first_expected_offset = offsets.start;
         self.trimmed_offsets.end = self.trimmed_offsets.end.min(offsets.start);
         let (low, high) = self.unread_bounds();
         low.offset = low.offset.min(offsets.start);
         if high.offset < offsets.end {
-            *high = GapEdge { offset: offsets.end, time: None };
+            *high = GapEdge { offset: offsets.end, adjacent_batch_timestamp: None };
         }
     }
 
@@ -122,15 +122,15 @@ impl Coverage {
         &mut self,
         session: &mut Session,
     ) -> Result<(), Failure> {
-        let now = discover::relist(&self.dir).filter(|_| !self.is_replaced());
+        let now = discover::relist_partition(&self.dir).filter(|_| !self.was_partition_purged_or_deleted());
         let (_, high) = self.unread_bounds();
         let known = high.offset;
         match now.map(|now| first_base_offset(&now)) {
-            Some(offset) if offset >= known => *high = GapEdge { offset, time: None },
-            _ if known < self.offsets.end => {
-                session.record_gap(&self.dir, &(known..self.offsets.end));
+            Some(offset) if offset >= known => *high = GapEdge { offset, adjacent_batch_timestamp: None },
+            _ if known < self.selected_offsets.end => {
+                session.record_gap(&self.dir, &(known..self.selected_offsets.end));
                 let dir = EscapedPath(&self.dir);
-                session.report(format_args!("{dir}: any offsets from {known} on {DELETED}"))?;
+                session.print_diagnostic(format_args!("{dir}: any offsets from {known} on {OFFSETS_DELETED_MESSAGE}"))?;
             }
             _ => {}
         }
@@ -139,16 +139,16 @@ impl Coverage {
 
     /// Returns the lower and the upper end of the offsets that the pass still has to read.
     fn unread_bounds(&mut self) -> (&mut GapEdge, &mut GapEdge) {
-        let reached = self.reached.get_or_insert(self.goal);
+        let reached = self.read_up_to.get_or_insert(self.expected_end);
         match self.order {
-            Order::Forwards => (reached, &mut self.goal),
-            Order::Backwards => (&mut self.goal, reached),
+            Order::Forwards => (reached, &mut self.expected_end),
+            Order::Backwards => (&mut self.expected_end, reached),
         }
     }
 
     /// Records that a forward pass continues at `offset`, because it found nothing before it.
     pub(crate) fn resume_at(&mut self, session: &mut Session, offset: u64) -> Result<(), Failure> {
-        self.advance(session, offset..offset, None)
+        self.record_read_range(session, offset..offset, None)
     }
 
     /// Records a batch that was read, whether or not it is selected.
@@ -157,8 +157,8 @@ impl Coverage {
         session: &mut Session,
         header: &BatchHeader,
     ) -> Result<(), Failure> {
-        let time = (header.base_offset >= self.ordered_from).then_some(header.base_timestamp);
-        self.advance(session, header.base_offset..header.end_offset().unwrap_or(u64::MAX), time)
+        let time = (header.base_offset >= self.monotonic_time_from_offset).then_some(header.base_timestamp);
+        self.record_read_range(session, header.base_offset..header.end_offset().unwrap_or(u64::MAX), time)
     }
 
     /// Records a segment in a forward pass, with its number of messages if they could be counted.
@@ -168,21 +168,21 @@ impl Coverage {
         segment: &Segment,
         messages: Option<u64>,
     ) -> Result<(), Failure> {
-        let Some(base) = segment.named_offset else { return Ok(()) };
-        self.advance(session, base..base.saturating_add(messages.unwrap_or(0)), None)?;
-        self.reached = self.reached.filter(|_| messages.is_some());
+        let Some(base) = segment.offset_in_name else { return Ok(()) };
+        self.record_read_range(session, base..base.saturating_add(messages.unwrap_or(0)), None)?;
+        self.read_up_to = self.read_up_to.filter(|_| messages.is_some());
         Ok(())
     }
 
     /// Excludes the offsets before `offset`, which the pass skips on purpose.
     pub(crate) fn skip_before(&mut self, offset: u64) {
-        self.offsets.start = self.offsets.start.max(offset);
+        self.selected_offsets.start = self.selected_offsets.start.max(offset);
     }
 
     /// Records that there is nothing more to read.
     pub(crate) fn finish(&mut self, session: &mut Session) -> Result<(), Failure> {
-        let GapEdge { offset, time } = self.goal;
-        self.advance(session, offset..offset, time)
+        let GapEdge { offset, adjacent_batch_timestamp: time } = self.expected_end;
+        self.record_read_range(session, offset..offset, time)
     }
 
     /// The incarnation that the partition had when the pass began.
@@ -191,11 +191,11 @@ impl Coverage {
     }
 
     /// Whether the partition was purged or deleted since the pass began.
-    fn is_replaced(&self) -> bool {
+    fn was_partition_purged_or_deleted(&self) -> bool {
         local_manifest(&self.dir).map(|it| it.local.incarnation) != self.incarnation
     }
 
-    fn advance(
+    fn record_read_range(
         &mut self,
         session: &mut Session,
         read: Range<u64>,
@@ -203,29 +203,29 @@ impl Coverage {
     ) -> Result<(), Failure> {
         if !self.trimmed_offsets.is_empty() {
             let trimmed = std::mem::take(&mut self.trimmed_offsets);
-            session.report(format_args!("{} are no longer retained", self.describe(&trimmed)))?;
+            session.print_diagnostic(format_args!("{} are no longer retained", self.describe_offsets(&trimmed)))?;
         }
         let (start, end) =
-            (GapEdge { offset: read.start, time }, GapEdge { offset: read.end, time });
+            (GapEdge { offset: read.start, adjacent_batch_timestamp: time }, GapEdge { offset: read.end, adjacent_batch_timestamp: time });
         let (low, high, offset) = match self.order {
             Order::Forwards => {
-                let low = self.reached.unwrap_or(start);
+                let low = self.read_up_to.unwrap_or(start);
                 (low, start, low.offset.max(read.end))
             }
             Order::Backwards => {
-                let high = self.reached.unwrap_or(end);
+                let high = self.read_up_to.unwrap_or(end);
                 (end, high, high.offset.min(read.start))
             }
         };
-        self.reached = Some(GapEdge { offset, time });
-        let gap = overlap(&(low.offset..high.offset), &self.offsets);
+        self.read_up_to = Some(GapEdge { offset, adjacent_batch_timestamp: time });
+        let gap = intersection(&(low.offset..high.offset), &self.selected_offsets);
         let is_selected = !gap.is_empty()
-            && low.time.is_none_or(|time| time.saturating_add(1) < self.times.end)
-            && high.time.is_none_or(|time| time > self.times.start);
+            && low.adjacent_batch_timestamp.is_none_or(|time| time.saturating_add(1) < self.selected_timestamps.end)
+            && high.adjacent_batch_timestamp.is_none_or(|time| time > self.selected_timestamps.start);
         if is_selected { self.report_gap(session, &gap) } else { Ok(()) }
     }
 
-    fn describe(&self, range: &Range<u64>) -> String {
+    fn describe_offsets(&self, range: &Range<u64>) -> String {
         format!("{}: offsets {} to {}", EscapedPath(&self.dir), range.start, range.end - 1)
     }
 
@@ -233,31 +233,31 @@ impl Coverage {
         // Retention and eviction store the new log start before they delete a file, so read the
         // manifest again.
         let evicted = match local_manifest(&self.dir) {
-            _ if self.is_replaced() => u64::MAX..u64::MAX,
+            _ if self.was_partition_purged_or_deleted() => u64::MAX..u64::MAX,
             Some(now) => now.log_start..now.local.first_offset,
             None => {
-                let start = discover::relist(&self.dir).map_or(0, |now| first_base_offset(&now));
+                let start = discover::relist_partition(&self.dir).map_or(0, |now| first_base_offset(&now));
                 start..start
             }
         };
-        let remote = overlap(gap, &(evicted.start..evicted.end.min(self.expected_from)));
+        let remote = intersection(gap, &(evicted.start..evicted.end.min(self.first_expected_offset)));
         if !remote.is_empty() {
-            let remote = self.describe(&remote);
-            session.report(format_args!("{remote} are only in the bucket and were not read"))?;
+            let remote = self.describe_offsets(&remote);
+            session.print_diagnostic(format_args!("{remote} are only in the bucket and were not read"))?;
         }
-        let expected = gap.start.max(self.expected_from)..gap.end;
+        let expected = gap.start.max(self.first_expected_offset)..gap.end;
         let local = gap.start.max(evicted.end)..gap.end;
         for outside_journal in
             [0..self.journaled_offsets.start, self.journaled_offsets.end..u64::MAX]
         {
-            for (removed, how) in [(&(0..evicted.start), DELETED), (&evicted, EVICTED)] {
-                let unread = overlap(&overlap(&expected, removed), &outside_journal);
+            for (removed, how) in [(&(0..evicted.start), OFFSETS_DELETED_MESSAGE), (&evicted, OFFSETS_EVICTED_MESSAGE)] {
+                let unread = intersection(&intersection(&expected, removed), &outside_journal);
                 if !unread.is_empty() {
                     session.record_gap(&self.dir, &unread);
-                    session.report(format_args!("{} {how}", self.describe(&unread)))?;
+                    session.print_diagnostic(format_args!("{} {how}", self.describe_offsets(&unread)))?;
                 }
             }
-            let lost = overlap(&local, &outside_journal);
+            let lost = intersection(&local, &outside_journal);
             if !lost.is_empty() {
                 let accepted = self.accepted_losses.get_or_init(|| AcceptedLosses::read(&self.dir));
                 let note = match accepted.contains(&lost) {
@@ -265,7 +265,7 @@ impl Coverage {
                     false => " or unreadable; run corelog-dump verify on this directory",
                 };
                 session.record_gap(&self.dir, &lost);
-                session.report(format_args!("{} are missing{note}", self.describe(&lost)))?;
+                session.print_diagnostic(format_args!("{} are missing{note}", self.describe_offsets(&lost)))?;
             }
         }
         Ok(())
@@ -274,20 +274,20 @@ impl Coverage {
 
 /// Returns the range from the first to the last base offset in the names of the listed segments, or
 /// `None` if there is no segment.
-pub(crate) fn listed_offsets(partition: &Partition) -> Option<Range<u64>> {
+pub(crate) fn segment_base_offset_range(partition: &Partition) -> Option<Range<u64>> {
     Some(first_base_offset(partition)..last_base_offset(partition)?)
 }
 
 fn first_base_offset(partition: &Partition) -> u64 {
-    partition.segments.first().and_then(|it| it.named_offset).unwrap_or(0)
+    partition.segments.first().and_then(|it| it.offset_in_name).unwrap_or(0)
 }
 
 /// Returns the base offset in the name of the last segment.
 pub(crate) fn last_base_offset(partition: &Partition) -> Option<u64> {
-    partition.segments.last()?.named_offset
+    partition.segments.last()?.offset_in_name
 }
 
-fn overlap(a: &Range<u64>, b: &Range<u64>) -> Range<u64> {
+fn intersection(a: &Range<u64>, b: &Range<u64>) -> Range<u64> {
     a.start.max(b.start)..a.end.min(b.end)
 }
 

@@ -12,13 +12,13 @@ use crate::source::Source;
 #[derive(Debug)]
 pub(crate) struct HeaderScanEnd {
     /// The file position after the last batch.
-    pub(crate) end: u64,
+    pub(crate) end_position: u64,
     /// The error at that position, unless the file ends there or only zeros follow.
     pub(crate) format_error: Option<FormatError>,
 }
 
 /// Calls `on` with each header and its file position.
-pub(crate) fn each_header(
+pub(crate) fn for_each_header(
     source: &mut Source,
     mut on: impl FnMut(u64, &BatchHeader),
 ) -> Result<HeaderScanEnd, Failure> {
@@ -38,13 +38,13 @@ pub(crate) fn each_header(
                 }
                 source.check_not_truncated()?;
                 return Ok(HeaderScanEnd {
-                    end: at,
+                    end_position: at,
                     format_error: (!zeros).then(|| why.inside(at)),
                 });
             }
         }
     }
-    Ok(HeaderScanEnd { end: at, format_error: None })
+    Ok(HeaderScanEnd { end_position: at, format_error: None })
 }
 
 /// Fails if the batch at `at` has a newer format. The batch is verified, because only valid

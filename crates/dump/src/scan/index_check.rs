@@ -18,7 +18,7 @@ const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
 pub(crate) enum IndexState {
     /// Every entry points to the start of a batch, and has its offset and timestamp.
     Ok,
-    /// The file is absent or unfinished, and that is normal: see [`may_be_unfinished`].
+    /// The file is absent or unfinished, and that is normal: see [`is_incomplete_index_expected`].
     Pending { has_file: bool },
     /// There is no index file.
     Missing,
@@ -47,7 +47,7 @@ impl IndexState {
     }
 
     /// Returns the state of the file itself: `Pending` becomes `Stale` or `Missing`.
-    pub(crate) const fn file_state(self) -> IndexState {
+    pub(crate) const fn on_disk_state(self) -> IndexState {
         match self {
             IndexState::Pending { has_file: true } => IndexState::Stale,
             IndexState::Pending { has_file: false } => IndexState::Missing,
@@ -57,7 +57,7 @@ impl IndexState {
 
     /// Adds `index_pending` to a JSON object if the index is pending. The key `index` always
     /// describes [the file](IndexState::file_state).
-    pub(crate) fn add_pending_flag(self, mut object: Value) -> Value {
+    pub(crate) fn add_pending_flag_to_json(self, mut object: Value) -> Value {
         if let IndexState::Pending { .. } = self {
             object["index_pending"] = true.into();
         }
@@ -73,9 +73,9 @@ impl IndexState {
 ///
 /// A missing index is also normal for a segment before the start of the log, because retention
 /// deletes the index file before the log file.
-pub(crate) fn may_be_unfinished(segment: &Segment, durable: &DurableState) -> bool {
-    let Some((base, mark)) = segment.named_offset.zip(durable.mark()) else { return false };
-    let start_now = || DurableState::read(segment.path.parent()?).ok()?.0.first_retained();
+pub(crate) fn is_incomplete_index_expected(segment: &Segment, durable: &DurableState) -> bool {
+    let Some((base, mark)) = segment.offset_in_name.zip(durable.mark()) else { return false };
+    let start_now = || DurableState::read(segment.path.parent()?).ok()?.0.first_local_offset();
     base >= mark.segment || start_now() > Some(base)
 }
 
@@ -85,14 +85,14 @@ pub(crate) fn may_be_unfinished(segment: &Segment, durable: &DurableState) -> bo
 pub(crate) struct IndexCheck<'a> {
     segment: &'a Segment,
     durable: &'a DurableState,
-    source: Option<Source>,
+    index_file: Option<Source>,
     /// File position of the first entry not yet compared.
     next_entry_position: u64,
-    batches: u64,
+    checked_batches: u64,
     next_offset: u64,
     /// The log position at which damage starts. Entries between it and the next batch cannot be
     /// checked.
-    damaged_from: Option<u64>,
+    log_damage_position: Option<u64>,
     state: IndexState,
     read_error: Option<Failure>,
 }
@@ -106,7 +106,7 @@ impl<'a> IndexCheck<'a> {
         durable: &'a DurableState,
         access: AccessOptions,
     ) -> Self {
-        let opened = Source::open(&index_path_of(&segment.path), segment.links, access);
+        let opened = Source::open(&index_path_of(&segment.path), segment.symlink_policy, access);
         let (source, state, read_error) = match opened {
             Ok(source) => (Some(source), IndexState::Ok, None),
             Err(failure) if failure.is_not_found() => (None, IndexState::Missing, None),
@@ -116,11 +116,11 @@ impl<'a> IndexCheck<'a> {
         IndexCheck {
             segment,
             durable,
-            source,
+            index_file: source,
             next_entry_position,
-            batches,
+            checked_batches: batches,
             next_offset,
-            damaged_from,
+            log_damage_position: damaged_from,
             state,
             read_error,
         }
@@ -128,9 +128,9 @@ impl<'a> IndexCheck<'a> {
 
     /// Checks the entries up to the log's next batch, which is at position `at`.
     pub(crate) fn check_batch(&mut self, at: u64, header: &BatchHeader) {
-        self.batches += 1;
+        self.checked_batches += 1;
         self.next_offset = header.end_offset().unwrap_or(u64::MAX);
-        let damaged_from = self.damaged_from.take();
+        let damaged_from = self.log_damage_position.take();
         let mut has_entry = false;
         while let Some(entry) = self.peek_entry() {
             if entry.position > at {
@@ -154,7 +154,7 @@ impl<'a> IndexCheck<'a> {
     /// Returns the state of an index whose next entry does not match the log: stale if only zero
     /// padding remains, and bad otherwise.
     fn classify_mismatch(&mut self, entry: &IndexEntry) -> IndexState {
-        let Some(source) = &mut self.source else { return self.state };
+        let Some(source) = &mut self.index_file else { return self.state };
         if first_nonzero(&entry.encode()).is_some() {
             return IndexState::Bad;
         }
@@ -170,13 +170,13 @@ impl<'a> IndexCheck<'a> {
 
     /// Records damage at log position `at`.
     pub(crate) fn record_damage(&mut self, at: u64) {
-        self.damaged_from = Some(at);
+        self.log_damage_position = Some(at);
     }
 
     /// Returns the state, given that the readable part of the log ends at `end`, and the error if
     /// the index could not be read.
     pub(crate) fn finish(mut self, end: u64) -> (IndexState, Option<Failure>) {
-        if let (Some(len), IndexState::Ok) = (self.source.as_ref().map(Source::len), self.state) {
+        if let (Some(len), IndexState::Ok) = (self.index_file.as_ref().map(Source::len), self.state) {
             self.state = match self.peek_entry() {
                 // A crash can leave the index ahead of the log. Both the position and the offset
                 // are then beyond its end.
@@ -185,15 +185,15 @@ impl<'a> IndexCheck<'a> {
                 }
                 Some(entry) => self.classify_mismatch(&entry),
                 // An empty index is stale if the log has batches, but correct for an empty log.
-                None if len < ENTRY_BYTES && (len > 0 || self.batches > 0) => IndexState::Stale,
+                None if len < ENTRY_BYTES && (len > 0 || self.checked_batches > 0) => IndexState::Stale,
                 None if !len.is_multiple_of(ENTRY_BYTES) => IndexState::Stale,
                 // Keep the state, which `peek_entry` has set to `Bad` if the read failed.
                 None => self.state,
             };
         }
-        let is_expected = || may_be_unfinished(self.segment, self.durable);
+        let is_expected = || is_incomplete_index_expected(self.segment, self.durable);
         let state = match self.state {
-            IndexState::Missing if self.batches == 0 || is_expected() => {
+            IndexState::Missing if self.checked_batches == 0 || is_expected() => {
                 IndexState::Pending { has_file: false }
             }
             // A stale index counts as normal (pending) only if the log still has all its durable
@@ -208,7 +208,7 @@ impl<'a> IndexCheck<'a> {
 
     /// Returns the next entry, unless the index has ended or a problem was already found.
     fn peek_entry(&mut self) -> Option<IndexEntry> {
-        let (Some(source), IndexState::Ok) = (&mut self.source, self.state) else {
+        let (Some(source), IndexState::Ok) = (&mut self.index_file, self.state) else {
             return None;
         };
         match source.window(self.next_entry_position, ENTRY_BYTES) {

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use corelog_format::{Batch, UnverifiedBatch};
 
 use crate::failure::Failure;
-use crate::scan::cursor::{BatchEntry, Cursor};
+use crate::scan::cursor::{BatchEntry, BatchCursor};
 use crate::scan::select::Selection;
-use crate::scan::visit::{BatchLocation, OnBatch, Order, each_batch};
+use crate::scan::visit::{BatchLocation, OnBatch, Order, for_each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
@@ -18,22 +18,22 @@ use crate::source::{AccessOptions, Source};
 const OPEN_FILES_MAX: usize = 128;
 /// An open file keeps a buffer as large as its largest batch. To bound memory, all files are closed
 /// after this many bytes have been read.
-const READ_BYTES_MAX: u64 = 32 << 20;
+const BYTES_READ_BEFORE_CLOSING_FILES: u64 = 32 << 20;
 
-/// Like [`each_batch`], but merges the partitions by timestamp, newest first. Within a partition,
+/// Like [`for_each_batch`], but merges the partitions by timestamp, newest first. Within a partition,
 /// offsets descend even if its timestamps do not.
-pub(crate) fn newest_first(
+pub(crate) fn visit_newest_first(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
     on: &mut OnBatch<'_>,
 ) -> Result<(), Failure> {
-    let logs: Vec<Partition> = partitions.iter().flat_map(separate_logs).collect();
+    let logs: Vec<Partition> = partitions.iter().flat_map(split_into_independent_logs).collect();
     if logs.len() == 1 && !logs[0].has_export() {
-        return each_batch(session, &logs, selection, Order::Backwards, on);
+        return for_each_batch(session, &logs, selection, Order::Backwards, on);
     }
-    let cursor = |log| Cursor::new(log, selection, Order::Backwards, logs.len());
-    let mut cursors: Vec<Cursor<'_>> = logs.iter().map(cursor).collect();
+    let cursor = |log| BatchCursor::new(log, selection, Order::Backwards, logs.len());
+    let mut cursors: Vec<BatchCursor<'_>> = logs.iter().map(cursor).collect();
     let keyed = |log, entry: BatchEntry| ((entry.header.base_timestamp, log), entry);
     let mut heads = BTreeMap::new();
     for (log, cursor) in cursors.iter_mut().enumerate() {
@@ -41,11 +41,11 @@ pub(crate) fn newest_first(
     }
     let (mut files, mut retried) = (OpenFiles::default(), None);
     while let Some(((_, log), entry)) = heads.pop_last() {
-        let BatchEntry { ref file, position, journal, .. } = entry;
+        let BatchEntry { ref file, position, journal_record_incarnation: journal, .. } = entry;
         let at = BatchLocation {
             path: &file.path,
             position,
-            journal,
+            journal_record_incarnation: journal,
             names: logs[log].names.as_deref(),
         };
         match files.read(&entry, session.access) {
@@ -55,13 +55,13 @@ pub(crate) fn newest_first(
                 }
             }
             Err(failure) if file.is_export || retried == Some((log, entry.offsets())) => {
-                session.fail_segment(file, failure)?
+                session.report_segment_failure(file, failure)?
             }
             // An engine may have moved the batch out of the journal, or deleted its segment. Look
             // the batch up once more before reporting a failure.
             Err(_) => {
                 (files, retried) = (OpenFiles::default(), Some((log, entry.offsets())));
-                cursors[log].restart_before(entry.offsets().end);
+                cursors[log].restart_with_end_offset(entry.offsets().end);
             }
         }
         heads.extend(cursors[log].next(session)?.map(|entry| keyed(log, entry)));
@@ -71,9 +71,9 @@ pub(crate) fn newest_first(
 
 /// Splits a partition into logs. Files without an offset in their name may overlap, so each is a
 /// separate log.
-fn separate_logs(partition: &Partition) -> Vec<Partition> {
+fn split_into_independent_logs(partition: &Partition) -> Vec<Partition> {
     let mut rest = partition.clone();
-    if rest.segments.iter().all(|it| it.named_offset.is_some()) {
+    if rest.segments.iter().all(|it| it.offset_in_name.is_some()) {
         return vec![rest];
     }
     let segments = std::mem::take(&mut rest.segments).into_iter();
@@ -90,13 +90,13 @@ impl OpenFiles {
     /// Reads and verifies the batch of `entry` again.
     fn read(&mut self, entry: &BatchEntry, access: AccessOptions) -> Result<Batch<'_>, Failure> {
         let BatchEntry { file, position, header, .. } = entry;
-        if self.sources.len() > OPEN_FILES_MAX || self.read_bytes > READ_BYTES_MAX {
+        if self.sources.len() > OPEN_FILES_MAX || self.read_bytes > BYTES_READ_BEFORE_CLOSING_FILES {
             *self = OpenFiles::default();
         }
         self.read_bytes += header.batch_length;
         if !self.sources.contains_key(&file.path) {
             self.sources
-                .insert(file.path.clone(), file.open(AccessOptions { map: false, ..access })?);
+                .insert(file.path.clone(), file.open(AccessOptions { use_mmap: false, ..access })?);
         }
         let source = self.sources.get_mut(&file.path).expect("inserted above");
         source.set_pattern(AccessPattern::Sparse);

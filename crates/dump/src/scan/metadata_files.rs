@@ -18,9 +18,9 @@ use crate::source::discover::INCOMPLETE_RESTORE_FILE;
 use crate::source::flock::{self, FlockStatus};
 
 /// The maximum length of an offset table: two slots of 16 MiB.
-const TABLE_BYTES_MAX: u64 = 32 << 20;
+const OFFSET_TABLE_BYTES_MAX: u64 = 32 << 20;
 /// The maximum number of Iggy's consumer offset files that are read from one directory.
-const OFFSET_FILES_MAX: usize = 100_000;
+const IGGY_OFFSET_FILES_MAX: usize = 100_000;
 
 /// The state of one slot of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) enum SlotState {
 /// A record that is stored in two slots, A and B, so that a torn write leaves one intact. Holds the
 /// state of its file and its current value.
 #[derive(Debug)]
-pub(crate) enum StoredRecord<T> {
+pub(crate) enum TwoSlotRecord<T> {
     /// There is no such file.
     Missing,
     /// The file cannot be read. Holds the error message.
@@ -45,24 +45,24 @@ pub(crate) enum StoredRecord<T> {
     Slots([SlotState; 2], Option<T>),
 }
 
-impl<T> StoredRecord<T> {
+impl<T> TwoSlotRecord<T> {
     /// The name of the record's state in text and JSON output.
     pub(crate) fn state_name(&self) -> &'static str {
         match self {
-            StoredRecord::Missing => "missing",
-            StoredRecord::Unreadable(_) => "unreadable",
-            StoredRecord::Slots(_, Some(_)) => "ok",
-            StoredRecord::Slots([SlotState::Empty, SlotState::Empty], None) => "empty",
-            StoredRecord::Slots(_, None) => "damaged",
+            TwoSlotRecord::Missing => "missing",
+            TwoSlotRecord::Unreadable(_) => "unreadable",
+            TwoSlotRecord::Slots(_, Some(_)) => "ok",
+            TwoSlotRecord::Slots([SlotState::Empty, SlotState::Empty], None) => "empty",
+            TwoSlotRecord::Slots(_, None) => "damaged",
         }
     }
 
     /// Returns a message for the read error or for each damaged slot.
     pub(crate) fn problems(&self) -> Vec<String> {
         match self {
-            StoredRecord::Missing => Vec::new(),
-            StoredRecord::Unreadable(why) => vec![why.clone()],
-            StoredRecord::Slots(slots, _) => {
+            TwoSlotRecord::Missing => Vec::new(),
+            TwoSlotRecord::Unreadable(why) => vec![why.clone()],
+            TwoSlotRecord::Slots(slots, _) => {
                 let slots = slots.iter().zip(["A", "B"]);
                 slots
                     .filter_map(|(slot, name)| match slot {
@@ -75,13 +75,13 @@ impl<T> StoredRecord<T> {
     }
 
     /// Whether the file is unreadable or damaged and has no usable slot.
-    pub(crate) fn is_lost(&self) -> bool {
+    pub(crate) fn is_unrecoverable(&self) -> bool {
         self.value().is_none() && !self.problems().is_empty()
     }
 
     pub(crate) fn value(&self) -> Option<&T> {
         match self {
-            StoredRecord::Slots(_, value) => value.as_ref(),
+            TwoSlotRecord::Slots(_, value) => value.as_ref(),
             _ => None,
         }
     }
@@ -95,11 +95,11 @@ impl<T> StoredRecord<T> {
         slot_b_start: impl Fn(usize) -> usize,
         pick: impl Fn(&[u8], &[u8]) -> Result<Option<T>, SlotError>,
         sequence: impl Fn(&T) -> u64,
-    ) -> StoredRecord<T> {
+    ) -> TwoSlotRecord<T> {
         let bytes = match read_small_file(path, len_max) {
             Ok(Some(bytes)) => bytes,
-            Ok(None) => return StoredRecord::Missing,
-            Err(error) => return StoredRecord::Unreadable(format!("cannot be read: {error}")),
+            Ok(None) => return TwoSlotRecord::Missing,
+            Err(error) => return TwoSlotRecord::Unreadable(format!("cannot be read: {error}")),
         };
         let (a, b) = bytes.split_at(slot_b_start(bytes.len()).min(bytes.len()));
         let b = &b[..b.len().min(a.len())];
@@ -113,7 +113,7 @@ impl<T> StoredRecord<T> {
             Err(other) => SlotState::Damaged(other.to_string()),
         };
         let slots = [alone(pick(a, &zeros(a.len())), 0), alone(pick(&zeros(b.len()), b), 1)];
-        StoredRecord::Slots(slots, pick(a, b).ok().flatten())
+        TwoSlotRecord::Slots(slots, pick(a, b).ok().flatten())
     }
 }
 
@@ -137,9 +137,9 @@ pub(crate) fn read_small_file(path: &Path, len_max: u64) -> io::Result<Option<Ve
 }
 
 /// Reads the manifest of the partition in `dir`.
-pub(crate) fn read_manifest(dir: &Path) -> StoredRecord<Manifest> {
+pub(crate) fn read_manifest(dir: &Path) -> TwoSlotRecord<Manifest> {
     let pick = |a: &[u8], b: &[u8]| Ok(Manifest::pick(a, b)?.map(|(manifest, _)| manifest));
-    StoredRecord::read(
+    TwoSlotRecord::read(
         &dir.join("manifest"),
         1 << 20,
         |_| SLOT_LEN,
@@ -149,7 +149,7 @@ pub(crate) fn read_manifest(dir: &Path) -> StoredRecord<Manifest> {
 }
 
 /// Reads the consumer offsets of the partition in `dir`.
-pub(crate) fn read_offset_table(dir: &Path) -> StoredRecord<OffsetTable> {
+pub(crate) fn read_offset_table(dir: &Path) -> TwoSlotRecord<OffsetTable> {
     // `OffsetTable::pick` takes the whole file and splits it in half, so pad both slots to the same
     // length.
     let pick = |a: &[u8], b: &[u8]| {
@@ -159,30 +159,30 @@ pub(crate) fn read_offset_table(dir: &Path) -> StoredRecord<OffsetTable> {
         Ok(OffsetTable::pick(&file)?.map(|(table, ..)| table))
     };
     let path = dir.join("consumer_offsets");
-    StoredRecord::read(&path, TABLE_BYTES_MAX, |len| len / 2, pick, |table| table.sequence)
+    TwoSlotRecord::read(&path, OFFSET_TABLE_BYTES_MAX, |len| len / 2, pick, |table| table.sequence)
 }
 
 /// A summary of the consumer offset files that an Iggy server has written in a partition: the
 /// number of readable files, their highest offset, and the problems with the other files.
 #[derive(Debug, Default)]
-pub(crate) struct ReferenceOffsets {
-    pub(crate) files: u64,
-    pub(crate) highest: Option<u64>,
+pub(crate) struct IggyConsumerOffsets {
+    pub(crate) valid_file_count: u64,
+    pub(crate) highest_offset: Option<u64>,
     /// The offsets from files whose name is a numeric id.
     pub(crate) entries: Vec<OffsetEntry>,
     pub(crate) problems: Vec<String>,
 }
 
 /// Reads `offsets/consumers` and `offsets/groups`.
-pub(crate) fn read_reference_offsets(dir: &Path) -> ReferenceOffsets {
-    let mut found = ReferenceOffsets::default();
+pub(crate) fn read_iggy_consumer_offsets(dir: &Path) -> IggyConsumerOffsets {
+    let mut found = IggyConsumerOffsets::default();
     for (kind, owner) in
         [("consumers", ConsumerKind::Consumer), ("groups", ConsumerKind::ConsumerGroup)]
     {
         let dir = dir.join("offsets").join(kind);
         let Ok(entries) = fs::read_dir(&dir) else { continue };
         let mut paths: Vec<PathBuf> =
-            entries.flatten().map(|entry| entry.path()).take(OFFSET_FILES_MAX).collect();
+            entries.flatten().map(|entry| entry.path()).take(IGGY_OFFSET_FILES_MAX).collect();
         paths.sort();
         for path in paths {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -191,10 +191,10 @@ pub(crate) fn read_reference_offsets(dir: &Path) -> ReferenceOffsets {
             match read_small_file(&path, 2 * OFFSET_RECORD_LEN as u64) {
                 Ok(Some(bytes)) => match OffsetRecord::decode(&bytes) {
                     Ok(record) => {
-                        found.files += 1;
+                        found.valid_file_count += 1;
                         let entry = |id| OffsetEntry { kind: owner, id, offset: record.offset };
                         found.entries.extend(name.parse().map(entry));
-                        found.highest = found.highest.max(Some(record.offset));
+                        found.highest_offset = found.highest_offset.max(Some(record.offset));
                     }
                     Err(why) => add_problem(why.to_string()),
                 },
@@ -208,7 +208,7 @@ pub(crate) fn read_reference_offsets(dir: &Path) -> ReferenceOffsets {
 
 /// Whether the partition in `dir` is lost: the directory is missing or has neither a manifest nor a
 /// segment, and no marker shows that the loss was accepted.
-pub(crate) fn is_lost(dir: &Path) -> bool {
+pub(crate) fn is_partition_dir_lost(dir: &Path) -> bool {
     match dir.read_dir() {
         Ok(entries) => !entries.flatten().map(|entry| entry.file_name()).any(|name| {
             name == "manifest" || name == ACCEPT_LOSS || name.as_encoded_bytes().ends_with(b".log")
@@ -222,7 +222,7 @@ pub(crate) fn is_lost(dir: &Path) -> bool {
 pub(crate) struct DataDirFiles {
     pub(crate) path: PathBuf,
     pub(crate) lock: LockFileState,
-    pub(crate) clock: StoredRecord<ClockRecord>,
+    pub(crate) clock: TwoSlotRecord<ClockRecord>,
     /// The length of the catalog file, or `None` if it is missing.
     pub(crate) catalog_bytes: Option<u64>,
     /// The reason why the catalog could not be read.
@@ -245,7 +245,7 @@ pub(crate) struct IncompleteBackup(PathBuf);
 
 impl IncompleteBackup {
     /// Returns `Some` if the data directory `dir` is marked as an incomplete backup.
-    pub(crate) fn at(dir: &Path) -> Option<IncompleteBackup> {
+    pub(crate) fn detect_in(dir: &Path) -> Option<IncompleteBackup> {
         let is_marked = fs::symlink_metadata(dir.join(INCOMPLETE_BACKUP_FILE)).is_ok();
         is_marked.then(|| IncompleteBackup(dir.to_path_buf()))
     }
@@ -253,7 +253,7 @@ impl IncompleteBackup {
 
 /// The incomplete backup that the partition in `dir` belongs to, if any.
 pub(crate) fn enclosing_incomplete_backup(dir: &Path) -> Option<IncompleteBackup> {
-    IncompleteBackup::at(&data_dir(dir)?)
+    IncompleteBackup::detect_in(&data_dir_of_partition(dir)?)
 }
 
 /// The state of a data directory's lock file.
@@ -279,7 +279,7 @@ impl LockFileState {
 }
 
 /// Returns the data directory that contains the partition in `dir`, six levels above it.
-pub(crate) fn data_dir(dir: &Path) -> Option<PathBuf> {
+pub(crate) fn data_dir_of_partition(dir: &Path) -> Option<PathBuf> {
     // If the partition is a link to another disk, only the unresolved path leads to the data
     // directory.
     let spellings = [std::path::absolute(dir), fs::canonicalize(dir)];
@@ -308,7 +308,7 @@ pub(crate) fn read_data_dir_files(path: &Path) -> Option<DataDirFiles> {
         Some(_) => LockFileState::Free,
     };
     let pick = |a: &[u8], b: &[u8]| Ok(ClockRecord::pick(a, b)?.map(|(clock, _)| clock));
-    let clock = StoredRecord::read(
+    let clock = TwoSlotRecord::read(
         &path.join("clock"),
         1 << 20,
         |_| SLOT_LEN,
@@ -322,8 +322,8 @@ pub(crate) fn read_data_dir_files(path: &Path) -> Option<DataDirFiles> {
         || metadata_of(JOURNAL_DIR).is_some()
         || metadata_of(OWNER_FILE).is_some()
         || is_restoring
-        || !matches!(clock, StoredRecord::Missing);
-    let incomplete = IncompleteBackup::at(path);
+        || !matches!(clock, TwoSlotRecord::Missing);
+    let incomplete = IncompleteBackup::detect_in(path);
     (has_engine_files || incomplete.is_some()).then(|| {
         // A backup or restore writes its catalog last. While it is incomplete, a missing catalog is
         // therefore expected, and is not reported as damage.
@@ -354,8 +354,8 @@ mod tests {
         let dir = root.join("streams/1/topics/2/partitions/3");
         fs::create_dir_all(&dir).expect("directories");
         let root = fs::canonicalize(&root).expect("it is there");
-        assert_eq!(data_dir(&dir).as_deref(), Some(&*root));
-        assert_eq!(data_dir(dir.parent().expect("a parent")), None);
+        assert_eq!(data_dir_of_partition(&dir).as_deref(), Some(&*root));
+        assert_eq!(data_dir_of_partition(dir.parent().expect("a parent")), None);
         assert!(read_data_dir_files(&root).is_none(), "nothing of an engine is there");
         fs::write(root.join("LOCK"), b"").expect("written");
         let files = read_data_dir_files(&root).expect("an engine was there");

@@ -18,21 +18,21 @@ fn parse_u64(text: &str, what: &str) -> Result<u64, String> {
         .ok_or_else(|| format!("{text:?} is not {what}; use a 64-bit number such as 256 or 0x100"))
 }
 
-pub(crate) fn offset(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_offset(text: &str) -> Result<u64, String> {
     parse_u64(text, "an offset")
 }
 
 /// Parses a byte position, with or without the `@` that `show` prints before it.
-pub(crate) fn position(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_position(text: &str) -> Result<u64, String> {
     parse_u64(text.strip_prefix('@').unwrap_or(text), "a byte position")
 }
 
 /// Parses a half-open range of offsets. An open end becomes `u64::MAX`, which excludes nothing
 /// because no message has that offset.
-pub(crate) fn offsets(text: &str) -> Result<Range<u64>, String> {
+pub(crate) fn parse_offset_range(text: &str) -> Result<Range<u64>, String> {
     match text.split_once("..") {
         None => {
-            let one = offset(text)?;
+            let one = parse_offset(text)?;
             Ok(one..one.saturating_add(1))
         }
         Some((start, end)) => check_order(parse_bound(start, 0)?..parse_bound(end, u64::MAX)?),
@@ -41,7 +41,7 @@ pub(crate) fn offsets(text: &str) -> Result<Range<u64>, String> {
 
 /// Parses one bound of a range. Returns `default` if the bound is omitted.
 fn parse_bound(text: &str, default: u64) -> Result<u64, String> {
-    if text.trim().is_empty() { Ok(default) } else { offset(text) }
+    if text.trim().is_empty() { Ok(default) } else { parse_offset(text) }
 }
 
 fn check_order(range: Range<u64>) -> Result<Range<u64>, String> {
@@ -57,14 +57,14 @@ mod tests {
 
     #[test]
     fn offset_ranges_are_parsed_and_invalid_ones_rejected() {
-        assert_eq!(offsets("3..7"), Ok(3..7));
-        assert_eq!(offsets("3.."), Ok(3..u64::MAX));
-        assert_eq!(offsets("..7"), Ok(0..7));
-        assert_eq!(offsets(".."), Ok(0..u64::MAX));
-        assert_eq!(offsets("7"), Ok(7..8));
-        assert_eq!(offsets("7..7"), Ok(7..7));
+        assert_eq!(parse_offset_range("3..7"), Ok(3..7));
+        assert_eq!(parse_offset_range("3.."), Ok(3..u64::MAX));
+        assert_eq!(parse_offset_range("..7"), Ok(0..7));
+        assert_eq!(parse_offset_range(".."), Ok(0..u64::MAX));
+        assert_eq!(parse_offset_range("7"), Ok(7..8));
+        assert_eq!(parse_offset_range("7..7"), Ok(7..7));
         for bad in ["", "x", "-1", "7..3", "1..2..3", "1.5", "0xg..", "18446744073709551616"] {
-            assert!(offsets(bad).is_err(), "{bad}");
+            assert!(parse_offset_range(bad).is_err(), "{bad}");
         }
     }
 }

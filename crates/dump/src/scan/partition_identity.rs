@@ -11,15 +11,15 @@ use crate::scan::catalog;
 
 /// Why two partitions with the same ids do not hold the same log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Replacement {
+pub(crate) enum ReplacementCause {
     /// The topic or its stream was deleted, and a new one got the id.
-    Topic,
+    TopicRecreated,
     /// The partition was removed from its topic, and another was added.
-    Partition,
-    Purge,
+    PartitionRecreated,
+    Purged,
     /// The topic or partition was replaced or purged, but it is unknown which, because a rebuilt
     /// catalog has lost the creation times.
-    UnknownCause,
+    Unknown,
 }
 
 /// The incarnation and creation times of one partition in a catalog. `docs/format.md` gives the
@@ -32,20 +32,20 @@ struct PartitionIdentity {
 }
 
 /// The identities of all partitions in one catalog.
-pub(super) struct Identities {
+pub(super) struct CatalogIdentities {
     /// The first incarnation that the catalog issued. Copies of a catalog share this value.
     first_incarnation: u64,
-    partitions: BTreeMap<u64, PartitionIdentity>,
+    partitions_by_key: BTreeMap<u64, PartitionIdentity>,
     /// The keys and incarnations of deleted or purged partitions whose files may remain.
-    tombstones: BTreeSet<(u64, u64)>,
+    tombstone_keys_and_incarnations: BTreeSet<(u64, u64)>,
 }
 
-impl Identities {
-    pub(super) fn read(path: &Path) -> Result<Identities, String> {
-        catalog::query(catalog::stable_copy(path)?, Identities::from_tables)
+impl CatalogIdentities {
+    pub(super) fn read(path: &Path) -> Result<CatalogIdentities, String> {
+        catalog::query(catalog::read_consistent_copy(path)?, CatalogIdentities::from_tables)
     }
 
-    fn from_tables(read: &ReadTransaction) -> Result<Identities, Box<dyn Error>> {
+    fn from_tables(read: &ReadTransaction) -> Result<CatalogIdentities, Box<dyn Error>> {
         let meta = read.open_table(TableDefinition::<&str, u64>::new("meta"))?;
         let first_incarnation =
             meta.get("first_incarnation")?.ok_or("no first incarnation")?.value();
@@ -71,12 +71,12 @@ impl Identities {
                 }
             }
         }
-        Ok(Identities { first_incarnation, partitions, tombstones })
+        Ok(CatalogIdentities { first_incarnation, partitions_by_key: partitions, tombstone_keys_and_incarnations: tombstones })
     }
 
     /// Whether this incarnation of the partition with `key` is being deleted.
     pub(super) fn has_tombstone(&self, key: u64, incarnation: u64) -> bool {
-        self.tombstones.contains(&(key, incarnation))
+        self.tombstone_keys_and_incarnations.contains(&(key, incarnation))
     }
 
     /// Explains why the partition with `key` has `incarnations[0]` on this catalog's side and
@@ -85,29 +85,29 @@ impl Identities {
     /// Returns `None` if a catalog lists a different incarnation (the partition directory is
     /// misplaced), or if the catalogs do not stem from the same data directory (one is another
     /// broker's). The logs must then be compared as usual.
-    pub(super) fn replacement(
+    pub(super) fn explain_incarnation_mismatch(
         &self,
-        other: &Identities,
+        other: &CatalogIdentities,
         key: u64,
         incarnations: [u64; 2],
-    ) -> Option<Replacement> {
-        let (ours, theirs) = (self.partitions.get(&key)?, other.partitions.get(&key)?);
+    ) -> Option<ReplacementCause> {
+        let (ours, theirs) = (self.partitions_by_key.get(&key)?, other.partitions_by_key.get(&key)?);
         if [ours.incarnation, theirs.incarnation] != incarnations {
             None
         } else if self.first_incarnation != other.first_incarnation {
-            self.shares_a_partition_with(other).then_some(Replacement::UnknownCause)
+            self.shares_a_partition_with(other).then_some(ReplacementCause::Unknown)
         } else if ours.topic_created_us != theirs.topic_created_us {
-            Some(Replacement::Topic)
+            Some(ReplacementCause::TopicRecreated)
         } else if ours.created_us != theirs.created_us {
-            Some(Replacement::Partition)
+            Some(ReplacementCause::PartitionRecreated)
         } else {
-            Some(Replacement::Purge)
+            Some(ReplacementCause::Purged)
         }
     }
 
-    fn shares_a_partition_with(&self, other: &Identities) -> bool {
-        self.partitions.iter().any(|(key, ours)| {
-            other.partitions.get(key).is_some_and(|theirs| theirs.incarnation == ours.incarnation)
+    fn shares_a_partition_with(&self, other: &CatalogIdentities) -> bool {
+        self.partitions_by_key.iter().any(|(key, ours)| {
+            other.partitions_by_key.get(key).is_some_and(|theirs| theirs.incarnation == ours.incarnation)
         })
     }
 }

@@ -13,9 +13,9 @@ use std::time::SystemTime;
 use corelog_format::TieredManifest;
 
 use crate::failure::{EscapedPath, Failure};
-use crate::scan::partition_identity::{Identities, Replacement};
+use crate::scan::partition_identity::{CatalogIdentities, ReplacementCause};
 use crate::scan::journal::directory::Journals;
-use crate::scan::metadata_files::data_dir;
+use crate::scan::metadata_files::data_dir_of_partition;
 use crate::scan::tiered::local_manifest;
 use crate::scan::topics::partition_key;
 use crate::session::Session;
@@ -32,75 +32,75 @@ pub(crate) struct PartitionSnapshot {
 
 impl PartitionSnapshot {
     fn take(listed: &Partition) -> PartitionSnapshot {
-        let (manifest, mut partition) = (manifest(listed), listed.clone());
-        if let Some(now) = listed.is_whole_dir.then(|| discover::relist(&listed.dir)).flatten() {
+        let (manifest, mut partition) = (current_manifest(listed), listed.clone());
+        if let Some(now) = listed.has_all_segments.then(|| discover::relist_partition(&listed.dir)).flatten() {
             partition.segments = now.segments;
         }
         PartitionSnapshot { manifest, partition }
     }
 }
 
-/// The result of [`PartitionWatcher::read`].
-pub(crate) enum WatchedRead<T> {
-    Read(T),
+/// The result of [`PartitionWatcher::read_unless_replaced`].
+pub(crate) enum PartitionReadOutcome<T> {
+    Completed(T),
     /// The partition at this index was created, purged or deleted after the command began.
-    Replaced(usize),
+    PartitionReplaced(usize),
 }
 
 /// The modification time of a catalog file before it was read, and the catalog if it was readable.
-type CachedCatalog = (SystemTime, Option<Rc<Identities>>);
+type CachedCatalog = (SystemTime, Option<Rc<CatalogIdentities>>);
 
 /// Detects partitions that are created, purged or deleted while a command runs, by remembering the
 /// incarnation that each directory had at the start.
 pub(crate) struct PartitionWatcher<'a> {
-    incarnations: HashMap<&'a Path, Option<u64>>,
+    initial_incarnations: HashMap<&'a Path, Option<u64>>,
     catalogs: HashMap<PathBuf, CachedCatalog>,
 }
 
 impl<'a> PartitionWatcher<'a> {
     pub(crate) fn new(partitions: impl IntoIterator<Item = &'a Partition>) -> PartitionWatcher<'a> {
-        let whole = partitions.into_iter().filter(|it| it.is_whole_dir);
-        let incarnations = whole.map(|it| (it.dir.as_path(), incarnation(it))).collect();
-        PartitionWatcher { incarnations, catalogs: HashMap::new() }
+        let whole = partitions.into_iter().filter(|it| it.has_all_segments);
+        let incarnations = whole.map(|it| (it.dir.as_path(), current_incarnation(it))).collect();
+        PartitionWatcher { initial_incarnations: incarnations, catalogs: HashMap::new() }
     }
 
     /// Calls `read` with fresh snapshots of the `listed` partitions. `read` gets a separate
     /// session, whose damage and errors are discarded if one of the partitions is replaced
     /// meanwhile.
-    pub(crate) fn read<T, const N: usize>(
+    pub(crate) fn read_unless_replaced<T, const N: usize>(
         &mut self,
         session: &mut Session,
         listed: [Option<&Partition>; N],
         read: impl FnOnce(&mut Session, [Option<&PartitionSnapshot>; N]) -> Result<T, Failure>,
-    ) -> Result<WatchedRead<T>, Failure> {
+    ) -> Result<PartitionReadOutcome<T>, Failure> {
         // Read the journals with the outer session. They are cached and read only once, so their
         // errors would be lost if they went to the temporary session and that was discarded.
         for partition in listed.into_iter().flatten() {
             Journals::for_partition(session, partition)?;
         }
-        if let Some(index) = listed.iter().position(|it| it.is_some_and(|it| self.has_changed(it)))
+        if let Some(index) = listed.iter().position(|it| it.is_some_and(|it| self.has_incarnation_changed(it)))
         {
-            return Ok(WatchedRead::Replaced(index));
+            return Ok(PartitionReadOutcome::PartitionReplaced(index));
         }
         let snapshots = listed.map(|it| it.map(PartitionSnapshot::take));
         // Flush so that earlier output precedes any diagnostics. A write error will recur at the
         // next write.
         let _ = session.out.flush();
         let mut attempt = Session::new(session.access, session.style);
-        attempt.journals = session.journals.clone();
+        attempt.journal_cache = session.journal_cache.clone();
         let result = read(&mut attempt, snapshots.each_ref().map(Option::as_ref));
         // Damage may be due to a deletion in progress: if an engine cannot move a directory away,
         // it empties the directory in place and deletes the manifest last.
         let is_suspect = result.is_err() || !attempt.is_clean();
         let mut is_replaced =
-            |it| is_suspect && self.is_being_created_or_deleted(it) || self.has_changed(it);
+            |it| is_suspect && self.is_being_created_or_deleted(it) || self.has_incarnation_changed(it);
         if let Some(index) = listed.iter().position(|it| it.is_some_and(&mut is_replaced)) {
             if let Some(partition) = listed[index].filter(|_| !attempt.is_clean()) {
                 let dir = EscapedPath(&partition.dir);
                 session
-                    .report(format_args!("{dir}: it changed; disregard the messages about it"))?;
+                    .print_diagnostic(format_args!("{dir}: it changed; disregard the messages about it"))?;
             }
-            return Ok(WatchedRead::Replaced(index));
+            return Ok(PartitionReadOutcome::PartitionReplaced(index));
         }
         if attempt.has_failed() {
             // Carry the failure over by replacing the outer session with the temporary one. A
@@ -109,41 +109,41 @@ impl<'a> PartitionWatcher<'a> {
             std::mem::swap(&mut attempt.out, &mut session.out);
             *session = attempt;
         } else if !attempt.is_clean() {
-            session.damage_found();
+            session.record_damage();
         }
-        result.map(WatchedRead::Read)
+        result.map(PartitionReadOutcome::Completed)
     }
 
     /// Whether an engine has created, purged or deleted `partition` since the command began, or is
     /// doing so now.
     pub(crate) fn is_replaced(&mut self, partition: &Partition) -> bool {
-        let Some(first_seen) = self.incarnations.get(partition.dir.as_path()) else { return false };
+        let Some(first_seen) = self.initial_incarnations.get(partition.dir.as_path()) else { return false };
         // A directory that was absent from the start has not changed.
         let existed = first_seen.is_some() || !partition.segments.is_empty();
-        existed && self.has_changed(partition) || self.is_being_created_or_deleted(partition)
+        existed && self.has_incarnation_changed(partition) || self.is_being_created_or_deleted(partition)
     }
 
     /// Returns the reason why two partitions with the same ids hold different logs, if their
     /// catalogs record one.
-    pub(crate) fn replacement(&mut self, a: &Partition, b: &Partition) -> Option<Replacement> {
+    pub(crate) fn replacement_cause(&mut self, a: &Partition, b: &Partition) -> Option<ReplacementCause> {
         let incarnations = [self.initial_incarnation(a)?, self.initial_incarnation(b)?];
         if incarnations[0] == incarnations[1] {
             return None;
         }
         let key = partition_key(&a.dir).filter(|key| partition_key(&b.dir) == Some(*key))?;
-        self.catalog(a)?.replacement(&*self.catalog(b)?, key, incarnations)
+        self.catalog(a)?.explain_incarnation_mismatch(&*self.catalog(b)?, key, incarnations)
     }
 
     fn initial_incarnation(&self, partition: &Partition) -> Option<u64> {
-        self.incarnations
+        self.initial_incarnations
             .get(partition.dir.as_path())
-            .filter(|_| partition.is_whole_dir)
+            .filter(|_| partition.has_all_segments)
             .copied()?
     }
 
-    fn has_changed(&self, partition: &Partition) -> bool {
-        partition.is_whole_dir
-            && (incarnation(partition) != self.initial_incarnation(partition)
+    fn has_incarnation_changed(&self, partition: &Partition) -> bool {
+        partition.has_all_segments
+            && (current_incarnation(partition) != self.initial_incarnation(partition)
                 || partition.dir.try_exists().is_ok_and(|exists| !exists))
     }
 
@@ -156,13 +156,13 @@ impl<'a> PartitionWatcher<'a> {
     fn is_being_created(&self, partition: &Partition) -> bool {
         let is_blank = |segment: &Segment| {
             let bytes = File::open(&segment.path).map(|it| BufReader::new(it.take(4096)).bytes());
-            segment.named_offset == Some(0)
+            segment.offset_in_name == Some(0)
                 && bytes.is_ok_and(|mut bytes| bytes.all(|byte| matches!(byte, Ok(0))))
         };
-        partition.is_whole_dir
+        partition.has_all_segments
             && self.initial_incarnation(partition).is_none()
             && matches!(&partition.segments[..], [only] if is_blank(only))
-            && data_dir(&partition.dir)
+            && data_dir_of_partition(&partition.dir)
                 .is_some_and(|it| flock_status_at(&it.join("LOCK")) == FlockStatus::Locked)
     }
 
@@ -174,11 +174,11 @@ impl<'a> PartitionWatcher<'a> {
 
     /// Returns the current catalog of the partition's data directory. It is cached until the file
     /// changes.
-    fn catalog(&mut self, partition: &Partition) -> Option<Rc<Identities>> {
-        let path = data_dir(&partition.dir)?.join("catalog.redb");
+    fn catalog(&mut self, partition: &Partition) -> Option<Rc<CatalogIdentities>> {
+        let path = data_dir_of_partition(&partition.dir)?.join("catalog.redb");
         let modified = path.metadata().and_then(|it| it.modified()).ok()?;
         if self.catalogs.get(&path).is_none_or(|(cached, _)| *cached != modified) {
-            let identities = Identities::read(&path).ok().map(Rc::new);
+            let identities = CatalogIdentities::read(&path).ok().map(Rc::new);
             self.catalogs.insert(path.clone(), (modified, identities));
         }
         self.catalogs[&path].1.clone()
@@ -187,10 +187,10 @@ impl<'a> PartitionWatcher<'a> {
 
 /// Reads the current manifest of a partition. Returns `None` for files that were named
 /// individually.
-pub(crate) fn manifest(partition: &Partition) -> Option<TieredManifest> {
-    partition.is_whole_dir.then(|| local_manifest(&partition.dir)).flatten()
+pub(crate) fn current_manifest(partition: &Partition) -> Option<TieredManifest> {
+    partition.has_all_segments.then(|| local_manifest(&partition.dir)).flatten()
 }
 
-fn incarnation(partition: &Partition) -> Option<u64> {
-    manifest(partition).map(|it| it.local.incarnation)
+fn current_incarnation(partition: &Partition) -> Option<u64> {
+    current_manifest(partition).map(|it| it.local.incarnation)
 }

@@ -18,9 +18,9 @@ pub(crate) enum ResyncResult {
     /// position.
     FoundAt(u64),
     /// There is no such batch before the end of the file.
-    None,
+    NotFound,
     /// The file's search budget is used up. Nothing at or after this position was checked.
-    GaveUp(u64),
+    BudgetExhaustedAt(u64),
 }
 
 /// The limits on the work of all searches in one file.
@@ -35,7 +35,7 @@ pub(crate) struct ResyncBudget {
 
 impl ResyncBudget {
     /// Returns the budget for a file of `len` bytes.
-    pub(crate) fn of_file(len: u64) -> ResyncBudget {
+    pub(crate) fn for_file_len(len: u64) -> ResyncBudget {
         ResyncBudget {
             false_candidates: SearchBudget::of_file(len),
             ambiguous_candidates: SearchBudget::of_file(len),
@@ -107,19 +107,19 @@ pub(crate) fn find_next_batch(
     // damaged batch is then known only from `frames_end`.
     let stated_end = header.map(|header| from + header.batch_length);
     let next_batch_at = stated_end.filter(|end| *end <= source.len()).unwrap_or(from);
-    let damaged = DamagedBatch { from, known_end: frames_end.max(next_batch_at), next_batch_at };
+    let damaged = DamagedBatch { start_position: from, min_end_position: frames_end.max(next_batch_at), declared_end_position: next_batch_at };
     search_bytewise(source, damaged, anchor, budget)
 }
 
 /// The known extent of a damaged batch.
 #[derive(Debug, Clone, Copy)]
 struct DamagedBatch {
-    from: u64,
+    start_position: u64,
     /// All bytes before this position belong to the damaged batch.
-    known_end: u64,
+    min_end_position: u64,
     /// The end of the damaged batch according to its header, or `start_position` if that is
     /// unknown.
-    next_batch_at: u64,
+    declared_end_position: u64,
 }
 
 /// Searches byte by byte for the first batch after the start of the damaged batch.
@@ -129,14 +129,14 @@ fn search_bytewise(
     anchor: Option<Anchor>,
     budget: &mut ResyncBudget,
 ) -> Result<ResyncResult, Failure> {
-    let from = damaged.from;
+    let from = damaged.start_position;
     let mut at = from.saturating_add(1);
     let mut first_ambiguous = None;
     loop {
-        at = source.next_data(at);
+        at = source.position_after_hole(at);
         let begun = at;
         if source.len().saturating_sub(at) < HEADER_BYTES {
-            return Ok(first_ambiguous.map_or(ResyncResult::None, ResyncResult::FoundAt));
+            return Ok(first_ambiguous.map_or(ResyncResult::NotFound, ResyncResult::FoundAt));
         }
         let window = source.window(at, HEADER_BYTES)?;
         match next_any_header(window) {
@@ -144,12 +144,12 @@ fn search_bytewise(
             Some((candidate, _)) => {
                 at += candidate as u64;
                 let header = verified_successor(source, at, anchor, &mut budget.false_candidates)?;
-                let found = header.map(|header| Candidate { damaged, at, header });
+                let found = header.map(|header| CandidateBatch { preceding_damage: damaged, position: at, header });
                 at = match found.map(|found| found.classify(source, anchor, budget)).transpose()? {
                     None => at + 1,
-                    Some(CandidateKind::LogBatch) => return Ok(ResyncResult::FoundAt(at)),
-                    Some(CandidateKind::Embedded { end }) => end,
-                    Some(CandidateKind::Ambiguous { end }) => {
+                    Some(CandidateKind::BelongsToLog) => return Ok(ResyncResult::FoundAt(at)),
+                    Some(CandidateKind::EmbeddedInPayload { end_position: end }) => end,
+                    Some(CandidateKind::PossiblyEmbedded { end_position: end }) => {
                         first_ambiguous.get_or_insert(at);
                         end
                     }
@@ -166,15 +166,15 @@ fn search_bytewise(
             }
         }
         if budget.false_candidates.is_used_up() {
-            return Ok(first_ambiguous.map_or(ResyncResult::GaveUp(at), ResyncResult::FoundAt));
+            return Ok(first_ambiguous.map_or(ResyncResult::BudgetExhaustedAt(at), ResyncResult::FoundAt));
         }
     }
 }
 
 /// A batch that verifies and comes after a damaged batch.
-struct Candidate {
-    damaged: DamagedBatch,
-    at: u64,
+struct CandidateBatch {
+    preceding_damage: DamagedBatch,
+    position: u64,
     header: BatchHeader,
 }
 
@@ -183,60 +183,60 @@ enum CandidateKind {
     /// The batch belongs to the log, for one of these reasons: its offset is consistent with the
     /// number of skipped bytes; consecutive batches lead from it to the end of the file, or past
     /// the end of the damaged batch; or it is too close to a batch boundary to be inside a payload.
-    LogBatch,
+    BelongsToLog,
     /// The batch is inside a payload, as is everything up to `end_position`.
-    Embedded { end: u64 },
+    EmbeddedInPayload { end_position: u64 },
     /// The batch may belong to the log or be inside a payload. The consecutive batches that start
     /// with it end at `end_position`.
-    Ambiguous { end: u64 },
+    PossiblyEmbedded { end_position: u64 },
 }
 
-impl Candidate {
+impl CandidateBatch {
     fn classify(
         &self,
         source: &mut Source,
         anchor: Option<Anchor>,
         budget: &mut ResyncBudget,
     ) -> Result<CandidateKind, Failure> {
-        let Candidate { damaged: DamagedBatch { from, known_end, next_batch_at }, at, header } =
+        let CandidateBatch { preceding_damage: DamagedBatch { start_position: from, min_end_position: known_end, declared_end_position: next_batch_at }, position: at, header } =
             self;
-        if let Some(end) = self.payload_end(source, &mut budget.false_candidates)? {
-            return Ok(CandidateKind::Embedded { end });
+        if let Some(end) = self.enclosing_frame_end(source, &mut budget.false_candidates)? {
+            return Ok(CandidateKind::EmbeddedInPayload { end_position: end });
         }
         if at < known_end {
             let end = consecutive_batches_end(source, *at, header, known_end + 1)?;
             return Ok(if end > *known_end {
-                CandidateKind::LogBatch
+                CandidateKind::BelongsToLog
             } else {
-                CandidateKind::Embedded { end }
+                CandidateKind::EmbeddedInPayload { end_position: end }
             });
         }
         if !may_be_payload(at - next_batch_at) {
-            return Ok(CandidateKind::LogBatch);
+            return Ok(CandidateKind::BelongsToLog);
         }
         let has_budget = !budget.ambiguous_candidates.is_used_up();
         let Some(anchor) = anchor.filter(|_| has_budget) else {
-            return Ok(CandidateKind::LogBatch);
+            return Ok(CandidateKind::BelongsToLog);
         };
         if anchor.classify(header, at - from) == Continuity::Follows {
-            return Ok(CandidateKind::LogBatch);
+            return Ok(CandidateKind::BelongsToLog);
         }
         let end = consecutive_batches_end(source, *at, header, u64::MAX)?;
         Ok(if source.is_zero_to_end(end)? {
-            CandidateKind::LogBatch
+            CandidateKind::BelongsToLog
         } else {
-            CandidateKind::Ambiguous { end }
+            CandidateKind::PossiblyEmbedded { end_position: end }
         })
     }
 
     /// If the candidate starts the payload of an intact frame, returns the end of that frame.
-    fn payload_end(
+    fn enclosing_frame_end(
         &self,
         source: &mut Source,
         miss_budget: &mut SearchBudget,
     ) -> Result<Option<u64>, Failure> {
         let Some(begins) =
-            self.at.checked_sub(FRAME_HEADER_BYTES).filter(|begins| *begins >= self.damaged.from)
+            self.position.checked_sub(FRAME_HEADER_BYTES).filter(|begins| *begins >= self.preceding_damage.start_position)
         else {
             return Ok(None);
         };

@@ -10,23 +10,23 @@ use corelog_format::Batch;
 
 use crate::failure::Failure;
 use crate::scan::seek::Index;
-use crate::scan::walk::{BatchBoundary, Flow, SegmentFacts, WalkEvent, walk_from};
+use crate::scan::walk::{BatchBoundary, Flow, SegmentExpectations, WalkEvent, walk_from};
 use crate::source::Source;
 
 /// The maximum number of batch boundaries recorded per range. A range with more batches is
 /// subdivided recursively. Two levels cover 65,536 * 65,536 batches, more than fit in a tebibyte.
-const BOUNDARIES_MAX: usize = 1 << 16;
+const BUFFERED_BATCH_BOUNDARIES_MAX: usize = 1 << 16;
 
 /// The minimum and maximum number of bytes that one pass covers when an index is used. The range
 /// doubles with each pass.
-const RANGE_BYTES_MIN: u64 = 1 << 20;
-const RANGE_BYTES_MAX: u64 = 64 << 20;
+const BACKWARD_STEP_BYTES_MIN: u64 = 1 << 20;
+const BACKWARD_STEP_BYTES_MAX: u64 = 64 << 20;
 
 /// The bounds and callbacks of a reverse walk.
 pub(crate) struct ReverseWalk<'a> {
-    pub(crate) facts: SegmentFacts,
+    pub(crate) expectations: SegmentExpectations,
     /// Batches before this boundary are skipped.
-    pub(crate) first: BatchBoundary,
+    pub(crate) lowest_boundary: BatchBoundary,
     /// Batches at or after this offset are skipped. `u64::MAX` skips none.
     pub(crate) end_offset: u64,
     /// Called once for each damaged position, in ascending order within a range.
@@ -44,25 +44,25 @@ impl ReverseWalk<'_> {
     ) -> Result<Flow, Failure> {
         let (mut upto, mut bytes) = (u64::MAX, 0);
         loop {
-            let mut from = self.first;
+            let mut from = self.lowest_boundary;
             if let Some(entries) = &mut index {
                 let below = upto.min(log.len()).saturating_sub(bytes.max(1));
                 let offset = self.end_offset.saturating_sub(1);
-                match entries.seek_at_or_before(log, self.facts, below, offset)? {
-                    Some(start) if start.at > self.first.at => from = start,
+                match entries.seek_at_or_before(log, self.expectations, below, offset)? {
+                    Some(start) if start.position > self.lowest_boundary.position => from = start,
                     Some(_) => {}
                     // The index has no usable entry here, so stop using it.
                     None => index = None,
                 }
             }
-            if self.walk_range(log, from, upto, true, BOUNDARIES_MAX)? == Flow::Stop {
+            if self.walk_range(log, from, upto, true, BUFFERED_BATCH_BOUNDARIES_MAX)? == Flow::Stop {
                 return Ok(Flow::Stop);
             }
-            if from.at == self.first.at {
+            if from.position == self.lowest_boundary.position {
                 return Ok(Flow::Continue);
             }
-            upto = from.at;
-            bytes = (2 * bytes).clamp(RANGE_BYTES_MIN, RANGE_BYTES_MAX);
+            upto = from.position;
+            bytes = (2 * bytes).clamp(BACKWARD_STEP_BYTES_MIN, BACKWARD_STEP_BYTES_MAX);
         }
     }
 
@@ -78,10 +78,10 @@ impl ReverseWalk<'_> {
         let mut boundaries: Vec<BatchBoundary> = Vec::new();
         let (mut stride, mut count) = (1u64, 0u64);
         let (end_offset, on_damage) = (self.end_offset, &mut *self.on_damage);
-        walk_from(log, self.facts, from, &mut |event| {
+        walk_from(log, self.expectations, from, &mut |event| {
             let (at, header) = match &event {
-                WalkEvent::Batch { at, batch, .. } => (*at, *batch.header()),
-                WalkEvent::Damage { at, .. } if *at < upto && report_damage => {
+                WalkEvent::Batch { position: at, batch, .. } => (*at, *batch.header()),
+                WalkEvent::Damage { position: at, .. } if *at < upto && report_damage => {
                     on_damage(event)?;
                     return Ok(Flow::Continue);
                 }
@@ -103,7 +103,7 @@ impl ReverseWalk<'_> {
                     let (partition_id, next_offset) =
                         (Some(header.partition_id), Some(header.base_offset));
                     boundaries.push(BatchBoundary {
-                        at,
+                        position: at,
                         partition_id,
                         next_offset,
                         last_timestamp: None,
@@ -122,7 +122,7 @@ impl ReverseWalk<'_> {
             if flow == Flow::Stop {
                 return Ok(Flow::Stop);
             }
-            upto = boundary.at;
+            upto = boundary.position;
         }
         Ok(Flow::Continue)
     }
@@ -131,9 +131,9 @@ impl ReverseWalk<'_> {
     fn visit_batch(&mut self, log: &mut Source, boundary: BatchBoundary) -> Result<Flow, Failure> {
         let mut flow = Flow::Continue;
         let (on_batch, on_damage) = (&mut *self.on_batch, &mut *self.on_damage);
-        walk_from(log, self.facts, boundary, &mut |event| {
+        walk_from(log, self.expectations, boundary, &mut |event| {
             match event {
-                WalkEvent::Batch { at, batch, .. } => flow = on_batch(at, batch)?,
+                WalkEvent::Batch { position: at, batch, .. } => flow = on_batch(at, batch)?,
                 // The batch has changed since the forward pass.
                 damage @ WalkEvent::Damage { .. } => on_damage(damage)?,
             }
@@ -147,32 +147,32 @@ impl ReverseWalk<'_> {
 mod tests {
     use super::*;
     use crate::source::{AccessOptions, SymlinkPolicy};
-    use crate::testing::{TemporaryFile, batch};
+    use crate::testing::{TemporaryFile, stored_batch};
 
     #[test]
-    fn all_batches_are_visited_in_reverse_with_any_boundary_limit() {
+    fn all_batches_are_visited_in_reverse_however_few_batch_positions_may_be_buffered() {
         let (mut bytes, mut expected) = (Vec::new(), Vec::new());
         for number in 0..300u64 {
             expected.push((bytes.len() as u64, number));
-            bytes.extend(batch(number, &[&[7; 3][..(number % 4) as usize]]));
+            bytes.extend(stored_batch(number, &[&[7; 3][..(number % 4) as usize]]));
         }
         expected.reverse();
         let file = TemporaryFile::create("reversed", &bytes);
         let mut log =
             Source::open(&file.0, SymlinkPolicy::Refuse, AccessOptions::default()).expect("opened");
-        let facts = SegmentFacts {
+        let expectations = SegmentExpectations {
             partition_id: Some(0),
             first_offset: Some(0),
-            durable_to: 0,
-            time_rises_from: 0,
-            is_export: false,
+            durable_len: 0,
+            monotonic_time_from_position: 0,
+            is_export_file: false,
         };
         for boundaries_max in [2, 3, 5, 16, 299, 300, 301] {
             let mut seen = Vec::new();
-            let first = BatchBoundary::segment_start(facts);
+            let first = BatchBoundary::segment_start(expectations);
             let mut reversed = ReverseWalk {
-                facts,
-                first,
+                expectations,
+                lowest_boundary: first,
                 end_offset: u64::MAX,
                 on_damage: &mut |event| panic!("{event:?}"),
                 on_batch: &mut |at, batch| {

@@ -15,19 +15,19 @@ use corelog_format::{
 use crate::failure::Failure;
 use crate::scan::index_check::index_path_of;
 use crate::scan::select::Selection;
-use crate::scan::walk::{BatchBoundary, SegmentFacts};
+use crate::scan::walk::{BatchBoundary, SegmentExpectations};
 use crate::source::mmap::AccessPattern;
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
 
 /// From this batch length on, reading only the headers is faster than reading everything.
-const SPARSE_BATCH_BYTES: u64 = 128 * 1024;
+const HEADER_ONLY_READ_THRESHOLD_BYTES: u64 = 128 * 1024;
 
 /// The index file of a segment.
 pub(crate) struct Index {
     source: Source,
-    entries: u64,
+    entry_count: u64,
 }
 
 impl Index {
@@ -38,11 +38,11 @@ impl Index {
         links: SymlinkPolicy,
         access: AccessOptions,
     ) -> Option<Index> {
-        let access = AccessOptions { progress: false, ..access };
+        let access = AccessOptions { show_progress: false, ..access };
         let mut source = Source::open(&index_path_of(log), links, access).ok()?;
         source.set_pattern(AccessPattern::Sparse);
         let entries = source.len() / ENTRY_BYTES;
-        (entries > 0).then_some(Index { source, entries })
+        (entries > 0).then_some(Index { source, entry_count: entries })
     }
 
     /// Returns the last indexed batch boundary in `log` that has no selected message before it.
@@ -50,18 +50,18 @@ impl Index {
     pub(crate) fn seek_to_selection(
         &mut self,
         log: &mut Source,
-        facts: SegmentFacts,
+        expectations: SegmentExpectations,
         selection: &Selection,
         times_rise: bool,
     ) -> Result<Option<BatchBoundary>, Failure> {
-        let Selection { offsets, times, .. } = selection;
+        let Selection { offsets, timestamps: times, .. } = selection;
         let by_offset = self.last_entry_where(|entry| entry.base_offset <= offsets.start);
         let by_time = match times_rise {
             true => self.last_entry_where(|entry| entry.base_timestamp <= times.start),
             false => None,
         };
         match by_offset.max(by_time) {
-            Some(number) => self.verified_boundary(log, facts, number),
+            Some(number) => self.verified_boundary_of_entry(log, expectations, number),
             None => Ok(None),
         }
     }
@@ -70,19 +70,19 @@ impl Index {
     pub(crate) fn seek_at_or_before(
         &mut self,
         log: &mut Source,
-        facts: SegmentFacts,
+        expectations: SegmentExpectations,
         at: u64,
         offset: u64,
     ) -> Result<Option<BatchBoundary>, Failure> {
         match self.last_entry_where(|entry| entry.position <= at && entry.base_offset <= offset) {
-            Some(number) => self.verified_boundary(log, facts, number),
+            Some(number) => self.verified_boundary_of_entry(log, expectations, number),
             None => Ok(None),
         }
     }
 
     /// Returns the number of the last entry that satisfies `predicate`, by binary search.
     fn last_entry_where(&mut self, predicate: impl Fn(&IndexEntry) -> bool) -> Option<u64> {
-        let (mut from, mut to) = (0, self.entries);
+        let (mut from, mut to) = (0, self.entry_count);
         while from < to {
             let middle = from + (to - from) / 2;
             if predicate(&self.entry(middle)?) {
@@ -100,10 +100,10 @@ impl Index {
     }
 
     /// Returns the batch boundary that entry `number` points to, if the log confirms it.
-    fn verified_boundary(
+    fn verified_boundary_of_entry(
         &mut self,
         log: &mut Source,
-        facts: SegmentFacts,
+        expectations: SegmentExpectations,
         number: u64,
     ) -> Result<Option<BatchBoundary>, Failure> {
         let Some(entry) = self.entry(number) else { return Ok(None) };
@@ -114,52 +114,52 @@ impl Index {
         };
         let from = match from {
             Some(before) => BatchBoundary {
-                at: before.position,
-                partition_id: facts.partition_id,
+                position: before.position,
+                partition_id: expectations.partition_id,
                 next_offset: Some(before.base_offset),
                 last_timestamp: None,
             },
-            None => BatchBoundary::segment_start(facts),
+            None => BatchBoundary::segment_start(expectations),
         };
-        let landed = follow_headers(log, from, entry.position)?;
+        let landed = walk_headers_to_position(log, from, entry.position)?;
         log.set_pattern(AccessPattern::Sequential);
         match landed {
-            Some(start) if entry_matches_batch(log, facts, &entry)? => Ok(Some(start)),
+            Some(start) if entry_matches_batch(log, expectations, &entry)? => Ok(Some(start)),
             _ => Ok(None),
         }
     }
 }
 
 /// Follows the chain of batch headers from `from`. Returns `None` unless it leads exactly to `to`.
-fn follow_headers(
+fn walk_headers_to_position(
     log: &mut Source,
     from: BatchBoundary,
     to: u64,
 ) -> Result<Option<BatchBoundary>, Failure> {
     let mut here = from;
     log.set_pattern(AccessPattern::Sparse);
-    while here.at < to {
-        let Ok(header) = BatchHeader::parse(log.window(here.at, BATCH_HEADER_LEN as u64)?) else {
+    while here.position < to {
+        let Ok(header) = BatchHeader::parse(log.window(here.position, BATCH_HEADER_LEN as u64)?) else {
             return Ok(None);
         };
         let is_consecutive = here.next_offset.is_none_or(|next| next == header.base_offset)
             && here.partition_id.is_none_or(|id| id == header.partition_id);
-        if !is_consecutive || header.batch_length > log.len() - here.at {
+        if !is_consecutive || header.batch_length > log.len() - here.position {
             return Ok(None);
         }
-        log.set_pattern(match header.batch_length >= SPARSE_BATCH_BYTES {
+        log.set_pattern(match header.batch_length >= HEADER_ONLY_READ_THRESHOLD_BYTES {
             true => AccessPattern::Sparse,
             false => AccessPattern::Sequential,
         });
-        here = BatchBoundary::after_batch(here.at, &header);
+        here = BatchBoundary::after_batch(here.position, &header);
     }
-    Ok((here.at == to).then_some(here))
+    Ok((here.position == to).then_some(here))
 }
 
 /// Whether the batch at the entry's position matches the entry and verifies.
 fn entry_matches_batch(
     log: &mut Source,
-    facts: SegmentFacts,
+    expectations: SegmentExpectations,
     entry: &IndexEntry,
 ) -> Result<bool, Failure> {
     let at = entry.position;
@@ -168,7 +168,7 @@ fn entry_matches_batch(
     };
     let named = header.base_offset == entry.base_offset
         && header.base_timestamp == entry.base_timestamp
-        && facts.partition_id.is_none_or(|id| id == header.partition_id);
+        && expectations.partition_id.is_none_or(|id| id == header.partition_id);
     if !named || header.batch_length > log.len() - at {
         return Ok(false);
     }

@@ -16,21 +16,21 @@ pub(crate) struct Selection {
     /// The range of message offsets. An end of `u64::MAX` means no upper bound.
     pub(crate) offsets: Range<u64>,
     /// Whether the user specified `offsets`.
-    pub(crate) is_range_explicit: bool,
+    pub(crate) has_explicit_offset_range: bool,
     /// The range of the batch's `base_timestamp`, in microseconds. An end of `u64::MAX` means no
     /// upper bound.
-    pub(crate) times: Range<u64>,
+    pub(crate) timestamps: Range<u64>,
     /// A message must have one of these ids, unless the list is empty.
-    pub(crate) ids: Vec<u128>,
+    pub(crate) message_ids: Vec<u128>,
     /// A message must have all of these user headers.
-    pub(crate) keys: Vec<UserHeaderFilter>,
+    pub(crate) user_header_filters: Vec<UserHeaderFilter>,
     /// A pattern that the payload must match.
     pub(crate) grep: Option<Regex>,
     /// A pattern that the payload must not match.
     pub(crate) not_grep: Option<Regex>,
     /// If set, only this many of the newest selected messages are wanted (`--tail`). The commands
     /// apply this limit themselves; [`Selection::matches`] ignores it.
-    pub(crate) tail_count: Option<u64>,
+    pub(crate) last_messages_count: Option<u64>,
     /// Additional upper bounds on `offsets`, by partition directory. Batches from that offset on
     /// are not visited.
     pub(crate) partition_end_offsets: Arc<BTreeMap<PathBuf, u64>>,
@@ -50,13 +50,13 @@ impl Selection {
         let (ids, keys) = (Vec::new(), Vec::new());
         Selection {
             offsets,
-            is_range_explicit: false,
-            times,
-            ids,
-            keys,
+            has_explicit_offset_range: false,
+            timestamps: times,
+            message_ids: ids,
+            user_header_filters: keys,
             grep: None,
             not_grep: None,
-            tail_count: None,
+            last_messages_count: None,
             partition_end_offsets: Arc::default(),
         }
     }
@@ -74,24 +74,24 @@ impl Selection {
         let end = header.end_offset().unwrap_or(u64::MAX);
         self.offsets.start < end
             && header.base_offset < self.offsets.end
-            && self.times.start <= header.base_timestamp
-            && (header.base_timestamp < self.times.end || self.times.end == u64::MAX)
+            && self.timestamps.start <= header.base_timestamp
+            && (header.base_timestamp < self.timestamps.end || self.timestamps.end == u64::MAX)
     }
 
     /// Whether no selected message can come after the batch with this header. `times_rise` means
     /// that the batches are also ordered by timestamp.
-    pub(crate) fn ends_at_batch(&self, header: &BatchHeader, times_rise: bool) -> bool {
+    pub(crate) fn selects_nothing_after_batch(&self, header: &BatchHeader, times_rise: bool) -> bool {
         header.end_offset().is_none_or(|end| end >= self.offsets.end)
-            || times_rise && header.base_timestamp >= self.times.end
+            || times_rise && header.base_timestamp >= self.timestamps.end
     }
 
     /// Whether a message is selected. Its batch must have passed [`Selection::may_match_batch`].
     pub(crate) fn matches(&self, header: &BatchHeader, frame: &Frame<'_>) -> bool {
-        let offset = render::offset(header, frame);
+        let offset = render::message_offset(header, frame);
         self.offsets.start <= offset
             && (offset < self.offsets.end || self.offsets.end == u64::MAX)
-            && (self.ids.is_empty() || self.ids.contains(&frame.id()))
-            && self.keys.iter().all(|key| key.matches(frame))
+            && (self.message_ids.is_empty() || self.message_ids.contains(&frame.id()))
+            && self.user_header_filters.iter().all(|key| key.matches(frame))
             && self.grep.as_ref().is_none_or(|grep| grep.is_match(frame.payload()))
             && !self.not_grep.as_ref().is_some_and(|grep| grep.is_match(frame.payload()))
     }
@@ -105,7 +105,7 @@ impl Selection {
         let header = batch.header();
         batch
             .frames()
-            .filter(move |it| render::offset(header, it) >= from && self.matches(header, it))
+            .filter(move |it| render::message_offset(header, it) >= from && self.matches(header, it))
     }
 
     /// Whether any of a batch's messages is selected.
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_ends_at_the_first_equals_sign() {
+    fn a_user_header_filter_is_split_into_key_and_value_at_the_first_equals_sign() {
         let parsed = |text| UserHeaderFilter::parse(text).map(|m| (m.key, m.value));
         assert_eq!(parsed("k"), Ok(("k".into(), None)));
         assert_eq!(parsed("k="), Ok(("k".into(), Some(String::new()))));

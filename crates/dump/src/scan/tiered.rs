@@ -7,7 +7,7 @@ use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, OWNER_FILE, RemoteManifest,
 use corelog_format::{SLOT_LEN, TieredManifest, gap_file_name};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 
-use crate::scan::metadata_files::{data_dir, read_small_file};
+use crate::scan::metadata_files::{data_dir_of_partition, read_small_file};
 use crate::source::discover::list;
 
 /// The tiering records of one partition.
@@ -15,9 +15,9 @@ use crate::source::discover::list;
 pub(crate) struct TieringState {
     dir: PathBuf,
     /// Retained offsets that have no local files.
-    pub(crate) evicted: Range<u64>,
+    pub(crate) evicted_offsets: Range<u64>,
     /// The reason why the local copy of the bucket manifest is unusable.
-    pub(crate) manifest_copy_damage: Option<String>,
+    pub(crate) bucket_manifest_copy_error: Option<String>,
     published: PublishedSegments,
 }
 
@@ -28,7 +28,7 @@ enum PublishedSegments {
     Known(Vec<RemoteSegment>),
     /// The partition is tiered but has no usable copy of its bucket manifest. Any offset below this
     /// one may be in the bucket.
-    UnknownBelow(u64),
+    PossiblyAnyBelowOffset(u64),
 }
 
 impl TieringState {
@@ -39,7 +39,7 @@ impl TieringState {
             read_small_file(&dir.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX).transpose();
         let is_tiered = bytes.is_some()
             || !evicted.is_empty()
-            || data_dir(dir).is_some_and(|root| root.join(OWNER_FILE).exists());
+            || data_dir_of_partition(dir).is_some_and(|root| root.join(OWNER_FILE).exists());
         let copy = bytes.zip(manifest).map(|(bytes, manifest)| {
             let bytes = bytes.map_err(|error| format!("cannot be read: {error}"))?;
             RemoteManifest::decode(&bytes, manifest.local.incarnation)
@@ -47,15 +47,15 @@ impl TieringState {
         });
         let published = match &copy {
             Some(Ok(copy)) => PublishedSegments::Known(intact_segments(dir, copy)),
-            _ if is_tiered => PublishedSegments::UnknownBelow(
+            _ if is_tiered => PublishedSegments::PossiblyAnyBelowOffset(
                 manifest.map_or(u64::MAX, |it| it.local.mark.segment),
             ),
             _ => PublishedSegments::Known(Vec::new()),
         };
         TieringState {
             dir: dir.to_owned(),
-            evicted,
-            manifest_copy_damage: copy.and_then(Result::err),
+            evicted_offsets: evicted,
+            bucket_manifest_copy_error: copy.and_then(Result::err),
             published,
         }
     }
@@ -68,7 +68,7 @@ impl TieringState {
                 let overlaps = |it: &&RemoteSegment| it.base < lost.end && lost.start < it.end;
                 (segments.iter().find(overlaps)?.base, segments.iter().rfind(overlaps)?.end, "are")
             }
-            PublishedSegments::UnknownBelow(end) => (0, *end, "may be"),
+            PublishedSegments::PossiblyAnyBelowOffset(end) => (0, *end, "may be"),
         };
         let (start, end) = (start.max(lost.start), end.min(lost.end));
         (start < end && !self.dir.join(gap_file_name(lost)).exists()).then(|| {

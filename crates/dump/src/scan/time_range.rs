@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use humantime::DurationError;
 
-use crate::output::time::{self, PLAUSIBLE_US, Utc};
+use crate::output::time::{self, PLAUSIBLE_TIMESTAMPS_US, UtcTimestamp};
 
 const DAY_US: u64 = 86_400_000_000;
 
@@ -12,11 +12,11 @@ const DAY_US: u64 = 86_400_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TimeBound {
     /// Microseconds since 1970.
-    At(u64),
+    UnixMicros(u64),
     /// Microseconds before the program was started.
-    Ago(u64),
+    MicrosAgo(u64),
     /// Midnight in UTC, this many days after the start of today.
-    Midnight(i64),
+    MidnightDaysFromToday(i64),
 }
 
 /// A time range from the command line. Its bounds may be relative to the current time.
@@ -32,9 +32,9 @@ impl TimeRange {
     /// Returns the range in microseconds. `now` is the current time.
     pub(crate) fn resolve(&self, now: u64) -> Range<u64> {
         let resolve = |moment| match moment {
-            TimeBound::At(us) => us,
-            TimeBound::Ago(us) => now.saturating_sub(us),
-            TimeBound::Midnight(days) => (now / DAY_US).saturating_add_signed(days) * DAY_US,
+            TimeBound::UnixMicros(us) => us,
+            TimeBound::MicrosAgo(us) => now.saturating_sub(us),
+            TimeBound::MidnightDaysFromToday(days) => (now / DAY_US).saturating_add_signed(days) * DAY_US,
         };
         resolve(self.start)..resolve(self.end)
     }
@@ -46,7 +46,7 @@ impl TimeRange {
             format!(
                 "the range is empty, because its end {} is excluded; use a later end, or a date \
                  alone for a whole day",
-                Utc(range.end)
+                UtcTimestamp(range.end)
             )
         });
         self.bound_warnings
@@ -59,7 +59,7 @@ impl TimeRange {
 }
 
 fn reversed_range_message(Range { start, end }: &Range<u64>) -> Option<String> {
-    (start > end).then(|| format!("the range start {} is after its end {}", Utc(*start), Utc(*end)))
+    (start > end).then(|| format!("the range start {} is after its end {}", UtcTimestamp(*start), UtcTimestamp(*end)))
 }
 
 pub(crate) fn parse(text: &str) -> Result<TimeRange, String> {
@@ -67,27 +67,27 @@ pub(crate) fn parse(text: &str) -> Result<TimeRange, String> {
     let mut warnings = Vec::new();
     let Some((start, end)) = text.split_once("..") else {
         return match parse_bound(text, &mut warnings)? {
-            TimeBound::At(day) if !text.contains(':') && time::parse(text).is_some() => {
+            TimeBound::UnixMicros(day) if !text.contains(':') && time::parse_timestamp_us(text).is_some() => {
                 Ok(TimeRange {
-                    start: TimeBound::At(day),
-                    end: TimeBound::At(day + DAY_US),
+                    start: TimeBound::UnixMicros(day),
+                    end: TimeBound::UnixMicros(day + DAY_US),
                     bound_warnings: warnings,
                 })
             }
-            start @ TimeBound::Midnight(days) => Ok(TimeRange {
+            start @ TimeBound::MidnightDaysFromToday(days) => Ok(TimeRange {
                 start,
-                end: TimeBound::Midnight(days + 1),
+                end: TimeBound::MidnightDaysFromToday(days + 1),
                 bound_warnings: warnings,
             }),
             _ => Err(format!("expected a time range, such as \"{text}..\" or \"..{text}\"")),
         };
     };
     let mut bound = |text: &str, open| match text.trim() {
-        "" => Ok(TimeBound::At(open)),
+        "" => Ok(TimeBound::UnixMicros(open)),
         text => parse_bound(text, &mut warnings),
     };
     let (start, end) = (bound(start, 0)?, bound(end, u64::MAX)?);
-    if let (TimeBound::At(start), TimeBound::At(end)) = (start, end)
+    if let (TimeBound::UnixMicros(start), TimeBound::UnixMicros(end)) = (start, end)
         && let Some(why) = reversed_range_message(&(start..end))
     {
         warnings.insert(0, why);
@@ -97,32 +97,32 @@ pub(crate) fn parse(text: &str) -> Result<TimeRange, String> {
 }
 
 fn parse_bound(text: &str, warnings: &mut Vec<String>) -> Result<TimeBound, String> {
-    if let Some(us) = time::parse(text) {
-        return Ok(TimeBound::At(us));
+    if let Some(us) = time::parse_timestamp_us(text) {
+        return Ok(TimeBound::UnixMicros(us));
     }
     match text.to_ascii_lowercase().as_str() {
-        "now" => return Ok(TimeBound::Ago(0)),
-        "today" => return Ok(TimeBound::Midnight(0)),
-        "yesterday" => return Ok(TimeBound::Midnight(-1)),
+        "now" => return Ok(TimeBound::MicrosAgo(0)),
+        "today" => return Ok(TimeBound::MidnightDaysFromToday(0)),
+        "yesterday" => return Ok(TimeBound::MidnightDaysFromToday(-1)),
         _ => {}
     }
     let relative = text.strip_prefix("now").unwrap_or(text).trim_start().strip_prefix('-');
     if let Some(span) = relative.or_else(|| text.strip_suffix("ago")) {
-        return parse_duration(span).map(TimeBound::Ago).map_err(|why| format!("{text:?} {why}"));
+        return parse_duration_us(span).map(TimeBound::MicrosAgo).map_err(|why| format!("{text:?} {why}"));
     }
     if let Ok(us) = text.parse() {
-        warnings.extend(implausible_number_warning(us));
-        return Ok(TimeBound::At(us));
+        warnings.extend(implausible_timestamp_warning(us));
+        return Ok(TimeBound::UnixMicros(us));
     }
     // `@` marks seconds, as in date(1).
     let since_1970 = text.strip_prefix('@').map_or_else(|| text.to_owned(), |s| format!("{s}s"));
-    match parse_duration(&since_1970) {
-        Ok(us) if us == 0 || PLAUSIBLE_US.contains(&us) => Ok(TimeBound::At(us)),
-        Ok(us) if us < PLAUSIBLE_US.start && !text.starts_with('@') => Err(format!(
+    match parse_duration_us(&since_1970) {
+        Ok(us) if us == 0 || PLAUSIBLE_TIMESTAMPS_US.contains(&us) => Ok(TimeBound::UnixMicros(us)),
+        Ok(us) if us < PLAUSIBLE_TIMESTAMPS_US.start && !text.starts_with('@') => Err(format!(
             "{text:?} after 1970 is {}; check the unit, or write -{text} for a time before now",
-            Utc(us)
+            UtcTimestamp(us)
         )),
-        Ok(us) => Err(format!("{text:?} after 1970 is {}; check the unit", Utc(us))),
+        Ok(us) => Err(format!("{text:?} after 1970 is {}; check the unit", UtcTimestamp(us))),
         Err(_) => Err(format!(
             "{text:?} is not a time; use 2026-11-29, 2026-11-29T20:22:24Z, -1h30m, now, today, or a \
              Unix time with a unit (s, ms, us or ns)"
@@ -131,7 +131,7 @@ fn parse_bound(text: &str, warnings: &mut Vec<String>) -> Result<TimeBound, Stri
 }
 
 /// Parses a duration such as `90s`, `1h30m` or `1.5 hours` into microseconds.
-fn parse_duration(text: &str) -> Result<u64, &'static str> {
+fn parse_duration_us(text: &str) -> Result<u64, &'static str> {
     if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
         return Err("is ambiguous; write m for minutes, or months");
     }
@@ -146,8 +146,8 @@ fn parse_duration(text: &str) -> Result<u64, &'static str> {
 }
 
 /// The warning for a bare number that is implausible as microseconds.
-fn implausible_number_warning(number: u64) -> Option<String> {
-    if number == 0 || number == u64::MAX || PLAUSIBLE_US.contains(&number) {
+fn implausible_timestamp_warning(number: u64) -> Option<String> {
+    if number == 0 || number == u64::MAX || PLAUSIBLE_TIMESTAMPS_US.contains(&number) {
         return None;
     }
     let readings = [
@@ -155,13 +155,13 @@ fn implausible_number_warning(number: u64) -> Option<String> {
         ("milliseconds", "ms", number.saturating_mul(1000)),
         ("nanoseconds", "ns", number / 1000),
     ];
-    let advice = match readings.into_iter().find(|(.., us)| PLAUSIBLE_US.contains(us)) {
+    let advice = match readings.into_iter().find(|(.., us)| PLAUSIBLE_TIMESTAMPS_US.contains(us)) {
         Some((name, unit, us)) => {
-            format!("it looks like {name}, so write {number}{unit} for {}", Utc(us))
+            format!("it looks like {name}, so write {number}{unit} for {}", UtcTimestamp(us))
         }
         None => "write a date as 2026-11-29 and a time before now as -90s".to_owned(),
     };
-    Some(format!("{number} is read as microseconds, which is {}; {advice}", Utc(number)))
+    Some(format!("{number} is read as microseconds, which is {}; {advice}", UtcTimestamp(number)))
 }
 
 #[cfg(test)]
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn named_days_begin_at_midnight() {
+    fn today_and_yesterday_begin_at_midnight_utc() {
         for now in [9 * DAY_US, 10 * DAY_US - 1] {
             let at = |text| parse(text).unwrap().resolve(now);
             assert_eq!(at("Today"), 9 * DAY_US..10 * DAY_US);

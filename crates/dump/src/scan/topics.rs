@@ -16,15 +16,15 @@ const RECORD_VERSION: [u8; 2] = 2_u16.to_le_bytes();
 /// The topics of one data directory.
 pub(crate) struct Topics {
     /// The names of each topic, keyed by `stream << 12 | topic`.
-    names: HashMap<u32, Arc<TopicNames>>,
-    incarnations: Vec<(u64, u64)>,
+    names_by_topic_key: HashMap<u32, Arc<TopicNames>>,
+    partition_keys_and_incarnations: Vec<(u64, u64)>,
     pub(crate) catalog: Catalog,
 }
 
 impl Topics {
     /// Reads the catalog at `path` without a lock.
     pub(crate) fn read(path: &Path) -> Result<Topics, String> {
-        catalog::query(catalog::stable_copy(path)?, Topics::from_tables)
+        catalog::query(catalog::read_consistent_copy(path)?, Topics::from_tables)
     }
 
     fn from_tables(read: &ReadTransaction) -> Result<Topics, Box<dyn Error>> {
@@ -39,15 +39,15 @@ impl Topics {
             names.insert(key, Arc::new(TopicNames { stream_name, topic_name, groups }));
         }
         Ok(Topics {
-            names,
-            incarnations: catalog::incarnations(read)?,
+            names_by_topic_key: names,
+            partition_keys_and_incarnations: catalog::read_partition_keys_and_incarnations(read)?,
             catalog: catalog::read_catalog_tables(read)?,
         })
     }
 
     /// Returns the names of each topic, with its key `stream << 12 | topic`.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (u32, &TopicNames)> {
-        self.names.iter().map(|(key, names)| (*key, names.as_ref()))
+    pub(crate) fn keys_and_names(&self) -> impl Iterator<Item = (u32, &TopicNames)> {
+        self.names_by_topic_key.iter().map(|(key, names)| (*key, names.as_ref()))
     }
 
     /// Returns the catalog key and names of each partition whose directory is only created on first
@@ -55,19 +55,19 @@ impl Topics {
     pub(crate) fn lazily_created_partitions(
         &self,
     ) -> impl Iterator<Item = (u64, Option<Arc<TopicNames>>)> {
-        let rows = self.incarnations.iter().filter(|(key, _)| !self.catalog.has_created(*key));
-        rows.map(|(key, _)| (*key, self.names.get(&((key >> 20) as u32)).cloned()))
+        let rows = self.partition_keys_and_incarnations.iter().filter(|(key, _)| !self.catalog.was_partition_dir_created(*key));
+        rows.map(|(key, _)| (*key, self.names_by_topic_key.get(&((key >> 20) as u32)).cloned()))
     }
 
     /// Returns the stream and topic names of the partition in `dir`. Ids are reused, so this is
     /// `None` if the directory's incarnation differs from the catalog's.
     pub(crate) fn names_of(&self, dir: &Path) -> Option<Arc<TopicNames>> {
         let key = partition_key(dir)?;
-        let row = self.incarnations.binary_search_by_key(&key, |(key, _)| *key).ok()?;
+        let row = self.partition_keys_and_incarnations.binary_search_by_key(&key, |(key, _)| *key).ok()?;
         let stored =
             DurableState::read(dir).ok().and_then(|(it, _)| Some(it.manifest()?.incarnation));
-        let is_listed = stored.is_none_or(|stored| stored == self.incarnations[row].1);
-        self.names.get(&((key >> 20) as u32)).filter(|_| is_listed).cloned()
+        let is_listed = stored.is_none_or(|stored| stored == self.partition_keys_and_incarnations[row].1);
+        self.names_by_topic_key.get(&((key >> 20) as u32)).filter(|_| is_listed).cloned()
     }
 }
 

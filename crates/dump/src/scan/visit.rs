@@ -8,14 +8,14 @@ use corelog_format::Batch;
 
 use crate::failure::{EscapedPath, Failure};
 use crate::output::topic_names::TopicNames;
-use crate::scan::gap_detection::{Coverage, listed_offsets};
+use crate::scan::gap_detection::{GapDetector, segment_base_offset_range};
 use crate::scan::durable_mark::{self, DurableState};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::merge::BacklogMerge;
 use crate::scan::reverse::ReverseWalk;
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
-use crate::scan::walk::{BatchBoundary, Flow, SegmentFacts, WalkEvent, walk_from};
+use crate::scan::walk::{BatchBoundary, Flow, SegmentExpectations, WalkEvent, walk_from};
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{self, Partition, Segment};
@@ -37,14 +37,14 @@ pub(crate) struct BatchLocation<'a> {
     pub(crate) position: u64,
     /// If the batch is in a journal, the incarnation of its partition. `None` for a batch in a
     /// segment.
-    pub(crate) journal: Option<u64>,
+    pub(crate) journal_record_incarnation: Option<u64>,
     /// The names of the batch's stream and topic, if known.
     pub(crate) names: Option<&'a TopicNames>,
 }
 
 impl<'a> BatchLocation<'a> {
     pub(crate) fn in_segment(segment: &'a Segment, position: u64) -> BatchLocation<'a> {
-        BatchLocation { path: &segment.path, position, journal: None, names: None }
+        BatchLocation { path: &segment.path, position, journal_record_incarnation: None, names: None }
     }
 }
 
@@ -56,7 +56,7 @@ pub(crate) type OnBatch<'f> =
 /// offsets and unreadable files are reported. `order` applies within a partition. Memory use does
 /// not depend on the size of the segments. For a partition in a data directory, the batches that
 /// are only in the journal are visited too.
-pub(crate) fn each_batch(
+pub(crate) fn for_each_batch(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
@@ -71,8 +71,8 @@ pub(crate) fn each_batch(
         let backlog = Backlog::read_and_report_damage(session, partition, &selection.offsets)?;
         // A running engine may have created a newer segment since the directory was listed, so list
         // it again.
-        let relisted = backlog.is_live.then(|| discover::relist(&partition.dir)).flatten();
-        let (now, expected) = (relisted.as_ref().unwrap_or(partition), listed_offsets(partition));
+        let relisted = backlog.is_journal_in_use.then(|| discover::relist_partition(&partition.dir)).flatten();
+        let (now, expected) = (relisted.as_ref().unwrap_or(partition), segment_base_offset_range(partition));
         if visit_partition(session, now, backlog, expected, selection, order, on)? == Flow::Stop {
             break;
         }
@@ -81,7 +81,7 @@ pub(crate) fn each_batch(
 }
 
 /// Visits the segments and the backlog of one partition. `expected` is passed to
-/// [`Coverage::expect_offsets`].
+/// [`GapDetector::expect_offsets`].
 pub(super) fn visit_partition(
     session: &mut Session,
     partition: &Partition,
@@ -91,12 +91,12 @@ pub(super) fn visit_partition(
     order: Order,
     on: &mut OnBatch<'_>,
 ) -> Result<Flow, Failure> {
-    let coverage = &mut Coverage::new(partition, &backlog, selection, order);
-    if let Some(offsets) = expected.or_else(|| listed_offsets(partition)) {
+    let coverage = &mut GapDetector::new(partition, &backlog, selection, order);
+    if let Some(offsets) = expected.or_else(|| segment_base_offset_range(partition)) {
         coverage.expect_offsets(offsets);
     }
     let mut merge = BacklogMerge::new(partition, backlog, selection, order);
-    let durable = durable_mark::load(session, &partition.dir)?;
+    let durable = durable_mark::read_and_report_problems(session, &partition.dir)?;
     let mut segments = selected_segments(partition, selection);
     if order == Order::Backwards {
         segments.reverse();
@@ -104,28 +104,28 @@ pub(super) fn visit_partition(
     for segment in segments {
         let mut visit =
             SegmentVisit { session, partition, segment, durable: &durable, selection, coverage };
-        let visited = visit.segment(order, &mut |session, at, batch| {
-            let flow = merge.visit_before(session, Some(batch.header().base_offset), on)?;
+        let visited = visit.visit_batches(order, &mut |session, at, batch| {
+            let flow = merge.visit_batches_before(session, Some(batch.header().base_offset), on)?;
             if flow == Flow::Continue { on(session, at, batch) } else { Ok(flow) }
         });
         match visited {
             Ok(Flow::Stop) => return Ok(Flow::Stop),
             Ok(Flow::Continue) => {}
             // `coverage` reports the offsets of a deleted segment.
-            Err(failure) if partition.is_whole_dir && segment.has_vanished(&failure) => {
+            Err(failure) if partition.has_all_segments && segment.has_vanished(&failure) => {
                 if partition.segments.last() == Some(segment) {
                     coverage.record_last_segment_deleted(session)?;
                 }
             }
             // An unreadable segment does not end the visit, but a failure of the output does.
             Err(failure) if segment.is_subject_of(&failure) => {
-                session.fail_segment(segment, failure)?
+                session.report_segment_failure(segment, failure)?
             }
             Err(failure) => return Err(failure),
         }
     }
     coverage.finish(session)?;
-    merge.visit_before(session, None, on)
+    merge.visit_batches_before(session, None, on)
 }
 
 /// Returns the segments that may hold selected offsets, based on their file names.
@@ -134,9 +134,9 @@ pub(crate) fn selected_segments<'a>(
     selection: &Selection,
 ) -> Vec<&'a Segment> {
     let segments = &partition.segments;
-    let next_begins = |at: usize| segments.get(at + 1).and_then(|next| next.named_offset);
+    let next_begins = |at: usize| segments.get(at + 1).and_then(|next| next.offset_in_name);
     let wanted = segments.iter().enumerate().filter(|(at, segment)| {
-        let Some(begins) = segment.named_offset else { return true };
+        let Some(begins) = segment.offset_in_name else { return true };
         begins < selection.offsets.end
             && next_begins(*at).is_none_or(|next| next > selection.offsets.start)
     });
@@ -150,7 +150,7 @@ struct SegmentVisit<'a> {
     segment: &'a Segment,
     durable: &'a DurableState,
     selection: &'a Selection,
-    coverage: &'a mut Coverage,
+    coverage: &'a mut GapDetector,
 }
 
 /// How far a segment has been visited, so that the visit can resume if the file is truncated
@@ -161,17 +161,17 @@ struct VisitProgress {
     /// In a backward visit, only batches before this offset remain to be visited.
     end_offset: u64,
     /// In a forward visit, the position of the last reported damage.
-    last_damage_at: Option<u64>,
+    last_damage_position: Option<u64>,
 }
 
 impl SegmentVisit<'_> {
-    fn segment(&mut self, order: Order, on: &mut OnBatch<'_>) -> Result<Flow, Failure> {
+    fn visit_batches(&mut self, order: Order, on: &mut OnBatch<'_>) -> Result<Flow, Failure> {
         let (segment, access) = (self.segment, self.session.access);
         let mut source = segment.open(access)?;
         let mut progress = VisitProgress {
             resume_at: None,
             end_offset: self.selection.offsets.end,
-            last_damage_at: None,
+            last_damage_position: None,
         };
         let flow = source.retry_if_truncated(|source| {
             let flow = self.read_segment(source, order, &mut progress, on)?;
@@ -196,17 +196,17 @@ impl SegmentVisit<'_> {
         on: &mut OnBatch<'_>,
     ) -> Result<Flow, Failure> {
         let SegmentVisit { partition, segment, durable, selection, .. } = *self;
-        let facts = durable_mark::segment_facts(partition, segment, durable);
+        let expectations = durable_mark::segment_expectations(partition, segment, durable);
         let times_rise = durable.has_increasing_timestamps(segment);
-        let can_skip_start = selection.offsets.start > 0 || times_rise && selection.times.start > 0;
+        let can_skip_start = selection.offsets.start > 0 || times_rise && selection.timestamps.start > 0;
         let mut index = match can_skip_start || order == Order::Backwards {
-            true => Index::open(&segment.path, segment.links, self.session.access),
+            true => Index::open(&segment.path, segment.symlink_policy, self.session.access),
             false => None,
         };
         let start = match &mut index {
             _ if progress.resume_at.is_some() => progress.resume_at,
             Some(index) if can_skip_start => {
-                index.seek_to_selection(source, facts, selection, times_rise)?
+                index.seek_to_selection(source, expectations, selection, times_rise)?
             }
             _ => None,
         };
@@ -215,17 +215,17 @@ impl SegmentVisit<'_> {
         {
             self.coverage.skip_before(offset);
         }
-        let start = start.unwrap_or(BatchBoundary::segment_start(facts));
+        let start = start.unwrap_or(BatchBoundary::segment_start(expectations));
         match order {
-            Order::Forwards => self.walk_forwards(source, facts, start, progress, on),
-            Order::Backwards => self.walk_backwards(source, facts, start, index, progress, on),
+            Order::Forwards => self.walk_forwards(source, expectations, start, progress, on),
+            Order::Backwards => self.walk_backwards(source, expectations, start, index, progress, on),
         }
     }
 
     fn walk_forwards(
         &mut self,
         source: &mut Source,
-        facts: SegmentFacts,
+        expectations: SegmentExpectations,
         start: BatchBoundary,
         progress: &mut VisitProgress,
         on: &mut OnBatch<'_>,
@@ -233,14 +233,14 @@ impl SegmentVisit<'_> {
         let SegmentVisit { session, segment, selection, durable, coverage, .. } = self;
         let times_rise = durable.has_increasing_timestamps(segment);
         let mut flow = Flow::Continue;
-        walk_from(source, facts, start, &mut |event| {
+        walk_from(source, expectations, start, &mut |event| {
             let (position, batch) = match event {
-                WalkEvent::Batch { at, batch, .. } => (at, batch),
-                WalkEvent::Damage { at, .. } => {
-                    if progress.last_damage_at != Some(at) {
+                WalkEvent::Batch { position: at, batch, .. } => (at, batch),
+                WalkEvent::Damage { position: at, .. } => {
+                    if progress.last_damage_position != Some(at) {
                         report_segment_damage(session, segment, &event)?;
                     }
-                    progress.last_damage_at = Some(at);
+                    progress.last_damage_position = Some(at);
                     return Ok(Flow::Continue);
                 }
             };
@@ -250,7 +250,7 @@ impl SegmentVisit<'_> {
                 flow = on(session, BatchLocation::in_segment(segment, position), batch)?;
             }
             progress.resume_at = Some(BatchBoundary::after_batch(position, &header));
-            let is_last = !segment.is_export && selection.ends_at_batch(&header, times_rise);
+            let is_last = !segment.is_export && selection.selects_nothing_after_batch(&header, times_rise);
             Ok(if is_last { Flow::Stop } else { flow })
         })?;
         Ok(flow)
@@ -259,7 +259,7 @@ impl SegmentVisit<'_> {
     fn walk_backwards(
         &mut self,
         source: &mut Source,
-        facts: SegmentFacts,
+        expectations: SegmentExpectations,
         first: BatchBoundary,
         index: Option<Index>,
         progress: &mut VisitProgress,
@@ -269,8 +269,8 @@ impl SegmentVisit<'_> {
         // Both callbacks need the session, but never at the same time.
         let session = std::cell::RefCell::new(&mut **session);
         let mut reversed = ReverseWalk {
-            facts,
-            first,
+            expectations,
+            lowest_boundary: first,
             end_offset: progress.end_offset,
             on_damage: &mut |event| {
                 report_segment_damage(&mut session.borrow_mut(), segment, &event)
@@ -300,9 +300,9 @@ pub(crate) fn report_segment_damage(
     segment: &Segment,
     event: &WalkEvent<'_>,
 ) -> Result<(), Failure> {
-    let WalkEvent::Damage { at, why, .. } = event else { return Ok(()) };
-    session.damage_found();
+    let WalkEvent::Damage { position: at, why, .. } = event else { return Ok(()) };
+    session.record_damage();
     let path = EscapedPath(&segment.path);
-    session.report(format_args!("{path}: damage at {at}: {why}"))?;
-    export::rename_hint(segment, *at, why.field).map_or(Ok(()), |hint| session.report(hint))
+    session.print_diagnostic(format_args!("{path}: damage at {at}: {why}"))?;
+    export::rename_hint(segment, *at, why.field).map_or(Ok(()), |hint| session.print_diagnostic(hint))
 }

@@ -12,19 +12,19 @@ use crate::source::Source;
 
 /// What a segment must contain according to its path and its partition's manifest.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SegmentFacts {
+pub(crate) struct SegmentExpectations {
     /// The partition that all of the segment's batches must belong to.
     pub(crate) partition_id: Option<u64>,
     /// The offset that the segment must begin with.
     pub(crate) first_offset: Option<u64>,
     /// Everything below this file position was synced. `u64::MAX` means the whole file.
-    pub(crate) durable_to: u64,
+    pub(crate) durable_len: u64,
     /// From this file position on, a Corelog engine assigned the base timestamps, so they must
     /// increase. Earlier batches may have been written by an Iggy server, whose clock may go
     /// backwards, so a decreasing timestamp there is reported as an anomaly and not as damage.
-    pub(crate) time_rises_from: u64,
+    pub(crate) monotonic_time_from_position: u64,
     /// Whether the file is an export from `extract`, whose batches need not be consecutive.
-    pub(crate) is_export: bool,
+    pub(crate) is_export_file: bool,
 }
 
 /// A batch or damage found by a walk. Events come in order of position.
@@ -33,7 +33,7 @@ pub(crate) enum WalkEvent<'a> {
     /// A batch that verified.
     Batch {
         /// The file position of the batch.
-        at: u64,
+        position: u64,
         batch: Batch<'a>,
         /// Irregularities of the batch that are not damage.
         findings: Findings,
@@ -41,9 +41,9 @@ pub(crate) enum WalkEvent<'a> {
     /// Bytes that are not the expected batch.
     Damage {
         /// The file position where the readable data before the damage ends.
-        at: u64,
+        position: u64,
         /// The offset that was expected here, if known.
-        offset: Option<u64>,
+        expected_offset: Option<u64>,
         /// The format rule that is violated. The error's position is relative to the file.
         why: FormatError,
     },
@@ -51,7 +51,7 @@ pub(crate) enum WalkEvent<'a> {
 
 /// How closely batches are looked at. Layout and place in the log are always checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub(crate) enum Level {
+pub(crate) enum VerificationLevel {
     /// Check the structure only, without checksums.
     Layout,
     /// Also check batch checksums, which cover the header and the stored frame checksums.
@@ -60,13 +60,13 @@ pub(crate) enum Level {
     Full,
 }
 
-impl Level {
+impl VerificationLevel {
     /// The name used in text and JSON output.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
-            Level::Layout => "layout",
-            Level::Batch => "batch",
-            Level::Full => "full",
+            VerificationLevel::Layout => "layout",
+            VerificationLevel::Batch => "batch",
+            VerificationLevel::Full => "full",
         }
     }
 }
@@ -96,18 +96,18 @@ pub(crate) struct WalkResult {
     /// The verdict on the part that was walked.
     pub(crate) verdict: Verdict,
     /// The file position after the last readable batch.
-    pub(crate) end: u64,
+    pub(crate) valid_end_position: u64,
     /// The number of bytes after the last readable batch if they are all zeros, otherwise 0.
-    pub(crate) zero_tail: u64,
+    pub(crate) trailing_zero_bytes: u64,
     /// The position where a search after damage gave up. Nothing after it was checked.
-    pub(crate) unchecked_from: Option<u64>,
+    pub(crate) first_unchecked_position: Option<u64>,
 }
 
 /// A position between two batches, and what the preceding batch implies about the next.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BatchBoundary {
     /// The file position.
-    pub(crate) at: u64,
+    pub(crate) position: u64,
     /// The partition that the batches belong to.
     pub(crate) partition_id: Option<u64>,
     /// The offset of the batch that begins here.
@@ -118,15 +118,15 @@ pub(crate) struct BatchBoundary {
 
 impl BatchBoundary {
     /// Returns the boundary at the first byte of a segment.
-    pub(crate) fn segment_start(facts: SegmentFacts) -> BatchBoundary {
-        let SegmentFacts { partition_id, first_offset: next_offset, .. } = facts;
-        BatchBoundary { at: 0, partition_id, next_offset, last_timestamp: None }
+    pub(crate) fn segment_start(expectations: SegmentExpectations) -> BatchBoundary {
+        let SegmentExpectations { partition_id, first_offset: next_offset, .. } = expectations;
+        BatchBoundary { position: 0, partition_id, next_offset, last_timestamp: None }
     }
 
     /// Returns the boundary after the batch that has this header and begins at `at`.
     pub(crate) fn after_batch(at: u64, header: &BatchHeader) -> BatchBoundary {
         BatchBoundary {
-            at: at + header.batch_length,
+            position: at + header.batch_length,
             partition_id: Some(header.partition_id),
             // If the end offset overflows, no batch can follow.
             next_offset: Some(header.end_offset().unwrap_or(u64::MAX)),
@@ -139,60 +139,60 @@ impl BatchBoundary {
 /// linear in the file's length, and [`ResyncBudget`] bounds the extra work for crafted input.
 pub(crate) fn walk(
     source: &mut Source,
-    facts: SegmentFacts,
+    expectations: SegmentExpectations,
     on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
 ) -> Result<WalkResult, Failure> {
-    walk_at_level(source, facts, Level::Full, on)
+    walk_with_verification_level(source, expectations, VerificationLevel::Full, on)
 }
 
 /// Like [`walk`], with the checks of `level`. The search after damage always verifies batches in
 /// full.
-pub(crate) fn walk_at_level(
+pub(crate) fn walk_with_verification_level(
     source: &mut Source,
-    facts: SegmentFacts,
-    level: Level,
+    expectations: SegmentExpectations,
+    level: VerificationLevel,
     on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
 ) -> Result<WalkResult, Failure> {
-    walk_part(source, facts, level, BatchBoundary::segment_start(facts), on)
+    walk_from_with_verification_level(source, expectations, level, BatchBoundary::segment_start(expectations), on)
 }
 
 /// Walks a segment from the batch boundary `start` to its end.
 pub(crate) fn walk_from(
     source: &mut Source,
-    facts: SegmentFacts,
+    expectations: SegmentExpectations,
     start: BatchBoundary,
     on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
 ) -> Result<WalkResult, Failure> {
-    walk_part(source, facts, Level::Full, start, on)
+    walk_from_with_verification_level(source, expectations, VerificationLevel::Full, start, on)
 }
 
-fn walk_part(
+fn walk_from_with_verification_level(
     source: &mut Source,
-    facts: SegmentFacts,
-    level: Level,
+    expectations: SegmentExpectations,
+    level: VerificationLevel,
     start: BatchBoundary,
     on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
 ) -> Result<WalkResult, Failure> {
-    let mut budget = ResyncBudget::of_file(source.len());
+    let mut budget = ResyncBudget::for_file_len(source.len());
     let mut state = WalkState::starting_at(start);
-    if facts.is_export {
+    if expectations.is_export_file {
         state.expect_any_batch();
     }
     let mut resumed_at = None;
     loop {
-        let from = resumed_at.unwrap_or(start.at);
-        let broken = match scan_until_damage(source, facts, level, from, &mut state, on)? {
-            ScanOutcome::Stopped => return Ok(state.result(0, None)),
-            ScanOutcome::ReachedEnd { end } => return Ok(state.result(source.len() - end, None)),
-            ScanOutcome::Damaged { at } => at,
+        let from = resumed_at.unwrap_or(start.position);
+        let broken = match scan_until_damage(source, expectations, level, from, &mut state, on)? {
+            ScanOutcome::StoppedByCallback => return Ok(state.result(0, None)),
+            ScanOutcome::ReachedEnd { position: end } => return Ok(state.result(source.len() - end, None)),
+            ScanOutcome::Damaged { position: at } => at,
         };
         // Never resume twice at one position, or a file that keeps changing could cause an endless
         // loop.
         let search_from = if resumed_at == Some(broken) { broken + 1 } else { broken };
-        match resync::find_next_batch(source, search_from, state.anchor, &mut budget)? {
+        match resync::find_next_batch(source, search_from, state.last_valid_batch, &mut budget)? {
             ResyncResult::FoundAt(next) => resumed_at = Some(next),
-            ResyncResult::None => return Ok(state.result(0, None)),
-            ResyncResult::GaveUp(at) => return Ok(state.result(0, Some(at))),
+            ResyncResult::NotFound => return Ok(state.result(0, None)),
+            ResyncResult::BudgetExhaustedAt(at) => return Ok(state.result(0, Some(at))),
         }
         state.resume_after_damage();
     }
@@ -202,11 +202,11 @@ fn walk_part(
 #[derive(Debug)]
 struct WalkState {
     verdict: Verdict,
-    anchor: Option<Anchor>,
+    last_valid_batch: Option<Anchor>,
     last_timestamp: Option<u64>,
-    expect_id: Option<u64>,
-    expect_offset: Option<u64>,
-    end: u64,
+    expected_partition_id: Option<u64>,
+    expected_offset: Option<u64>,
+    valid_end_position: u64,
 }
 
 impl WalkState {
@@ -222,18 +222,18 @@ impl WalkState {
         };
         WalkState {
             verdict: Verdict::Clean,
-            anchor,
+            last_valid_batch: anchor,
             last_timestamp: start.last_timestamp,
-            expect_id: start.partition_id,
-            expect_offset: start.next_offset,
-            end: start.at,
+            expected_partition_id: start.partition_id,
+            expected_offset: start.next_offset,
+            valid_end_position: start.position,
         }
     }
 
-    fn expectation(&self) -> Expect {
+    fn next_batch_expectation(&self) -> Expect {
         Expect {
-            partition_id: self.expect_id,
-            next_offset: self.expect_offset,
+            partition_id: self.expected_partition_id,
+            next_offset: self.expected_offset,
             after_timestamp: self.last_timestamp,
             // Timestamps must increase only above the durable mark, so they are checked by
             // `check_batch_against_manifest` instead of by the scan.
@@ -242,12 +242,12 @@ impl WalkState {
     }
 
     /// Starts a scan at file position `from`.
-    fn scan(&self, from: u64, len: u64, facts: SegmentFacts, level: Level) -> Scan {
-        let scan = Scan::new(from, len, facts.durable_to, self.expectation());
+    fn start_scan(&self, from: u64, len: u64, expectations: SegmentExpectations, level: VerificationLevel) -> Scan {
+        let scan = Scan::new(from, len, expectations.durable_len, self.next_batch_expectation());
         match level {
-            Level::Layout => scan.layout_only(),
-            Level::Batch => scan.batch_checksum_only(),
-            Level::Full => scan,
+            VerificationLevel::Layout => scan.layout_only(),
+            VerificationLevel::Batch => scan.batch_checksum_only(),
+            VerificationLevel::Full => scan,
         }
     }
 
@@ -255,41 +255,41 @@ impl WalkState {
         let header = batch.header();
         // If the end offset overflows, no batch can follow.
         let next_offset = header.end_offset().unwrap_or(u64::MAX);
-        self.anchor = Some(Anchor { partition_id: header.partition_id, next_offset });
+        self.last_valid_batch = Some(Anchor { partition_id: header.partition_id, next_offset });
         self.last_timestamp = Some(header.base_timestamp);
-        self.end = at + header.batch_length;
+        self.valid_end_position = at + header.batch_length;
     }
 
     fn expect_any_batch(&mut self) {
-        (self.anchor, self.last_timestamp) = (None, None);
-        (self.expect_id, self.expect_offset) = (None, None);
+        (self.last_valid_batch, self.last_timestamp) = (None, None);
+        (self.expected_partition_id, self.expected_offset) = (None, None);
     }
 
     /// Expects the batch that follows the last valid one. Call this before restarting the scan,
     /// which would otherwise still expect the offset at which it first started.
     fn expect_successor_of_last_batch(&mut self) {
-        if let Some(Anchor { partition_id, next_offset }) = self.anchor {
-            (self.expect_id, self.expect_offset) = (Some(partition_id), Some(next_offset));
+        if let Some(Anchor { partition_id, next_offset }) = self.last_valid_batch {
+            (self.expected_partition_id, self.expected_offset) = (Some(partition_id), Some(next_offset));
         }
     }
 
     /// Returns an error if a valid batch contradicts the manifest: it spans the durable mark, or
     /// its timestamp does not rise where it must. Recovery refuses both. The walk still reads and
     /// counts the batch.
-    fn manifest_conflict(
+    fn check_batch_against_manifest(
         &self,
-        facts: SegmentFacts,
+        expectations: SegmentExpectations,
         at: u64,
         header: &BatchHeader,
         findings: Findings,
     ) -> Option<FormatError> {
         let end = at + header.batch_length;
-        if at < facts.durable_to && facts.durable_to < end && facts.durable_to != u64::MAX {
+        if at < expectations.durable_len && expectations.durable_len < end && expectations.durable_len != u64::MAX {
             // The durable mark must be at a batch boundary.
-            let kind = FormatErrorKind::Mismatch { expected: facts.durable_to, found: end };
+            let kind = FormatErrorKind::Mismatch { expected: expectations.durable_len, found: end };
             return Some(FormatError::new(at, "durable_mark", kind));
         }
-        if at >= facts.time_rises_from && findings.time_went_back {
+        if at >= expectations.monotonic_time_from_position && findings.time_went_back {
             let expected = self.last_timestamp?.saturating_add(1);
             let kind = FormatErrorKind::Mismatch { expected, found: header.base_timestamp };
             return Some(FormatError::new(at, "base_timestamp", kind));
@@ -309,28 +309,28 @@ impl WalkState {
     /// this batch may follow the last valid one.
     fn resume_after_damage(&mut self) {
         self.verdict = Verdict::Corrupt;
-        self.expect_id = self.anchor.map(|a| a.partition_id);
-        self.expect_offset = None;
+        self.expected_partition_id = self.last_valid_batch.map(|a| a.partition_id);
+        self.expected_offset = None;
     }
 
     fn result(&self, zero_tail: u64, unchecked_from: Option<u64>) -> WalkResult {
         // The unchecked part may hold readable batches, so the damage must not count as a torn
         // tail.
         let verdict = if unchecked_from.is_some() { Verdict::Corrupt } else { self.verdict };
-        WalkResult { verdict, end: self.end, zero_tail, unchecked_from }
+        WalkResult { verdict, valid_end_position: self.valid_end_position, trailing_zero_bytes: zero_tail, first_unchecked_position: unchecked_from }
     }
 }
 
 /// The reason why a scan of consecutive batches ended.
 enum ScanOutcome {
-    Stopped,
+    StoppedByCallback,
     /// The scan reached the end of the file or trailing zeros. `position` is the end of the last
     /// batch.
     ReachedEnd {
-        end: u64,
+        position: u64,
     },
     Damaged {
-        at: u64,
+        position: u64,
     },
 }
 
@@ -338,41 +338,41 @@ enum ScanOutcome {
 /// by `on`.
 fn scan_until_damage(
     source: &mut Source,
-    facts: SegmentFacts,
-    level: Level,
+    expectations: SegmentExpectations,
+    level: VerificationLevel,
     from: u64,
     state: &mut WalkState,
     on: &mut dyn FnMut(WalkEvent<'_>) -> Result<Flow, Failure>,
 ) -> Result<ScanOutcome, Failure> {
     let mut len = source.len();
-    let mut scan = state.scan(from, len, facts, level);
+    let mut scan = state.start_scan(from, len, expectations, level);
     let mut end = from;
     let mut need = BATCH_HEADER_LEN as u64;
     loop {
         // The scan is skipping zeros. Holes that the file system reports are not read, so a huge
         // sparse file is cheap.
         if scan.position() > end {
-            let data = source.next_data(scan.position());
-            if data >= len && end >= facts.durable_to {
-                return Ok(ScanOutcome::ReachedEnd { end });
+            let data = source.position_after_hole(scan.position());
+            if data >= len && end >= expectations.durable_len {
+                return Ok(ScanOutcome::ReachedEnd { position: end });
             }
             scan.pass_hole(data);
         }
         let (at, why, durable) = match scan.next(source.window(scan.position(), need)?) {
             Step::Batch { at, batch, findings } => {
-                if let Some(why) = state.manifest_conflict(facts, at, batch.header(), findings) {
+                if let Some(why) = state.check_batch_against_manifest(expectations, at, batch.header(), findings) {
                     state.verdict = Verdict::Corrupt;
-                    on(WalkEvent::Damage { at, offset: Some(batch.header().base_offset), why })?;
+                    on(WalkEvent::Damage { position: at, expected_offset: Some(batch.header().base_offset), why })?;
                 }
                 state.record_batch(at, &batch);
-                end = state.end;
-                if facts.is_export {
+                end = state.valid_end_position;
+                if expectations.is_export_file {
                     state.expect_any_batch();
-                    scan = state.scan(end, len, facts, level);
+                    scan = state.start_scan(end, len, expectations, level);
                 }
                 need = BATCH_HEADER_LEN as u64;
-                if on(WalkEvent::Batch { at, batch, findings })? == Flow::Stop {
-                    return Ok(ScanOutcome::Stopped);
+                if on(WalkEvent::Batch { position: at, batch, findings })? == Flow::Stop {
+                    return Ok(ScanOutcome::StoppedByCallback);
                 }
                 continue;
             }
@@ -382,7 +382,7 @@ fn scan_until_damage(
             }
             Step::End { at } => {
                 source.check_not_truncated()?;
-                return Ok(ScanOutcome::ReachedEnd { end: at });
+                return Ok(ScanOutcome::ReachedEnd { position: at });
             }
             Step::Torn { at, why } => (at, why, false),
             Step::Corrupt { at, why } => (at, why, true),
@@ -396,13 +396,13 @@ fn scan_until_damage(
             if end > from {
                 state.expect_successor_of_last_batch();
             }
-            scan = state.scan(end, len, facts, level);
+            scan = state.start_scan(end, len, expectations, level);
             need = BATCH_HEADER_LEN as u64;
             continue;
         }
         state.record_damage(durable);
-        let offset = state.anchor.map(|a| a.next_offset).or(facts.first_offset);
-        on(WalkEvent::Damage { at, offset, why })?;
-        return Ok(ScanOutcome::Damaged { at });
+        let offset = state.last_valid_batch.map(|a| a.next_offset).or(expectations.first_offset);
+        on(WalkEvent::Damage { position: at, expected_offset: offset, why })?;
+        return Ok(ScanOutcome::Damaged { position: at });
     }
 }

@@ -30,9 +30,9 @@ use crate::source::{AccessOptions, Source, SymlinkPolicy};
 pub(crate) struct Segment {
     pub(crate) path: PathBuf,
     /// The first offset according to the file name, or `None` for a copy under another name.
-    pub(crate) named_offset: Option<u64>,
+    pub(crate) offset_in_name: Option<u64>,
     /// Whether the path may be a symbolic link.
-    pub(crate) links: SymlinkPolicy,
+    pub(crate) symlink_policy: SymlinkPolicy,
     /// A temporary copy of the content, if the file is a pipe or compressed.
     pub(crate) spool: Option<Spool>,
     /// Whether the file is an index, not a log. Only with [`AcceptedInputs::SegmentsAndIndexes`].
@@ -44,33 +44,33 @@ pub(crate) struct Segment {
 
 impl Segment {
     /// A log file that was found by listing a partition directory.
-    pub(crate) fn listed(path: PathBuf, offset: u64) -> Segment {
+    pub(crate) fn from_dir_listing(path: PathBuf, offset: u64) -> Segment {
         let (named_offset, links) = (Some(offset), SymlinkPolicy::Refuse);
-        Segment { path, named_offset, links, spool: None, is_index: false, is_export: false }
+        Segment { path, offset_in_name: named_offset, symlink_policy: links, spool: None, is_index: false, is_export: false }
     }
 
     /// A file whose name states no offset, such as a journal.
-    pub(crate) fn unnamed(path: PathBuf, links: SymlinkPolicy) -> Segment {
-        Segment { path, named_offset: None, links, spool: None, is_index: false, is_export: false }
+    pub(crate) fn without_offset(path: PathBuf, links: SymlinkPolicy) -> Segment {
+        Segment { path, offset_in_name: None, symlink_policy: links, spool: None, is_index: false, is_export: false }
     }
 
     /// Opens the file, or its temporary copy if it has one.
     pub(crate) fn open(&self, access: AccessOptions) -> Result<Source, Failure> {
         match &self.spool {
             Some(spool) => spool.open(&self.path, access),
-            None => Source::open(&self.path, self.links, access),
+            None => Source::open(&self.path, self.symlink_policy, access),
         }
     }
 
-    /// Opens the file or its temporary copy for one pass, like [`Source::open_whole`].
-    pub(crate) fn open_whole(&self, access: AccessOptions) -> Result<Source, Failure> {
-        Ok(self.open(AccessOptions { map: false, ..access })?.for_one_pass(access))
+    /// Opens the file or its temporary copy for one pass, like [`Source::open_for_full_scan`].
+    pub(crate) fn open_for_full_scan(&self, access: AccessOptions) -> Result<Source, Failure> {
+        Ok(self.open(AccessOptions { use_mmap: false, ..access })?.with_full_scan_backend(access))
     }
 
     /// Whether `failure` means that this file was deleted after its directory was listed. Always
     /// false for a file that the user named, whose absence is an error.
     pub(crate) fn has_vanished(&self, failure: &Failure) -> bool {
-        self.links == SymlinkPolicy::Refuse && failure.is_not_found() && self.is_subject_of(failure)
+        self.symlink_policy == SymlinkPolicy::Refuse && failure.is_not_found() && self.is_subject_of(failure)
     }
 
     /// Whether `failure` concerns this file, and not, for example, the output.
@@ -90,9 +90,9 @@ pub(crate) struct Partition {
     /// All segments in the directory, or only the files that the user named.
     pub(crate) segments: Vec<Segment>,
     /// Whether `segments` is all that the directory holds.
-    pub(crate) is_whole_dir: bool,
+    pub(crate) has_all_segments: bool,
     /// One message for each directory entry that was skipped.
-    pub(crate) ignored: Vec<String>,
+    pub(crate) ignored_entry_messages: Vec<String>,
 }
 
 /// The partitions and problems that were found under the given paths.
@@ -101,11 +101,11 @@ pub(crate) struct Discovery {
     /// In the order of the given paths. Partitions under one directory are sorted by id.
     pub(crate) partitions: Vec<Partition>,
     /// One message for each directory entry that was skipped.
-    pub(crate) ignored: Vec<String>,
+    pub(crate) ignored_entry_messages: Vec<String>,
     /// The canonical form of each given path that is an engine's data directory.
     pub(crate) data_dirs: BTreeSet<PathBuf>,
     /// Lost partition directories, lost journals and incomplete backups, one line each.
-    pub(crate) missing: Vec<String>,
+    pub(crate) missing_data_messages: Vec<String>,
     /// The errors for paths that could not be used.
     pub(crate) failures: Vec<Failure>,
 }
@@ -118,7 +118,7 @@ pub(crate) const QUARANTINE: &str = corelog_format::QUARANTINE_DIR;
 
 /// The other files of a partition directory, which are skipped without a message. `quarantine`
 /// holds copies that recovery set aside, and is not part of the log.
-const KNOWN_IN_PARTITION: [&str; 13] = [
+const KNOWN_PARTITION_ENTRIES: [&str; 13] = [
     "manifest",
     "tier-manifest",
     "tier-manifest.tmp",
@@ -138,27 +138,27 @@ const KNOWN_IN_PARTITION: [&str; 13] = [
 pub(crate) const INCOMPLETE_RESTORE_FILE: &str = "RESTORE-INCOMPLETE";
 
 /// Files that identify a data directory even if it has no streams yet.
-const KNOWN_IN_DATA_DIR: [&str; 5] =
+const DATA_DIR_MARKER_FILES: [&str; 5] =
     ["LOCK", "catalog.redb", OWNER_FILE, INCOMPLETE_BACKUP_FILE, INCOMPLETE_RESTORE_FILE];
 
 /// The kinds of file on the command line that a command accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AcceptedInputs {
     /// Only segments in plain files, for commands that modify or watch them.
-    PlainSegments,
+    PlainFileSegments,
     /// Segments in plain files, pipes or compressed files.
-    AnySegments,
+    SegmentsFromAnySource,
     /// Index files, as well as segments in plain files, pipes or compressed files.
     SegmentsAndIndexes,
 }
 
 /// Finds the segments under `paths`, for a command that only reads them.
 pub(crate) fn discover(paths: &[PathBuf]) -> Discovery {
-    discover_accepting(paths, AcceptedInputs::AnySegments)
+    discover_accepting(paths, AcceptedInputs::SegmentsFromAnySource)
 }
 
 /// Lists the partition in `dir` again. Returns `None` if it is gone.
-pub(crate) fn relist(dir: &Path) -> Option<Partition> {
+pub(crate) fn relist_partition(dir: &Path) -> Option<Partition> {
     let mut found = Discovery::default();
     found.add_partition(dir).ok()?;
     found.partitions.pop()
@@ -166,7 +166,7 @@ pub(crate) fn relist(dir: &Path) -> Option<Partition> {
 
 /// Whether `dir` has a data directory's own files or its streams.
 pub(crate) fn is_data_dir(dir: &Path) -> bool {
-    KNOWN_IN_DATA_DIR.iter().chain(&DIRECTORY_LEVELS[..1]).any(|name| dir.join(name).exists())
+    DATA_DIR_MARKER_FILES.iter().chain(&DIRECTORY_LEVELS[..1]).any(|name| dir.join(name).exists())
 }
 
 pub(crate) fn is_quarantine(dir: &Path) -> bool {
@@ -179,7 +179,7 @@ pub(crate) fn discover_accepting(paths: &[PathBuf], accept: AcceptedInputs) -> D
     for path in paths {
         let result = match !input::is_stdin(path) && path.is_dir() {
             true => found.add_directory(path, accept),
-            false => found.add_named_file(path, accept),
+            false => found.add_file_argument(path, accept),
         };
         if let Err(failure) = result {
             found.failures.push(failure);
@@ -189,20 +189,20 @@ pub(crate) fn discover_accepting(paths: &[PathBuf], accept: AcceptedInputs) -> D
 }
 
 impl Discovery {
-    pub(crate) fn ignore(&mut self, path: &Path, why: &str) {
-        self.ignored.push(format!("{}: ignored, {why}", EscapedPath(path)));
+    pub(crate) fn record_ignored(&mut self, path: &Path, why: &str) {
+        self.ignored_entry_messages.push(format!("{}: ignored, {why}", EscapedPath(path)));
     }
 
     /// Adds a path that the user named and that is not a directory.
-    fn add_named_file(&mut self, path: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
+    fn add_file_argument(&mut self, path: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
         let Input { kind, spool, read_error } =
-            input::open(path, accept == AcceptedInputs::PlainSegments)?;
+            input::open(path, accept == AcceptedInputs::PlainFileSegments)?;
         let refusal = match kind {
             ContentKind::Segment => None,
             ContentKind::Index if accept == AcceptedInputs::SegmentsAndIndexes => None,
             ContentKind::Index => Some("it is an index; pass its .log file, or use index show"),
             ContentKind::Journal => Some("it is a journal; use corelog-dump journal"),
-            ContentKind::Gzip => Some(kind::COMPRESSED_TWICE),
+            ContentKind::Gzip => Some(kind::COMPRESSED_TWICE_MESSAGE),
             ContentKind::Other(what) => Some(what),
         };
         if let Some(why) = refusal {
@@ -210,7 +210,7 @@ impl Discovery {
         }
         self.failures.extend(read_error);
         if spool.as_ref().is_some_and(Spool::is_empty) {
-            self.ignored.push(format!("{}: the input is empty", EscapedPath(path)));
+            self.ignored_entry_messages.push(format!("{}: the input is empty", EscapedPath(path)));
         }
         let named = path.file_name().and_then(OsStr::to_str).and_then(parse_file_name);
         let named_offset = named.filter(|(_, of)| *of == FileKind::Log).map(|(offset, _)| offset);
@@ -222,10 +222,10 @@ impl Discovery {
         };
         let (path, is_index) = (path.to_path_buf(), kind == ContentKind::Index);
         let segment = Segment {
-            named_offset,
+            offset_in_name: named_offset,
             spool,
             is_index,
-            ..Segment::unnamed(path, SymlinkPolicy::Follow)
+            ..Segment::without_offset(path, SymlinkPolicy::Follow)
         };
         let is_export = !is_index && export::is_export(&segment);
         self.add_file(dir, segment, is_export);
@@ -235,18 +235,18 @@ impl Discovery {
     /// Adds a file that is read without the rest of its directory.
     fn add_file(&mut self, dir: &Path, mut segment: Segment, is_export: bool) {
         if is_export {
-            self.ignored.push(format!("{}: {}", EscapedPath(&segment.path), export::NOTICE));
-            segment = Segment { named_offset: None, is_export, ..segment };
+            self.ignored_entry_messages.push(format!("{}: {}", EscapedPath(&segment.path), export::READ_AS_EXPORT_NOTICE));
+            segment = Segment { offset_in_name: None, is_export, ..segment };
         }
-        match self.partitions.iter_mut().find(|p| p.dir == dir && !p.is_whole_dir) {
+        match self.partitions.iter_mut().find(|p| p.dir == dir && !p.has_all_segments) {
             Some(partition) => partition.add(segment),
             None => self.partitions.push(Partition {
                 dir: dir.to_path_buf(),
                 id: partition_id(dir),
                 names: None,
                 segments: vec![segment],
-                is_whole_dir: false,
-                ignored: Vec::new(),
+                has_all_segments: false,
+                ignored_entry_messages: Vec::new(),
             }),
         }
     }
@@ -256,7 +256,7 @@ impl Discovery {
     fn add_directory(&mut self, dir: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
         let has_journals =
             [DIRECTORY_LEVELS[0], JOURNAL_DIR].iter().all(|name| dir.join(name).is_dir());
-        if has_journals || KNOWN_IN_DATA_DIR.iter().any(|name| dir.join(name).exists()) {
+        if has_journals || DATA_DIR_MARKER_FILES.iter().any(|name| dir.join(name).exists()) {
             self.data_dirs.extend(std::fs::canonicalize(dir));
         }
         if let Some(level) = DIRECTORY_LEVELS.iter().find(|level| dir.join(level).is_dir()) {
@@ -266,16 +266,16 @@ impl Discovery {
             return self.add_numbered_children(dir);
         }
         let has = |names: &[&str]| names.iter().any(|name| dir.join(name).exists());
-        if has(&KNOWN_IN_DATA_DIR) {
+        if has(&DATA_DIR_MARKER_FILES) {
             return Ok(());
         }
-        let ignored = self.ignored.len();
+        let ignored = self.ignored_entry_messages.len();
         self.add_partition(dir)?;
         let empty = self.partitions.last().is_none_or(|found| found.segments.is_empty());
-        if empty && !has(&KNOWN_IN_PARTITION) {
+        if empty && !has(&KNOWN_PARTITION_ENTRIES) {
             // This is not a partition, so do not report its entries as ignored.
             self.partitions.pop();
-            self.ignored.truncate(ignored);
+            self.ignored_entry_messages.truncate(ignored);
             let why = match list(dir)?
                 .iter()
                 .any(|(it, _)| kind::journal_shard(&it.path()).is_some())
@@ -288,13 +288,13 @@ impl Discovery {
             };
             return Err(Failure::unusable_path(dir, why));
         }
-        self.separate_exports(dir);
+        self.move_exports_out_of_last_partition(dir);
         Ok(())
     }
 
     /// Moves the exports out of the most recently added partition and adds them as separate files,
     /// because they are not part of its log.
-    fn separate_exports(&mut self, dir: &Path) {
+    fn move_exports_out_of_last_partition(&mut self, dir: &Path) {
         let Some(mut partition) = self.partitions.pop() else { return };
         let exports: Vec<_> =
             partition.segments.extract_if(.., |it| export::is_export(it)).collect();
@@ -306,7 +306,7 @@ impl Discovery {
 
     /// Adds a partition's quarantine. Its copies may overlap, so they are read as separate files.
     fn add_quarantine(&mut self, dir: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
-        if accept == AcceptedInputs::PlainSegments {
+        if accept == AcceptedInputs::PlainFileSegments {
             let why = "quarantined files can only be read; pass the partition's directory";
             return Err(Failure::unusable_path(dir, why));
         }
@@ -316,19 +316,19 @@ impl Discovery {
         for (entry, file_type) in list(dir)? {
             let path = entry.path();
             match kind::quarantined_kind(&path) {
-                None => self.ignore(&path, "not a complete copy from a segment"),
-                Some(_) if !file_type.is_file() => self.ignore(&path, "not a regular file"),
+                None => self.record_ignored(&path, "not a complete copy from a segment"),
+                Some(_) if !file_type.is_file() => self.record_ignored(&path, "not a regular file"),
                 Some(kind) if kind == wanted => {
                     segments.push(Segment {
                         is_index,
-                        ..Segment::unnamed(path, SymlinkPolicy::Refuse)
+                        ..Segment::without_offset(path, SymlinkPolicy::Refuse)
                     });
                 }
                 Some(_) => {}
             }
         }
         if segments.is_empty() {
-            self.ignore(dir, "it has no file that this command reads");
+            self.record_ignored(dir, "it has no file that this command reads");
             return Ok(());
         }
         let (dir, ignored) = (dir.to_path_buf(), Vec::new());
@@ -337,8 +337,8 @@ impl Discovery {
             id: None,
             names: None,
             segments,
-            is_whole_dir: false,
-            ignored,
+            has_all_segments: false,
+            ignored_entry_messages: ignored,
         });
         Ok(())
     }
@@ -357,8 +357,8 @@ impl Discovery {
                     &entry.path(),
                     "link does not point to a directory",
                 )),
-                Some(_) => self.ignore(&entry.path(), "not a directory"),
-                None => self.ignore(&entry.path(), "name is not a numeric id"),
+                Some(_) => self.record_ignored(&entry.path(), "not a directory"),
+                None => self.record_ignored(&entry.path(), "name is not a numeric id"),
             }
         }
         children.sort();
@@ -385,35 +385,35 @@ impl Discovery {
     /// Adds a directory that directly contains segments.
     fn add_partition(&mut self, dir: &Path) -> Result<(), Failure> {
         let (mut segments, mut indexes) = (Vec::new(), Vec::new());
-        let ignored_before = self.ignored.len();
+        let ignored_before = self.ignored_entry_messages.len();
         for (entry, kind) in list(dir)? {
             let (name, path) = (entry.file_name(), entry.path());
             match name.to_str().and_then(parse_file_name) {
-                Some(_) if !kind.is_file() => self.ignore(&path, "not a regular file"),
-                Some((offset, FileKind::Log)) => segments.push(Segment::listed(path, offset)),
+                Some(_) if !kind.is_file() => self.record_ignored(&path, "not a regular file"),
+                Some((offset, FileKind::Log)) => segments.push(Segment::from_dir_listing(path, offset)),
                 Some((offset, FileKind::Index)) => indexes.push((offset, path)),
                 None if name.to_str().is_some_and(is_auxiliary_file_name) => {}
                 None if export::is_marker(&path) => {}
-                None if KNOWN_IN_PARTITION.iter().any(|known| name == *known) => {}
-                None => self.ignore(&path, "not a segment file name"),
+                None if KNOWN_PARTITION_ENTRIES.iter().any(|known| name == *known) => {}
+                None => self.record_ignored(&path, "not a segment file name"),
             }
         }
-        segments.sort_by_key(|segment| segment.named_offset);
+        segments.sort_by_key(|segment| segment.offset_in_name);
         indexes.retain(|(offset, _)| {
-            segments.binary_search_by_key(&Some(*offset), |s| s.named_offset).is_err()
+            segments.binary_search_by_key(&Some(*offset), |s| s.offset_in_name).is_err()
         });
         for (_, path) in indexes {
-            self.ignore(&path, "index file without a log file");
+            self.record_ignored(&path, "index file without a log file");
         }
         let (dir, id) = (dir.to_path_buf(), partition_id(dir));
-        let ignored = self.ignored[ignored_before..].to_vec();
+        let ignored = self.ignored_entry_messages[ignored_before..].to_vec();
         self.partitions.push(Partition {
             dir,
             id,
             names: None,
             segments,
-            is_whole_dir: true,
-            ignored,
+            has_all_segments: true,
+            ignored_entry_messages: ignored,
         });
         Ok(())
     }
@@ -430,7 +430,7 @@ impl Partition {
             return;
         }
         // Copies without an offset in their name come last, in the order in which they were given.
-        let key = |s: &Segment| (s.named_offset.is_none(), s.named_offset);
+        let key = |s: &Segment| (s.offset_in_name.is_none(), s.offset_in_name);
         let index = self.segments.partition_point(|other| key(other) <= key(&segment));
         self.segments.insert(index, segment);
     }
@@ -440,7 +440,7 @@ impl Partition {
 pub(crate) fn has_reserved_name(path: &Path) -> bool {
     const BROKER_FILES: [&str; 3] = [USERS_FILE, ROOT_PASSWORD_FILE, "clock"];
     let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
-    let mut known = KNOWN_IN_PARTITION.iter().chain(&KNOWN_IN_DATA_DIR).chain(&BROKER_FILES);
+    let mut known = KNOWN_PARTITION_ENTRIES.iter().chain(&DATA_DIR_MARKER_FILES).chain(&BROKER_FILES);
     let is_internal = |dir: &Path| {
         dir.ends_with(QUARANTINE)
             || dir.ends_with("cluster") && dir.with_file_name("catalog.redb").exists()

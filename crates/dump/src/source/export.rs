@@ -20,30 +20,30 @@ use crate::scan::resync::{self, ResyncBudget, ResyncResult};
 const MARKER_EXTENSION: &str = "export";
 
 /// From this batch length on, reading only the headers is faster than reading everything.
-const SPARSE_BATCH_BYTES: u64 = 128 << 10;
+const SPARSE_READ_BATCH_BYTES_MIN: u64 = 128 << 10;
 
 /// The notice that commands print when they read an export.
-pub(crate) const NOTICE: &str =
+pub(crate) const READ_AS_EXPORT_NOTICE: &str =
     "read as an export, because its batches are not consecutive; gaps are not checked";
 
 /// Returns the path of the marker file for an export at `path`, or `None` if it needs no marker
 /// because it is not named like a segment.
-pub(crate) fn marker_of(path: &Path) -> Option<PathBuf> {
-    let name = kind::original_name(path)?;
+pub(crate) fn marker_path_for(path: &Path) -> Option<PathBuf> {
+    let name = kind::name_without_copy_suffix(path)?;
     let (_, kind) = parse_file_name(name)?;
     (kind == FileKind::Log).then(|| path.with_file_name(name).with_extension(MARKER_EXTENSION))
 }
 
 pub(super) fn is_marker(path: &Path) -> bool {
-    marker_of(&path.with_extension("log")).is_some_and(|marker| marker == path)
+    marker_path_for(&path.with_extension("log")).is_some_and(|marker| marker == path)
 }
 
 /// Whether `file` is an export whose batches are not consecutive. Returns false for an unreadable
 /// file, whose error the command reports later.
 pub(super) fn is_export(file: &Segment) -> bool {
-    let may_be_export = |path: &Path| match marker_of(path) {
-        Some(marker) => marker.exists() && is_standalone(path),
-        None => !path.with_extension("index").exists() && !kind::is_altered_tail(path),
+    let may_be_export = |path: &Path| match marker_path_for(path) {
+        Some(marker) => marker.exists() && is_outside_partition(path),
+        None => !path.with_extension("index").exists() && !kind::is_quarantined_log_tail(path),
     };
     // The file may be a segment that is reached through a symbolic link or redirected to standard
     // input, so also check the name of the resolved path.
@@ -57,14 +57,14 @@ pub(super) fn is_export(file: &Segment) -> bool {
 /// `position` could mean that it is an export with a segment's name and no marker file.
 pub(crate) fn rename_hint(file: &Segment, position: u64, field: &str) -> Option<String> {
     let is_jump = position > 0 && ["partition_id", "base_offset"].contains(&field);
-    (is_jump && file.named_offset.is_some() && is_standalone(&file.path)).then(|| {
+    (is_jump && file.offset_in_name.is_some() && is_outside_partition(&file.path)).then(|| {
         let path = EscapedPath(&file.path);
         format!("{path}: if extract wrote this file, rename it to export.bin to read all of it")
     })
 }
 
 /// Whether nothing beside the file indicates that it belongs to a partition.
-fn is_standalone(path: &Path) -> bool {
+fn is_outside_partition(path: &Path) -> bool {
     let manifest = path.with_file_name("manifest");
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     !manifest.exists() && !path.with_extension("index").exists() && partition_id(dir).is_none()
@@ -84,7 +84,7 @@ fn has_discontinuity(file: &Segment) -> Result<bool, Failure> {
     let mut previous: Option<BatchHeader> = None;
     // The partition id of the first intact batch.
     let mut partition = None;
-    let mut budget = ResyncBudget::of_file(source.len());
+    let mut budget = ResyncBudget::for_file_len(source.len());
     // Fewer bytes than a header may be a truncated header, and are ignored.
     while source.len() - at >= BATCH_HEADER_LEN as u64 {
         let parsed = BatchHeader::parse(source.window(at, BATCH_HEADER_LEN as u64)?);
@@ -98,7 +98,7 @@ fn has_discontinuity(file: &Segment) -> Result<bool, Failure> {
             }
             continue;
         };
-        let before = previous.filter(|it| !continues(it, &header));
+        let before = previous.filter(|it| !are_consecutive(it, &header));
         let is_new = before.is_some() || partition != Some(header.partition_id);
         if !has_jump && is_new && is_intact(&mut source, at, &header)? {
             has_jump = *partition.get_or_insert(header.partition_id) != header.partition_id;
@@ -106,7 +106,7 @@ fn has_discontinuity(file: &Segment) -> Result<bool, Failure> {
                 has_jump |= is_intact(&mut source, at - before.batch_length, &before)?;
             }
         }
-        let is_large = header.batch_length >= SPARSE_BATCH_BYTES;
+        let is_large = header.batch_length >= SPARSE_READ_BATCH_BYTES_MIN;
         source.set_pattern(if is_large {
             AccessPattern::Sparse
         } else {
@@ -118,7 +118,7 @@ fn has_discontinuity(file: &Segment) -> Result<bool, Failure> {
 }
 
 /// Whether `next` may follow `previous` in a segment.
-pub(crate) fn continues(previous: &BatchHeader, next: &BatchHeader) -> bool {
+pub(crate) fn are_consecutive(previous: &BatchHeader, next: &BatchHeader) -> bool {
     previous.partition_id == next.partition_id && previous.end_offset() == Some(next.base_offset)
 }
 

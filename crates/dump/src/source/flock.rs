@@ -48,10 +48,10 @@ fn look_up_lock(stat: Result<Statx, Errno>) -> FlockStatus {
     let inode = Inode {
         number: stat.stx_ino,
         device: (stat.stx_dev_major, stat.stx_dev_minor),
-        mount: (stat.stx_mask & StatxFlags::MNT_ID.bits() != 0).then_some(stat.stx_mnt_id),
+        mount_id: (stat.stx_mask & StatxFlags::MNT_ID.bits() != 0).then_some(stat.stx_mnt_id),
     };
     let mounts = || fs::read_to_string("/proc/self/mountinfo").ok();
-    if inode.is_listed(&locks, mounts) { FlockStatus::Locked } else { FlockStatus::Unlocked }
+    if inode.is_listed_in_proc_locks(&locks, mounts) { FlockStatus::Locked } else { FlockStatus::Unlocked }
 }
 
 /// The major and minor number of a device.
@@ -64,20 +64,20 @@ struct Inode {
     /// The device that stat reports.
     device: Device,
     /// The mount id, which is not available before Linux 5.8.
-    mount: Option<u64>,
+    mount_id: Option<u64>,
 }
 
 impl Inode {
     /// Whether the text of /proc/locks lists a lock on this file. Different disks may have the same
     /// inode numbers, so the device must match too. If the mount's device is unknown, any lock on
     /// the inode number counts.
-    fn is_listed(self, locks: &str, mounts: impl FnOnce() -> Option<String>) -> bool {
+    fn is_listed_in_proc_locks(self, locks: &str, mounts: impl FnOnce() -> Option<String>) -> bool {
         let mut devices = devices_with_flock(locks, self.number).peekable();
         // Usually no lock has this inode number, and the mount table need not be read.
         if devices.peek().is_none() {
             return false;
         }
-        let known = self.mount.and_then(|mount| device_of_mount(&mounts()?, mount));
+        let known = self.mount_id.and_then(|mount| device_of_mount(&mounts()?, mount));
         devices.any(|device| known.is_none_or(|known| device == known || device == self.device))
     }
 }
@@ -146,7 +146,7 @@ mod tests {
                               31 1 8:16 / /b rw - ext4 /dev/sdb rw\n\
                               40 1 8:31 / /c rw - btrfs /dev/sdc rw\n";
         let is_listed = |device, mount| {
-            Inode { number: 4294, device, mount }.is_listed(LOCKS, || Some(MOUNTS.to_owned()))
+            Inode { number: 4294, device, mount_id: mount }.is_listed_in_proc_locks(LOCKS, || Some(MOUNTS.to_owned()))
         };
         assert!(is_listed((254, 0), Some(27)));
         assert!(!is_listed((8, 16), Some(31)));
@@ -154,8 +154,8 @@ mod tests {
         assert!(is_listed((0, 44), Some(40)));
         // If the mount is unknown, any lock on the inode number counts.
         assert!(is_listed((8, 16), None) && is_listed((8, 16), Some(99)));
-        let alone = Inode { number: 4295, device: (254, 0), mount: Some(27) };
-        assert!(!alone.is_listed(LOCKS, || panic!("no lock has this number")));
+        let alone = Inode { number: 4295, device: (254, 0), mount_id: Some(27) };
+        assert!(!alone.is_listed_in_proc_locks(LOCKS, || panic!("no lock has this number")));
     }
 
     #[test]

@@ -15,13 +15,13 @@ use flate2::read::MultiGzDecoder;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Mode, OFlags};
 
-use super::kind::{self, ContentKind, SEARCH_BYTES};
+use super::kind::{self, ContentKind, HEADER_SEARCH_BYTES};
 use super::mmap::AccessPattern;
 use super::{AccessOptions, Source, SymlinkPolicy};
 use crate::failure::{EscapedPath, Failure};
 
 /// How long to wait for a named pipe to get a writer.
-const WRITER_TIMEOUT: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
+const PIPE_WRITER_TIMEOUT: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
 
 const CHUNK_BYTES: u64 = 256 << 10;
 
@@ -52,7 +52,7 @@ impl Spool {
     /// Opens the temporary copy. Error messages refer to it as `path`.
     pub(crate) fn open(&self, path: &Path, access: AccessOptions) -> Result<Source, Failure> {
         let file = self.0.try_clone().map_err(Failure::io(path, "open"))?;
-        Source::of_file(
+        Source::from_file(
             file,
             path,
             AccessOptions { use_direct_io: false, ignore_locks: true, ..access },
@@ -112,8 +112,8 @@ pub(crate) fn open(path: &Path, in_place: bool) -> Result<Input, Failure> {
 }
 
 fn open_stdin(path: &Path) -> Result<File, Failure> {
-    static TAKEN: AtomicBool = AtomicBool::new(false);
-    if TAKEN.swap(true, Ordering::Relaxed) {
+    static IS_STDIN_TAKEN: AtomicBool = AtomicBool::new(false);
+    if IS_STDIN_TAKEN.swap(true, Ordering::Relaxed) {
         return Err(Failure::unusable_path(path, "standard input can be read only once"));
     }
     let file = File::from(io::stdin().as_fd().try_clone_to_owned().map_err(Failure::Stdin)?);
@@ -129,7 +129,7 @@ fn open_pipe(path: &Path) -> Result<Input, Failure> {
     // A blocking open would wait for a writer forever.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty()).map_err(failed)?);
-    let ready = poll(&mut [PollFd::new(&file, PollFlags::IN)], Some(&WRITER_TIMEOUT));
+    let ready = poll(&mut [PollFd::new(&file, PollFlags::IN)], Some(&PIPE_WRITER_TIMEOUT));
     let timed_out = ready.map_err(failed)? == 0;
     rustix::fs::fcntl_setfl(&file, OFlags::empty()).map_err(failed)?;
     let input = spool(path, file)?;
@@ -154,32 +154,32 @@ fn spool(path: &Path, mut file: File) -> Result<Input, Failure> {
         true => (Box::new(MultiGzDecoder::new(raw)), "decompress"),
         false => (Box::new(raw), "read"),
     };
-    let mut copier = Copier::new(path, from)?;
-    copier.copy_to(SEARCH_BYTES)?;
+    let mut copier = SpoolWriter::new(path, from)?;
+    copier.copy_until_len(HEADER_SEARCH_BYTES)?;
     let kind = kind::identify(path, &mut copier.to.open(path, AccessOptions::default())?)?;
     let is_wanted =
         matches!(kind, ContentKind::Segment | ContentKind::Index | ContentKind::Journal);
     if is_wanted {
-        copier.copy_to(u64::MAX)?;
+        copier.copy_until_len(u64::MAX)?;
     }
-    match copier.error.map(Failure::io(path, action)) {
-        Some(failure) if !is_wanted || copier.len == 0 => Err(failure),
+    match copier.read_error.map(Failure::io(path, action)) {
+        Some(failure) if !is_wanted || copier.copied_bytes == 0 => Err(failure),
         read_error => Ok(Input { kind, spool: Some(copier.to), read_error }),
     }
 }
 
-struct Copier<'a> {
-    path: &'a Path,
+struct SpoolWriter<'a> {
+    input_path: &'a Path,
     from: Box<dyn Read>,
     to: Spool,
-    dir: PathBuf,
-    len: u64,
+    spool_dir: PathBuf,
+    copied_bytes: u64,
     /// The read error that ended the copy.
-    error: Option<io::Error>,
+    read_error: Option<io::Error>,
 }
 
-impl<'a> Copier<'a> {
-    fn new(path: &'a Path, from: Box<dyn Read>) -> Result<Copier<'a>, Failure> {
+impl<'a> SpoolWriter<'a> {
+    fn new(path: &'a Path, from: Box<dyn Read>) -> Result<SpoolWriter<'a>, Failure> {
         let (mut dir, is_chosen) = temporary_dir();
         let mut file = tempfile::tempfile_in(&dir);
         if file.is_err() && !is_chosen {
@@ -187,25 +187,25 @@ impl<'a> Copier<'a> {
             file = tempfile::tempfile_in(&dir);
         }
         let to = Spool(Arc::new(file.map_err(|error| temporary_copy_error(path, &dir, &error))?));
-        Ok(Copier { path, from, to, dir, len: 0, error: None })
+        Ok(SpoolWriter { input_path: path, from, to, spool_dir: dir, copied_bytes: 0, read_error: None })
     }
 
     /// Copies until the input ends or the spool has `len` bytes. Zeros become holes.
-    fn copy_to(&mut self, len: u64) -> Result<(), Failure> {
-        let failed = |error| temporary_copy_error(self.path, &self.dir, &error);
+    fn copy_until_len(&mut self, len: u64) -> Result<(), Failure> {
+        let failed = |error| temporary_copy_error(self.input_path, &self.spool_dir, &error);
         let mut chunk = Vec::new();
-        while self.len < len && self.error.is_none() {
+        while self.copied_bytes < len && self.read_error.is_none() {
             chunk.clear();
-            self.error = (&mut self.from).take(CHUNK_BYTES).read_to_end(&mut chunk).err();
+            self.read_error = (&mut self.from).take(CHUNK_BYTES).read_to_end(&mut chunk).err();
             if chunk.is_empty() {
                 break;
             }
             if first_nonzero(&chunk).is_some() {
-                self.to.0.write_all_at(&chunk, self.len).map_err(failed)?;
+                self.to.0.write_all_at(&chunk, self.copied_bytes).map_err(failed)?;
             }
-            self.len += chunk.len() as u64;
+            self.copied_bytes += chunk.len() as u64;
         }
-        self.to.0.set_len(self.len).map_err(failed)
+        self.to.0.set_len(self.copied_bytes).map_err(failed)
     }
 }
 

@@ -9,20 +9,20 @@ use corelog_format::{
 
 use super::Source;
 use crate::failure::Failure;
-use crate::output::time::PLAUSIBLE_US;
+use crate::output::time::PLAUSIBLE_TIMESTAMPS_US;
 
 /// How far to search for a batch header: far enough to pass a damaged first batch of any size.
-pub(super) const SEARCH_BYTES: u64 = 2 * BATCH_BYTES_MAX;
+pub(super) const HEADER_SEARCH_BYTES: u64 = 2 * BATCH_BYTES_MAX;
 
 /// The message for a file whose content is not recognised.
-pub(crate) const NO_HEADER: &str = "no batch header found";
+pub(crate) const NO_HEADER_MESSAGE: &str = "no batch header found";
 /// The message for gzip data inside gzip data.
-pub(crate) const COMPRESSED_TWICE: &str = "it is compressed twice; pipe it in with gzip -dc";
+pub(crate) const COMPRESSED_TWICE_MESSAGE: &str = "it is compressed twice; pipe it in with gzip -dc";
 
 /// The first bytes of each of the two header slots at the start of a journal file.
 const JOURNAL_MAGIC: &[u8] = b"CLOGJRNL";
 const HEAD_BYTES: usize = 4096;
-const WINDOW_BYTES: u64 = 1 << 20;
+const SEARCH_WINDOW_BYTES: u64 = 1 << 20;
 
 /// Other file formats: the position and bytes of each signature, and the message for the user.
 const FOREIGN_SIGNATURES: [(usize, &[u8], &str); 7] = [
@@ -63,7 +63,7 @@ pub(crate) fn has_index_name(path: &Path) -> bool {
 /// Returns whether the file's name, without the suffixes of a copy, is that of a log or of an
 /// index.
 fn kind_from_name(path: &Path) -> Option<FileKind> {
-    parse_file_name(original_name(path)?).map(|(_, kind)| kind)
+    parse_file_name(name_without_copy_suffix(path)?).map(|(_, kind)| kind)
 }
 
 /// Returns the kind of file that a quarantined copy was made from. Copies are named
@@ -77,7 +77,7 @@ pub(super) fn quarantined_kind(path: &Path) -> Option<FileKind> {
 }
 
 /// Whether the name is that of a log's tail in a quarantine, `{offset}.altered`.
-pub(super) fn is_altered_tail(path: &Path) -> bool {
+pub(super) fn is_quarantined_log_tail(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "altered")
         && quarantined_kind(path).is_some()
 }
@@ -85,11 +85,11 @@ pub(super) fn is_altered_tail(path: &Path) -> bool {
 /// Returns the shard number if the name is that of a journal or of a copy of one,
 /// `{shard}.journal.{time}`.
 pub(crate) fn journal_shard(path: &Path) -> Option<u32> {
-    parse_journal_file_name(original_name(path)?)
+    parse_journal_file_name(name_without_copy_suffix(path)?)
 }
 
 /// The file name up to its second dot.
-pub(super) fn original_name(path: &Path) -> Option<&str> {
+pub(super) fn name_without_copy_suffix(path: &Path) -> Option<&str> {
     let name = path.file_name()?.to_str()?;
     Some(name.match_indices('.').nth(1).map_or(name, |(at, _)| &name[..at]))
 }
@@ -131,7 +131,7 @@ pub(super) fn identify(path: &Path, source: &mut Source) -> Result<ContentKind, 
     Ok(match is_log && has_reserved || has_header_or_is_blank(source)? {
         true => ContentKind::Segment,
         false if is_text => ContentKind::Other("it contains text"),
-        false => ContentKind::Other(NO_HEADER),
+        false => ContentKind::Other(NO_HEADER_MESSAGE),
     })
 }
 
@@ -146,15 +146,15 @@ fn is_index(head: &[u8]) -> bool {
     let entries = head.as_chunks::<INDEX_ENTRY_LEN>().0.iter().map(IndexEntry::decode);
     let entries: Vec<IndexEntry> = entries.collect();
     !entries.is_empty()
-        && entries.iter().all(|entry| PLAUSIBLE_US.contains(&entry.base_timestamp))
+        && entries.iter().all(|entry| PLAUSIBLE_TIMESTAMPS_US.contains(&entry.base_timestamp))
         && entries.is_sorted_by_key(|entry| entry.position)
 }
 
 fn has_header_or_is_blank(source: &mut Source) -> Result<bool, Failure> {
     let (mut at, mut is_blank) = (0, true);
-    while at < source.len().min(SEARCH_BYTES) {
+    while at < source.len().min(HEADER_SEARCH_BYTES) {
         // Windows overlap, so that no header is split.
-        let mut window = source.window(at, WINDOW_BYTES + BATCH_HEADER_LEN as u64)?;
+        let mut window = source.window(at, SEARCH_WINDOW_BYTES + BATCH_HEADER_LEN as u64)?;
         is_blank &= first_nonzero(window).is_none();
         if window.contains(&0) {
             while let Some(found) = next_header(window) {
@@ -167,7 +167,7 @@ fn has_header_or_is_blank(source: &mut Source) -> Result<bool, Failure> {
                 window = &window[found + 1..];
             }
         }
-        at += WINDOW_BYTES;
+        at += SEARCH_WINDOW_BYTES;
     }
     Ok(is_blank)
 }

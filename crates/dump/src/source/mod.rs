@@ -38,10 +38,10 @@ use whole_file_reader::WholeFileReader;
 
 /// The number of bytes that one read fetches, and the default length of a window into a mapping. A
 /// read of this size costs far less than checksumming its data.
-const STEP_BYTES: u64 = 1 << 20;
+const SEQUENTIAL_READ_BYTES: u64 = 1 << 20;
 
 /// The read size for [`AccessPattern::Sparse`] access.
-const SPARSE_STEP_BYTES: u64 = 4096;
+const SPARSE_READ_BYTES: u64 = 4096;
 
 /// The number of attempts to read a file that shrinks during the read.
 const ATTEMPTS_IF_TRUNCATED: u32 = 3;
@@ -54,14 +54,14 @@ const REREAD_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct AccessOptions {
     /// Whether to map files that are not locked. Otherwise all files are read with `pread`.
-    pub(crate) map: bool,
+    pub(crate) use_mmap: bool,
     /// Whether to read everything with O_DIRECT, so that the page cache is not disturbed.
     pub(crate) use_direct_io: bool,
     /// Whether to skip the lock lookup and assume that no other process writes, as when this
     /// process holds the locks.
     pub(crate) ignore_locks: bool,
     /// Whether to show the progress through a long file on standard error, if that is a terminal.
-    pub(crate) progress: bool,
+    pub(crate) show_progress: bool,
 }
 
 /// Whether the last component of a path may be a symbolic link. A path that the user names may be
@@ -82,7 +82,7 @@ pub(crate) struct Source {
     len: u64,
     lock_status: FlockStatus,
     backend: Backend,
-    step_bytes: u64,
+    bytes_per_read: u64,
     pattern: AccessPattern,
     progress: Option<Progress>,
     rereads_left: u32,
@@ -111,10 +111,10 @@ impl Source {
         let file = rustix::fs::open(path, flags, Mode::empty())
             .map(File::from)
             .map_err(|errno| Failure::io(path, "open")(errno.into()))?;
-        Source::of_file(file, path, access)
+        Source::from_file(file, path, access)
     }
 
-    fn of_file(file: File, path: &Path, access: AccessOptions) -> Result<Source, Failure> {
+    fn from_file(file: File, path: &Path, access: AccessOptions) -> Result<Source, Failure> {
         let metadata = file.metadata().map_err(Failure::io(path, "stat"))?;
         if !metadata.is_file() {
             return Err(Failure::unusable_path(path, "not a regular file"));
@@ -125,7 +125,7 @@ impl Source {
         if access.use_direct_io || lock_status != FlockStatus::Unlocked {
             enable_direct_io(&file, path, access.use_direct_io)?;
         }
-        let mappable = access.map && !access.use_direct_io && lock_status == FlockStatus::Unlocked;
+        let mappable = access.use_mmap && !access.use_direct_io && lock_status == FlockStatus::Unlocked;
         let mapping = match usize::try_from(len) {
             Ok(len) if len > 0 && mappable => Mapping::new(&file, len).ok(),
             _ => None,
@@ -136,9 +136,9 @@ impl Source {
             // small.
             None => Backend::Read(BlockReader::new()),
         };
-        let progress = access.progress.then(|| Progress::for_file(path, len)).flatten();
+        let progress = access.show_progress.then(|| Progress::for_file(path, len)).flatten();
         let path = path.to_path_buf();
-        let (pattern, step_bytes) = (AccessPattern::Sequential, STEP_BYTES);
+        let (pattern, step_bytes) = (AccessPattern::Sequential, SEQUENTIAL_READ_BYTES);
         let rereads_left = REREADS_MAX;
         Ok(Source {
             path,
@@ -146,7 +146,7 @@ impl Source {
             len,
             lock_status,
             backend,
-            step_bytes,
+            bytes_per_read: step_bytes,
             pattern,
             progress,
             rereads_left,
@@ -155,16 +155,16 @@ impl Source {
 
     /// Opens a file for one sequential pass. It is read ahead and never mapped, which spares the
     /// page cache and is safe if the file is truncated. Unreadable blocks are skipped, see
-    /// [`Source::unreadable`]. A file that an engine has locked is read as by [`Source::open`].
-    pub(crate) fn open_whole(
+    /// [`Source::unreadable_ranges`]. A file that an engine has locked is read as by [`Source::open`].
+    pub(crate) fn open_for_full_scan(
         path: &Path,
         links: SymlinkPolicy,
         access: AccessOptions,
     ) -> Result<Source, Failure> {
-        Ok(Source::open(path, links, AccessOptions { map: false, ..access })?.for_one_pass(access))
+        Ok(Source::open(path, links, AccessOptions { use_mmap: false, ..access })?.with_full_scan_backend(access))
     }
 
-    fn for_one_pass(mut self, access: AccessOptions) -> Source {
+    fn with_full_scan_backend(mut self, access: AccessOptions) -> Source {
         if self.lock_status == FlockStatus::Unlocked && !access.use_direct_io {
             self.backend = Backend::Whole(WholeFileReader::new(self.len));
         }
@@ -173,10 +173,10 @@ impl Source {
 
     /// Returns the ranges that the device failed to read, in ascending order. In windows they are
     /// filled with 0xFF, which is never a valid batch header.
-    pub(crate) fn unreadable(&self) -> Vec<Range<u64>> {
+    pub(crate) fn unreadable_ranges(&self) -> Vec<Range<u64>> {
         match &self.backend {
             Backend::Mapped(_) | Backend::Read(_) => Vec::new(),
-            Backend::Whole(whole) => whole.unreadable(),
+            Backend::Whole(whole) => whole.unreadable_ranges(),
         }
     }
 
@@ -186,7 +186,7 @@ impl Source {
     }
 
     /// Whether a process has locked the file, so that its tail may be changing.
-    pub(crate) fn is_live(&self) -> bool {
+    pub(crate) fn is_locked(&self) -> bool {
         self.lock_status == FlockStatus::Locked
     }
 
@@ -210,9 +210,9 @@ impl Source {
         if let Backend::Mapped(map) = &self.backend {
             map.advise(pattern);
         }
-        self.step_bytes = match pattern {
-            AccessPattern::Sequential => STEP_BYTES,
-            AccessPattern::Sparse => SPARSE_STEP_BYTES,
+        self.bytes_per_read = match pattern {
+            AccessPattern::Sequential => SEQUENTIAL_READ_BYTES,
+            AccessPattern::Sparse => SPARSE_READ_BYTES,
         };
     }
 
@@ -222,7 +222,7 @@ impl Source {
     pub(crate) fn window(&mut self, at: u64, len: u64) -> Result<&[u8], Failure> {
         let at = at.min(self.len);
         let end = at.saturating_add(len).min(self.len);
-        let ahead = end.max(at.saturating_add(self.step_bytes).min(self.len));
+        let ahead = end.max(at.saturating_add(self.bytes_per_read).min(self.len));
         if let Some(progress) = &mut self.progress {
             progress.update(at);
         }
@@ -263,7 +263,7 @@ impl Source {
     }
 
     /// Whether this is the file that `path` names now.
-    pub(crate) fn is_at(&self, path: &Path) -> bool {
+    pub(crate) fn is_same_file_as(&self, path: &Path) -> bool {
         let there = std::fs::symlink_metadata(path);
         let same =
             |a: &std::fs::Metadata, b: &std::fs::Metadata| (a.dev(), a.ino()) == (b.dev(), b.ino());
@@ -285,7 +285,7 @@ impl Source {
                 self.bypass_page_cache();
                 self.backend = Backend::Read(BlockReader::new());
             }
-            Backend::Read(reader) => reader.discard(),
+            Backend::Read(reader) => reader.discard_buffer(),
             Backend::Whole(whole) => whole.reset(len),
         }
         self.len = len;
@@ -299,7 +299,7 @@ impl Source {
         self.check_not_truncated()?;
         let has_grown = |metadata: &std::fs::Metadata| metadata.len() > self.len;
         let may_be_changing =
-            self.is_live() || self.file.metadata().is_ok_and(|metadata| has_grown(&metadata));
+            self.is_locked() || self.file.metadata().is_ok_and(|metadata| has_grown(&metadata));
         if !may_be_changing || self.rereads_left == 0 {
             return Ok(false);
         }
@@ -319,7 +319,7 @@ impl Source {
     ) -> Result<T, Failure> {
         for _ in 1..ATTEMPTS_IF_TRUNCATED {
             match read(self) {
-                Err(Failure::Shrank { .. }) => self.refresh()?,
+                Err(Failure::FileShrank { .. }) => self.refresh()?,
                 done => return done,
             }
         }
@@ -328,7 +328,7 @@ impl Source {
 
     /// Returns the first position at or after `at` that is not in a hole, or the file's length if
     /// only a hole remains. Returns `at` if the file system does not report holes.
-    pub(crate) fn next_data(&self, at: u64) -> u64 {
+    pub(crate) fn position_after_hole(&self, at: u64) -> u64 {
         match rustix::fs::seek(&self.file, SeekFrom::Data(at)) {
             Ok(data) => data.clamp(at, self.len.max(at)),
             Err(rustix::io::Errno::NXIO) => self.len.max(at),
@@ -339,7 +339,7 @@ impl Source {
     /// Whether only zeros are left from `at` on. Holes are not read.
     pub(crate) fn is_zero_to_end(&mut self, mut at: u64) -> Result<bool, Failure> {
         loop {
-            at = self.next_data(at);
+            at = self.position_after_hole(at);
             let window = self.window(at, 1)?;
             if window.is_empty() {
                 return Ok(true);
@@ -369,7 +369,7 @@ fn enable_direct_io(file: &File, path: &Path, is_required: bool) -> Result<(), F
 /// Returns the error for a file that has become shorter than `old_len`.
 fn shrank_error(file: &File, path: &Path, old_len: u64) -> Failure {
     let new_len = file.metadata().map_or(0, |metadata| metadata.len());
-    Failure::Shrank { path: path.to_path_buf(), old_len, new_len }
+    Failure::FileShrank { path: path.to_path_buf(), old_len, new_len }
 }
 
 impl std::fmt::Debug for Backend {

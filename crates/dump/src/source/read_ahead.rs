@@ -22,7 +22,7 @@ const CHUNKS_AHEAD: u64 = 8;
 /// A small stack is enough, because the threads only read into heap buffers.
 const STACK_BYTES: usize = 64 << 10;
 /// The alignment that O_DIRECT requires of positions, lengths and buffers.
-const BLOCK: usize = 4096;
+const BLOCK_BYTES: usize = 4096;
 
 /// A sequential reader of a file that prefetches chunks in background threads.
 #[derive(Debug)]
@@ -38,23 +38,23 @@ pub(crate) struct ReadAhead {
 /// The data of one read, beginning at file position `start`.
 #[derive(Debug)]
 struct Chunk {
-    start: u64,
+    file_position: u64,
     len: usize,
     buffer: ChunkBuffer,
 }
 
-/// A buffer that is aligned to `BLOCK`.
+/// A buffer that is aligned to `BLOCK_BYTES`.
 #[derive(Debug)]
 struct ChunkBuffer {
     bytes: Vec<u8>,
-    start: usize,
+    aligned_start: usize,
 }
 
 #[derive(Debug)]
 struct Shared {
     direct_file: Option<File>,
     buffered_file: File,
-    len: u64,
+    file_len: u64,
     state: Mutex<State>,
     /// Signalled when a chunk has been read or consumed, and on shutdown.
     changed: Condvar,
@@ -63,23 +63,23 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     /// The position of the next chunk that no thread has started to read.
-    next: u64,
+    next_read_position: u64,
     /// The position of the chunk that the consumer requested last. It limits the read-ahead.
     consumer_position: u64,
-    ready: BTreeMap<u64, io::Result<Chunk>>,
-    free: Vec<ChunkBuffer>,
+    ready_chunks_by_position: BTreeMap<u64, io::Result<Chunk>>,
+    free_buffers: Vec<ChunkBuffer>,
     is_stopped: bool,
 }
 
 impl ChunkBuffer {
     fn new() -> ChunkBuffer {
-        let bytes = vec![0; CHUNK_BYTES as usize + BLOCK];
-        let start = bytes.as_ptr().align_offset(BLOCK);
-        ChunkBuffer { bytes, start }
+        let bytes = vec![0; CHUNK_BYTES as usize + BLOCK_BYTES];
+        let start = bytes.as_ptr().align_offset(BLOCK_BYTES);
+        ChunkBuffer { bytes, aligned_start: start }
     }
 
-    fn window(&mut self) -> &mut [u8] {
-        &mut self.bytes[self.start..self.start + CHUNK_BYTES as usize]
+    fn aligned_bytes_mut(&mut self) -> &mut [u8] {
+        &mut self.bytes[self.aligned_start..self.aligned_start + CHUNK_BYTES as usize]
     }
 }
 
@@ -96,16 +96,16 @@ impl ReadAhead {
     pub(crate) fn new(file: &File, len: u64, position: u64) -> io::Result<ReadAhead> {
         let next = position / CHUNK_BYTES * CHUNK_BYTES;
         let state = State {
-            next,
+            next_read_position: next,
             consumer_position: next,
-            ready: BTreeMap::new(),
-            free: Vec::new(),
+            ready_chunks_by_position: BTreeMap::new(),
+            free_buffers: Vec::new(),
             is_stopped: false,
         };
         let shared = Arc::new(Shared {
             direct_file: reopen_direct(file),
             buffered_file: file.try_clone()?,
-            len,
+            file_len: len,
             state: Mutex::new(state),
             changed: Condvar::new(),
         });
@@ -127,16 +127,16 @@ impl ReadAhead {
     /// Copies the next bytes from one chunk, and waits for that chunk if necessary. Returns 0 only
     /// at the end of the file.
     pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let holds = |chunk: &Chunk, at: u64| at < chunk.start + CHUNK_BYTES;
+        let holds = |chunk: &Chunk, at: u64| at < chunk.file_position + CHUNK_BYTES;
         if self.current.as_ref().is_none_or(|chunk| !holds(chunk, self.position)) {
             let previous = self.current.take();
             self.current =
                 self.shared.take_chunk(previous, self.position / CHUNK_BYTES * CHUNK_BYTES)?;
         }
         let Some(chunk) = &mut self.current else { return Ok(0) };
-        let from = (self.position - chunk.start) as usize;
+        let from = (self.position - chunk.file_position) as usize;
         let available = chunk.len.saturating_sub(from).min(into.len());
-        into[..available].copy_from_slice(&chunk.buffer.window()[from..from + available]);
+        into[..available].copy_from_slice(&chunk.buffer.aligned_bytes_mut()[from..from + available]);
         self.position += available as u64;
         Ok(available)
     }
@@ -162,14 +162,14 @@ impl Shared {
     /// recycled.
     fn take_chunk(&self, previous: Option<Chunk>, start: u64) -> io::Result<Option<Chunk>> {
         let mut state = self.lock();
-        state.free.extend(previous.map(|chunk| chunk.buffer));
+        state.free_buffers.extend(previous.map(|chunk| chunk.buffer));
         state.consumer_position = start;
         self.changed.notify_all();
-        if start >= self.len {
+        if start >= self.file_len {
             return Ok(None);
         }
         loop {
-            if let Some(read) = state.ready.remove(&start) {
+            if let Some(read) = state.ready_chunks_by_position.remove(&start) {
                 return read.map(Some);
             }
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -180,27 +180,27 @@ impl Shared {
     fn run_reader(&self) {
         let mut state = self.lock();
         loop {
-            if state.is_stopped || state.next >= self.len {
+            if state.is_stopped || state.next_read_position >= self.file_len {
                 return;
             }
-            if state.next >= state.consumer_position + CHUNKS_AHEAD * CHUNK_BYTES {
+            if state.next_read_position >= state.consumer_position + CHUNKS_AHEAD * CHUNK_BYTES {
                 state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
                 continue;
             }
-            let start = state.next;
-            state.next += CHUNK_BYTES;
-            let buffer = state.free.pop();
+            let start = state.next_read_position;
+            state.next_read_position += CHUNK_BYTES;
+            let buffer = state.free_buffers.pop();
             drop(state);
             let read = self.read(buffer.unwrap_or_else(ChunkBuffer::new), start);
             state = self.lock();
-            state.ready.insert(start, read);
+            state.ready_chunks_by_position.insert(start, read);
             self.changed.notify_all();
         }
     }
 
     /// Reads the chunk at `start`. It is short only at the end of the file.
     fn read(&self, mut buffer: ChunkBuffer, start: u64) -> io::Result<Chunk> {
-        let want = CHUNK_BYTES.min(self.len - start) as usize;
+        let want = CHUNK_BYTES.min(self.file_len - start) as usize;
         let mut len = 0;
         while len < want {
             // After a short direct read the position is unaligned, so continue with a buffered
@@ -208,17 +208,17 @@ impl Shared {
             let file = self
                 .direct_file
                 .as_ref()
-                .filter(|_| len % BLOCK == 0)
+                .filter(|_| len % BLOCK_BYTES == 0)
                 .unwrap_or(&self.buffered_file);
-            match file.read_at(&mut buffer.window()[len..], start + len as u64) {
+            match file.read_at(&mut buffer.aligned_bytes_mut()[len..], start + len as u64) {
                 Ok(0) => break,
                 Ok(n) => len += n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // A file system may accept O_DIRECT at open but reject the read.
-                Err(error) if error.kind() == io::ErrorKind::InvalidInput && len % BLOCK == 0 => {
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput && len % BLOCK_BYTES == 0 => {
                     match self
                         .buffered_file
-                        .read_at(&mut buffer.window()[len..], start + len as u64)?
+                        .read_at(&mut buffer.aligned_bytes_mut()[len..], start + len as u64)?
                     {
                         0 => break,
                         n => len += n,
@@ -228,7 +228,7 @@ impl Shared {
             }
         }
         // Ignore bytes that were appended after the file was opened.
-        Ok(Chunk { start, len: len.min(want), buffer })
+        Ok(Chunk { file_position: start, len: len.min(want), buffer })
     }
 }
 

@@ -12,9 +12,9 @@ use crate::failure::Failure;
 pub(super) struct BlockReader {
     buffer: AlignedBuf,
     /// The file position of the first byte of `buffer`, a multiple of the block size.
-    start: u64,
+    buffer_file_position: u64,
     /// The number of valid bytes in `buffer`.
-    filled: usize,
+    filled_bytes: usize,
     /// The total number of bytes read from the file.
     pub(super) bytes_read: u64,
 }
@@ -28,12 +28,12 @@ pub(super) struct FileRef<'a> {
 
 impl BlockReader {
     pub(super) fn new() -> BlockReader {
-        BlockReader { buffer: AlignedBuf::new(BLOCK), start: 0, filled: 0, bytes_read: 0 }
+        BlockReader { buffer: AlignedBuf::new(BLOCK), buffer_file_position: 0, filled_bytes: 0, bytes_read: 0 }
     }
 
     /// Discards what was read and frees a grown buffer.
-    pub(super) fn discard(&mut self) {
-        self.filled = 0;
+    pub(super) fn discard_buffer(&mut self) {
+        self.filled_bytes = 0;
         if self.buffer.as_ref().len() > 2 * BLOCK {
             self.buffer = AlignedBuf::new(BLOCK);
         }
@@ -48,11 +48,11 @@ impl BlockReader {
         end: u64,
         ahead: u64,
     ) -> Result<&[u8], Failure> {
-        if at < self.start || end > self.start + self.filled as u64 {
+        if at < self.buffer_file_position || end > self.buffer_file_position + self.filled_bytes as u64 {
             self.fill(input, at, ahead)?;
         }
-        let have = (self.start + self.filled as u64).min(input.len);
-        let (from, to) = ((at - self.start) as usize, (have - self.start) as usize);
+        let have = (self.buffer_file_position + self.filled_bytes as u64).min(input.len);
+        let (from, to) = ((at - self.buffer_file_position) as usize, (have - self.buffer_file_position) as usize);
         Ok(&self.buffer.as_ref()[from.min(to)..to])
     }
 
@@ -62,9 +62,9 @@ impl BlockReader {
         let start = align_down(at);
         let bytes = ((align_up(ahead) - start) as usize).max(BLOCK);
         // Keep the complete buffered blocks from `start` on.
-        let whole = self.start + (self.filled - self.filled % BLOCK) as u64;
-        let kept = match start >= self.start && start < whole {
-            true => (start - self.start) as usize..(whole - self.start) as usize,
+        let whole = self.buffer_file_position + (self.filled_bytes - self.filled_bytes % BLOCK) as u64;
+        let kept = match start >= self.buffer_file_position && start < whole {
+            true => (start - self.buffer_file_position) as usize..(whole - self.buffer_file_position) as usize,
             false => 0..0,
         };
         let kept_len = kept.len();
@@ -75,12 +75,12 @@ impl BlockReader {
         } else {
             self.buffer.as_mut().copy_within(kept, 0);
         }
-        (self.start, self.filled) = (start, kept_len);
-        while self.filled < bytes {
-            let position = start + self.filled as u64;
-            match input.file.read_at(&mut self.buffer.as_mut()[self.filled..bytes], position) {
+        (self.buffer_file_position, self.filled_bytes) = (start, kept_len);
+        while self.filled_bytes < bytes {
+            let position = start + self.filled_bytes as u64;
+            match input.file.read_at(&mut self.buffer.as_mut()[self.filled_bytes..bytes], position) {
                 Ok(n) => {
-                    self.filled += n;
+                    self.filled_bytes += n;
                     self.bytes_read += n as u64;
                     let new_len = position + n as u64;
                     // A read may end inside a block only at the end of the file.
@@ -89,7 +89,7 @@ impl BlockReader {
                     }
                     if n == 0 || !n.is_multiple_of(BLOCK) {
                         let path = input.path.to_path_buf();
-                        return Err(Failure::Shrank { path, old_len: input.len, new_len });
+                        return Err(Failure::FileShrank { path, old_len: input.len, new_len });
                     }
                 }
                 Err(e) if e.kind() == std::io::ErrorKind::Interrupted => {}

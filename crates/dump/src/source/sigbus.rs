@@ -11,22 +11,22 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use libc::{c_int, c_void, siginfo_t};
 
 /// The maximum number of guarded mappings. If no slot is free, the file is not mapped.
-const SLOTS: usize = 256;
+const GUARD_SLOT_COUNT: usize = 256;
 
-/// The address range of a mapping, for the signal handler. A slot is free while `start` is zero.
+/// The address range of a mapping, for the signal handler. A slot is free while `start_address` is zero.
 struct GuardSlot {
-    start: AtomicUsize,
-    end: AtomicUsize,
+    start_address: AtomicUsize,
+    end_address: AtomicUsize,
     was_truncated: AtomicBool,
 }
 
-static TABLE: [GuardSlot; SLOTS] = [const {
+static GUARD_SLOTS: [GuardSlot; GUARD_SLOT_COUNT] = [const {
     GuardSlot {
-        start: AtomicUsize::new(0),
-        end: AtomicUsize::new(0),
+        start_address: AtomicUsize::new(0),
+        end_address: AtomicUsize::new(0),
         was_truncated: AtomicBool::new(false),
     }
-}; SLOTS];
+}; GUARD_SLOT_COUNT];
 
 static PAGE_BYTES: AtomicUsize = AtomicUsize::new(4096);
 
@@ -54,26 +54,26 @@ impl SigbusGuard {
             PAGE_BYTES.store(usize::try_from(page_bytes).unwrap_or(4096), Ordering::Relaxed);
             install_handler(libc::SIGBUS, on_bus_error as *const () as usize, libc::SA_SIGINFO);
         });
-        let slot = TABLE.iter().position(|slot| {
+        let slot = GUARD_SLOTS.iter().position(|slot| {
             // Claim the slot with an empty range, which matches no address in the handler.
-            slot.start.compare_exchange(0, usize::MAX, Ordering::AcqRel, Ordering::Relaxed).is_ok()
+            slot.start_address.compare_exchange(0, usize::MAX, Ordering::AcqRel, Ordering::Relaxed).is_ok()
         })?;
-        TABLE[slot].was_truncated.store(false, Ordering::Relaxed);
-        TABLE[slot].end.store(end, Ordering::Release);
-        TABLE[slot].start.store(start, Ordering::Release);
+        GUARD_SLOTS[slot].was_truncated.store(false, Ordering::Relaxed);
+        GUARD_SLOTS[slot].end_address.store(end, Ordering::Release);
+        GUARD_SLOTS[slot].start_address.store(start, Ordering::Release);
         Some(SigbusGuard { slot })
     }
 
     /// Whether an access hit a page that was truncated from the file.
     pub(crate) fn was_truncated(&self) -> bool {
-        TABLE[self.slot].was_truncated.load(Ordering::Acquire)
+        GUARD_SLOTS[self.slot].was_truncated.load(Ordering::Acquire)
     }
 }
 
 impl Drop for SigbusGuard {
     fn drop(&mut self) {
-        TABLE[self.slot].end.store(0, Ordering::Release);
-        TABLE[self.slot].start.store(0, Ordering::Release);
+        GUARD_SLOTS[self.slot].end_address.store(0, Ordering::Release);
+        GUARD_SLOTS[self.slot].start_address.store(0, Ordering::Release);
     }
 }
 
@@ -82,11 +82,11 @@ impl Drop for SigbusGuard {
 extern "C" fn on_bus_error(signal: c_int, info: *mut siginfo_t, _context: *mut c_void) {
     // SAFETY: the kernel passes a valid siginfo to a handler installed with SA_SIGINFO.
     let address = unsafe { (*info).si_addr() }.addr();
-    for slot in &TABLE {
-        let start = slot.start.load(Ordering::Acquire);
-        let end = slot.end.load(Ordering::Acquire);
+    for slot in &GUARD_SLOTS {
+        let start = slot.start_address.load(Ordering::Acquire);
+        let end = slot.end_address.load(Ordering::Acquire);
         // Another thread may have reused the entry between the two loads.
-        let is_one_range = start != 0 && slot.start.load(Ordering::Relaxed) == start;
+        let is_one_range = start != 0 && slot.start_address.load(Ordering::Relaxed) == start;
         if is_one_range && start <= address && address < end {
             let page = address & !(PAGE_BYTES.load(Ordering::Relaxed) - 1);
             let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;

@@ -6,7 +6,7 @@ use super::*;
 use crate::testing::TemporaryFile;
 
 const MAPPED: AccessOptions =
-    AccessOptions { map: true, use_direct_io: false, ignore_locks: false, progress: false };
+    AccessOptions { use_mmap: true, use_direct_io: false, ignore_locks: false, show_progress: false };
 
 #[test]
 fn mapped_and_buffered_windows_return_the_same_bytes() {
@@ -18,7 +18,7 @@ fn mapped_and_buffered_windows_return_the_same_bytes() {
         (false, AccessPattern::Sequential),
         (false, AccessPattern::Sparse),
     ] {
-        let access = AccessOptions { map, ..AccessOptions::default() };
+        let access = AccessOptions { use_mmap: map, ..AccessOptions::default() };
         let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
         source.set_pattern(pattern);
         assert_eq!(source.len(), bytes.len() as u64);
@@ -50,7 +50,7 @@ fn reading_a_file_that_has_shrunk_is_an_error() {
     let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
     File::options().write(true).open(&file.0).and_then(|f| f.set_len(100)).expect("cut");
     let error = source.window(0, 256).expect_err("shrunk");
-    assert!(matches!(error, Failure::Shrank { old_len: 5000, new_len: 100, .. }), "{error}");
+    assert!(matches!(error, Failure::FileShrank { old_len: 5000, new_len: 100, .. }), "{error}");
 }
 
 /// Without the signal handler, the access beyond the new end would kill this process with SIGBUS.
@@ -68,7 +68,7 @@ fn truncating_a_mapped_file_is_an_error_instead_of_sigbus() {
     {
         let error = error.expect_err("shrunk");
         assert!(
-            matches!(error, Failure::Shrank { old_len: 1_048_576, new_len: 5000, .. }),
+            matches!(error, Failure::FileShrank { old_len: 1_048_576, new_len: 5000, .. }),
             "{error}"
         );
     }
@@ -101,7 +101,7 @@ fn a_read_of_a_truncated_file_is_retried_a_limited_number_of_times() {
             truncate(len).expect("cut");
             read(source)
         });
-        assert!(matches!(done, Err(Failure::Shrank { new_len: 4700, .. })), "{done:?}");
+        assert!(matches!(done, Err(Failure::FileShrank { new_len: 4700, .. })), "{done:?}");
         let mut attempts = 0;
         let done: Result<(), _> = source.retry_if_truncated(|source| {
             attempts += 1;
@@ -118,7 +118,7 @@ fn a_read_of_a_truncated_file_is_retried_a_limited_number_of_times() {
         let _ = source.window(4000, 1 << 20).map(|window| window[900_000]);
         source.check_not_truncated()
     });
-    assert!(matches!(done, Err(Failure::Shrank { old_len: 1_048_576, .. })), "{done:?}");
+    assert!(matches!(done, Err(Failure::FileShrank { old_len: 1_048_576, .. })), "{done:?}");
 }
 
 #[test]
@@ -141,14 +141,14 @@ fn devices_and_directories_are_refused() {
 }
 
 #[test]
-fn next_data_skips_a_trailing_hole() {
+fn seeking_for_data_skips_a_hole_at_the_end_of_a_sparse_file() {
     let file = TemporaryFile::create("hole", &[1; 4096]);
     let len = 1 << 40;
     File::options().write(true).open(&file.0).and_then(|f| f.set_len(len)).expect("sparse");
     let source = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
-    assert_eq!(source.next_data(0), 0);
+    assert_eq!(source.position_after_hole(0), 0);
     // A file system without SEEK_DATA reports data everywhere, which is correct but slower.
-    let next = source.next_data(1 << 20);
+    let next = source.position_after_hole(1 << 20);
     assert!(next == len || next == 1 << 20, "{next}");
 }
 

@@ -15,10 +15,10 @@ use crate::failure::Failure;
 const READ_AHEAD_FILE_BYTES_MIN: u64 = 8 << 20;
 /// After a seek, read-ahead restarts only once this many bytes have been read in order, because the
 /// search for the next valid batch after damage seeks often.
-const SEQUENTIAL_BYTES_MIN: u64 = 4 << 20;
+const SEQUENTIAL_BYTES_BEFORE_READ_AHEAD: u64 = 4 << 20;
 /// The unit in which a range is retried after a read error, because the neighbouring blocks may be
 /// readable.
-const BLOCK: u64 = 4096;
+const BLOCK_BYTES: u64 = 4096;
 /// The byte that replaces unreadable data. Repeated, it never forms a valid batch length.
 const UNREADABLE_FILL: u8 = 0xFF;
 /// The maximum number of unreadable blocks that are recorded (256 MiB). Further ones are skipped
@@ -29,17 +29,17 @@ const UNREADABLE_BLOCKS_MAX: usize = 65_536;
 #[derive(Debug)]
 pub(super) struct WholeFileReader {
     /// File position of the first byte of `buffer`.
-    start: u64,
+    buffer_file_position: u64,
     buffer: Vec<u8>,
     /// The number of valid bytes in `buffer`.
-    filled: usize,
+    filled_bytes: usize,
     /// The total number of bytes read from the file.
     bytes_read: u64,
     /// `None` if the file is too short for read-ahead, and `Some(None)` while the threads are not
     /// running.
     read_ahead: Option<Option<ReadAhead>>,
     /// The number of bytes read in order since the last seek.
-    sequential_bytes: u64,
+    bytes_since_last_seek: u64,
     /// Numbers of blocks that could not be read.
     unreadable_blocks: BTreeSet<u64>,
 }
@@ -49,19 +49,19 @@ impl WholeFileReader {
         let read_ahead = (len >= READ_AHEAD_FILE_BYTES_MIN).then_some(None);
         let (buffer, unreadable_blocks) = (Vec::new(), BTreeSet::new());
         WholeFileReader {
-            start: 0,
+            buffer_file_position: 0,
             buffer,
-            filled: 0,
+            filled_bytes: 0,
             bytes_read: 0,
             read_ahead,
-            sequential_bytes: SEQUENTIAL_BYTES_MIN,
+            bytes_since_last_seek: SEQUENTIAL_BYTES_BEFORE_READ_AHEAD,
             unreadable_blocks,
         }
     }
 
     /// Discards the buffered data. `len` is the file's current length.
     pub(super) fn reset(&mut self, len: u64) {
-        self.filled = 0;
+        self.filled_bytes = 0;
         self.read_ahead = (len >= READ_AHEAD_FILE_BYTES_MIN).then_some(None);
     }
 
@@ -70,10 +70,10 @@ impl WholeFileReader {
     }
 
     /// Returns the byte ranges that could not be read, with adjacent blocks merged.
-    pub(super) fn unreadable(&self) -> Vec<Range<u64>> {
+    pub(super) fn unreadable_ranges(&self) -> Vec<Range<u64>> {
         let mut ranges: Vec<Range<u64>> = Vec::new();
         for block in &self.unreadable_blocks {
-            let (start, end) = (block * BLOCK, (block + 1) * BLOCK);
+            let (start, end) = (block * BLOCK_BYTES, (block + 1) * BLOCK_BYTES);
             match ranges.last_mut() {
                 Some(last) if last.end == start => last.end = end,
                 _ => ranges.push(start..end),
@@ -91,44 +91,44 @@ impl WholeFileReader {
         end: u64,
         ahead: u64,
     ) -> Result<&[u8], Failure> {
-        if at < self.start || end > self.start + self.filled as u64 {
+        if at < self.buffer_file_position || end > self.buffer_file_position + self.filled_bytes as u64 {
             self.fill(input, at, ahead)?;
         }
-        Ok(&self.buffer[(at - self.start) as usize..self.filled])
+        Ok(&self.buffer[(at - self.buffer_file_position) as usize..self.filled_bytes])
     }
 
     /// Makes the buffer hold `at..end`, and nothing before.
     fn fill(&mut self, input: &FileRef<'_>, at: u64, end: u64) -> Result<(), Failure> {
-        let have = self.start + self.filled as u64;
-        if at >= self.start && at < have {
+        let have = self.buffer_file_position + self.filled_bytes as u64;
+        if at >= self.buffer_file_position && at < have {
             // Move the buffered bytes from `at` on to the front, so that only new bytes are read.
-            let used = (at - self.start) as usize;
-            self.buffer.copy_within(used..self.filled, 0);
-            self.filled -= used;
+            let used = (at - self.buffer_file_position) as usize;
+            self.buffer.copy_within(used..self.filled_bytes, 0);
+            self.filled_bytes -= used;
         } else {
-            self.filled = 0;
+            self.filled_bytes = 0;
             if at != have {
-                self.sequential_bytes = 0;
+                self.bytes_since_last_seek = 0;
                 if let Some(ahead) = &mut self.read_ahead {
                     *ahead = None;
                 }
             }
         }
-        self.start = at;
+        self.buffer_file_position = at;
         let want = (end - at) as usize;
         if self.buffer.len() < want {
             self.buffer.resize(want, 0);
         }
-        while self.filled < want {
-            let position = at + self.filled as u64;
+        while self.filled_bytes < want {
+            let position = at + self.filled_bytes as u64;
             let n = self.read_some(input, position, want)?;
             if n == 0 {
                 let path = input.path.to_path_buf();
-                return Err(Failure::Shrank { path, old_len: input.len, new_len: position });
+                return Err(Failure::FileShrank { path, old_len: input.len, new_len: position });
             }
-            self.filled += n;
+            self.filled_bytes += n;
             self.bytes_read += n as u64;
-            self.sequential_bytes = self.sequential_bytes.saturating_add(n as u64);
+            self.bytes_since_last_seek = self.bytes_since_last_seek.saturating_add(n as u64);
         }
         Ok(())
     }
@@ -141,23 +141,23 @@ impl WholeFileReader {
         want: usize,
     ) -> Result<usize, Failure> {
         if let Some(ahead) = &mut self.read_ahead {
-            if ahead.is_none() && self.sequential_bytes >= SEQUENTIAL_BYTES_MIN {
+            if ahead.is_none() && self.bytes_since_last_seek >= SEQUENTIAL_BYTES_BEFORE_READ_AHEAD {
                 // If the threads cannot be started, fall back to slower synchronous reads.
                 *ahead = ReadAhead::new(input.file, input.len, position).ok();
             }
             if let Some(stream) = ahead.as_mut().filter(|stream| stream.position() == position) {
-                match stream.read(&mut self.buffer[self.filled..want]) {
+                match stream.read(&mut self.buffer[self.filled_bytes..want]) {
                     Ok(n) => return Ok(n),
                     // Stop the read-ahead and retry synchronously, to find the unreadable blocks.
-                    Err(_) => (*ahead, self.sequential_bytes) = (None, 0),
+                    Err(_) => (*ahead, self.bytes_since_last_seek) = (None, 0),
                 }
             }
         }
         loop {
-            match input.file.read_at(&mut self.buffer[self.filled..want], position) {
+            match input.file.read_at(&mut self.buffer[self.filled_bytes..want], position) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if is_unreadable(&error) => {
-                    return Ok(self.read_block_or_fill(input.file, position, want));
+                Err(error) if is_media_error(&error) => {
+                    return Ok(self.read_block_or_mark_unreadable(input.file, position, want));
                 }
                 read => return read.map_err(Failure::io(input.path, "read")),
             }
@@ -166,16 +166,16 @@ impl WholeFileReader {
 
     /// Reads one block of a range whose read failed. If this block is unreadable, records it and
     /// fills it with `UNREADABLE_FILL`.
-    fn read_block_or_fill(&mut self, file: &File, position: u64, want: usize) -> usize {
-        let to_next = (BLOCK - position % BLOCK) as usize;
-        let len = to_next.min(want - self.filled);
-        let into = &mut self.buffer[self.filled..self.filled + len];
+    fn read_block_or_mark_unreadable(&mut self, file: &File, position: u64, want: usize) -> usize {
+        let to_next = (BLOCK_BYTES - position % BLOCK_BYTES) as usize;
+        let len = to_next.min(want - self.filled_bytes);
+        let into = &mut self.buffer[self.filled_bytes..self.filled_bytes + len];
         match file.read_at(into, position) {
             Ok(n) if n > 0 => n,
             _ => {
                 into.fill(UNREADABLE_FILL);
                 if self.unreadable_blocks.len() < UNREADABLE_BLOCKS_MAX {
-                    self.unreadable_blocks.insert(position / BLOCK);
+                    self.unreadable_blocks.insert(position / BLOCK_BYTES);
                 }
                 len
             }
@@ -185,7 +185,7 @@ impl WholeFileReader {
 
 /// Whether the error means that this data is unreadable, as opposed to a problem with accessing the
 /// file.
-fn is_unreadable(error: &io::Error) -> bool {
+fn is_media_error(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let unreadable = [Errno::IO, Errno::NODATA, Errno::ILSEQ, Errno::BADMSG, Errno::REMOTEIO];
     error.raw_os_error().is_some_and(|code| unreadable.iter().any(|e| e.raw_os_error() == code))
@@ -201,18 +201,18 @@ mod tests {
     fn unreadable_data_is_skipped_block_by_block() {
         let path = Path::new("/proc/self/mem");
         let file = File::open(path).expect("our own memory");
-        let input = FileRef { file: &file, path, len: 3 * BLOCK - 100 };
+        let input = FileRef { file: &file, path, len: 3 * BLOCK_BYTES - 100 };
         let mut whole = WholeFileReader::new(input.len);
         let window = whole.window(&input, 10, 5000, input.len).expect("stepped over");
         assert!(
             window.len() as u64 == input.len - 10
                 && window.iter().all(|byte| *byte == UNREADABLE_FILL)
         );
-        assert_eq!(whole.unreadable(), [Range { start: 0, end: 3 * BLOCK }]);
+        assert_eq!(whole.unreadable_ranges(), [Range { start: 0, end: 3 * BLOCK_BYTES }]);
         // Reading the same blocks again adds no range.
         whole.reset(input.len);
         whole.window(&input, 0, 100, 100).expect("stepped over");
-        assert_eq!(whole.unreadable().len(), 1);
+        assert_eq!(whole.unreadable_ranges().len(), 1);
     }
 
     #[test]
@@ -233,6 +233,6 @@ mod tests {
             assert!(window.len() >= end - from && window == &bytes[from..from + window.len()]);
             at += window.len();
         }
-        assert!(at > 2 * len / 3 && whole.unreadable().is_empty());
+        assert!(at > 2 * len / 3 && whole.unreadable_ranges().is_empty());
     }
 }

@@ -5,32 +5,32 @@ use std::fs;
 use corelog_format::INCOMPLETE_BACKUP_FILE;
 
 use crate::schema::assert_matches_schema;
-use crate::support::{Scratch, Segment, dump, with_path};
+use crate::support::{ScratchDir, Segment, dump, with_path};
 
-const PARTITION: &str = "streams/0/topics/0/partitions/0";
+const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 
 #[test]
 fn an_incomplete_backup_is_reported_and_not_repaired() {
-    let scratch = Scratch::new();
-    scratch.file(INCOMPLETE_BACKUP_FILE, b"");
+    let scratch = ScratchDir::new();
+    scratch.write_file(INCOMPLETE_BACKUP_FILE, b"");
     let check = |path: &std::path::Path| {
-        let ran = dump(with_path(&["verify"], path)).expect_exit(1);
-        assert!(ran.out.contains("incomplete backup") && !ran.out.contains("catalog"), "{ran:?}");
+        let output = dump(with_path(&["verify"], path)).expect_exit(1);
+        assert!(output.out.contains("incomplete backup") && !output.out.contains("catalog"), "{output:?}");
         let document = dump(with_path(&["verify", "--json"], path)).expect_exit(1).json();
         assert_matches_schema(&document, "verify");
         assert_eq!(document["data"][0]["incomplete_backup"], true);
         for args in [&["repair"][..], &["repair", "--apply"], &["index", "rebuild", "--apply"]] {
-            let ran = dump(with_path(args, path)).expect_exit(3);
-            assert_eq!(ran.err.matches("incomplete backup").count(), 1, "{ran:?}");
+            let output = dump(with_path(args, path)).expect_exit(3);
+            assert_eq!(output.err.matches("incomplete backup").count(), 1, "{output:?}");
         }
     };
     check(scratch.path());
     let mut segment = Segment::new(0, 0, &[2, 2]);
-    segment.write(&scratch, PARTITION);
+    segment.write(&scratch, PARTITION_DIR);
     check(scratch.path());
     segment.bytes.pop();
-    let log = segment.write(&scratch, PARTITION);
-    let partition = scratch.path().join(PARTITION);
+    let log = segment.write(&scratch, PARTITION_DIR);
+    let partition = scratch.path().join(PARTITION_DIR);
     check(&partition);
     assert!(corelog_dump::repair(&partition, true).is_err_and(|why| why.contains("incomplete")));
     assert!(corelog_dump::verdicts(scratch.path()).unread[0].contains("incomplete backup"));
@@ -38,15 +38,15 @@ fn an_incomplete_backup_is_reported_and_not_repaired() {
 }
 
 #[test]
-fn a_repair_leaves_linked_copies_unchanged() {
+fn a_repair_leaves_hard_linked_copies_unchanged() {
     for damaged in [&[2][..], &[1], &[0], &[0, 1, 2]] {
-        let scratch = Scratch::new();
+        let scratch = ScratchDir::new();
         let mut segment = Segment::new(0, 0, &[2, 2, 2]);
         for batch in damaged {
-            segment.bytes[segment.batches[*batch].start + 320] ^= 1;
+            segment.bytes[segment.batch_ranges[*batch].start + 320] ^= 1;
         }
         let log = segment.write(&scratch, "p");
-        let manifest = scratch.file("p/manifest", &segment.manifest_at(segment.bytes.len()));
+        let manifest = scratch.write_file("p/manifest", &segment.manifest_with_mark_at(segment.bytes.len()));
         let links = [log.with_extension("index"), log.clone(), manifest].map(|path| {
             let link = scratch.path().join(path.file_name().unwrap());
             fs::hard_link(&path, &link).unwrap();

@@ -8,10 +8,10 @@ use corelog_format::tier::{RemoteManifest, kept_manifest_key, manifest_key};
 use serde_json::{Value, json};
 
 use crate::schema::assert_matches_schema;
-use crate::support::{Scratch, dump, verify, with_path};
+use crate::support::{ScratchDir, dump, verify, with_path};
 
-pub(crate) fn unpack_tiered_fixture() -> (Scratch, PathBuf) {
-    let scratch = Scratch::new();
+pub(crate) fn unpack_tiered_fixture() -> (ScratchDir, PathBuf) {
+    let scratch = ScratchDir::new();
     let archive =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../tier/tests/fixtures/format-4.tar.gz");
     corelog_testkit::archive::extract(&archive, scratch.path());
@@ -100,7 +100,7 @@ fn an_invalid_bucket_is_refused_and_nothing_is_created() {
 }
 
 #[test]
-fn gaps_and_kept_manifests_are_listed_and_not_counted_as_unlisted_objects() {
+fn gap_markers_and_saved_manifest_copies_are_reported_but_not_as_stray_objects() {
     let (_scratch, bucket) = unpack_tiered_fixture();
     let incarnation = first_partition_report(&bucket, &[], 0)["incarnation"].as_u64().unwrap();
     let (path, key) = (bucket.join(manifest_key(incarnation)), kept_manifest_key(incarnation, 7));

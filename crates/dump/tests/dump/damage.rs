@@ -1,15 +1,15 @@
 //! Checks the verdict, the counts and the fault positions for every known kind of segment damage.
 //!
 //! Damage with readable batches after it is corruption. Damage with none after it is a torn tail.
-//! Trailing zeros are not damage. `mark.rs` tests the effect of a manifest.
+//! Trailing zeros are not damage. `durable_mark.rs` tests the effect of a manifest.
 
 use std::ops::Range;
 
 use corelog_format::segment_file_name;
-use corelog_testkit::campaign_cases;
+use corelog_testkit::sampled_or_all_cases;
 use serde_json::{Value, json};
 
-use crate::support::{Scratch, Segment, batch, dump, recorded_log, verify_one};
+use crate::support::{ScratchDir, Segment, batch, dump, iggy_fixture_log, verify_single_segment};
 
 /// Verifies bytes as a segment that begins with offset 0.
 fn verify_bytes(bytes: &[u8]) -> Value {
@@ -17,11 +17,11 @@ fn verify_bytes(bytes: &[u8]) -> Value {
 }
 
 fn verify_bytes_at_offset(first_offset: u64, bytes: &[u8]) -> Value {
-    let scratch = Scratch::new();
-    let path = scratch.file(&segment_file_name(first_offset), bytes);
+    let scratch = ScratchDir::new();
+    let path = scratch.write_file(&segment_file_name(first_offset), bytes);
     let json = dump(["verify", "--json", path.to_str().expect("UTF-8")]);
     let clean = json.json()["files"][0]["verdict"] == "clean";
-    verify_one(&path, if clean { 0 } else { 1 })
+    verify_single_segment(&path, if clean { 0 } else { 1 })
 }
 
 fn assert_verdict(report: &Value, verdict: &str, batches: usize, fault_at: Option<usize>) {
@@ -34,22 +34,22 @@ fn assert_verdict(report: &Value, verdict: &str, batches: usize, fault_at: Optio
     );
 }
 
-fn flipped(bytes: &[u8], at: usize) -> Vec<u8> {
+fn with_bit_flipped(bytes: &[u8], at: usize) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     bytes[at] ^= 0x10;
     bytes
 }
 
-fn zeroed(bytes: &[u8], hole: Range<usize>) -> Vec<u8> {
+fn with_range_zeroed(bytes: &[u8], hole: Range<usize>) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     bytes[hole].fill(0);
     bytes
 }
 
 #[test]
-fn a_bit_flip_in_the_middle_of_the_recorded_segment_is_corruption() {
+fn a_bit_flip_in_the_middle_of_a_segment_is_corruption() {
     // Batch 3 of 20 is at position 462,659 and has offset 1021. The flipped bit is in a payload.
-    let report = verify_bytes(&flipped(&recorded_log(), 462_659 + 256 + 48 + 20));
+    let report = verify_bytes(&with_bit_flipped(&iggy_fixture_log(), 462_659 + 256 + 48 + 20));
     assert_verdict(&report, "corrupt", 19, Some(462_659));
     assert_eq!(report["messages"], 1548 - 11);
     assert_eq!(report["first_offset"], 0);
@@ -67,12 +67,12 @@ fn a_bit_flip_in_the_middle_of_the_recorded_segment_is_corruption() {
 
 #[test]
 fn damage_in_the_last_batch_is_a_torn_tail() {
-    let log = recorded_log();
+    let log = iggy_fixture_log();
     let last = 695_483;
     for at in
         [last, last + 8, last + 33, last + 41, last + 48, last + 100, last + 290, log.len() - 1]
     {
-        let report = verify_bytes(&flipped(&log, at));
+        let report = verify_bytes(&with_bit_flipped(&log, at));
         assert_verdict(&report, "torn_tail", 19, Some(last));
         assert_eq!(report["last_offset"], 1525);
         assert_eq!(report["faults"][0]["offset"], 1526);
@@ -84,7 +84,7 @@ fn truncation_anywhere_inside_the_last_batch_is_a_torn_tail() {
     // Use partition 5: a header of partition 0 begins with zeros, so its first bytes would look
     // like a clean end.
     let segment = Segment::new(5, 0, &[2, 1, 3]);
-    let last = segment.batches[2].clone();
+    let last = segment.batch_ranges[2].clone();
     for len in [1, 255, 256, 300, 303, last.len() - 1] {
         let report = verify_bytes(&segment.bytes[..last.start + len]);
         assert_verdict(&report, "torn_tail", 2, Some(last.start));
@@ -113,22 +113,22 @@ fn trailing_zeros_are_not_damage() {
 
 #[test]
 fn a_sparse_tebibyte_is_verified_without_reading_the_hole() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2, 1]);
     let path = segment.write(&scratch, "p");
     let file = std::fs::File::options().write(true).open(&path).expect("opened");
     file.set_len(1 << 40).expect("a sparse file");
-    let report = verify_one(&path, 0);
+    let report = verify_single_segment(&path, 0);
     assert_verdict(&report, "clean", 2, None);
     assert_eq!(report["zero_tail"], (1_u64 << 40) - segment.bytes.len() as u64);
     // With garbage before the hole, the search for the next valid batch does not read the hole
     // either.
     std::os::unix::fs::FileExt::write_all_at(&file, &[7; 5000], segment.bytes.len() as u64)
         .expect("written");
-    let report = verify_one(&path, 1);
+    let report = verify_single_segment(&path, 1);
     assert_verdict(&report, "torn_tail", 2, Some(segment.bytes.len()));
-    let ran = dump(["ls", path.to_str().expect("UTF-8")]).expect_exit(1);
-    assert!(ran.out.contains(&format!("broken@{}", segment.bytes.len())), "{ran:?}");
+    let output = dump(["ls", path.to_str().expect("UTF-8")]).expect_exit(1);
+    assert!(output.out.contains(&format!("broken@{}", segment.bytes.len())), "{output:?}");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn trailing_garbage_is_a_torn_tail_even_after_zeros() {
 #[test]
 fn a_zeroed_range_loses_only_the_batches_that_it_overlaps() {
     let segment = Segment::new(0, 0, &[4, 4, 4, 4, 4, 4]);
-    let at = |batch: usize, byte: usize| segment.batches[batch].start + byte;
+    let at = |batch: usize, byte: usize| segment.batch_ranges[batch].start + byte;
     for (hole, lost) in [
         (at(2, 0)..at(3, 0), 2..3),
         (at(2, 0)..at(4, 0), 2..4),
@@ -156,7 +156,7 @@ fn a_zeroed_range_loses_only_the_batches_that_it_overlaps() {
         (at(0, 0)..at(1, 0), 0..1),
         (at(0, 0)..at(4, 300), 0..5),
     ] {
-        let report = verify_bytes(&zeroed(&segment.bytes, hole.clone()));
+        let report = verify_bytes(&with_range_zeroed(&segment.bytes, hole.clone()));
         assert_verdict(&report, "corrupt", 6 - lost.len(), Some(at(lost.start, 0)));
         assert_eq!(report["messages"], 4 * (6 - lost.len()), "{hole:?}");
         assert_eq!(report["last_offset"], 23);
@@ -164,22 +164,22 @@ fn a_zeroed_range_loses_only_the_batches_that_it_overlaps() {
         assert_eq!(report["first_offset"], first);
     }
     // Zeros up to the end of the file are not damage, because they look the same as a shorter log.
-    let report = verify_bytes(&zeroed(&segment.bytes, at(4, 0)..segment.bytes.len()));
+    let report = verify_bytes(&with_range_zeroed(&segment.bytes, at(4, 0)..segment.bytes.len()));
     assert_verdict(&report, "clean", 4, None);
 }
 
 /// Covers each byte of the batch header and of the first frame header.
 #[test]
 fn a_flip_in_any_header_byte_loses_only_that_batch() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[1, 2, 1, 1]);
-    let damaged = segment.batches[1].start;
+    let damaged = segment.batch_ranges[1].start;
     for byte in 0..256 + 48 {
         let mut bad = segment.clone();
         bad.bytes[damaged + byte] ^= 1 << (byte % 8);
         let path = bad.write(&scratch, "p");
-        let ran = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect_exit(1);
-        assert_verdict(&ran.json()["files"][0], "corrupt", 3, Some(damaged));
+        let output = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect_exit(1);
+        assert_verdict(&output.json()["files"][0], "corrupt", 3, Some(damaged));
     }
 }
 
@@ -187,14 +187,14 @@ fn a_flip_in_any_header_byte_loses_only_that_batch() {
 #[test]
 fn losing_any_sectors_of_the_last_batch_is_a_torn_tail() {
     let segment = Segment::new(0, 0, &[3, 8]);
-    let last = segment.batches[1].clone();
+    let last = segment.batch_ranges[1].clone();
     // The sectors that hold part of the last batch and nothing of the previous batch.
     let sectors: Vec<Range<usize>> = (last.start.next_multiple_of(512)..last.end)
         .step_by(512)
         .map(|start| start..(start + 512).min(last.end))
         .collect();
     assert!(sectors.len() >= 3, "{sectors:?}");
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     for subset in 1_u32..1 << sectors.len() {
         let mut torn = segment.clone();
         for (_, sector) in sectors.iter().enumerate().filter(|(i, _)| subset >> i & 1 == 1) {
@@ -202,8 +202,8 @@ fn losing_any_sectors_of_the_last_batch_is_a_torn_tail() {
         }
         torn.bytes.resize(torn.bytes.len() + 4096, 0);
         let path = torn.write(&scratch, "p");
-        let ran = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect_exit(1);
-        assert_verdict(&ran.json()["files"][0], "torn_tail", 1, Some(last.start));
+        let output = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect_exit(1);
+        assert_verdict(&output.json()["files"][0], "torn_tail", 1, Some(last.start));
     }
 }
 
@@ -212,7 +212,7 @@ fn losing_any_sectors_of_the_last_batch_is_a_torn_tail() {
 #[test]
 fn a_batch_is_found_after_garbage_longer_than_a_search_window() {
     let segment = Segment::new(0, 0, &[2, 2, 2]);
-    let (before, after) = segment.bytes.split_at(segment.batches[0].end);
+    let (before, after) = segment.bytes.split_at(segment.batch_ranges[0].end);
     for rubbish in [-256, -255, -254, -100, -1, 0, 1, 2, 900_000, 1 << 20] {
         let rubbish = vec![0xA5; ((1 << 20) + rubbish) as usize];
         let report = verify_bytes(&[before, &rubbish, after].concat());
@@ -223,26 +223,26 @@ fn a_batch_is_found_after_garbage_longer_than_a_search_window() {
 #[test]
 fn two_separate_damaged_batches_are_two_faults() {
     let segment = Segment::new(0, 0, &[2, 2, 2, 2, 2, 2]);
-    let bytes = flipped(&segment.bytes, segment.batches[1].start + 320);
-    let bytes = flipped(&bytes, segment.batches[4].start + 320);
+    let bytes = with_bit_flipped(&segment.bytes, segment.batch_ranges[1].start + 320);
+    let bytes = with_bit_flipped(&bytes, segment.batch_ranges[4].start + 320);
     let report = verify_bytes(&bytes);
-    assert_verdict(&report, "corrupt", 4, Some(segment.batches[1].start));
-    assert_eq!(report["faults"][1]["position"], segment.batches[4].start);
+    assert_verdict(&report, "corrupt", 4, Some(segment.batch_ranges[1].start));
+    assert_eq!(report["faults"][1]["position"], segment.batch_ranges[4].start);
     assert_eq!(report["faults"][1]["offset"], 8);
     // Adjacent damaged batches count as one fault.
-    let bytes = flipped(&bytes, segment.batches[2].start + 320);
+    let bytes = with_bit_flipped(&bytes, segment.batch_ranges[2].start + 320);
     let report = verify_bytes(&bytes);
-    assert_verdict(&report, "corrupt", 3, Some(segment.batches[1].start));
+    assert_verdict(&report, "corrupt", 3, Some(segment.batch_ranges[1].start));
     assert_eq!(report["faults"].as_array().expect("a list").len(), 2);
     // With both corruption and a torn tail, the more severe verdict is reported.
     let report = verify_bytes(&bytes[..bytes.len() - 1]);
-    assert_verdict(&report, "corrupt", 2, Some(segment.batches[1].start));
+    assert_verdict(&report, "corrupt", 2, Some(segment.batch_ranges[1].start));
 }
 
 #[test]
 fn duplicate_foreign_missing_and_swapped_batches_are_damage() {
     let segment = Segment::new(0, 0, &[2, 2, 2, 2]);
-    let [a, b, c, d] = [0, 1, 2, 3].map(|i| segment.bytes[segment.batches[i].clone()].to_vec());
+    let [a, b, c, d] = [0, 1, 2, 3].map(|i| segment.bytes[segment.batch_ranges[i].clone()].to_vec());
     let foreign = batch(9, 2, 1_700_000_000_000_002, &[vec![1], vec![2]]);
     for (name, batches, verdict, readable, fault) in [
         ("one twice at the end", vec![&a, &b, &b], "torn_tail", 2, Some(2)),
@@ -285,9 +285,9 @@ fn batches_inside_a_damaged_payload_are_not_counted() {
     let inner = batch(0, 50, 1_700_000_000_000_500, &[vec![1; 100], vec![2; 100]]);
     segment.push(0, &[[&[7; 30][..], &inner, &inner].concat()]);
     segment.push(0, &[vec![3; 60]]);
-    let bytes = flipped(&segment.bytes, segment.batches[1].start + 256 + 48 + 10);
+    let bytes = with_bit_flipped(&segment.bytes, segment.batch_ranges[1].start + 256 + 48 + 10);
     let report = verify_bytes(&bytes);
-    assert_verdict(&report, "corrupt", 2, Some(segment.batches[1].start));
+    assert_verdict(&report, "corrupt", 2, Some(segment.batch_ranges[1].start));
     assert_eq!((&report["messages"], &report["last_offset"]), (&json!(2), &json!(2)));
 }
 
@@ -303,7 +303,7 @@ fn embedded_batches_are_never_mistaken_for_log_batches() {
     for _ in 0..3 {
         segment.push(0, &[vec![3; 60], vec![4; 61]]);
     }
-    let [first, outer, rest @ ..] = &segment.batches[..] else { panic!("five batches") };
+    let [first, outer, rest @ ..] = &segment.batch_ranges[..] else { panic!("five batches") };
     let frames = outer.start + 256;
     let frame_len = 48 + embedded[0].len();
     let header = outer.start..frames;
@@ -343,7 +343,7 @@ fn embedded_batches_are_never_mistaken_for_log_batches() {
 /// count, whatever their offsets.
 #[test]
 fn a_torn_message_that_embeds_a_whole_batch_is_still_a_torn_tail() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let time = 1_700_000_000_000_500;
     // The embedded batch has the log's next offset, one that could follow lost batches, or an
     // unrelated one.
@@ -358,14 +358,14 @@ fn a_torn_message_that_embeds_a_whole_batch_is_still_a_torn_tail() {
             [&inner[..], &[6; 700]].concat(),
         ];
         segment.push(0, &messages);
-        let last = segment.batches[1].clone();
+        let last = segment.batch_ranges[1].clone();
         let torn_at = |bytes: &[u8], what: &str| {
-            let path = scratch.file(&segment_file_name(0), bytes);
-            let ran = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect_exit(1);
+            let path = scratch.write_file(&segment_file_name(0), bytes);
+            let output = dump(["verify", "--json", path.to_str().expect("UTF-8")]).expect_exit(1);
             eprintln!("{embedded} {what}");
-            assert_verdict(&ran.json()["files"][0], "torn_tail", 1, Some(last.start));
+            assert_verdict(&output.json()["files"][0], "torn_tail", 1, Some(last.start));
         };
-        for len in campaign_cases((257..last.len()).step_by(37), 3) {
+        for len in sampled_or_all_cases((257..last.len()).step_by(37), 3) {
             let truncated = &segment.bytes[..last.start + len];
             torn_at(truncated, &format!("cut at {len}"));
             torn_at(&[truncated, &[0; 5000]].concat(), &format!("cut at {len}, zeros behind"));
@@ -373,7 +373,7 @@ fn a_torn_message_that_embeds_a_whole_batch_is_still_a_torn_tail() {
         let sectors = (last.start + 256).next_multiple_of(512)..last.end;
         for sector in sectors.step_by(512) {
             let hole = sector..(sector + 512).min(last.end);
-            let with_hole = zeroed(&segment.bytes, hole);
+            let with_hole = with_range_zeroed(&segment.bytes, hole);
             torn_at(&[&with_hole[..], &[0; 5000]].concat(), &format!("no sector {sector}"));
         }
     }
@@ -384,7 +384,7 @@ fn a_torn_message_that_embeds_a_whole_batch_is_still_a_torn_tail() {
 #[test]
 fn batches_shifted_by_inserted_or_missing_bytes_are_still_read() {
     let segment = Segment::new(0, 0, &[2, 3, 2, 1, 2]);
-    let [first, second, third, fourth, _] = &segment.batches[..] else { panic!("five batches") };
+    let [first, second, third, fourth, _] = &segment.batch_ranges[..] else { panic!("five batches") };
     let put =
         |at: usize, bytes: &[u8]| [&segment.bytes[..at], bytes, &segment.bytes[at..]].concat();
     let without =
@@ -395,11 +395,11 @@ fn batches_shifted_by_inserted_or_missing_bytes_are_still_read() {
         copy
     };
     // A duplicate with a valid header and damage after the header.
-    let torn_copy = flipped(&segment.bytes[second.clone()], 300);
+    let torn_copy = with_bit_flipped(&segment.bytes[second.clone()], 300);
     let put_and_damage_the_fourth =
-        |bytes: &[u8]| flipped(&put(third.start, bytes), fourth.start + bytes.len() + 300);
-    let torn_first = flipped(&segment.bytes[first.clone()], 300);
-    let headless_copy = flipped(&segment.bytes[third.clone()], 118);
+        |bytes: &[u8]| with_bit_flipped(&put(third.start, bytes), fourth.start + bytes.len() + 300);
+    let torn_first = with_bit_flipped(&segment.bytes[first.clone()], 300);
+    let headless_copy = with_bit_flipped(&segment.bytes[third.clone()], 118);
     let put_and_tear_the_end = |bytes: &[u8]| {
         let whole = put(third.start, bytes);
         whole[..whole.len() - 40].to_vec()
@@ -448,7 +448,7 @@ fn offsets_near_integer_limits_are_verified_correctly() {
         let report = verify_bytes_at_offset(first, &segment.bytes);
         assert_verdict(&report, "clean", 2, None);
         assert_eq!(report["last_offset"], first + 4);
-        let report = verify_bytes_at_offset(first, &flipped(&segment.bytes, 300));
+        let report = verify_bytes_at_offset(first, &with_bit_flipped(&segment.bytes, 300));
         assert_verdict(&report, "corrupt", 1, Some(0));
     }
     // The last message's offset would overflow u64, so the batch is invalid.
@@ -467,7 +467,7 @@ fn without_a_manifest_a_timestamp_regression_is_reported_but_is_not_damage() {
     assert_eq!(finding["finding"], "time_went_back");
     assert_eq!(
         (&finding["position"], &finding["offset"]),
-        (&json!(segment.batches[1].start), &json!(2))
+        (&json!(segment.batch_ranges[1].start), &json!(2))
     );
 }
 
@@ -475,16 +475,16 @@ fn without_a_manifest_a_timestamp_regression_is_reported_but_is_not_damage() {
 /// checksum, so trying them all would take quadratic time. The search for the next valid batch must
 /// give up and report the unchecked part.
 #[test]
-fn a_crafted_file_exhausts_the_search_budget() {
-    const HEADERS: usize = 16_384;
-    let len = HEADERS * 256 + (HEADERS + 1) * 48 + 256;
+fn the_search_for_a_valid_batch_gives_up_on_a_file_full_of_fake_headers() {
+    const FAKE_HEADER_COUNT: usize = 16_384;
+    let len = FAKE_HEADER_COUNT * 256 + (FAKE_HEADER_COUNT + 1) * 48 + 256;
     let mut bytes = vec![0_u8; len];
     let mut batch_length = 0;
-    for i in (0..HEADERS).rev() {
+    for i in (0..FAKE_HEADER_COUNT).rev() {
         // Each fake batch has one frame, whose 48-byte header overlaps the next fake batch header.
         // The next batch's length is thus read as the length of the frame's user headers, which
         // makes each batch 256 + 48 bytes longer than the next.
-        batch_length = if i + 1 == HEADERS { 304 } else { 304 + batch_length };
+        batch_length = if i + 1 == FAKE_HEADER_COUNT { 304 } else { 304 + batch_length };
         let at = i * 256;
         bytes[at + 8..at + 16].copy_from_slice(&(i as u64).to_le_bytes());
         bytes[at + 32..at + 40].copy_from_slice(&(batch_length as u64).to_le_bytes());

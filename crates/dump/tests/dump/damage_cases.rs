@@ -11,20 +11,20 @@ use corelog_format::{Manifest, Mark, index_file_name, segment_file_name};
 use serde_json::Value;
 
 use crate::schema::assert_matches_schema;
-use crate::support::{Scratch, Segment, batch, dump};
+use crate::support::{ScratchDir, Segment, batch, dump};
 
-const PARTITION: u64 = 7;
+const PARTITION_ID: u64 = 7;
 /// The path ends in the partition id, so `verify` checks the batches against it.
-const DIR: &str = "streams/0/topics/0/partitions/7";
+const PARTITION_DIR: &str = "streams/0/topics/0/partitions/7";
 
 /// A function that writes one damaged partition.
-type CaseBuilder = Box<dyn Fn(&Scratch)>;
+type CaseBuilder = Box<dyn Fn(&ScratchDir)>;
 
 /// The builder of each case, by name.
 struct DamageCases(BTreeMap<String, CaseBuilder>);
 
 impl DamageCases {
-    fn add(&mut self, name: impl Into<String>, make: impl Fn(&Scratch) + 'static) {
+    fn add(&mut self, name: impl Into<String>, make: impl Fn(&ScratchDir) + 'static) {
         let before = self.0.insert(name.into(), Box::new(make));
         assert!(before.is_none(), "two cases of one name");
     }
@@ -38,50 +38,50 @@ impl DamageCases {
         self.add(name, move |scratch| {
             let mut segment = three_batches();
             change(&mut segment);
-            segment.write(scratch, DIR);
+            segment.write(scratch, PARTITION_DIR);
         });
     }
 }
 
 /// Returns a segment of three batches with two messages each.
 fn three_batches() -> Segment {
-    Segment::new(PARTITION, 0, &[2, 2, 2])
+    Segment::new(PARTITION_ID, 0, &[2, 2, 2])
 }
 
-fn flip(segment: &mut Segment, number: usize, at: usize) {
-    let start = segment.batches[number].start;
+fn flip_bit_in_batch(segment: &mut Segment, number: usize, at: usize) {
+    let start = segment.batch_ranges[number].start;
     segment.bytes[start + at] ^= 0x10;
 }
 
 /// Adds a bit flip in each field of the batch and frame headers, in the middle batch and in the
 /// last.
-fn add_field_cases(cases: &mut DamageCases) {
+fn add_field_bit_flip_cases(cases: &mut DamageCases) {
     let mut each = |record: &str, base: usize, fields: &[Field]| {
         for field in fields {
             for (location, number) in [("middle", 1), ("last", 2)] {
                 let at = base + field.at;
                 let name = format!("field/{record}.{}/{location}", field.name);
-                cases.add_segment_case(name, move |segment| flip(segment, number, at));
+                cases.add_segment_case(name, move |segment| flip_bit_in_batch(segment, number, at));
             }
         }
     };
     each("batch", 0, &batch_header::FIELDS);
     each("frame", batch_header::LEN, &frame_header::FIELDS);
     cases.add_segment_case("field/payload/middle", |s| {
-        flip(s, 1, batch_header::LEN + frame_header::LEN + 5)
+        flip_bit_in_batch(s, 1, batch_header::LEN + frame_header::LEN + 5)
     });
     cases.add_segment_case("field/payload/last", |s| {
-        flip(s, 2, batch_header::LEN + frame_header::LEN + 5)
+        flip_bit_in_batch(s, 2, batch_header::LEN + frame_header::LEN + 5)
     });
 }
 
 /// Adds truncations of the last batch at each boundary, with and without preallocated zeros after
 /// it.
 fn add_torn_cases(cases: &mut DamageCases) {
-    let len = three_batches().batches[2].len();
+    let len = three_batches().batch_ranges[2].len();
     for kept_bytes in [0, 1, 52, 255, 256, 257, 303, 304, 305, len / 2 + 99, len - 1] {
         let keep = move |segment: &mut Segment| {
-            let start = segment.batches[2].start;
+            let start = segment.batch_ranges[2].start;
             segment.bytes.truncate(start + kept_bytes);
         };
         cases.add_segment_case(format!("torn/{kept_bytes:03}"), keep);
@@ -98,7 +98,7 @@ fn add_zeroed_cases(cases: &mut DamageCases) {
     let clear = |from: usize, len: usize| {
         move |segment: &mut Segment| segment.bytes[from..from + len].fill(0)
     };
-    let batches = three_batches().batches;
+    let batches = three_batches().batch_ranges;
     for (location, number) in [("first", 0), ("middle", 1), ("last", 2)] {
         let range = batches[number].clone();
         cases.add_segment_case(format!("zeros/header/{location}"), clear(range.start, 256));
@@ -117,26 +117,26 @@ fn add_zeroed_cases(cases: &mut DamageCases) {
 }
 
 /// Adds duplicated, foreign, missing and misordered batches and segments.
-fn add_misplaced_cases(cases: &mut DamageCases) {
+fn add_misplaced_data_cases(cases: &mut DamageCases) {
     let insert = |segment: &mut Segment, at: usize, bytes: Vec<u8>| {
         segment.bytes.splice(at..at, bytes);
     };
     cases.add_segment_case("duplicate/middle", move |s| {
-        let range = s.batches[1].clone();
+        let range = s.batch_ranges[1].clone();
         insert(s, range.end, s.bytes[range].to_vec());
     });
     cases.add_segment_case("duplicate/last", move |s| {
-        let range = s.batches[2].clone();
+        let range = s.batch_ranges[2].clone();
         insert(s, range.end, s.bytes[range].to_vec());
     });
     cases.add_segment_case("duplicate/all", |s| s.bytes.extend_from_within(..));
     let payloads = || vec![vec![3; 80], vec![4; 80]];
     cases.add_segment_case("foreign/between", move |s| {
-        let (at, time) = (s.batches[1].start, s.last_timestamp);
+        let (at, time) = (s.batch_ranges[1].start, s.last_timestamp);
         insert(s, at, batch(8, 2, time, &payloads()));
     });
     cases.add_segment_case("foreign/instead", move |s| {
-        let (range, time) = (s.batches[1].clone(), s.index[1].base_timestamp);
+        let (range, time) = (s.batch_ranges[1].clone(), s.index[1].base_timestamp);
         s.bytes.splice(range, batch(8, 2, time, &payloads()));
     });
     cases.add_segment_case("foreign/last", move |s| {
@@ -144,32 +144,32 @@ fn add_misplaced_cases(cases: &mut DamageCases) {
         s.bytes.extend(batch(8, offset, time, &payloads()));
     });
     cases.add("foreign/all", |scratch| {
-        Segment::new(8, 0, &[2, 2]).write(scratch, DIR);
+        Segment::new(8, 0, &[2, 2]).write(scratch, PARTITION_DIR);
     });
     cases.add("foreign/offsets", |scratch| {
-        let bytes = Segment::new(PARTITION, 50, &[2, 2]).bytes;
-        scratch.file(&format!("{DIR}/{}", segment_file_name(0)), &bytes);
+        let bytes = Segment::new(PARTITION_ID, 50, &[2, 2]).bytes;
+        scratch.write_file(&format!("{PARTITION_DIR}/{}", segment_file_name(0)), &bytes);
     });
     cases.add_segment_case("hole/middle", |s| {
-        let range = s.batches[1].clone();
+        let range = s.batch_ranges[1].clone();
         s.bytes.drain(range);
     });
     cases.add_segment_case("hole/first", |s| {
-        let range = s.batches[0].clone();
+        let range = s.batch_ranges[0].clone();
         s.bytes.drain(range);
     });
     cases.add("hole/segment", |scratch| {
-        three_batches().write(scratch, DIR);
-        Segment::new(PARTITION, 10, &[2]).write(scratch, DIR);
+        three_batches().write(scratch, PARTITION_DIR);
+        Segment::new(PARTITION_ID, 10, &[2]).write(scratch, PARTITION_DIR);
     });
     cases.add("overlap/segment", |scratch| {
-        three_batches().write(scratch, DIR);
-        Segment::new(PARTITION, 4, &[2, 2]).write(scratch, DIR);
+        three_batches().write(scratch, PARTITION_DIR);
+        Segment::new(PARTITION_ID, 4, &[2, 2]).write(scratch, PARTITION_DIR);
     });
     cases.add("swapped/segments", |scratch| {
-        let (first, second) = (three_batches(), Segment::new(PARTITION, 6, &[2, 2]));
-        scratch.file(&format!("{DIR}/{}", segment_file_name(0)), &second.bytes);
-        scratch.file(&format!("{DIR}/{}", segment_file_name(6)), &first.bytes);
+        let (first, second) = (three_batches(), Segment::new(PARTITION_ID, 6, &[2, 2]));
+        scratch.write_file(&format!("{PARTITION_DIR}/{}", segment_file_name(0)), &second.bytes);
+        scratch.write_file(&format!("{PARTITION_DIR}/{}", segment_file_name(6)), &first.bytes);
     });
 }
 
@@ -188,12 +188,12 @@ fn add_index_cases(cases: &mut DamageCases) {
     cases.add_segment_case("index/empty", |s| s.index.clear());
     let bytes = |name: &'static str, change: fn(&mut Vec<u8>)| {
         let name = format!("index/{name}");
-        (name, move |scratch: &Scratch| {
+        (name, move |scratch: &ScratchDir| {
             let segment = three_batches();
-            segment.write(scratch, DIR);
+            segment.write(scratch, PARTITION_DIR);
             let mut index = segment.index_bytes();
             change(&mut index);
-            scratch.file(&format!("{DIR}/{}", index_file_name(0)), &index);
+            scratch.write_file(&format!("{PARTITION_DIR}/{}", index_file_name(0)), &index);
         })
     };
     for (name, make) in [
@@ -204,11 +204,11 @@ fn add_index_cases(cases: &mut DamageCases) {
         cases.add(name, make);
     }
     cases.add("index/missing", |scratch| {
-        let path = three_batches().write(scratch, DIR);
+        let path = three_batches().write(scratch, PARTITION_DIR);
         fs::remove_file(path.with_extension("index")).expect("it is there");
     });
     cases.add("index/directory", |scratch| {
-        let path = three_batches().write(scratch, DIR).with_extension("index");
+        let path = three_batches().write(scratch, PARTITION_DIR).with_extension("index");
         fs::remove_file(&path).expect("it is there");
         fs::create_dir(&path).expect("the name is free");
     });
@@ -217,16 +217,16 @@ fn add_index_cases(cases: &mut DamageCases) {
 /// Adds cases for the files other than segments: manifests, consumer offsets and unknown names.
 fn add_metadata_cases(cases: &mut DamageCases) {
     let marked = |position: usize, damage: fn(&mut Vec<u8>)| {
-        move |scratch: &Scratch| {
+        move |scratch: &ScratchDir| {
             let segment = three_batches();
-            segment.write(scratch, DIR);
-            let mut manifest = segment.manifest_at(position);
+            segment.write(scratch, PARTITION_DIR);
+            let mut manifest = segment.manifest_with_mark_at(position);
             damage(&mut manifest);
-            scratch.file(&format!("{DIR}/manifest"), &manifest);
+            scratch.write_file(&format!("{PARTITION_DIR}/manifest"), &manifest);
         }
     };
     let end = three_batches().bytes.len();
-    let inside = three_batches().batches[1].start + 5;
+    let inside = three_batches().batch_ranges[1].start + 5;
     cases.add("manifest/fine", marked(end, |_| {}));
     cases.add("manifest/mark_inside_a_batch", marked(inside, |_| {}));
     cases.add("manifest/mark_behind_the_end", marked(end + 900, |_| {}));
@@ -234,38 +234,38 @@ fn add_metadata_cases(cases: &mut DamageCases) {
     cases.add("manifest/both_damaged", marked(end, |bytes| bytes.fill(1)));
     cases.add("manifest/empty", marked(end, Vec::clear));
     cases.add("manifest/other_segment_missing", |scratch| {
-        three_batches().write(scratch, DIR);
+        three_batches().write(scratch, PARTITION_DIR);
         let mark = Mark { segment: 6, position: 700, next_offset: 9, last_timestamp: 1 };
         let manifest =
             Manifest { sequence: 4, incarnation: 1, first_offset: 0, adopted_end: 0, mark };
         let bytes = [manifest.encode(), [0; 4096]].concat();
-        scratch.file(&format!("{DIR}/manifest"), &bytes);
+        scratch.write_file(&format!("{PARTITION_DIR}/manifest"), &bytes);
     });
     cases.add("offsets/damaged", |scratch| {
-        three_batches().write(scratch, DIR);
-        scratch.file(&format!("{DIR}/consumer_offsets"), &[3; 8192]);
-        scratch.file(&format!("{DIR}/offsets/groups/1"), &[3; 16]);
+        three_batches().write(scratch, PARTITION_DIR);
+        scratch.write_file(&format!("{PARTITION_DIR}/consumer_offsets"), &[3; 8192]);
+        scratch.write_file(&format!("{PARTITION_DIR}/offsets/groups/1"), &[3; 16]);
     });
     cases.add("offsets/beyond_the_end", |scratch| {
-        three_batches().write(scratch, DIR);
-        scratch.file(&format!("{DIR}/offsets/consumers/1"), &77_u64.to_le_bytes());
+        three_batches().write(scratch, PARTITION_DIR);
+        scratch.write_file(&format!("{PARTITION_DIR}/offsets/consumers/1"), &77_u64.to_le_bytes());
     });
     cases.add("names", |scratch| {
-        three_batches().write(scratch, DIR);
+        three_batches().write(scratch, PARTITION_DIR);
         for name in ["00000000000000000006.log.gz", "00000000000000000006.log.tmp", "x.log"] {
-            scratch.file(&format!("{DIR}/{name}"), b"none");
+            scratch.write_file(&format!("{PARTITION_DIR}/{name}"), b"none");
         }
-        fs::create_dir(scratch.path().join(DIR).join(segment_file_name(9))).expect("created");
+        fs::create_dir(scratch.path().join(PARTITION_DIR).join(segment_file_name(9))).expect("created");
     });
 }
 
 fn all_cases() -> DamageCases {
     let mut cases = DamageCases(BTreeMap::new());
     for part in [
-        add_field_cases,
+        add_field_bit_flip_cases,
         add_torn_cases,
         add_zeroed_cases,
-        add_misplaced_cases,
+        add_misplaced_data_cases,
         add_index_cases,
         add_metadata_cases,
     ] {
@@ -275,10 +275,10 @@ fn all_cases() -> DamageCases {
 }
 
 /// Runs `verify --json` and returns its document, with the temporary path replaced by ".".
-fn verify_report(scratch: &Scratch) -> Value {
+fn verify_report(scratch: &ScratchDir) -> Value {
     let path = scratch.path().to_str().expect("UTF-8");
-    let ran = dump(["verify", "--json", path]);
-    let document = ran.json();
+    let output = dump(["verify", "--json", path]);
+    let document = output.json();
     assert_matches_schema(&document, "verify");
     let is_clean = document["files"].as_array().expect("a list").iter();
     let is_clean = is_clean.into_iter().all(|file| file["verdict"] == "clean");
@@ -286,7 +286,7 @@ fn verify_report(scratch: &Scratch) -> Value {
     let is_clean = is_clean
         && partition["manifest"]["state"] != "damaged"
         && !partition["findings"].to_string().contains("consumer_offsets_damaged");
-    assert_eq!(ran.code, Some(i32::from(!is_clean)), "{document}");
+    assert_eq!(output.code, Some(i32::from(!is_clean)), "{document}");
     serde_json::from_str(&document.to_string().replace(path, ".")).expect("JSON")
 }
 
@@ -294,7 +294,7 @@ fn verify_report(scratch: &Scratch) -> Value {
 fn verify_output_for_every_kind_of_damage_matches_the_snapshot() {
     let mut text = String::new();
     for (name, make) in all_cases().0 {
-        let scratch = Scratch::new();
+        let scratch = ScratchDir::new();
         make(&scratch);
         let document = verify_report(&scratch);
         writeln!(text, "{name}").expect("a String grows");
@@ -326,10 +326,10 @@ fn readable_batches(document: &Value) -> u64 {
 /// A repair keeps one copy of every readable batch and is idempotent. The only remaining faults are
 /// gaps in the offsets.
 #[test]
-fn repairs_keep_readable_batches_and_leave_only_gaps() {
+fn repairs_keep_readable_batches_and_leave_no_fault_except_offset_gaps() {
     let mut repaired = 0;
     for (name, make) in all_cases().0 {
-        let scratch = Scratch::new();
+        let scratch = ScratchDir::new();
         make(&scratch);
         let path = scratch.path().to_str().expect("UTF-8");
         let before = verify_report(&scratch);

@@ -8,12 +8,12 @@ use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
 use corelog_format::broker::{checkpoint_header, encode_users};
 
 use crate::schema::assert_matches_schema;
-use crate::support::{Scratch, dump, verify, with_path};
+use crate::support::{ScratchDir, dump, verify, with_path};
 
-const PARTITION: &str = "streams/0/topics/0/partitions/0";
+const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 
-fn populated_data_dir() -> Scratch {
-    let scratch = Scratch::new();
+fn populated_data_dir() -> ScratchDir {
+    let scratch = ScratchDir::new();
     let engine = Engine::builder(scratch.path()).shards(1).open().unwrap();
     let (client, id) = (engine.client(), PartitionId::new(0, 0, 0));
     client.catalog().create_stream("s").wait().unwrap();
@@ -31,7 +31,7 @@ fn populated_data_dir() -> Scratch {
 fn junk_in_the_catalog_offsets_or_manifest_is_damage() {
     let scratch = populated_data_dir();
     let (offsets, manifest) =
-        (format!("{PARTITION}/consumer_offsets"), format!("{PARTITION}/manifest"));
+        (format!("{PARTITION_DIR}/consumer_offsets"), format!("{PARTITION_DIR}/manifest"));
     for (name, from, junk) in [
         ("catalog.redb", 0, 7),
         ("catalog.redb", 4096, 7),
@@ -41,13 +41,13 @@ fn junk_in_the_catalog_offsets_or_manifest_is_damage() {
     ] {
         verify(scratch.path(), 0);
         let path = scratch.path().join(name);
-        let sound = fs::read(&path).unwrap();
-        let mut damaged = sound.clone();
+        let intact = fs::read(&path).unwrap();
+        let mut damaged = intact.clone();
         damaged[from..].fill(junk);
         fs::write(&path, &damaged).unwrap();
         verify(scratch.path(), 1);
         assert!(fs::read(&path).unwrap() == damaged, "verify changes nothing");
-        fs::write(&path, sound).unwrap();
+        fs::write(&path, intact).unwrap();
     }
 }
 
@@ -55,7 +55,7 @@ fn junk_in_the_catalog_offsets_or_manifest_is_damage() {
 fn a_symlinked_partition_is_verified() {
     let scratch = populated_data_dir();
     let (partition, elsewhere) =
-        (scratch.path().join(PARTITION), scratch.path().join("other-disk"));
+        (scratch.path().join(PARTITION_DIR), scratch.path().join("other-disk"));
     fs::rename(&partition, &elsewhere).unwrap();
     symlink(&elsewhere, &partition).unwrap();
     assert_eq!(verify(scratch.path(), 0)[0]["batches"], 3);
@@ -64,7 +64,7 @@ fn a_symlinked_partition_is_verified() {
 }
 
 /// Asserts that `verify` fails because of `file`, and returns the explanation.
-fn expect_fault(scratch: &Scratch, file: &str) -> String {
+fn expect_fault(scratch: &ScratchDir, file: &str) -> String {
     let document = dump(with_path(&["verify", "--json"], scratch.path())).expect_exit(1).json();
     assert_matches_schema(&document, "verify");
     let fault = &document["data"][0]["faults"][0];
@@ -77,8 +77,8 @@ fn expect_fault(scratch: &Scratch, file: &str) -> String {
 #[test]
 fn files_that_prevent_broker_startup_are_faults() {
     let scratch = populated_data_dir();
-    scratch.file("users", &encode_users("{}"));
-    scratch.file("cluster/checkpoint", &checkpoint_header(1, b""));
+    scratch.write_file("users", &encode_users("{}"));
+    scratch.write_file("cluster/checkpoint", &checkpoint_header(1, b""));
     verify(scratch.path(), 0);
     for file in [
         "users",
@@ -89,12 +89,12 @@ fn files_that_prevent_broker_startup_are_faults() {
         "TAKE-OVER-INCOMPLETE",
     ] {
         for junk in [&b"secret"[..], b"\xff", b""] {
-            let path = scratch.file(file, junk);
+            let path = scratch.write_file(file, junk);
             assert!(!expect_fault(&scratch, file).contains("secret"));
             fs::remove_file(path).unwrap();
         }
     }
-    scratch.file("cluster/log/catalog.redb", b"junk");
+    scratch.write_file("cluster/log/catalog.redb", b"junk");
     expect_fault(&scratch, "cluster/log");
     fs::remove_file(scratch.path().join("LOCK")).unwrap();
     for file in ["users", "LOCK"] {
@@ -124,13 +124,13 @@ fn verify_accepts_the_same_catalog_versions_as_the_engine() {
 
 #[test]
 fn a_lost_partition_directory_is_a_fault_until_the_loss_is_accepted() {
-    for lost in [PARTITION, "streams"] {
+    for lost in [PARTITION_DIR, "streams"] {
         let scratch = populated_data_dir();
         fs::remove_dir_all(scratch.path().join(lost)).unwrap();
-        let marker = format!("{PARTITION}/accept-loss");
-        assert!(expect_fault(&scratch, PARTITION).contains("corelog-broker losses"));
-        fs::create_dir_all(scratch.path().join(PARTITION).join("lost+found")).unwrap();
-        expect_fault(&scratch, PARTITION);
+        let marker = format!("{PARTITION_DIR}/accept-loss");
+        assert!(expect_fault(&scratch, PARTITION_DIR).contains("corelog-broker losses"));
+        fs::create_dir_all(scratch.path().join(PARTITION_DIR).join("lost+found")).unwrap();
+        expect_fault(&scratch, PARTITION_DIR);
         fs::create_dir(scratch.path().join(marker)).unwrap();
         verify(scratch.path(), 0);
     }

@@ -6,10 +6,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
 use corelog_format::{BatchBuilder, HeaderValue, Message, UserHeadersBuilder};
-use corelog_testkit::wait::LIMIT;
+use corelog_testkit::wait::WAIT_TIMEOUT;
 use serde_json::{Value, json};
 
-use crate::support::{RunOutput, binary, dump, dump_with_input, vectors_dir};
+use crate::support::{RunOutput, dump_command, dump, dump_with_input, vectors_dir};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -48,16 +48,16 @@ fn every_test_vector_decodes_to_its_expected_value_or_error() {
 
 #[test]
 fn a_single_value_is_decoded_from_the_command_line() {
-    let ran = dump(["decode", "identifier", "010401000000"]).expect_exit(0);
-    assert_eq!(ran.out, "{\"kind\":\"numeric\",\"value\":1}\n");
+    let output = dump(["decode", "identifier", "010401000000"]).expect_exit(0);
+    assert_eq!(output.out, "{\"kind\":\"numeric\",\"value\":1}\n");
     assert_eq!(dump(["decode", "user_headers", ""]).expect_exit(0).out, "[]\n");
     // Decoder errors and invalid hex are both reported on standard output, with exit code 1.
     for hex in ["0104010000", "01040100000000", "zz", "0"] {
-        let ran = dump(["decode", "identifier", hex]).expect_exit(1);
-        assert!(ran.json()["error"].is_string() && ran.err.is_empty(), "{ran:?}");
+        let output = dump(["decode", "identifier", hex]).expect_exit(1);
+        assert!(output.json()["error"].is_string() && output.err.is_empty(), "{output:?}");
     }
-    let ran = dump(["decode", "no_such_type", "00"]).expect_exit(2);
-    assert!(ran.out.is_empty() && ran.err.contains("polling_strategy"), "{ran:?}");
+    let output = dump(["decode", "no_such_type", "00"]).expect_exit(2);
+    assert!(output.out.is_empty() && output.err.contains("polling_strategy"), "{output:?}");
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn every_input_line_gets_a_reply_even_if_blank_or_invalid() {
 
 #[test]
 fn each_line_is_decoded_before_the_next_is_sent() {
-    let mut child = binary()
+    let mut child = dump_command()
         .args(["decode", "polling_strategy"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -94,7 +94,7 @@ fn each_line_is_decoded_before_the_next_is_sent() {
     });
     for value in 0..20_u64 {
         writeln!(stdin, "01{}", hex(&value.to_le_bytes())).expect("sent");
-        let reply = receiver.recv_timeout(LIMIT).expect("an answer");
+        let reply = receiver.recv_timeout(WAIT_TIMEOUT).expect("an answer");
         let reply: Value = serde_json::from_str(&reply).expect("JSON");
         assert_eq!(reply, json!({"kind": "offset", "value": value}));
     }
@@ -135,8 +135,8 @@ fn non_finite_large_and_invalid_header_values_are_encoded_in_json() {
     ] {
         header("k", HeaderValue::from_parts(code, bytes), shown);
     }
-    let ran = decode("user_headers", &hex(block.headers().bytes()));
-    assert_eq!(ran.json_lines(), [Value::Array(expected)]);
+    let output = decode("user_headers", &hex(block.headers().bytes()));
+    assert_eq!(output.json_lines(), [Value::Array(expected)]);
 }
 
 #[test]
@@ -146,8 +146,8 @@ fn a_non_string_header_key_in_a_batch_is_rejected() {
     let block = [1, 1, 0, 0, 0, b'k', 9, 1, 0, 0, 0, 7];
     builder.push(Message::new(b"payload").user_headers_block(&block)).expect("structure holds");
     let bytes = builder.finish().expect("a batch");
-    let ran = dump(["decode", "batch", &hex(&bytes)]).expect_exit(1);
-    let error = ran.json()["error"].as_str().expect("an error").to_string();
+    let output = dump(["decode", "batch", &hex(&bytes)]).expect_exit(1);
+    let error = output.json()["error"].as_str().expect("an error").to_string();
     // Batch header, frame header and payload come before the block.
     assert!(error.contains(&format!("byte {}", 256 + 48 + 7)) && error.contains("key"), "{error}");
 }

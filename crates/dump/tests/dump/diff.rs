@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::names::populated_engine;
 use crate::schema::assert_matches_schema;
-use crate::support::{RunOutput, Scratch, Segment, binary, dump, recorded_log, recorded_partition};
+use crate::support::{RunOutput, ScratchDir, Segment, dump_command, dump, iggy_fixture_log, iggy_fixture_partition};
 
 fn diff(a: &Path, b: &Path) -> RunOutput {
     dump([Path::new("diff"), Path::new("--json"), a, b])
@@ -29,18 +29,18 @@ fn expect_difference(a: &Path, b: &Path) -> Value {
 
 #[test]
 fn the_same_log_is_equal_however_it_is_split_or_padded() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let whole = Segment::new(0, 0, &[2, 3, 1, 4]);
     let a = whole.write(&scratch, "a");
-    let split = whole.batches[2].start;
-    scratch.file("b/00000000000000000000.log", &whole.bytes[..split]);
-    scratch.file("b/00000000000000000005.log", &whole.bytes[split..]);
+    let split = whole.batch_ranges[2].start;
+    scratch.write_file("b/00000000000000000000.log", &whole.bytes[..split]);
+    scratch.write_file("b/00000000000000000005.log", &whole.bytes[split..]);
     let mut zeros = whole.clone();
     zeros.bytes.resize(whole.bytes.len() + 70_000, 0);
     let c = zeros.write(&scratch, "c");
     // Zeros at the end of a segment that is not the last one.
-    scratch.file("d/00000000000000000000.log", &[&whole.bytes[..split], &[0; 9000]].concat());
-    scratch.file("d/00000000000000000005.log", &whole.bytes[split..]);
+    scratch.write_file("d/00000000000000000000.log", &[&whole.bytes[..split], &[0; 9000]].concat());
+    scratch.write_file("d/00000000000000000005.log", &whole.bytes[split..]);
     let (b, d) = (scratch.path().join("b"), scratch.path().join("d"));
     for one in [&a, &b, &c, &d] {
         for other in [&a, &b, &c, &d] {
@@ -54,16 +54,16 @@ fn the_same_log_is_equal_however_it_is_split_or_padded() {
 
 #[test]
 fn a_changed_byte_is_reported_with_its_position_and_field() {
-    let scratch = Scratch::new();
-    let good = recorded_log();
-    let log = |bytes: &[u8]| scratch.file("00000000000000000000.log", bytes);
+    let scratch = ScratchDir::new();
+    let good = iggy_fixture_log();
+    let log = |bytes: &[u8]| scratch.write_file("00000000000000000000.log", bytes);
     // Bytes of the second batch: in its header, in the header of frame 0, and in a payload.
     let positions =
         [(426 + 18, "base_timestamp", 1), (426 + 256 + 9, "id", 4), (9549, "payload", 20)];
     for (at, field, offset) in positions {
         let mut bytes = good.clone();
         bytes[at] ^= 0x10;
-        let document = expect_difference(&recorded_partition(), &log(&bytes));
+        let document = expect_difference(&iggy_fixture_partition(), &log(&bytes));
         let (a, b) = (&document["a"], &document["b"]);
         assert_eq!((&a["position"], &b["position"]), (&at.into(), &at.into()));
         assert_eq!(document["bytes"], at);
@@ -82,10 +82,10 @@ fn a_changed_byte_is_reported_with_its_position_and_field() {
 
 #[test]
 fn a_longer_log_differs_where_the_shorter_one_ends() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let long = Segment::new(0, 0, &[2, 2, 2]);
     let mut short = long.clone();
-    short.bytes.truncate(long.batches[2].start);
+    short.bytes.truncate(long.batch_ranges[2].start);
     let (a, b) = (long.write(&scratch, "a"), short.write(&scratch, "b"));
     let document = expect_difference(&a, &b);
     assert_eq!((&document["a"]["ended"], &document["b"]["ended"]), (&false.into(), &true.into()));
@@ -94,27 +94,27 @@ fn a_longer_log_differs_where_the_shorter_one_ends() {
     short.bytes.resize(200_000, 0);
     let c = short.write(&scratch, "c");
     assert_eq!(expect_difference(&c, &a)["b"]["offset"], 4);
-    let empty = scratch.file("e/00000000000000000000.log", b"");
+    let empty = scratch.write_file("e/00000000000000000000.log", b"");
     assert_eq!(expect_difference(&empty, &a)["b"]["offset"], 0);
 }
 
 #[test]
 fn mismatched_or_missing_paths_are_an_error() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let a = Segment::new(0, 0, &[1]).write(&scratch, "streams/0/topics/0/partitions/0");
     Segment::new(1, 0, &[1]).write(&scratch, "streams/0/topics/0/partitions/1");
     assert!(diff(scratch.path(), &a).expect_exit(2).err.contains("one on each side"));
     diff(&a, &scratch.path().join("missing.log")).expect_exit(2);
 }
 
-fn diff_shared(flags: &[&str], a: &Path, b: &Path) -> RunOutput {
+fn diff_shared_offsets(flags: &[&str], a: &Path, b: &Path) -> RunOutput {
     let words = ["diff", "--shared"].iter().chain(flags).map(Path::new);
     dump(words.chain([a, b]))
 }
 
 #[test]
-fn different_logs_with_the_same_reused_ids_are_not_compared() {
-    let ((data, engine), backup) = (populated_engine(false), Scratch::new());
+fn recreated_or_purged_partitions_are_not_compared_with_their_older_backup() {
+    let ((data, engine), backup) = (populated_engine(false), ScratchDir::new());
     let (client, catalog) = (engine.client(), engine.client().catalog());
     client.backup(backup.path()).wait().unwrap();
     let config = || TopicConfig { partitions: 2, ..TopicConfig::default() };
@@ -129,7 +129,7 @@ fn different_logs_with_the_same_reused_ids_are_not_compared() {
         let id = PartitionId::new(stream, topic, 1);
         client.append_messages(id, [Message::new(b"new")], Ack::Durable).wait().unwrap();
     }
-    let document = diff_shared(&["--json"], data.path(), backup.path()).expect_exit(0).json();
+    let document = diff_shared_offsets(&["--json"], data.path(), backup.path()).expect_exit(0).json();
     assert_matches_schema(&document, "diff");
     let partitions = document["partitions"].as_array().unwrap();
     let (topics, purged) = ("different_topics", "purged");
@@ -140,14 +140,14 @@ fn different_logs_with_the_same_reused_ids_are_not_compared() {
     let text = "different topics with the same id, shop/refunds in A and shop/orders in B";
     for level in ["", "streams/0/topics/0/partitions/1"] {
         let (a, b) = (data.path().join(level), backup.path().join(level));
-        assert!(diff_shared(&[], &a, &b).expect_exit(0).out.contains(text));
+        assert!(diff_shared_offsets(&[], &a, &b).expect_exit(0).out.contains(text));
         assert!(dump([Path::new("diff"), &a, &b]).expect_exit(1).out.contains(text));
     }
 
     // Another broker's data and a misplaced partition directory are real differences.
     let (other, _engine) = populated_engine(false);
     assert!(
-        diff_shared(&[], other.path(), backup.path())
+        diff_shared_offsets(&[], other.path(), backup.path())
             .expect_exit(1)
             .out
             .contains("differ in 8 of 8")
@@ -158,15 +158,15 @@ fn different_logs_with_the_same_reused_ids_are_not_compared() {
         fs::copy(partition(1).join(name), partition(0).join(name)).unwrap();
     }
     assert!(
-        diff_shared(&[], data.path(), backup.path()).expect_exit(1).out.contains("0 to 0 differ")
+        diff_shared_offsets(&[], data.path(), backup.path()).expect_exit(1).out.contains("0 to 0 differ")
     );
 }
 
-pub(crate) const GAPPED_LOG_END: u64 = 179;
+pub(crate) const GAPPED_LOG_END_OFFSET: u64 = 179;
 
 /// Stores a manifest for [`write_log_with_gaps`].
 pub(crate) fn store_manifest(dir: &Path, incarnation: u64, log_start: u64, first_offset: u64) {
-    let mark = Mark { segment: GAPPED_LOG_END - 1, next_offset: GAPPED_LOG_END, ..Mark::default() };
+    let mark = Mark { segment: GAPPED_LOG_END_OFFSET - 1, next_offset: GAPPED_LOG_END_OFFSET, ..Mark::default() };
     let local = Manifest { sequence: 1, incarnation, first_offset, adopted_end: 0, mark };
     let slot = TieredManifest { local, log_start }.encode();
     fs::write(dir.join("new"), slot.repeat(2)).unwrap();
@@ -176,10 +176,10 @@ pub(crate) fn store_manifest(dir: &Path, incarnation: u64, log_start: u64, first
 /// Writes a log in which every odd offset is an accepted loss, so that reading it prints many notices.
 pub(crate) fn write_log_with_gaps(dir: &Path) {
     fs::create_dir_all(dir).unwrap();
-    for base in (0..GAPPED_LOG_END).step_by(2) {
+    for base in (0..GAPPED_LOG_END_OFFSET).step_by(2) {
         fs::write(dir.join(segment_file_name(base)), Segment::new(0, base, &[1]).bytes).unwrap();
     }
-    fs::write(dir.join(gap_file_name(&(0..GAPPED_LOG_END))), "").unwrap();
+    fs::write(dir.join(gap_file_name(&(0..GAPPED_LOG_END_OFFSET))), "").unwrap();
     store_manifest(dir, 1, 0, 0);
 }
 
@@ -188,7 +188,7 @@ pub(crate) fn write_log_with_gaps(dir: &Path) {
 pub(crate) fn run_paused_midway(words: &str, dir: &Path, meanwhile: impl FnOnce()) -> RunOutput {
     let (mut reader, writer) = std::io::pipe().unwrap();
     rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();
-    let child = binary()
+    let child = dump_command()
         .current_dir(dir)
         .args(words.split(' '))
         .stdout(Stdio::piped())
@@ -205,19 +205,19 @@ pub(crate) fn run_paused_midway(words: &str, dir: &Path, meanwhile: impl FnOnce(
 
 #[test]
 fn segments_that_are_removed_during_the_comparison_are_not_a_difference() {
-    fn remove(dir: &Path, log_start: u64) {
+    fn remove_leading_segments(dir: &Path, log_start: u64) {
         store_manifest(dir, 1, log_start, 140);
         let paths = (0..140).step_by(2).map(|base| dir.join(segment_file_name(base)));
         paths.for_each(|path| fs::remove_file(path).unwrap());
     }
-    type Change = fn(&Path);
-    let cases: [(Change, i32, &str); 5] = [
-        (|dir| remove(dir, 140), 0, "138 to 138 are only in B (A no longer retains them)"),
-        (|dir| remove(dir, 0), 0, "0 to 139 were not compared: A has them only in its bucket"),
+    type PartitionDirChange = fn(&Path);
+    let cases: [(PartitionDirChange, i32, &str); 5] = [
+        (|dir| remove_leading_segments(dir, 140), 0, "138 to 138 are only in B (A no longer retains them)"),
+        (|dir| remove_leading_segments(dir, 0), 0, "0 to 139 were not compared: A has them only in its bucket"),
         (|dir| fs::remove_dir_all(dir).unwrap(), 0, "deleted during the comparison"),
         (
             |dir| {
-                remove(dir, 140);
+                remove_leading_segments(dir, 140);
                 store_manifest(dir, 2, 0, 0);
             },
             0,
@@ -225,41 +225,41 @@ fn segments_that_are_removed_during_the_comparison_are_not_a_difference() {
         ),
         (
             |dir| {
-                remove(dir, 140);
+                remove_leading_segments(dir, 140);
                 fs::remove_file(dir.join(segment_file_name(150))).unwrap();
             },
             1,
             "offsets 150 to 150 are only in B\n",
         ),
     ];
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     write_log_with_gaps(&scratch.path().join("b/partitions/0"));
     for (number, (change, code, text)) in cases.into_iter().enumerate() {
         let dir = scratch.path().join(format!("{number}/partitions/0"));
         write_log_with_gaps(&dir);
         let words = format!("diff --shared {number} b");
-        let ran = run_paused_midway(&words, scratch.path(), || change(&dir));
-        assert!(ran.code == Some(code) && ran.out.contains(text), "{number}: {ran:?}");
+        let output = run_paused_midway(&words, scratch.path(), || change(&dir));
+        assert!(output.code == Some(code) && output.out.contains(text), "{number}: {output:?}");
     }
 }
 
 #[test]
-fn the_shared_flag_works_with_copied_files_and_json() {
-    let scratch = Scratch::new();
+fn the_shared_flag_compares_only_the_offsets_that_both_files_contain() {
+    let scratch = ScratchDir::new();
     let whole = Segment::new(0, 0, &[2, 3, 1]);
-    let a = scratch.file("a.log", &whole.bytes[..whole.batches[2].start]);
-    let b = scratch.file("b.log", &whole.bytes[whole.batches[1].start..]);
-    assert!(diff_shared(&[], &a, &b).expect_exit(0).out.contains("all 3 compared messages match"));
-    assert_eq!(diff_shared(&["--json"], &a, &a).expect_exit(0).json()["shared_equal"], true);
-    let other = scratch.file("c.log", &Segment::new(0, 2, &[2]).bytes);
-    let out = diff_shared(&["--color", "always"], &a, &other).expect_exit(1).out;
+    let a = scratch.write_file("a.log", &whole.bytes[..whole.batch_ranges[2].start]);
+    let b = scratch.write_file("b.log", &whole.bytes[whole.batch_ranges[1].start..]);
+    assert!(diff_shared_offsets(&[], &a, &b).expect_exit(0).out.contains("all 3 compared messages match"));
+    assert_eq!(diff_shared_offsets(&["--json"], &a, &a).expect_exit(0).json()["shared_equal"], true);
+    let other = scratch.write_file("c.log", &Segment::new(0, 2, &[2]).bytes);
+    let out = diff_shared_offsets(&["--color", "always"], &a, &other).expect_exit(1).out;
     assert!(out.contains("\x1b[1;31mlogs differ in 1 of 1"), "{out}");
 }
 
 #[test]
 fn a_blank_partition_without_a_manifest_is_tolerated_only_while_an_engine_runs() {
     let (data, engine) = populated_engine(false);
-    let backup = Scratch::new();
+    let backup = ScratchDir::new();
     engine.client().backup(backup.path()).wait().unwrap();
     engine.close_blocking().unwrap();
     let partition = data.path().join("streams/0/topics/0/partitions/0");
@@ -267,13 +267,13 @@ fn a_blank_partition_without_a_manifest_is_tolerated_only_while_an_engine_runs()
     fs::create_dir(&partition).unwrap();
     fs::write(partition.join(segment_file_name(0)), "").unwrap();
     assert!(
-        diff_shared(&[], data.path(), backup.path())
+        diff_shared_offsets(&[], data.path(), backup.path())
             .expect_exit(1)
             .out
             .contains("differ in 1 of 8")
     );
     let lock = fs::File::open(data.path().join("LOCK")).unwrap();
     lock.lock().unwrap();
-    diff_shared(&[], data.path(), backup.path()).expect_exit(0);
+    diff_shared_offsets(&[], data.path(), backup.path()).expect_exit(0);
     dump([Path::new("index"), Path::new("check"), data.path()]).expect_exit(0);
 }

@@ -8,21 +8,21 @@ mod lua;
 
 use corelog_format::layout::{Field, batch_header, frame_header};
 
-const LUA: &str = include_str!("../../../../scripts/dissectors/corelog.lua");
-const HEXPAT: &str = include_str!("../../../../scripts/dissectors/corelog.hexpat");
+const COMMITTED_LUA_DISSECTOR: &str = include_str!("../../../../scripts/dissectors/corelog.lua");
+const COMMITTED_IMHEX_PATTERN: &str = include_str!("../../../../scripts/dissectors/corelog.hexpat");
 
 #[test]
 fn the_committed_dissectors_match_the_generator_output() {
     let make = "run scripts/dissectors.sh";
-    assert!(LUA == lua::dissector(), "corelog.lua is not what the field tables make: {make}");
-    assert!(HEXPAT == hexpat::pattern(), "corelog.hexpat is not what they make: {make}");
+    assert!(COMMITTED_LUA_DISSECTOR == lua::dissector(), "corelog.lua is not what the field tables make: {make}");
+    assert!(COMMITTED_IMHEX_PATTERN == hexpat::pattern(), "corelog.hexpat is not what they make: {make}");
 }
 
 /// Returns the name, offset and size of each field of a struct in the ImHex pattern, computed from
 /// its types.
-fn fields_of(name: &str) -> Vec<(String, usize, usize)> {
+fn imhex_struct_layout(name: &str) -> Vec<(String, usize, usize)> {
     let begin = format!("struct {name} {{\n");
-    let text = HEXPAT.split(&begin).nth(1).expect("the struct");
+    let text = COMMITTED_IMHEX_PATTERN.split(&begin).nth(1).expect("the struct");
     let (mut fields, mut at) = (Vec::new(), 0);
     for line in text.split("};").next().expect("its end").lines() {
         let mut words = line.split_whitespace();
@@ -50,6 +50,6 @@ fn the_imhex_pattern_matches_the_field_tables() {
     let table = |fields: &[Field]| -> Vec<(String, usize, usize)> {
         fields.iter().map(|f| (f.name.to_string(), f.at, f.size)).collect()
     };
-    assert_eq!(fields_of("BatchHeader"), table(&batch_header::FIELDS));
-    assert_eq!(fields_of("FrameHeader"), table(&frame_header::FIELDS));
+    assert_eq!(imhex_struct_layout("BatchHeader"), table(&batch_header::FIELDS));
+    assert_eq!(imhex_struct_layout("FrameHeader"), table(&frame_header::FIELDS));
 }

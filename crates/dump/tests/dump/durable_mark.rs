@@ -3,14 +3,14 @@
 use corelog_format::{Manifest, Mark, segment_file_name};
 use serde_json::{Value, json};
 
-use crate::support::{Scratch, Segment, dump, verify, verify_one};
+use crate::support::{ScratchDir, Segment, dump, verify, verify_single_segment};
 
 /// Writes a partition with one segment of three batches, a manifest, and damage in the last batch.
-fn partition_with_damaged_tail(mark: impl Fn(&Segment) -> usize) -> (Scratch, std::path::PathBuf) {
-    let scratch = Scratch::new();
+fn partition_with_damaged_tail(mark: impl Fn(&Segment) -> usize) -> (ScratchDir, std::path::PathBuf) {
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[2, 2, 2]);
-    scratch.file("p/manifest", &segment.manifest_at(mark(&segment)));
-    let last = segment.batches[2].clone();
+    scratch.write_file("p/manifest", &segment.manifest_with_mark_at(mark(&segment)));
+    let last = segment.batch_ranges[2].clone();
     segment.bytes[last.start + 310] ^= 1;
     let path = segment.write(&scratch, "p");
     (scratch, path)
@@ -20,10 +20,10 @@ fn partition_with_damaged_tail(mark: impl Fn(&Segment) -> usize) -> (Scratch, st
 fn tail_damage_is_corrupt_below_the_mark_and_torn_above() {
     for (below, verdict) in [(false, "torn_tail"), (true, "corrupt")] {
         let (scratch, path) =
-            partition_with_damaged_tail(|s| if below { s.bytes.len() } else { s.batches[2].start });
+            partition_with_damaged_tail(|s| if below { s.bytes.len() } else { s.batch_ranges[2].start });
         // The result is the same for the segment file and for its directory.
         for path in [path, scratch.path().join("p")] {
-            let report = verify_one(&path, 1);
+            let report = verify_single_segment(&path, 1);
             assert_eq!((&report["verdict"], &report["batches"]), (&json!(verdict), &json!(2)));
         }
     }
@@ -34,16 +34,16 @@ fn tail_damage_is_corrupt_below_the_mark_and_torn_above() {
 #[test]
 fn a_log_that_ends_before_its_mark_is_corrupt() {
     for tail in [0, 5000, 8 << 20] {
-        let scratch = Scratch::new();
+        let scratch = ScratchDir::new();
         let mut segment = Segment::new(0, 0, &[2, 2, 2]);
-        scratch.file("p/manifest", &segment.manifest_at(segment.bytes.len()));
-        segment.bytes.truncate(segment.batches[2].start);
+        scratch.write_file("p/manifest", &segment.manifest_with_mark_at(segment.bytes.len()));
+        segment.bytes.truncate(segment.batch_ranges[2].start);
         segment.index.truncate(2);
         let path = segment.write(&scratch, "p");
         // Extend the file with unwritten zeros, which are a hole if the file system supports that.
         let file = std::fs::File::options().write(true).open(&path).expect("opened");
         file.set_len((segment.bytes.len() + tail) as u64).expect("longer");
-        let report = verify_one(&path, 1);
+        let report = verify_single_segment(&path, 1);
         assert_eq!((&report["verdict"], &report["batches"]), (&json!("corrupt"), &json!(2)));
         assert_eq!(report["faults"][0]["offset"], 4);
     }
@@ -51,11 +51,11 @@ fn a_log_that_ends_before_its_mark_is_corrupt() {
 
 #[test]
 fn segments_before_the_marks_segment_are_durable_and_later_ones_are_not() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let first = Segment::new(0, 0, &[2, 2]);
     let second = Segment::new(0, 4, &[2]);
     let third = Segment::new(0, 6, &[1, 1]);
-    scratch.file("p/manifest", &second.manifest_at(second.bytes.len()));
+    scratch.write_file("p/manifest", &second.manifest_with_mark_at(second.bytes.len()));
     for segment in [&first, &second, &third] {
         segment.write(&scratch, "p");
     }
@@ -68,7 +68,7 @@ fn segments_before_the_marks_segment_are_durable_and_later_ones_are_not() {
     let mut torn = first.clone();
     torn.bytes.truncate(first.bytes.len() - 1);
     let path = torn.write(&scratch, "p");
-    assert_eq!(verify_one(&path, 1)["verdict"], "corrupt");
+    assert_eq!(verify_single_segment(&path, 1)["verdict"], "corrupt");
     first.write(&scratch, "p");
     let mut torn = third.clone();
     torn.bytes.truncate(third.bytes.len() - 1);
@@ -78,9 +78,9 @@ fn segments_before_the_marks_segment_are_durable_and_later_ones_are_not() {
 
 #[test]
 fn a_directory_in_place_of_a_durable_segment_is_corruption() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2]);
-    scratch.file("p/manifest", &segment.manifest_at(segment.bytes.len()));
+    scratch.write_file("p/manifest", &segment.manifest_with_mark_at(segment.bytes.len()));
     let path = segment.write(&scratch, "p");
     std::fs::remove_file(&path).expect("it is there");
     std::fs::create_dir(&path).expect("the name is free");
@@ -91,10 +91,10 @@ fn a_directory_in_place_of_a_durable_segment_is_corruption() {
 /// The mark is in a later segment. The manifest's first offset shows that a segment is missing.
 #[test]
 fn a_missing_first_segment_is_reported() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let second = Segment::new(0, 4, &[2]);
-    let stored = second.manifest_at(second.bytes.len());
-    scratch.file("p/manifest", &stored);
+    let stored = second.manifest_with_mark_at(second.bytes.len());
+    scratch.write_file("p/manifest", &stored);
     second.write(&scratch, "p");
     let reports = verify(&scratch.path().join("p"), 1);
     let verdicts: Vec<_> = reports.iter().map(|report| report["verdict"].clone()).collect();
@@ -103,16 +103,16 @@ fn a_missing_first_segment_is_reported() {
     // A segment that was trimmed is not reported as missing.
     let picked = Manifest::pick(&stored[..4096], &stored[4096..]).expect("it is sound");
     let trimmed = Manifest { first_offset: 4, ..picked.expect("it is there").0 };
-    scratch.file("p/manifest", &[trimmed.encode(), [0; 4096]].concat());
-    assert_eq!(verify_one(&scratch.path().join("p"), 0)["verdict"], "clean");
+    scratch.write_file("p/manifest", &[trimmed.encode(), [0; 4096]].concat());
+    assert_eq!(verify_single_segment(&scratch.path().join("p"), 0)["verdict"], "clean");
 }
 
 #[test]
 fn a_missing_durable_segment_is_reported() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let first = Segment::new(0, 0, &[2]);
     let second = Segment::new(0, 2, &[2]);
-    scratch.file("p/manifest", &second.manifest_at(second.bytes.len()));
+    scratch.write_file("p/manifest", &second.manifest_with_mark_at(second.bytes.len()));
     first.write(&scratch, "p");
     let files = verify(&scratch.path().join("p"), 1);
     assert_eq!(files.len(), 2);
@@ -131,8 +131,8 @@ fn a_log_that_ends_before_the_marks_segment_is_corrupt() {
     for (batches, ends, exists) in
         [(&[2, 2, 2][..], 6, false), (&[2, 2], 4, false), (&[2, 2], 4, true), (&[], 0, true)]
     {
-        let scratch = Scratch::new();
-        scratch.file("p/manifest", &[manifest.encode(), [0; 4096]].concat());
+        let scratch = ScratchDir::new();
+        scratch.write_file("p/manifest", &[manifest.encode(), [0; 4096]].concat());
         Segment::new(0, 0, batches).write(&scratch, "p");
         if exists {
             Segment::new(0, 6, &[]).write(&scratch, "p");
@@ -163,8 +163,8 @@ fn the_newer_manifest_slot_is_used_unless_it_is_torn() {
         Manifest { sequence, incarnation: 1, first_offset: 0, adopted_end: 0, mark }.encode()
     };
     let (scratch, path) = partition_with_damaged_tail(|_| 0);
-    let slots = |a: &[u8], b: &[u8]| scratch.file("p/manifest", &[a, b].concat());
-    let verdict = || verify_one(&path, 1)["verdict"].clone();
+    let slots = |a: &[u8], b: &[u8]| scratch.write_file("p/manifest", &[a, b].concat());
+    let verdict = || verify_single_segment(&path, 1)["verdict"].clone();
     slots(&mark(1, 0), &mark(2, 1 << 20));
     assert_eq!(verdict(), "corrupt");
     slots(&mark(3, 0), &mark(2, 1 << 20));
@@ -183,13 +183,13 @@ fn an_empty_manifest_is_ignored_and_a_damaged_one_is_reported() {
     // A manifest that was never written is treated as missing.
     for empty in [&[][..], &[0; 8192]] {
         std::fs::write(&manifest, empty).expect("written");
-        let ran = dump(args).expect_exit(1);
-        assert!(ran.err.is_empty() && ran.out.contains("torn_tail"), "{ran:?}");
+        let output = dump(args).expect_exit(1);
+        assert!(output.err.is_empty() && output.out.contains("torn_tail"), "{output:?}");
     }
     // With both slots damaged there is no durable mark, as in recovery.
     std::fs::write(&manifest, [7; 8192]).expect("written");
-    let ran = dump(args).expect_exit(1);
-    assert!(ran.err.contains("manifest") && ran.out.contains("torn_tail"), "{ran:?}");
+    let output = dump(args).expect_exit(1);
+    assert!(output.err.contains("manifest") && output.out.contains("torn_tail"), "{output:?}");
 }
 
 #[test]
@@ -201,18 +201,18 @@ fn a_manifest_of_a_newer_version_is_an_error() {
     let sum = corelog_format::checksum::xxh3(&slot[16..4096]);
     slot[8..16].copy_from_slice(&sum.to_le_bytes());
     std::fs::write(scratch.path().join("p/manifest"), slot).expect("written");
-    let ran = dump(["verify", path.to_str().expect("UTF-8")]).expect_exit(2);
-    assert!(ran.err.contains("manifest") && ran.err.contains("version 3"), "{ran:?}");
+    let output = dump(["verify", path.to_str().expect("UTF-8")]).expect_exit(2);
+    assert!(output.err.contains("manifest") && output.err.contains("version 3"), "{output:?}");
 }
 
 #[test]
 fn leftover_segments_below_the_first_retained_offset_are_reported_but_not_damage() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let first = Segment::new(0, 0, &[2]);
     let second = Segment::new(0, 2, &[2]);
     let mark = Mark { segment: 2, position: 0, next_offset: 2, last_timestamp: 1 };
     let manifest = Manifest { sequence: 1, incarnation: 1, first_offset: 2, adopted_end: 0, mark };
-    scratch.file("p/manifest", &[manifest.encode(), [0; 4096]].concat());
+    scratch.write_file("p/manifest", &[manifest.encode(), [0; 4096]].concat());
     first.write(&scratch, "p");
     second.write(&scratch, "p");
     let files = verify(&scratch.path().join("p"), 0);
@@ -224,25 +224,25 @@ fn leftover_segments_below_the_first_retained_offset_are_reported_but_not_damage
 /// batches that the engine wrote.
 #[test]
 fn a_mark_inside_a_batch_or_a_timestamp_regression_above_it_is_corruption() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[2, 2]);
     segment.last_timestamp -= 1000;
     segment.push(0, &[vec![1; 50]]);
     segment.push(0, &[vec![1; 50]]);
     let path = segment.write(&scratch, "p");
-    let second = segment.batches[1].clone();
+    let second = segment.batch_ranges[1].clone();
     for (mark, verdict, fault) in [
         // Batches below the mark may have been written by an Iggy server, whose timestamps can
         // decrease.
         (segment.bytes.len(), "clean", None),
-        (segment.batches[3].start, "clean", None),
+        (segment.batch_ranges[3].start, "clean", None),
         (second.end, "corrupt", Some(("base_timestamp", second.end))),
         (second.start, "corrupt", Some(("base_timestamp", second.end))),
         (second.start + 1, "corrupt", Some(("durable_mark", second.start))),
         (second.end - 1, "corrupt", Some(("durable_mark", second.start))),
     ] {
-        scratch.file("p/manifest", &segment.manifest_at(mark));
-        let report = verify_one(&path, i32::from(verdict != "clean"));
+        scratch.write_file("p/manifest", &segment.manifest_with_mark_at(mark));
+        let report = verify_single_segment(&path, i32::from(verdict != "clean"));
         assert_eq!(
             (&report["verdict"], &report["batches"]),
             (&json!(verdict), &json!(4)),

@@ -8,28 +8,28 @@ use serde_json::Value;
 
 use crate::inputs::gzip;
 use crate::schema::assert_matches_schema;
-use crate::support::{Scratch, Segment, batch, binary, dump, dump_with_input, with_path};
+use crate::support::{ScratchDir, Segment, batch, dump_command, dump, dump_with_input, with_path};
 
 /// Writes three partitions, each with two batches of two messages. Their timestamps are
 /// interleaved.
-fn write_topic(scratch: &Scratch) -> PathBuf {
+fn write_topic(scratch: &ScratchDir) -> PathBuf {
     for id in 0..3 {
         let batches = [0, 2].map(|base| {
             let payloads = [base, base + 1].map(|offset| format!("{id}-{offset}").into_bytes());
             batch(id, base, 1_700_000_000_000_000 + 10 * base + id, &payloads)
         });
-        scratch.file(&format!("topic/partitions/{id}/{:020}.log", 0), &batches.concat());
+        scratch.write_file(&format!("topic/partitions/{id}/{:020}.log", 0), &batches.concat());
     }
     scratch.path().join("topic")
 }
 
 fn export(flags: &[&str], path: &Path) -> Vec<u8> {
-    let output = binary().arg("extract").args(flags).arg(path).output().unwrap();
+    let output = dump_command().arg("extract").args(flags).arg(path).output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     output.stdout
 }
 
-fn payloads(flags: &[&str], path: &Path, code: i32) -> String {
+fn shown_payloads(flags: &[&str], path: &Path, code: i32) -> String {
     let args = [&["show", "--ndjson", "--payload", "text"], flags].concat();
     let rows = dump(with_path(&args, path)).expect_exit(code).json_lines();
     Vec::from_iter(rows.iter().map(|row| row["payload"].as_str().unwrap())).join(" ")
@@ -37,15 +37,15 @@ fn payloads(flags: &[&str], path: &Path, code: i32) -> String {
 
 #[test]
 fn an_export_of_several_partitions_reads_like_its_source() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let topic = write_topic(&scratch);
     let bytes = export(&[], &topic);
     // An export is the plain concatenation of the batches, as in earlier releases.
     let log = |id| fs::read(topic.join(format!("partitions/{id}/{:020}.log", 0))).unwrap();
     assert!(bytes == [log(0), log(1), log(2)].concat());
-    let file = scratch.file("export", &bytes);
+    let file = scratch.write_file("export", &bytes);
     for flags in [&[][..], &["--offset", "1..2"], &["--reverse"], &["--tail", "5"]] {
-        assert_eq!(payloads(flags, &file, 0), payloads(flags, &topic, 0), "{flags:?}");
+        assert_eq!(shown_payloads(flags, &file, 0), shown_payloads(flags, &topic, 0), "{flags:?}");
     }
     assert!(export(&[], &file) == bytes);
     let stats = |path| dump(with_path(&["stats", "--json"], path)).expect_exit(0).json();
@@ -59,24 +59,24 @@ fn an_export_of_several_partitions_reads_like_its_source() {
 
 #[test]
 fn an_export_with_gaps_or_repeats_is_read_whole() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let topic = write_topic(&scratch);
-    let file = scratch.file("export", &export(&["--grep", "0-2|1-0|2-3"], &topic));
-    assert_eq!(payloads(&[], &file, 0), "0-2 0-3 1-0 1-1 2-2 2-3");
+    let file = scratch.write_file("export", &export(&["--grep", "0-2|1-0|2-3"], &topic));
+    assert_eq!(shown_payloads(&[], &file, 0), "0-2 0-3 1-0 1-1 2-2 2-3");
     assert!(dump(with_path(&["hex", "--offset", "0"], &file)).expect_exit(0).out.contains("1-0"));
-    let twice = scratch.file("twice", &export(&["--offset", "2", file.to_str().unwrap()], &topic));
-    assert_eq!(payloads(&["--offset", "3"], &twice, 0), "0-3 2-3 0-3 1-3 2-3");
+    let twice = scratch.write_file("twice", &export(&["--offset", "2", file.to_str().unwrap()], &topic));
+    assert_eq!(shown_payloads(&["--offset", "3"], &twice, 0), "0-3 2-3 0-3 1-3 2-3");
 }
 
 #[test]
 fn an_export_with_the_name_of_a_segment_gets_a_marker_file() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let (topic, dir) = (write_topic(&scratch), scratch.path().join("out"));
     fs::create_dir(&dir).unwrap();
     export(&["-o", dir.to_str().unwrap()], &topic);
     let file = dir.join(format!("{:020}.log", 0));
     for path in [&dir, &file] {
-        assert_eq!(payloads(&[], path, 0), payloads(&[], &topic, 0));
+        assert_eq!(shown_payloads(&[], path, 0), shown_payloads(&[], &topic, 0));
         dump(with_path(&["verify"], path)).expect_exit(0);
         assert!(
             dump(with_path(&["repair", "--apply"], path)).expect_exit(3).err.contains("export")
@@ -91,30 +91,30 @@ fn an_export_with_the_name_of_a_segment_gets_a_marker_file() {
 
 #[test]
 fn damage_in_an_export_is_reported_and_skipped() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut bytes = export(&[], &write_topic(&scratch));
     let batch_len = bytes.len() / 6;
-    let truncated = scratch.file("cut", &bytes[..bytes.len() - 1]);
-    assert_eq!(payloads(&["--offset", "2"], &truncated, 1), "0-2 1-2");
+    let truncated = scratch.write_file("cut", &bytes[..bytes.len() - 1]);
+    assert_eq!(shown_payloads(&["--offset", "2"], &truncated, 1), "0-2 1-2");
     bytes[4 * batch_len - 1] ^= 1;
-    let flipped = scratch.file("flipped", &bytes);
-    assert_eq!(payloads(&["--offset", "2"], &flipped, 1), "0-2 2-2");
+    let flipped = scratch.write_file("flipped", &bytes);
+    assert_eq!(shown_payloads(&["--offset", "2"], &flipped, 1), "0-2 2-2");
     assert!(dump(with_path(&["verify"], &flipped)).expect_exit(1).out.starts_with("corrupt"));
     // Damage the last batch header before the first change of partition.
     bytes[batch_len..2 * batch_len - 8].fill(0xff);
-    assert_eq!(payloads(&["--offset", "0"], &scratch.file("header", &bytes), 1), "0-0 1-0 2-0");
+    assert_eq!(shown_payloads(&["--offset", "0"], &scratch.write_file("header", &bytes), 1), "0-0 1-0 2-0");
 }
 
 #[test]
-fn commands_that_need_a_single_log_do_not_treat_an_export_as_one() {
-    let scratch = Scratch::new();
+fn diff_index_and_show_warn_about_operations_that_do_not_apply_to_an_export() {
+    let scratch = ScratchDir::new();
     let bytes = export(&[], &write_topic(&scratch));
     let (all, part) =
-        (scratch.file("all", &bytes), scratch.file("part", &bytes[..bytes.len() / 3 * 2]));
-    let ran = dump([Path::new("diff"), Path::new("--shared"), &all, &part]).expect_exit(1);
-    assert!(ran.out.starts_with("logs differ") && ran.err.contains("no effect"), "{ran:?}");
-    let ran = dump(with_path(&["index", "rebuild", "--apply"], &all));
-    assert!(ran.err.contains("an export has no index") && !ran.err.contains("rename"), "{ran:?}");
+        (scratch.write_file("all", &bytes), scratch.write_file("part", &bytes[..bytes.len() / 3 * 2]));
+    let output = dump([Path::new("diff"), Path::new("--shared"), &all, &part]).expect_exit(1);
+    assert!(output.out.starts_with("logs differ") && output.err.contains("no effect"), "{output:?}");
+    let output = dump(with_path(&["index", "rebuild", "--apply"], &all));
+    assert!(output.err.contains("an export has no index") && !output.err.contains("rename"), "{output:?}");
     assert!(
         dump(with_path(&["show", "--partition", "1"], &all)).err.contains("extract --partition 1")
     );
@@ -122,30 +122,30 @@ fn commands_that_need_a_single_log_do_not_treat_an_export_as_one() {
 
 #[test]
 fn a_segment_with_a_gap_is_not_mistaken_for_an_export() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2, 2, 2]);
-    let gap = [0, 2].map(|number| &segment.bytes[segment.batches[number].clone()]).concat();
+    let gap = [0, 2].map(|number| &segment.bytes[segment.batch_ranges[number].clone()]).concat();
     let verdict = |path: &Path| -> Value {
         dump(with_path(&["verify", "--json"], path)).json()["files"][0]["verdict"].clone()
     };
-    assert_eq!(verdict(&scratch.file("plain", &gap)), "clean");
+    assert_eq!(verdict(&scratch.write_file("plain", &gap)), "clean");
     let name = format!("{:020}", 0);
-    scratch.file("indexed.index", &segment.index_bytes());
-    scratch.file(&format!("partitions/0/{name}.export"), b"");
+    scratch.write_file("indexed.index", &segment.index_bytes());
+    scratch.write_file(&format!("partitions/0/{name}.export"), b"");
     let link = scratch.path().join("link");
     std::os::unix::fs::symlink(format!("{name}.log"), &link).unwrap();
     for path in [
-        scratch.file(&format!("{name}.log"), &gap),
+        scratch.write_file(&format!("{name}.log"), &gap),
         link,
-        scratch.file(&format!("{name}.log.gz"), &gzip(&gap)),
-        scratch.file(&format!("{name}.log.0"), &gap),
-        scratch.file(&format!("partitions/0/{name}.log"), &gap),
-        scratch.file("indexed.log", &gap),
-        scratch.file("preallocated", &[&gap[..], &[0; 4096]].concat()),
+        scratch.write_file(&format!("{name}.log.gz"), &gzip(&gap)),
+        scratch.write_file(&format!("{name}.log.0"), &gap),
+        scratch.write_file(&format!("partitions/0/{name}.log"), &gap),
+        scratch.write_file("indexed.log", &gap),
+        scratch.write_file("preallocated", &[&gap[..], &[0; 4096]].concat()),
     ] {
         assert_eq!(verdict(&path), "corrupt", "{path:?}");
     }
     let redirected = fs::File::open(scratch.path().join(format!("{name}.log"))).unwrap();
-    let output = binary().args(["verify", "-"]).stdin(redirected).output().unwrap();
+    let output = dump_command().args(["verify", "-"]).stdin(redirected).output().unwrap();
     assert!(output.stdout.starts_with(b"corrupt"), "{output:?}");
 }

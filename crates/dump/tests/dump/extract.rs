@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::support::{
-    RunOutput, Scratch, Segment, binary, dump, recorded_log, recorded_partition, verify_one,
+    RunOutput, ScratchDir, Segment, dump_command, dump, iggy_fixture_log, iggy_fixture_partition, verify_single_segment,
     with_path,
 };
 
@@ -14,24 +14,24 @@ fn extract(args: &[&str], path: &Path) -> RunOutput {
 }
 
 fn extract_raw(args: &[&str], path: &Path) -> Vec<u8> {
-    let output = binary().arg("extract").args(args).arg(path).output().expect("it runs");
+    let output = dump_command().arg("extract").args(args).arg(path).output().expect("it runs");
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     output.stdout
 }
 
 #[test]
 fn extracted_batches_form_a_valid_segment() {
-    let real = recorded_partition();
-    assert!(extract_raw(&[], &real) == recorded_log());
-    let scratch = Scratch::new();
+    let real = iggy_fixture_partition();
+    assert!(extract_raw(&[], &real) == iggy_fixture_log());
+    let scratch = ScratchDir::new();
     let dir = scratch.path().join("out");
     fs::create_dir(&dir).expect("created");
     let name = dir.to_str().expect("UTF-8");
-    let ran = extract(&["--offset", "30..1100", "-o", name], &real).expect_exit(0);
+    let output = extract(&["--offset", "30..1100", "-o", name], &real).expect_exit(0);
     // Whole batches are extracted, and the file is named after the first batch's offset.
     let path = dir.join("00000000000000000001.log");
-    assert!(ran.out.is_empty() && ran.err.contains("00000000000000000001.log"), "{ran:?}");
-    let report = verify_one(&path, 0);
+    assert!(output.out.is_empty() && output.err.contains("00000000000000000001.log"), "{output:?}");
+    let report = verify_single_segment(&path, 0);
     assert_eq!(report["first_offset"], 1);
     assert!(report["last_offset"].as_u64().expect("a number") >= 1099);
     assert!(fs::read(&path).expect("read") == extract_raw(&["--offset", "30..1100"], &real));
@@ -48,21 +48,21 @@ fn extracted_batches_form_a_valid_segment() {
 
 #[test]
 fn gaps_between_extracted_batches_are_reported() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let path = Segment::new(0, 0, &[2, 2, 2, 2]).write(&scratch, "p");
     let bytes = fs::read(&path).expect("read");
     let segment = Segment::new(0, 0, &[2, 2, 2, 2]);
     let args = ["extract", "--id", "0", "--id", "6", path.to_str().expect("UTF-8")];
-    let output = binary().args(args).output().expect("it runs");
+    let output = dump_command().args(args).output().expect("it runs");
     assert_eq!(output.status.code(), Some(0));
-    let (first, last) = (segment.batches[0].clone(), segment.batches[3].clone());
+    let (first, last) = (segment.batch_ranges[0].clone(), segment.batch_ranges[3].clone());
     assert!(output.stdout == [&bytes[first], &bytes[last]].concat());
     assert!(String::from_utf8_lossy(&output.stderr).contains("do not follow"));
 }
 
 #[test]
 fn ndjson_output_equals_the_output_of_show() {
-    let real = recorded_partition();
+    let real = iggy_fixture_partition();
     let flags = ["--offset", "100..300"];
     let lines = extract(&[&["--format", "ndjson"], &flags[..]].concat(), &real).expect_exit(0).out;
     let show = ["show", "--ndjson", "--messages", "--payload", "base64"];
@@ -72,7 +72,7 @@ fn ndjson_output_equals_the_output_of_show() {
 
 #[test]
 fn payloads_are_piped_through_a_command() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[]);
     segment.push(0, &[b"one".to_vec(), b"two".to_vec(), Vec::new()]);
     segment.push(0, &[b"three\nlines\n".to_vec()]);
@@ -86,8 +86,8 @@ fn payloads_are_piped_through_a_command() {
     // A command that stops reading early is not an error. A command that fails is, and its output
     // is kept.
     assert_eq!(pipe("head -n 1", &[]).expect_exit(0).out, "one\n");
-    let ran = pipe("cat; exit 3", &[]).expect_exit(2);
-    assert!(ran.out.starts_with("one") && ran.err.contains("exit code 3"), "{ran:?}");
+    let output = pipe("cat; exit 3", &[]).expect_exit(2);
+    assert!(output.out.starts_with("one") && output.err.contains("exit code 3"), "{output:?}");
     assert!(pipe("kill -9 $$", &[]).expect_exit(2).err.contains("signal 9"));
     assert!(pipe("no-such-command-anywhere", &[]).expect_exit(2).err.contains("exit code 127"));
     pipe("cat", &["-o", "x"]).expect_exit(2);
@@ -97,7 +97,7 @@ fn payloads_are_piped_through_a_command() {
 /// MiB data limit.
 #[test]
 fn piping_to_a_command_uses_bounded_memory() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[]);
     while segment.bytes.len() < 64 << 20 {
         segment.push(0, &vec![vec![b'x'; 60_000]; 8]);
@@ -118,14 +118,14 @@ fn piping_to_a_command_uses_bounded_memory() {
 /// The error must be reported once, and not as a problem of each input segment.
 #[test]
 fn failure_to_create_the_output_ends_the_command() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let dir = scratch.path().join("p");
     for (first, batches) in [(0, [2, 2]), (4, [2, 2])] {
         Segment::new(0, first, &batches).write(&scratch, "p");
     }
     let output = scratch.path().join("missing/out");
     let (dir, output) = (dir.to_str().expect("UTF-8"), output.to_str().expect("UTF-8"));
-    let ran = dump(["extract", dir, "--output", output]).expect_exit(2);
-    assert_eq!(ran.err.lines().count(), 1, "{ran:?}");
-    assert!(ran.err.contains(output) && ran.err.contains("cannot create"), "{ran:?}");
+    let run_output = dump(["extract", dir, "--output", output]).expect_exit(2);
+    assert_eq!(run_output.err.lines().count(), 1, "{run_output:?}");
+    assert!(run_output.err.contains(output) && run_output.err.contains("cannot create"), "{run_output:?}");
 }

@@ -8,9 +8,9 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::support::{Scratch, Segment, binary, dump, recorded_partition, verify, verify_one};
+use crate::support::{ScratchDir, Segment, dump_command, dump, iggy_fixture_partition, verify, verify_single_segment};
 
-const COMMANDS: [&[&str]; 13] = [
+const READ_ONLY_COMMANDS: [&[&str]; 13] = [
     &["ls"],
     &["ls", "--json"],
     &["show"],
@@ -34,14 +34,14 @@ fn path_of(file: &Value) -> &Path {
 /// One segment is corrupt, one is empty, one has no index, and three are intact (Aeron issue 2100).
 #[test]
 fn each_segment_in_a_directory_gets_its_own_verdict() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut offset = 0;
     for at in 0..6 {
         let batches: &[u32] = if at == 5 { &[] } else { &[2, 2, 2] };
         let mut segment = Segment::new(0, offset, batches);
         offset = segment.next_offset;
         if at == 1 {
-            segment.bytes[segment.batches[1].start + 300] ^= 1;
+            segment.bytes[segment.batch_ranges[1].start + 300] ^= 1;
         }
         let path = segment.write(&scratch, "p");
         if at == 2 {
@@ -58,14 +58,14 @@ fn each_segment_in_a_directory_gets_its_own_verdict() {
         files.iter().map(|file| file["batches"].as_u64().expect("a number")).collect();
     assert_eq!(batches, [3, 2, 3, 3, 3, 0]);
     // `ls` verifies no checksums, so it succeeds and lists all six segments.
-    let ran = dump([OsStr::new("ls"), scratch.path().join("p").as_os_str()]).expect_exit(0);
-    assert_eq!(ran.out.lines().count(), 8, "{ran:?}");
+    let output = dump([OsStr::new("ls"), scratch.path().join("p").as_os_str()]).expect_exit(0);
+    assert_eq!(output.out.lines().count(), 8, "{output:?}");
 }
 
 /// Each remaining segment is clean by itself, but their offsets are not consecutive.
 #[test]
 fn a_missing_middle_segment_is_corruption() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     for (first, batches) in [(0, [2, 2]), (8, [2, 2]), (12, [2, 2])] {
         Segment::new(0, first, &batches).write(&scratch, "p");
     }
@@ -76,14 +76,14 @@ fn a_missing_middle_segment_is_corruption() {
     assert_eq!((&fault["expected"], &fault["found"]), (&4.into(), &8.into()));
     // Individually named files are not a whole partition, so their continuity is not checked.
     assert_eq!(
-        verify_one(&scratch.path().join("p/00000000000000000000.log"), 0)["verdict"],
+        verify_single_segment(&scratch.path().join("p/00000000000000000000.log"), 0)["verdict"],
         "clean"
     );
 }
 
 #[test]
 fn a_torn_tail_before_a_non_empty_segment_is_corruption() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut first = Segment::new(0, 0, &[2, 2]);
     first.bytes.truncate(first.bytes.len() - 1);
     first.write(&scratch, "p");
@@ -97,7 +97,7 @@ fn a_torn_tail_before_a_non_empty_segment_is_corruption() {
 
 #[test]
 fn files_that_are_not_segments_are_reported_and_ignored() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2]);
     segment.write(&scratch, "p");
     let foreign = [
@@ -113,14 +113,14 @@ fn files_that_are_not_segments_are_reported_and_ignored() {
         "manifest.tmp",
     ];
     for name in foreign {
-        scratch.file(&format!("p/{name}"), &segment.bytes);
+        scratch.write_file(&format!("p/{name}"), &segment.bytes);
     }
     for dir in ["lost+found", "00000000000000000004.log"] {
         fs::create_dir(scratch.path().join("p").join(dir)).expect("created");
     }
-    let target = scratch.file("elsewhere", &segment.bytes);
+    let target = scratch.write_file("elsewhere", &segment.bytes);
     symlink(target, scratch.path().join("p/00000000000000000006.log")).expect("linked");
-    scratch.file("p/00000000000000000008.index", b"");
+    scratch.write_file("p/00000000000000000008.index", b"");
     // These names are known, so they are not reported.
     let known = [
         "manifest",
@@ -131,22 +131,22 @@ fn files_that_are_not_segments_are_reported_and_ignored() {
         "offsets/groups/1",
     ];
     for name in known.iter().chain(&["quarantine/00000000000000000000.log"]) {
-        scratch.file(&format!("p/{name}"), b"");
+        scratch.write_file(&format!("p/{name}"), b"");
     }
-    scratch.file("p/offsets/groups/1", &0_u64.to_le_bytes());
+    scratch.write_file("p/offsets/groups/1", &0_u64.to_le_bytes());
     let partition = scratch.path().join("p");
-    for command in COMMANDS {
+    for command in READ_ONLY_COMMANDS {
         let args = command.iter().map(OsStr::new).chain([partition.as_os_str()]);
-        let ran = dump(args).expect_exit(0);
+        let output = dump(args).expect_exit(0);
         let links = ["lost+found", "00000000000000000004.log", "00000000000000000006.log"];
         for name in foreign.iter().chain(&links).chain(&["00000000000000000008.index"]) {
-            let line = ran.err.lines().find(|line| line.contains(&format!("/{name}:")));
+            let line = output.err.lines().find(|line| line.contains(&format!("/{name}:")));
             assert!(
                 line.is_some_and(|line| line.contains("ignored")),
-                "{command:?} {name}: {ran:?}"
+                "{command:?} {name}: {output:?}"
             );
         }
-        assert_eq!(ran.err.lines().count(), foreign.len() + 4, "{ran:?}");
+        assert_eq!(output.err.lines().count(), foreign.len() + 4, "{output:?}");
     }
     let files = verify(&partition, 0);
     assert_eq!(files.len(), 1);
@@ -157,20 +157,20 @@ fn files_that_are_not_segments_are_reported_and_ignored() {
 /// an index file.
 #[test]
 fn a_link_in_a_directory_is_not_followed() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let path = Segment::new(0, 0, &[2]).write(&scratch, "p");
     let index = path.with_extension("index");
     let elsewhere = scratch.path().join("elsewhere");
     fs::rename(&index, &elsewhere).expect("moved");
     symlink(&elsewhere, &index).expect("linked");
-    let report = verify_one(&scratch.path().join("p"), 0);
+    let report = verify_single_segment(&scratch.path().join("p"), 0);
     assert_eq!(report["index"], "bad");
     assert_eq!(report["findings"][0]["finding"], "index_unreadable");
 }
 
 #[test]
 fn verify_accepts_every_level_of_a_data_directory() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     drop(corelog::Engine::builder(scratch.path()).shards(1).open().expect("a catalog"));
     let partition_dir = |s: u32, t: u32, p: u64| format!("streams/{s}/topics/{t}/partitions/{p}");
     for (stream, topic, partition) in
@@ -179,8 +179,8 @@ fn verify_accepts_every_level_of_a_data_directory() {
         let dir = partition_dir(stream, topic, partition);
         Segment::new(partition, 0, &[1]).write(&scratch, &dir);
     }
-    scratch.file("streams/0/topics/0/partitions/x/00000000000000000000.log", b"junk");
-    scratch.file("streams/0/topics/0/partitions/01/00000000000000000000.log", b"junk");
+    scratch.write_file("streams/0/topics/0/partitions/x/00000000000000000000.log", b"junk");
+    scratch.write_file("streams/0/topics/0/partitions/01/00000000000000000000.log", b"junk");
     for (path, count) in [
         ("", 6),
         ("streams", 6),
@@ -201,22 +201,22 @@ fn verify_accepts_every_level_of_a_data_directory() {
     assert_eq!(partitions, ["0", "1", "2", "10"]);
     // The directory's name determines the partition id that the batches must have.
     Segment::new(7, 0, &[1, 1]).write(&scratch, &partition_dir(3, 0, 0));
-    let report = verify_one(&scratch.path().join("streams/3"), 1);
+    let report = verify_single_segment(&scratch.path().join("streams/3"), 1);
     assert_eq!((&report["verdict"], &report["batches"]), (&"corrupt".into(), &2.into()));
     assert_eq!(report["faults"][0]["field"], "partition_id");
     // A data directory in which nothing was stored yet is fine.
-    let fresh = Scratch::new();
-    fresh.file("LOCK", b"");
+    let fresh = ScratchDir::new();
+    fresh.write_file("LOCK", b"");
     assert!(dump([OsStr::new("ls"), fresh.path().as_os_str()]).expect_exit(0).err.is_empty());
 }
 
 #[test]
 fn a_segment_copied_under_another_name_is_verified() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 700, &[2, 2]);
-    let path = scratch.file("copy of segment.log", &segment.bytes);
-    scratch.file("copy of segment.index", &segment.index_bytes());
-    let report = verify_one(&path, 0);
+    let path = scratch.write_file("copy of segment.log", &segment.bytes);
+    scratch.write_file("copy of segment.index", &segment.index_bytes());
+    let report = verify_single_segment(&path, 0);
     assert_eq!((&report["first_offset"], &report["index"]), (&700.into(), &"ok".into()));
     // A file that is named twice is verified once. A link that the user names is followed.
     let path = path.as_os_str();
@@ -224,15 +224,15 @@ fn a_segment_copied_under_another_name_is_verified() {
         dump([OsStr::new("verify"), OsStr::new("--json"), path, path]).expect_exit(0).json();
     assert_eq!(twice["files"].as_array().expect("a list").len(), 1);
     symlink(path, scratch.path().join("link.log")).expect("linked");
-    verify_one(&scratch.path().join("link.log"), 0);
+    verify_single_segment(&scratch.path().join("link.log"), 0);
 }
 
 #[test]
 fn unusable_paths_and_invalid_arguments_exit_with_code_2() {
-    let scratch = Scratch::new();
-    let without_extension = scratch.file("00000000000000000000", b"x");
-    let junk = scratch.file("junk.bin", &[0xA5; 1000]);
-    let index = scratch.file("00000000000000000000.index", &[0; 24]);
+    let scratch = ScratchDir::new();
+    let without_extension = scratch.write_file("00000000000000000000", b"x");
+    let junk = scratch.write_file("junk.bin", &[0xA5; 1000]);
+    let index = scratch.write_file("00000000000000000000.index", &[0; 24]);
     let empty_dir = scratch.path().join("empty");
     fs::create_dir(&empty_dir).expect("created");
     let missing = scratch.path().join("missing.log");
@@ -242,17 +242,17 @@ fn unusable_paths_and_invalid_arguments_exit_with_code_2() {
     symlink(&missing, &dangling).expect("linked");
     let null_device = Path::new("/dev/null").to_path_buf();
     for path in [without_extension, junk, index, empty_dir, missing, null, dangling, null_device] {
-        for command in COMMANDS.iter().chain(&[&["repair"][..], &["repair", "--apply"]]) {
+        for command in READ_ONLY_COMMANDS.iter().chain(&[&["repair"][..], &["repair", "--apply"]]) {
             let args = command.iter().map(OsStr::new).chain([path.as_os_str()]);
-            let ran = dump(args).expect_exit(2);
-            assert!(ran.err.contains(path.to_str().expect("UTF-8")), "{command:?}: {ran:?}");
-            assert_eq!(ran.err.lines().count(), 1, "{ran:?}");
+            let output = dump(args).expect_exit(2);
+            assert!(output.err.contains(path.to_str().expect("UTF-8")), "{command:?}: {output:?}");
+            assert_eq!(output.err.lines().count(), 1, "{output:?}");
         }
     }
     // A missing path, a missing command or an invalid flag prints the usage, also with exit code 2.
     for args in [&["verify"][..], &[], &["verify", "--wat", "x"], &["show", "--limit", "-1", "x"]] {
-        let ran = dump(args).expect_exit(2);
-        assert!(ran.err.contains("Usage"), "{ran:?}");
+        let output = dump(args).expect_exit(2);
+        assert!(output.err.contains("Usage"), "{output:?}");
     }
     for args in [&["--help"][..], &["--version"], &["verify", "--help"]] {
         assert!(!dump(args).expect_exit(0).out.is_empty());
@@ -261,9 +261,9 @@ fn unusable_paths_and_invalid_arguments_exit_with_code_2() {
 
 #[test]
 fn an_empty_segment_is_clean() {
-    let scratch = Scratch::new();
-    let path = scratch.file("00000000000000000042.log", b"");
-    for command in COMMANDS {
+    let scratch = ScratchDir::new();
+    let path = scratch.write_file("00000000000000000042.log", b"");
+    for command in READ_ONLY_COMMANDS {
         dump(command.iter().map(OsStr::new).chain([path.as_os_str()])).expect_exit(0);
     }
     let listed = dump([OsStr::new("ls"), path.as_os_str()]).expect_exit(0).out;
@@ -273,26 +273,26 @@ fn an_empty_segment_is_clean() {
 
 #[test]
 fn a_failing_path_does_not_hide_the_verdicts_of_other_paths() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let good = Segment::new(0, 0, &[1]).write(&scratch, "good");
     let mut torn = Segment::new(0, 0, &[1, 1]);
     torn.bytes.pop();
     let torn = torn.write(&scratch, "torn");
     let missing = scratch.path().join("missing.log");
     let args = [OsStr::new("verify"), missing.as_os_str(), torn.as_os_str(), good.as_os_str()];
-    let ran = dump(args).expect_exit(2);
-    assert!(ran.out.contains("torn_tail") && ran.out.contains("clean"), "{ran:?}");
+    let output = dump(args).expect_exit(2);
+    assert!(output.out.contains("torn_tail") && output.out.contains("clean"), "{output:?}");
     dump([OsStr::new("verify"), torn.as_os_str(), good.as_os_str()]).expect_exit(1);
 }
 
 #[test]
 fn a_closed_pipe_ends_every_command_quietly() {
-    let partition = recorded_partition();
-    let runs = COMMANDS.iter().map(|command| (*command, partition.as_os_str()));
+    let partition = iggy_fixture_partition();
+    let runs = READ_ONLY_COMMANDS.iter().map(|command| (*command, partition.as_os_str()));
     for (command, last) in runs.chain([(&["decode", "name"][..], OsStr::new("0167"))]) {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
-        let output = binary()
+        let output = dump_command()
             .args(command)
             .arg(last)
             .stdout(writer)
@@ -308,19 +308,19 @@ fn a_closed_pipe_ends_every_command_quietly() {
 fn an_output_that_cannot_be_written_is_an_error() {
     let full = fs::File::options().write(true).open("/dev/full").expect("/dev/full");
     let output =
-        binary().arg("verify").arg(recorded_partition()).stdout(full).output().expect("it runs");
+        dump_command().arg("verify").arg(iggy_fixture_partition()).stdout(full).output().expect("it runs");
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("output"), "{output:?}");
 }
 
 #[test]
 fn read_only_commands_modify_no_file() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[2, 2, 2]);
-    segment.bytes[segment.batches[1].start + 300] ^= 1;
+    segment.bytes[segment.batch_ranges[1].start + 300] ^= 1;
     segment.bytes.resize(segment.bytes.len() + 5000, 0);
     segment.index.truncate(1);
-    scratch.file("p/manifest", &segment.manifest_at(10));
+    scratch.write_file("p/manifest", &segment.manifest_with_mark_at(10));
     segment.write(&scratch, "p");
     let snapshot = || -> Vec<_> {
         let mut all: Vec<_> = fs::read_dir(scratch.path().join("p"))
@@ -335,7 +335,7 @@ fn read_only_commands_modify_no_file() {
         all
     };
     let before = snapshot();
-    for command in COMMANDS {
+    for command in READ_ONLY_COMMANDS {
         dump(command.iter().map(OsStr::new).chain([scratch.path().join("p").as_os_str()]));
     }
     assert_eq!(before, snapshot());
@@ -343,20 +343,20 @@ fn read_only_commands_modify_no_file() {
 
 #[test]
 fn control_characters_in_file_names_are_escaped() {
-    let scratch = Scratch::new();
-    let path = scratch.file("a\n\u{1b}[2Jb.log", b"");
-    let ran = dump([OsStr::new("verify"), path.as_os_str()]).expect_exit(0);
-    assert!(ran.out.contains("a\\n\\u{1b}[2Jb.log"), "{ran:?}");
-    assert_eq!(ran.out.lines().count(), 1);
+    let scratch = ScratchDir::new();
+    let path = scratch.write_file("a\n\u{1b}[2Jb.log", b"");
+    let output = dump([OsStr::new("verify"), path.as_os_str()]).expect_exit(0);
+    assert!(output.out.contains("a\\n\\u{1b}[2Jb.log"), "{output:?}");
+    assert_eq!(output.out.lines().count(), 1);
 }
 
 #[test]
-fn a_stream_that_cannot_be_examined_is_an_error() {
-    let scratch = Scratch::new();
+fn an_unreadable_stream_directory_is_an_error() {
+    let scratch = ScratchDir::new();
     let stream = scratch.path().join("streams/1");
     fs::create_dir_all(&stream).expect("created");
     // Unlike missing permissions, a symlink loop also causes an error for root.
     symlink("topics", stream.join("topics")).expect("linked");
-    let ran = dump([OsStr::new("verify"), scratch.path().as_os_str()]).expect_exit(2);
-    assert!(ran.err.contains("streams/1/topics"), "{ran:?}");
+    let output = dump([OsStr::new("verify"), scratch.path().as_os_str()]).expect_exit(2);
+    assert!(output.err.contains("streams/1/topics"), "{output:?}");
 }

@@ -1,12 +1,12 @@
 //! Formatting flags never hide a row: every batch or message that was appended is printed.
 
-use crate::support::{Scratch, Segment, dump};
+use crate::support::{ScratchDir, Segment, dump};
 
 /// Tries every subset of the `show` flags that affect presentation and not selection (Kafka PR
 /// 4396).
 #[test]
 fn every_combination_of_flags_prints_every_row() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[3, 1, 7, 2]);
     let path = segment.write(&scratch, "p");
     let path = path.to_str().expect("UTF-8");
@@ -27,11 +27,11 @@ fn every_combination_of_flags_prints_every_row() {
                 args.extend_from_slice(payload);
             }
             args.push(path);
-            let ran = dump(&args).expect_exit(0);
-            assert_eq!(ran.out.lines().count(), if messages { 13 } else { 4 }, "{args:?}: {ran:?}");
+            let output = dump(&args).expect_exit(0);
+            assert_eq!(output.out.lines().count(), if messages { 13 } else { 4 }, "{args:?}: {output:?}");
             // The payloads are not UTF-8, which causes one warning in JSON.
             let is_lossy = args.contains(&"text") && args.contains(&"--ndjson");
-            assert_eq!(ran.err.lines().count(), usize::from(is_lossy), "{args:?}: {ran:?}");
+            assert_eq!(output.err.lines().count(), usize::from(is_lossy), "{args:?}: {output:?}");
         }
     }
 }

@@ -14,18 +14,18 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::Value;
 
 use crate::schema::assert_matches_schema;
-use crate::support::{Scratch, Segment, binary, direct_flags_of_open_logs, dump, with_path};
+use crate::support::{ScratchDir, Segment, dump_command, o_direct_flags_of_open_logs, dump, with_path};
 
 /// A running `follow` process, which is killed on drop.
-pub(crate) struct Follower {
+pub(crate) struct FollowProcess {
     child: Child,
     /// The process's standard output. A test takes it to close the pipe.
-    lines: Option<BufReader<ChildStdout>>,
+    stdout_reader: Option<BufReader<ChildStdout>>,
 }
 
-impl Follower {
-    pub(crate) fn start(partition: &Path, flags: &[&str]) -> Follower {
-        let mut child = binary()
+impl FollowProcess {
+    pub(crate) fn start(partition: &Path, flags: &[&str]) -> FollowProcess {
+        let mut child = dump_command()
             .args(["follow", "--ndjson", "--messages"])
             .args(flags)
             .arg(partition)
@@ -34,13 +34,13 @@ impl Follower {
             .spawn()
             .expect("it starts");
         let lines = child.stdout.take().map(BufReader::new);
-        Follower { child, lines }
+        FollowProcess { child, stdout_reader: lines }
     }
 
     /// Waits for the next output line and returns its offset.
-    fn next_offset(&mut self) -> u64 {
+    fn read_next_offset(&mut self) -> u64 {
         let mut line = String::new();
-        let lines = self.lines.as_mut().expect("a pipe");
+        let lines = self.stdout_reader.as_mut().expect("a pipe");
         let has_output = || !lines.buffer().is_empty() || ioctl_fionread(lines.get_ref()) != Ok(0);
         until("a line", has_output, |has_output| *has_output);
         lines.read_line(&mut line).expect("a line");
@@ -50,7 +50,7 @@ impl Follower {
 
     pub(crate) fn expect_offsets(&mut self, offsets: std::ops::Range<u64>) {
         for offset in offsets {
-            assert_eq!(self.next_offset(), offset);
+            assert_eq!(self.read_next_offset(), offset);
         }
     }
 
@@ -59,21 +59,21 @@ impl Follower {
     fn wait_for_two_polls(&self) {
         until(
             "a direct read",
-            || direct_flags_of_open_logs(&self.child),
+            || o_direct_flags_of_open_logs(&self.child),
             |logs| logs.contains(&true),
         );
-        let blocks = || {
+        let context_switches = || {
             let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()));
             let status = status.expect("it is not reaped");
             let count = status.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"));
             count.expect("a line").trim().parse::<u64>().expect("a number")
         };
-        let before = blocks();
-        until("two polls", blocks, |now| *now > before + 6);
+        let before = context_switches();
+        until("two polls", context_switches, |now| *now > before + 6);
     }
 
     /// Runs `work` while the program is stopped.
-    pub(crate) fn while_stopped(&self, work: impl FnOnce()) {
+    pub(crate) fn run_while_suspended(&self, work: impl FnOnce()) {
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::STOP).expect("a signal");
         waitpid(Some(pid), WaitOptions::UNTRACED).expect("it stops");
@@ -93,7 +93,7 @@ impl Follower {
     }
 }
 
-impl Drop for Follower {
+impl Drop for FollowProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -104,7 +104,7 @@ impl Drop for Follower {
 struct ActiveSegment {
     file: File,
     path: PathBuf,
-    written: usize,
+    written_bytes: usize,
 }
 
 impl ActiveSegment {
@@ -114,55 +114,55 @@ impl ActiveSegment {
         let file = File::create_new(&path).expect("created");
         flock(&file, FlockOperation::LockExclusive).expect("locked");
         file.set_len(1 << 20).expect("allocated");
-        ActiveSegment { file, path, written: 0 }
+        ActiveSegment { file, path, written_bytes: 0 }
     }
 
     /// Writes the bytes of `segment` from the end of the previous write up to position `to`.
-    fn write(&mut self, segment: &Segment, to: usize) {
+    fn write_up_to(&mut self, segment: &Segment, to: usize) {
         self.file
-            .write_all_at(&segment.bytes[self.written..to], self.written as u64)
+            .write_all_at(&segment.bytes[self.written_bytes..to], self.written_bytes as u64)
             .expect("written");
         self.file.sync_data().expect("synced");
-        self.written = to;
+        self.written_bytes = to;
     }
 
     fn seal(self) -> PathBuf {
-        self.file.set_len(self.written as u64).expect("cut");
+        self.file.set_len(self.written_bytes as u64).expect("cut");
         self.path
     }
 }
 
 #[test]
 fn new_messages_are_printed_across_segment_rolls() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let dir = scratch.path().join("partitions/0");
     let first = Segment::new(0, 0, &[2, 3, 1, 2]);
     let mut active = ActiveSegment::create(&dir, 0);
-    active.write(&first, first.batches[0].end);
-    let mut all = Follower::start(&dir, &["--from", "start"]);
-    let mut from_four = Follower::start(&dir, &["--from", "4"]);
+    active.write_up_to(&first, first.batch_ranges[0].end);
+    let mut all = FollowProcess::start(&dir, &["--from", "start"]);
+    let mut from_four = FollowProcess::start(&dir, &["--from", "4"]);
     all.expect_offsets(0..2);
     // A half-written batch is not printed, and is not lost once it is complete.
-    active.write(&first, first.batches[1].start + 100);
+    active.write_up_to(&first, first.batch_ranges[1].start + 100);
     all.wait_for_two_polls();
-    active.write(&first, first.batches[1].end);
+    active.write_up_to(&first, first.batch_ranges[1].end);
     all.expect_offsets(2..5);
     from_four.expect_offsets(4..5);
-    active.write(&first, first.bytes.len());
+    active.write_up_to(&first, first.bytes.len());
     let sealed = active.seal();
     let second = Segment::new(0, 8, &[1, 1]);
     let mut active = ActiveSegment::create(&dir, 8);
-    active.write(&second, second.bytes.len());
+    active.write_up_to(&second, second.bytes.len());
     all.expect_offsets(5..10);
     from_four.expect_offsets(5..10);
-    let mut tail = Follower::start(&dir, &[]);
+    let mut tail = FollowProcess::start(&dir, &[]);
     // Deleting an old segment affects no follower, including the one that started at the end.
     tail.wait_for_two_polls();
     fs::remove_file(sealed).expect("retention took it");
     let third = Segment::new(0, 10, &[2]);
     let sealed = active.seal();
     let mut active = ActiveSegment::create(&dir, 10);
-    active.write(&third, third.bytes.len());
+    active.write_up_to(&third, third.bytes.len());
     for follower in [&mut all, &mut from_four, &mut tail] {
         follower.expect_offsets(10..12);
     }
@@ -174,11 +174,11 @@ fn new_messages_are_printed_across_segment_rolls() {
 
 #[test]
 fn offsets_that_retention_deletes_before_they_are_read_are_reported() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let first = Segment::new(0, 0, &[2]).write(&scratch, ".");
-    let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
+    let mut follower = FollowProcess::start(scratch.path(), &["--from", "start"]);
     follower.expect_offsets(0..2);
-    follower.while_stopped(|| {
+    follower.run_while_suspended(|| {
         fs::remove_file(first).unwrap();
         Segment::new(0, 6, &[2]).write(&scratch, ".");
     });
@@ -189,14 +189,14 @@ fn offsets_that_retention_deletes_before_they_are_read_are_reported() {
 
 #[test]
 fn damage_in_a_sealed_segment_is_reported_even_without_a_batch_header() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut sealed = Segment::new(0, 0, &[2, 2]);
     sealed.bytes[..corelog_format::BATCH_HEADER_LEN].fill(0);
     let end = sealed.bytes.len();
     sealed.bytes.extend(b"garbage");
     sealed.write(&scratch, ".");
     Segment::new(0, 4, &[2]).write(&scratch, ".");
-    let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
+    let mut follower = FollowProcess::start(scratch.path(), &["--from", "start"]);
     follower.expect_offsets(2..6);
     let (code, err) = follower.interrupt();
     assert_eq!(code, Some(1));
@@ -205,17 +205,17 @@ fn damage_in_a_sealed_segment_is_reported_even_without_a_batch_header() {
 
 #[test]
 fn follow_restarts_at_offset_zero_after_a_purge() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let dir = scratch.path().join("partitions/0");
     let old = Segment::new(0, 0, &[2, 2]);
     let mut active = ActiveSegment::create(&dir, 0);
-    active.write(&old, old.bytes.len());
-    let mut follower = Follower::start(&dir, &["--from", "start"]);
+    active.write_up_to(&old, old.bytes.len());
+    let mut follower = FollowProcess::start(&dir, &["--from", "start"]);
     follower.expect_offsets(0..4);
     fs::remove_file(active.seal()).expect("removed");
     let new = Segment::new(0, 0, &[3]);
     let mut active = ActiveSegment::create(&dir, 0);
-    active.write(&new, new.bytes.len());
+    active.write_up_to(&new, new.bytes.len());
     follower.expect_offsets(0..3);
     let (code, err) = follower.interrupt();
     assert!(code == Some(0) && err.contains("restarting at offset 0"), "{err}");
@@ -223,13 +223,13 @@ fn follow_restarts_at_offset_zero_after_a_purge() {
 
 #[test]
 fn persistent_damage_is_reported_and_skipped() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let dir = scratch.path().join("partitions/0");
     let mut segment = Segment::new(0, 0, &[2, 2, 2]);
-    segment.bytes[segment.batches[1].start + 300] ^= 1;
+    segment.bytes[segment.batch_ranges[1].start + 300] ^= 1;
     let mut active = ActiveSegment::create(&dir, 0);
-    active.write(&segment, segment.bytes.len());
-    let mut follower = Follower::start(&dir, &["--from", "start"]);
+    active.write_up_to(&segment, segment.bytes.len());
+    let mut follower = FollowProcess::start(&dir, &["--from", "start"]);
     follower.expect_offsets(0..2);
     follower.expect_offsets(4..6);
     let (code, err) = follower.interrupt();
@@ -239,23 +239,23 @@ fn persistent_damage_is_reported_and_skipped() {
 /// `follow` must notice the closed pipe without waiting for another message to print.
 #[test]
 fn a_closed_pipe_ends_an_idle_follow() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let dir = scratch.path().join("partitions/0");
     let segment = Segment::new(0, 0, &[2]);
     let mut active = ActiveSegment::create(&dir, 0);
-    active.write(&segment, segment.bytes.len());
-    let mut follower = Follower::start(&dir, &["--from", "start"]);
+    active.write_up_to(&segment, segment.bytes.len());
+    let mut follower = FollowProcess::start(&dir, &["--from", "start"]);
     follower.expect_offsets(0..2);
     follower.wait_for_two_polls();
     assert!(follower.child.try_wait().expect("asked").is_none(), "an open pipe does not end it");
-    drop(follower.lines.take());
+    drop(follower.stdout_reader.take());
     let status = until("it ends", || follower.child.try_wait().expect("asked"), Option::is_some);
     assert_eq!(status.and_then(|status| status.code()), Some(0));
 }
 
 #[test]
 fn follow_output_matches_its_schemas() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let dir = scratch.path().join("partitions/0");
     Segment::new(0, 0, &[2, 2]).write(&scratch, "partitions/0");
     let limit = ["follow", "--ndjson", "--from", "start", "--limit", "2"];
@@ -269,11 +269,11 @@ fn follow_output_matches_its_schemas() {
 
 #[test]
 fn follow_exits_at_its_limit_and_rejects_invalid_arguments() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let dir = scratch.path().join("partitions/0");
     Segment::new(0, 0, &[2, 2]).write(&scratch, "partitions/0");
-    let ran = dump(with_path(&["follow", "--from", "1", "--limit", "2", "--messages"], &dir));
-    assert_eq!(ran.expect_exit(0).out.lines().count(), 2);
+    let output = dump(with_path(&["follow", "--from", "1", "--limit", "2", "--messages"], &dir));
+    assert_eq!(output.expect_exit(0).out.lines().count(), 2);
     assert_eq!(
         dump(with_path(&["follow", "--from", "0", "--limit", "0"], &dir)).expect_exit(0).out,
         ""
@@ -284,12 +284,12 @@ fn follow_exits_at_its_limit_and_rejects_invalid_arguments() {
 
 #[test]
 fn following_a_topic_includes_newly_added_partitions() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let write =
         |id, base| Segment::new(id, base, &[2]).write(&scratch, &format!("partitions/{id}"));
     write(0, 0);
     write(1, 10);
-    let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
+    let mut follower = FollowProcess::start(scratch.path(), &["--from", "start"]);
     follower.expect_offsets(0..2);
     follower.expect_offsets(10..12);
     for (id, base) in [(1, 12), (2, 20), (0, 2)] {
@@ -301,18 +301,18 @@ fn following_a_topic_includes_newly_added_partitions() {
 
 #[test]
 fn follow_tolerates_a_segment_deleted_between_listing_and_opening() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let [first, _] = [0, 2].map(|base| Segment::new(0, base, &[2]).write(&scratch, "."));
     // The notices about these ignored files fill the stderr pipe, which blocks the program after it
     // has listed the directory.
     for number in 0..600 {
-        scratch.file(&format!("{number:x<250}"), b"");
+        scratch.write_file(&format!("{number:x<250}"), b"");
     }
-    let mut follower = Follower::start(scratch.path(), &["--from", "start", "--limit", "1"]);
+    let mut follower = FollowProcess::start(scratch.path(), &["--from", "start", "--limit", "1"]);
     let mut notices = BufReader::new(follower.child.stderr.take().unwrap()).lines();
     notices.next();
     fs::remove_file(first).unwrap();
     let notices: Vec<_> = notices.map(Result::unwrap).collect();
     assert!(follower.child.wait().unwrap().success(), "{:?}", notices.last());
-    assert!(follower.next_offset() <= 2);
+    assert!(follower.read_next_offset() <= 2);
 }

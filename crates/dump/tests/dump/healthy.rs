@@ -7,18 +7,18 @@ use std::path::Path;
 use corelog::consumers::ConsumerKey;
 use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
 use corelog_format::{index_file_name, segment_file_name};
-use corelog_testkit::{archive, copy_at_one_moment};
+use corelog_testkit::{archive, copy_consistent_snapshot};
 
 use crate::schema::assert_matches_schema;
-use crate::support::{RunOutput, Scratch, Segment, binary};
+use crate::support::{RunOutput, ScratchDir, Segment, dump_command};
 
 /// The data directory, relative to the scratch directory in which commands run. Its length is
 /// realistic, because it affects the width of the printed tables.
 const DATA_DIR: &str = "var/lib/corelog/production";
-const PARTITION: &str = "streams/0/topics/0/partitions/0";
+const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 const FIRST_PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 
-const ALARM_WORDS: &str = "missing stale bad broken corrupt damage torn lost invalid differ incomplete \
+const PROBLEM_WORDS: &str = "missing stale bad broken corrupt damage torn lost invalid differ incomplete \
                       fail finding warning error ignor needs";
 
 /// The commands that work on any data directory.
@@ -41,22 +41,22 @@ const READ_COMMANDS: &[&str] = &[
 /// refuses one whose journal has records.
 const REPAIR_COMMANDS: &[&str] = &["index rebuild", "repair"];
 
-fn run(scratch: &Scratch, words: &str) -> RunOutput {
-    let output = binary().current_dir(scratch.path()).args(words.split(' ')).output().unwrap();
+fn run_dump_in(scratch: &ScratchDir, words: &str) -> RunOutput {
+    let output = dump_command().current_dir(scratch.path()).args(words.split(' ')).output().unwrap();
     let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
     RunOutput { code: output.status.code(), out, err }
 }
 
-/// Runs the commands on `dir`, and asserts that each succeeds, prints none of the `ALARM_WORDS`,
+/// Runs the commands on `dir`, and asserts that each succeeds, prints none of the `PROBLEM_WORDS`,
 /// and prints no table wider than 120 columns.
-fn assert_no_alarm(state: &str, scratch: &Scratch, commands: &[&str], dir: &str) {
+fn assert_no_problem_reported(state: &str, scratch: &ScratchDir, commands: &[&str], dir: &str) {
     let mut faults = Vec::new();
     for command in commands {
-        let RunOutput { code, mut out, err } = run(scratch, &format!("{command} {dir}"));
+        let RunOutput { code, mut out, err } = run_dump_in(scratch, &format!("{command} {dir}"));
         if command.starts_with("extract") {
             out.clear();
         }
-        let is_alarm = |word: &str| ALARM_WORDS.split(' ').any(|alarm| word.starts_with(alarm));
+        let is_alarm = |word: &str| PROBLEM_WORDS.split(' ').any(|alarm| word.starts_with(alarm));
         let alarm = out.lines().chain(err.lines()).find(|line| line.split(' ').any(is_alarm));
         // Batches and messages are printed one per line, however long that is.
         let is_table = !command.starts_with("show") && !command.ends_with("--messages");
@@ -68,7 +68,7 @@ fn assert_no_alarm(state: &str, scratch: &Scratch, commands: &[&str], dir: &str)
     assert!(faults.is_empty(), "{state}, {dir}: {faults:#?}");
 }
 
-fn open(scratch: &Scratch, has_journal: bool) -> Engine {
+fn open_engine(scratch: &ScratchDir, has_journal: bool) -> Engine {
     let dir = scratch.path().join(DATA_DIR);
     fs::create_dir_all(&dir).unwrap();
     // Disable periodic syncs, so that unsynced data stays unsynced while the commands run.
@@ -96,8 +96,8 @@ fn write_three_segments(engine: &Engine) {
 
 #[test]
 fn no_command_reports_a_problem_for_a_running_killed_or_closed_engine_or_its_backup() {
-    type Prepare = fn(&Engine);
-    let states: [(&str, bool, Prepare); 5] = [
+    type EngineSetup = fn(&Engine);
+    let states: [(&str, bool, EngineSetup); 5] = [
         ("unsynced", false, |engine| {
             create_topic(engine);
             append(engine, 2, 5, Ack::Written);
@@ -120,12 +120,12 @@ fn no_command_reports_a_problem_for_a_running_killed_or_closed_engine_or_its_bac
         }),
     ];
     for (state, has_journal, prepare) in states {
-        let scratch = Scratch::new();
-        let engine = open(&scratch, has_journal);
+        let scratch = ScratchDir::new();
+        let engine = open_engine(&scratch, has_journal);
         prepare(&engine);
         fs::create_dir(scratch.path().join("killed")).unwrap();
-        copy_at_one_moment(&scratch.path().join(DATA_DIR), &scratch.path().join("killed"));
-        assert_no_alarm(state, &scratch, READ_COMMANDS, DATA_DIR);
+        copy_consistent_snapshot(&scratch.path().join(DATA_DIR), &scratch.path().join("killed"));
+        assert_no_problem_reported(state, &scratch, READ_COMMANDS, DATA_DIR);
         engine.client().backup(scratch.path().join("backup")).wait().unwrap();
         engine.close_blocking().unwrap();
         for dir in ["killed", DATA_DIR, "backup"] {
@@ -134,7 +134,7 @@ fn no_command_reports_a_problem_for_a_running_killed_or_closed_engine_or_its_bac
             } else {
                 REPAIR_COMMANDS
             };
-            assert_no_alarm(
+            assert_no_problem_reported(
                 state,
                 &scratch,
                 &[READ_COMMANDS, repairs, &["diff backup"]].concat(),
@@ -142,12 +142,12 @@ fn no_command_reports_a_problem_for_a_running_killed_or_closed_engine_or_its_bac
             );
         }
         if has_journal {
-            let diff = format!("diff killed/{PARTITION}");
-            assert_no_alarm(
+            let diff = format!("diff killed/{PARTITION_DIR}");
+            assert_no_problem_reported(
                 state,
                 &scratch,
                 &[&diff, "hex --offset 0"],
-                &format!("{DATA_DIR}/{PARTITION}"),
+                &format!("{DATA_DIR}/{PARTITION_DIR}"),
             );
         }
     }
@@ -163,17 +163,17 @@ fn no_command_reports_a_problem_for_the_directories_of_earlier_releases() {
         ("cluster", "broker", "format-5"),
         ("trimmed cluster", "broker", "format-6"),
     ] {
-        let scratch = Scratch::new();
+        let scratch = ScratchDir::new();
         let file = format!("../{crate_name}/tests/fixtures/{name}.tar.gz");
         archive::extract(&Path::new(env!("CARGO_MANIFEST_DIR")).join(file), scratch.path());
         for dir in ["closed", "killed"] {
             let has_records = (state, dir) == ("journaled", "killed");
             let repairs = if has_records { &REPAIR_COMMANDS[..1] } else { REPAIR_COMMANDS };
             let diff = format!("diff {dir}");
-            assert_no_alarm(state, &scratch, &[READ_COMMANDS, repairs, &[&diff]].concat(), dir);
+            assert_no_problem_reported(state, &scratch, &[READ_COMMANDS, repairs, &[&diff]].concat(), dir);
             if crate_name == "tier" {
                 let commands = ["bucket", "bucket --verify --segments"];
-                assert_no_alarm(state, &scratch, &commands, &format!("{dir}-bucket"));
+                assert_no_problem_reported(state, &scratch, &commands, &format!("{dir}-bucket"));
             }
         }
     }
@@ -181,60 +181,60 @@ fn no_command_reports_a_problem_for_the_directories_of_earlier_releases() {
 
 #[test]
 fn tables_with_large_offsets_fit_in_120_columns() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let dir = format!("{DATA_DIR}/streams/12/topics/345/partitions/678");
     let mut segment = Segment::new(678, 123_456_789_012, &[1000, 1000]);
     segment.bytes.resize(1 << 20, 0);
     segment.write(&scratch, &dir);
     let commands = ["ls", "verify", "stats", "index check", "hex --offset 123456789012"];
-    assert_no_alarm("large", &scratch, &commands, &dir);
+    assert_no_problem_reported("large", &scratch, &commands, &dir);
 }
 
 /// The test restores the oldest segment file after it was trimmed. A command sees the same state if
 /// retention runs while it lists the segments.
 #[test]
 fn segments_that_retention_is_deleting_are_not_a_loss() {
-    let scratch = Scratch::new();
-    let engine = open(&scratch, false);
+    let scratch = ScratchDir::new();
+    let engine = open_engine(&scratch, false);
     write_three_segments(&engine);
-    let oldest = scratch.path().join(DATA_DIR).join(PARTITION).join(segment_file_name(0));
+    let oldest = scratch.path().join(DATA_DIR).join(PARTITION_DIR).join(segment_file_name(0));
     let bytes = fs::read(&oldest).unwrap();
     engine.client().delete_segments(FIRST_PARTITION, 2).wait().unwrap();
     engine.close_blocking().unwrap();
     fs::write(oldest, bytes).unwrap();
-    let document = run(&scratch, &format!("verify --json {DATA_DIR}")).expect_exit(0).json();
+    let document = run_dump_in(&scratch, &format!("verify --json {DATA_DIR}")).expect_exit(0).json();
     assert_eq!(document["partitions"][0]["holes"], serde_json::json!([]));
-    assert_no_alarm("being trimmed", &scratch, &["ls", "index check"], DATA_DIR);
+    assert_no_problem_reported("being trimmed", &scratch, &["ls", "index check"], DATA_DIR);
 }
 
 #[test]
 fn a_consumer_offset_beyond_the_log_is_reported_unless_the_log_is_locked() {
-    let (scratch, copy) = (Scratch::new(), Scratch::new());
-    let engine = open(&scratch, false);
+    let (scratch, copy) = (ScratchDir::new(), ScratchDir::new());
+    let engine = open_engine(&scratch, false);
     create_topic(&engine);
     append(&engine, 1, 5, Ack::Durable);
-    let dir = scratch.path().join(DATA_DIR).join(PARTITION);
-    copy_at_one_moment(&dir, copy.path());
+    let dir = scratch.path().join(DATA_DIR).join(PARTITION_DIR);
+    copy_consistent_snapshot(&dir, copy.path());
     append(&engine, 1, 5, Ack::Durable);
     engine
         .client()
         .store_offset(FIRST_PARTITION, ConsumerKey::group(0), 1, Ack::Durable)
         .wait()
         .unwrap();
-    copy.file("consumer_offsets", &fs::read(dir.join("consumer_offsets")).unwrap());
-    assert!(run(&copy, "verify .").out.contains("finding: consumer offset 1 is stored"));
+    copy.write_file("consumer_offsets", &fs::read(dir.join("consumer_offsets")).unwrap());
+    assert!(run_dump_in(&copy, "verify .").out.contains("finding: consumer offset 1 is stored"));
     let log = fs::File::open(copy.path().join(segment_file_name(0))).unwrap();
     log.lock().unwrap();
-    assert_no_alarm("in use", &copy, &["verify"], ".");
+    assert_no_problem_reported("in use", &copy, &["verify"], ".");
 }
 
 #[test]
 fn only_the_active_segments_index_may_be_absent_or_short() {
-    let scratch = Scratch::new();
-    let engine = open(&scratch, false);
+    let scratch = ScratchDir::new();
+    let engine = open_engine(&scratch, false);
     write_three_segments(&engine);
     engine.close_blocking().unwrap();
-    let run = |command: &str| run(&scratch, &format!("{command} {DATA_DIR}/{PARTITION}"));
+    let run = |command: &str| run_dump_in(&scratch, &format!("{command} {DATA_DIR}/{PARTITION_DIR}"));
     for (base, content, word, in_json) in [
         (4, None, "pending", "missing"),
         (4, Some(&[][..]), "pending", "stale"),
@@ -243,8 +243,8 @@ fn only_the_active_segments_index_may_be_absent_or_short() {
         (2, None, "missing", "missing"),
         (2, Some(&[]), "stale", "stale"),
     ] {
-        let path = scratch.path().join(DATA_DIR).join(PARTITION).join(index_file_name(base));
-        let sound = fs::read(&path).unwrap();
+        let path = scratch.path().join(DATA_DIR).join(PARTITION_DIR).join(index_file_name(base));
+        let intact = fs::read(&path).unwrap();
         content.map_or_else(|| fs::remove_file(&path), |it| fs::write(&path, it)).unwrap();
         let code = i32::from(word != "pending");
         for (command, schema, list, code) in [
@@ -261,60 +261,60 @@ fn only_the_active_segments_index_may_be_absent_or_short() {
         }
         run("repair").expect_exit(code);
         run("index rebuild --apply").expect_exit(0);
-        assert_eq!(fs::read(&path).unwrap(), sound);
+        assert_eq!(fs::read(&path).unwrap(), intact);
     }
 }
 
 #[test]
 fn diff_distinguishes_retention_and_new_messages_from_a_loss() {
-    let scratch = Scratch::new();
-    let engine = open(&scratch, false);
+    let scratch = ScratchDir::new();
+    let engine = open_engine(&scratch, false);
     write_three_segments(&engine);
     engine.client().backup(scratch.path().join("backup")).wait().unwrap();
     engine.client().delete_segments(FIRST_PARTITION, 1).wait().unwrap();
     append(&engine, 2, 5, Ack::Durable);
     engine.close_blocking().unwrap();
-    let levels = ["", PARTITION].map(|dir| format!("{DATA_DIR}/{dir} backup/{dir}"));
+    let levels = ["", PARTITION_DIR].map(|dir| format!("{DATA_DIR}/{dir} backup/{dir}"));
     for paths in &levels {
-        let ran = run(&scratch, &format!("diff {paths}")).expect_exit(1);
-        let lines: Vec<_> = ran.out.lines().collect();
-        assert!(lines[0].ends_with("0 to 1 are only in B (A no longer retains them)"), "{ran:?}");
-        assert!(lines[1].ends_with("5 to 6 are only in A (B ends before them)"), "{ran:?}");
-        assert!(lines[2].starts_with("all 3 compared messages match"), "{ran:?}");
-        assert!(ran.err.contains("not compared: names, settings, users"), "{ran:?}");
-        assert_no_alarm("trimmed", &scratch, &["diff --shared"], paths);
-        let document = run(&scratch, &format!("diff --json {paths}")).json();
+        let output = run_dump_in(&scratch, &format!("diff {paths}")).expect_exit(1);
+        let lines: Vec<_> = output.out.lines().collect();
+        assert!(lines[0].ends_with("0 to 1 are only in B (A no longer retains them)"), "{output:?}");
+        assert!(lines[1].ends_with("5 to 6 are only in A (B ends before them)"), "{output:?}");
+        assert!(lines[2].starts_with("all 3 compared messages match"), "{output:?}");
+        assert!(output.err.contains("not compared: names, settings, users"), "{output:?}");
+        assert_no_problem_reported("trimmed", &scratch, &["diff --shared"], paths);
+        let document = run_dump_in(&scratch, &format!("diff --json {paths}")).json();
         assert_matches_schema(&document, "diff");
         assert!(document["equal"] == false && document["shared_equal"] == true, "{document}");
     }
     for (dir, base) in [(DATA_DIR, 2), (DATA_DIR, 4), ("backup", 4)] {
-        let log = scratch.path().join(dir).join(PARTITION).join(segment_file_name(base));
+        let log = scratch.path().join(dir).join(PARTITION_DIR).join(segment_file_name(base));
         let aside = scratch.path().join("aside");
         fs::rename(&log, &aside).unwrap();
         for paths in &levels {
-            let ran = run(&scratch, &format!("diff --shared {paths}")).expect_exit(1);
-            assert!(ran.out.contains("logs differ") && ran.err.contains("missing"), "{ran:?}");
+            let output = run_dump_in(&scratch, &format!("diff --shared {paths}")).expect_exit(1);
+            assert!(output.out.contains("logs differ") && output.err.contains("missing"), "{output:?}");
         }
         fs::rename(aside, log).unwrap();
     }
     // Without the manifest, a trimmed log cannot be distinguished from one that has lost its first
     // segment.
-    let dir = scratch.path().join(DATA_DIR).join(PARTITION);
+    let dir = scratch.path().join(DATA_DIR).join(PARTITION_DIR);
     fs::remove_file(dir.join("manifest")).unwrap();
     for paths in &levels {
-        let ran = run(&scratch, &format!("diff --shared {paths}")).expect_exit(1);
-        assert!(ran.out.contains("0 to 1 are only in B\n"), "{ran:?}");
+        let output = run_dump_in(&scratch, &format!("diff --shared {paths}")).expect_exit(1);
+        assert!(output.out.contains("0 to 1 are only in B\n"), "{output:?}");
     }
     fs::remove_dir_all(dir).unwrap();
-    let ran = run(&scratch, &format!("diff --shared {DATA_DIR} backup")).expect_exit(1);
-    assert!(ran.out.contains("(A has no such partition)"), "{ran:?}");
+    let output = run_dump_in(&scratch, &format!("diff --shared {DATA_DIR} backup")).expect_exit(1);
+    assert!(output.out.contains("(A has no such partition)"), "{output:?}");
 }
 
 #[test]
-fn different_messages_at_shared_offsets_are_a_difference() {
-    let scratch = Scratch::new();
+fn diff_reports_offsets_at_which_two_logs_hold_different_messages() {
+    let scratch = ScratchDir::new();
     Segment::new(0, 0, &[2, 2]).write(&scratch, "a");
     Segment::new(0, 2, &[3]).write(&scratch, "b");
-    let out = run(&scratch, "diff --shared a b").expect_exit(1).out;
+    let out = run_dump_in(&scratch, "diff --shared a b").expect_exit(1).out;
     assert!(out.contains("offsets 2 to 3 differ") && !out.contains("base_offset"), "{out}");
 }

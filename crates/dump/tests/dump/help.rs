@@ -1,7 +1,7 @@
 //! Tests the program's built-in documentation: shell completions, manual pages, and help with an
 //! example for each command.
 
-use crate::support::{binary, dump};
+use crate::support::{dump_command, dump};
 
 /// The command-line words of every command.
 const COMMANDS: [&[&str]; 20] = [
@@ -48,7 +48,7 @@ fn every_command_has_help_with_an_example_and_a_manual_page() {
 fn help_wraps_to_the_terminal() {
     for words in COMMANDS.into_iter().chain([&[][..]]) {
         for (flag, columns) in [("-h", 80), ("--help", 80), ("--help", 300)] {
-            let mut command = binary();
+            let mut command = dump_command();
             let output = command.args(words).arg(flag).env("COLUMNS", columns.to_string()).output();
             let help = String::from_utf8(output.unwrap().stdout).unwrap();
             let widest = help.lines().map(|line| line.chars().count()).max().unwrap();

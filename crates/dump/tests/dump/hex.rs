@@ -8,9 +8,9 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::support::{RunOutput, Scratch, Segment, binary, dump, recorded_partition, with_path};
+use crate::support::{RunOutput, ScratchDir, Segment, dump_command, dump, iggy_fixture_partition, with_path};
 
-fn hex(args: &[&str], path: &Path) -> RunOutput {
+fn run_hex(args: &[&str], path: &Path) -> RunOutput {
     dump(with_path(&[&["hex"], args].concat(), path))
 }
 
@@ -21,12 +21,12 @@ fn fields_named<'a>(document: &'a Value, name: &str) -> Vec<&'a Value> {
 
 #[test]
 fn a_message_is_found_by_offset_or_by_byte_position() {
-    let real = recorded_partition();
+    let real = iggy_fixture_partition();
     let shown = dump(with_path(&["show", "--messages", "--ndjson", "--offset", "23"], &real));
     let message = shown.expect_exit(0).json_lines().remove(0);
     for all in [&[][..], &["--all"]] {
         let args = [&["--json", "--offset", "23"], all].concat();
-        let document = hex(&args, &real).expect_exit(0).json();
+        let document = run_hex(&args, &real).expect_exit(0).json();
         assert_eq!(document["schema"], 1);
         assert_eq!(document["position"], message["batch_position"]);
         let ids: Vec<&str> = fields_named(&document, "id")
@@ -43,28 +43,28 @@ fn a_message_is_found_by_offset_or_by_byte_position() {
         );
     }
     // The position of a byte in its payload finds the same message.
-    let document = hex(&["--json", "--offset", "23"], &real).expect_exit(0).json();
+    let document = run_hex(&["--json", "--offset", "23"], &real).expect_exit(0).json();
     let at = fields_named(&document, "payload")[0]["position"].as_u64().expect("a number") + 1;
-    let by_byte = hex(&["--json", "--at", &at.to_string()], &real).expect_exit(0);
+    let by_byte = run_hex(&["--json", "--at", &at.to_string()], &real).expect_exit(0);
     assert_eq!(by_byte.json(), document);
 }
 
 #[test]
 fn the_damaged_field_is_marked() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let good = Segment::new(3, 100, &[2, 2, 2]);
-    let second = good.batches[1].clone();
+    let second = good.batch_ranges[1].clone();
     let assert_marked = |change: &dyn Fn(&mut [u8]), field_name: &str| {
         let mut segment = good.clone();
         change(&mut segment.bytes[second.clone()]);
         let path = segment.write(&scratch, "partitions/3");
         for args in [["--json", "--offset", "102"], ["--json", "--at", &second.start.to_string()]] {
-            let ran = hex(&args, &path).expect_exit(1);
-            assert!(ran.err.contains("damage at"), "{ran:?}");
-            let document = ran.json();
+            let output = run_hex(&args, &path).expect_exit(1);
+            assert!(output.err.contains("damage at"), "{output:?}");
+            let document = output.json();
             assert_eq!(document["position"], second.start as u64);
             let marked = fields_named(&document, field_name);
-            assert!(marked.iter().any(|field| field["wrong"].is_string()), "{field_name}: {ran:?}");
+            assert!(marked.iter().any(|field| field["wrong"].is_string()), "{field_name}: {output:?}");
         }
     };
     // Damage to header fields, checksums and reserved bytes.
@@ -84,12 +84,12 @@ fn the_damaged_field_is_marked() {
     let other = crate::support::batch(9, 102, 1, &[b"x".to_vec()]);
     drop(misplaced.bytes.splice(second.clone(), other));
     let path = misplaced.write(&scratch, "partitions/3");
-    let document = hex(&["--json", "--offset", "102"], &path).expect_exit(1).json();
+    let document = run_hex(&["--json", "--offset", "102"], &path).expect_exit(1).json();
     let wrong = fields_named(&document, "partition_id")[0]["wrong"].as_str().expect("marked");
     assert!(wrong.contains("expected 3, found 9"), "{wrong}");
     assert_marked(&|batch| batch.fill(0xA5), "batch_length");
     // The text output marks damage with carets, even without colours.
-    let text = hex(&["--at", &second.start.to_string()], &scratch.path().join("partitions/3"));
+    let text = run_hex(&["--at", &second.start.to_string()], &scratch.path().join("partitions/3"));
     assert!(text.expect_exit(1).out.contains("^^ ^^ ^^ ^^ ^^ ^^ ^^ ^^"));
 }
 
@@ -97,9 +97,9 @@ fn the_damaged_field_is_marked() {
 /// it.
 #[test]
 fn the_requested_batch_is_shown_among_several_damaged_ones() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(3, 100, &[2, 2, 2, 2]);
-    let batches = segment.batches.clone();
+    let batches = segment.batch_ranges.clone();
     for batch in &batches[1..3] {
         segment.bytes[batch.start + 310] ^= 1;
     }
@@ -108,9 +108,9 @@ fn the_requested_batch_is_shown_among_several_damaged_ones() {
         let by_offset = offsets.map(|offset| ["--offset".to_string(), offset.to_string()]);
         let by_byte = [batch.start, batch.end - 1].map(|at| ["--at".to_string(), at.to_string()]);
         for [flag, value] in by_offset.into_iter().chain(by_byte) {
-            let ran = hex(&["--json", &flag, &value], &path).expect_exit(1);
-            assert!(ran.err.contains(&format!("damage at {}", batches[1].start)), "{ran:?}");
-            let document = ran.json();
+            let output = run_hex(&["--json", &flag, &value], &path).expect_exit(1);
+            assert!(output.err.contains(&format!("damage at {}", batches[1].start)), "{output:?}");
+            let document = output.json();
             assert_eq!(document["position"], batch.start as u64, "{flag} {value}");
             assert!(
                 fields_named(&document, "checksum").iter().any(|field| field["wrong"].is_string())
@@ -121,56 +121,56 @@ fn the_requested_batch_is_shown_among_several_damaged_ones() {
 
 #[test]
 fn a_missing_or_ambiguous_target_is_an_error() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2, 2]);
     let path = segment.write(&scratch, "p");
     for args in [["--offset", "4"], ["--at", "1000000"]] {
-        let ran = hex(&args, &path).expect_exit(2);
-        assert!(ran.out.is_empty() && ran.err.contains(args[1]), "{ran:?}");
+        let output = run_hex(&args, &path).expect_exit(2);
+        assert!(output.out.is_empty() && output.err.contains(args[1]), "{output:?}");
     }
     // With two segments, a byte position is ambiguous.
     Segment::new(0, 4, &[1]).write(&scratch, "p");
     assert!(
-        hex(&["--at", "0"], &scratch.path().join("p"))
+        run_hex(&["--at", "0"], &scratch.path().join("p"))
             .expect_exit(2)
             .err
             .contains("a single segment file")
     );
-    hex(&["--offset", "4"], &scratch.path().join("p")).expect_exit(0);
+    run_hex(&["--offset", "4"], &scratch.path().join("p")).expect_exit(0);
     for args in [&[][..], &["--offset", "1", "--at", "1"]] {
-        assert!(hex(args, &path).expect_exit(2).err.contains("--offset"));
+        assert!(run_hex(args, &path).expect_exit(2).err.contains("--offset"));
     }
 }
 
 #[test]
 fn index_entries_and_manifest_slots_are_annotated() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2, 2, 2]);
     let index = segment.write(&scratch, "p").with_extension("index");
-    let document = hex(&["--json", "--at", "47"], &index).expect_exit(0).json();
+    let document = run_hex(&["--json", "--at", "47"], &index).expect_exit(0).json();
     assert_eq!(document["position"], 24);
     assert_eq!(fields_named(&document, "base_offset")[0]["value"], "2");
     assert_eq!(
         fields_named(&document, "position")[0]["value"],
-        segment.batches[1].start.to_string()
+        segment.batch_ranges[1].start.to_string()
     );
-    let manifest = scratch.file("p/manifest", &segment.manifest_at(77));
-    let document = hex(&["--json", "--at", "0"], &manifest).expect_exit(0).json();
+    let manifest = scratch.write_file("p/manifest", &segment.manifest_with_mark_at(77));
+    let document = run_hex(&["--json", "--at", "0"], &manifest).expect_exit(0).json();
     assert_eq!(fields_named(&document, "mark_position")[0]["value"], "77");
-    hex(&["--at", "9999"], &manifest).expect_exit(2);
+    run_hex(&["--at", "9999"], &manifest).expect_exit(2);
 }
 
 /// The batch is read before it is printed, so truncating the file meanwhile causes neither zeros in
 /// the output nor an error.
 #[test]
 fn truncation_during_printing_does_not_change_the_output() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[]);
     segment.push(0, &[vec![0xA7; 400_000], vec![0xB8; 400_000]]);
     let path = segment.write(&scratch, "p");
     let args = ["--all", "--offset", "1"];
-    let undisturbed = hex(&args, &path).expect_exit(0);
-    let mut child = binary()
+    let undisturbed = run_hex(&args, &path).expect_exit(0);
+    let mut child = dump_command()
         .args(with_path(&[&["hex"], &args[..]].concat(), &path))
         .stdout(Stdio::piped())
         .spawn()

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::support::{RunOutput, Scratch, Segment, binary, dump, with_path};
+use crate::support::{RunOutput, ScratchDir, Segment, dump_command, dump, with_path};
 
 /// Commands that cover every way of reading a file.
 const COMMANDS: [&[&str]; 9] = [
@@ -23,7 +23,7 @@ const COMMANDS: [&[&str]; 9] = [
 /// Runs the program after the shell commands in `setup`, and asserts that it did not read the hole.
 /// Reading a tebibyte would show up in the bytes read or, with mmap, as over 500,000 page faults
 /// even with huge pages.
-fn run_skipping_holes(setup: &str, args: &[&str], path: &Path) -> RunOutput {
+fn run_and_assert_holes_not_read(setup: &str, args: &[&str], path: &Path) -> RunOutput {
     // The shell's counters include those of the children that it has waited for.
     let script = format!(
         "({setup} exec \"$@\"); code=$?
@@ -37,29 +37,29 @@ fn run_skipping_holes(setup: &str, args: &[&str], path: &Path) -> RunOutput {
         .output()
         .expect("it runs");
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    let ran = RunOutput {
+    let run_output = RunOutput {
         code: output.status.code(),
         out: text(&output.stdout),
         err: text(&output.stderr),
     };
-    let mut counts = ran.err.lines().rev().map(|line| line.parse::<u64>().expect(&ran.err));
+    let mut counts = run_output.err.lines().rev().map(|line| line.parse::<u64>().expect(&run_output.err));
     let (faults, bytes) = (counts.next().expect("faults"), counts.next().expect("bytes"));
     assert!(faults < 100_000 && bytes < 1 << 30, "{args:?}: {faults} faults, {bytes} bytes read");
-    ran
+    run_output
 }
 
 #[test]
 fn a_trailing_hole_of_a_tebibyte_is_not_read() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let path = Segment::new(0, 0, &[2, 2]).write(&scratch, "p");
     File::options().write(true).open(&path).and_then(|f| f.set_len(1 << 40)).expect("sparse");
     for command in COMMANDS {
         for flags in [&[][..], &["--no-mmap"], &["--direct"]] {
             // A mapping needs a tebibyte of address space, so the limit applies only without mmap.
             let setup = if flags.is_empty() { "" } else { "ulimit -v 65536 &&" };
-            let ran = run_skipping_holes(setup, &[command, flags].concat(), &path);
-            assert_eq!(ran.code, Some(0), "{command:?} {flags:?}: {ran:?}");
-            assert!(!ran.out.is_empty());
+            let output = run_and_assert_holes_not_read(setup, &[command, flags].concat(), &path);
+            assert_eq!(output.code, Some(0), "{command:?} {flags:?}: {output:?}");
+            assert!(!output.out.is_empty());
         }
     }
     let diff =
@@ -70,13 +70,13 @@ fn a_trailing_hole_of_a_tebibyte_is_not_read() {
 /// The search for a valid batch after the garbage must not scan the whole tebibyte.
 #[test]
 fn garbage_before_a_tebibyte_hole_is_reported_as_damage() {
-    let scratch = Scratch::new();
-    let path = scratch.file("00000000000000000000.log", &[0xA5; 5000]);
+    let scratch = ScratchDir::new();
+    let path = scratch.write_file("00000000000000000000.log", &[0xA5; 5000]);
     File::options().write(true).open(&path).and_then(|f| f.set_len(1 << 40)).expect("sparse");
     for command in COMMANDS {
-        let ran = dump(with_path(command, &path));
-        assert_eq!(ran.code, Some(1), "{command:?}: {ran:?}");
-        assert!(!ran.err.contains("panicked"));
+        let output = dump(with_path(command, &path));
+        assert_eq!(output.code, Some(1), "{command:?}: {output:?}");
+        assert!(!output.err.contains("panicked"));
     }
     let diff =
         dump([std::ffi::OsStr::new("diff"), path.as_os_str(), path.as_os_str()]).expect_exit(0);
@@ -86,7 +86,7 @@ fn garbage_before_a_tebibyte_hole_is_reported_as_damage() {
 /// The hole itself must not be read.
 #[test]
 fn a_batch_after_a_huge_hole_is_found() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2, 2]);
     let path = segment.write(&scratch, "p");
     let later_batch = Segment::new(0, 4, &[2]).bytes;
@@ -94,25 +94,25 @@ fn a_batch_after_a_huge_hole_is_found() {
     std::os::unix::fs::FileExt::write_all_at(&file, &later_batch, 1 << 39).expect("written");
     file.set_len(1 << 40).expect("sparse");
     for command in COMMANDS {
-        let ran = run_skipping_holes("", command, &path);
+        let output = run_and_assert_holes_not_read("", command, &path);
         // A command that reaches the hole reports it as damage.
-        assert!(ran.code < Some(2) && !ran.err.contains("panicked"), "{command:?}: {ran:?}");
+        assert!(output.code < Some(2) && !output.err.contains("panicked"), "{command:?}: {output:?}");
     }
-    let ran = dump(with_path(&["show", "--ndjson"], &path)).expect_exit(1);
-    assert_eq!(ran.json_lines().len(), 3, "{ran:?}");
+    let output = dump(with_path(&["show", "--ndjson"], &path)).expect_exit(1);
+    assert_eq!(output.json_lines().len(), 3, "{output:?}");
 }
 
 /// The file is truncated while the program is blocked on its output.
 #[test]
 fn truncation_during_a_read_is_an_error_if_mapped_and_damage_otherwise() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[]);
     while segment.bytes.len() < 8 << 20 {
         segment.push(0, &vec![vec![b'x'; 100]; 10]);
     }
     for flags in [&[][..], &["--no-mmap"], &["--direct"]] {
         let path = segment.write(&scratch, "p");
-        let mut child = binary()
+        let mut child = dump_command()
             .args(["show", "--messages", "--ndjson"])
             .args(flags)
             .arg(&path)
@@ -139,7 +139,7 @@ fn truncation_during_a_read_is_an_error_if_mapped_and_damage_otherwise() {
         // damage, and no message is printed twice.
         assert_eq!(output.status.code(), Some(1), "{flags:?}: {err}");
         assert_eq!(err.matches("damage at").count(), 1, "{flags:?}: {err}");
-        let whole = segment.batches.iter().filter(|batch| batch.end <= 3 << 20).count();
+        let whole = segment.batch_ranges.iter().filter(|batch| batch.end <= 3 << 20).count();
         let offsets: Vec<u64> = String::from_utf8(lines)
             .expect("UTF-8")
             .lines()
@@ -154,7 +154,7 @@ fn truncation_during_a_read_is_an_error_if_mapped_and_damage_otherwise() {
 
 #[test]
 fn direct_reads_give_the_same_output() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let path = Segment::new(0, 0, &[2, 3, 4, 5]).write(&scratch, "p");
     for command in COMMANDS {
         let plain = dump(with_path(command, &path)).expect_exit(0);

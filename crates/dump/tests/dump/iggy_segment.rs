@@ -5,13 +5,13 @@ use std::ffi::OsStr;
 use corelog_format::segment_file_name;
 use serde_json::json;
 
-use crate::support::{dump, recorded_partition, verify_one};
+use crate::support::{dump, iggy_fixture_partition, verify_single_segment};
 
 #[test]
-fn the_recorded_segment_verifies_as_clean() {
-    let report = verify_one(&recorded_partition(), 0);
+fn a_segment_written_by_iggy_verifies_as_clean() {
+    let report = verify_single_segment(&iggy_fixture_partition(), 0);
     let expected = json!({
-        "path": recorded_partition().join(segment_file_name(0)),
+        "path": iggy_fixture_partition().join(segment_file_name(0)),
         "verdict": "clean", "batches": 20, "messages": 1548, "first_offset": 0,
         "last_offset": 1547, "bytes": 705_197, "zero_tail": 0, "index": "ok",
         "findings": [], "faults": [], "level": "full",
@@ -23,21 +23,21 @@ fn the_recorded_segment_verifies_as_clean() {
 }
 
 #[test]
-fn ls_reports_the_recorded_segments_offsets_and_counts() {
-    let ran = dump([OsStr::new("ls"), OsStr::new("--wide"), recorded_partition().as_os_str()])
+fn ls_reports_the_offsets_and_counts_of_a_segment_written_by_iggy() {
+    let output = dump([OsStr::new("ls"), OsStr::new("--wide"), iggy_fixture_partition().as_os_str()])
         .expect_exit(0);
-    let line = ran.out.lines().nth(1).expect("a line below the title");
+    let line = output.out.lines().nth(1).expect("a line below the title");
     let words: Vec<&str> = line.split_whitespace().collect();
     assert_eq!(words[..2], ["0", "1547"]);
     assert_eq!(words[2..4], ["2026-11-29T20:22:24.844316Z", "2026-11-29T20:22:26.106923Z"]);
     assert_eq!(words[4..10], ["705197", "20", "1548", "ok", "-", "active"]);
-    assert!(words[10].ends_with("00000000000000000000.log") && ran.err.is_empty(), "{ran:?}");
+    assert!(words[10].ends_with("00000000000000000000.log") && output.err.is_empty(), "{output:?}");
 }
 
 /// With any combination of flags, there is one line per batch or message (Kafka PR 4396).
 #[test]
 fn show_prints_every_batch_or_message_with_any_flags() {
-    let partition = recorded_partition();
+    let partition = iggy_fixture_partition();
     for (flags, lines) in [
         (&[][..], 20),
         (&["--ndjson"][..], 20),
@@ -49,8 +49,8 @@ fn show_prints_every_batch_or_message_with_any_flags() {
         (&["--limit", "0"][..], 0),
     ] {
         let args = ["show"].iter().chain(flags).map(OsStr::new).chain([partition.as_os_str()]);
-        let ran = dump(args).expect_exit(0);
-        assert_eq!(ran.out.lines().count(), lines, "{flags:?}");
-        assert!(ran.err.is_empty(), "{ran:?}");
+        let output = dump(args).expect_exit(0);
+        assert_eq!(output.out.lines().count(), lines, "{flags:?}");
+        assert!(output.err.is_empty(), "{output:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! An option that has no effect causes a warning, and changes neither the output nor the exit code.
 
-use crate::names::{populated_engine, run};
-use crate::support::{Scratch, Segment, dump, dump_with_input, with_path};
+use crate::names::{populated_engine, run_dump_on};
+use crate::support::{ScratchDir, Segment, dump, dump_with_input, with_path};
 
 #[test]
 fn an_option_without_effect_causes_a_warning_with_advice() {
@@ -22,12 +22,12 @@ fn an_option_without_effect_causes_a_warning_with_advice() {
         ("index check", "--color always", "omit"),
         ("repair", "--direct", "verify --direct"),
     ] {
-        let plain = run(&data, command).expect_exit(0);
-        let ran = run(&data, &format!("{command} {option}")).expect_exit(0);
+        let plain = run_dump_on(&data, command).expect_exit(0);
+        let output = run_dump_on(&data, &format!("{command} {option}")).expect_exit(0);
         let warning = format!("warning: {} ", option.split(' ').next().unwrap());
-        let line = ran.err.lines().find(|line| line.contains(&warning));
-        assert!(line.is_some_and(|line| line.contains(advice)), "{command} {option}: {}", ran.err);
-        assert!(ran.out == plain.out && !plain.err.contains("warning"), "{command} {option}");
+        let line = output.err.lines().find(|line| line.contains(&warning));
+        assert!(line.is_some_and(|line| line.contains(advice)), "{command} {option}: {}", output.err);
+        assert!(output.out == plain.out && !plain.err.contains("warning"), "{command} {option}");
     }
     for command in [
         "extract --format ndjson --payload text",
@@ -37,7 +37,7 @@ fn an_option_without_effect_causes_a_warning_with_advice() {
         "show -i --not-grep x --wide --color always --direct",
         "verify --json --color never --no-mmap",
     ] {
-        assert_eq!(run(&data, command).expect_exit(0).err, "", "{command}");
+        assert_eq!(run_dump_on(&data, command).expect_exit(0).err, "", "{command}");
     }
     assert!(dump(["--direct", "schema", "ls"]).expect_exit(0).err.contains("warning: --direct"));
     let piped = dump_with_input(["show", "--direct", "-"], &Segment::new(0, 0, &[1]).bytes);
@@ -46,7 +46,7 @@ fn an_option_without_effect_causes_a_warning_with_advice() {
 
 #[test]
 fn extract_reports_options_that_its_format_cannot_honour() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let log = Segment::new(0, 0, &[3, 3]).write(&scratch, "p");
     let err =
         |flags: &[&str]| dump(with_path(&[&["extract"], flags].concat(), &log)).expect_exit(0).err;

@@ -9,7 +9,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use crate::schema::assert_matches_schema;
-use crate::support::{Scratch, Segment, binary, dump, dump_with_input, with_path};
+use crate::support::{ScratchDir, Segment, dump_command, dump, dump_with_input, with_path};
 
 pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -19,13 +19,13 @@ pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn plain_gzipped_and_piped_segments_give_the_same_output() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     // This partition id begins with the gzip signature.
     let mut segment = Segment::new(0x08_8b1f, 5, &[2, 3, 1]);
     segment.bytes.resize(1 << 20, 0);
     let (front, back) = segment.bytes.split_at(700);
     let forms = [segment.bytes.clone(), gzip(&segment.bytes), [gzip(front), gzip(back)].concat()];
-    let plain = scratch.file("plain.log", &segment.bytes);
+    let plain = scratch.write_file("plain.log", &segment.bytes);
     for args in [
         &["show", "--messages", "--reverse"][..],
         &["ls", "--json"],
@@ -35,17 +35,17 @@ fn plain_gzipped_and_piped_segments_give_the_same_output() {
         &["extract"],
         &["diff", plain.to_str().unwrap()],
     ] {
-        let expected = dump(with_path(args, &plain)).expect_exit(0).unwrapped_output();
+        let expected = dump(with_path(args, &plain)).expect_exit(0).stdout_without_line_wraps();
         let expected = |name: &str| expected.replace(plain.to_str().unwrap(), name);
         for bytes in &forms {
-            let path = scratch.file("any name", bytes);
+            let path = scratch.write_file("any name", bytes);
             assert_eq!(
-                dump(with_path(args, &path)).expect_exit(0).unwrapped_output(),
+                dump(with_path(args, &path)).expect_exit(0).stdout_without_line_wraps(),
                 expected(path.to_str().unwrap())
             );
             for name in ["-", "/dev/stdin"] {
-                let ran = dump_with_input([args, &[name]].concat(), bytes).expect_exit(0);
-                assert_eq!(ran.unwrapped_output(), expected(name), "{args:?}");
+                let output = dump_with_input([args, &[name]].concat(), bytes).expect_exit(0);
+                assert_eq!(output.stdout_without_line_wraps(), expected(name), "{args:?}");
             }
         }
     }
@@ -53,13 +53,13 @@ fn plain_gzipped_and_piped_segments_give_the_same_output() {
 
 #[test]
 fn quarantined_files_can_be_read() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[2, 3, 1]);
     segment.bytes[..300].fill(0xA5);
     segment.write(&scratch, "p");
     dump(with_path(&["repair", "--apply"], &scratch.path().join("p"))).expect_exit(0);
     let kept = |kind| scratch.path().join(format!("p/quarantine/{:020}.{kind}.0", 0));
-    for path in [kept("log"), scratch.file("renamed", &segment.bytes)] {
+    for path in [kept("log"), scratch.write_file("renamed", &segment.bytes)] {
         assert_eq!(
             dump(with_path(&["show", "--ndjson"], &path)).expect_exit(1).json_lines().len(),
             2
@@ -73,7 +73,7 @@ fn quarantined_files_can_be_read() {
 
 #[test]
 fn text_archives_and_other_formats_are_refused_with_a_reason() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let text = "12:00:01 started\n".repeat(100).into_bytes();
     let tar = [&[0; 257][..], b"ustar", &[0; 250], &Segment::new(0, 0, &[1]).bytes].concat();
     for (name, bytes, cause) in [
@@ -85,15 +85,15 @@ fn text_archives_and_other_formats_are_refused_with_a_reason() {
         ("a.tgz", &gzip(&tar), "tar archive"),
         ("entries", &Segment::new(0, 0, &[1, 1]).index_bytes(), "index show"),
     ] {
-        let ran = dump(with_path(&["verify"], &scratch.file(name, bytes))).expect_exit(2);
-        assert!(ran.err.contains("not a segment: ") && ran.err.contains(cause), "{ran:?}");
-        assert_eq!(ran.out, "");
+        let output = dump(with_path(&["verify"], &scratch.write_file(name, bytes))).expect_exit(2);
+        assert!(output.err.contains("not a segment: ") && output.err.contains(cause), "{output:?}");
+        assert_eq!(output.out, "");
     }
 }
 
 #[test]
 fn an_endless_pipe_of_text_is_refused() {
-    let mut command = binary();
+    let mut command = dump_command();
     command.args(["verify", "-"]).stdin(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
@@ -106,22 +106,22 @@ fn an_endless_pipe_of_text_is_refused() {
 #[test]
 fn a_truncated_gzip_is_read_as_far_as_it_goes() {
     let packed = gzip(&Segment::new(0, 0, &[2, 3]).bytes);
-    let ran = dump_with_input(["show", "-"], &packed[..packed.len() - 4]).expect_exit(2);
-    assert!(ran.err.contains("cannot decompress") && ran.out.lines().count() == 2, "{ran:?}");
+    let output = dump_with_input(["show", "-"], &packed[..packed.len() - 4]).expect_exit(2);
+    assert!(output.err.contains("cannot decompress") && output.out.lines().count() == 2, "{output:?}");
 }
 
 #[test]
 fn unusable_pipes_and_compressed_inputs_report_the_cause() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let bytes = Segment::new(0, 0, &[2]).bytes;
-    let packed = scratch.file("00000000000000000000.log", &gzip(&bytes));
+    let packed = scratch.write_file("00000000000000000000.log", &gzip(&bytes));
     for args in [&["repair", "--apply"][..], &["index", "rebuild", "--apply"], &["follow"]] {
         assert!(dump(with_path(args, &packed)).expect_exit(2).err.contains("compressed"));
         assert!(dump([args, &["-"]].concat()).expect_exit(2).err.contains("standard input"));
     }
     assert!(dump_with_input(["diff", "-", "-"], &bytes).expect_exit(2).err.contains("only once"));
     assert!(dump(["verify", "-"]).expect_exit(0).err.contains("empty"));
-    let output = binary().arg("ls").arg(&packed).env("TMPDIR", scratch.path().join("no")).output();
+    let output = dump_command().arg("ls").arg(&packed).env("TMPDIR", scratch.path().join("no")).output();
     assert!(String::from_utf8_lossy(&output.unwrap().stderr).contains("set TMPDIR"));
     let fifo = scratch.path().join("fifo");
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
@@ -130,7 +130,7 @@ fn unusable_pipes_and_compressed_inputs_report_the_cause() {
 
 #[test]
 fn index_commands_accept_an_index_file() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2, 3, 1]);
     let log = segment.write(&scratch, "p");
     let index = log.with_extension("index");
@@ -147,10 +147,10 @@ fn index_commands_accept_an_index_file() {
 
 #[test]
 fn extract_writes_to_standard_output_if_the_output_path_is_a_dash() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2, 3]);
     let log = segment.write(&scratch, "p");
-    let mut command = binary();
+    let mut command = dump_command();
     command.args(["extract", "-o", "-"]).arg(log).current_dir(scratch.path());
     assert_eq!(command.output().unwrap().stdout, segment.bytes);
     assert!(!scratch.path().join("-").exists());

@@ -11,23 +11,23 @@ use flate2::write::GzEncoder;
 use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
 
-use crate::follow::Follower;
+use crate::follow::FollowProcess;
 use crate::schema::assert_matches_schema;
-use crate::support::{RunOutput, Scratch, Segment, batch, dump, dump_with_input, with_path};
+use crate::support::{RunOutput, ScratchDir, Segment, batch, dump, dump_with_input, with_path};
 
-const PARTITION: &str = "streams/0/topics/0/partitions/0";
-const RING_START: usize = 8192;
+const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
+const RING_START_POSITION: usize = 8192;
 const RING_BYTES: u64 = 256 << 10;
 
 /// A hand-built journal file. Each group (one write) has one record and occupies 4 KiB.
-struct Journal {
+struct JournalBuilder {
     head: JournalHead,
     bytes: Vec<u8>,
-    end: u64,
+    next_write_position: u64,
 }
 
-impl Journal {
-    fn new() -> Journal {
+impl JournalBuilder {
+    fn new() -> JournalBuilder {
         let (sequence, salt, is_closed) = (1, 0x5a17, false);
         let head = JournalHead {
             sequence,
@@ -38,28 +38,28 @@ impl Journal {
             shards: 1,
             is_closed,
         };
-        Journal { head, bytes: vec![0; RING_START + RING_BYTES as usize], end: 0 }
+        JournalBuilder { head, bytes: vec![0; RING_START_POSITION + RING_BYTES as usize], next_write_position: 0 }
     }
 
     /// Appends a group (one journal write) with one record. The group's header stores
     /// `self.head.synced` as the position up to which the journal was synced.
     fn push(&mut self, incarnation: u64, batch: &[u8]) {
         let header = BatchHeader::parse(batch).unwrap();
-        let record = self.head.record_header(self.end + 28, incarnation, &header);
-        let group = self.head.group_header(self.end, 76 + batch.len() as u32, self.head.synced);
+        let record = self.head.record_header(self.next_write_position + 28, incarnation, &header);
+        let group = self.head.group_header(self.next_write_position, 76 + batch.len() as u32, self.head.synced);
         let bytes = [&group[..], &record, batch].concat();
-        self.bytes[RING_START + (self.end % RING_BYTES) as usize..][..bytes.len()]
+        self.bytes[RING_START_POSITION + (self.next_write_position % RING_BYTES) as usize..][..bytes.len()]
             .copy_from_slice(&bytes);
-        self.end = self.head.next_group(self.end + bytes.len() as u64);
+        self.next_write_position = self.head.next_group(self.next_write_position + bytes.len() as u64);
     }
 
     /// Flips a bit at byte `at` of the group with this number.
-    fn flip(&mut self, group: usize, at: usize) {
-        self.bytes[RING_START + group * 4096 + at] ^= 1;
+    fn flip_bit_in_group(&mut self, group: usize, at: usize) {
+        self.bytes[RING_START_POSITION + group * 4096 + at] ^= 1;
     }
 
-    fn file(&self) -> Vec<u8> {
-        [&self.head.encode()[..], &self.head.encode(), &self.bytes[RING_START..]].concat()
+    fn file_bytes(&self) -> Vec<u8> {
+        [&self.head.encode()[..], &self.head.encode(), &self.bytes[RING_START_POSITION..]].concat()
     }
 }
 
@@ -67,20 +67,20 @@ impl Journal {
 /// the durable mark covers only the first. The journal holds the last four, followed by one batch
 /// of a deleted partition.
 struct Fixture {
-    scratch: Scratch,
-    log: Segment,
-    journal: Journal,
+    scratch: ScratchDir,
+    complete_log: Segment,
+    journal: JournalBuilder,
 }
 
 impl Fixture {
     /// Creates the fixture with the first `synced` of the journal's five groups marked as synced.
     fn new(synced: u64) -> Fixture {
-        let (scratch, log) = (Scratch::new(), Segment::new(0, 0, &[2; 5]));
-        Segment::new(0, 0, &[2; 2]).write(&scratch, PARTITION);
+        let (scratch, log) = (ScratchDir::new(), Segment::new(0, 0, &[2; 5]));
+        Segment::new(0, 0, &[2; 2]).write(&scratch, PARTITION_DIR);
         let marked = Segment::new(0, 0, &[2]);
-        scratch.file(&format!("{PARTITION}/manifest"), &marked.manifest_at(marked.bytes.len()));
-        let mut journal = Journal::new();
-        for range in &log.batches[1..] {
+        scratch.write_file(&format!("{PARTITION_DIR}/manifest"), &marked.manifest_with_mark_at(marked.bytes.len()));
+        let mut journal = JournalBuilder::new();
+        for range in &log.batch_ranges[1..] {
             journal.push(1, &log.bytes[range.clone()]);
         }
         journal.push(99, &batch(3, 0, 5, &[b"deleted".to_vec()]));
@@ -91,16 +91,16 @@ impl Fixture {
         write.open_table(meta).unwrap().insert("version", 4).unwrap();
         write.open_table(redb::TableDefinition::<u64, &[u8]>::new("partitions")).unwrap();
         write.commit().unwrap();
-        let data = Fixture { scratch, log, journal };
+        let data = Fixture { scratch, complete_log: log, journal };
         data.write_journal();
         data
     }
 
     fn write_journal(&self) -> PathBuf {
-        self.scratch.file("journal/0.journal", &self.journal.file())
+        self.scratch.write_file("journal/0.journal", &self.journal.file_bytes())
     }
 
-    fn run(&self, args: &[&str], path: &str, code: i32) -> RunOutput {
+    fn run_dump(&self, args: &[&str], path: &str, code: i32) -> RunOutput {
         dump(with_path(args, &self.scratch.path().join(path))).expect_exit(code)
     }
 
@@ -111,7 +111,7 @@ impl Fixture {
     /// Returns the offsets that `show --messages` prints for the partition.
     fn shown_offsets(&self, flags: &[&str], code: i32) -> Vec<u64> {
         let rows =
-            self.run(&[&["show", "--messages", "--ndjson"], flags].concat(), PARTITION, code);
+            self.run_dump(&[&["show", "--messages", "--ndjson"], flags].concat(), PARTITION_DIR, code);
         rows.json_lines().iter().map(|row| row["offset"].as_u64().unwrap()).collect()
     }
 }
@@ -125,11 +125,11 @@ pub(crate) fn journal_report(path: &Path, code: i32) -> Value {
     document["journals"][0].clone()
 }
 
-fn column(list: &Value, name: &str) -> Value {
+fn field_of_each(list: &Value, name: &str) -> Value {
     list.as_array().unwrap().iter().map(|item| item[name].clone()).collect()
 }
 
-fn batches_and_offsets(summary: &Value) -> Value {
+fn batch_count_and_offset_range(summary: &Value) -> Value {
     json!([summary["batches"], summary["first_offset"], summary["last_offset"]])
 }
 
@@ -144,43 +144,43 @@ fn journal_records_are_classified_by_comparison_with_the_segments() {
             (&json!(20480), &json!(RING_BYTES))
         );
         let states = ["in_segment", "journal_only", "journal_only", "journal_only", "no_partition"];
-        assert_eq!(column(&report["records"], "state"), json!(states));
+        assert_eq!(field_of_each(&report["records"], "state"), json!(states));
         let partition = &report["partitions"][0];
-        assert!(partition["path"].as_str().unwrap().ends_with(PARTITION));
-        assert_eq!(batches_and_offsets(&partition["journal_only"]), json!([3, 4, 9]));
+        assert!(partition["path"].as_str().unwrap().ends_with(PARTITION_DIR));
+        assert_eq!(batch_count_and_offset_range(&partition["journal_only"]), json!([3, 4, 9]));
     }
-    let text = data.run(&["journal"], "", 0).out;
+    let text = data.run_dump(&["journal"], "", 0).out;
     assert!(text.contains("5 records, 20480 of 262144 bytes used (7%)"), "{text}");
     assert!(text.contains("3 batches, 6 messages, offsets 4 to 9 only in the journal"), "{text}");
-    let records = data.run(&["journal", "--records", "--incarnation", "1"], "", 0).out;
+    let records = data.run_dump(&["journal", "--records", "--incarnation", "1"], "", 0).out;
     assert_eq!(records.lines().filter(|line| line.starts_with('@')).count(), 4);
 }
 
 #[test]
-fn journal_records_whose_offsets_were_reassigned_are_not_part_of_the_log() {
-    let (data, mut old) = (Fixture::new(5), Journal::new());
+fn stale_journal_records_whose_offsets_were_reused_are_not_part_of_the_log() {
+    let (data, mut old) = (Fixture::new(5), JournalBuilder::new());
     for offset in 2..6 {
         old.push(1, &batch(0, offset, offset, &[b"old".to_vec()]));
     }
-    data.scratch.file("journal/1.journal", &old.file());
+    data.scratch.write_file("journal/1.journal", &old.file_bytes());
     assert_eq!(data.shown_offsets(&[], 0), Vec::from_iter(0..10));
     fs::remove_file(data.scratch.path().join("journal/0.journal")).unwrap();
     assert_eq!(data.shown_offsets(&[], 0), [0, 1, 2, 3]);
-    data.scratch.file(&format!("{PARTITION}/00000000000000000003-1.fork"), &[]);
+    data.scratch.write_file(&format!("{PARTITION_DIR}/00000000000000000003-1.fork"), &[]);
     let states = ["in_segment", "not_replayed", "not_replayed", "not_replayed"];
-    assert_eq!(column(&data.journal_report(0)["records"], "state"), json!(states));
+    assert_eq!(field_of_each(&data.journal_report(0)["records"], "state"), json!(states));
 }
 
 #[test]
 fn a_journal_copy_is_read_under_any_name_and_from_a_pipe() {
     let data = Fixture::new(5);
-    let copy = data.scratch.file("copy", &data.journal.file());
+    let copy = data.scratch.write_file("copy", &data.journal.file_bytes());
     assert_eq!(
-        column(&journal_report(&copy, 0)["records"], "state"),
+        field_of_each(&journal_report(&copy, 0)["records"], "state"),
         json!(["unknown"; 5].to_vec())
     );
     let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
-    gzip.write_all(&data.journal.file()).unwrap();
+    gzip.write_all(&data.journal.file_bytes()).unwrap();
     let args = ["journal", "--messages", "--ndjson", "--payload", "text", "-"];
     let rows = dump_with_input(args, &gzip.finish().unwrap()).expect_exit(0).json_lines();
     rows.iter().for_each(|row| assert_matches_schema(row, "show-message"));
@@ -190,7 +190,7 @@ fn a_journal_copy_is_read_under_any_name_and_from_a_pipe() {
         (&json!("deleted"), &json!(99))
     );
     assert_matches_schema(
-        &data.run(&["journal", "--messages", "--json"], "copy", 0).json(),
+        &data.run_dump(&["journal", "--messages", "--json"], "copy", 0).json(),
         "show",
     );
 }
@@ -201,25 +201,25 @@ fn damage_is_torn_above_the_synced_position_and_corrupt_below() {
     // and 7.
     for (at, what) in [(400, "record"), (40, "unidentified"), (3, "unidentified")] {
         let mut torn = Fixture::new(2);
-        torn.journal.flip(2, at);
+        torn.journal.flip_bit_in_group(2, at);
         torn.write_journal();
         let report = torn.journal_report(1);
         assert_eq!(report["verdict"], "torn_tail");
-        assert_eq!(column(&report["faults"], "what"), json!([what]));
+        assert_eq!(field_of_each(&report["faults"], "what"), json!([what]));
         assert_eq!(report["faults"][0]["torn"], true);
         assert_eq!(report["partitions"][0]["not_replayed"]["last_offset"], 9);
         assert_eq!(torn.shown_offsets(&[], 0), [0, 1, 2, 3, 4, 5]);
-        torn.run(&["verify"], "", 1);
+        torn.run_dump(&["verify"], "", 1);
 
         let mut corrupt = Fixture::new(3);
-        corrupt.journal.flip(2, at);
+        corrupt.journal.flip_bit_in_group(2, at);
         corrupt.journal.head.synced = 5 * 4096;
         corrupt.write_journal();
         let report = corrupt.journal_report(1);
         assert_eq!(report["verdict"], "corrupt");
-        assert_eq!(column(&report["faults"], "torn"), json!([false]));
+        assert_eq!(field_of_each(&report["faults"], "torn"), json!([false]));
         assert_eq!(corrupt.shown_offsets(&[], 1), [0, 1, 2, 3, 4, 5, 8, 9]);
-        let verified = corrupt.run(&["verify", "--json"], PARTITION, 1).json();
+        let verified = corrupt.run_dump(&["verify", "--json"], PARTITION_DIR, 1).json();
         assert_matches_schema(&verified, "verify");
         assert_eq!(verified["partitions"][0]["holes"], json!([{"from": 6, "to": 8}]));
     }
@@ -228,7 +228,7 @@ fn damage_is_torn_above_the_synced_position_and_corrupt_below() {
 #[test]
 fn a_damaged_journal_record_loses_nothing_if_its_batch_is_in_a_segment() {
     let mut data = Fixture::new(5);
-    data.journal.flip(0, 400);
+    data.journal.flip_bit_in_group(0, 400);
     data.write_journal();
     let report = data.journal_report(1);
     let record = &report["records"][0];
@@ -237,19 +237,19 @@ fn a_damaged_journal_record_loses_nothing_if_its_batch_is_in_a_segment() {
 }
 
 #[test]
-fn one_valid_head_slot_suffices_and_losing_both_is_a_fault() {
+fn a_journal_is_readable_with_one_header_slot_damaged_but_not_with_both() {
     let data = Fixture::new(5);
-    let mut file = data.journal.file();
+    let mut file = data.journal.file_bytes();
     file[..4096].fill(7);
-    let copy = journal_report(&data.scratch.file("copy", &file), 0);
+    let copy = journal_report(&data.scratch.write_file("copy", &file), 0);
     assert_eq!(copy["record_count"], 5);
-    assert_eq!(column(&copy["findings"], "finding"), json!(["head_slot_damaged"]));
+    assert_eq!(field_of_each(&copy["findings"], "finding"), json!(["head_slot_damaged"]));
     for junk in [7, 0] {
-        file[..RING_START].fill(junk);
-        let path = data.scratch.file("journal/0.journal", &file);
-        assert_eq!(column(&journal_report(&path, 1)["faults"], "what"), json!(["head"]));
-        assert!(data.run(&["verify"], "", 1).out.contains("corelog-broker losses"));
-        assert!(data.run(&["show"], PARTITION, 1).err.contains("may be missing"));
+        file[..RING_START_POSITION].fill(junk);
+        let path = data.scratch.write_file("journal/0.journal", &file);
+        assert_eq!(field_of_each(&journal_report(&path, 1)["faults"], "what"), json!(["head"]));
+        assert!(data.run_dump(&["verify"], "", 1).out.contains("corelog-broker losses"));
+        assert!(data.run_dump(&["show"], PARTITION_DIR, 1).err.contains("may be missing"));
     }
 }
 
@@ -259,7 +259,7 @@ fn a_locked_journal_tolerates_writes_in_flight_but_not_corruption() {
     // its write completed, while the last group, which was read later, states that group 2 was
     // synced.
     let mut data = Fixture::new(2);
-    data.journal.flip(2, 3);
+    data.journal.flip_bit_in_group(2, 3);
     data.journal.head.synced = 5 * 4096;
     data.journal.push(99, &batch(3, 1, 6, &[b"late".to_vec()]));
     data.journal.head.synced = 2 * 4096;
@@ -268,7 +268,7 @@ fn a_locked_journal_tolerates_writes_in_flight_but_not_corruption() {
     flock(&engine, FlockOperation::LockExclusive).unwrap();
     let report = data.journal_report(0);
     assert_eq!((&report["state"], &report["record_count"]), (&json!("live"), &json!(2)));
-    data.journal.flip(1, 400);
+    data.journal.flip_bit_in_group(1, 400);
     data.write_journal();
     assert_eq!(data.journal_report(1)["verdict"], "corrupt");
 }
@@ -276,25 +276,25 @@ fn a_locked_journal_tolerates_writes_in_flight_but_not_corruption() {
 #[test]
 fn ls_and_verify_report_batches_that_are_only_in_the_journal() {
     let data = Fixture::new(5);
-    for path in ["", "streams/0", PARTITION] {
-        let listed = data.run(&["ls", "--json"], path, 0).json();
+    for path in ["", "streams/0", PARTITION_DIR] {
+        let listed = data.run_dump(&["ls", "--json"], path, 0).json();
         assert_matches_schema(&listed, "ls");
-        assert_eq!(batches_and_offsets(&listed["backlogs"][0]["journal_only"]), json!([3, 4, 9]));
-        let verified = data.run(&["verify", "--json"], path, 0).json();
+        assert_eq!(batch_count_and_offset_range(&listed["backlogs"][0]["journal_only"]), json!([3, 4, 9]));
+        let verified = data.run_dump(&["verify", "--json"], path, 0).json();
         assert_matches_schema(&verified, "verify");
         assert_eq!(
-            batches_and_offsets(&verified["partitions"][0]["journal_only"]),
+            batch_count_and_offset_range(&verified["partitions"][0]["journal_only"]),
             json!([3, 4, 9])
         );
     }
-    let table = data.run(&["ls"], "", 0).out;
+    let table = data.run_dump(&["ls"], "", 0).out;
     let row: Vec<_> = table.lines().last().unwrap().split_whitespace().collect();
     assert_eq!([row[0], row[1], row[5], row[9]], ["4", "9", "3", "journal"]);
-    assert!(data.run(&["verify"], "", 0).out.contains("offsets 4 to 9 only in the journal"));
+    assert!(data.run_dump(&["verify"], "", 0).out.contains("offsets 4 to 9 only in the journal"));
     fs::remove_file(data.scratch.path().join("catalog.redb")).unwrap();
     assert!(
-        data.run(&["verify"], "", 1)
-            .unwrapped_output()
+        data.run_dump(&["verify"], "", 1)
+            .stdout_without_line_wraps()
             .contains("0.journal: journal, not closed, 5 records")
     );
 }
@@ -308,28 +308,28 @@ fn show_extract_and_stats_include_the_backlog() {
     assert_eq!(data.shown_offsets(&["--skip", "4", "--limit", "1"], 0), [4]);
     assert_eq!(data.shown_offsets(&["--reverse", "--limit", "1"], 0), [9]);
     assert_eq!(data.shown_offsets(&["--time", "1700000000000005.."], 0), [8, 9]);
-    let text = data.run(&["show"], PARTITION, 0).out;
+    let text = data.run_dump(&["show"], PARTITION_DIR, 0).out;
     let labelled: Vec<_> = text.lines().map(|line| line.starts_with("journal @")).collect();
     assert_eq!(labelled, [false, false, true, true, true]);
-    let row = data.run(&["show", "--ndjson"], "", 0).json_lines().remove(2);
+    let row = data.run_dump(&["show", "--ndjson"], "", 0).json_lines().remove(2);
     assert_matches_schema(&row, "show-batch");
     assert_eq!(
         (&row["position"], &row["journal"]["incarnation"]),
-        (&json!(RING_START + 4096 + 76), &json!(1))
+        (&json!(RING_START_POSITION + 4096 + 76), &json!(1))
     );
-    let elsewhere = Scratch::new();
+    let elsewhere = ScratchDir::new();
     let copy = elsewhere.path().join("copy");
-    data.run(&["extract", "-o", copy.to_str().unwrap()], PARTITION, 0);
-    assert!(fs::read(copy).unwrap() == data.log.bytes);
-    assert_eq!(data.run(&["stats", "--json"], PARTITION, 0).json()["messages"], 10);
+    data.run_dump(&["extract", "-o", copy.to_str().unwrap()], PARTITION_DIR, 0);
+    assert!(fs::read(copy).unwrap() == data.complete_log.bytes);
+    assert_eq!(data.run_dump(&["stats", "--json"], PARTITION_DIR, 0).json()["messages"], 10);
 }
 
 #[test]
 fn batches_torn_while_draining_to_a_segment_are_read_from_the_journal() {
     let data = Fixture::new(5);
     let mut drained = Segment::new(0, 0, &[2; 4]);
-    drained.bytes[drained.batches[2].start + 320] ^= 1;
-    drained.write(&data.scratch, PARTITION);
+    drained.bytes[drained.batch_ranges[2].start + 320] ^= 1;
+    drained.write(&data.scratch, PARTITION_DIR);
     assert_eq!(data.shown_offsets(&[], 1), Vec::from_iter(0..10));
     assert_eq!(data.shown_offsets(&["--reverse"], 1), Vec::from_iter((0..10).rev()));
 }
@@ -337,23 +337,23 @@ fn batches_torn_while_draining_to_a_segment_are_read_from_the_journal() {
 #[test]
 fn follow_reports_damage_in_a_journal_and_continues_after_it() {
     let mut data = Fixture::new(5);
-    data.journal.flip(2, 3);
+    data.journal.flip_bit_in_group(2, 3);
     data.write_journal();
-    let ran = data.run(&["follow", "--json", "--from", "start", "--limit", "4"], PARTITION, 1);
-    assert_eq!(column(&json!(ran.json_lines()), "base_offset"), json!([0, 2, 4, 8]));
+    let output = data.run_dump(&["follow", "--json", "--from", "start", "--limit", "4"], PARTITION_DIR, 1);
+    assert_eq!(field_of_each(&json!(output.json_lines()), "base_offset"), json!([0, 2, 4, 8]));
     assert!(
-        ran.err.contains("0.journal: damaged") && ran.err.contains("6 to 7 are missing"),
-        "{ran:?}"
+        output.err.contains("0.journal: damaged") && output.err.contains("6 to 7 are missing"),
+        "{output:?}"
     );
 }
 
 #[test]
 fn follow_waits_for_a_journal_write_in_flight() {
     let mut data = Fixture::new(2);
-    let complete = data.journal.file();
-    data.journal.flip(2, 400);
+    let complete = data.journal.file_bytes();
+    data.journal.flip_bit_in_group(2, 400);
     let engine = File::options().write(true).open(data.write_journal()).unwrap();
-    let mut follower = Follower::start(&data.scratch.path().join(PARTITION), &["--from", "5"]);
+    let mut follower = FollowProcess::start(&data.scratch.path().join(PARTITION_DIR), &["--from", "5"]);
     follower.expect_offsets(5..6);
     engine.write_all_at(&complete, 0).unwrap();
     follower.expect_offsets(6..10);
@@ -363,16 +363,16 @@ fn follow_waits_for_a_journal_write_in_flight() {
 #[test]
 fn commands_that_read_only_segments_report_the_omitted_backlog() {
     let data = Fixture::new(5);
-    let other = data.scratch.path().join(PARTITION);
+    let other = data.scratch.path().join(PARTITION_DIR);
     for args in [&["diff", other.to_str().unwrap()][..], &["hex", "--offset", "0"]] {
-        let err = data.run(args, PARTITION, 0).err;
+        let err = data.run_dump(args, PARTITION_DIR, 0).err;
         assert!(err.contains("3 batches, 6 messages, offsets 4 to 9"), "{args:?}: {err}");
     }
 }
 
 #[test]
-fn the_output_for_a_named_segment_ignores_the_journal() {
-    let (data, log) = (Fixture::new(5), format!("{PARTITION}/00000000000000000000.log"));
+fn the_journal_is_ignored_when_the_argument_is_a_single_segment_file() {
+    let (data, log) = (Fixture::new(5), format!("{PARTITION_DIR}/00000000000000000000.log"));
     let outputs = || {
         [
             &["ls"][..],
@@ -382,28 +382,28 @@ fn the_output_for_a_named_segment_ignores_the_journal() {
             &["verify", "--json"],
             &["hex", "--at=0"],
         ]
-        .map(|args| data.run(args, &log, 0))
-        .map(|ran| (ran.out, ran.err))
+        .map(|args| data.run_dump(args, &log, 0))
+        .map(|output| (output.out, output.err))
     };
     let with = outputs();
     fs::remove_dir_all(data.scratch.path().join("journal")).unwrap();
     assert_eq!(with, outputs());
-    assert!(data.run(&["journal"], "", 0).err.contains("no journals"));
+    assert!(data.run_dump(&["journal"], "", 0).err.contains("no journals"));
 }
 
 #[test]
 fn using_the_wrong_command_suggests_the_right_one() {
     let data = Fixture::new(5);
-    data.scratch.file("copy.log", &data.journal.file());
+    data.scratch.write_file("copy.log", &data.journal.file_bytes());
     for path in ["journal/0.journal", "journal", "copy.log"] {
         for command in ["ls", "show", "verify", "hex --at=0", "stats", "follow", "repair"] {
-            let err = data.run(&Vec::from_iter(command.split(' ')), path, 2).err;
+            let err = data.run_dump(&Vec::from_iter(command.split(' ')), path, 2).err;
             assert!(err.contains("use corelog-dump journal"), "{command} {path}: {err}");
         }
     }
-    let log = format!("{PARTITION}/00000000000000000000.log");
-    assert!(data.run(&["journal"], &log, 2).err.contains("it is a segment"));
-    assert!(data.run(&["journal"], PARTITION, 2).err.contains("pass a data directory"));
+    let log = format!("{PARTITION_DIR}/00000000000000000000.log");
+    assert!(data.run_dump(&["journal"], &log, 2).err.contains("it is a segment"));
+    assert!(data.run_dump(&["journal"], PARTITION_DIR, 2).err.contains("pass a data directory"));
 }
 
 #[test]
@@ -411,9 +411,9 @@ fn repair_is_refused_until_the_journal_is_replayed() {
     let mut data = Fixture::new(5);
     let mut torn = Segment::new(0, 0, &[2; 2]);
     torn.bytes.pop();
-    let log = torn.write(&data.scratch, PARTITION);
+    let log = torn.write(&data.scratch, PARTITION_DIR);
     for args in [&["repair"][..], &["repair", "--apply"]] {
-        assert!(data.run(args, "", 3).err.contains("open and close the engine once"));
+        assert!(data.run_dump(args, "", 3).err.contains("open and close the engine once"));
     }
     let refusal = corelog_dump::repair(log.parent().unwrap(), true).unwrap_err();
     assert!(refusal.contains("4 of its batches are in the journal"), "{refusal}");
@@ -422,53 +422,53 @@ fn repair_is_refused_until_the_journal_is_replayed() {
     // Only the record of another partition remains.
     data.journal.head.start = 4 * 4096;
     data.write_journal();
-    data.run(&["repair", "--apply"], "", 0);
-    assert_eq!(fs::read(&log).unwrap().len(), torn.batches[0].end);
+    data.run_dump(&["repair", "--apply"], "", 0);
+    assert_eq!(fs::read(&log).unwrap().len(), torn.batch_ranges[0].end);
 }
 
 #[test]
 fn without_a_manifest_show_warns_and_repair_is_refused() {
     let data = Fixture::new(5);
-    fs::remove_file(data.scratch.path().join(PARTITION).join("manifest")).unwrap();
-    assert!(data.run(&["show"], PARTITION, 0).err.contains("cannot be identified"));
-    data.run(&["repair"], PARTITION, 3);
+    fs::remove_file(data.scratch.path().join(PARTITION_DIR).join("manifest")).unwrap();
+    assert!(data.run_dump(&["show"], PARTITION_DIR, 0).err.contains("cannot be identified"));
+    data.run_dump(&["repair"], PARTITION_DIR, 3);
 }
 
 #[test]
 fn quarantined_journals_and_batches_are_read_only_when_named() {
     let mut data = Fixture::new(5);
-    data.journal.flip(2, 400);
-    data.scratch.file("journal/quarantine/0.journal.1795983746000000", &data.journal.file());
+    data.journal.flip_bit_in_group(2, 400);
+    data.scratch.write_file("journal/quarantine/0.journal.1795983746000000", &data.journal.file_bytes());
     fs::create_dir(data.scratch.path().join("journal/accept-loss")).unwrap();
     let strays =
-        format!("{PARTITION}/quarantine/00000000000000000006.log.journal-1700000000000004-2.0");
-    data.scratch.file(&strays, &data.log.bytes[data.log.batches[3].start..]);
-    assert_eq!(data.run(&["verify"], "", 0).err, "");
-    let err = data.run(&["journal"], "", 0).err;
+        format!("{PARTITION_DIR}/quarantine/00000000000000000006.log.journal-1700000000000004-2.0");
+    data.scratch.write_file(&strays, &data.complete_log.bytes[data.complete_log.batch_ranges[3].start..]);
+    assert_eq!(data.run_dump(&["verify"], "", 0).err, "");
+    let err = data.run_dump(&["journal"], "", 0).err;
     assert!(err.lines().count() == 1 && err.contains("damaged journals"), "{err}");
     assert_eq!(
         journal_report(&data.scratch.path().join("journal/quarantine"), 1)["verdict"],
         "corrupt"
     );
-    assert_eq!(data.run(&["show", "--messages"], &strays, 0).out.lines().count(), 4);
+    assert_eq!(data.run_dump(&["show", "--messages"], &strays, 0).out.lines().count(), 4);
 }
 
 #[test]
 fn a_journal_head_with_an_oversized_ring_is_reported_as_damage() {
-    let (scratch, mut journal) = (Scratch::new(), Journal::new());
+    let (scratch, mut journal) = (ScratchDir::new(), JournalBuilder::new());
     (journal.head.size, journal.head.synced) = (JOURNAL_BYTES_MAX, JOURNAL_BYTES_MAX);
-    let report_of_short = journal_report(&scratch.file("short", &journal.file()), 1);
-    assert_eq!(column(&report_of_short["faults"], "what"), json!(["unidentified"]));
+    let report_of_short = journal_report(&scratch.write_file("short", &journal.file_bytes()), 1);
+    assert_eq!(field_of_each(&report_of_short["faults"], "what"), json!(["unidentified"]));
     assert_eq!(report_of_short["findings"][0]["finding"], "truncated");
     journal.head.size = u64::MAX;
-    assert_eq!(journal_report(&scratch.file("vast", &journal.file()), 1)["state"], "lost");
+    assert_eq!(journal_report(&scratch.write_file("vast", &journal.file_bytes()), 1)["state"], "lost");
 }
 
 #[test]
 fn only_the_first_thousand_journal_faults_are_listed() {
-    let (scratch, mut journal) = (Scratch::new(), Journal::new());
+    let (scratch, mut journal) = (ScratchDir::new(), JournalBuilder::new());
     journal.head.synced = RING_BYTES;
-    let path = scratch.file("many", &journal.file());
+    let path = scratch.write_file("many", &journal.file_bytes());
     let mut empty = BatchHeader::parse(&batch(0, 0, 1, &[vec![1]])).unwrap();
     empty.batch_length = 0;
     let mut group = journal.head.group_header(0, 28 + 5000 * 48, 0).to_vec();
@@ -479,7 +479,7 @@ fn only_the_first_thousand_journal_faults_are_listed() {
         .write(true)
         .open(&path)
         .unwrap()
-        .write_all_at(&group, RING_START as u64)
+        .write_all_at(&group, RING_START_POSITION as u64)
         .unwrap();
     let args = ["journal", "--json", "--incarnation", "7"];
     let report = &dump(with_path(&args, &path)).expect_exit(1).json()["journals"][0];
@@ -490,16 +490,16 @@ fn only_the_first_thousand_journal_faults_are_listed() {
 }
 
 #[test]
-fn a_recorded_tear_applies_only_to_the_journal_with_its_salt() {
+fn records_quarantined_as_torn_are_skipped_only_if_the_journal_salt_matches() {
     let mut data = Fixture::new(3);
-    data.journal.flip(2, 400);
+    data.journal.flip_bit_in_group(2, 400);
     data.journal.head.synced = 5 * 4096;
     data.write_journal();
     let salt = data.journal.head.salt;
     for (salt, last) in [(salt + 1, json!(null)), (salt, json!(9))] {
         let name =
-            format!("{PARTITION}/quarantine/{:020}.log.journal-7-1-torn-{:020}-{salt}.0", 8, 6);
-        data.scratch.file(&name, &data.log.bytes[data.log.batches[4].start..]);
+            format!("{PARTITION_DIR}/quarantine/{:020}.log.journal-7-1-torn-{:020}-{salt}.0", 8, 6);
+        data.scratch.write_file(&name, &data.complete_log.bytes[data.complete_log.batch_ranges[4].start..]);
         assert_eq!(data.journal_report(1)["partitions"][0]["not_replayed"]["last_offset"], last);
     }
 }
@@ -508,7 +508,7 @@ fn a_recorded_tear_applies_only_to_the_journal_with_its_salt() {
 fn a_quarantine_that_cannot_be_listed_is_reported() {
     let data = Fixture::new(3);
     data.write_journal();
-    let quarantine = data.scratch.path().join(PARTITION).join("quarantine");
+    let quarantine = data.scratch.path().join(PARTITION_DIR).join("quarantine");
     std::os::unix::fs::symlink(&quarantine, &quarantine).unwrap();
     let output = dump(with_path(&["journal"], data.scratch.path())).expect_exit(2);
     assert!(output.err.contains("quarantine"), "{}", output.err);

@@ -8,24 +8,24 @@ use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, TopicConf
 use corelog_testkit::wait::until;
 use serde_json::json;
 
-use crate::follow::Follower;
+use crate::follow::FollowProcess;
 use crate::journal::journal_report;
-use crate::missing_data::with_slow_reader;
+use crate::missing_data::run_with_blocked_stdout;
 use crate::schema::assert_matches_schema;
-use crate::support::{Scratch, dump, with_path};
+use crate::support::{ScratchDir, dump, with_path};
 
-const PARTITION: &str = "streams/0/topics/0/partitions/0";
+const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 const RING_BYTES: usize = 256 << 10;
 
-fn open(scratch: &Scratch) -> Engine {
+fn open_journaled_engine(scratch: &ScratchDir) -> Engine {
     let builder = Engine::builder(scratch.path()).shards(1);
     builder.journal(true).journal_bytes(RING_BYTES).journal_above(0).open().unwrap()
 }
 
 /// Opens a journaled engine and creates a topic with two partitions. The second partition has no
 /// directory until it is used.
-fn open_with_topic(scratch: &Scratch) -> Engine {
-    with_topic(open(scratch))
+fn open_with_topic(scratch: &ScratchDir) -> Engine {
+    with_topic(open_journaled_engine(scratch))
 }
 
 fn with_topic(engine: Engine) -> Engine {
@@ -48,7 +48,7 @@ fn append_to_partition(client: &Client, partition: u32, bytes: usize, ack: Ack) 
         .unwrap();
 }
 
-fn shown_offsets(scratch: &Scratch) -> Vec<u64> {
+fn shown_offsets(scratch: &ScratchDir) -> Vec<u64> {
     let args = with_path(&["show", "--ndjson"], scratch.path());
     dump(args)
         .expect_exit(0)
@@ -60,7 +60,7 @@ fn shown_offsets(scratch: &Scratch) -> Vec<u64> {
 
 #[test]
 fn a_crash_leaves_a_backlog_that_opening_and_closing_removes() {
-    let (scratch, crashed) = (Scratch::new(), Scratch::new());
+    let (scratch, crashed) = (ScratchDir::new(), ScratchDir::new());
     let engine = open_with_topic(&scratch);
     let client = engine.client();
     (0..5).for_each(|_| append(&client, Ack::Durable));
@@ -73,7 +73,7 @@ fn a_crash_leaves_a_backlog_that_opening_and_closing_removes() {
             .err
             .contains("close the engine")
     );
-    corelog_testkit::copy_at_one_moment(scratch.path(), crashed.path());
+    corelog_testkit::copy_consistent_snapshot(scratch.path(), crashed.path());
 
     let verified = dump(with_path(&["verify", "--json"], crashed.path())).expect_exit(0).json();
     assert_matches_schema(&verified, "verify");
@@ -81,9 +81,9 @@ fn a_crash_leaves_a_backlog_that_opening_and_closing_removes() {
     assert_eq!(partition["journal_only"]["last_offset"], 4, "{verified}");
     assert_eq!(partition["findings"], json!([]), "the stored offset is in the backlog");
     assert_eq!(shown_offsets(&crashed), [0, 1, 2, 3, 4]);
-    dump(with_path(&["repair"], &crashed.path().join(PARTITION))).expect_exit(3);
+    dump(with_path(&["repair"], &crashed.path().join(PARTITION_DIR))).expect_exit(3);
 
-    open(&crashed).close_blocking().unwrap();
+    open_journaled_engine(&crashed).close_blocking().unwrap();
     let report = journal_report(crashed.path(), 0);
     assert_eq!((&report["state"], &report["record_count"]), (&json!("closed"), &json!(0)));
     assert_eq!(shown_offsets(&crashed), [0, 1, 2, 3, 4]);
@@ -92,13 +92,13 @@ fn a_crash_leaves_a_backlog_that_opening_and_closing_removes() {
 
 #[test]
 fn a_catalog_that_is_older_than_the_journal_is_a_fault() {
-    let (scratch, crashed) = (Scratch::new(), Scratch::new());
-    open(&scratch).close_blocking().unwrap();
+    let (scratch, crashed) = (ScratchDir::new(), ScratchDir::new());
+    open_journaled_engine(&scratch).close_blocking().unwrap();
     let older = fs::read(scratch.path().join("catalog.redb")).unwrap();
     let engine = open_with_topic(&scratch);
     append(&engine.client(), Ack::Durable);
-    corelog_testkit::copy_at_one_moment(scratch.path(), crashed.path());
-    crashed.file("catalog.redb", &older);
+    corelog_testkit::copy_consistent_snapshot(scratch.path(), crashed.path());
+    crashed.write_file("catalog.redb", &older);
     let out = dump(with_path(&["verify"], crashed.path())).expect_exit(1).out;
     assert!(out.contains("older than the journals"), "{out}");
     assert!(Engine::builder(crashed.path()).shards(1).open().is_err());
@@ -106,7 +106,7 @@ fn a_catalog_that_is_older_than_the_journal_is_a_fault() {
 
 #[test]
 fn a_missing_journal_that_the_catalog_lists_is_reported() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     open_with_topic(&scratch).close_blocking().unwrap();
     dump(with_path(&["verify"], scratch.path())).expect_exit(0);
     let assert_reported_missing = || {
@@ -114,7 +114,7 @@ fn a_missing_journal_that_the_catalog_lists_is_reported() {
         let out = dump(with_path(&["verify"], scratch.path())).expect_exit(1).out;
         assert!(out.contains("the file is missing or empty"), "{out}");
     };
-    scratch.file("journal/0.journal", b"");
+    scratch.write_file("journal/0.journal", b"");
     assert_reported_missing();
     fs::remove_dir_all(scratch.path().join("journal")).unwrap();
     assert_reported_missing();
@@ -129,7 +129,7 @@ fn journal_wraparound_during_a_read_is_not_reported_as_damage() {
             self.0.store(true, Ordering::Relaxed);
         }
     }
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let engine = open_with_topic(&scratch);
     let (client, is_stopped) = (engine.client(), &AtomicBool::new(false));
     append(&client, Ack::Durable);
@@ -157,20 +157,20 @@ fn journal_wraparound_during_a_read_is_not_reported_as_damage() {
 
 #[test]
 fn follow_prints_each_message_once_while_a_journal_starts_wraps_and_is_replaced() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut engine = with_topic(Engine::builder(scratch.path()).shards(1).open().unwrap());
     append(&engine.client(), Ack::Written);
-    let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
+    let mut follower = FollowProcess::start(scratch.path(), &["--from", "start"]);
     follower.expect_offsets(0..1);
     let mut next = 1;
     for _ in 0..2 {
         engine.close_blocking().unwrap();
-        engine = open(&scratch);
+        engine = open_journaled_engine(&scratch);
         let client = engine.client();
         // The journal ring holds 48 writes, so the 110 appends overwrite records that the suspended
         // follower has not read. The large batches bypass the journal and roll the segment.
         for sizes in [&[5][..], &[5; 30], &[5; 30], &[5; 110], &[5], &[5, 600_000, 600_000, 5]] {
-            follower.while_stopped(|| {
+            follower.run_while_suspended(|| {
                 sizes.iter().for_each(|it| append_to_partition(&client, 0, *it, Ack::Written))
             });
             follower.expect_offsets(next..next + sizes.len() as u64);
@@ -186,12 +186,12 @@ fn follow_prints_each_message_once_while_a_journal_starts_wraps_and_is_replaced(
 
 #[test]
 fn follow_finds_the_journaled_messages_of_new_and_purged_partitions() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let engine = open_with_topic(&scratch);
     let client = engine.client();
     (0..5).for_each(|_| append(&client, Ack::Written));
     let flags = [["--topic=t", "--tail=2"], ["--topic=t", "--from=3"]];
-    let mut followers = flags.map(|flags| Follower::start(scratch.path(), &flags));
+    let mut followers = flags.map(|flags| FollowProcess::start(scratch.path(), &flags));
     followers.iter_mut().for_each(|it| it.expect_offsets(3..5));
     let mut check = |partition, offset| {
         append_to_partition(&client, partition, 5, Ack::Written);
@@ -202,7 +202,7 @@ fn follow_finds_the_journaled_messages_of_new_and_purged_partitions() {
     client.catalog().purge_topic("s", "t").wait().unwrap();
     check(0, 0);
     check(0, 1);
-    for (code, err) in followers.map(Follower::interrupt) {
+    for (code, err) in followers.map(FollowProcess::interrupt) {
         assert!(code == Some(0) && err.contains("restarting at offset 0"), "{err}");
     }
 }
@@ -210,13 +210,13 @@ fn follow_finds_the_journaled_messages_of_new_and_purged_partitions() {
 #[test]
 fn follow_reports_offsets_trimmed_from_a_new_or_purged_partition() {
     for partition in [1, 0] {
-        let scratch = Scratch::new();
+        let scratch = ScratchDir::new();
         let engine = open_with_topic(&scratch);
         let client = engine.client();
         append(&client, Ack::Written);
-        let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
+        let mut follower = FollowProcess::start(scratch.path(), &["--from", "start"]);
         follower.expect_offsets(0..1);
-        follower.while_stopped(|| {
+        follower.run_while_suspended(|| {
             if partition == 0 {
                 client.catalog().purge_topic("s", "t").wait().unwrap();
             }
@@ -231,7 +231,7 @@ fn follow_reports_offsets_trimmed_from_a_new_or_purged_partition() {
 
 #[test]
 fn a_backlog_that_is_drained_under_a_slow_reader_is_read_from_the_segment() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let engine = Engine::builder(scratch.path()).shards(1).journal(true).journal_above(0);
     let engine = with_topic(engine.journal_bytes(1 << 20).open().unwrap());
     let fill = |id, count| {
@@ -242,16 +242,16 @@ fn a_backlog_that_is_drained_under_a_slow_reader_is_read_from_the_segment() {
         journal_report(scratch.path(), 0)["partitions"][0]["journal_only"]["last_offset"],
         99
     );
-    let ran =
-        with_slow_reader("show --ndjson --payload text --partition 0", scratch.path(), || {
+    let output =
+        run_with_blocked_stdout("show --ndjson --payload text --partition 0", scratch.path(), || {
             let advance = || {
                 fill(1, 100);
                 journal_report(scratch.path(), 0)["head"]["start"].as_u64()
             };
             until("two laps", advance, |start| *start > Some(2 << 20));
         });
-    assert_eq!(ran.err, "");
-    let rows = ran.expect_exit(0).json_lines();
+    assert_eq!(output.err, "");
+    let rows = output.expect_exit(0).json_lines();
     assert!(rows.iter().map(|row| row["offset"].as_u64().unwrap()).eq(0..100));
     assert!(rows[99]["journal"].is_null());
 }

@@ -8,7 +8,7 @@ use std::process::{Child, Stdio};
 use corelog_testkit::wait::until;
 use rustix::fs::{FlockOperation, flock};
 
-use crate::support::{Scratch, Segment, binary, direct_flags_of_open_logs, verify_one};
+use crate::support::{ScratchDir, Segment, dump_command, o_direct_flags_of_open_logs, verify_single_segment};
 
 /// Waits until `path` is unlocked. A child that another test is spawning shares this process's file
 /// descriptors, and so its locks, until it calls exec.
@@ -20,17 +20,17 @@ fn wait_until_unlocked(path: &Path) {
 
 #[test]
 fn a_locked_file_is_verified_and_reported_as_held() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let path = Segment::new(0, 0, &[2, 2]).write(&scratch, "p");
     let engine = File::open(&path).expect("opened");
     flock(&engine, FlockOperation::LockExclusive).expect("locked");
-    let report = verify_one(&path, 0);
+    let report = verify_single_segment(&path, 0);
     assert_eq!((&report["verdict"], &report["batches"]), (&"clean".into(), &2.into()));
     assert_eq!(report["findings"][0]["finding"], "held");
     // `verify` took no lock and left none.
     drop(engine);
     wait_until_unlocked(&path);
-    assert_eq!(verify_one(&path, 0)["findings"], serde_json::json!([]));
+    assert_eq!(verify_single_segment(&path, 0)["findings"], serde_json::json!([]));
     wait_until_unlocked(&path);
 }
 
@@ -38,19 +38,19 @@ fn a_locked_file_is_verified_and_reported_as_held() {
 /// second read must expect the offset after the last valid batch. If it expected the segment's
 /// first offset, it would accept the duplicated batches.
 #[test]
-fn rereading_a_locked_tail_expects_the_next_offset() {
-    let scratch = Scratch::new();
+fn a_duplicated_tail_is_reported_as_damage_whether_or_not_the_file_is_locked() {
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[2, 2]);
     let end = segment.bytes.len();
     segment.bytes.extend_from_within(..);
     let path = segment.write(&scratch, "p");
-    let free = verify_one(&path, 1);
+    let unlocked = verify_single_segment(&path, 1);
     let engine = File::open(&path).expect("opened");
     flock(&engine, FlockOperation::LockExclusive).expect("locked");
-    let held = verify_one(&path, 1);
-    assert_eq!(held["faults"][0]["position"], end);
+    let locked = verify_single_segment(&path, 1);
+    assert_eq!(locked["faults"][0]["position"], end);
     for field in ["verdict", "batches", "faults"] {
-        assert_eq!(held[field], free[field], "{field}");
+        assert_eq!(locked[field], unlocked[field], "{field}");
     }
 }
 
@@ -58,7 +58,7 @@ fn rereading_a_locked_tail_expects_the_next_offset() {
 /// use O_DIRECT for a locked file, but not for an unlocked one.
 #[test]
 fn a_locked_file_is_read_with_o_direct() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     // The output exceeds the pipe and the output buffer, so the program blocks with the file open.
     let path = Segment::new(0, 0, &[100; 40]).write(&scratch, "p");
     let is_direct = |is_held: bool, args: &[&str]| {
@@ -66,10 +66,10 @@ fn a_locked_file_is_read_with_o_direct() {
         if let Some(engine) = &engine {
             flock(engine, FlockOperation::LockExclusive).expect("locked");
         }
-        let BlockedProcess(child) = &mut BlockedProcess::start(args, &path);
+        let ChildWithUnreadOutput(child) = &mut ChildWithUnreadOutput::start(args, &path);
         // Once the program prints, it has chosen how to read the file.
         child.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it prints");
-        until("the log is open", || direct_flags_of_open_logs(child), |logs| !logs.is_empty())
+        until("the log is open", || o_direct_flags_of_open_logs(child), |logs| !logs.is_empty())
             .contains(&true)
     };
     for args in [&["show", "--messages"][..], &["extract", "--format", "ndjson"]] {
@@ -80,16 +80,16 @@ fn a_locked_file_is_read_with_o_direct() {
 }
 
 /// A child process whose output is not read. It is killed on drop.
-struct BlockedProcess(Child);
+struct ChildWithUnreadOutput(Child);
 
-impl BlockedProcess {
-    fn start(args: &[&str], path: &Path) -> BlockedProcess {
-        let child = binary().args(args).arg(path).stdout(Stdio::piped()).spawn();
-        BlockedProcess(child.expect("it starts"))
+impl ChildWithUnreadOutput {
+    fn start(args: &[&str], path: &Path) -> ChildWithUnreadOutput {
+        let child = dump_command().args(args).arg(path).stdout(Stdio::piped()).spawn();
+        ChildWithUnreadOutput(child.expect("it starts"))
     }
 }
 
-impl Drop for BlockedProcess {
+impl Drop for ChildWithUnreadOutput {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

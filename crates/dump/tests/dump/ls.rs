@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 
 use crate::bucket::unpack_tiered_fixture;
 use crate::diff::{run_paused_midway, write_log_with_gaps};
-use crate::names::{populated_engine, run};
+use crate::names::{populated_engine, run_dump_on};
 use crate::schema::assert_matches_schema;
-use crate::support::{RunOutput, Scratch, Segment, dump, with_path};
+use crate::support::{RunOutput, ScratchDir, Segment, dump, with_path};
 
-fn summary(ran: RunOutput) -> Value {
-    let document = ran.expect_exit(0).json();
+fn parse_ls_summary(output: RunOutput) -> Value {
+    let document = output.expect_exit(0).json();
     assert_matches_schema(&document, "ls");
     document["summary"].clone()
 }
@@ -25,25 +25,25 @@ fn words(line: Option<&str>) -> Vec<&str> {
 
 #[test]
 fn message_bytes_are_listed_apart_from_preallocated_bytes() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2, 3]);
     let used = segment.bytes.len() as u64;
     let log = segment.write(&scratch, "partitions/0");
     for (zeros, shown) in [(68_032, "68032"), (1 << 30, "1.07GB")] {
         fs::File::options().write(true).open(&log).unwrap().set_len(used + zeros).unwrap();
-        let out = run(&scratch, "ls").expect_exit(0).out;
+        let out = run_dump_on(&scratch, "ls").expect_exit(0).out;
         let row = words(out.lines().last());
         assert_eq!([row[4], row[8]], [&used.to_string(), shown], "{out}");
-        let document = run(&scratch, "ls --json --summary").expect_exit(0).json();
+        let document = run_dump_on(&scratch, "ls --json --summary").expect_exit(0).json();
         let (row, total) = (&document["segments"][0], &document["summary"]["total"]);
         assert_eq!([&row["bytes"], &row["message_bytes"]], [used + zeros, used]);
         assert_eq!([&total["message_bytes"], &total["preallocated_bytes"]], [used, zeros]);
     }
     // A hole takes no space, and a directory that is named twice counts once.
-    let file = summary(dump(with_path(&["ls", "--json", "--summary"], &log)));
+    let file = parse_ls_summary(dump(with_path(&["ls", "--json", "--summary"], &log)));
     assert_eq!(file["total"]["disk_bytes"], log.metadata().unwrap().blocks() * 512);
     let twice = ["ls", "--json", "--summary", scratch.path().to_str().unwrap()];
-    assert_eq!(summary(dump(with_path(&twice, scratch.path())))["total"]["messages"], 5);
+    assert_eq!(parse_ls_summary(dump(with_path(&twice, scratch.path())))["total"]["messages"], 5);
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn the_summary_shows_which_topic_fills_the_disk() {
         let (scratch, engine) = populated_engine(has_journal);
         let client = engine.client();
         client.catalog().create_topic("lab", "unused", TopicConfig::default()).wait().unwrap();
-        let all = summary(run(&scratch, "ls --summary --json"));
+        let all = parse_ls_summary(run_dump_on(&scratch, "ls --summary --json"));
         let total = &all["total"];
         assert_eq!([&total["partitions"], &total["messages"]], [9, 8]);
         assert_eq!(total["message_bytes"], 8 * (256 + 48 + 3));
@@ -63,18 +63,18 @@ fn the_summary_shows_which_topic_fills_the_disk() {
         let runs = PartitionId::new(1, 0, 1);
         client.append_messages(runs, [Message::new(&large)], Ack::Durable).wait().unwrap();
         engine.close_blocking().unwrap();
-        let out = run(&scratch, "ls --summary").expect_exit(0).out;
+        let out = run_dump_on(&scratch, "ls --summary").expect_exit(0).out;
         let first = words(out.lines().nth(1));
         assert_eq!(first[..5], ["2", "2", "3", "1.05", "MB"], "{out}");
         assert_eq!(first.last(), Some(&"lab/runs"));
         assert_eq!(words(out.lines().nth(6)).last(), Some(&"total"), "{out}");
 
-        let before = summary(run(&scratch, "ls --summary --json --topic runs"));
-        scratch.file("streams/1/topics/0/partitions/0/quarantine/copy", &large);
-        let after = summary(run(&scratch, "ls --summary --json --topic runs"));
+        let before = parse_ls_summary(run_dump_on(&scratch, "ls --summary --json --topic runs"));
+        scratch.write_file("streams/1/topics/0/partitions/0/quarantine/copy", &large);
+        let after = parse_ls_summary(run_dump_on(&scratch, "ls --summary --json --topic runs"));
         let [before, after] = [before, after].map(|it| it["total"]["disk_bytes"].as_u64().unwrap());
         assert!(after > before, "the quarantine counts");
-        let out = run(&scratch, "ls --summary --wide --topic runs").expect_exit(0).out;
+        let out = run_dump_on(&scratch, "ls --summary --wide --topic runs").expect_exit(0).out;
         let row = words(out.lines().nth(1));
         assert!(row[5] == after.to_string() && row[9].ends_with("streams/1/topics/0"), "{out}");
     }
@@ -84,7 +84,7 @@ fn the_summary_shows_which_topic_fills_the_disk() {
 fn evicted_messages_are_counted_separately() {
     let (scratch, bucket) = unpack_tiered_fixture();
     let dir = scratch.path().join("closed/streams/0/topics/0/partitions/0");
-    let total = || summary(dump(with_path(&["ls", "--summary", "--json"], &dir)))["total"].clone();
+    let total = || parse_ls_summary(dump(with_path(&["ls", "--summary", "--json"], &dir)))["total"].clone();
     let stored = dump(with_path(&["bucket", "--json"], &bucket)).expect_exit(0).json();
     let evicted = |total: Value| json!([total["evicted_messages"], total["evicted_bytes"]]);
     assert_eq!(evicted(total()), json!([8, stored["partitions"][0]["bytes"]]));
@@ -95,11 +95,11 @@ fn evicted_messages_are_counted_separately() {
 
 #[test]
 fn a_partition_that_is_deleted_while_it_is_listed_is_not_damage() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let dir = scratch.path().join("partitions/0");
     write_log_with_gaps(&dir);
-    let ran = run_paused_midway("ls .", scratch.path(), || fs::remove_dir_all(&dir).unwrap());
+    let output = run_paused_midway("ls .", scratch.path(), || fs::remove_dir_all(&dir).unwrap());
     assert!(
-        ran.expect_exit(0).err.ends_with("not listed; it was just created, purged or deleted\n")
+        output.expect_exit(0).err.ends_with("not listed; it was just created, purged or deleted\n")
     );
 }

@@ -10,17 +10,17 @@ use corelog_testkit::wait::until;
 use rustix::io::ioctl_fionread;
 use serde_json::json;
 
-use crate::names::{populated_engine, run};
+use crate::names::{populated_engine, run_dump_on};
 use crate::schema::assert_matches_schema;
-use crate::support::{RunOutput, Scratch, Segment, binary, dump};
+use crate::support::{RunOutput, ScratchDir, Segment, dump_command, dump};
 
 /// Writes a partition with the durable offsets 0 to 11 in three segments, then deletes the segment
 /// at `base`.
-fn partition_without_segment(base: u64) -> Scratch {
-    let scratch = Scratch::new();
+fn partition_without_segment(base: u64) -> ScratchDir {
+    let scratch = ScratchDir::new();
     for segment in [0, 4, 8].map(|base| Segment::new(0, base, &[2, 2])) {
         segment.write(&scratch, ".");
-        scratch.file("manifest", &segment.manifest_at(segment.bytes.len()));
+        scratch.write_file("manifest", &segment.manifest_with_mark_at(segment.bytes.len()));
     }
     fs::remove_file(scratch.path().join(segment_file_name(base))).unwrap();
     scratch
@@ -34,7 +34,7 @@ fn every_read_command_reports_a_missing_segment() {
             format!("offsets {base} to {} are missing", base + 3),
         );
         for command in ["ls", "show", "show --reverse", "stats", "extract", "extract --pipe cat"] {
-            let err = run(&scratch, command).expect_exit(1).err;
+            let err = run_dump_on(&scratch, command).expect_exit(1).err;
             assert_eq!(err.matches(&text).count(), 1, "{command}: {err}");
         }
         assert!(
@@ -45,7 +45,7 @@ fn every_read_command_reports_a_missing_segment() {
         );
     }
     let err =
-        run(&partition_without_segment(0), "follow --from start --limit 1").expect_exit(1).err;
+        run_dump_on(&partition_without_segment(0), "follow --from start --limit 1").expect_exit(1).err;
     assert!(err.contains("offsets 0 to 3 are missing"), "{err}");
 }
 
@@ -53,7 +53,7 @@ fn every_read_command_reports_a_missing_segment() {
 fn missing_offsets_are_reported_only_if_they_are_selected() {
     let scratch = partition_without_segment(4);
     for show in ["show", "show --reverse"] {
-        let run = |filter| run(&scratch, &format!("{show} {filter}"));
+        let run = |filter| run_dump_on(&scratch, &format!("{show} {filter}"));
         for filter in [
             "--offset ..4",
             "--offset 8..99",
@@ -75,50 +75,50 @@ fn a_missing_partition_or_journal_is_reported() {
     engine.close_blocking().unwrap();
     fs::remove_dir_all(scratch.path().join("streams/0/topics/0/partitions/1")).unwrap();
     for command in ["extract", "verify --stream shop"] {
-        assert!(run(&scratch, command).expect_exit(1).err.contains("partitions/1: missing"));
+        assert!(run_dump_on(&scratch, command).expect_exit(1).err.contains("partitions/1: missing"));
     }
-    run(&scratch, "extract --partition 0").expect_exit(0);
-    run(&scratch, "verify --stream lab").expect_exit(0);
+    run_dump_on(&scratch, "extract --partition 0").expect_exit(0);
+    run_dump_on(&scratch, "verify --stream lab").expect_exit(0);
     let extract = |dir| dump([Path::new("extract"), &scratch.path().join(dir)]);
     extract("streams/0").expect_exit(1);
     extract("streams/1").expect_exit(0);
-    scratch.file(corelog_format::INCOMPLETE_BACKUP_FILE, b"");
+    scratch.write_file(corelog_format::INCOMPLETE_BACKUP_FILE, b"");
     assert!(extract("streams/1").expect_exit(1).err.contains("incomplete backup"));
     let (scratch, _engine) = populated_engine(true);
     fs::remove_dir_all(scratch.path().join("journal")).unwrap();
-    assert!(run(&scratch, "extract").expect_exit(1).err.contains(".journal: missing"));
+    assert!(run_dump_on(&scratch, "extract").expect_exit(1).err.contains(".journal: missing"));
 }
 
 #[test]
-fn a_loss_is_labelled_accepted_only_when_all_of_it_is_accepted() {
+fn a_loss_is_labelled_accepted_only_if_gap_markers_cover_all_lost_offsets() {
     let scratch = partition_without_segment(4);
-    scratch.file(&gap_file_name(&(4..6)), b"");
-    assert!(!run(&scratch, "verify").expect_exit(1).out.contains("accepted"));
-    scratch.file(&gap_file_name(&(6..8)), b"");
-    let out = run(&scratch, "verify").expect_exit(1).out;
+    scratch.write_file(&gap_file_name(&(4..6)), b"");
+    assert!(!run_dump_on(&scratch, "verify").expect_exit(1).out.contains("accepted"));
+    scratch.write_file(&gap_file_name(&(6..8)), b"");
+    let out = run_dump_on(&scratch, "verify").expect_exit(1).out;
     assert!(out.contains("4 to 7 lost or unreadable (accepted loss)\nsummary   failed"), "{out}");
-    assert!(run(&scratch, "show").expect_exit(1).err.contains("(accepted loss)"));
-    let document = run(&scratch, "verify --json").json();
+    assert!(run_dump_on(&scratch, "show").expect_exit(1).err.contains("(accepted loss)"));
+    let document = run_dump_on(&scratch, "verify --json").json();
     assert_matches_schema(&document, "verify");
     assert_eq!(document["partitions"][0]["accepted_losses"], json!([{"from": 4, "to": 8}]));
 }
 
 #[test]
 fn a_closed_pipe_does_not_hide_damage() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     // With this many partitions, the command flushes its output buffer, and so finds the pipe
     // closed, before it reaches the damaged last partition.
     for id in 0..600 {
         Segment::new(id, 0, &[1]).write(&scratch, &format!("partitions/{id}"));
     }
-    let log = scratch.file(&format!("partitions/599/{}", segment_file_name(0)), &[1; 999]);
+    let log = scratch.write_file(&format!("partitions/599/{}", segment_file_name(0)), &[1; 999]);
     let all = scratch.path();
     for (command, path) in
         [("verify", all), ("index check", all), ("repair", all), ("stats", all), ("ls", &log)]
     {
         let (_, writer) = std::io::pipe().unwrap();
-        let ran = binary().args(command.split(' ')).arg(path).stdout(writer).output().unwrap();
-        assert_eq!(ran.status.code(), Some(1), "{command}: {ran:?}");
+        let output = dump_command().args(command.split(' ')).arg(path).stdout(writer).output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{command}: {output:?}");
     }
 }
 
@@ -143,7 +143,7 @@ fn a_gap_between_named_files_suggests_verifying_their_directory() {
     assert!(
         dump([Path::new("show"), &a, &b]).expect_exit(1).err.contains("verify on this directory")
     );
-    run(&scratch, "verify").expect_exit(1);
+    run_dump_on(&scratch, "verify").expect_exit(1);
 }
 
 #[test]
@@ -152,13 +152,13 @@ fn follow_reports_the_loss_of_all_segments() {
     for base in [0, 8] {
         fs::remove_file(scratch.path().join(segment_file_name(base))).unwrap();
     }
-    let err = run(&scratch, "follow --from start --limit 0").expect_exit(1).err;
+    let err = run_dump_on(&scratch, "follow --from start --limit 0").expect_exit(1).err;
     assert!(err.contains("offsets 0 to 11 are missing"), "{err}");
 }
 
 #[test]
 fn diff_accepts_a_gap_only_if_both_sides_have_it() {
-    let (a, b) = (Scratch::new(), Scratch::new());
+    let (a, b) = (ScratchDir::new(), ScratchDir::new());
     let segments = [0, 4].map(|base| Segment::new(0, base, &[2]));
     for scratch in [&a, &b] {
         for segment in &segments {
@@ -171,7 +171,7 @@ fn diff_accepts_a_gap_only_if_both_sides_have_it() {
         assert_eq!(diff(dir).expect_exit(0).out, identical);
     }
     let lost = Segment::new(0, 6, &[2]);
-    a.file("partitions/0/manifest", &lost.manifest_at(lost.bytes.len()));
+    a.write_file("partitions/0/manifest", &lost.manifest_with_mark_at(lost.bytes.len()));
     for dir in ["", "partitions/0"] {
         assert!(diff(dir).expect_exit(1).out.starts_with("incomplete"));
     }
@@ -179,7 +179,7 @@ fn diff_accepts_a_gap_only_if_both_sides_have_it() {
 
 #[test]
 fn requested_offsets_that_were_trimmed_get_a_notice() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     Segment::new(0, 7, &[2]).write(&scratch, ".");
     for command in [
         "extract --offset 0..8",
@@ -187,15 +187,15 @@ fn requested_offsets_that_were_trimmed_get_a_notice() {
         "stats --offset 0..7",
         "follow --from 0 --limit 1",
     ] {
-        let err = run(&scratch, command).expect_exit(0).err;
+        let err = run_dump_on(&scratch, command).expect_exit(0).err;
         assert_eq!(err.matches("offsets 0 to 6 are no longer retained").count(), 1, "{command}");
     }
-    assert_eq!(run(&scratch, "show").expect_exit(0).err, "");
+    assert_eq!(run_dump_on(&scratch, "show").expect_exit(0).err, "");
 }
 
 /// Runs `command`, and calls `meanwhile` after it has begun to fill its output pipe.
-pub(crate) fn with_slow_reader(command: &str, path: &Path, meanwhile: impl FnOnce()) -> RunOutput {
-    let mut program = binary();
+pub(crate) fn run_with_blocked_stdout(command: &str, path: &Path, meanwhile: impl FnOnce()) -> RunOutput {
+    let mut program = dump_command();
     program.args(command.split(' ')).arg(path).stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = program.spawn().unwrap();
     until("output", || ioctl_fionread(child.stdout.as_ref().unwrap()).unwrap(), |len| *len > 0);
@@ -215,7 +215,7 @@ fn offsets_that_are_deleted_under_a_slow_reader_are_reported() {
         ("extract --offset 0 --partition 0", false, &[]),
         ("extract --partition 0", true, &["0: offsets 1 to", "0: any offsets from"]),
     ] {
-        let scratch = Scratch::new();
+        let scratch = ScratchDir::new();
         let engine = Engine::builder(scratch.path()).shards(1).open().unwrap();
         let (client, ids) = (engine.client(), [0, 1].map(|id| PartitionId::new(0, 0, id)));
         client.catalog().create_stream("s").wait().unwrap();
@@ -227,7 +227,7 @@ fn offsets_that_are_deleted_under_a_slow_reader_are_reported() {
             batch.push(Message::new(&vec![b'x'; 1 << 20])).unwrap();
             client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
         }
-        let RunOutput { code, err, .. } = with_slow_reader(command, scratch.path(), || {
+        let RunOutput { code, err, .. } = run_with_blocked_stdout(command, scratch.path(), || {
             match is_purge {
                 true => client.catalog().purge_topic("s", "t").wait().unwrap(),
                 false => ids.iter().for_each(|id| _ = client.trim_to(*id, 2).wait().unwrap()),

@@ -5,12 +5,12 @@ use std::fs;
 use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
 
 use crate::schema::assert_matches_schema;
-use crate::support::{RunOutput, Scratch, dump, recorded_partition, with_path};
+use crate::support::{RunOutput, ScratchDir, dump, iggy_fixture_partition, with_path};
 
 /// Opens an engine with one message in each partition. The payload is the stream, topic and
 /// partition id.
-pub(crate) fn populated_engine(has_journal: bool) -> (Scratch, Engine) {
-    let scratch = Scratch::new();
+pub(crate) fn populated_engine(has_journal: bool) -> (ScratchDir, Engine) {
+    let scratch = ScratchDir::new();
     let builder = Engine::builder(scratch.path()).shards(1).journal_bytes(256 << 10);
     let engine = builder.journal_above(0).journal(has_journal).open().unwrap();
     let client = engine.client();
@@ -29,14 +29,14 @@ pub(crate) fn populated_engine(has_journal: bool) -> (Scratch, Engine) {
     (scratch, engine)
 }
 
-pub(crate) fn run(scratch: &Scratch, words: &str) -> RunOutput {
+pub(crate) fn run_dump_on(scratch: &ScratchDir, words: &str) -> RunOutput {
     dump(with_path(&words.split_whitespace().collect::<Vec<_>>(), scratch.path()))
 }
 
-pub(crate) fn payloads(scratch: &Scratch, filter: &str) -> String {
-    let ran =
-        run(scratch, &format!("show --messages --ndjson --payload text {filter}")).expect_exit(0);
-    ran.json_lines()
+pub(crate) fn shown_payloads(scratch: &ScratchDir, filter: &str) -> String {
+    let output =
+        run_dump_on(scratch, &format!("show --messages --ndjson --payload text {filter}")).expect_exit(0);
+    output.json_lines()
         .iter()
         .map(|row| row["payload"].as_str().unwrap())
         .collect::<Vec<_>>()
@@ -44,15 +44,15 @@ pub(crate) fn payloads(scratch: &Scratch, filter: &str) -> String {
 }
 
 #[test]
-fn names_select_partitions_of_an_open_or_closed_directory() {
+fn stream_and_topic_names_select_partitions_whether_or_not_an_engine_runs() {
     for has_journal in [false, true] {
         let (scratch, engine) = populated_engine(has_journal);
         let check = || {
-            assert_eq!(payloads(&scratch, "--stream lab"), "100 101 110 111");
-            assert_eq!(payloads(&scratch, "--topic orders"), "000 001 110 111");
-            assert_eq!(payloads(&scratch, "--stream lab --topic orders --partition 1"), "111");
-            assert_eq!(payloads(&scratch, "--topic 0"), "010 011");
-            assert_matches_schema(&run(&scratch, "ls --json").expect_exit(0).json(), "ls");
+            assert_eq!(shown_payloads(&scratch, "--stream lab"), "100 101 110 111");
+            assert_eq!(shown_payloads(&scratch, "--topic orders"), "000 001 110 111");
+            assert_eq!(shown_payloads(&scratch, "--stream lab --topic orders --partition 1"), "111");
+            assert_eq!(shown_payloads(&scratch, "--topic 0"), "010 011");
+            assert_matches_schema(&run_dump_on(&scratch, "ls --json").expect_exit(0).json(), "ls");
         };
         check();
         engine.close_blocking().unwrap();
@@ -68,11 +68,11 @@ fn a_topic_is_selected_by_the_name_that_ls_prints() {
     let (scratch, engine) = populated_engine(false);
     let follow = "follow --from start --limit 1";
     for command in ["ls", "show", "stats", "offsets", "extract", "verify", follow] {
-        run(&scratch, &format!("{command} --topic lab/orders")).expect_exit(0);
-        run(&scratch, &format!("{command} --topic shop/runs")).expect_exit(2);
+        run_dump_on(&scratch, &format!("{command} --topic lab/orders")).expect_exit(0);
+        run_dump_on(&scratch, &format!("{command} --topic shop/runs")).expect_exit(2);
     }
-    run(&scratch, "show --stream shop --topic lab/orders").expect_exit(2);
-    let selected = |topic| payloads(&scratch, &format!("--topic {topic}"));
+    run_dump_on(&scratch, "show --stream shop --topic lab/orders").expect_exit(2);
+    let selected = |topic| shown_payloads(&scratch, &format!("--topic {topic}"));
     assert_eq!(selected("shop/orders"), "000 001");
     assert_eq!(selected("1/0"), "100 101");
     let catalog = engine.client().catalog();
@@ -88,11 +88,11 @@ fn a_topic_is_selected_by_the_name_that_ls_prints() {
 
 #[test]
 fn names_are_printed_with_control_characters_escaped() {
-    const NAME: &str = "a/b\n\u{1b}[2J";
+    const NAME_WITH_CONTROL_CHARS: &str = "a/b\n\u{1b}[2J";
     let (scratch, engine) = populated_engine(false);
-    engine.client().catalog().rename_stream("lab", NAME).wait().unwrap();
+    engine.client().catalog().rename_stream("lab", NAME_WITH_CONTROL_CHARS).wait().unwrap();
     let one =
-        |command| run(&scratch, &format!("{command} --topic runs --partition 1")).expect_exit(0);
+        |command| run_dump_on(&scratch, &format!("{command} --topic runs --partition 1")).expect_exit(0);
     for command in ["ls", "show", "show --messages", "follow --from start --limit 1"] {
         let out = one(command).out;
         assert_eq!(out.matches(r#" "a/b\n\u{1b}[2J"/runs"#).count(), 1, "{out}");
@@ -100,7 +100,7 @@ fn names_are_printed_with_control_characters_escaped() {
     let rows = ["show --ndjson", "show --messages --ndjson", "extract --format ndjson"];
     let listed = one("ls --json").json()["segments"][0].clone();
     for row in rows.map(|command| one(command).json()).into_iter().chain([listed]) {
-        assert!(row["stream_name"] == NAME && row["topic_name"] == "runs", "{row}");
+        assert!(row["stream_name"] == NAME_WITH_CONTROL_CHARS && row["topic_name"] == "runs", "{row}");
     }
     assert_eq!(one("stats --json").json()["messages"], 1);
     let log = scratch.path().join(format!("streams/0/topics/0/partitions/1/{:020}.log", 0));
@@ -113,7 +113,7 @@ fn names_are_read_while_the_catalog_changes() {
     let catalog = engine.client().catalog();
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
-            (0..20).for_each(|_| assert_eq!(payloads(&scratch, "--topic runs"), "100 101"));
+            (0..20).for_each(|_| assert_eq!(shown_payloads(&scratch, "--topic runs"), "100 101"));
         });
         for count in (0_u64..).take_while(|_| !reader.is_finished()) {
             catalog.rename_stream(1, &format!("lab-{count}")).wait().unwrap();
@@ -125,17 +125,17 @@ fn names_are_read_while_the_catalog_changes() {
 fn a_name_that_cannot_be_resolved_is_an_error() {
     let (scratch, engine) = populated_engine(false);
     engine.close_blocking().unwrap();
-    let refused = |ran: RunOutput, why| {
-        let ran = ran.expect_exit(2);
-        assert!(ran.out.is_empty() && ran.err.contains(why), "{ran:?}");
+    let refused = |output: RunOutput, why| {
+        let output = output.expect_exit(2);
+        assert!(output.out.is_empty() && output.err.contains(why), "{output:?}");
     };
-    refused(run(&scratch, "show --stream shop --topic runs"), "no topic named \"runs\" in a");
-    refused(run(&scratch, "follow --topic walks"), "no topic named");
-    refused(dump(with_path(&["ls", "--topic", "t"], &recorded_partition())), "names are unknown");
-    scratch.file("catalog.redb", b"redb, but damaged");
-    refused(run(&scratch, "show --topic runs"), "catalog.redb: is damaged");
-    let ran = run(&scratch, "show").expect_exit(0);
-    assert_eq!((ran.out.lines().count(), &*ran.err), (8, ""));
+    refused(run_dump_on(&scratch, "show --stream shop --topic runs"), "no topic named \"runs\" in a");
+    refused(run_dump_on(&scratch, "follow --topic walks"), "no topic named");
+    refused(dump(with_path(&["ls", "--topic", "t"], &iggy_fixture_partition())), "names are unknown");
+    scratch.write_file("catalog.redb", b"redb, but damaged");
+    refused(run_dump_on(&scratch, "show --topic runs"), "catalog.redb: is damaged");
+    let output = run_dump_on(&scratch, "show").expect_exit(0);
+    assert_eq!((output.out.lines().count(), &*output.err), (8, ""));
 }
 
 #[test]
@@ -149,16 +149,16 @@ fn an_outdated_catalog_does_not_name_a_new_topic_with_a_reused_id() {
     let id = PartitionId::new(1, 0, 0);
     client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
     engine.close_blocking().unwrap();
-    scratch.file("catalog.redb", &outdated);
-    let ran = run(&scratch, "show --topic runs --partition 0").expect_exit(0);
-    assert!(ran.out.is_empty() && ran.err.contains("the catalog does not list it"), "{ran:?}");
+    scratch.write_file("catalog.redb", &outdated);
+    let output = run_dump_on(&scratch, "show --topic runs --partition 0").expect_exit(0);
+    assert!(output.out.is_empty() && output.err.contains("the catalog does not list it"), "{output:?}");
 }
 
 #[test]
 fn journal_messages_include_their_stream_and_topic_names() {
     let (scratch, _engine) = populated_engine(true);
     let rows =
-        run(&scratch, "journal --messages --ndjson --payload text").expect_exit(0).json_lines();
+        run_dump_on(&scratch, "journal --messages --ndjson --payload text").expect_exit(0).json_lines();
     let last = rows.iter().find(|row| row["payload"] == "111").unwrap();
     assert!(last["stream_name"] == "lab" && last["topic_name"] == "orders", "{last}");
 }

@@ -5,13 +5,13 @@ use std::fs;
 
 use corelog_format::checksum::xxh3;
 
-use crate::support::{Scratch, Segment, dump, with_path};
+use crate::support::{ScratchDir, Segment, dump, with_path};
 
 /// Two plain batches, and a third whose header has the idempotent-producer fields of a newer
 /// format.
-fn segment_with_producer_section() -> Segment {
+fn segment_with_newer_format_batch() -> Segment {
     let mut segment = Segment::new(0, 0, &[1, 1, 1]);
-    let last = &mut segment.bytes[segment.batches[2].clone()];
+    let last = &mut segment.bytes[segment.batch_ranges[2].clone()];
     (last[52], last[56], last[64], last[68]) = (1, 7, 8, 9);
     let sum =
         xxh3(&[&last[..40], &last[48..53], &last[56..66], &last[68..72], &last[256..264]].concat());
@@ -21,24 +21,24 @@ fn segment_with_producer_section() -> Segment {
 
 #[test]
 fn every_command_reports_a_newer_format_and_no_damage() {
-    let segment = segment_with_producer_section();
+    let segment = segment_with_newer_format_batch();
     for mark in [None, Some(segment.bytes.len())] {
-        let scratch = Scratch::new();
+        let scratch = ScratchDir::new();
         let log = segment.write(&scratch, "p");
         if let Some(mark) = mark {
-            scratch.file("p/manifest", &segment.manifest_at(mark));
+            scratch.write_file("p/manifest", &segment.manifest_with_mark_at(mark));
         }
-        let newer = scratch.file("extracted", &segment.bytes[segment.batches[2].clone()]);
+        let newer = scratch.write_file("extracted", &segment.bytes[segment.batch_ranges[2].clone()]);
         for command in
             ["verify", "verify --no-mmap", "show", "show --reverse", "ls", "stats", "extract"]
         {
             for path in [&log, log.parent().unwrap(), &newer] {
-                let ran = dump(with_path(&Vec::from_iter(command.split(' ')), path));
+                let output = dump(with_path(&Vec::from_iter(command.split(' ')), path));
                 assert!(
-                    ran.code == Some(2) && ran.err.contains("newer format"),
-                    "{command}: {ran:?}"
+                    output.code == Some(2) && output.err.contains("newer format"),
+                    "{command}: {output:?}"
                 );
-                let text = [ran.out, ran.err].concat().to_lowercase();
+                let text = [output.out, output.err].concat().to_lowercase();
                 let text = text.replace("0 torn", "").replace("0 corrupt", "");
                 for word in ["torn", "corrupt", "damage", "invalid", "broken"] {
                     assert!(!text.contains(word), "{command}: {text}");
@@ -54,11 +54,11 @@ fn repair_leaves_a_newer_format_segment_unchanged_even_if_damaged() {
         [|_| {}, |batch| batch[310] ^= 1, |batch| batch[52] ^= 1, |batch| batch.fill(0)];
     for (kind, damage) in damages.into_iter().enumerate() {
         for (damaged, has_manifest) in [(0, false), (1, false), (0, true), (1, true)] {
-            let (scratch, mut segment) = (Scratch::new(), segment_with_producer_section());
-            damage(&mut segment.bytes[segment.batches[damaged].clone()]);
+            let (scratch, mut segment) = (ScratchDir::new(), segment_with_newer_format_batch());
+            damage(&mut segment.bytes[segment.batch_ranges[damaged].clone()]);
             segment.write(&scratch, "p");
             if has_manifest {
-                scratch.file("p/manifest", &segment.manifest_at(segment.bytes.len()));
+                scratch.write_file("p/manifest", &segment.manifest_with_mark_at(segment.bytes.len()));
             }
             let dir = scratch.path().join("p");
             let files = || {
@@ -67,17 +67,17 @@ fn repair_leaves_a_newer_format_segment_unchanged_even_if_damaged() {
                 files.sort();
                 files
             };
-            let (before, ran) = (files(), dump(with_path(&["repair", "--apply"], &dir)));
-            assert!(files() == before, "damage {kind} in batch {damaged}: {ran:?}");
-            assert!(ran.expect_exit(2).err.contains("newer format"));
+            let (before, output) = (files(), dump(with_path(&["repair", "--apply"], &dir)));
+            assert!(files() == before, "damage {kind} in batch {damaged}: {output:?}");
+            assert!(output.expect_exit(2).err.contains("newer format"));
         }
     }
 }
 
 #[test]
-fn a_producer_section_that_does_not_verify_is_damage() {
-    let (scratch, mut segment) = (Scratch::new(), segment_with_producer_section());
-    segment.bytes[segment.batches[2].start + 56] ^= 1;
+fn a_newer_format_batch_with_a_bad_checksum_is_reported_as_damage() {
+    let (scratch, mut segment) = (ScratchDir::new(), segment_with_newer_format_batch());
+    segment.bytes[segment.batch_ranges[2].start + 56] ^= 1;
     let log = segment.write(&scratch, "p");
     for command in ["verify", "show", "ls"] {
         assert!(!dump(with_path(&[command], &log)).expect_exit(1).err.contains("newer format"));

@@ -9,21 +9,21 @@ use std::process::Output;
 
 use crate::names::populated_engine;
 use crate::schema::assert_matches_schema;
-use crate::support::{Scratch, Segment, binary, dump, with_path};
+use crate::support::{ScratchDir, Segment, dump_command, dump, with_path};
 
-const PARTITION: &str = "streams/0/topics/0/partitions/0";
+const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 
-fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn read_files_recursively(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let files = |path: PathBuf| match path.is_dir() {
-        true => contents(&path),
+        true => read_files_recursively(&path),
         false => BTreeMap::from([(path.clone(), fs::read(path).unwrap())]),
     };
     paths.flat_map(files).collect()
 }
 
 fn run_in(dir: &Path, words: &str) -> Output {
-    binary().args(words.split(' ')).current_dir(dir).output().unwrap()
+    dump_command().args(words.split(' ')).current_dir(dir).output().unwrap()
 }
 
 fn assert_refused(output: &Output) {
@@ -35,15 +35,15 @@ fn assert_refused(output: &Output) {
 fn outputs_with_reserved_names_are_refused_in_input_and_data_directories() {
     let (data, engine) = populated_engine(false);
     engine.close_blocking().unwrap();
-    let (other, partition) = (Scratch::new(), data.path().join(PARTITION));
+    let (other, partition) = (ScratchDir::new(), data.path().join(PARTITION_DIR));
     let segment = Segment::new(0, 0, &[2, 2]);
     for dir in ["copy", "moved", "iggy/streams/0/topics/0/partitions/0"] {
         segment.write(&other, dir);
     }
-    other.file("moved/manifest", &segment.manifest_at(0));
+    other.write_file("moved/manifest", &segment.manifest_with_mark_at(0));
     symlink(&partition, other.path().join("link")).unwrap();
     symlink(data.path(), other.path().join("data")).unwrap();
-    let before = contents(other.path());
+    let before = read_files_recursively(other.path());
     assert_refused(&run_in(&partition, "extract -o . ."));
     assert_refused(&run_in(&partition, "stats --svg ../9 ."));
     for words in [
@@ -60,7 +60,7 @@ fn outputs_with_reserved_names_are_refused_in_input_and_data_directories() {
     ] {
         assert_refused(&run_in(other.path(), words));
     }
-    assert!(contents(other.path()) == before);
+    assert!(read_files_recursively(other.path()) == before);
     // These output paths only pass through a protected directory, or add a harmless file beside a
     // copied segment, so they are allowed.
     for words in ["extract -o moved/../x moved", "extract -o copy/x copy/00000000000000000000.log"]
@@ -80,14 +80,14 @@ fn outputs_with_reserved_names_are_refused_in_input_and_data_directories() {
 
 #[test]
 fn standard_output_may_not_be_an_input_or_a_file_of_a_partition() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[2, 2]);
-    let (log, other) = (segment.write(&scratch, "copy"), segment.write(&scratch, PARTITION));
+    let (log, other) = (segment.write(&scratch, "copy"), segment.write(&scratch, PARTITION_DIR));
     let (link, copy) = (scratch.path().join("copy.link"), scratch.path().join("copy"));
     fs::hard_link(&log, &link).unwrap();
     let appending = |command: &str, input: &Path, to: &Path| {
         let to = File::options().create(true).append(true).open(to).unwrap();
-        binary().arg(command).arg(input).stdout(to).output().unwrap()
+        dump_command().arg(command).arg(input).stdout(to).output().unwrap()
     };
     for command in ["extract", "show", "verify"] {
         for (input, to) in [(&log, &log), (&log, &link), (&copy, &link), (&log, &other)] {
@@ -103,7 +103,7 @@ fn standard_output_may_not_be_an_input_or_a_file_of_a_partition() {
 
 #[test]
 fn json_keeps_the_bytes_of_a_payload_that_is_not_utf8() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[]);
     segment.push(0, &["\u{fffd}".into(), b"a\xff".to_vec(), b"\xc3".to_vec()]);
     let log = segment.write(&scratch, "p");
@@ -114,15 +114,15 @@ fn json_keeps_the_bytes_of_a_payload_that_is_not_utf8() {
         "follow --json --from start --limit 3",
     ] {
         let words: Vec<_> = command.split(' ').chain(["--payload", "text"]).collect();
-        let ran = dump(with_path(&words, &log)).expect_exit(0);
+        let output = dump(with_path(&words, &log)).expect_exit(0);
         let rows = match command {
-            "show --json" => ran.json()["messages"].as_array().unwrap().clone(),
-            _ => ran.json_lines(),
+            "show --json" => output.json()["messages"].as_array().unwrap().clone(),
+            _ => output.json_lines(),
         };
         assert_eq!(rows[0].get("payload_base64"), None);
         assert_eq!(rows[1]["payload"], "a\u{fffd}");
         assert!(rows[1]["payload_base64"] == "Yf8=" && rows[2]["payload_base64"] == "ww==");
         assert_matches_schema(&rows[1], "show-message");
-        assert_eq!(ran.err.matches("not UTF-8").count(), 1, "{ran:?}");
+        assert_eq!(output.err.matches("not UTF-8").count(), 1, "{output:?}");
     }
 }

@@ -2,23 +2,23 @@
 
 use std::os::unix::fs::symlink;
 
-use crate::support::{Scratch, Segment, dump, verify, with_path};
+use crate::support::{ScratchDir, Segment, dump, verify, with_path};
 
 #[test]
 fn every_finished_quarantine_copy_is_read_and_none_is_changed() {
-    let (scratch, segment) = (Scratch::new(), Segment::new(0, 5, &[2]));
+    let (scratch, segment) = (ScratchDir::new(), Segment::new(0, 5, &[2]));
     segment.write(&scratch, "p");
     let dir = scratch.path().join("p/quarantine");
     let name = |ending: &str| format!("p/quarantine/{:020}.{ending}", 5);
     for ending in ["log.0", "log.1", "log.from-512.0", "log.journal-7-1.0", "altered", "log.tmp"] {
-        scratch.file(&name(ending), &segment.bytes);
+        scratch.write_file(&name(ending), &segment.bytes);
     }
-    scratch.file(&name("index.0"), &segment.index_bytes());
+    scratch.write_file(&name("index.0"), &segment.index_bytes());
     symlink(scratch.path().join(name("log.0")), scratch.path().join(name("log.2"))).unwrap();
 
-    let ran = dump(with_path(&["show"], &dir)).expect_exit(0);
-    assert_eq!((ran.out.lines().count(), ran.err.lines().count()), (5, 2), "{ran:?}");
-    assert!(ran.err.contains("log.tmp: ignored") && ran.err.contains("log.2: ignored"));
+    let output = dump(with_path(&["show"], &dir)).expect_exit(0);
+    assert_eq!((output.out.lines().count(), output.err.lines().count()), (5, 2), "{output:?}");
+    assert!(output.err.contains("log.tmp: ignored") && output.err.contains("log.2: ignored"));
     assert_eq!(verify(&dir, 0).len(), 5);
     assert_eq!(
         dump(with_path(&["index", "show", "--ndjson"], &dir)).expect_exit(0).json_lines().len(),
@@ -32,10 +32,10 @@ fn every_finished_quarantine_copy_is_read_and_none_is_changed() {
 
 #[test]
 fn the_quarantined_original_of_a_repaired_segment_shows_its_damage() {
-    let (scratch, mut segment) = (Scratch::new(), Segment::new(0, 0, &[1, 1, 1]));
-    segment.bytes[segment.batches[1].end - 1] ^= 1;
+    let (scratch, mut segment) = (ScratchDir::new(), Segment::new(0, 0, &[1, 1, 1]));
+    segment.bytes[segment.batch_ranges[1].end - 1] ^= 1;
     let log = segment.write(&scratch, "p");
     dump(with_path(&["repair", "--apply"], log.parent().unwrap())).expect_exit(0);
-    let ran = dump(with_path(&["show"], &log.with_file_name("quarantine"))).expect_exit(1);
-    assert!(ran.out.lines().count() == 2 && ran.err.contains(".log.0: damage"), "{ran:?}");
+    let output = dump(with_path(&["show"], &log.with_file_name("quarantine"))).expect_exit(1);
+    assert!(output.out.lines().count() == 2 && output.err.contains(".log.0: damage"), "{output:?}");
 }

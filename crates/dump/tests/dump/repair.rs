@@ -5,26 +5,26 @@ use std::fs::{self, File};
 
 use rustix::fs::{FlockOperation, flock};
 
-use crate::support::{Scratch, Segment, batch, dump};
+use crate::support::{ScratchDir, Segment, batch, dump};
 
-const DIR: &str = "streams/0/topics/0/partitions/7";
+const PARTITION_DIR: &str = "streams/0/topics/0/partitions/7";
 
 #[test]
 fn changes_are_refused_while_an_engine_holds_a_lock() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(7, 0, &[2, 2]);
     segment.bytes.extend_from_slice(&[0xA5; 300]);
     segment.index[1].position += 1;
-    let log = segment.write(&scratch, DIR);
+    let log = segment.write(&scratch, PARTITION_DIR);
     Segment::new(8, 0, &[2]).write(&scratch, "streams/0/topics/0/partitions/8");
-    let lock = scratch.file("LOCK", b"");
+    let lock = scratch.write_file("LOCK", b"");
     let path = scratch.path().to_str().expect("UTF-8");
     for held in [&lock, &log] {
         let engine = File::open(held).expect("opened");
         flock(&engine, FlockOperation::LockExclusive).expect("locked");
         for args in [&["repair", path][..], &["repair", "--apply", path]] {
-            let ran = dump(args).expect_exit(3);
-            assert_eq!(ran.err.matches("held by another process").count(), 1, "{args:?}: {ran:?}");
+            let output = dump(args).expect_exit(3);
+            assert_eq!(output.err.matches("held by another process").count(), 1, "{args:?}: {output:?}");
         }
         dump(["index", "rebuild", "--apply", path]).expect_exit(3);
         assert_eq!(fs::read(&log).expect("read"), segment.bytes);
@@ -34,10 +34,10 @@ fn changes_are_refused_while_an_engine_holds_a_lock() {
 
 #[test]
 fn a_rebuild_keeps_the_old_index_in_quarantine() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(7, 0, &[2, 2]);
     segment.index[1].position += 1;
-    let log = segment.write(&scratch, DIR);
+    let log = segment.write(&scratch, PARTITION_DIR);
     let path = scratch.path().to_str().expect("UTF-8");
     dump(["index", "rebuild", path]).expect_exit(1);
     dump(["index", "rebuild", "--apply", path]).expect_exit(0);
@@ -52,15 +52,15 @@ fn a_rebuild_keeps_the_old_index_in_quarantine() {
 /// later file with the old name, so both old files are moved to the quarantine.
 #[test]
 fn a_repair_that_renames_a_log_also_quarantines_its_index() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(7, 0, &[2, 2]);
     segment.bytes[300] ^= 1;
-    let log = segment.write(&scratch, DIR);
+    let log = segment.write(&scratch, PARTITION_DIR);
     dump(["repair", "--apply", scratch.path().to_str().expect("UTF-8")]).expect_exit(0);
     let dir = log.parent().expect("a directory");
     let name = |first: u64, kind: &str| dir.join(format!("{first:020}.{kind}"));
     assert!(!name(0, "log").exists() && !name(0, "index").exists(), "the old names");
-    assert_eq!(fs::read(name(2, "log")).expect("kept"), segment.bytes[segment.batches[1].clone()]);
+    assert_eq!(fs::read(name(2, "log")).expect("kept"), segment.bytes[segment.batch_ranges[1].clone()]);
     assert!(name(2, "index").exists());
     let kept = |kind: &str| dir.join(format!("quarantine/{:020}.{kind}.0", 0));
     assert_eq!(fs::read(kept("log")).expect("kept"), segment.bytes);
@@ -71,10 +71,10 @@ fn a_repair_that_renames_a_log_also_quarantines_its_index() {
 /// salvaged and indexed.
 #[test]
 fn a_segment_alone_in_its_directory_is_repaired() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(7, 40, &[2, 2, 2]);
     let whole = segment.bytes.clone();
-    segment.bytes[segment.batches[1].start + 300] ^= 1;
+    segment.bytes[segment.batch_ranges[1].start + 300] ^= 1;
     segment.bytes.extend_from_slice(&[0xA5; 300]);
     let log = segment.write(&scratch, "copy");
     let path = log.to_str().expect("UTF-8");
@@ -83,7 +83,7 @@ fn a_segment_alone_in_its_directory_is_repaired() {
     assert_eq!(fs::read(&log).expect("read"), segment.bytes, "a plan changes nothing");
     let done = dump(["repair", "--apply", path]).expect_exit(0);
     assert!(done.out.contains("offsets 42 to 43 cannot be recovered"), "{done:?}");
-    let [first, _, last] = &segment.batches[..] else { panic!("three batches") };
+    let [first, _, last] = &segment.batch_ranges[..] else { panic!("three batches") };
     assert_eq!(fs::read(&log).expect("read"), whole[first.clone()]);
     let second = log.with_file_name(format!("{:020}.log", 44));
     assert_eq!(fs::read(&second).expect("read"), whole[last.clone()]);
@@ -102,16 +102,16 @@ fn a_segment_alone_in_its_directory_is_repaired() {
 /// The right repair depends on the other files of the log, so the command refuses and explains what
 /// to do instead.
 #[test]
-fn a_segment_that_is_not_a_whole_log_is_not_repaired_alone() {
-    let scratch = Scratch::new();
+fn repair_refuses_a_single_segment_file_that_may_be_part_of_a_larger_log() {
+    let scratch = ScratchDir::new();
     let mut torn = Segment::new(7, 0, &[2, 2]);
     torn.bytes.pop();
     let beside_manifest = torn.write(&scratch, "a");
-    scratch.file("a/manifest", &torn.manifest_at(0));
+    scratch.write_file("a/manifest", &torn.manifest_with_mark_at(0));
     let beside_another = torn.write(&scratch, "b");
     Segment::new(7, 4, &[1]).write(&scratch, "b");
-    let unnamed = scratch.file("c/copy.log", &torn.bytes);
-    let nothing = scratch.file("d/copy.log", &torn.bytes[..200]);
+    let unnamed = scratch.write_file("c/copy.log", &torn.bytes);
+    let nothing = scratch.write_file("d/copy.log", &torn.bytes[..200]);
     let linked = scratch.path().join("e/00000000000000000000.log");
     fs::create_dir(scratch.path().join("e")).expect("created");
     std::os::unix::fs::symlink(&unnamed, &linked).expect("linked");
@@ -124,9 +124,9 @@ fn a_segment_that_is_not_a_whole_log_is_not_repaired_alone() {
     ] {
         for args in [&["repair"][..], &["repair", "--apply"]] {
             let path = path.to_str().expect("UTF-8");
-            let ran = dump([args, &[path]].concat()).expect_exit(3);
-            assert!(ran.err.contains(path) && ran.err.contains(expected_message), "{ran:?}");
-            assert_eq!(ran.err.lines().count(), 1, "{ran:?}");
+            let output = dump([args, &[path]].concat()).expect_exit(3);
+            assert!(output.err.contains(path) && output.err.contains(expected_message), "{output:?}");
+            assert_eq!(output.err.lines().count(), 1, "{output:?}");
         }
         assert!(!path.with_file_name("quarantine").exists());
     }
@@ -134,31 +134,31 @@ fn a_segment_that_is_not_a_whole_log_is_not_repaired_alone() {
     let engine = File::open(torn.write(&scratch, "f")).expect("opened");
     flock(&engine, FlockOperation::LockExclusive).expect("locked");
     let held = scratch.path().join("f/00000000000000000000.log");
-    let ran = dump(["repair", "--apply", held.to_str().expect("UTF-8")]).expect_exit(3);
-    assert!(ran.err.contains("held by another process"), "{ran:?}");
+    let output = dump(["repair", "--apply", held.to_str().expect("UTF-8")]).expect_exit(3);
+    assert!(output.err.contains("held by another process"), "{output:?}");
     // An index can be rebuilt only for a log whose name states its first offset.
-    let ran =
+    let output =
         dump(["index", "rebuild", "--apply", unnamed.to_str().expect("UTF-8")]).expect_exit(1);
-    assert!(ran.err.contains("rename it to"), "{ran:?}");
+    assert!(output.err.contains("rename it to"), "{output:?}");
 }
 
 /// In a log that mirrors another, a repair keeps the log's own batches and none that are embedded
 /// in messages.
 #[test]
-fn a_repair_salvages_no_batch_out_of_a_payload() {
-    let scratch = Scratch::new();
+fn a_repair_does_not_salvage_batches_embedded_in_a_message_payload() {
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(7, 0, &[2]);
     let time = segment.last_timestamp;
     let embedded = |offset| batch(7, offset, time + offset, &[vec![5; 90]]);
     segment.push(7, &[embedded(2), embedded(3), embedded(4)]);
     segment.push(7, &[vec![6; 70]]);
     // Destroy the batch header, so that the batch's length is unknown.
-    let start = segment.batches[1].start;
+    let start = segment.batch_ranges[1].start;
     segment.bytes[start..start + 256].fill(0xA5);
-    let log = segment.write(&scratch, DIR);
+    let log = segment.write(&scratch, PARTITION_DIR);
     let done = dump(["repair", "--json", "--apply", scratch.path().to_str().expect("UTF-8")]);
     let lost = &done.expect_exit(0).json()["partitions"][0]["lost"];
     assert_eq!(*lost, serde_json::json!([{"from": 2, "to": 5}]));
     let second = log.with_file_name(format!("{:020}.log", 5));
-    assert_eq!(fs::read(second).expect("read"), segment.bytes[segment.batches[2].clone()]);
+    assert_eq!(fs::read(second).expect("read"), segment.bytes[segment.batch_ranges[2].clone()]);
 }

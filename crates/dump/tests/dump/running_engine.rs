@@ -6,15 +6,15 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, TopicConfig};
-use corelog_testkit::campaign_size;
+use corelog_testkit::sample_or_full_size;
 use corelog_testkit::wait::until;
 
-use crate::diff::{GAPPED_LOG_END, store_manifest};
-use crate::support::{Scratch, Segment, binary, dump};
+use crate::diff::{GAPPED_LOG_END_OFFSET, store_manifest};
+use crate::support::{ScratchDir, Segment, dump_command, dump};
 
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// Retention deletes the oldest segment once the topic is larger than six segments.
-const TOPIC_BYTES: u64 = 6 * SEGMENT_BYTES;
+const TOPIC_RETENTION_BYTES: u64 = 6 * SEGMENT_BYTES;
 /// About seventy single-message batches of this size fill a segment.
 const PAYLOAD_BYTES: usize = 15_000;
 
@@ -37,7 +37,7 @@ fn open_engine(dir: &Path) -> Engine {
     let catalog = engine.client().catalog();
     let config = TopicConfig {
         segment_bytes: SEGMENT_BYTES,
-        max_topic_size: Some(TOPIC_BYTES),
+        max_topic_size: Some(TOPIC_RETENTION_BYTES),
         preallocate_segments: true,
         ..TopicConfig::default()
     };
@@ -48,7 +48,7 @@ fn open_engine(dir: &Path) -> Engine {
 
 #[test]
 fn no_command_fails_while_an_engine_rolls_segments() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let engine = open_engine(scratch.path());
     let client = engine.client();
     let dir = scratch.path().join("streams/0/topics/0/partitions/0");
@@ -75,32 +75,32 @@ fn no_command_fails_while_an_engine_rolls_segments() {
         let rolls = || dump(["ls", "--wide", dir]).out.matches(".log").count() as u64;
         until("three segments", rolls, |segments| *segments >= 3);
         let first = newest_segment_offset(dir);
-        let rolls = campaign_size(24, 60);
+        let rolls = sample_or_full_size(24, 60);
         while newest_segment_offset(dir) < first + rolls * SEGMENT_BYTES / PAYLOAD_BYTES as u64 {
             for command in commands {
-                let ran = dump(command);
+                let output = dump(command);
                 runs += 1;
                 // Exit code 1 is allowed here: the logs grow while `diff` compares them, and an
                 // index lags behind its log.
                 let is_acceptable = match command[0] {
-                    "diff" => ran.code < Some(2) || ran.err.contains("run the command again"),
-                    "index" => ran.code < Some(2),
+                    "diff" => output.code < Some(2) || output.err.contains("run the command again"),
+                    "index" => output.code < Some(2),
                     // Retention may overtake a reader, which must then report the deleted offsets
                     // and nothing else.
-                    _ if ran.code == Some(1)
+                    _ if output.code == Some(1)
                         && !["ls", "verify"].iter().any(|it| command.contains(it)) =>
                     {
                         let is_deletion = |line: &str| line.contains("were deleted before they");
                         let is_notice = |line: &str| {
                             line.contains(": ignored, ") || line.ends_with("after it was listed")
                         };
-                        ran.err.lines().any(is_deletion)
-                            && ran.err.lines().all(|it| is_deletion(it) || is_notice(it))
+                        output.err.lines().any(is_deletion)
+                            && output.err.lines().all(|it| is_deletion(it) || is_notice(it))
                     }
-                    _ => ran.code == Some(0),
+                    _ => output.code == Some(0),
                 };
                 if !is_acceptable {
-                    failed.entry(command.join(" ")).or_insert(ran);
+                    failed.entry(command.join(" ")).or_insert(output);
                 }
             }
         }
@@ -122,13 +122,13 @@ fn newest_segment_offset(dir: &str) -> u64 {
 
 #[test]
 fn partitions_that_are_deleted_during_verification_are_not_damage() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let topics = scratch.path().join("topics");
     // The reports for these partitions exceed the command's output buffer, so it blocks on the
     // unread pipe between two partitions.
     for dir in (0..6).map(|id| topics.join(format!("{id}/partitions/0"))) {
         std::fs::create_dir_all(&dir).unwrap();
-        for base in 0..GAPPED_LOG_END {
+        for base in 0..GAPPED_LOG_END_OFFSET {
             let bytes = Segment::new(0, base, &[1]).bytes;
             std::fs::write(dir.join(format!("{base:020}.log")), bytes).unwrap();
         }
@@ -137,7 +137,7 @@ fn partitions_that_are_deleted_during_verification_are_not_damage() {
     let (mut reader, writer) = std::io::pipe().unwrap();
     rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();
     let log = scratch.path().join("stderr");
-    let mut child = binary()
+    let mut child = dump_command()
         .args(["verify", "--jobs", "1"])
         .arg(&topics)
         .stdout(writer)

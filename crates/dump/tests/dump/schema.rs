@@ -5,13 +5,13 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use crate::support::{Scratch, Segment, dump, dump_with_input, recorded_log, vectors_dir};
+use crate::support::{ScratchDir, Segment, dump, dump_with_input, iggy_fixture_log, vectors_dir};
 
 /// A schema that the program prints, compiled.
 struct Schema(boon::Schemas, boon::SchemaIndex);
 
 impl Schema {
-    fn of(output: &str) -> Schema {
+    fn compile_named(output: &str) -> Schema {
         const ID: &str = "urn:corelog-dump:schema";
         let (mut compiler, mut schemas) = (boon::Compiler::new(), boon::Schemas::new());
         compiler
@@ -33,7 +33,7 @@ pub(crate) fn assert_matches_schema(value: &Value, output: &str) {
     let error = COMPILED.with_borrow_mut(|compiled| {
         compiled
             .entry(output.to_owned())
-            .or_insert_with(|| Schema::of(output))
+            .or_insert_with(|| Schema::compile_named(output))
             .validation_error(value)
     });
     if let Some(why) = error {
@@ -43,7 +43,7 @@ pub(crate) fn assert_matches_schema(value: &Value, output: &str) {
 
 #[test]
 fn the_validator_rejects_invalid_documents() {
-    let schema = Schema::of("verify");
+    let schema = Schema::compile_named("verify");
     let good = json!({"schema": 1, "files": [], "partitions": [], "data": []});
     assert_eq!(schema.validation_error(&good), None);
     for (name, value) in [
@@ -65,23 +65,23 @@ fn the_validator_rejects_invalid_documents() {
 }
 
 /// Writes a data directory with every kind of problem that the commands can report.
-fn damaged_data_dir() -> (Scratch, String) {
-    let scratch = Scratch::new();
+fn damaged_data_dir() -> (ScratchDir, String) {
+    let scratch = ScratchDir::new();
     let dir = "streams/0/topics/0/partitions/7";
     let mut first = Segment::new(7, 0, &[2, 3, 1]);
-    first.bytes[first.batches[1].start + 320] ^= 1;
+    first.bytes[first.batch_ranges[1].start + 320] ^= 1;
     first.index.clear();
     first.write(&scratch, dir);
     let mut second = Segment::new(7, 6, &[2, 2]);
-    scratch.file(&format!("{dir}/manifest"), &second.manifest_at(second.bytes.len()));
+    scratch.write_file(&format!("{dir}/manifest"), &second.manifest_with_mark_at(second.bytes.len()));
     second.index.clear();
     second.write(&scratch, dir);
-    scratch.file(&format!("{dir}/notes.txt"), b"none of a log's");
-    scratch.file(&format!("{dir}/consumer_offsets"), &[9; 8192]);
-    scratch.file(&format!("{dir}/offsets/consumers/3"), b"short");
-    scratch.file("LOCK", b"");
-    scratch.file("clock", &[1; 8192]);
-    scratch.file("catalog.redb", b"x");
+    scratch.write_file(&format!("{dir}/notes.txt"), b"none of a log's");
+    scratch.write_file(&format!("{dir}/consumer_offsets"), &[9; 8192]);
+    scratch.write_file(&format!("{dir}/offsets/consumers/3"), b"short");
+    scratch.write_file("LOCK", b"");
+    scratch.write_file("clock", &[1; 8192]);
+    scratch.write_file("catalog.redb", b"x");
     let path = scratch.path().to_str().expect("UTF-8").to_string();
     (scratch, path)
 }
@@ -90,15 +90,15 @@ fn damaged_data_dir() -> (Scratch, String) {
 fn verify_output_matches_its_schema() {
     let (_scratch, path) = damaged_data_dir();
     for level in ["layout", "batch", "full"] {
-        let ran = dump(["verify", "--json", "--level", level, &path]);
-        let document = ran.json();
+        let output = dump(["verify", "--json", "--level", level, &path]);
+        let document = output.json();
         assert_matches_schema(&document, "verify");
         let (files, partition) = (&document["files"], &document["partitions"][0]);
         assert_eq!(files[0]["level"], level);
         // A damaged payload byte is detected only at the level that checks frame checksums.
         let verdict = if level == "full" { "corrupt" } else { "clean" };
         assert_eq!(files[0]["verdict"], verdict, "{level}");
-        assert_eq!(ran.code, Some(1), "the records are junk at every level");
+        assert_eq!(output.code, Some(1), "the records are junk at every level");
         assert_eq!(files[1]["index"], "stale");
         let unchecked = ["checksums", "frame_checksums"];
         let reported = files[0]["not_checked"][0]["what"].as_str().unwrap_or("nothing");
@@ -141,8 +141,8 @@ fn repair_and_index_output_match_their_schemas() {
 
 #[test]
 fn show_and_extract_rows_match_their_schemas() {
-    let scratch = Scratch::new();
-    let path = scratch.file("00000000000000000000.log", &recorded_log());
+    let scratch = ScratchDir::new();
+    let path = scratch.write_file("00000000000000000000.log", &iggy_fixture_log());
     let path = path.to_str().expect("UTF-8");
     for (args, output) in
         [(&["--ndjson"][..], "show-batch"), (&["--messages", "--ndjson"], "show-message")]
@@ -172,16 +172,16 @@ fn ls_stats_hex_and_diff_output_match_their_schemas() {
         (&["diff", "--json", &log, &other], "diff"),
         (&["diff", "--json", &log, &log], "diff"),
     ] {
-        let ran = dump(args);
-        assert!(ran.code < Some(2), "{args:?}: {ran:?}");
-        assert_matches_schema(&ran.json(), output);
+        let run_output = dump(args);
+        assert!(run_output.code < Some(2), "{args:?}: {run_output:?}");
+        assert_matches_schema(&run_output.json(), output);
     }
 }
 
 #[test]
 fn decoded_values_match_their_schema() {
     let rows = std::fs::read_to_string(vectors_dir().join("wire.jsonl")).expect("the vectors");
-    let schema = Schema::of("decode");
+    let schema = Schema::compile_named("decode");
     let mut by_type = std::collections::BTreeMap::<String, String>::new();
     for row in rows.lines() {
         let row: Value = serde_json::from_str(row).expect("JSON");

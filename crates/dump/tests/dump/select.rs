@@ -6,10 +6,10 @@ use std::fs;
 use std::path::Path;
 
 use corelog_format::{IndexEntry, segment_file_name};
-use corelog_testkit::{campaign_part, campaign_size};
+use corelog_testkit::{selected_sample_index, sample_or_full_size};
 use serde_json::Value;
 
-use crate::support::{RunOutput, Scratch, Segment, batch, dump, recorded_partition};
+use crate::support::{RunOutput, ScratchDir, Segment, batch, dump, iggy_fixture_partition};
 
 /// Runs `show --ndjson` with these flags.
 fn show(path: &Path, flags: &[&str]) -> RunOutput {
@@ -17,59 +17,59 @@ fn show(path: &Path, flags: &[&str]) -> RunOutput {
     dump(args.chain([path.as_os_str()])).expect_exit(0)
 }
 
-fn messages(path: &Path, flags: &[&str]) -> Vec<Value> {
+fn shown_messages(path: &Path, flags: &[&str]) -> Vec<Value> {
     show(path, &[&["--messages"], flags].concat()).json_lines()
 }
 
-fn number(line: &Value, name: &str) -> u64 {
+fn u64_field(line: &Value, name: &str) -> u64 {
     line[name].as_u64().expect("a number")
 }
 
 #[test]
 fn offset_ranges_are_half_open_and_select_overlapping_batches() {
-    let real = recorded_partition();
-    let all = messages(&real, &[]);
+    let real = iggy_fixture_partition();
+    let all = shown_messages(&real, &[]);
     for (flag, range) in
         [("10..20", 10..20), ("0..1", 0..1), ("1540..", 1540..1548), ("..3", 0..3), ("77", 77..78)]
     {
-        let some = messages(&real, &["--offset", flag]);
+        let some = shown_messages(&real, &["--offset", flag]);
         assert_eq!(some, all[range.clone()], "{flag}");
         let batches = show(&real, &["--offset", flag]).json_lines();
         let overlaps = |line: &&Value| {
-            let first = number(line, "base_offset");
-            first < range.end as u64 && first + number(line, "message_count") > range.start as u64
+            let first = u64_field(line, "base_offset");
+            first < range.end as u64 && first + u64_field(line, "message_count") > range.start as u64
         };
         let every = show(&real, &[]).json_lines();
         let expected: Vec<&Value> = every.iter().filter(overlaps).collect();
         assert_eq!(batches.iter().collect::<Vec<_>>(), expected, "{flag}");
     }
-    assert!(messages(&real, &["--offset", "1548.."]).is_empty());
-    assert!(messages(&real, &["--offset", "5..5"]).is_empty());
+    assert!(shown_messages(&real, &["--offset", "1548.."]).is_empty());
+    assert!(shown_messages(&real, &["--offset", "5..5"]).is_empty());
 }
 
 #[test]
 fn the_time_filter_uses_the_server_timestamp() {
-    let real = recorded_partition();
-    let all = messages(&real, &[]);
-    let times: Vec<u64> = all.iter().map(|line| number(line, "base_timestamp")).collect();
+    let real = iggy_fixture_partition();
+    let all = shown_messages(&real, &[]);
+    let times: Vec<u64> = all.iter().map(|line| u64_field(line, "base_timestamp")).collect();
     let (from, to) = (times[300], times[900]);
     let expected: Vec<&Value> =
-        all.iter().filter(|line| (from..to).contains(&number(line, "base_timestamp"))).collect();
-    let some = messages(&real, &["--time", &format!("{from}..{to}")]);
+        all.iter().filter(|line| (from..to).contains(&u64_field(line, "base_timestamp"))).collect();
+    let some = shown_messages(&real, &["--time", &format!("{from}..{to}")]);
     assert_eq!(some.iter().collect::<Vec<_>>(), expected);
     // Times may also be given as dates, or relative to the present.
-    let day = messages(&real, &["--time", "2026-11-29T20:22:24Z..2026-11-29T21:22:27+01:00"]);
+    let day = shown_messages(&real, &["--time", "2026-11-29T20:22:24Z..2026-11-29T21:22:27+01:00"]);
     assert_eq!(day.len(), 1548);
-    assert!(messages(&real, &["--time", "..2026-11-29"]).is_empty());
-    assert!(messages(&real, &["--time", "-1us.."]).is_empty());
+    assert!(shown_messages(&real, &["--time", "..2026-11-29"]).is_empty());
+    assert!(shown_messages(&real, &["--time", "-1us.."]).is_empty());
 }
 
 #[test]
 fn id_key_and_grep_filters_select_the_matching_messages() {
-    let real = recorded_partition();
-    let all = messages(&real, &["--payload", "hex"]);
+    let real = iggy_fixture_partition();
+    let all = shown_messages(&real, &["--payload", "hex"]);
     let id = all[5]["id"].as_str().expect("text");
-    let by_id = messages(&real, &["--id", id, "--payload", "hex"]);
+    let by_id = shown_messages(&real, &["--id", id, "--payload", "hex"]);
     assert_eq!(by_id, [all[5].clone()]);
 
     let key = |line: &Value, at: usize| -> (String, String) {
@@ -92,31 +92,31 @@ fn id_key_and_grep_filters_select_the_matching_messages() {
         };
         for (flag, value) in [(name.clone(), None), (format!("{name}={value}"), Some(&value[..]))] {
             let expected: Vec<&Value> = all.iter().filter(|line| has(line, value)).collect();
-            let some = messages(&real, &["--key", &flag, "--payload", "hex"]);
+            let some = shown_messages(&real, &["--key", &flag, "--payload", "hex"]);
             assert_eq!(some.iter().collect::<Vec<_>>(), expected, "{flag}");
             assert!(!some.is_empty(), "{flag}");
         }
         // An existing key with a different value does not match.
         let other = format!("{name}={value}77777");
-        assert!(messages(&real, &["--key", &other]).is_empty(), "{other}");
+        assert!(shown_messages(&real, &["--key", &other]).is_empty(), "{other}");
     }
-    assert!(messages(&real, &["--key", "no such key"]).is_empty());
+    assert!(shown_messages(&real, &["--key", "no such key"]).is_empty());
 
     // A pattern of a payload's own bytes finds it. A batch is shown if any of its messages matches.
     let payload = all[700]["payload"].as_str().expect("hex");
     let escaped: String =
         (0..payload.len()).step_by(2).map(|at| format!("\\x{}", &payload[at..at + 2])).collect();
     let pattern = format!("(?-u)^{escaped}$");
-    let found = messages(&real, &["--grep", &pattern, "--payload", "hex"]);
+    let found = shown_messages(&real, &["--grep", &pattern, "--payload", "hex"]);
     assert!(found.iter().any(|line| line["offset"] == 700) && found.len() < 1548);
     assert!(found.iter().all(|line| line["payload"] == payload));
-    let others = messages(&real, &["--not-grep", &pattern, "--payload", "hex"]);
+    let others = shown_messages(&real, &["--not-grep", &pattern, "--payload", "hex"]);
     assert!(others.iter().all(|line| line["payload"] != payload));
     assert_eq!(found.len() + others.len(), 1548);
     let batches = show(&real, &["--grep", &pattern]).json_lines();
     let holds_700 = |line: &Value| {
-        let first = number(line, "base_offset");
-        (first..first + number(line, "message_count")).contains(&700)
+        let first = u64_field(line, "base_offset");
+        (first..first + u64_field(line, "message_count")).contains(&700)
     };
     assert!(batches.iter().any(holds_700));
     assert!(batches.len() <= found.len());
@@ -124,12 +124,12 @@ fn id_key_and_grep_filters_select_the_matching_messages() {
 
 #[test]
 fn payloads_are_printed_as_hex_base64_or_escaped_text() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[]);
     segment.push(0, &[b"a\x1b\xffz".to_vec(), Vec::new()]);
     let path = segment.write(&scratch, "p");
     let payload = |shape: &str| -> Vec<Value> {
-        let lines = messages(&path, &["--payload", shape]);
+        let lines = shown_messages(&path, &["--payload", shape]);
         assert!(lines.iter().all(|line| line["payload_encoding"] == shape));
         lines.into_iter().map(|mut line| line["payload"].take()).collect()
     };
@@ -150,7 +150,7 @@ fn payloads_are_printed_as_hex_base64_or_escaped_text() {
 
 #[test]
 fn reverse_prints_the_same_rows_backwards_for_any_selection() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut next = 0;
     for batches in [&[3, 1, 4][..], &[1, 5], &[], &[9, 2, 6]] {
         let segment = Segment::new(0, next, batches);
@@ -158,7 +158,7 @@ fn reverse_prints_the_same_rows_backwards_for_any_selection() {
         segment.write(&scratch, "p");
     }
     let ours = scratch.path().join("p");
-    for path in [ours, recorded_partition()] {
+    for path in [ours, iggy_fixture_partition()] {
         for flags in [
             &[][..],
             &["--messages"],
@@ -184,28 +184,28 @@ fn reverse_prints_the_same_rows_backwards_for_any_selection() {
 }
 
 #[test]
-fn damage_is_reported_once_in_reverse_order() {
-    let scratch = Scratch::new();
+fn show_reverse_skips_a_damaged_batch_and_reports_it_once() {
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[2, 2, 2, 2]);
-    segment.bytes[segment.batches[1].start + 300] ^= 1;
+    segment.bytes[segment.batch_ranges[1].start + 300] ^= 1;
     let path = segment.write(&scratch, "p");
     let args = ["show", "--ndjson", "--messages", "--reverse"].map(OsStr::new);
-    let ran = dump(args.into_iter().chain([path.as_os_str()])).expect_exit(1);
-    let offsets: Vec<u64> = ran.json_lines().iter().map(|line| number(line, "offset")).collect();
+    let output = dump(args.into_iter().chain([path.as_os_str()])).expect_exit(1);
+    let offsets: Vec<u64> = output.json_lines().iter().map(|line| u64_field(line, "offset")).collect();
     assert_eq!(offsets, [7, 6, 5, 4, 1, 0]);
-    assert_eq!(ran.err.matches("damage at").count(), 1, "{ran:?}");
+    assert_eq!(output.err.matches("damage at").count(), 1, "{output:?}");
 }
 
 /// A log of 41 batches, one of which has whole batches embedded in a payload, as when it mirrors
 /// another log. The offsets of the embedded batches end where those of the next real batch begin.
 /// `entries_for_embedded_batches` are incorrect index entries that point to the embedded batches.
-struct MirrorLog {
+struct LogWithEmbeddedBatches {
     segment: Segment,
-    embedded_entries: Vec<IndexEntry>,
+    entries_for_embedded_batches: Vec<IndexEntry>,
 }
 
-impl MirrorLog {
-    fn new() -> MirrorLog {
+impl LogWithEmbeddedBatches {
+    fn new() -> LogWithEmbeddedBatches {
         let mut segment = Segment::new(5, 0, &[3; 20]);
         let outer = segment.next_offset;
         let time = segment.last_timestamp;
@@ -234,14 +234,14 @@ impl MirrorLog {
         for _ in 0..20 {
             segment.push(5, &[b"behind".to_vec(), b"it".to_vec()]);
         }
-        MirrorLog { segment, embedded_entries }
+        LogWithEmbeddedBatches { segment, entries_for_embedded_batches: embedded_entries }
     }
 }
 
 /// Whatever the index contains, every query has the same result as without an index.
 #[test]
 fn an_incorrect_index_does_not_change_query_results() {
-    let MirrorLog { segment, embedded_entries } = MirrorLog::new();
+    let LogWithEmbeddedBatches { segment, entries_for_embedded_batches: embedded_entries } = LogWithEmbeddedBatches::new();
     let correct = segment.index.clone();
     let changed = |change: &dyn Fn(&mut Vec<IndexEntry>)| {
         let mut entries = correct.clone();
@@ -281,21 +281,21 @@ fn an_incorrect_index_does_not_change_query_results() {
         ("far away", each(&|e| e.position = u64::MAX)),
         ("zeros", each(&|e| *e = IndexEntry { base_offset: 0, base_timestamp: 0, position: 0 })),
     ];
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let name = segment_file_name(0);
-    let log = scratch.file(&format!("partitions/5/{name}"), &segment.bytes);
+    let log = scratch.write_file(&format!("partitions/5/{name}"), &segment.bytes);
     // This manifest shows that an engine wrote every batch, so timestamps increase and the index is
     // also used for time lookups.
-    scratch.file("partitions/5/manifest", &segment.manifest_at(0));
+    scratch.write_file("partitions/5/manifest", &segment.manifest_with_mark_at(0));
     let queries = build_queries(&segment);
     fs::write(log.with_extension("index"), b"").expect("written");
     let results: Vec<String> = queries.iter().map(|q| run_query(&log, q)).collect();
     assert!(results.iter().any(|result| result.is_empty()) && results[0].lines().count() > 60);
-    let stride = campaign_size(3, 1);
+    let stride = sample_or_full_size(3, 1);
     for (case_number, (case, entries)) in indexes.into_iter().enumerate() {
         let bytes: Vec<u8> = entries.iter().flat_map(IndexEntry::encode).collect();
         fs::write(log.with_extension("index"), bytes).expect("written");
-        let first = (case_number + campaign_part(stride)) % stride;
+        let first = (case_number + selected_sample_index(stride)) % stride;
         let sampled = queries.iter().zip(&results).skip(first).step_by(stride);
         for (query, result) in sampled {
             assert_eq!(&run_query(&log, query), result, "{case}: {query:?}");
@@ -328,7 +328,7 @@ fn build_queries(segment: &Segment) -> Vec<Vec<String>> {
 /// the requested range.
 #[test]
 fn the_time_filter_finds_batches_with_unordered_timestamps() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[]);
     for time in [100, 300, 50, 200, 400] {
         segment.last_timestamp = time - 1;
@@ -336,7 +336,7 @@ fn the_time_filter_finds_batches_with_unordered_timestamps() {
     }
     let path = segment.write(&scratch, "p");
     let at = |flag: &str| -> Vec<u64> {
-        messages(&path, &["--time", flag]).iter().map(|line| number(line, "offset")).collect()
+        shown_messages(&path, &["--time", flag]).iter().map(|line| u64_field(line, "offset")).collect()
     };
     assert_eq!(at("..150"), [0, 2]);
     assert_eq!(at("200.."), [1, 3, 4]);
@@ -345,7 +345,7 @@ fn the_time_filter_finds_batches_with_unordered_timestamps() {
 
 #[test]
 fn an_invalid_flag_value_is_a_usage_error() {
-    let real = recorded_partition();
+    let real = iggy_fixture_partition();
     for flags in [
         ["--offset", "9..3"],
         ["--offset", "x"],
@@ -358,14 +358,14 @@ fn an_invalid_flag_value_is_a_usage_error() {
         ["--color", "blue"],
     ] {
         let args = ["show"].iter().chain(&flags).map(OsStr::new).chain([real.as_os_str()]);
-        let ran = dump(args).expect_exit(2);
-        assert!(ran.out.is_empty() && ran.err.contains(flags[0]), "{ran:?}");
+        let output = dump(args).expect_exit(2);
+        assert!(output.out.is_empty() && output.err.contains(flags[0]), "{output:?}");
     }
 }
 
 #[test]
 fn piped_output_is_coloured_only_on_request() {
-    let real = recorded_partition();
+    let real = iggy_fixture_partition();
     let coloured = |flags: &[&str]| {
         let args = ["show", "--limit", "1"].iter().chain(flags).map(OsStr::new);
         dump(args.chain([real.as_os_str()])).expect_exit(0).out.contains('\u{1b}')

@@ -5,12 +5,12 @@ use std::process::Command;
 use corelog_format::{BatchBuilder, HeaderValue, Message, admit, segment_file_name};
 use serde_json::json;
 
-use crate::names::run;
-use crate::support::{Scratch, Segment, dump, recorded_log};
+use crate::names::run_dump_on;
+use crate::support::{ScratchDir, Segment, dump, iggy_fixture_log};
 
 #[test]
 fn batch_and_message_lines_have_the_expected_fields() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut builder = BatchBuilder::new();
     let headers = [("k", HeaderValue::Uint8(7)), ("text", HeaderValue::String("a\u{1b}[0m"))];
     let first = Message::new(b"four").id(u128::MAX).origin_timestamp(1_000_002);
@@ -19,7 +19,7 @@ fn batch_and_message_lines_have_the_expected_fields() {
     let mut bytes = builder.finish().expect("a batch");
     let header = admit(&bytes).expect("our own").stamp(3, 50, 5_000_000);
     bytes[..256].copy_from_slice(&header);
-    let path = scratch.file(&segment_file_name(50), &bytes);
+    let path = scratch.write_file(&segment_file_name(50), &bytes);
     let path = path.to_str().expect("UTF-8");
 
     let batch = dump(["show", "--ndjson", path]).expect_exit(0).json_lines();
@@ -62,17 +62,17 @@ fn batch_and_message_lines_have_the_expected_fields() {
 
 #[test]
 fn damage_is_reported_and_skipped() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(0, 0, &[3, 3, 3, 3]);
-    segment.bytes[segment.batches[1].start + 300] ^= 1;
+    segment.bytes[segment.batch_ranges[1].start + 300] ^= 1;
     let path = segment.write(&scratch, "p");
     let path = path.to_str().expect("UTF-8");
-    let ran = dump(["show", "--ndjson", "--messages", path]).expect_exit(1);
+    let output = dump(["show", "--ndjson", "--messages", path]).expect_exit(1);
     let offsets: Vec<u64> =
-        ran.json_lines().iter().map(|line| line["offset"].as_u64().expect("a number")).collect();
+        output.json_lines().iter().map(|line| line["offset"].as_u64().expect("a number")).collect();
     assert_eq!(offsets, [0, 1, 2, 6, 7, 8, 9, 10, 11]);
-    let damage = format!("damage at {}", segment.batches[1].start);
-    assert!(ran.err.contains(path) && ran.err.contains(&damage), "{ran:?}");
+    let damage = format!("damage at {}", segment.batch_ranges[1].start);
+    assert!(output.err.contains(path) && output.err.contains(&damage), "{output:?}");
     // If the limit is reached before the damage, the damage is not reported.
     assert!(dump(["show", "--messages", "--limit", "3", path]).expect_exit(0).err.is_empty());
 }
@@ -80,8 +80,8 @@ fn damage_is_reported_and_skipped() {
 /// Reads a segment of 64 MiB under a smaller memory limit.
 #[test]
 fn memory_does_not_grow_with_the_file() {
-    let scratch = Scratch::new();
-    let one = recorded_log();
+    let scratch = ScratchDir::new();
+    let one = iggy_fixture_log();
     let mut segment = Segment::new(0, 0, &[]);
     while segment.bytes.len() < 64 << 20 {
         let payloads: Vec<Vec<u8>> = one.chunks(60_000).take(8).map(<[u8]>::to_vec).collect();
@@ -103,7 +103,7 @@ fn memory_does_not_grow_with_the_file() {
         assert!(output.status.success(), "{command}: {:?} {err}", output.status);
         let lines = String::from_utf8_lossy(&output.stdout).replace(":\n", ":").lines().count();
         let expected = match command {
-            "show" => segment.batches.len(),
+            "show" => segment.batch_ranges.len(),
             "verify" => 1,
             _ => 2,
         };
@@ -113,7 +113,7 @@ fn memory_does_not_grow_with_the_file() {
 
 #[test]
 fn tail_prints_the_last_selected_messages_of_all_partitions_oldest_first() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     // `Segment::new` derives timestamps from the base offset, so in time order the batches belong
     // to partition 0, then 1, then 0.
     for (id, base, count) in [(0, 0, 6), (1, 2, 2), (0, 6, 2)] {
@@ -129,12 +129,12 @@ fn tail_prints_the_last_selected_messages_of_all_partitions_oldest_first() {
     ] {
         let follow = format!("follow --json --limit {}", expected.len());
         for command in ["show --ndjson", "extract --format ndjson", &follow] {
-            let rows = run(&scratch, &format!("{command} {flags}")).expect_exit(0).json_lines();
+            let rows = run_dump_on(&scratch, &format!("{command} {flags}")).expect_exit(0).json_lines();
             let offsets = Vec::from_iter(rows.iter().map(|row| row["offset"].as_u64().unwrap()));
             assert_eq!(offsets, expected, "{command} {flags}");
         }
     }
     for refused in ["show --tail 1 --reverse", "follow --tail 1 --from 0", "stats --tail 1"] {
-        assert!(run(&scratch, refused).expect_exit(2).err.contains("--tail"));
+        assert!(run_dump_on(&scratch, refused).expect_exit(2).err.contains("--tail"));
     }
 }

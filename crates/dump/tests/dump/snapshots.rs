@@ -4,25 +4,25 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::support::{Scratch, Segment, dump, recorded_partition};
+use crate::support::{ScratchDir, Segment, dump, iggy_fixture_partition};
 
 /// Runs `corelog-dump ARGS` and compares its standard output, standard error and exit code with the
 /// snapshot `name`. The argument `REAL` is replaced by the path of the partition that Iggy wrote,
 /// and `OURS` by `generated_dir`.
-fn assert_snapshot(name: &str, ours: &Path, args: &[&str]) {
-    let real = recorded_partition();
+fn assert_snapshot(name: &str, generated_dir: &Path, args: &[&str]) {
+    let real = iggy_fixture_partition();
     let substitute = |arg: &&str| match *arg {
         "REAL" => real.clone().into_os_string(),
-        "OURS" => ours.as_os_str().to_os_string(),
+        "OURS" => generated_dir.as_os_str().to_os_string(),
         arg => arg.into(),
     };
-    let ran = dump(args.iter().map(substitute));
-    let mut text = format!("$ corelog-dump {}\n{}", args.join(" "), ran.out);
-    for line in ran.err.lines() {
+    let output = dump(args.iter().map(substitute));
+    let mut text = format!("$ corelog-dump {}\n{}", args.join(" "), output.out);
+    for line in output.err.lines() {
         text.push_str(&format!("stderr: {line}\n"));
     }
-    text.push_str(&format!("exit code: {}\n", ran.code.expect("an exit code")));
-    for (path, word) in [(real.as_path(), "REAL"), (ours, "OURS")] {
+    text.push_str(&format!("exit code: {}\n", output.code.expect("an exit code")));
+    for (path, word) in [(real.as_path(), "REAL"), (generated_dir, "OURS")] {
         text = text.replace(path.to_str().expect("UTF-8"), word);
     }
     let file = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -38,7 +38,7 @@ fn assert_snapshot(name: &str, ours: &Path, args: &[&str]) {
 }
 
 /// Writes two segments: the first sealed, the second with zeros after its last batch.
-fn write_generated_partition(scratch: &Scratch) -> PathBuf {
+fn write_generated_partition(scratch: &ScratchDir) -> PathBuf {
     let first = Segment::new(4, 0, &[1, 2, 3]);
     first.write(scratch, "partitions/4");
     let mut second = Segment::new(4, first.next_offset, &[2]);
@@ -48,7 +48,7 @@ fn write_generated_partition(scratch: &Scratch) -> PathBuf {
 }
 
 #[test]
-fn output_for_the_recorded_segment_matches_the_snapshots() {
+fn output_for_a_segment_written_by_iggy_matches_the_snapshots() {
     let none = Path::new("/nowhere");
     let commands: [(&str, &[&str]); 14] = [
         ("real-ls", &["ls", "REAL"]),
@@ -76,7 +76,7 @@ fn output_for_the_recorded_segment_matches_the_snapshots() {
 
 #[test]
 fn output_for_a_generated_partition_matches_the_snapshots() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let ours = write_generated_partition(&scratch);
     let commands: [(&str, &[&str]); 8] = [
         ("ours-ls", &["ls", "OURS"]),
@@ -95,9 +95,9 @@ fn output_for_a_generated_partition_matches_the_snapshots() {
 
 #[test]
 fn output_for_a_damaged_segment_matches_the_snapshots() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let mut segment = Segment::new(4, 0, &[1, 2, 3]);
-    segment.bytes[segment.batches[1].start + 300] ^= 1;
+    segment.bytes[segment.batch_ranges[1].start + 300] ^= 1;
     segment.write(&scratch, "partitions/4");
     let ours = scratch.path().join("partitions/4");
     let commands: [(&str, &[&str]); 4] = [

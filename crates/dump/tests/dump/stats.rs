@@ -2,15 +2,15 @@
 
 use serde_json::Value;
 
-use crate::support::{Scratch, Segment, dump, recorded_partition, with_path};
+use crate::support::{ScratchDir, Segment, dump, iggy_fixture_partition, with_path};
 
-fn numbers(lines: &[Value], name: &str) -> Vec<u64> {
+fn u64_field_of_each(lines: &[Value], name: &str) -> Vec<u64> {
     lines.iter().map(|line| line[name].as_u64().expect("a number")).collect()
 }
 
 #[test]
 fn statistics_agree_with_the_output_of_show() {
-    let real = recorded_partition();
+    let real = iggy_fixture_partition();
     let stats = dump(with_path(&["stats", "--json"], &real)).expect_exit(0).json();
     let batches = dump(with_path(&["show", "--ndjson"], &real)).expect_exit(0).json_lines();
     let messages =
@@ -18,10 +18,10 @@ fn statistics_agree_with_the_output_of_show() {
     assert_eq!((&stats["schema"], &stats["batches"]), (&1.into(), &20.into()));
     assert_eq!((&stats["messages"], &stats["bytes"]), (&1548.into(), &705_197.into()));
     assert_eq!((&stats["first_offset"], &stats["last_offset"]), (&0.into(), &1547.into()));
-    let payloads = numbers(&messages, "payload_length");
+    let payloads = u64_field_of_each(&messages, "payload_length");
     assert_eq!(stats["payload_bytes"], payloads.iter().sum::<u64>());
 
-    let times = numbers(&batches, "base_timestamp");
+    let times = u64_field_of_each(&batches, "base_timestamp");
     let gaps: Vec<u64> = times.windows(2).map(|pair| pair[1] - pair[0]).collect();
     let delays: Vec<u64> = messages
         .iter()
@@ -29,8 +29,8 @@ fn statistics_agree_with_the_output_of_show() {
         .map(|pair| pair.map(|(server, producer)| server - producer).expect("numbers"))
         .collect();
     let expected = [
-        ("batch_bytes", numbers(&batches, "batch_length")),
-        ("batch_messages", numbers(&batches, "message_count")),
+        ("batch_bytes", u64_field_of_each(&batches, "batch_length")),
+        ("batch_messages", u64_field_of_each(&batches, "message_count")),
         ("payload_bytes", payloads),
         ("gap_us", gaps),
         ("delay_us", delays),
@@ -48,12 +48,12 @@ fn statistics_agree_with_the_output_of_show() {
         assert!(p50 <= median && median - p50 <= median / 8, "{name}: {p50}, {median}");
         let buckets = histogram["buckets"].as_array().expect("a list");
         for bucket in buckets {
-            let range = numbers(std::slice::from_ref(bucket), "from")[0]
-                ..numbers(std::slice::from_ref(bucket), "to")[0];
+            let range = u64_field_of_each(std::slice::from_ref(bucket), "from")[0]
+                ..u64_field_of_each(std::slice::from_ref(bucket), "to")[0];
             let count = values.iter().filter(|value| range.contains(value)).count();
             assert_eq!(bucket["count"], count, "{name} {range:?}");
         }
-        assert_eq!(numbers(buckets, "count").iter().sum::<u64>(), values.len() as u64);
+        assert_eq!(u64_field_of_each(buckets, "count").iter().sum::<u64>(), values.len() as u64);
     }
     let rate = &stats["bytes_per_second"];
     let step = rate["step_us"].as_u64().expect("a number");
@@ -64,7 +64,7 @@ fn statistics_agree_with_the_output_of_show() {
 
 #[test]
 fn statistics_count_only_the_selected_messages() {
-    let real = recorded_partition();
+    let real = iggy_fixture_partition();
     let stats = |flags: &[&str]| {
         dump(with_path(&[&["stats", "--json"], flags].concat(), &real)).expect_exit(0).json()
     };
@@ -77,7 +77,7 @@ fn statistics_count_only_the_selected_messages() {
 
 #[test]
 fn the_svg_chart_is_written_and_never_overwrites_a_file() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let log = Segment::new(0, 0, &[1, 2, 3, 4]).write(&scratch, "p");
     let svg = scratch.path().join("out.svg");
     let name = svg.to_str().expect("UTF-8");

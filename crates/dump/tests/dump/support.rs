@@ -13,12 +13,12 @@ use corelog_format::{
 use serde_json::Value;
 
 /// A temporary directory for one test, removed on drop.
-pub(crate) struct Scratch(tempfile::TempDir);
+pub(crate) struct ScratchDir(tempfile::TempDir);
 
-impl Scratch {
-    pub(crate) fn new() -> Scratch {
+impl ScratchDir {
+    pub(crate) fn new() -> ScratchDir {
         let dir = tempfile::Builder::new().prefix("dump-").tempdir_in(env!("CARGO_TARGET_TMPDIR"));
-        Scratch(dir.expect("a directory for the test"))
+        ScratchDir(dir.expect("a directory for the test"))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -26,7 +26,7 @@ impl Scratch {
     }
 
     /// Writes a file, creating its parent directories.
-    pub(crate) fn file(&self, name: &str, bytes: &[u8]) -> PathBuf {
+    pub(crate) fn write_file(&self, name: &str, bytes: &[u8]) -> PathBuf {
         let path = self.path().join(name);
         fs::create_dir_all(path.parent().expect("a parent")).expect("directories");
         fs::write(&path, bytes).expect("written");
@@ -56,7 +56,7 @@ impl RunOutput {
 
     /// Returns standard output with wrapped lines rejoined, because wrapping depends on the length
     /// of a path.
-    pub(crate) fn unwrapped_output(&self) -> String {
+    pub(crate) fn stdout_without_line_wraps(&self) -> String {
         self.out.replace(":\n          ", ": ")
     }
 
@@ -69,7 +69,7 @@ impl RunOutput {
 }
 
 /// The binary under test.
-pub(crate) fn binary() -> Command {
+pub(crate) fn dump_command() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-dump"));
     // `COLUMNS` would change the width of the help text.
     command.env_remove("COLUMNS");
@@ -91,7 +91,7 @@ pub(crate) fn dump_with_input<A: AsRef<OsStr>>(
     args: impl IntoIterator<Item = A>,
     input: &[u8],
 ) -> RunOutput {
-    let mut child = binary()
+    let mut child = dump_command()
         .args(args)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -113,7 +113,7 @@ pub(crate) fn dump_with_input<A: AsRef<OsStr>>(
 }
 
 /// For each log that a running program has open, whether it is open with O_DIRECT.
-pub(crate) fn direct_flags_of_open_logs(child: &Child) -> Vec<bool> {
+pub(crate) fn o_direct_flags_of_open_logs(child: &Child) -> Vec<bool> {
     let proc = PathBuf::from(format!("/proc/{}", child.id()));
     let mut all = Vec::new();
     for fd in fs::read_dir(proc.join("fd")).into_iter().flatten().flatten() {
@@ -142,7 +142,7 @@ pub(crate) fn verify(path: &Path, code: i32) -> Vec<Value> {
 }
 
 /// Runs `verify` on a path with a single segment and returns its report.
-pub(crate) fn verify_one(path: &Path, code: i32) -> Value {
+pub(crate) fn verify_single_segment(path: &Path, code: i32) -> Value {
     let mut files = verify(path, code);
     assert_eq!(files.len(), 1, "{files:?}");
     files.remove(0)
@@ -153,7 +153,7 @@ pub(crate) fn verify_one(path: &Path, code: i32) -> Value {
 pub(crate) struct Segment {
     pub(crate) first_offset: u64,
     pub(crate) bytes: Vec<u8>,
-    pub(crate) batches: Vec<Range<usize>>,
+    pub(crate) batch_ranges: Vec<Range<usize>>,
     pub(crate) index: Vec<IndexEntry>,
     pub(crate) next_offset: u64,
     pub(crate) last_timestamp: u64,
@@ -166,7 +166,7 @@ impl Segment {
         let mut segment = Segment {
             first_offset,
             bytes: Vec::new(),
-            batches: Vec::new(),
+            batch_ranges: Vec::new(),
             index: Vec::new(),
             next_offset: first_offset,
             // Derived from the offset, so that timestamps ascend across the segments of a
@@ -191,7 +191,7 @@ impl Segment {
             position: position as u64,
         });
         self.bytes.extend_from_slice(&batch);
-        self.batches.push(position..self.bytes.len());
+        self.batch_ranges.push(position..self.bytes.len());
         self.next_offset += payloads.len() as u64;
         self.last_timestamp = timestamp;
     }
@@ -203,14 +203,14 @@ impl Segment {
 
     /// Writes the log and index into `dir` (relative to the scratch directory), and returns the
     /// log's path.
-    pub(crate) fn write(&self, scratch: &Scratch, dir: &str) -> PathBuf {
+    pub(crate) fn write(&self, scratch: &ScratchDir, dir: &str) -> PathBuf {
         let name = |file: String| format!("{dir}/{file}");
-        scratch.file(&name(index_file_name(self.first_offset)), &self.index_bytes());
-        scratch.file(&name(segment_file_name(self.first_offset)), &self.bytes)
+        scratch.write_file(&name(index_file_name(self.first_offset)), &self.index_bytes());
+        scratch.write_file(&name(segment_file_name(self.first_offset)), &self.bytes)
     }
 
     /// Encodes a manifest whose durable mark is at `position` in this segment.
-    pub(crate) fn manifest_at(&self, position: usize) -> Vec<u8> {
+    pub(crate) fn manifest_with_mark_at(&self, position: usize) -> Vec<u8> {
         let mark = Mark {
             segment: self.first_offset,
             position: position as u64,
@@ -251,13 +251,13 @@ fn payload(i: u32, count: u32) -> Vec<u8> {
 }
 
 /// The path of the checked-in partition that an Iggy server wrote.
-pub(crate) fn recorded_partition() -> PathBuf {
+pub(crate) fn iggy_fixture_partition() -> PathBuf {
     vectors_dir().join("iggy-0.11/partition-0")
 }
 
 /// The content of the log file in [`iggy_fixture_partition`].
-pub(crate) fn recorded_log() -> Vec<u8> {
-    fs::read(recorded_partition().join(segment_file_name(0))).expect("the recorded segment")
+pub(crate) fn iggy_fixture_log() -> Vec<u8> {
+    fs::read(iggy_fixture_partition().join(segment_file_name(0))).expect("the recorded segment")
 }
 
 /// The directory of the test vectors in this repository.

@@ -9,15 +9,15 @@ use std::process::Stdio;
 use corelog_format::admit;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-use crate::support::{Scratch, batch, binary, dump};
+use crate::support::{ScratchDir, batch, dump_command, dump};
 
 /// Longer than a GiB, so that reading takes long enough to show progress.
 const LONG_LOG_BYTES: u64 = 3 << 30;
 const PAYLOAD_BYTES: usize = 1 << 20;
 
 /// Writes a sparse log in which each batch has one message of zeros.
-fn long_log(scratch: &Scratch) -> PathBuf {
-    let path = scratch.file("00000000000000000000.log", b"");
+fn write_long_sparse_log(scratch: &ScratchDir) -> PathBuf {
+    let path = scratch.write_file("00000000000000000000.log", b"");
     let file = File::options().write(true).open(&path).expect("opened");
     let one = batch(0, 0, 1, &[vec![0; PAYLOAD_BYTES]]);
     let mut admitted = admit(&one).expect("our own");
@@ -54,13 +54,13 @@ fn terminal_rows_are_shortened_and_piped_rows_keep_every_field() {
     let on_terminal = |words: &str| {
         let (master, terminal) = open_terminal();
         let words = words.split(' ').chain(["--color", "never"]);
-        let mut child = binary().args(words).arg(scratch.path()).stdout(terminal).spawn().unwrap();
+        let mut child = dump_command().args(words).arg(scratch.path()).stdout(terminal).spawn().unwrap();
         let shown = read_terminal(master);
         assert!(child.wait().unwrap().success());
         shown.replace('\r', "")
     };
     for command in ["show", "show --payload text", "follow --tail 8 --limit 8"] {
-        let (brief, piped) = (on_terminal(command), crate::names::run(&scratch, command).out);
+        let (brief, piped) = (on_terminal(command), crate::names::run_dump_on(&scratch, command).out);
         assert_eq!(brief.lines().filter(|line| line.len() <= 120).count(), 8, "{brief}");
         assert_eq!(piped.matches(" origin ").count(), 8);
         assert_eq!(on_terminal(&format!("{command} --wide")), piped);
@@ -69,10 +69,10 @@ fn terminal_rows_are_shortened_and_piped_rows_keep_every_field() {
 
 #[test]
 fn progress_is_shown_on_a_terminal_and_then_cleared() {
-    let scratch = Scratch::new();
-    let path = long_log(&scratch);
+    let scratch = ScratchDir::new();
+    let path = write_long_sparse_log(&scratch);
     let (master, terminal) = open_terminal();
-    let mut child = binary()
+    let mut child = dump_command()
         .args(["verify", "--json"])
         .arg(&path)
         .stdout(Stdio::piped())
@@ -88,6 +88,6 @@ fn progress_is_shown_on_a_terminal_and_then_cleared() {
     assert!(shown.contains(" % of ") && shown.contains("/s"), "{shown:?}");
     assert!(!out.contains(" % of ") && out.contains("\"verdict\":\"clean\""), "{out:?}");
     // Without a terminal, no progress is shown.
-    let ran = dump(["verify", path.to_str().expect("UTF-8")]).expect_exit(0);
-    assert_eq!(ran.err, "");
+    let output = dump(["verify", path.to_str().expect("UTF-8")]).expect_exit(0);
+    assert_eq!(output.err, "");
 }

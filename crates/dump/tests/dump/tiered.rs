@@ -9,19 +9,19 @@ use serde_json::json;
 
 use crate::bucket::unpack_tiered_fixture;
 use crate::schema::assert_matches_schema;
-use crate::support::{Scratch, dump, with_path};
+use crate::support::{ScratchDir, dump, with_path};
 
-fn manifest(dir: &Path) -> TieredManifest {
+fn read_manifest(dir: &Path) -> TieredManifest {
     let slots = fs::read(dir.join("manifest")).unwrap();
     TieredManifest::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..]).unwrap().unwrap().0
 }
 
 /// Unpacks a partition whose offsets below `local_start` are evicted, and copies the segment that
 /// starts at offset `base` from the bucket to its directory.
-fn evicted_partition(local_start: u64, base: u64) -> (Scratch, PathBuf) {
+fn evicted_partition(local_start: u64, base: u64) -> (ScratchDir, PathBuf) {
     let (scratch, bucket) = unpack_tiered_fixture();
     let dir = scratch.path().join("closed/streams/0/topics/0/partitions/0");
-    let mut manifest = manifest(&dir);
+    let mut manifest = read_manifest(&dir);
     manifest.local.first_offset = local_start;
     fs::write(dir.join("manifest"), manifest.encode().repeat(2)).unwrap();
     let copy = fs::read(dir.join(MANIFEST_COPY_FILE)).unwrap();
@@ -44,8 +44,8 @@ fn evicted_offsets_are_reported_and_tier_repair_files_are_recognised() {
     for name in [&fork, "repair.tmp", "00000000000000000004.repaired"] {
         fs::write(dir.join(name), "").unwrap();
     }
-    let ran = dump(with_path(&["verify"], &dir)).expect_exit(0);
-    assert!(ran.out.contains("offsets 0 to 3 only in the bucket") && ran.err.is_empty(), "{ran:?}");
+    let output = dump(with_path(&["verify"], &dir)).expect_exit(0);
+    assert!(output.out.contains("offsets 0 to 3 only in the bucket") && output.err.is_empty(), "{output:?}");
     let document = dump(with_path(&["verify", "--json"], &dir)).expect_exit(0).json();
     assert_matches_schema(&document, "verify");
     assert_eq!(document["partitions"][0]["bucket_only"], json!({"from": 0, "to": 4}));
@@ -81,7 +81,7 @@ fn repair_accepts_the_loss_of_published_messages_only_on_request() {
 }
 
 #[test]
-fn repair_ignores_bucket_segments_whose_offsets_were_reassigned() {
+fn repair_ignores_stale_bucket_segments_whose_offsets_were_reused_locally() {
     let (_scratch, dir) = evicted_partition(4, 4);
     flip_last_byte(&dir.join(segment_file_name(4)));
     dump(with_path(&["repair", "--apply"], &dir)).expect_exit(1);
@@ -92,11 +92,11 @@ fn repair_ignores_bucket_segments_whose_offsets_were_reassigned() {
 #[test]
 fn a_repair_after_an_interrupted_eviction_keeps_the_evicted_offsets() {
     let (_scratch, dir) = evicted_partition(8, 0);
-    let before = manifest(&dir);
+    let before = read_manifest(&dir);
     fs::remove_file(dir.join(segment_file_name(8))).unwrap();
     let repair = dump(with_path(&["repair", "--apply", "--json"], &dir)).expect_exit(0).json();
     assert_eq!(repair["partitions"][0]["lost"], json!([{"from": 8, "to": 11}]));
-    let after = manifest(&dir);
+    let after = read_manifest(&dir);
     assert_ne!(after.local.mark, before.local.mark);
     assert_eq!((after.log_start, after.local.first_offset), (0, 8));
 }

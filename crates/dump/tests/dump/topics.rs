@@ -8,9 +8,9 @@ use corelog_format::ConsumerKind;
 use corelog_format::checksum::xxh32;
 use serde_json::json;
 
-use crate::names::{payloads, populated_engine, run};
+use crate::names::{shown_payloads, populated_engine, run_dump_on};
 use crate::schema::assert_matches_schema;
-use crate::support::{Scratch, Segment, dump};
+use crate::support::{ScratchDir, Segment, dump};
 
 fn append(engine: &Engine, partition: u32, payload: &str) {
     let (mut batch, id) = (BatchBuilder::new(), PartitionId::new(0, 0, partition));
@@ -19,13 +19,13 @@ fn append(engine: &Engine, partition: u32, payload: &str) {
 }
 
 #[test]
-fn reverse_merges_partitions_by_time() {
+fn show_reverse_merges_all_partitions_newest_first() {
     for has_journal in [false, true] {
         let (scratch, engine) = populated_engine(has_journal);
         (0..40).for_each(|n| append(&engine, n % 3 % 2, &n.to_string()));
         let newest: String = (0..40).rev().map(|n| format!("{n} ")).collect();
-        assert_eq!(payloads(&scratch, "--reverse"), newest + "111 110 101 100 011 010 001 000");
-        assert_eq!(payloads(&scratch, "--reverse --grep 7 --skip 1 --limit 2"), "27 17");
+        assert_eq!(shown_payloads(&scratch, "--reverse"), newest + "111 110 101 100 011 010 001 000");
+        assert_eq!(shown_payloads(&scratch, "--reverse --grep 7 --skip 1 --limit 2"), "27 17");
     }
 }
 
@@ -33,18 +33,18 @@ fn reverse_merges_partitions_by_time() {
 fn filters_accept_ids_and_ignore_case_and_rows_show_their_partition() {
     let (scratch, engine) = populated_engine(true);
     append(&engine, 1, "Hello");
-    assert_eq!(payloads(&scratch, "--stream 1 --topic 0"), "100 101");
-    assert_eq!(payloads(&scratch, "--grep hELLO -i"), "Hello");
-    assert_eq!(payloads(&scratch, "--grep Hello --not-grep hELLO -i"), "");
-    run(&scratch, "show --topic 9").expect_exit(2);
+    assert_eq!(shown_payloads(&scratch, "--stream 1 --topic 0"), "100 101");
+    assert_eq!(shown_payloads(&scratch, "--grep hELLO -i"), "Hello");
+    assert_eq!(shown_payloads(&scratch, "--grep Hello --not-grep hELLO -i"), "");
+    run_dump_on(&scratch, "show --topic 9").expect_exit(2);
     for command in ["show --payload text", "journal --payload text"] {
-        let out = run(&scratch, command).expect_exit(0).out;
+        let out = run_dump_on(&scratch, command).expect_exit(0).out;
         assert!(out.contains("shop/orders partition 1 payload 5 \"Hello\""), "{out}");
     }
-    let out = run(&scratch, "verify --topic runs").expect_exit(0).out;
+    let out = run_dump_on(&scratch, "verify --topic runs").expect_exit(0).out;
     assert!(out.ends_with("summary   passed: 2 partitions, 2 segments, 2 messages\n"), "{out}");
     assert!(
-        run(&scratch, "verify --partition 9").expect_exit(2).err.contains("nothing was verified")
+        run_dump_on(&scratch, "verify --partition 9").expect_exit(2).err.contains("nothing was verified")
     );
 }
 
@@ -59,17 +59,17 @@ fn stored_consumer_offsets_are_printed_with_their_lag() {
         client.store_offset(id, consumer, 4, Ack::Durable).wait().unwrap();
         client.store_offset(id, ConsumerKey::group(group), 1, Ack::Durable).wait().unwrap();
         let lags = |filter| {
-            let document = run(&scratch, &format!("offsets --json {filter}")).expect_exit(0).json();
+            let document = run_dump_on(&scratch, &format!("offsets --json {filter}")).expect_exit(0).json();
             assert_matches_schema(&document, "offsets");
             let rows = document["offsets"].as_array().unwrap().iter();
             Vec::from_iter(rows.map(|it| json!([it["name"], it["lag"]])))
         };
         assert_eq!(lags(""), [json!([null, 0]), json!(["a\nb", 3])]);
         assert_eq!(lags("--consumer app"), [json!(["app", 0])]);
-        assert_eq!(run(&scratch, "offsets").expect_exit(0).out.lines().count(), 8);
+        assert_eq!(run_dump_on(&scratch, "offsets").expect_exit(0).out.lines().count(), 8);
         engine.close_blocking().unwrap();
-        scratch.file("streams/0/topics/0/partitions/1/consumer_offsets", &[1; 8192]);
-        run(&scratch, "offsets").expect_exit(1);
+        scratch.write_file("streams/0/topics/0/partitions/1/consumer_offsets", &[1; 8192]);
+        run_dump_on(&scratch, "offsets").expect_exit(1);
     }
 }
 
@@ -89,31 +89,31 @@ fn a_consumer_groups_lag_includes_every_partition_of_its_topic() {
         let first = PartitionId::new(0, 0, 0);
         client.store_offset(first, ConsumerKey::group(0), 0, Ack::Durable).wait().unwrap();
 
-        let document = run(&scratch, "offsets --json").expect_exit(0).json();
+        let document = run_dump_on(&scratch, "offsets --json").expect_exit(0).json();
         assert_matches_schema(&document, "offsets");
         assert_eq!(document["offsets"].as_array().unwrap().len(), 1);
         let totals = document["totals"].as_array().unwrap().iter();
         let totals = Vec::from_iter(totals.map(|it| json!([it["name"], it["lag"]])));
         assert_eq!(json!(totals), json!([["billing", 5], ["new", 6], ["idle", 0]]));
-        let out = run(&scratch, "offsets --group billing").expect_exit(0).out;
+        let out = run_dump_on(&scratch, "offsets --group billing").expect_exit(0).out;
         let words = Vec::from_iter(out.split_whitespace()).join(" ");
         assert!(words.ends_with(r#"group 0 "billing" 0 0 1 0 1 - 5 5 2 - 0 0 total 5"#), "{out}");
 
-        run(&scratch, "offsets --group idle").expect_exit(0);
-        run(&scratch, "offsets --group idle --topic orders").expect_exit(2);
-        assert!(run(&scratch, "offsets --group biling").expect_exit(2).err.contains("biling"));
-        assert!(run(&scratch, "offsets --consumer ap").expect_exit(0).err.contains("no consumer"));
+        run_dump_on(&scratch, "offsets --group idle").expect_exit(0);
+        run_dump_on(&scratch, "offsets --group idle --topic orders").expect_exit(2);
+        assert!(run_dump_on(&scratch, "offsets --group biling").expect_exit(2).err.contains("biling"));
+        assert!(run_dump_on(&scratch, "offsets --consumer ap").expect_exit(0).err.contains("no consumer"));
 
         engine.close_blocking().unwrap();
-        scratch.file("catalog.redb", &[1; 8192]);
-        assert!(run(&scratch, "offsets").expect_exit(0).err.contains("may be too low"));
-        assert!(run(&scratch, "offsets --group billing").expect_exit(2).err.contains("catalog"));
+        scratch.write_file("catalog.redb", &[1; 8192]);
+        assert!(run_dump_on(&scratch, "offsets").expect_exit(0).err.contains("may be too low"));
+        assert!(run_dump_on(&scratch, "offsets --group billing").expect_exit(2).err.contains("catalog"));
     }
 }
 
 #[test]
-fn links_to_partitions_of_different_topics_get_separate_totals() {
-    let links = Scratch::new();
+fn symlinked_partitions_of_different_topics_get_separate_consumer_lag_totals() {
+    let links = ScratchDir::new();
     let data_dirs = ["a", "b"].map(|name| {
         let (scratch, engine) = populated_engine(false);
         let (first, group) = (PartitionId::new(0, 0, 0), ConsumerKey::group(0));
@@ -130,9 +130,9 @@ fn links_to_partitions_of_different_topics_get_separate_totals() {
 }
 
 #[test]
-fn a_data_directory_is_compared_with_its_backup() {
+fn a_data_directory_equals_its_backup_until_more_messages_are_appended() {
     for has_journal in [false, true] {
-        let ((scratch, engine), backup) = (populated_engine(has_journal), Scratch::new());
+        let ((scratch, engine), backup) = (populated_engine(has_journal), ScratchDir::new());
         engine.client().backup(backup.path()).wait().unwrap();
         let diff = || dump([Path::new("diff"), scratch.path(), backup.path()]);
         assert_eq!(diff().expect_exit(0).out, "identical logs in 8 partitions; 8 messages match\n");
@@ -143,8 +143,8 @@ fn a_data_directory_is_compared_with_its_backup() {
 }
 
 #[test]
-fn differences_are_listed_by_offset() {
-    let (a, b) = (Scratch::new(), Scratch::new());
+fn diff_lists_the_differing_offset_ranges_of_each_partition() {
+    let (a, b) = (ScratchDir::new(), ScratchDir::new());
     Segment::new(0, 0, &[2]).write(&a, "partitions/0");
     Segment::new(0, 2, &[2, 1, 2]).write(&a, "partitions/0");
     Segment::new(0, 2, &[2, 5]).write(&b, "partitions/0");

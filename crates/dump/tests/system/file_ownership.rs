@@ -3,17 +3,17 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 
-use crate::support::{Scratch, Segment, dump, with_path};
+use crate::support::{ScratchDir, Segment, dump, with_path};
 
 #[test]
 fn a_repair_as_root_keeps_owner_and_mode() {
-    let scratch = Scratch::new();
+    let scratch = ScratchDir::new();
     let segment = Segment::new(0, 0, &[1, 1, 1]);
     segment.write(&scratch, "p");
     let dir = scratch.path().join("p");
     let log = dir.join("00000000000000000000.log");
     let mut bytes = fs::read(&log).unwrap();
-    bytes[segment.batches[1].end - 1] ^= 1;
+    bytes[segment.batch_ranges[1].end - 1] ^= 1;
     fs::write(&log, bytes).unwrap();
     let all =
         || fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).chain([dir.clone()]);

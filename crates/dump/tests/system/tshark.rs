@@ -8,19 +8,19 @@ use std::process::Command;
 use corelog_format::{Batch, UnverifiedBatch};
 use serde_json::Value;
 
-use crate::pcap::{Capture, Connection, RAW_IP, USER0};
+use crate::pcap::{Capture, Connection, LINK_TYPE_RAW_IP, LINK_TYPE_USER0};
 
 /// A recorded request and its reply.
 struct Exchange {
-    connection: u16,
+    connection_id: u16,
     operation: u64,
-    code: Option<u64>,
+    command_code: Option<u64>,
     request: Vec<u8>,
     reply: Vec<u8>,
 }
 
 /// Returns the requests and replies that were recorded between a real client and an Iggy server.
-fn exchanges() -> Vec<Exchange> {
+fn recorded_exchanges() -> Vec<Exchange> {
     let unhex = |value: &Value| -> Vec<u8> {
         let text = value.as_str().expect("hex").as_bytes();
         let digit = |byte: u8| (byte as char).to_digit(16).expect("a digit") as u8;
@@ -30,9 +30,9 @@ fn exchanges() -> Vec<Exchange> {
     rows.map(|row| {
         let row: Value = serde_json::from_str(row).expect("JSON");
         Exchange {
-            connection: row["connection"].as_u64().expect("a number") as u16,
+            connection_id: row["connection"].as_u64().expect("a number") as u16,
             operation: row["operation"].as_u64().expect("a number"),
-            code: row["code"].as_u64(),
+            command_code: row["code"].as_u64(),
             request: unhex(&row["request"]),
             reply: unhex(&row["reply"]),
         }
@@ -55,7 +55,7 @@ fn parse_batches(mut bytes: &[u8]) -> Vec<Batch<'_>> {
 /// prefix in a poll reply.
 fn batches_in_exchange(exchange: &Exchange) -> Vec<Batch<'_>> {
     let body = &exchange.request[256..];
-    match (exchange.operation, exchange.code) {
+    match (exchange.operation, exchange.command_code) {
         (160, _) => {
             let metadata: [u8; 4] = body[..4].try_into().expect("four bytes");
             parse_batches(&body[4 + u32::from_le_bytes(metadata) as usize..])
@@ -66,7 +66,7 @@ fn batches_in_exchange(exchange: &Exchange) -> Vec<Batch<'_>> {
 }
 
 /// Runs tshark with the dissector, and returns the values of `fields` for each packet.
-fn tshark(capture: &Capture, name: &str, fields: &[&str]) -> Vec<BTreeMap<String, Vec<String>>> {
+fn run_tshark(capture: &Capture, name: &str, fields: &[&str]) -> Vec<BTreeMap<String, Vec<String>>> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let path: PathBuf = dir.join(format!("{name}-{}.pcap", std::process::id()));
     std::fs::write(&path, capture.bytes()).expect("written");
@@ -93,7 +93,7 @@ fn tshark(capture: &Capture, name: &str, fields: &[&str]) -> Vec<BTreeMap<String
     out.lines().map(row).collect()
 }
 
-const FIELDS: [&str; 9] = [
+const DISSECTOR_FIELDS: [&str; 9] = [
     "iggy.operation",
     "iggy.code",
     "iggy.count",
@@ -106,7 +106,7 @@ const FIELDS: [&str; 9] = [
 ];
 
 /// Asserts that tshark's row for a packet shows exactly these batches.
-fn assert_shows(row: &BTreeMap<String, Vec<String>>, batches: &[Batch<'_>]) {
+fn assert_row_matches_batches(row: &BTreeMap<String, Vec<String>>, batches: &[Batch<'_>]) {
     let texts = |values: Vec<u64>| values.iter().map(u64::to_string).collect::<Vec<_>>();
     let headers = || batches.iter().map(Batch::header);
     let frames = || batches.iter().flat_map(|b| b.frames().map(|f| (b.header().base_offset, f)));
@@ -129,16 +129,16 @@ fn assert_shows(row: &BTreeMap<String, Vec<String>>, batches: &[Batch<'_>]) {
 
 #[test]
 fn sends_and_polls_of_a_real_client_are_dissected() {
-    let exchanges = exchanges();
-    let mut capture = Capture::new(RAW_IP);
+    let exchanges = recorded_exchanges();
+    let mut capture = Capture::new(LINK_TYPE_RAW_IP);
     let mut connections = BTreeMap::new();
     for exchange in &exchanges {
-        let number = exchange.connection;
+        let number = exchange.connection_id;
         let connection = connections.entry(number).or_insert_with(|| Connection::new(number));
-        capture.send(connection, true, &exchange.request);
-        capture.send(connection, false, &exchange.reply);
+        capture.push_tcp_packets(connection, true, &exchange.request);
+        capture.push_tcp_packets(connection, false, &exchange.reply);
     }
-    let rows = tshark(&capture, "exchanges", &FIELDS);
+    let rows = run_tshark(&capture, "exchanges", &DISSECTOR_FIELDS);
     // Keep the packets that complete a protocol frame: one for each request and each reply, in
     // order.
     let frames: Vec<_> = rows.iter().filter(|row| !row["iggy.operation"].is_empty()).collect();
@@ -147,15 +147,15 @@ fn sends_and_polls_of_a_real_client_are_dissected() {
     for (exchange, pair) in exchanges.iter().zip(frames.chunks(2)) {
         let [request, reply] = pair else { panic!("two frames") };
         assert_eq!(request["iggy.operation"], [exchange.operation.to_string()]);
-        let code: Vec<String> = exchange.code.iter().map(u64::to_string).collect();
+        let code: Vec<String> = exchange.command_code.iter().map(u64::to_string).collect();
         assert_eq!((&request["iggy.code"], &reply["iggy.code"]), (&code, &code));
         let batches = batches_in_exchange(exchange);
         let (shown, other) = match exchange.operation {
             160 => (request, reply),
             _ => (reply, request),
         };
-        assert_shows(shown, &batches);
-        assert_shows(other, &[]);
+        assert_row_matches_batches(shown, &batches);
+        assert_row_matches_batches(other, &[]);
         if !batches.is_empty() {
             let messages: u32 = batches.iter().map(|b| b.header().message_count).sum();
             assert_eq!(shown["iggy.count"], [messages.to_string()]);
@@ -172,19 +172,19 @@ fn raw_batches_are_dissected_and_malformed_ones_flagged() {
     let log = std::fs::read(log).expect("the recorded segment");
     let batches = parse_batches(&log);
     let small: Vec<_> = batches.iter().filter(|batch| batch.bytes().len() < 60_000).collect();
-    let mut capture = Capture::new(USER0);
-    small.iter().for_each(|batch| capture.packet(batch.bytes()));
+    let mut capture = Capture::new(LINK_TYPE_USER0);
+    small.iter().for_each(|batch| capture.push_packet(batch.bytes()));
     let first = small[0].bytes();
-    capture.packet(&first[..first.len() - 1]);
-    capture.packet(&[0xFF; 300]);
+    capture.push_packet(&first[..first.len() - 1]);
+    capture.push_packet(&[0xFF; 300]);
     // A message count that is one too high for the batch's length.
     let mut count = first.to_vec();
     count[48] += 1;
-    capture.packet(&count);
-    let rows = tshark(&capture, "raw", &FIELDS);
+    capture.push_packet(&count);
+    let rows = run_tshark(&capture, "raw", &DISSECTOR_FIELDS);
     assert!(small.len() >= 10 && rows.len() == small.len() + 3);
     for (row, batch) in rows.iter().zip(&small) {
-        assert_shows(row, std::slice::from_ref(*batch));
+        assert_row_matches_batches(row, std::slice::from_ref(*batch));
     }
     for row in &rows[small.len()..] {
         assert!(!row["corelog.malformed"].is_empty(), "{row:?}");

@@ -11,7 +11,7 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{ClientLimits, ShardThread};
 
 use crate::api::client::Client;
-use crate::lifecycle::backup::{BackupError, BackupReport, EvictedSegments, Expected, back_up};
+use crate::lifecycle::backup::{BackupError, BackupReport, EvictedSegmentPolicy, Expected, back_up};
 use crate::lifecycle::tier::settings::Tier;
 
 type BackupResult = Result<BackupReport, BackupError>;
@@ -20,7 +20,7 @@ type BackupResult = Result<BackupReport, BackupError>;
 /// Dropping it discards the result; the backup continues.
 #[must_use = "the result reports whether the backup is complete"]
 pub struct Backup {
-    receiver: Result<oneshot::Receiver<BackupResult>, BackupError>,
+    result_receiver: Result<oneshot::Receiver<BackupResult>, BackupError>,
 }
 
 /// Clears the engine's `backing_up` flag when dropped, which allows deletions and the next backup.
@@ -59,12 +59,12 @@ impl Client {
         expected: Expected,
     ) -> Backup {
         let evicted = match is_self_contained {
-            true => EvictedSegments::Download(tier.map(Tier::with_retries).map(Box::new)),
-            false => EvictedSegments::Omit,
+            true => EvictedSegmentPolicy::Download(tier.map(Tier::with_retries).map(Box::new)),
+            false => EvictedSegmentPolicy::Omit,
         };
         let (control, path) = (Arc::clone(&self.control), path.to_owned());
         if control.backing_up.swap(true, Ordering::AcqRel) {
-            return Backup { receiver: Err(BackupError::Running) };
+            return Backup { result_receiver: Err(BackupError::Running) };
         }
         let running = BackupRunningGuard(Arc::clone(&control.backing_up));
         let ((done, outcome), destination) = (oneshot::channel(), path.clone());
@@ -82,7 +82,7 @@ impl Client {
             let _ = done.send(result);
         });
         let failed = |source| IoError::new(IoOp::Open, path, source).into();
-        Backup { receiver: spawned.map(|_| outcome).map_err(failed) }
+        Backup { result_receiver: spawned.map(|_| outcome).map_err(failed) }
     }
 }
 
@@ -92,7 +92,7 @@ impl Backup {
     /// # Errors
     /// See [`BackupError`].
     pub fn wait(self) -> BackupResult {
-        let outcome = self.receiver?;
+        let outcome = self.result_receiver?;
         if ShardThread::is_current() {
             return Err(BackupError::OnShard);
         }
@@ -105,6 +105,6 @@ impl IntoFuture for Backup {
     type IntoFuture = Pin<Box<dyn Future<Output = BackupResult> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { self.receiver?.await.unwrap_or(Err(BackupError::Closed)) })
+        Box::pin(async move { self.result_receiver?.await.unwrap_or(Err(BackupError::Closed)) })
     }
 }

@@ -25,10 +25,10 @@ use crate::data_dir::DataDir;
 use crate::data_dir::clock_record;
 use crate::data_dir::lock::DirLock;
 use crate::jobs::user_tasks::JobQueue;
-use crate::lifecycle::backup::refuse_incomplete;
+use crate::lifecycle::backup::reject_incomplete_backup;
 use crate::lifecycle::error::OpenError;
 use crate::lifecycle::journals::Journals;
-use crate::lifecycle::partition_opener::{OpenRules, PartitionOpenResult};
+use crate::lifecycle::partition_opener::{PartitionOpenSettings, PartitionOpenResult};
 use crate::lifecycle::progress::{OpenProgress, ProgressListener, ProgressTracker};
 use crate::lifecycle::reconcile::{Reconciler, StartupResult};
 use crate::lifecycle::tier::settings::Tier;
@@ -36,7 +36,7 @@ use crate::lifecycle::tier::worker::{TierWorker, catalog_conflict};
 use crate::lifecycle::tier::{restore, deletion_restrictions};
 use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::machine::Resources;
-use crate::observe::{Events, PanicStats, ScaledDefaults, is_clean, ticks};
+use crate::observe::{Events, PanicStats, ScaledDefaults, was_shut_down_cleanly, ticks};
 
 /// The default threshold for logging a file operation as slow. A healthy device never takes this
 /// long, even for a queued 16 MiB write.
@@ -60,22 +60,22 @@ pub struct EngineBuilder {
     prefault: bool,
     direct_io: DirectIo,
     limits: Limits,
-    slow_io: Duration,
+    slow_io_threshold: Duration,
     progress_listener: Option<ProgressListener>,
     resources: Option<Resources>,
-    grow_cache: bool,
+    use_larger_cache: bool,
     replica: bool,
     journal: bool,
     journal_on_demand: bool,
     journal_bytes: Option<usize>,
-    journal_above: Option<usize>,
+    journal_partition_threshold: Option<usize>,
     tier: Option<Tier>,
     is_tier_paused: bool,
-    is_single_command: bool,
-    open_rules: OpenRules,
+    runs_one_offline_command: bool,
+    partition_open_rules: PartitionOpenSettings,
 }
 
-/// The recovery results and effective settings of an engine, from [`Engine::opened`].
+/// The recovery results and effective settings of an engine, from [`Engine::open_results`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct OpenSummary {
@@ -103,11 +103,11 @@ pub struct OpenSummary {
 }
 
 impl OpenSummary {
-    fn log(&self, events: &Events, shards: usize, took: Duration) {
+    fn log_engine_opened(&self, events: &Events, shards: usize, took: Duration) {
         let (not_clean, direct_io) = (self.not_clean.len(), !self.without_direct_io);
-        events.engine_opened(shards, self.partitions, not_clean, self.runtime, direct_io, took);
+        events.log_engine_opened(shards, self.partitions, not_clean, self.runtime, direct_io, took);
         if let Some(notice) = self.runtime.fallback_notice() {
-            events.runtime_fallback(notice);
+            events.log_fallback_from_io_uring(notice);
         }
     }
 }
@@ -127,19 +127,19 @@ impl EngineBuilder {
             prefault: false,
             direct_io: DirectIo::default(),
             limits: Limits::default(),
-            slow_io: DEFAULT_SLOW_IO_THRESHOLD,
+            slow_io_threshold: DEFAULT_SLOW_IO_THRESHOLD,
             progress_listener: None,
             resources: None,
-            grow_cache: false,
+            use_larger_cache: false,
             replica: false,
             journal: false,
             journal_on_demand: false,
             journal_bytes: None,
-            journal_above: None,
+            journal_partition_threshold: None,
             tier: None,
             is_tier_paused: false,
-            is_single_command: false,
-            open_rules: OpenRules::default(),
+            runs_one_offline_command: false,
+            partition_open_rules: PartitionOpenSettings::default(),
         }
     }
 
@@ -239,7 +239,7 @@ impl EngineBuilder {
     /// most a sixteenth of the memory and the buffer limits are at their defaults. For a process that
     /// has the machine to itself. Default false.
     pub fn grow_cache(mut self, grow: bool) -> Self {
-        self.grow_cache = grow;
+        self.use_larger_cache = grow;
         self
     }
 
@@ -255,7 +255,7 @@ impl EngineBuilder {
     /// To let a partition whose files are lost restart at offset 0, call
     /// [`accept_loss`](crate::repair::accept_loss).
     pub fn strict_directories(mut self, strict: bool) -> Self {
-        self.open_rules.strict_directories = strict;
+        self.partition_open_rules.strict_directories = strict;
         self
     }
 
@@ -273,16 +273,16 @@ impl EngineBuilder {
     /// then use the [journal](Self::journal) and [tiering](Self::tier). A topic's durability options are
     /// left to the embedder: only the `Ack` of a call counts.
     pub fn state_machine(mut self, state_machine: bool) -> Self {
-        self.open_rules.state_machine = state_machine;
+        self.partition_open_rules.is_replicated_state_machine = state_machine;
         self
     }
 
     /// Makes [`EngineBuilder::open`] return before the partitions are opened. Each is opened, and
     /// recovered if necessary, on first use or by a background sweep; its requests wait for that.
-    /// [`Engine::opened`] then lists no recovery results; they are logged as events instead.
+    /// [`Engine::open_results`] then lists no recovery results; they are logged as events instead.
     /// Default false.
     pub fn open_lazily(mut self, lazily: bool) -> Self {
-        self.open_rules.open_lazily = lazily;
+        self.partition_open_rules.open_lazily = lazily;
         self
     }
 
@@ -291,7 +291,7 @@ impl EngineBuilder {
     /// a [state machine](Self::state_machine). Without a tier, polls of messages that were evicted
     /// earlier fail.
     pub fn tier(mut self, tier: Tier) -> Self {
-        (self.tier, self.open_rules.tiered) = (Some(tier), true);
+        (self.tier, self.partition_open_rules.tiered) = (Some(tier), true);
         self
     }
 
@@ -307,27 +307,27 @@ impl EngineBuilder {
     /// then applies no retention and deletes nothing from the object store.
     #[doc(hidden)]
     pub fn one_off(mut self) -> Self {
-        self.is_single_command = true;
+        self.runs_one_offline_command = true;
         self
     }
 
     /// Sets how polls behave at offsets that cannot be served. Default: [`OnGap::Fail`].
     pub fn on_gap(mut self, on_gap: OnGap) -> Self {
-        self.open_rules.policy.on_gap = on_gap;
+        self.partition_open_rules.base_partition_policy.on_gap = on_gap;
         self
     }
 
     /// Lets retention delete messages that consumers have not read. Default false: retention stops
     /// at the lowest stored consumer offset.
     pub fn retention_ignores_consumers(mut self, ignore: bool) -> Self {
-        self.open_rules.policy.ignore_consumers = ignore;
+        self.partition_open_rules.base_partition_policy.ignore_consumers = ignore;
         self
     }
 
     /// Sets the duration at which a file operation is logged as slow (`io_slow`). At ten times that, it
     /// is logged as hung (`io_hangs`): see `docs/operations.md`. At least 1 ms. Default 500 ms.
     pub fn slow_io(mut self, slow_io: Duration) -> Self {
-        self.slow_io = slow_io.clamp(Duration::from_millis(1), FOREVER);
+        self.slow_io_threshold = slow_io.clamp(Duration::from_millis(1), FOREVER);
         self
     }
 
@@ -351,7 +351,7 @@ impl EngineBuilder {
     /// # Errors
     /// `Lock` if another engine has the directory open, `Start` if io_uring or O_DIRECT is required
     /// but unavailable, and `Limit` for an invalid limit. [`OpenError`] lists the others. A damaged
-    /// partition does not fail this call, so check [`Engine::opened`].
+    /// partition does not fail this call, so check [`Engine::open_results`].
     pub fn open(mut self) -> Result<Engine, OpenError> {
         if ShardThread::is_current() {
             return Err(OpenError::OnShard);
@@ -360,7 +360,7 @@ impl EngineBuilder {
         // `state_machine` overrides `replica`. From here on, `replica` is true only for a plain
         // replica, which may truncate any batch. A state machine never truncates a batch that it
         // has made visible.
-        self.replica &= !self.open_rules.state_machine;
+        self.replica &= !self.partition_open_rules.is_replicated_state_machine;
         self.limits.validate()?;
         let resources = self.resources.unwrap_or_else(Resources::detect);
         let (count, cpus) = self.shard_and_cpu_counts(&resources)?;
@@ -371,40 +371,40 @@ impl EngineBuilder {
         let journal = self.journal_settings(&resources, count)?;
         let settings = self.shard_settings(&resources, count)?;
         let dir = DataDir::create(&self.path).map_err(OpenError::Directory)?;
-        refuse_incomplete(&dir)?;
-        restore::refuse_incomplete(&dir)?;
-        let lock = DirLock::acquire_with(&dir, settings.is_replica)?;
+        reject_incomplete_backup(&dir)?;
+        restore::reject_incomplete_restore_or_take_over(&dir)?;
+        let lock = DirLock::acquire_with_access(&dir, settings.is_replica)?;
 
-        let events = Events::new(dir.root(), self.slow_io);
+        let events = Events::new(dir.root(), self.slow_io_threshold);
         let scaled_limits = resources.fit(self.limits.clone(), count);
         if is_reduced || scaled_limits != self.limits {
-            events.defaults_scaled(&scaled_defaults(&resources, count, &scaled_limits));
+            events.log_defaults_scaled_down(&scaled_defaults_for_log(&resources, count, &scaled_limits));
         }
-        self.limits = if self.grow_cache {
+        self.limits = if self.use_larger_cache {
             resources.grow_cache(scaled_limits, count)
         } else {
             scaled_limits
         };
         let floor_us = clock_record::reserve_timestamp_floor_us(&dir.clock_path(), now_us())?;
-        events.clock_record_ahead(&dir.clock_path(), floor_us.saturating_sub(now_us()));
+        events.log_if_stored_clock_is_ahead(&dir.clock_path(), floor_us.saturating_sub(now_us()));
         let (shards, endpoints) = Shards::timed(count, &self.limits.shard_limits(), ticks);
         let job_queues: Arc<[JobQueue<ShardContext>]> =
             (0..count).map(|_| JobQueue::default()).collect();
         let panics = Arc::new(PanicStats::default());
         let (coordinator, ownership) =
-            (settings.coordinator.clone(), Arc::clone(&settings.ownership));
+            (settings.retention_coordinator.clone(), Arc::clone(&settings.bucket_ownership));
         let main =
             shard_main::main(endpoints, Arc::clone(&job_queues), &self.limits, settings, &panics);
         let options = self.runtime_options(&dir, floor_us, &shards, &job_queues, &panics, &events);
         let runtime = ShardThreads::start(options, main)?;
         let facts = runtime.facts().clone();
         // From here on, an early return drops this guard, which shuts the shards down.
-        let guard = StartupGuard { shards: &shards, runtime: Some(runtime) };
-        fail_if_catalog_lost(&dir, self.open_rules.strict_directories)?;
-        catalog_conflict::expire_stale_marker(&dir).map_err(OpenError::Directory)?;
+        let guard = StartupGuard { shards: &shards, shard_threads: Some(runtime) };
+        fail_if_catalog_lost(&dir, self.partition_open_rules.strict_directories)?;
+        catalog_conflict::remove_stale_discard_approval(&dir).map_err(OpenError::Directory)?;
         let catalog =
             CatalogHandle::open(&dir.catalog_path(), self.limits.group_limits(), &events)?;
-        catalog_conflict::expire_if_for_other_catalog(&dir, catalog.model().claim())
+        catalog_conflict::remove_approval_for_other_catalog(&dir, catalog.model().bucket_owner_claim())
             .map_err(OpenError::Directory)?;
         let is_tier_configured = self.tier.is_some() || self.is_tier_paused;
         deletion_restrictions::load(&dir, &catalog, is_tier_configured, &ownership.restrictions);
@@ -413,13 +413,13 @@ impl EngineBuilder {
             shards.clone(),
             events.clone(),
             journal,
-            self.open_rules.accept_journal_loss,
+            self.partition_open_rules.accept_journal_loss,
             &catalog.model(),
         )?;
         // A replica cannot truncate its logs until the journals of the previous run are replayed.
         // Replaying requires open partitions, so disable lazy opening while a replay is
         // outstanding.
-        self.open_rules.open_lazily &= !self.replica || journals.is_done();
+        self.partition_open_rules.open_lazily &= !self.replica || journals.is_setup_complete();
         let runtime = guard.disarm();
 
         let progress_tracker = Arc::new(ProgressTracker::default());
@@ -427,14 +427,14 @@ impl EngineBuilder {
         let reconciler = Reconciler::new(
             dir,
             shards.clone(),
-            self.open_rules,
+            self.partition_open_rules,
             self.tier.as_ref(),
             jobs.clone(),
             journals,
             events.clone(),
         );
         let reconciler = Arc::new(reconciler);
-        let StartupResult { opened, deferred, unlisted } =
+        let StartupResult { open_results: opened, deferred_partition_count: deferred, dirs_missing_from_catalog: unlisted } =
             progress_tracker.run_with_reports(self.progress_listener.as_ref(), || {
                 let (reconciler, progress_tracker) =
                     (Arc::clone(&reconciler), Arc::clone(&progress_tracker));
@@ -469,21 +469,21 @@ impl EngineBuilder {
             catalog,
             reconciler: Arc::clone(&reconciler),
             panics,
-            coordinator,
+            retention_coordinator: coordinator,
             backing_up: Arc::default(),
-            scrub: None.into(),
+            scrub_status: None.into(),
             direct_io: facts.direct,
             runtime: self.runtime,
             events,
         };
-        opened.log(&control.events, count, began.elapsed());
+        opened.log_engine_opened(&control.events, count, began.elapsed());
         let client_limits = self.limits.client_limits().scaled(count);
         let engine = Engine::new(Arc::new(control), runtime, lock, client_limits, opened);
         // An error below drops `engine`, which closes everything that was opened.
         if progress_tracker.is_cancelled() {
             return Err(OpenError::Cancelled);
         }
-        if self.replica && !reconciler.journals().is_done() {
+        if self.replica && !reconciler.journals().is_setup_complete() {
             return Err(OpenError::JournalNotReplayed { path: journal_dir });
         }
         tiering_error
@@ -501,18 +501,18 @@ impl EngineBuilder {
             let allowed = "either `tier` or `replica`".to_owned();
             return Err(InvalidLimit { option: "replica", value: 1, allowed });
         }
-        let is_replica = self.replica || self.open_rules.state_machine;
+        let is_replica = self.replica || self.partition_open_rules.is_replicated_state_machine;
         let mut settings = ShardSettings {
             is_replica,
             sync_interval: self.sync_interval,
             ..ShardSettings::default()
         };
         if let Some(tier) = &self.tier {
-            let config = tier.config(resources.memory_bytes, shards)?;
+            let config = tier.validated_shard_config(resources.memory_bytes, shards)?;
             settings.tier = Some((Arc::clone(&tier.store), config));
         }
-        if self.is_single_command {
-            settings.ownership.restrictions.set_one_off();
+        if self.runs_one_offline_command {
+            settings.bucket_ownership.restrictions.set_one_off();
         }
         Ok(settings)
     }
@@ -556,7 +556,7 @@ impl EngineBuilder {
             polling: self.polling,
             sync_method: self.sync_method,
             direct_io: self.direct_io,
-            probe_fallback: crate::data_dir::probe_fallback,
+            probe_fallback: crate::data_dir::fallback_file_for_direct_io_probe,
             pool_bytes: self.limits.registered_bytes,
             huge_pages: self.huge_pages,
             prefault: self.prefault,
@@ -568,12 +568,12 @@ impl EngineBuilder {
             before_poll: corelog_shard::glance,
             on_panic: Arc::new(move |shard, message| {
                 panics.record(shard, message);
-                panic_events.task_panicked(shard, message);
+                panic_events.log_task_panicked(shard, message);
             }),
             io_observer: Arc::new(move |shard| {
-                Rc::new(crate::observe::Meter::new(shard, io_events.clone()))
+                Rc::new(crate::observe::ShardLatencyMeter::new(shard, io_events.clone()))
             }),
-            on_clock_jump: Arc::new(move |by_ms| clock_events.clock_jumped(by_ms)),
+            on_clock_jump: Arc::new(move |by_ms| clock_events.log_clock_jumped(by_ms)),
             // A dead executor cannot respond, so all its pending requests fail with `Closed`.
             on_shard_exit: Arc::new(move |shard| {
                 monitored_shards.fail_all(shard);
@@ -586,18 +586,18 @@ impl EngineBuilder {
 /// Shuts the running shards down when dropped, in case a later step of startup fails.
 struct StartupGuard<'a> {
     shards: &'a Shards,
-    runtime: Option<ShardThreads>,
+    shard_threads: Option<ShardThreads>,
 }
 
 impl StartupGuard<'_> {
     fn disarm(mut self) -> ShardThreads {
-        self.runtime.take().expect("taken once")
+        self.shard_threads.take().expect("taken once")
     }
 }
 
 impl Drop for StartupGuard<'_> {
     fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
+        if let Some(runtime) = self.shard_threads.take() {
             let close_calls: Vec<_> =
                 (0..self.shards.count()).map(|shard| self.shards.close_all(shard)).collect();
             drop(close_calls);
@@ -608,12 +608,12 @@ impl Drop for StartupGuard<'_> {
 
 fn open_summary(opened: Vec<PartitionOpenResult>, deferred: usize) -> OpenSummary {
     let partitions = deferred + opened.iter().filter(|(_, result)| result.is_ok()).count();
-    let is_clean = |opened: &PartitionOpenResult| opened.1.as_ref().is_ok_and(is_clean);
+    let is_clean = |opened: &PartitionOpenResult| opened.1.as_ref().is_ok_and(was_shut_down_cleanly);
     let not_clean = opened.into_iter().filter(|opened| !is_clean(opened)).collect();
     OpenSummary { partitions, deferred, not_clean, ..OpenSummary::default() }
 }
 
-fn scaled_defaults(resources: &Resources, shards: usize, limits: &Limits) -> ScaledDefaults {
+fn scaled_defaults_for_log(resources: &Resources, shards: usize, limits: &Limits) -> ScaledDefaults {
     let Limits { active_files, open_files, write_bytes, cache_bytes, .. } = *limits;
     let (memory_bytes, descriptors) = (resources.memory_bytes, resources.open_files);
     ScaledDefaults {

@@ -8,7 +8,7 @@ use corelog_shard::PartitionId;
 
 use crate::api::pending_change::Change;
 use crate::api::engine_control::EngineControl;
-use crate::api::catalog_replication::{Proposal, Proposer};
+use crate::api::catalog_replication::{Proposal, ProposalHandler};
 use crate::api::router::Router;
 use crate::catalog::{
     CatalogItem, CatalogModel, ChangeError, ChangePlan, GroupInfo, Resolved, StreamInfo, TopicInfo,
@@ -42,17 +42,17 @@ use crate::topic::{TopicOptions, TopicUpdate};
 #[derive(Clone)]
 pub struct Catalog {
     pub(super) control: Arc<EngineControl>,
-    precondition: Option<Precondition>,
-    pub(super) proposer: Option<Proposer>,
+    precondition: Option<IdentityPrecondition>,
+    pub(super) proposer: Option<ProposalHandler>,
 }
 
 /// The precondition of [`Catalog::only_if`]: a stream or topic path, and the identity that it must
 /// still resolve to.
 #[derive(Clone)]
-struct Precondition {
+struct IdentityPrecondition {
     stream: Ident,
     topic: Option<Ident>,
-    expected: Resolved,
+    expected_identity: Resolved,
 }
 
 /// The id or name of a stream, topic or consumer group. A string of digits is treated as a name.
@@ -75,7 +75,7 @@ impl Catalog {
     /// Lookups are not affected.
     #[must_use]
     pub fn only_if(&self, stream: Ident, topic: Option<Ident>, expected: Resolved) -> Catalog {
-        Catalog { precondition: Some(Precondition { stream, topic, expected }), ..self.clone() }
+        Catalog { precondition: Some(IdentityPrecondition { stream, topic, expected_identity: expected }), ..self.clone() }
     }
 
     /// Creates a stream.
@@ -97,7 +97,7 @@ impl Catalog {
     /// `NameTaken` if another stream has the name.
     pub fn rename_stream(&self, stream: impl Into<Ident>, name: &str) -> Change<()> {
         let (stream, name) = (stream.into(), name.to_owned());
-        self.submit_change(move |model| model.rename_stream(stream.identifier()?, &name))
+        self.submit_change(move |model| model.rename_stream(stream.to_wire_identifier()?, &name))
     }
 
     /// Deletes a stream with its topics and all their messages.
@@ -106,7 +106,7 @@ impl Catalog {
     /// `BackupRunning` during a backup.
     pub fn delete_stream(&self, stream: impl Into<Ident>) -> Change<()> {
         let stream = stream.into();
-        self.submit_change(move |model| model.delete_stream(stream.identifier()?))
+        self.submit_change(move |model| model.delete_stream(stream.to_wire_identifier()?))
     }
 
     /// Purges every topic of a stream, like [`Catalog::purge_topic`].
@@ -115,7 +115,7 @@ impl Catalog {
     /// `BackupRunning` during a backup.
     pub fn purge_stream(&self, stream: impl Into<Ident>) -> Change<()> {
         let stream = stream.into();
-        self.submit_change(move |model| model.purge_stream(stream.identifier()?))
+        self.submit_change(move |model| model.purge_stream(stream.to_wire_identifier()?))
     }
 
     /// Creates a topic with its partitions. Returns the ids of the stream and the topic.
@@ -132,7 +132,7 @@ impl Catalog {
         let (stream, name, options) = (stream.into(), name.to_owned(), options.into());
         let now_us = crate::catalog::now_us();
         self.submit_change(move |model| {
-            model.create_topic(stream.identifier()?, &name, &options, now_us)
+            model.create_topic(stream.to_wire_identifier()?, &name, &options, now_us)
         })
     }
 
@@ -179,7 +179,7 @@ impl Catalog {
     ) -> Change<(u32, u32)> {
         let (stream, topic) = (stream.into(), topic.into());
         self.submit_change(move |model| {
-            model.alter_topic(stream.identifier()?, topic.identifier()?, &update)
+            model.alter_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?, &update)
         })
     }
 
@@ -199,7 +199,7 @@ impl Catalog {
         let patch = patch.bytes().to_vec();
         self.submit_change(move |model| {
             let patch = OptionsBlock::decode(&patch).expect("it was a block when it came");
-            model.update_topic(stream.identifier()?, topic.identifier()?, &name, &patch)
+            model.update_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?, &name, &patch)
         })
     }
 
@@ -210,7 +210,7 @@ impl Catalog {
     pub fn delete_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
         let (stream, topic) = (stream.into(), topic.into());
         self.submit_change(move |model| {
-            model.delete_topic(stream.identifier()?, topic.identifier()?)
+            model.delete_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?)
         })
     }
 
@@ -221,7 +221,7 @@ impl Catalog {
     pub fn purge_topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Change<()> {
         let (stream, topic) = (stream.into(), topic.into());
         self.submit_change(move |model| {
-            model.purge_topic(stream.identifier()?, topic.identifier()?)
+            model.purge_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?)
         })
     }
 
@@ -241,7 +241,7 @@ impl Catalog {
         let (stream, topic) = (stream.into(), topic.into());
         let now_us = crate::catalog::now_us();
         self.submit_change(move |model| {
-            model.add_partitions(stream.identifier()?, topic.identifier()?, count, now_us)
+            model.add_partitions(stream.to_wire_identifier()?, topic.to_wire_identifier()?, count, now_us)
         })
     }
 
@@ -259,7 +259,7 @@ impl Catalog {
     ) -> Change<(u32, u32)> {
         let (stream, topic) = (stream.into(), topic.into());
         self.submit_change(move |model| {
-            model.remove_partitions(stream.identifier()?, topic.identifier()?, count)
+            model.remove_partitions(stream.to_wire_identifier()?, topic.to_wire_identifier()?, count)
         })
     }
 
@@ -276,7 +276,7 @@ impl Catalog {
         let (stream, topic, name) = (stream.into(), topic.into(), name.to_owned());
         let now_us = crate::catalog::now_us();
         self.submit_change(move |model| {
-            model.create_group(stream.identifier()?, topic.identifier()?, &name, now_us)
+            model.create_group(stream.to_wire_identifier()?, topic.to_wire_identifier()?, &name, now_us)
         })
     }
 
@@ -289,13 +289,13 @@ impl Catalog {
     ) -> Change<()> {
         let (stream, topic, group) = (stream.into(), topic.into(), group.into());
         self.submit_change(move |model| {
-            model.delete_group(stream.identifier()?, topic.identifier()?, group.identifier()?)
+            model.delete_group(stream.to_wire_identifier()?, topic.to_wire_identifier()?, group.to_wire_identifier()?)
         })
     }
 
     /// Returns the stream, if it exists.
     pub fn stream(&self, stream: impl Into<Ident>) -> Option<StreamInfo> {
-        self.control.catalog.model().stream_info(stream.into().identifier().ok()?)
+        self.control.catalog.model().stream_info(stream.into().to_wire_identifier().ok()?)
     }
 
     /// All streams, sorted by id.
@@ -307,18 +307,18 @@ impl Catalog {
     pub fn topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Option<TopicInfo> {
         let (stream, topic) = (stream.into(), topic.into());
         let model = self.control.catalog.model();
-        model.topic_info(stream.identifier().ok()?, topic.identifier().ok()?)
+        model.topic_info(stream.to_wire_identifier().ok()?, topic.to_wire_identifier().ok()?)
     }
 
     /// Returns the options of a partition's topic. Unlike [`Catalog::topic`], this does not copy
     /// the list of partitions.
     pub fn options(&self, partition: PartitionId) -> Option<Arc<TopicOptions>> {
-        self.control.catalog.model().options(partition.stream, partition.topic).cloned()
+        self.control.catalog.model().topic_options(partition.stream, partition.topic).cloned()
     }
 
     /// The topics of a stream, sorted by id, or `None` if the stream does not exist.
     pub fn topics(&self, stream: impl Into<Ident>) -> Option<Vec<TopicInfo>> {
-        self.control.catalog.model().topic_infos(stream.into().identifier().ok()?)
+        self.control.catalog.model().topic_infos(stream.into().to_wire_identifier().ok()?)
     }
 
     /// Returns the consumer group, if it exists.
@@ -329,8 +329,8 @@ impl Catalog {
         group: impl Into<Ident>,
     ) -> Option<GroupInfo> {
         let (stream, topic, group) = (stream.into(), topic.into(), group.into());
-        let (stream, topic) = (stream.identifier().ok()?, topic.identifier().ok()?);
-        self.control.catalog.model().group_info(stream, topic, group.identifier().ok()?)
+        let (stream, topic) = (stream.to_wire_identifier().ok()?, topic.to_wire_identifier().ok()?);
+        self.control.catalog.model().group_info(stream, topic, group.to_wire_identifier().ok()?)
     }
 
     /// Creates a lock-free router for use on one thread, such as a shard.
@@ -346,7 +346,7 @@ impl Catalog {
     ) -> Option<Vec<GroupInfo>> {
         let (stream, topic) = (stream.into(), topic.into());
         let model = self.control.catalog.model();
-        model.group_infos(stream.identifier().ok()?, topic.identifier().ok()?)
+        model.group_infos(stream.to_wire_identifier().ok()?, topic.to_wire_identifier().ok()?)
     }
 
     /// Returns a partition's id, if the partition exists.
@@ -358,7 +358,7 @@ impl Catalog {
     ) -> Option<PartitionId> {
         let (stream, topic) = (stream.into(), topic.into());
         let model = self.control.catalog.model();
-        model.partition(stream.identifier().ok()?, topic.identifier().ok()?, partition)
+        model.partition(stream.to_wire_identifier().ok()?, topic.to_wire_identifier().ok()?, partition)
     }
 
     /// Chooses the partition for a batch: by id, round-robin, or by key (XXH32 with seed 0, modulo
@@ -372,7 +372,7 @@ impl Catalog {
     ) -> Option<PartitionId> {
         let (stream, topic) = (stream.into(), topic.into());
         let model = self.control.catalog.model();
-        model.route(stream.identifier().ok()?, topic.identifier().ok()?, partitioning)
+        model.route(stream.to_wire_identifier().ok()?, topic.to_wire_identifier().ok()?, partitioning)
     }
 
     fn submit_change<T: Send + 'static>(
@@ -384,17 +384,17 @@ impl Catalog {
             condition.map_or(Ok(()), |condition| condition.check(model))?;
             plan(model)
         };
-        let Some(proposer) = &self.proposer else { return Change::new(self.control.change(plan)) };
+        let Some(proposer) = &self.proposer else { return Change::new(self.control.submit_catalog_change(plan)) };
         let (proposal, receiver) = Proposal::new(&self.control, plan);
         proposer(proposal);
         Change::new(Ok(receiver))
     }
 }
 
-impl Precondition {
+impl IdentityPrecondition {
     fn check(&self, model: &CatalogModel) -> Result<(), ChangeError> {
-        let topic = self.topic.as_ref().map(Ident::identifier).transpose()?;
-        if model.resolve(self.stream.identifier()?, topic) == Some(self.expected) {
+        let topic = self.topic.as_ref().map(Ident::to_wire_identifier).transpose()?;
+        if model.resolve(self.stream.to_wire_identifier()?, topic) == Some(self.expected_identity) {
             return Ok(());
         }
         let (what, ident) = match &self.topic {
@@ -406,7 +406,7 @@ impl Precondition {
 }
 
 impl Ident {
-    fn identifier(&self) -> Result<Identifier<'_>, FormatError> {
+    fn to_wire_identifier(&self) -> Result<Identifier<'_>, FormatError> {
         match self {
             Ident::Id(id) => Ok(Identifier::Numeric(*id)),
             Ident::Name(name) => Name::new(name).map(Identifier::String),

@@ -9,18 +9,18 @@ use crate::api::pending_change::Change;
 use crate::api::engine_control::EngineControl;
 use crate::catalog::{CatalogModel, ChangeError, ChangePlan};
 
-pub(super) type Proposer = Arc<dyn Fn(Proposal) + Send + Sync>;
+pub(super) type ProposalHandler = Arc<dyn Fn(Proposal) + Send + Sync>;
 
 type CompletionCallback = Box<dyn FnOnce(Result<(), ChangeError>) + Send>;
-type Planner = Box<dyn FnOnce(Result<(), ChangeError>) -> Option<Planned> + Send>;
+type PlanOrRefuseFn = Box<dyn FnOnce(Result<(), ChangeError>) -> Option<Planned> + Send>;
 
 /// A change that was requested through [`Catalog::proposing`]. If it is dropped, its caller gets `Closed`.
-pub struct Proposal(Planner);
+pub struct Proposal(PlanOrRefuseFn);
 
 /// A [`Proposal`] whose ids, incarnations and times are chosen. If it is dropped, its caller gets `Closed`.
 pub struct Planned {
-    rows: Vec<u8>,
-    finish: CompletionCallback,
+    encoded_catalog_rows: Vec<u8>,
+    on_completion: CompletionCallback,
 }
 
 impl Proposal {
@@ -33,14 +33,14 @@ impl Proposal {
             let planned = allowed.and_then(|()| {
                 let model = control.catalog.model();
                 let (value, plan) = plan(&model)?;
-                plan.check_backup(&control.backing_up)?;
+                plan.refuse_deletion_during_backup(&control.backing_up)?;
                 Ok((value, model.encode_proposal(&plan)))
             });
             match planned {
                 Ok((value, rows)) => {
                     let finish =
                         move |result: Result<(), _>| drop(done.send(result.map(|()| value)));
-                    Some(Planned { rows, finish: Box::new(finish) })
+                    Some(Planned { encoded_catalog_rows: rows, on_completion: Box::new(finish) })
                 }
                 Err(error) => {
                     drop(done.send(Err(error)));
@@ -66,12 +66,12 @@ impl Proposal {
 impl Planned {
     /// Returns the encoded change, to pass to [`Catalog::apply`] on every node.
     pub fn rows(&self) -> &[u8] {
-        &self.rows
+        &self.encoded_catalog_rows
     }
 
     /// Completes the change: its caller receives `result`.
     pub fn finish(self, result: Result<(), ChangeError>) {
-        (self.finish)(result);
+        (self.on_completion)(result);
     }
 }
 
@@ -93,18 +93,18 @@ impl Catalog {
     /// # Errors
     /// `Outdated` if it was not planned on this state of the catalog; see also [`ChangeError`].
     pub fn apply(&self, index: u64, rows: Vec<u8>) -> Change<()> {
-        Change::new(self.control.replicate(move |model| model.plan_proposed(index, &rows)))
+        Change::new(self.control.submit_replicated_change(move |model| model.plan_from_proposal(index, &rows)))
     }
 
     /// The index of the last applied change; `None` until the first [`Catalog::import`].
     pub fn applied(&self) -> Option<u64> {
-        self.control.catalog.model().applied_index
+        self.control.catalog.model().applied_log_index
     }
 
     /// A counter that rises with each partition that a change opens, closes or removes. It distinguishes a
     /// long change from a stalled one.
     pub fn progress(&self) -> u64 {
-        self.control.reconciler.progress()
+        self.control.reconciler.completed_steps()
     }
 
     /// Returns the whole catalog, encoded, with the index from [`Catalog::applied`] (0 if there is
@@ -119,7 +119,7 @@ impl Catalog {
     /// Importing a catalog's own export marks it as replicated, after which older releases refuse
     /// to open it.
     pub fn import(&self, export: Vec<u8>) -> Change<()> {
-        Change::new(self.control.replicate(move |model| model.plan_import(&export)))
+        Change::new(self.control.submit_replicated_change(move |model| model.plan_import(&export)))
     }
 
     /// The number that distinguishes a partition from every other that had or will have its id. A purge
@@ -130,7 +130,7 @@ impl Catalog {
 
     /// Every partition with its [incarnation](Catalog::incarnation), by id.
     pub fn incarnations(&self) -> Vec<(PartitionId, u64)> {
-        let entries = self.control.catalog.model().entries();
+        let entries = self.control.catalog.model().partition_entries();
         entries.into_iter().map(|entry| (entry.id, entry.incarnation)).collect()
     }
 }

@@ -53,7 +53,7 @@ impl Client {
     /// Returns the tiering status while the data directory [is new](TierStatus::is_new). Otherwise
     /// returns `None`, which costs only one atomic load.
     pub fn tier_status_if_new(&self) -> Option<TierStatus> {
-        self.control.tiering.as_ref().filter(|worker| worker.is_new()).map(|worker| worker.status())
+        self.control.tiering.as_ref().filter(|worker| worker.is_new_data_dir()).map(|worker| worker.status())
     }
 
     /// Appends `batch`, exactly one batch from a `BatchBuilder`, to `partition`, and completes when
@@ -253,7 +253,7 @@ impl Client {
     pub fn poll_as(&self, member: Member, partition: u32, poll: Poll) -> MemberPoll {
         let offset = |id, who| self.offset(id, who);
         self.groups
-            .poll(member, partition, poll, offset, |id, query| self.shard_client.poll(id, query))
+            .start_member_poll(member, partition, poll, offset, |id, query| self.shard_client.poll(id, query))
     }
 
     /// Stores the group's offset for a partition that is assigned to `member`.
@@ -269,7 +269,7 @@ impl Client {
         ack: Ack,
     ) -> MemberStore {
         let request = |id, who| self.store_offset(id, who, offset, ack);
-        self.groups.store(member, partition, Some(offset), request)
+        self.groups.start_member_offset_store(member, partition, Some(offset), request)
     }
 
     /// Deletes the group's offset for a partition that is assigned to `member`.
@@ -279,7 +279,7 @@ impl Client {
     /// `NotOwner`.
     pub fn delete_offset_as(&self, member: Member, partition: u32, ack: Ack) -> MemberStore {
         let request = |id, who| self.delete_offset(id, who, ack);
-        self.groups.store(member, partition, None, request)
+        self.groups.start_member_offset_store(member, partition, None, request)
     }
 
     /// Deletes up to `count` of the oldest sealed segments. It stops at the first segment that a
@@ -373,13 +373,13 @@ impl Client {
         let recovery = control.shards.reopen(partition);
         async move {
             match recovery.await {
-                Err(error) if is_not_served(&error) => {
-                    let opening = control.open_failed_partition(partition)?;
+                Err(error) if is_partition_failed(&error) => {
+                    let opening = control.submit_open_of_failed_partition(partition)?;
                     opening.await.unwrap_or_else(|_| Err(Unavailable::Closed.into()))
                 }
                 done => done.map_err(ReopenError::Partition),
             }
-            .and_then(|report| control.require_durable(partition, report))
+            .and_then(|report| control.fail_reopen_if_unsynced(partition, report))
         }
     }
 
@@ -396,13 +396,13 @@ impl Client {
         }
         let control = &self.control;
         match control.shards.reopen(partition).wait() {
-            Err(error) if is_not_served(&error) => {
-                let opening = control.open_failed_partition(partition)?;
+            Err(error) if is_partition_failed(&error) => {
+                let opening = control.submit_open_of_failed_partition(partition)?;
                 opening.recv().unwrap_or_else(|_| Err(Unavailable::Closed.into()))
             }
             done => done.map_err(ReopenError::Partition),
         }
-        .and_then(|report| control.require_durable(partition, report))
+        .and_then(|report| control.fail_reopen_if_unsynced(partition, report))
     }
 
     /// Returns the segment, byte and message counts and the last offset of each partition in
@@ -501,10 +501,10 @@ impl Client {
 
     fn request_stats(
         &self,
-        partitions: bool,
+        include_partitions: bool,
     ) -> impl Future<Output = Result<EngineStats, ControlError>> + Send + use<> {
         let control = Arc::clone(&self.control);
-        let pending = control.request_stats(partitions);
+        let pending = control.request_stats(include_partitions);
         async move {
             let mut responses = Vec::with_capacity(pending.len());
             for shard in pending {
@@ -514,11 +514,11 @@ impl Client {
         }
     }
 
-    fn wait_for_stats(&self, partitions: bool) -> Result<EngineStats, ControlError> {
+    fn wait_for_stats(&self, include_partitions: bool) -> Result<EngineStats, ControlError> {
         if ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
         }
-        let pending = self.control.request_stats(partitions).into_iter();
+        let pending = self.control.request_stats(include_partitions).into_iter();
         let responses: Result<_, _> = pending.map(PendingShardStats::wait).collect();
         Ok(self.control.assemble_stats(responses?))
     }
@@ -526,7 +526,7 @@ impl Client {
 
 /// Whether the partition failed to open or has failed since, so that its shard has no open log to
 /// recover.
-fn is_not_served(error: &ControlError) -> bool {
+fn is_partition_failed(error: &ControlError) -> bool {
     matches!(error, ControlError::Unavailable(Unavailable::PartitionFailed(_)))
 }
 

@@ -36,13 +36,13 @@ pub struct Engine {
     /// `None` once closing has begun.
     running: Option<RunningEngine>,
     client_limits: ClientLimits,
-    opened: OpenSummary,
+    open_summary: OpenSummary,
 }
 
 /// The resources that an engine holds until it closes.
 struct RunningEngine {
     control: Arc<EngineControl>,
-    runtime: ShardThreads,
+    shard_threads: ShardThreads,
     lock: DirLock,
 }
 
@@ -59,12 +59,12 @@ impl Engine {
         client_limits: ClientLimits,
         opened: OpenSummary,
     ) -> Engine {
-        Engine { running: Some(RunningEngine { control, runtime, lock }), client_limits, opened }
+        Engine { running: Some(RunningEngine { control, shard_threads: runtime, lock }), client_limits, open_summary: opened }
     }
 
     /// Returns the results of startup, including the partitions that were damaged or failed to open.
     pub fn opened(&self) -> &OpenSummary {
-        &self.opened
+        &self.open_summary
     }
 
     /// Returns the number of shards.
@@ -118,7 +118,7 @@ impl Engine {
             None => Err(RunError::NoSuchShard { index, shards: job_queues.len() }),
             Some(job_queue) => {
                 let response = ReplySlot::new(done);
-                let enqueued = job_queue.push_with_reply(run::job(code, &response), &response);
+                let enqueued = job_queue.push_with_reply(run::job_with_reply(code, &response), &response);
                 enqueued.map_err(|refused| match refused {
                     EnqueueError::Busy => RunError::Busy,
                     EnqueueError::Closed => RunError::Closed,
@@ -143,7 +143,7 @@ impl Engine {
         async move {
             match begun {
                 Err(error) => Err(error),
-                Ok(response) => response.await.unwrap_or_else(|_| Err(shutdown_thread_panicked())),
+                Ok(response) => response.await.unwrap_or_else(|_| Err(shutdown_thread_panic_error())),
             }
         }
     }
@@ -190,7 +190,7 @@ impl Drop for Engine {
     }
 }
 
-fn shutdown_thread_panicked() -> CloseError {
+fn shutdown_thread_panic_error() -> CloseError {
     CloseError::Thread(io::Error::other("the shutdown thread panicked"))
 }
 
@@ -198,7 +198,7 @@ fn shutdown_thread_panicked() -> CloseError {
 /// requests and close their partitions, their threads exit, and finally the directory lock is
 /// released.
 fn close(running: RunningEngine) -> Result<(), CloseError> {
-    let RunningEngine { control, runtime, lock } = running;
+    let RunningEngine { control, shard_threads: runtime, lock } = running;
     let (began, events) = (Instant::now(), control.events.clone());
     if let Some(worker) = &control.tiering {
         worker.stop();
@@ -241,7 +241,7 @@ fn close(running: RunningEngine) -> Result<(), CloseError> {
         true => Ok(()),
         false => Err(CloseError::Incomplete { partitions, shards, clock: None }),
     };
-    events.engine_closed(&result, began.elapsed());
+    events.log_engine_closed(&result, began.elapsed());
     result
 }
 

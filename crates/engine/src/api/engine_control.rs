@@ -27,10 +27,10 @@ pub(crate) struct EngineControl {
     pub(crate) tiering: Option<TierWorker>,
     pub(crate) reconciler: Arc<Reconciler>,
     pub(crate) panics: Arc<PanicStats>,
-    pub(crate) coordinator: corelog_storage::CoordinatorSlot,
+    pub(crate) retention_coordinator: corelog_storage::CoordinatorSlot,
     /// Whether a backup is running, during which no partition may be deleted or purged.
     pub(crate) backing_up: Arc<AtomicBool>,
-    pub(crate) scrub: Mutex<Option<ScrubStatus>>,
+    pub(crate) scrub_status: Mutex<Option<ScrubStatus>>,
     pub(crate) direct_io: bool,
     pub(crate) runtime: Runtime,
     pub(crate) events: Events,
@@ -68,33 +68,33 @@ impl PendingShardStats {
 impl EngineControl {
     /// Queues a catalog change. The catalog's thread commits it and then opens or removes the
     /// affected partitions, so the change completes even if the caller drops the result.
-    pub(crate) fn change<T: Send + 'static>(
+    pub(crate) fn submit_catalog_change<T: Send + 'static>(
         &self,
         plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError> {
-        let is_lazy = self.reconciler.journals().defers_directories();
+        let is_lazy = self.reconciler.journals().creates_partition_dirs_lazily();
         let plan = move |model: &CatalogModel| {
             plan(model)
-                .map(|(response, plan)| (response, plan.with_pending_directories(model, is_lazy)))
+                .map(|(response, plan)| (response, plan.with_lazy_directory_rows(model, is_lazy)))
         };
-        self.commit(plan, |response, _, _| response)
+        self.submit_commit_job(plan, |response, _, _| response)
     }
 
     /// Like [`EngineControl::submit_catalog_change`], for a change that another node has planned
     /// and encoded as catalog rows.
-    pub(crate) fn replicate(
+    pub(crate) fn submit_replicated_change(
         &self,
         plan: impl FnOnce(&CatalogModel) -> Result<ChangePlan, ChangeError> + Send + 'static,
     ) -> Result<oneshot::Receiver<Result<(), ChangeError>>, ChangeError> {
-        let is_lazy = self.reconciler.journals().defers_directories();
+        let is_lazy = self.reconciler.journals().creates_partition_dirs_lazily();
         let plan =
             move |model: &CatalogModel| Ok(plan(model)?.collect_affected_items(model, is_lazy));
-        self.commit(plan, |affected, model, plan| affected.complete_plan(model, plan))
+        self.submit_commit_job(plan, |affected, model, plan| affected.add_to_plan(model, plan))
     }
 
     /// Queues a job that plans, commits and applies a change. `complete` is called with the updated
     /// model after the commit, before any partition is opened or removed.
-    fn commit<S, T: Send + 'static>(
+    fn submit_commit_job<S, T: Send + 'static>(
         &self,
         plan: impl FnOnce(&CatalogModel) -> Result<(S, ChangePlan), ChangeError> + Send + 'static,
         complete: fn(S, &CatalogModel, &mut ChangePlan) -> T,
@@ -105,9 +105,9 @@ impl EngineControl {
         let (done, response) = oneshot::channel();
         let (reconciler, backing_up) = (Arc::clone(&self.reconciler), Arc::clone(&self.backing_up));
         let job = move |writer: &CatalogWriter| {
-            let changed = writer.change(|model| {
+            let changed = writer.commit_change(|model| {
                 let (response, plan) = plan(model)?;
-                plan.check_backup(&backing_up)?;
+                plan.refuse_deletion_during_backup(&backing_up)?;
                 Ok((response, plan.with_tombstones_dropped(reconciler.take_completed_deletions())))
             });
             let _ = done.send(changed.and_then(|(response, mut plan)| {
@@ -125,7 +125,7 @@ impl EngineControl {
     }
 
     /// Queues a job that opens a partition whose earlier open or recovery failed.
-    pub(crate) fn open_failed_partition(
+    pub(crate) fn submit_open_of_failed_partition(
         &self,
         id: PartitionId,
     ) -> Result<oneshot::Receiver<Result<OpenReport, ReopenError>>, ReopenError> {
@@ -147,7 +147,7 @@ impl EngineControl {
     }
 
     /// Fails a reopen unless the whole log is durable. The partition stays readable in either case.
-    pub(crate) fn require_durable(
+    pub(crate) fn fail_reopen_if_unsynced(
         &self,
         id: PartitionId,
         report: OpenReport,
@@ -172,14 +172,14 @@ impl EngineControl {
     }
 
     /// Requests the statistics of every shard.
-    pub(crate) fn request_stats(&self, partitions: bool) -> Vec<PendingShardStats> {
+    pub(crate) fn request_stats(&self, include_partitions: bool) -> Vec<PendingShardStats> {
         let request = |(shard, job_queue): (usize, &JobQueue<_>)| {
             let (done, runtime_stats) = oneshot::channel();
             let send_stats = move |context: ShardContext| drop(done.send(context.runtime_stats()));
             // If the job is rejected or dropped, the receiver sees a closed channel.
             let _ =
                 job_queue.push(Box::new(|context| Box::pin(async move { send_stats(context) })));
-            let stats = match partitions {
+            let stats = match include_partitions {
                 true => self.shards.stats(shard),
                 false => self.shards.totals(shard),
             };
@@ -222,7 +222,7 @@ fn open_failed_partition(
     reconciler: &Reconciler,
     id: PartitionId,
 ) -> Result<OpenReport, ReopenError> {
-    let entry = writer.model().entry(id);
+    let entry = writer.model().partition_entry(id);
     let entry = entry.ok_or(Unavailable::UnknownPartition(id))?;
     let opened = reconciler.open_all(&writer.model(), vec![entry]).pop().map(|(_, result)| result);
     reconciler.record_open_results(writer);

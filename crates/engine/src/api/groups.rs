@@ -7,11 +7,11 @@ use corelog_shard::{Call, OffsetError, PartitionId, PollCall, PollError, Unavail
 use corelog_storage::{ConsumerKey, PollQuery};
 
 use crate::api::engine_control::EngineControl;
-use crate::api::member_futures::{MemberCall, MemberPoll, MemberStore};
+use crate::api::member_futures::{AuthorizedMemberCall, MemberPoll, MemberStore};
 use crate::api::poll::Poll;
 use crate::groups::{
     Assignment, ClientId, GroupDetails, GroupError, GroupId, GroupOffsetError, GroupPollError,
-    Member, OwnershipEpoch, PartitionSlot, Roster,
+    Member, OwnershipEpoch, PartitionFastPathSlot, Roster,
 };
 
 /// Manages consumer group membership. Get one from [`Client::groups`](crate::Client::groups).
@@ -77,7 +77,7 @@ impl Groups {
     /// `Unknown` for a missing group, or `TooMany` if `Limits::group_members` or
     /// `Limits::group_partitions` is reached.
     pub fn join(&self, member: Member) -> Result<Assignment, GroupError> {
-        self.with_roster(member.group, |roster| roster.join(member.client))
+        self.with_group_roster(member.group, |roster| roster.join(member.client))
     }
 
     /// Removes a member from its group.
@@ -85,7 +85,7 @@ impl Groups {
     /// # Errors
     /// `Unknown` for a missing group, or `NotMember`.
     pub fn leave(&self, member: Member) -> Result<(), GroupError> {
-        self.with_roster(member.group, |roster| roster.leave(member.client))
+        self.with_group_roster(member.group, |roster| roster.leave(member.client))
     }
 
     /// Returns the member's current assignment. Members are not notified of changes, so call this
@@ -94,7 +94,7 @@ impl Groups {
     /// # Errors
     /// `Unknown` for a missing group, or `NotMember`.
     pub fn sync(&self, member: Member) -> Result<Assignment, GroupError> {
-        self.with_roster(member.group, |roster| roster.sync(member.client))
+        self.with_group_roster(member.group, |roster| roster.current_assignment(member.client))
     }
 
     /// All members of a group with their partitions.
@@ -102,7 +102,7 @@ impl Groups {
     /// # Errors
     /// `Unknown` for a missing group.
     pub fn details(&self, group: GroupId) -> Result<GroupDetails, GroupError> {
-        self.with_roster(group, |roster| Ok(roster.details()))
+        self.with_group_roster(group, |roster| Ok(roster.details()))
     }
 
     /// The groups in which a client is a member.
@@ -118,7 +118,7 @@ impl Groups {
 
     /// Starts a member's poll, if the group allows it. `offset` looks up the stored offset, and
     /// `send_request` sends the poll to the partition.
-    pub(crate) fn poll(
+    pub(crate) fn start_member_poll(
         &self,
         member: Member,
         partition: u32,
@@ -127,11 +127,11 @@ impl Groups {
         send_request: impl FnOnce(PartitionId, PollQuery) -> PollCall,
     ) -> MemberPoll {
         let id = member.group.partition(partition);
-        let member_call = self.begin_call(member, partition, |slot| slot.begin_poll(member.client));
+        let member_call = self.authorize_member_call(member, partition, |slot| slot.begin_poll(member.client));
         match member_call {
             Ok((member_call, needs_offset_lookup)) => {
                 let who = member.group.consumer();
-                let query = poll.into_query_for(who);
+                let query = poll.into_query_for_consumer(who);
                 let offset_lookup = needs_offset_lookup.then(|| offset(id, who));
                 MemberPoll::new(
                     member_call,
@@ -147,7 +147,7 @@ impl Groups {
 
     /// Stores `offset` for a member, or deletes the stored offset if it is `None`. `send_request`
     /// sends the request to the partition.
-    pub(crate) fn store(
+    pub(crate) fn start_member_offset_store(
         &self,
         member: Member,
         partition: u32,
@@ -155,8 +155,8 @@ impl Groups {
         send_request: impl FnOnce(PartitionId, ConsumerKey) -> Call<(), OffsetError>,
     ) -> MemberStore {
         let id = member.group.partition(partition);
-        let member_call = self.begin_call(member, partition, |slot| {
-            slot.begin_store(member.client).map(|epoch| (epoch, ()))
+        let member_call = self.authorize_member_call(member, partition, |slot| {
+            slot.begin_offset_store(member.client).map(|epoch| (epoch, ()))
         });
         match member_call {
             Ok((member_call, ())) => {
@@ -171,26 +171,26 @@ impl Groups {
     }
 
     /// Checks that the member may make a call. The error is `None` if the topic has no such partition.
-    fn begin_call<T>(
+    fn authorize_member_call<T>(
         &self,
         member: Member,
         partition: u32,
-        authorize: impl FnOnce(&PartitionSlot) -> Result<(OwnershipEpoch, T), GroupError>,
-    ) -> Result<(MemberCall, T), Option<GroupError>> {
+        authorize: impl FnOnce(&PartitionFastPathSlot) -> Result<(OwnershipEpoch, T), GroupError>,
+    ) -> Result<(AuthorizedMemberCall, T), Option<GroupError>> {
         let (catalog, Member { group, client }) = (&self.control.catalog, member);
-        let slot = PartitionSlot::cached((catalog.identity(), group, partition), || {
+        let slot = PartitionFastPathSlot::get_cached_or_find((catalog.instance_id(), group, partition), || {
             let model = catalog.model();
             let roster = model.roster(group).ok_or(Some(GroupError::Unknown(group)))?;
             model
                 .has_partition(group.partition(partition))
-                .then(|| roster.slot(partition))
+                .then(|| roster.fast_path_slot(partition))
                 .ok_or(None::<GroupError>)
         })?;
         let (ownership_epoch, output) = authorize(&slot)?;
-        Ok((MemberCall { slot, client, ownership_epoch }, output))
+        Ok((AuthorizedMemberCall { partition_slot: slot, client, ownership_epoch }, output))
     }
 
-    fn with_roster<T>(
+    fn with_group_roster<T>(
         &self,
         group: GroupId,
         operation: impl FnOnce(&Roster) -> Result<T, GroupError>,

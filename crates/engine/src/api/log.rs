@@ -42,7 +42,7 @@ impl Client {
     ///
     /// The setting is not persisted. Call this before any message is made visible.
     pub fn set_coordinator(&self, coordinator: Arc<dyn Coordinator>) {
-        self.control.coordinator.set(coordinator);
+        self.control.retention_coordinator.set(coordinator);
     }
 }
 

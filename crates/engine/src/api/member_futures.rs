@@ -9,12 +9,12 @@ use std::task::{Context, Poll, ready};
 use corelog_shard::{Call, OffsetError, PollCall, PollError, Records};
 use corelog_storage as storage;
 
-use crate::groups::{ClientId, GroupOffsetError, GroupPollError, OwnershipEpoch, PartitionSlot};
+use crate::groups::{ClientId, GroupOffsetError, GroupPollError, OwnershipEpoch, PartitionFastPathSlot};
 
 /// A member's authorised call on one partition: the state needed to report its completion to the
 /// group.
-pub(super) struct MemberCall {
-    pub(super) slot: Arc<PartitionSlot>,
+pub(super) struct AuthorizedMemberCall {
+    pub(super) partition_slot: Arc<PartitionFastPathSlot>,
     pub(super) client: ClientId,
     pub(super) ownership_epoch: OwnershipEpoch,
 }
@@ -31,23 +31,23 @@ pub struct MemberPoll {
 
 enum MemberPollState {
     Refused(GroupPollError),
-    InFlight(InFlight),
+    InFlight(InFlightPoll),
     Done,
 }
 
-struct InFlight {
+struct InFlightPoll {
     poll: PollCall,
     /// The lookup of the group's stored offset, sent before the poll if that offset is not known.
-    offset_lookup: Option<Call<Option<u64>, OffsetError>>,
-    guard: PollGuard,
+    stored_offset_lookup: Option<Call<Option<u64>, OffsetError>>,
+    guard: PollCompletionGuard,
 }
 
 /// Reports the end of a poll to the group, even if the poll fails or is dropped.
-struct PollGuard {
-    member_call: MemberCall,
+struct PollCompletionGuard {
+    member_call: AuthorizedMemberCall,
     /// Whether the poll also stores the offset of the messages that it returns.
     auto_commit: bool,
-    is_reported: bool,
+    is_reported_to_group: bool,
 }
 
 impl MemberPoll {
@@ -56,13 +56,13 @@ impl MemberPoll {
     }
 
     pub(super) fn new(
-        member_call: MemberCall,
+        member_call: AuthorizedMemberCall,
         offset_lookup: Option<Call<Option<u64>, OffsetError>>,
         poll: PollCall,
         auto_commit: bool,
     ) -> MemberPoll {
-        let guard = PollGuard { member_call, auto_commit, is_reported: false };
-        MemberPoll { state: MemberPollState::InFlight(InFlight { poll, offset_lookup, guard }) }
+        let guard = PollCompletionGuard { member_call, auto_commit, is_reported_to_group: false };
+        MemberPoll { state: MemberPollState::InFlight(InFlightPoll { poll, stored_offset_lookup: offset_lookup, guard }) }
     }
 
     /// Blocks until the poll completes.
@@ -72,7 +72,7 @@ impl MemberPoll {
     pub fn wait(mut self) -> Result<Records, GroupPollError> {
         match std::mem::replace(&mut self.state, MemberPollState::Done) {
             MemberPollState::Refused(error) => Err(error),
-            MemberPollState::InFlight(InFlight { poll, offset_lookup, guard }) => {
+            MemberPollState::InFlight(InFlightPoll { poll, stored_offset_lookup: offset_lookup, guard }) => {
                 if let Some(offset_lookup) = offset_lookup {
                     guard.record_offset_lookup(offset_lookup.wait());
                 }
@@ -91,7 +91,7 @@ impl Future for MemberPoll {
     /// # Panics
     /// If polled after it has completed.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        if let MemberPollState::InFlight(InFlight { poll, offset_lookup, guard }) = &mut self.state
+        if let MemberPollState::InFlight(InFlightPoll { poll, stored_offset_lookup: offset_lookup, guard }) = &mut self.state
         {
             if let Some(call) = offset_lookup {
                 guard.record_offset_lookup(ready!(Pin::new(call).poll(cx)));
@@ -112,9 +112,9 @@ impl Future for MemberPoll {
     }
 }
 
-impl PollGuard {
+impl PollCompletionGuard {
     fn record_offset_lookup(&self, stored: Result<Option<u64>, OffsetError>) {
-        let MemberCall { slot, ownership_epoch, .. } = &self.member_call;
+        let AuthorizedMemberCall { partition_slot: slot, ownership_epoch, .. } = &self.member_call;
         if let Ok(stored) = stored {
             slot.record_offset_lookup(*ownership_epoch, stored);
         }
@@ -123,8 +123,8 @@ impl PollGuard {
     fn finish(mut self, result: Result<Records, PollError>) -> Result<Records, GroupPollError> {
         let records = result.map_err(GroupPollError::Poll)?;
         let last = (!records.is_empty()).then(|| records.next_offset() - 1);
-        self.is_reported = true;
-        let MemberCall { slot, client, ownership_epoch } = &self.member_call;
+        self.is_reported_to_group = true;
+        let AuthorizedMemberCall { partition_slot: slot, client, ownership_epoch } = &self.member_call;
         match slot.end_poll(*client, *ownership_epoch, last, self.auto_commit) {
             // The partition was reassigned during the poll. Return the messages anyway: their
             // offset is already committed, so the new owner would never receive them.
@@ -134,17 +134,17 @@ impl PollGuard {
     }
 }
 
-impl Drop for PollGuard {
+impl Drop for PollCompletionGuard {
     fn drop(&mut self) {
-        if self.is_reported {
+        if self.is_reported_to_group {
             return;
         }
-        let MemberCall { slot, client, ownership_epoch } = &self.member_call;
+        let AuthorizedMemberCall { partition_slot: slot, client, ownership_epoch } = &self.member_call;
         let _ = slot.end_poll(*client, *ownership_epoch, None, false);
         if self.auto_commit {
             // The abandoned poll may still have committed an offset, so the stored offset is now
             // unknown.
-            slot.end_store(*ownership_epoch, None);
+            slot.end_offset_store(*ownership_epoch, None);
         }
     }
 }
@@ -156,30 +156,30 @@ impl Drop for PollGuard {
 /// handover of the partition then waits for `Limits::group_patience`.
 #[must_use = "the result reports whether the offset was stored"]
 pub struct MemberStore {
-    state: MemberStoreState,
+    state: OffsetStoreState,
 }
 
-enum MemberStoreState {
+enum OffsetStoreState {
     Refused(GroupOffsetError),
-    InFlight(Call<(), OffsetError>, StoreGuard),
+    InFlight(Call<(), OffsetError>, OffsetStoreCompletionGuard),
     Done,
 }
 
 /// Reports the stored offset to the group. If it is dropped first, it reports the offset as
 /// unknown.
-pub(super) struct StoreGuard {
-    member_call: MemberCall,
-    offset: Option<u64>,
-    is_reported: bool,
+pub(super) struct OffsetStoreCompletionGuard {
+    member_call: AuthorizedMemberCall,
+    offset_to_store: Option<u64>,
+    is_reported_to_group: bool,
 }
 
 impl MemberStore {
     pub(super) fn refused(error: GroupOffsetError) -> MemberStore {
-        MemberStore { state: MemberStoreState::Refused(error) }
+        MemberStore { state: OffsetStoreState::Refused(error) }
     }
 
     pub(super) fn new(
-        member_call: MemberCall,
+        member_call: AuthorizedMemberCall,
         offset: Option<u64>,
         call: Call<(), OffsetError>,
     ) -> MemberStore {
@@ -187,9 +187,9 @@ impl MemberStore {
         // report.
         let is_reported = call.refusal().is_some();
         MemberStore {
-            state: MemberStoreState::InFlight(
+            state: OffsetStoreState::InFlight(
                 call,
-                StoreGuard { member_call, offset, is_reported },
+                OffsetStoreCompletionGuard { member_call, offset_to_store: offset, is_reported_to_group: is_reported },
             ),
         }
     }
@@ -199,10 +199,10 @@ impl MemberStore {
     /// # Errors
     /// The errors of the update, or `OnShard` if called on a shard's thread.
     pub fn wait(mut self) -> Result<(), GroupOffsetError> {
-        match std::mem::replace(&mut self.state, MemberStoreState::Done) {
-            MemberStoreState::Refused(error) => Err(error),
-            MemberStoreState::InFlight(call, guard) => guard.finish(call.wait()),
-            MemberStoreState::Done => {
+        match std::mem::replace(&mut self.state, OffsetStoreState::Done) {
+            OffsetStoreState::Refused(error) => Err(error),
+            OffsetStoreState::InFlight(call, guard) => guard.finish(call.wait()),
+            OffsetStoreState::Done => {
                 unreachable!("only an await ends it, and that has borrowed it")
             }
         }
@@ -216,12 +216,12 @@ impl Future for MemberStore {
     /// If polled after it has completed.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let result = match &mut self.state {
-            MemberStoreState::InFlight(call, _) => Some(ready!(Pin::new(call).poll(cx))),
+            OffsetStoreState::InFlight(call, _) => Some(ready!(Pin::new(call).poll(cx))),
             _ => None,
         };
-        match (std::mem::replace(&mut self.state, MemberStoreState::Done), result) {
-            (MemberStoreState::Refused(error), _) => Poll::Ready(Err(error)),
-            (MemberStoreState::InFlight(_, guard), Some(result)) => {
+        match (std::mem::replace(&mut self.state, OffsetStoreState::Done), result) {
+            (OffsetStoreState::Refused(error), _) => Poll::Ready(Err(error)),
+            (OffsetStoreState::InFlight(_, guard), Some(result)) => {
                 Poll::Ready(guard.finish(result))
             }
             _ => panic!("MemberStore polled after completion"),
@@ -229,17 +229,17 @@ impl Future for MemberStore {
     }
 }
 
-impl StoreGuard {
+impl OffsetStoreCompletionGuard {
     fn finish(mut self, result: Result<(), OffsetError>) -> Result<(), GroupOffsetError> {
-        let MemberCall { slot, ownership_epoch, .. } = &self.member_call;
+        let AuthorizedMemberCall { partition_slot: slot, ownership_epoch, .. } = &self.member_call;
         match &result {
             // The offset is in effect, even if it is not durable.
             Ok(()) | Err(OffsetError::Storage(storage::OffsetError::Io(_))) => {
-                slot.end_store(*ownership_epoch, Some(self.offset));
-                self.is_reported = true;
+                slot.end_offset_store(*ownership_epoch, Some(self.offset_to_store));
+                self.is_reported_to_group = true;
             }
             // The partition rejected the request, so the stored offset is unchanged.
-            Err(OffsetError::Storage(_)) => self.is_reported = true,
+            Err(OffsetError::Storage(_)) => self.is_reported_to_group = true,
             // The outcome is unknown, which `drop` reports.
             Err(_) => {}
         }
@@ -247,11 +247,11 @@ impl StoreGuard {
     }
 }
 
-impl Drop for StoreGuard {
+impl Drop for OffsetStoreCompletionGuard {
     fn drop(&mut self) {
-        if !self.is_reported {
-            let MemberCall { slot, ownership_epoch, .. } = &self.member_call;
-            slot.end_store(*ownership_epoch, None);
+        if !self.is_reported_to_group {
+            let AuthorizedMemberCall { partition_slot: slot, ownership_epoch, .. } = &self.member_call;
+            slot.end_offset_store(*ownership_epoch, None);
         }
     }
 }

@@ -3,16 +3,16 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `builder`, `engine` | opening and closing the engine |
-//! | `client`, `context` | calls from any thread, and from code that runs on a shard |
+//! | `client`, `shard_context` | calls from any thread, and from code that runs on a shard |
 //! | `catalog`, `router` | streams and topics; lock-free routing for one thread |
-//! | `groups`, `group_calls` | consumer group membership; a member's polls and stores |
+//! | `groups`, `member_futures` | consumer group membership; a member's polls and stores |
 //! | `stats`, `error` | engine statistics; errors of closing and reopening |
-//! | `poll`, `change` | poll parameters; the result of a catalog change |
+//! | `poll`, `pending_change` | poll parameters; the result of a catalog change |
 //! | `hand_over` | runs an engine until all its data is uploaded to its bucket |
 //! | `tail` | a partition as a stream of messages |
 //! | `log`, `backup` | the primitives for replication; online backups |
 //! | `scrubber` | periodic verification of all partitions |
-//! | `control` | state shared by all clients of one engine |
+//! | `engine_control` | state shared by all clients of one engine |
 //! | `shard_main` | the main task of each shard thread |
 
 pub(crate) mod backup;

@@ -13,12 +13,12 @@ type ResultReceiver<T> = oneshot::Receiver<Result<T, ChangeError>>;
 /// it discards the result but does not cancel the change.
 #[must_use = "the result reports whether the change was applied"]
 pub struct Change<T> {
-    submitted: Result<ResultReceiver<T>, ChangeError>,
+    result_receiver: Result<ResultReceiver<T>, ChangeError>,
 }
 
 impl<T> Change<T> {
-    pub(crate) fn new(submitted: Result<ResultReceiver<T>, ChangeError>) -> Change<T> {
-        Change { submitted }
+    pub(crate) fn new(result_receiver: Result<ResultReceiver<T>, ChangeError>) -> Change<T> {
+        Change { result_receiver }
     }
 
     /// Blocks until the change completes.
@@ -27,7 +27,7 @@ impl<T> Change<T> {
     /// The errors of the change, or `OnShard` if called on a shard's thread. `OnShard` does not
     /// cancel the change.
     pub fn wait(self) -> Result<T, ChangeError> {
-        let receiver = self.submitted?;
+        let receiver = self.result_receiver?;
         if ShardThread::is_current() {
             return Err(ChangeError::OnShard);
         }
@@ -40,6 +40,6 @@ impl<T: Send + 'static> IntoFuture for Change<T> {
     type IntoFuture = Pin<Box<dyn Future<Output = Result<T, ChangeError>> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { self.submitted?.await.unwrap_or(Err(ChangeError::Closed)) })
+        Box::pin(async move { self.result_receiver?.await.unwrap_or(Err(ChangeError::Closed)) })
     }
 }

@@ -70,7 +70,7 @@ impl Poll {
 
     /// Returns the query with every consumer key in it replaced by `who`, the key of the polling
     /// group.
-    pub(crate) fn into_query_for(mut self, who: ConsumerKey) -> PollQuery {
+    pub(crate) fn into_query_for_consumer(mut self, who: ConsumerKey) -> PollQuery {
         if let Start::Next(named) = &mut self.query.from {
             *named = who;
         }

@@ -21,10 +21,10 @@ pub struct Router {
     control: Arc<EngineControl>,
     catalog_change_count: Arc<AtomicU64>,
     cached_change_count: Cell<u64>,
-    key: RefCell<Vec<u8>>,
-    topics: RefCell<BTreeMap<Vec<u8>, TopicRoute>>,
-    resolved: RefCell<BTreeMap<Vec<u8>, Option<Resolved>>>,
-    groups: RefCell<BTreeMap<Vec<u8>, GroupId>>,
+    cache_key_buffer: RefCell<Vec<u8>>,
+    route_cache: RefCell<BTreeMap<Vec<u8>, TopicRoute>>,
+    identity_cache: RefCell<BTreeMap<Vec<u8>, Option<Resolved>>>,
+    group_id_cache: RefCell<BTreeMap<Vec<u8>, GroupId>>,
 }
 
 impl Router {
@@ -34,10 +34,10 @@ impl Router {
             control,
             catalog_change_count,
             cached_change_count: Cell::new(0),
-            key: RefCell::default(),
-            topics: RefCell::default(),
-            resolved: RefCell::default(),
-            groups: RefCell::default(),
+            cache_key_buffer: RefCell::default(),
+            route_cache: RefCell::default(),
+            identity_cache: RefCell::default(),
+            group_id_cache: RefCell::default(),
         }
     }
 
@@ -48,15 +48,15 @@ impl Router {
         topic: Identifier<'_>,
         partitioning: &Partitioning<'_>,
     ) -> Option<PartitionId> {
-        let key = self.key([stream, topic]);
-        let mut topics = self.topics.borrow_mut();
+        let key = self.refresh_caches_and_build_key([stream, topic]);
+        let mut topics = self.route_cache.borrow_mut();
         let route = match topics.get(&*key) {
             Some(route) => route,
             None => topics
                 .entry(key.clone())
-                .or_insert(self.control.catalog.model().route_of(stream, topic)?),
+                .or_insert(self.control.catalog.model().topic_route(stream, topic)?),
         };
-        route.choose(partitioning)
+        route.choose_partition(partitioning)
     }
 
     /// Returns the current identities of `stream` and of `topic` in it, or `None` if either does
@@ -66,8 +66,8 @@ impl Router {
         stream: Identifier<'_>,
         topic: Option<Identifier<'_>>,
     ) -> Option<Resolved> {
-        let key = self.key([stream].into_iter().chain(topic));
-        let mut known = self.resolved.borrow_mut();
+        let key = self.refresh_caches_and_build_key([stream].into_iter().chain(topic));
+        let mut known = self.identity_cache.borrow_mut();
         if let Some(resolved) = known.get(&*key) {
             return *resolved;
         }
@@ -83,8 +83,8 @@ impl Router {
         topic: Identifier<'_>,
         group: Identifier<'_>,
     ) -> Option<GroupId> {
-        let key = self.key([stream, topic, group]);
-        let mut known = self.groups.borrow_mut();
+        let key = self.refresh_caches_and_build_key([stream, topic, group]);
+        let mut known = self.group_id_cache.borrow_mut();
         if let Some(id) = known.get(&*key) {
             return Some(*id);
         }
@@ -94,9 +94,9 @@ impl Router {
 
     /// Returns the cache key of `path`. It first clears the caches if the catalog has changed or
     /// they are full.
-    fn key<'a>(&self, path: impl IntoIterator<Item = Identifier<'a>>) -> RefMut<'_, Vec<u8>> {
-        let (mut topics, mut resolved) = (self.topics.borrow_mut(), self.resolved.borrow_mut());
-        let mut groups = self.groups.borrow_mut();
+    fn refresh_caches_and_build_key<'a>(&self, path: impl IntoIterator<Item = Identifier<'a>>) -> RefMut<'_, Vec<u8>> {
+        let (mut topics, mut resolved) = (self.route_cache.borrow_mut(), self.identity_cache.borrow_mut());
+        let mut groups = self.group_id_cache.borrow_mut();
         let entries = topics.len().max(resolved.len()).max(groups.len());
         let changes = self.catalog_change_count.load(Ordering::Acquire);
         if self.cached_change_count.replace(changes) != changes || entries > CACHE_ENTRIES_MAX {
@@ -104,7 +104,7 @@ impl Router {
             resolved.clear();
             groups.clear();
         }
-        let mut key = self.key.borrow_mut();
+        let mut key = self.cache_key_buffer.borrow_mut();
         key.clear();
         for part in path {
             // Names have 1 to 255 bytes, so a length of 0 marks a numeric id.

@@ -15,7 +15,7 @@ use crate::api::engine_control::EngineControl;
 use crate::catalog::now_us;
 use crate::lifecycle::scrub_record::{ScrubProgress, ScrubReport, ScrubStatus};
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const IDLE_AND_RETRY_DELAY: Duration = Duration::from_millis(250);
 const SAVE_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of attempts to scrub a partition that is busy or being reopened.
 const ATTEMPTS_MAX: usize = 8;
@@ -43,8 +43,8 @@ impl Default for ScrubOptions {
 /// closing the engine.
 #[must_use = "dropping the scrubber stops it"]
 pub struct Scrubber {
-    requests: mpsc::Sender<oneshot::Sender<ScrubReport>>,
-    thread: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
+    scrub_now_requests: mpsc::Sender<oneshot::Sender<ScrubReport>>,
+    stop_sender_and_thread: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
 }
 
 impl Scrubber {
@@ -69,8 +69,8 @@ impl Scrubber {
         let mut worker = ScrubWorker {
             client: control.shards.client(&ClientLimits::default()),
             progress: stored
-                .unwrap_or(ScrubProgress { began_us: now_us(), ..ScrubProgress::default() }),
-            waiters: Vec::new(),
+                .unwrap_or(ScrubProgress { last_pass_began_us: now_us(), ..ScrubProgress::default() }),
+            report_waiters: Vec::new(),
             control,
             options,
             request_receiver,
@@ -81,26 +81,26 @@ impl Scrubber {
         worker.publish_status(&Scrubbed::default());
         let thread = thread::Builder::new().name("corelog-scrub".to_owned()).spawn(move || {
             let is_stopped = block_on(or(async { stopped.await.is_err() }, async {
-                worker.run().await.is_some()
+                worker.run_until_engine_closes().await.is_some()
             }));
             if is_stopped && worker.progress.resume_at.is_some() {
                 worker.save_progress();
             }
         })?;
-        Ok(Scrubber { requests, thread: Mutex::new(Some((stop, thread))) })
+        Ok(Scrubber { scrub_now_requests: requests, stop_sender_and_thread: Mutex::new(Some((stop, thread))) })
     }
 
     /// Scrubs everything now and blocks until that is done. A pass in progress starts again, so that every
     /// byte is read after this call. `None` if the scrubber or the engine stops first, or on a shard's thread.
     pub fn scrub_now(&self) -> Option<ScrubReport> {
         let (done, report) = oneshot::channel();
-        self.requests.send(done).ok().filter(|()| !ShardThread::is_current())?;
+        self.scrub_now_requests.send(done).ok().filter(|()| !ShardThread::is_current())?;
         report.recv().ok()
     }
 
     /// Stores the progress and ends the thread.
     pub fn stop(&self) {
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.stop_sender_and_thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some((stop, thread)) = thread {
             drop(stop);
             let _ = thread.join();
@@ -117,11 +117,11 @@ impl Drop for Scrubber {
 impl EngineControl {
     /// Returns the partitions and their incarnations, sorted by id. Partitions that were never used
     /// are left out, because a request would create their directories.
-    pub(crate) fn used_partitions(&self) -> Vec<(PartitionId, u64)> {
+    pub(crate) fn used_partition_incarnations(&self) -> Vec<(PartitionId, u64)> {
         let model = self.catalog.model();
-        let all = model.incarnations().into_iter();
+        let all = model.partitions_by_incarnation().into_iter();
         let mut all: Vec<_> = all
-            .map(|(incarnation, id)| (id, incarnation, model.is_directory_pending(incarnation)))
+            .map(|(incarnation, id)| (id, incarnation, model.is_directory_creation_pending(incarnation)))
             .collect();
         drop(model);
         all.retain(|(id, _, is_directory_pending)| {
@@ -139,7 +139,7 @@ impl EngineControl {
     }
 
     pub(crate) fn scrub_status(&self) -> MutexGuard<'_, Option<ScrubStatus>> {
-        self.scrub.lock().unwrap_or_else(PoisonError::into_inner)
+        self.scrub_status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -149,7 +149,7 @@ struct ScrubWorker {
     options: ScrubOptions,
     progress: ScrubProgress,
     request_receiver: mpsc::Receiver<oneshot::Sender<ScrubReport>>,
-    waiters: Vec<oneshot::Sender<ScrubReport>>,
+    report_waiters: Vec<oneshot::Sender<ScrubReport>>,
 }
 
 impl Drop for ScrubWorker {
@@ -160,38 +160,38 @@ impl Drop for ScrubWorker {
 
 impl ScrubWorker {
     /// Runs a pass whenever one is due or requested. Returns `None` once the engine is closed.
-    async fn run(&mut self) -> Option<()> {
+    async fn run_until_engine_closes(&mut self) -> Option<()> {
         loop {
-            let age = Duration::from_micros(now_us().abs_diff(self.progress.began_us));
+            let age = Duration::from_micros(now_us().abs_diff(self.progress.last_pass_began_us));
             let is_due = self.progress.resume_at.is_none()
                 && self.options.every.is_some_and(|every| age >= every);
-            if self.receive_requests() || is_due {
+            if self.take_new_scrub_requests() || is_due {
                 self.restart_pass();
             }
             if let Some(from) = self.progress.resume_at {
                 self.run_pass(from).await?;
             }
-            Delay::new(CHECK_INTERVAL).await;
+            Delay::new(IDLE_AND_RETRY_DELAY).await;
         }
     }
 
-    fn receive_requests(&mut self) -> bool {
-        let before = self.waiters.len();
-        self.waiters.extend(self.request_receiver.try_iter());
-        self.waiters.len() > before
+    fn take_new_scrub_requests(&mut self) -> bool {
+        let before = self.report_waiters.len();
+        self.report_waiters.extend(self.request_receiver.try_iter());
+        self.report_waiters.len() > before
     }
 
     fn restart_pass(&mut self) {
         let (resume_at, report) = (Some((PartitionId::new(0, 0, 0), 0)), ScrubReport::default());
-        self.progress = ScrubProgress { began_us: now_us(), resume_at, report, ..self.progress };
+        self.progress = ScrubProgress { last_pass_began_us: now_us(), resume_at, report, ..self.progress };
     }
 
     async fn run_pass(&mut self, (first, offset): (PartitionId, u64)) -> Option<()> {
-        self.control.events.scrub_started(self.progress.report != ScrubReport::default());
+        self.control.events.log_scrub_started(self.progress.report != ScrubReport::default());
         self.publish_status(&Scrubbed::default());
         let mut last_saved: Option<Instant> = None;
         for (id, incarnation) in
-            self.control.used_partitions().into_iter().filter(|it| it.0 >= first)
+            self.control.used_partition_incarnations().into_iter().filter(|it| it.0 >= first)
         {
             let mut next = Some(if id == first { offset } else { 0 });
             while let Some(offset) = next {
@@ -203,19 +203,19 @@ impl ScrubWorker {
                 }
                 self.progress.report.add(&step);
                 self.publish_status(&step);
-                if self.receive_requests() {
+                if self.take_new_scrub_requests() {
                     self.restart_pass();
                     return Some(());
                 }
                 next = step.next;
             }
         }
-        (self.progress.resume_at, self.progress.completed_us) = (None, now_us());
+        (self.progress.resume_at, self.progress.last_pass_completed_us) = (None, now_us());
         self.save_progress();
         self.publish_status(&Scrubbed::default());
         let report @ ScrubReport { bytes, damaged, repaired, unchecked } = self.progress.report;
-        self.control.events.scrub_completed(bytes, damaged, repaired, unchecked);
-        self.waiters.drain(..).for_each(|done| drop(done.send(report)));
+        self.control.events.log_scrub_completed(bytes, damaged, repaired, unchecked);
+        self.report_waiters.drain(..).for_each(|done| drop(done.send(report)));
         Some(())
     }
 
@@ -240,10 +240,10 @@ impl ScrubWorker {
                     break error;
                 }
                 Err(error) if attempts == ATTEMPTS_MAX => break error,
-                Err(_) => Delay::new(CHECK_INTERVAL).await,
+                Err(_) => Delay::new(IDLE_AND_RETRY_DELAY).await,
             }
         };
-        self.control.events.scrub_failed(self.control.shards.owner(id), id, &error);
+        self.control.events.log_scrub_failed(self.control.shards.owner(id), id, &error);
         skipped.unchecked = 1;
         Some(skipped)
     }
@@ -251,7 +251,7 @@ impl ScrubWorker {
     fn publish_status(&self, step: &Scrubbed) {
         if let Some(status) = &mut *self.control.scrub_status() {
             (status.is_running, status.completed_us) =
-                (self.progress.resume_at.is_some(), self.progress.completed_us);
+                (self.progress.resume_at.is_some(), self.progress.last_pass_completed_us);
             status.total.add(step);
         }
     }

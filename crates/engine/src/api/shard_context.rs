@@ -184,7 +184,7 @@ impl ShardContext {
         poll: Poll,
     ) -> MemberPoll {
         let offset = |id, who| self.offset(id, who);
-        groups.poll(member, partition, poll, offset, |id, query| self.inner.poll(id, query))
+        groups.start_member_poll(member, partition, poll, offset, |id, query| self.inner.poll(id, query))
     }
 
     /// As [`Client::store_offset_as`](crate::Client::store_offset_as); `groups` comes from
@@ -198,7 +198,7 @@ impl ShardContext {
         ack: Ack,
     ) -> MemberStore {
         let request = |id, who| self.store_offset(id, who, offset, ack);
-        groups.store(member, partition, Some(offset), request)
+        groups.start_member_offset_store(member, partition, Some(offset), request)
     }
 
     /// As [`Client::delete_offset_as`](crate::Client::delete_offset_as); `groups` comes from
@@ -211,7 +211,7 @@ impl ShardContext {
         ack: Ack,
     ) -> MemberStore {
         let request = |id, who| self.delete_offset(id, who, ack);
-        groups.store(member, partition, None, request)
+        groups.start_member_offset_store(member, partition, None, request)
     }
 
     /// As [`Client::watermarks`](crate::Client::watermarks).
@@ -227,7 +227,7 @@ impl ShardContext {
     /// Returns the memory, latency and I/O statistics of the shard's runtime.
     pub(crate) fn runtime_stats(&self) -> ShardRuntimeStats {
         let (latencies, io) =
-            crate::observe::Meter::from_disk(self.inner.platform().disk()).snapshot();
+            crate::observe::ShardLatencyMeter::from_disk(self.inner.platform().disk()).snapshot();
         ShardRuntimeStats { memory: self.memory(), latencies, io }
     }
 

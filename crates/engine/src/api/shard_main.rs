@@ -16,16 +16,16 @@ use corelog_storage::{CoordinatorSlot, Ownership, TierConfig};
 use crate::api::shard_context::{BufferLender, ShardContext};
 use crate::jobs::user_tasks::{JobQueue, UserTasks};
 use crate::limits::Limits;
-use crate::observe::{Meter, PanicStats, ShardObserver};
+use crate::observe::{ShardLatencyMeter, PanicStats, ShardObserver};
 
 /// The replication, sync and tiering settings that every shard applies to its partitions.
 #[derive(Clone, Default)]
 pub(crate) struct ShardSettings {
     pub(crate) is_replica: bool,
     pub(crate) sync_interval: Option<Duration>,
-    pub(crate) coordinator: CoordinatorSlot,
+    pub(crate) retention_coordinator: CoordinatorSlot,
     pub(crate) tier: Option<(Arc<dyn ObjectStore + Send + Sync>, TierConfig)>,
-    pub(crate) ownership: Arc<Ownership>,
+    pub(crate) bucket_ownership: Arc<Ownership>,
 }
 
 /// Returns the main function of all shards. Shard `n` uses endpoint `n` and job queue `n`.
@@ -67,23 +67,23 @@ async fn run_shard(
 ) {
     let _mark = ShardThread::enter();
     // Close the job queue however this task ends, so that no caller waits for ever.
-    let _closed = JobQueueGuard { job_queues: Arc::clone(&job_queues), index };
+    let _closed = CloseJobQueueOnDrop { job_queues: Arc::clone(&job_queues), shard_index: index };
     let lender = BufferLender { disk: platform.disk().clone() };
     let spawn = platform.spawn().clone();
-    let observer = Rc::new(ShardObserver::new(Meter::from_disk(platform.disk()), panics));
+    let observer = Rc::new(ShardObserver::new(ShardLatencyMeter::from_disk(platform.disk()), panics));
     let uses_hybrid_polling = platform.uses_hybrid_polling;
-    let shard = Shard::observed(endpoint, platform, lender, limits.shared_limits(), observer);
+    let shard = Shard::observed(endpoint, platform, lender, limits.shared_storage_limits(), observer);
     if uses_hybrid_polling {
         shard.poll_before_sleeping(SCHEDULER);
     }
     shard.set_sync_interval(settings.sync_interval);
-    shard.use_coordinator(settings.coordinator);
+    shard.use_coordinator(settings.retention_coordinator);
     if settings.is_replica {
         shard.open_as_replicas();
     }
     match settings.tier {
-        Some((store, config)) => shard.use_tier(store, settings.ownership, config),
-        None => shard.use_ownership(settings.ownership),
+        Some((store, config)) => shard.use_tier(store, settings.bucket_ownership, config),
+        None => shard.use_ownership(settings.bucket_ownership),
     }
     let user_tasks = UserTasks::default();
     let context = shard.context(&limits.client_limits());
@@ -106,13 +106,13 @@ async fn run_shard(
     user_tasks.cancel_all().await;
 }
 
-struct JobQueueGuard {
+struct CloseJobQueueOnDrop {
     job_queues: Arc<[JobQueue<ShardContext>]>,
-    index: usize,
+    shard_index: usize,
 }
 
-impl Drop for JobQueueGuard {
+impl Drop for CloseJobQueueOnDrop {
     fn drop(&mut self) {
-        self.job_queues[self.index].close();
+        self.job_queues[self.shard_index].close();
     }
 }

@@ -23,7 +23,7 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(60);
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// The number of retries, about two seconds in total, for a partition that is in the catalog but
 /// not open.
-const NOT_OPEN_RETRIES: u32 = 25;
+const PARTITION_NOT_OPEN_RETRIES_MAX: u32 = 25;
 
 /// Why a [`Tail`] ended early.
 #[derive(Debug, thiserror::Error)]
@@ -68,13 +68,13 @@ pub struct Tail {
     /// The number of consecutive retries, which determines the backoff.
     retries: u32,
     /// The number of consecutive polls that found the partition not open.
-    not_open_retries: u32,
+    partition_not_open_retries: u32,
 }
 
 enum TailState {
     Idle,
-    ReadingBounds { call: Call<LogBounds, ControlError>, before_end: u32 },
-    Polling { call: PollCall, sent: Instant },
+    ReadingBounds { call: Call<LogBounds, ControlError>, messages_before_end: u32 },
+    Polling { call: PollCall, sent_at: Instant },
     BackingOff(Delay),
     Ended,
 }
@@ -108,7 +108,7 @@ impl Client {
             buffered: Messages::default(),
             state: TailState::Idle,
             retries: 0,
-            not_open_retries: 0,
+            partition_not_open_retries: 0,
         };
         if matches!(query.from, Start::Last(_)) {
             tail.send_request();
@@ -122,7 +122,7 @@ impl Client {
     }
 
     fn incarnation(&self, partition: PartitionId) -> Option<u64> {
-        self.control.catalog.model().entry(partition).map(|entry| entry.incarnation)
+        self.control.catalog.model().partition_entry(partition).map(|entry| entry.incarnation)
     }
 }
 
@@ -139,9 +139,9 @@ impl Tail {
             // call order. A poll might locate the end of the log only after later appends, and so
             // skip them. `set_visible` with 0 changes nothing and returns the bounds.
             Start::Last(before_end) => {
-                TailState::ReadingBounds { call: shard.set_visible(id, 0), before_end }
+                TailState::ReadingBounds { call: shard.set_visible(id, 0), messages_before_end: before_end }
             }
-            _ => TailState::Polling { call: shard.poll(id, self.query), sent: Instant::now() },
+            _ => TailState::Polling { call: shard.poll(id, self.query), sent_at: Instant::now() },
         };
     }
 
@@ -177,7 +177,7 @@ impl Tail {
         if records.is_empty() && sent.elapsed() < LONG_POLL_TIMEOUT / 2 {
             return self.back_off();
         }
-        (self.retries, self.not_open_retries) = (0, 0);
+        (self.retries, self.partition_not_open_retries) = (0, 0);
         (self.buffered, self.state) = (records.into_iter(), TailState::Idle);
     }
 
@@ -188,9 +188,9 @@ impl Tail {
             // The partition is still being created, or is closing along with the engine.
             PollError::UnknownPartition(_)
             | PollError::Storage(corelog_storage::PollError::Closed)
-                if self.not_open_retries < NOT_OPEN_RETRIES =>
+                if self.partition_not_open_retries < PARTITION_NOT_OPEN_RETRIES_MAX =>
             {
-                self.not_open_retries += 1;
+                self.partition_not_open_retries += 1;
                 self.back_off();
             }
             error => return Err(error.into()),
@@ -198,7 +198,7 @@ impl Tail {
         Ok(())
     }
 
-    fn advance(&mut self, cx: &mut Context<'_>) -> task::Poll<Result<Option<Record>, TailError>> {
+    fn poll_next_record(&mut self, cx: &mut Context<'_>) -> task::Poll<Result<Option<Record>, TailError>> {
         loop {
             if let Some(record) = self.buffered.next() {
                 return task::Poll::Ready(Ok(Some(record?)));
@@ -208,7 +208,7 @@ impl Tail {
                     self.check_incarnation()?;
                     self.send_request();
                 }
-                TailState::ReadingBounds { call, before_end } => {
+                TailState::ReadingBounds { call, messages_before_end: before_end } => {
                     let (bounds, before_end) = (ready!(Pin::new(call).poll(cx)), *before_end);
                     self.check_incarnation()?;
                     match bounds {
@@ -221,7 +221,7 @@ impl Tail {
                         Err(error) => unreachable!("reading the bounds cannot fail: {error}"),
                     }
                 }
-                TailState::Polling { call, sent } => {
+                TailState::Polling { call, sent_at: sent } => {
                     let (polled, sent) = (ready!(Pin::new(call).poll(cx)), *sent);
                     self.check_incarnation()?;
                     match polled {
@@ -238,7 +238,7 @@ impl Tail {
         }
     }
 
-    fn end(&mut self) {
+    fn terminate(&mut self) {
         (self.buffered, self.state) = (Messages::default(), TailState::Ended);
     }
 }
@@ -247,8 +247,8 @@ impl Stream for Tail {
     type Item = Result<Record, TailError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> task::Poll<Option<Self::Item>> {
-        let next = ready!(self.advance(cx));
-        task::Poll::Ready(next.inspect_err(|_| self.end()).transpose())
+        let next = ready!(self.poll_next_record(cx));
+        task::Poll::Ready(next.inspect_err(|_| self.terminate()).transpose())
     }
 }
 
@@ -277,7 +277,7 @@ impl Iterator for BlockingTail {
 
     fn next(&mut self) -> Option<Self::Item> {
         if ShardThread::is_current() && !self.0.is_terminated() {
-            self.0.end();
+            self.0.terminate();
             return Some(Err(PollError::OnShard.into()));
         }
         futures_lite::future::block_on(self.0.next())

@@ -15,29 +15,29 @@ use crate::topic::{
     PARTITIONS_MAX, PARTITIONS_PER_REQUEST_MAX, STREAMS_MAX, TOPICS_MAX, TopicOptions,
 };
 
-type Directories = [(PartitionId, DirContents)];
+type PartitionDirectories = [(PartitionId, DirContents)];
 /// The adopted topics, by stream and topic id. Each value is the number of the topic's partitions
 /// that have no directory and start empty.
-type AdoptedTopics = BTreeMap<(u32, u32), u32>;
+type MissingDirCountByTopic = BTreeMap<(u32, u32), u32>;
 
 impl CatalogModel {
     /// Plans the rows to write after partitions were opened. They record that every incarnation
     /// below `first_uncreated` (or every issued one, if it is `None`) has its directory. They also
     /// add those of `groups` whose ids the catalog has never issued.
-    pub(crate) fn plan_after_open(
+    pub(crate) fn plan_created_dirs_and_unlisted_groups(
         &self,
         first_uncreated: Option<u64>,
         groups: &BTreeSet<GroupId>,
     ) -> ChangePlan {
         let mut plan = ChangePlan::default();
-        let below = first_uncreated.unwrap_or(self.issued_below);
-        if below > self.directories_created_below {
+        let below = first_uncreated.unwrap_or(self.persisted_next_incarnation);
+        if below > self.dirs_created_below_incarnation {
             plan.rows.push(Row::DirectoriesCreatedBelow(below));
         }
         for &GroupId { stream, topic: topic_id, group: id } in groups {
             let topic = self.streams.get(stream).and_then(|stream| stream.topics.get(topic_id));
-            let Some(topic) = topic.filter(|topic| id >= topic.record.next_group) else { continue };
-            let record = Some(TopicRecord { next_group: id + 1, ..topic.record.clone() });
+            let Some(topic) = topic.filter(|topic| id >= topic.record.next_group_id) else { continue };
+            let record = Some(TopicRecord { next_group_id: id + 1, ..topic.record.clone() });
             plan.rows.push(Row::Topic { stream, id: topic_id, record });
             let name = unused_name(Some(&topic.groups), "group", id);
             let record = Some(GroupRecord { created_us: now_us(), name });
@@ -49,13 +49,13 @@ impl CatalogModel {
     /// Plans the rows that make the catalog list every directory in `found`, which is sorted by id.
     /// Returns the topics that change. Unless `allow_many_missing_dirs` is true, it fails if a
     /// topic would gain more than `PARTITIONS_PER_REQUEST_MAX` partitions that have no directory.
-    pub(crate) fn adopt(
+    pub(crate) fn plan_adopting_unlisted_dirs(
         &self,
-        found: &Directories,
+        found: &PartitionDirectories,
         options: &TopicOptions,
-        is_sparse: bool,
-    ) -> Result<(AdoptedTopics, ChangePlan), CatalogError> {
-        let owners = self.incarnations();
+        allow_many_missing_dirs: bool,
+    ) -> Result<(MissingDirCountByTopic, ChangePlan), CatalogError> {
+        let owners = self.partitions_by_incarnation();
         let (mut unlisted, mut plan) = (Vec::new(), ChangePlan::default());
         for &(partition, contents) in found {
             match contents {
@@ -90,11 +90,11 @@ impl CatalogModel {
         let (mut topics, mut next) = (BTreeMap::new(), self.next_incarnation);
         for dirs in unlisted.chunk_by(|(a, _), (b, _)| (a.stream, a.topic) == (b.stream, b.topic)) {
             let empty =
-                self.adopt_topic(dirs, found, options, is_sparse, &mut next, &mut plan.rows)?;
+                self.push_rows_for_topic_dirs(dirs, found, options, allow_many_missing_dirs, &mut next, &mut plan.rows)?;
             topics.insert((dirs[0].0.stream, dirs[0].0.topic), empty);
         }
-        let replaced = unlisted.iter().filter_map(|(id, _)| self.entry(*id));
-        let replaced = replaced.filter(|entry| self.is_directory_pending(entry.incarnation));
+        let replaced = unlisted.iter().filter_map(|(id, _)| self.partition_entry(*id));
+        let replaced = replaced.filter(|entry| self.is_directory_creation_pending(entry.incarnation));
         plan.rows.extend(replaced.map(|entry| Row::DirectoryPending(entry.incarnation, false)));
         plan.rows.push(Row::NextIncarnation(next));
         Ok((topics, plan))
@@ -107,8 +107,8 @@ impl CatalogModel {
     /// still exists, the stream has not been deleted since, so its id has not been reused.
     fn rename_stream_if_id_may_be_reused(
         &self,
-        dirs: &Directories,
-        found: &Directories,
+        dirs: &PartitionDirectories,
+        found: &PartitionDirectories,
         owners: &HashMap<u64, PartitionId>,
     ) -> Option<Row> {
         let id = dirs[0].0.stream;
@@ -133,13 +133,13 @@ impl CatalogModel {
 
     /// Adds the rows for the unlisted directories of one topic. Returns the number of added
     /// partitions that have no directory.
-    fn adopt_topic(
+    fn push_rows_for_topic_dirs(
         &self,
-        dirs: &Directories,
-        found: &Directories,
+        dirs: &PartitionDirectories,
+        found: &PartitionDirectories,
         options: &TopicOptions,
-        is_sparse: bool,
-        next: &mut u64,
+        allow_many_missing_dirs: bool,
+        next_incarnation: &mut u64,
         rows: &mut Vec<Row>,
     ) -> Result<u32, CatalogError> {
         let (last, created_us) = (dirs[dirs.len() - 1].0, now_us());
@@ -171,7 +171,7 @@ impl CatalogModel {
         if stream >= STREAMS_MAX
             || id >= TOPICS_MAX
             || count > PARTITIONS_MAX
-            || (missing > PARTITIONS_PER_REQUEST_MAX && !is_sparse)
+            || (missing > PARTITIONS_PER_REQUEST_MAX && !allow_many_missing_dirs)
         {
             let why = "its id is out of range; move it away".to_owned();
             return Err(CatalogError::NotAdopted { partition: last, why });
@@ -182,7 +182,7 @@ impl CatalogModel {
         }
         let record = listed.filter(|_| !is_replaced).cloned().unwrap_or_else(|| {
             let (name, options) = (unused_name(topics, "topic", id), Arc::new(options.clone()));
-            TopicRecord { created_us, name, options, next_group: 0 }
+            TopicRecord { created_us, name, options, next_group_id: 0 }
         });
         let record = record.with_partitions(count);
         if let Err(error) = record.options.config().validate() {
@@ -194,7 +194,7 @@ impl CatalogModel {
             let incarnation = match found.map(|at| dirs[at].1) {
                 Ok(DirContents::Incarnation(found_incarnation)) => found_incarnation,
                 _ if number < before => continue,
-                _ => std::mem::replace(next, *next + 1),
+                _ => std::mem::replace(next_incarnation, *next_incarnation + 1),
             };
             let record = Some(PartitionRecord { incarnation, created_us });
             rows.push(Row::Partition { id: PartitionId::new(stream, id, number), record });

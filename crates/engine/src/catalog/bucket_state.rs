@@ -31,7 +31,7 @@ pub(crate) struct OwnerClaim {
 pub(crate) struct TierCatalogView {
     /// The partitions, rows and tombstones.
     pub(crate) catalog: RemoteCatalog,
-    pub(crate) pending_directories: Vec<u64>,
+    pub(crate) incarnations_without_directory: Vec<u64>,
     pub(crate) claim: Option<OwnerClaim>,
     is_replicated: bool,
 }
@@ -42,13 +42,13 @@ impl TierCatalogView {
         // A rebuild or a take-over may have restored a deleted partition, whose tombstone must not
         // be published.
         let live: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
-        catalog.ended = model.bucket_tombstones().filter(|ended| !live.contains(ended)).collect();
-        let pending_directories = model.pending_directories.iter().copied().collect();
+        catalog.ended = model.incarnations_to_delete_from_bucket().filter(|ended| !live.contains(ended)).collect();
+        let pending_directories = model.incarnations_awaiting_directory.iter().copied().collect();
         TierCatalogView {
             catalog,
-            pending_directories,
-            claim: model.claim,
-            is_replicated: model.applied_index.is_some(),
+            incarnations_without_directory: pending_directories,
+            claim: model.bucket_owner_claim,
+            is_replicated: model.applied_log_index.is_some(),
         }
     }
 
@@ -90,7 +90,7 @@ impl CatalogHandle {
     /// If this catalog is older than `saved`, suspends retention and reserves the ids that only
     /// `saved` has, so that a rebuild loses nothing. Both last until the engine closes. Call it
     /// before any partition opens. Returns whether the catalog is older.
-    pub(crate) fn protect_if_behind(&self, saved: &RemoteCatalog) -> bool {
+    pub(crate) fn protect_data_if_outdated(&self, saved: &RemoteCatalog) -> bool {
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
         if !TierCatalogView::from_model(&model).is_behind(saved, true) {
             return false;
@@ -98,7 +98,7 @@ impl CatalogHandle {
         for p in &saved.partitions {
             let id = PartitionId::new(p.stream, p.topic, p.partition);
             if !model.has_partition(id) {
-                model.reserved_ids.insert(id);
+                model.reserved_partition_ids.insert(id);
             }
             if let Ok(topic) = model.topic_mut(p.stream, p.topic) {
                 topic.options_without_retention =
@@ -116,55 +116,55 @@ impl CatalogHandle {
 
 impl CatalogWriter {
     pub(crate) fn set_claim(&self, claim: OwnerClaim) -> Result<(), CatalogError> {
-        if self.model().claim == Some(claim) {
+        if self.model().bucket_owner_claim == Some(claim) {
             return Ok(());
         }
-        self.commit_uncounted(vec![Row::Claim(claim)])
+        self.commit_without_counting_change(vec![Row::BucketClaim(claim)])
     }
 
     pub(crate) fn set_fenced(&self, owner: u64) -> Result<(), CatalogError> {
-        let claim = self.model().claim.unwrap_or_default();
+        let claim = self.model().bucket_owner_claim.unwrap_or_default();
         self.set_claim(OwnerClaim { owner, is_fenced: true, ..claim })
     }
 
     /// Discards the bucket's extra partitions in one transaction: the `unknown` incarnations get
     /// tombstones, and `claim` records that this catalog is up to date with the bucket.
-    pub(crate) fn discard_unknown(
+    pub(crate) fn tombstone_unknown_incarnations(
         &self,
         unknown: &[u64],
         claim: OwnerClaim,
     ) -> Result<(), CatalogError> {
         let tombstones = unknown.iter().map(|ended| Row::BucketTombstone(*ended, true));
-        self.commit_uncounted(tombstones.chain([Row::Claim(claim)]).collect())
+        self.commit_without_counting_change(tombstones.chain([Row::BucketClaim(claim)]).collect())
     }
 
     /// Drops the tombstones of incarnations whose objects are deleted.
     pub(crate) fn drop_bucket_tombstones(&self, incarnations: &[u64]) -> Result<(), CatalogError> {
-        self.commit_uncounted(
+        self.commit_without_counting_change(
             incarnations.iter().map(|ended| Row::BucketTombstone(*ended, false)).collect(),
         )
     }
 
     /// Returns how long each incarnation in `ended` has been in its grace period, and starts the
     /// periods that have not begun.
-    pub(crate) fn start_grace_periods(&self, ended: &[u64]) -> Vec<(u64, Duration)> {
+    pub(crate) fn start_deletion_grace_periods(&self, ended: &[u64]) -> Vec<(u64, Duration)> {
         let (now_us, mut rows, mut ages) = (now_us(), Vec::new(), Vec::new());
         for &ended in ended {
             let age_us =
-                self.model().grace_period_starts.get(&ended).and_then(|us| now_us.checked_sub(*us));
+                self.model().deletion_grace_start_us_by_incarnation.get(&ended).and_then(|us| now_us.checked_sub(*us));
             rows.extend(age_us.is_none().then_some(Row::GracePeriodStart(ended, now_us)));
             ages.push((ended, Duration::from_micros(age_us.unwrap_or(0))));
         }
         if !rows.is_empty() {
             // A failure only prolongs the grace periods, and the store has already logged it.
-            let _ = self.commit_uncounted(rows);
+            let _ = self.commit_without_counting_change(rows);
         }
         ages
     }
 
     /// Commits rows without incrementing the change count, because a counted change would be
     /// published to the bucket again.
-    fn commit_uncounted(&self, rows: Vec<Row>) -> Result<(), CatalogError> {
+    fn commit_without_counting_change(&self, rows: Vec<Row>) -> Result<(), CatalogError> {
         self.store.commit(&rows, || self.model().rows())?;
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
         rows.into_iter().try_for_each(|row| model.apply(row)).map_err(CatalogError::damaged)
@@ -175,7 +175,7 @@ impl CatalogWriter {
 pub(crate) fn create_from_saved(path: &Path, saved: &SavedCatalog) -> Result<(), CatalogError> {
     let RemoteCatalog { owner, sequence, generation, .. } = saved.catalog;
     let mut copy = CatalogCopy::from_remote(&saved.catalog.rows)?;
-    copy.rows.push(Row::Claim(OwnerClaim { owner, sequence, generation, is_fenced: false }));
+    copy.rows.push(Row::BucketClaim(OwnerClaim { owner, sequence, generation, is_fenced: false }));
     copy.rows
         .extend(saved.unmade.iter().map(|incarnation| Row::DirectoryPending(*incarnation, true)));
     copy.write(path)

@@ -32,9 +32,9 @@ pub(crate) enum DirectoryStep {
 /// Returns the steps that apply a committed change. Old incarnations are closed and moved to the
 /// trash before new ones are opened.
 pub(crate) fn steps_after_change(plan: &ChangePlan) -> Vec<DirectoryStep> {
-    let closes = plan.ended.iter().map(|ended| DirectoryStep::Close(ended.id));
-    let moves = plan.ended.iter().map(|ended| DirectoryStep::MoveToTrash(*ended));
-    let opens = plan.created.iter().map(|entry| DirectoryStep::Open(entry.clone()));
+    let closes = plan.ended_incarnations.iter().map(|ended| DirectoryStep::Close(ended.id));
+    let moves = plan.ended_incarnations.iter().map(|ended| DirectoryStep::MoveToTrash(*ended));
+    let opens = plan.created_partitions.iter().map(|entry| DirectoryStep::Open(entry.clone()));
     closes.chain(moves).chain(opens).collect()
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn startup_steps(model: &CatalogModel) -> Vec<DirectoryStep> {
     model
         .directory_tombstones()
         .map(DirectoryStep::MoveToTrash)
-        .chain(model.entries().into_iter().map(DirectoryStep::Open))
+        .chain(model.partition_entries().into_iter().map(DirectoryStep::Open))
         .collect()
 }
 

@@ -8,13 +8,13 @@ use std::path::Path;
 use rustix::fs::{FallocateFlags, fallocate, statfs};
 
 /// Size of the reserve file.
-const RESERVE_BYTES: u64 = 8 << 20;
+const RESERVE_FILE_BYTES: u64 = 8 << 20;
 const BTRFS_MAGIC: u32 = 0x9123_683E;
 
 /// Preallocates twice the size of the catalog file, because the database grows by doubling. Btrfs
 /// is copy-on-write and needs free space even to overwrite, so a reserve file is created there
 /// instead.
-pub(super) fn reserve(catalog: &Path) {
+pub(super) fn reserve_disk_space(catalog: &Path) {
     let Ok(disk) = statfs(catalog) else { return };
     let mut options = File::options();
     options.write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK);
@@ -25,20 +25,20 @@ pub(super) fn reserve(catalog: &Path) {
         {
             let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, 2 * metadata.len());
         }
-    } else if free_bytes(catalog) >= 4 * RESERVE_BYTES
+    } else if free_bytes(catalog) >= 4 * RESERVE_FILE_BYTES
         && let Ok(file) = options.create(true).open(catalog.with_extension("reserve"))
     {
-        let _ = fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES);
+        let _ = fallocate(&file, FallocateFlags::empty(), 0, RESERVE_FILE_BYTES);
     }
 }
 
 /// Frees half of the reserve file if the disk is full. Appends may use up the freed space, so the
 /// other half is kept for later changes.
-pub(super) fn release(catalog: &Path) {
+pub(super) fn release_space_if_disk_full(catalog: &Path) {
     let path = catalog.with_extension("reserve");
     if let Ok(metadata) = fs::symlink_metadata(&path)
         && metadata.is_file()
-        && free_bytes(catalog) < RESERVE_BYTES / 4
+        && free_bytes(catalog) < RESERVE_FILE_BYTES / 4
         && let Ok(file) = File::options().write(true).open(&path)
     {
         // The file is one extent, which btrfs frees only as a whole and only at a sync.

@@ -14,13 +14,13 @@ use super::model::{CatalogModel, Group, Stream, Topic};
 pub(crate) struct TopicRoute {
     stream: u32,
     topic: u32,
-    partitions: u32,
-    round_robin: Arc<AtomicU32>,
+    partition_count: u32,
+    round_robin_counter: Arc<AtomicU32>,
 }
 
 impl TopicRoute {
-    pub(crate) fn choose(&self, partitioning: &Partitioning<'_>) -> Option<PartitionId> {
-        let partition = choose(partitioning, self.partitions, &self.round_robin)?;
+    pub(crate) fn choose_partition(&self, partitioning: &Partitioning<'_>) -> Option<PartitionId> {
+        let partition = choose_partition(partitioning, self.partition_count, &self.round_robin_counter)?;
         Some(PartitionId::new(self.stream, self.topic, partition))
     }
 }
@@ -96,19 +96,19 @@ impl CatalogModel {
         let (stream_id, stream) = self.find_stream(stream)?;
         let (topic_id, topic) = stream.find_topic(topic)?;
         let count = u32::try_from(topic.partitions.len()).expect("at most a million");
-        let partition = choose(partitioning, count, &topic.round_robin)?;
+        let partition = choose_partition(partitioning, count, &topic.round_robin_counter)?;
         Some(PartitionId::new(stream_id, topic_id, partition))
     }
 
-    pub(crate) fn route_of(
+    pub(crate) fn topic_route(
         &self,
         stream: Identifier<'_>,
         topic: Identifier<'_>,
     ) -> Option<TopicRoute> {
         let (stream, parent) = self.find_stream(stream)?;
         let (topic, found) = parent.find_topic(topic)?;
-        let (partitions, round_robin) = (found.record.partitions(), Arc::clone(&found.round_robin));
-        Some(TopicRoute { stream, topic, partitions, round_robin })
+        let (partitions, round_robin) = (found.record.partitions(), Arc::clone(&found.round_robin_counter));
+        Some(TopicRoute { stream, topic, partition_count: partitions, round_robin_counter: round_robin })
     }
 
     pub(crate) fn partition(
@@ -126,7 +126,7 @@ impl CatalogModel {
 
 /// Chooses one of `count` partitions. `round_robin` counts the topic's batches that were routed
 /// with `Balanced`.
-fn choose(partitioning: &Partitioning<'_>, count: u32, round_robin: &AtomicU32) -> Option<u32> {
+fn choose_partition(partitioning: &Partitioning<'_>, count: u32, round_robin: &AtomicU32) -> Option<u32> {
     match partitioning {
         Partitioning::PartitionId(id) => Some(*id).filter(|id| *id < count),
         Partitioning::MessagesKey(key) => xxh32(key.as_bytes()).checked_rem(count),

@@ -23,16 +23,16 @@ pub(crate) enum MergeSide {
 
 /// The incarnations of two different streams, topics or partitions that have the same id.
 pub(crate) struct IdConflict {
-    pub(crate) local: Vec<u64>,
-    pub(crate) remote: Vec<u64>,
+    pub(crate) local_incarnations: Vec<u64>,
+    pub(crate) remote_incarnations: Vec<u64>,
     /// Whether the bucket's partition is the same as the local partition, but was purged later.
-    pub(crate) is_purge: bool,
+    pub(crate) is_caused_by_remote_purge: bool,
 }
 
 pub(crate) struct MergedCatalog {
     pub(crate) model: CatalogModel,
     /// The previous and the new name of each item whose name was taken.
-    pub(crate) renamed: Vec<(String, String)>,
+    pub(crate) old_and_new_names: Vec<(String, String)>,
     /// The ids that the two sides assigned to different groups. The newer side's group keeps each
     /// id.
     pub(crate) conflicting_groups: BTreeSet<GroupId>,
@@ -80,13 +80,13 @@ struct ItemVersions<'a, T> {
 }
 
 struct Merger<'a> {
-    newer: MergeSide,
+    newer_side: MergeSide,
     /// Incarnations that were deleted locally while the local catalog was up to date with the
     /// bucket.
-    deleted: HashSet<u64>,
+    deleted_incarnations: HashSet<u64>,
     resolve_conflict: &'a mut dyn FnMut(&IdConflict) -> MergeSide,
     rows: Vec<Row>,
-    renamed: Vec<(String, String)>,
+    old_and_new_names: Vec<(String, String)>,
     conflicting_groups: BTreeSet<GroupId>,
 }
 
@@ -98,17 +98,17 @@ impl CatalogModel {
         newer: MergeSide,
         resolve_conflict: &mut dyn FnMut(&IdConflict) -> MergeSide,
     ) -> Result<MergedCatalog, CatalogError> {
-        let deleted = self.bucket_tombstones().filter(|_| newer == MergeSide::Local).collect();
+        let deleted = self.incarnations_to_delete_from_bucket().filter(|_| newer == MergeSide::Local).collect();
         let firsts = [self, remote].map(|model| model.first_incarnation);
         let rows = vec![
             Row::FirstIncarnation(firsts.into_iter().filter(|first| *first > 0).min().unwrap_or(1)),
             Row::NextIncarnation(self.next_incarnation.max(remote.next_incarnation)),
-            Row::DirectoriesCreatedBelow(self.directories_created_below),
-            Row::JournalCount(self.journal_count()),
+            Row::DirectoriesCreatedBelow(self.dirs_created_below_incarnation),
+            Row::JournalCount(self.journal_file_count()),
         ];
         let (renamed, conflicting_groups) = Default::default();
         let mut merger =
-            Merger { newer, deleted, resolve_conflict, rows, renamed, conflicting_groups };
+            Merger { newer_side: newer, deleted_incarnations: deleted, resolve_conflict, rows, old_and_new_names: renamed, conflicting_groups };
         for (stream, name) in merger.merge_items(Some(&self.streams), Some(&remote.streams)) {
             let record = Some(StreamRecord { name, ..stream.chosen.0.record.clone() });
             merger.rows.push(Row::Stream { id: stream.id, record });
@@ -117,35 +117,35 @@ impl CatalogModel {
                 merger.merge_topic(stream.id, &topic, name);
             }
         }
-        let Merger { rows, renamed, conflicting_groups, deleted, .. } = merger;
+        let Merger { rows, old_and_new_names: renamed, conflicting_groups, deleted_incarnations: deleted, .. } = merger;
         let mut model = CatalogModel::load(rows, Arc::default()).map_err(CatalogError::damaged)?;
-        let live = model.incarnations();
+        let live = model.partitions_by_incarnation();
         let ended = deleted.into_iter().filter(|incarnation| !live.contains_key(incarnation));
         for row in ended
             .map(|incarnation| Row::BucketTombstone(incarnation, true))
-            .chain(self.local_rows(&live))
+            .chain(self.rows_for_local_directories(&live))
         {
             model.apply(row).map_err(CatalogError::damaged)?;
         }
-        Ok(MergedCatalog { model, renamed, conflicting_groups })
+        Ok(MergedCatalog { model, old_and_new_names: renamed, conflicting_groups })
     }
 
     /// Returns the rows about local directories that still apply to a catalog with the partitions
     /// `live`.
-    fn local_rows(&self, live: &HashMap<u64, PartitionId>) -> Vec<Row> {
+    fn rows_for_local_directories(&self, live: &HashMap<u64, PartitionId>) -> Vec<Row> {
         let pending =
-            self.pending_directories.iter().filter(|incarnation| live.contains_key(incarnation));
+            self.incarnations_awaiting_directory.iter().filter(|incarnation| live.contains_key(incarnation));
         let deleted =
             self.directory_tombstones().filter(|ended| !live.contains_key(&ended.incarnation));
         let pending = pending.map(|incarnation| Row::DirectoryPending(*incarnation, true));
         pending
             .chain(deleted.map(Row::DirectoryTombstone))
-            .chain(self.applied_index.map(Row::AppliedIndex))
+            .chain(self.applied_log_index.map(Row::AppliedIndex))
             .collect()
     }
 
     /// Whether both catalogs descend from the same original catalog.
-    pub(crate) fn has_same_origin(&self, other: &CatalogModel) -> bool {
+    pub(crate) fn has_common_ancestor(&self, other: &CatalogModel) -> bool {
         self.first_incarnation == other.first_incarnation
     }
 }
@@ -163,20 +163,20 @@ impl Merger<'_> {
                 let all = theirs.incarnations();
                 is_listed
                     || all.is_empty()
-                    || !all.iter().all(|incarnation| self.deleted.contains(incarnation))
+                    || !all.iter().all(|incarnation| self.deleted_incarnations.contains(incarnation))
             });
-            let mut side = self.newer;
+            let mut side = self.newer_side;
             if let Some((ours, theirs)) = local.zip(remote)
                 && ours.created_us() != theirs.created_us()
             {
                 let (is_purge, local_incarnations) = (false, ours.incarnations());
                 let shared: HashSet<u64> = local_incarnations.iter().copied().collect();
                 let conflict = IdConflict {
-                    local: local_incarnations,
-                    remote: theirs.incarnations(),
-                    is_purge,
+                    local_incarnations,
+                    remote_incarnations: theirs.incarnations(),
+                    is_caused_by_remote_purge: is_purge,
                 };
-                if conflict.remote.iter().any(|incarnation| shared.contains(incarnation)) {
+                if conflict.remote_incarnations.iter().any(|incarnation| shared.contains(incarnation)) {
                     // The records share an incarnation, so they describe the same item despite
                     // their different creation times. The later one comes from rebuilding a catalog
                     // from directories, which loses names and options, so the earlier record wins.
@@ -188,7 +188,7 @@ impl Merger<'_> {
                     local = None;
                 }
             }
-            let chosen = prefer(side, local, remote);
+            let chosen = pick_preferring_side(side, local, remote);
             pairs.extend(chosen.map(|chosen| ItemVersions { id, local, remote, chosen }));
         }
         self.assign_unique_names(T::KIND, pairs)
@@ -203,15 +203,15 @@ impl Merger<'_> {
         let name_of = |pair: &ItemVersions<'a, T>| Arc::clone(pair.chosen.0.name());
         let all: HashSet<_> = pairs.iter().map(name_of).collect();
         let newer: HashSet<_> =
-            pairs.iter().filter(|pair| pair.chosen.1 == self.newer).map(name_of).collect();
+            pairs.iter().filter(|pair| pair.chosen.1 == self.newer_side).map(name_of).collect();
         let named = pairs.into_iter().map(|pair| {
             let name = name_of(&pair);
-            if pair.chosen.1 == self.newer || !newer.contains(&name) {
+            if pair.chosen.1 == self.newer_side || !newer.contains(&name) {
                 return (pair, name);
             }
             let mut names = (1_u64..).map(|copy| format!("{kind}-{}-{copy}", pair.id));
             let unused = names.find(|name| !all.contains(&**name)).expect("there are unused names");
-            self.renamed.push((name.to_string(), unused.clone()));
+            self.old_and_new_names.push((name.to_string(), unused.clone()));
             (pair, unused.into())
         });
         named.collect()
@@ -222,26 +222,26 @@ impl Merger<'_> {
         for number in 0_u32.. {
             let [ours, theirs] = [topic.local, topic.remote]
                 .map(|side| side?.partitions.get(number as usize).copied());
-            let theirs = theirs.filter(|theirs| !self.deleted.contains(&theirs.incarnation));
+            let theirs = theirs.filter(|theirs| !self.deleted_incarnations.contains(&theirs.incarnation));
             let side = match ours.zip(theirs) {
                 Some((ours, theirs)) if ours.incarnation != theirs.incarnation => {
                     (self.resolve_conflict)(&IdConflict {
-                        local: vec![ours.incarnation],
-                        remote: vec![theirs.incarnation],
-                        is_purge: ours.created_us == theirs.created_us
+                        local_incarnations: vec![ours.incarnation],
+                        remote_incarnations: vec![theirs.incarnation],
+                        is_caused_by_remote_purge: ours.created_us == theirs.created_us
                             && ours.incarnation < theirs.incarnation,
                     })
                 }
                 _ => topic.chosen.1,
             };
-            let Some((record, _)) = prefer(side, ours, theirs) else { break };
+            let Some((record, _)) = pick_preferring_side(side, ours, theirs) else { break };
             let id = PartitionId::new(stream, topic.id, number);
             partitions.push(Row::Partition { id, record: Some(record) });
         }
         let sides = [topic.local, topic.remote].into_iter().flatten();
-        let next_group = sides.map(|side| side.record.next_group).max().unwrap_or(0);
+        let next_group = sides.map(|side| side.record.next_group_id).max().unwrap_or(0);
         let record = topic.chosen.0.record.with_partitions(partitions.len() as u32);
-        let record = Some(TopicRecord { name, next_group, ..record });
+        let record = Some(TopicRecord { name, next_group_id: next_group, ..record });
         self.rows.push(Row::Topic { stream, id: topic.id, record });
         self.rows.extend(partitions);
         self.merge_groups(stream, topic);
@@ -260,8 +260,8 @@ impl Merger<'_> {
             // Group ids are never reused, so a catalog that has issued this id but lacks the group
             // must have deleted it.
             let is_alive =
-                |(_, of): &(&Group, MergeSide)| *of == side || id >= chosen_topic.next_group;
-            let chosen = prefer(side, local, remote).filter(is_alive);
+                |(_, of): &(&Group, MergeSide)| *of == side || id >= chosen_topic.next_group_id;
+            let chosen = pick_preferring_side(side, local, remote).filter(is_alive);
             pairs.extend(chosen.map(|chosen| ItemVersions { id, local, remote, chosen }));
         }
         for (ItemVersions { id, chosen, .. }, name) in self.assign_unique_names("group", pairs) {
@@ -272,7 +272,7 @@ impl Merger<'_> {
 }
 
 /// Returns the version from `side` if it exists, and otherwise the other side's version.
-fn prefer<T>(side: MergeSide, local: Option<T>, remote: Option<T>) -> Option<(T, MergeSide)> {
+fn pick_preferring_side<T>(side: MergeSide, local: Option<T>, remote: Option<T>) -> Option<(T, MergeSide)> {
     let (local, remote) = (local.zip(Some(MergeSide::Local)), remote.zip(Some(MergeSide::Bucket)));
     if side == MergeSide::Local { local.or(remote) } else { remote.or(local) }
 }

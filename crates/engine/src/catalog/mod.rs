@@ -9,15 +9,15 @@
 //! | --- | --- |
 //! | `model`, `named_map`, `lookup` | the catalog in memory, and lookups in it for embedders |
 //! | `plan`, `row` | the effects of a change: rows to write, and incarnations that end and begin |
-//! | `protocol` | the directory operations after a change, and at startup |
-//! | `adopt` | rows for directories and groups that the catalog does not list |
-//! | `merge`, `offline` | the union with a bucket's catalog; access without an engine |
-//! | `copy` | the catalog of a backup |
-//! | `remote` | the rows as bytes, for the bucket of tiered storage and for replicas |
-//! | `replicated`, `restored` | plans, and a whole catalog, from the rows of another node |
-//! | `tiered` | tombstones for the bucket, and the comparison with its catalog |
-//! | `headroom` | disk space that lets a deletion be recorded on a full disk |
-//! | `store`, `record`, `key` | the database tables, the encoding of their rows, and their keys |
+//! | `directory_steps` | the directory operations after a change, and at startup |
+//! | `adopt_unlisted` | rows for directories and groups that the catalog does not list |
+//! | `merge`, `offline_access` | the union with a bucket's catalog; access without an engine |
+//! | `snapshot` | the catalog of a backup |
+//! | `remote_encoding` | the rows as bytes, for the bucket of tiered storage and for replicas |
+//! | `replicated_changes`, `replica_restore` | plans, and a whole catalog, from the rows of another node |
+//! | `bucket_state` | tombstones for the bucket, and the comparison with its catalog |
+//! | `disk_reserve` | disk space that lets a deletion be recorded on a full disk |
+//! | `store`, `record`, `row_key` | the database tables, the encoding of their rows, and their keys |
 
 mod adopt_unlisted;
 mod snapshot;
@@ -60,7 +60,7 @@ pub(crate) use merge::{IdConflict, MergeSide, MergedCatalog};
 pub(crate) use model::CatalogModel;
 pub(crate) use plan::{ChangePlan, EndedIncarnation};
 pub(crate) use directory_steps::{DirectoryStep, startup_steps, steps_after_change};
-pub(crate) use replica_restore::SurvivingState;
+pub(crate) use replica_restore::SurvivingLocalState;
 use store::CatalogStore;
 pub(crate) use bucket_state::{OwnerClaim, TierCatalogView, create_from_saved};
 
@@ -69,7 +69,7 @@ use crate::groups::{GroupLimits, MembershipRegistry};
 use crate::observe::Events;
 
 /// The capacity of the catalog thread's job queue. Further jobs fail with `Busy`.
-const JOBS_MAX: usize = 256;
+const QUEUED_JOBS_MAX: usize = 256;
 
 /// A catalog never issues an incarnation this high, so higher ones found on disk cannot collide
 /// with its own.
@@ -82,7 +82,7 @@ pub(crate) fn fail_if_catalog_lost(dir: &DataDir, strict: bool) -> Result<(), Ca
     if path.exists() {
         return Ok(());
     }
-    let needs_catalog = |id: &PartitionId| match dir.contents(*id) {
+    let needs_catalog = |id: &PartitionId| match dir.classify_partition_dir(*id) {
         Ok(DirContents::Empty) => false,
         Ok(DirContents::SegmentsWithoutManifest) => strict,
         _ => true,
@@ -99,7 +99,7 @@ pub(crate) struct PartitionEntry {
     pub(crate) id: PartitionId,
     pub(crate) incarnation: u64,
     pub(crate) config: LogConfig,
-    pub(crate) topic_state: Follow,
+    pub(crate) retention_and_groups: Follow,
 }
 
 /// A job that runs on the catalog's thread.
@@ -179,7 +179,7 @@ impl CatalogWriter {
 
     /// Plans a change with `plan` and commits it. On return the change is durable and visible to
     /// all threads. The caller must still open and remove the affected partitions.
-    pub(crate) fn change<T>(
+    pub(crate) fn commit_change<T>(
         &self,
         plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError>,
     ) -> Result<(T, ChangePlan), ChangeError> {
@@ -191,7 +191,7 @@ impl CatalogWriter {
         }
         if self.model().is_tiered {
             plan.rows.extend(
-                plan.ended.iter().map(|it| row::Row::BucketTombstone(it.incarnation, true)),
+                plan.ended_incarnations.iter().map(|it| row::Row::BucketTombstone(it.incarnation, true)),
             );
         }
         self.store.commit(&plan.rows, || read_model(&self.model).rows())?;
@@ -210,24 +210,24 @@ impl CatalogWriter {
     pub(crate) fn drop_directory_tombstones(&self, removed: Vec<EndedIncarnation>) {
         if !removed.is_empty() {
             let _ =
-                self.change(|_| Ok(((), ChangePlan::default().with_tombstones_dropped(removed))));
+                self.commit_change(|_| Ok(((), ChangePlan::default().with_tombstones_dropped(removed))));
         }
     }
 
     /// Records how many journal files may hold batches.
-    pub(crate) fn set_journal_count(&self, count: u32) -> Result<(), ChangeError> {
-        if self.model().journal_count() != count {
-            self.change(|_| Ok(((), ChangePlan::default().with_journal_count(Some(count)))))?;
+    pub(crate) fn set_journal_file_count(&self, count: u32) -> Result<(), ChangeError> {
+        if self.model().journal_file_count() != count {
+            self.commit_change(|_| Ok(((), ChangePlan::default().with_journal_file_count(Some(count)))))?;
         }
         Ok(())
     }
 
     /// Reserves the ids and incarnations of directories that the catalog does not list, so that
     /// they are not issued again.
-    pub(crate) fn reserve_unlisted(&self, found: &[(PartitionId, DirContents)]) {
+    pub(crate) fn reserve_ids_of_unlisted_dirs(&self, found: &[(PartitionId, DirContents)]) {
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
         for (id, contents) in found {
-            model.reserved_ids.insert(*id);
+            model.reserved_partition_ids.insert(*id);
             if let DirContents::Incarnation(incarnation @ ..INCARNATION_MAX) = *contents {
                 model.next_incarnation = model.next_incarnation.max(incarnation + 1);
             }
@@ -253,7 +253,7 @@ impl CatalogHandle {
     ) -> Result<CatalogHandle, CatalogError> {
         let memberships = Arc::new(MembershipRegistry::new(groups));
         let (opened, open_result) = mpsc::channel();
-        let (jobs, inbox) = mpsc::sync_channel::<CatalogJob>(JOBS_MAX);
+        let (jobs, inbox) = mpsc::sync_channel::<CatalogJob>(QUEUED_JOBS_MAX);
         let (file, events) = (path.to_owned(), events.clone());
         let thread = thread::Builder::new()
             .name("corelog-catalog".to_owned())
@@ -292,9 +292,9 @@ impl CatalogHandle {
     }
 
     /// Returns a number that distinguishes this catalog from others in the process, for the key of
-    /// the thread-local `PartitionSlot` cache. The number can be reused only after this catalog and
+    /// the thread-local `PartitionFastPathSlot` cache. The number can be reused only after this catalog and
     /// its groups have been dropped.
-    pub(crate) fn identity(&self) -> usize {
+    pub(crate) fn instance_id(&self) -> usize {
         Arc::as_ptr(&self.model).addr()
     }
 

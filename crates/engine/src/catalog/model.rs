@@ -25,30 +25,30 @@ pub(crate) struct CatalogModel {
     pub(super) next_incarnation: u64,
     /// One above the highest incarnation that the catalog file records as issued.
     /// `next_incarnation` may be higher, because startup advances it in memory.
-    pub(super) issued_below: u64,
+    pub(super) persisted_next_incarnation: u64,
     /// Every partition with a lower incarnation has had its directory created, except those in
     /// `incarnations_awaiting_directory`.
-    pub(super) directories_created_below: u64,
+    pub(super) dirs_created_below_incarnation: u64,
     /// The incarnations whose directory is created on first use, and is not yet known to exist.
-    pub(super) pending_directories: BTreeSet<u64>,
+    pub(super) incarnations_awaiting_directory: BTreeSet<u64>,
     /// The number of journal files that may hold batches.
-    journal_count: u32,
+    journal_file_count: u32,
     /// The index of the last applied change in the replicated log. `None` unless the catalog is
     /// replicated.
-    pub(crate) applied_index: Option<u64>,
+    pub(crate) applied_log_index: Option<u64>,
     /// The directories that are marked for deletion. No other directory may be deleted.
     directory_tombstones: BTreeSet<EndedIncarnation>,
     /// The deleted incarnations that may still have objects in the bucket.
-    bucket_tombstones: BTreeSet<u64>,
+    incarnations_to_delete_from_bucket: BTreeSet<u64>,
     /// For each deleted incarnation: when the grace period before the deletion of its objects from
     /// the bucket began.
-    pub(super) grace_period_starts: BTreeMap<u64, u64>,
+    pub(super) deletion_grace_start_us_by_incarnation: BTreeMap<u64, u64>,
     /// The ownership claim that was last published to the bucket.
-    pub(super) claim: Option<OwnerClaim>,
+    pub(super) bucket_owner_claim: Option<OwnerClaim>,
     /// Whether the data directory has or had a bucket. Not persisted.
     pub(super) is_tiered: bool,
     /// Ids whose directories hold data that the catalog does not list. Not persisted.
-    pub(super) reserved_ids: BTreeSet<PartitionId>,
+    pub(super) reserved_partition_ids: BTreeSet<PartitionId>,
     /// The memberships of all consumer groups.
     memberships: Arc<MembershipRegistry>,
 }
@@ -65,7 +65,7 @@ pub(super) struct Topic {
     pub(super) partitions: Vec<PartitionRecord>,
     pub(super) groups: NamedMap<Group>,
     /// The number of batches that were distributed round-robin over the topic's partitions.
-    pub(super) round_robin: Arc<AtomicU32>,
+    pub(super) round_robin_counter: Arc<AtomicU32>,
     /// The topic's options with retention disabled. They override the stored options if the bucket
     /// has a newer catalog, so that outdated retention settings delete nothing. Not persisted.
     pub(super) options_without_retention: Option<Arc<TopicOptions>>,
@@ -125,27 +125,27 @@ impl CatalogModel {
     pub(super) fn apply(&mut self, row: Row) -> Result<(), String> {
         match row {
             Row::FirstIncarnation(first) => self.first_incarnation = first,
-            Row::NextIncarnation(next) => (self.next_incarnation, self.issued_below) = (next, next),
-            Row::DirectoriesCreatedBelow(below) => self.directories_created_below = below,
-            Row::JournalCount(count) => self.journal_count = count,
-            Row::AppliedIndex(index) => self.applied_index = Some(index),
+            Row::NextIncarnation(next) => (self.next_incarnation, self.persisted_next_incarnation) = (next, next),
+            Row::DirectoriesCreatedBelow(below) => self.dirs_created_below_incarnation = below,
+            Row::JournalCount(count) => self.journal_file_count = count,
+            Row::AppliedIndex(index) => self.applied_log_index = Some(index),
             Row::DirectoryPending(incarnation, true) => {
-                _ = self.pending_directories.insert(incarnation)
+                _ = self.incarnations_awaiting_directory.insert(incarnation)
             }
             Row::DirectoryPending(incarnation, false) => {
-                _ = self.pending_directories.remove(&incarnation)
+                _ = self.incarnations_awaiting_directory.remove(&incarnation)
             }
             Row::BucketTombstone(incarnation, is_ended) => {
-                self.grace_period_starts.remove(&incarnation);
+                self.deletion_grace_start_us_by_incarnation.remove(&incarnation);
                 match is_ended {
-                    true => self.bucket_tombstones.insert(incarnation),
-                    false => self.bucket_tombstones.remove(&incarnation),
+                    true => self.incarnations_to_delete_from_bucket.insert(incarnation),
+                    false => self.incarnations_to_delete_from_bucket.remove(&incarnation),
                 };
             }
             Row::GracePeriodStart(incarnation, us) => {
-                _ = self.grace_period_starts.insert(incarnation, us)
+                _ = self.deletion_grace_start_us_by_incarnation.insert(incarnation, us)
             }
-            Row::Claim(claim) => (self.claim, self.is_tiered) = (Some(claim), true),
+            Row::BucketClaim(claim) => (self.bucket_owner_claim, self.is_tiered) = (Some(claim), true),
             Row::DirectoryTombstone(ended) => drop(self.directory_tombstones.insert(ended)),
             Row::DirectoryTombstoneDropped(ended) => drop(self.directory_tombstones.remove(&ended)),
             Row::Stream { id, record: None } => {
@@ -189,23 +189,23 @@ impl CatalogModel {
         let mut rows = vec![
             Row::FirstIncarnation(self.first_incarnation),
             Row::NextIncarnation(self.next_incarnation),
-            Row::DirectoriesCreatedBelow(self.directories_created_below),
+            Row::DirectoriesCreatedBelow(self.dirs_created_below_incarnation),
         ];
-        rows.extend((self.journal_count > 0).then_some(Row::JournalCount(self.journal_count)));
-        rows.extend(self.applied_index.map(Row::AppliedIndex));
+        rows.extend((self.journal_file_count > 0).then_some(Row::JournalCount(self.journal_file_count)));
+        rows.extend(self.applied_log_index.map(Row::AppliedIndex));
         rows.extend(
-            self.pending_directories
+            self.incarnations_awaiting_directory
                 .iter()
                 .map(|incarnation| Row::DirectoryPending(*incarnation, true)),
         );
         rows.extend(self.directory_tombstones().map(Row::DirectoryTombstone));
         rows.extend(
-            self.bucket_tombstones().map(|incarnation| Row::BucketTombstone(incarnation, true)),
+            self.incarnations_to_delete_from_bucket().map(|incarnation| Row::BucketTombstone(incarnation, true)),
         );
         rows.extend(
-            self.grace_period_starts.iter().map(|(ended, us)| Row::GracePeriodStart(*ended, *us)),
+            self.deletion_grace_start_us_by_incarnation.iter().map(|(ended, us)| Row::GracePeriodStart(*ended, *us)),
         );
-        rows.extend(self.claim.map(Row::Claim));
+        rows.extend(self.bucket_owner_claim.map(Row::BucketClaim));
         for (id, stream) in self.streams.iter() {
             rows.push(Row::Stream { id, record: Some(stream.record.clone()) });
         }
@@ -281,11 +281,11 @@ impl CatalogModel {
     }
 
     /// All partitions with their topics' configurations, in the order of their ids.
-    pub(crate) fn entries(&self) -> Vec<PartitionEntry> {
+    pub(crate) fn partition_entries(&self) -> Vec<PartitionEntry> {
         let mut entries = Vec::new();
         for (stream, item) in self.streams.iter() {
             for (topic, item) in item.topics.iter() {
-                entries.extend(item.entries(stream, topic, 0));
+                entries.extend(item.partition_entries(stream, topic, 0));
             }
         }
         entries
@@ -297,8 +297,8 @@ impl CatalogModel {
     }
 
     /// The deleted incarnations that may still have objects in the bucket.
-    pub(crate) fn bucket_tombstones(&self) -> impl Iterator<Item = u64> {
-        self.bucket_tombstones.iter().copied()
+    pub(crate) fn incarnations_to_delete_from_bucket(&self) -> impl Iterator<Item = u64> {
+        self.incarnations_to_delete_from_bucket.iter().copied()
     }
 
     pub(crate) fn has_tombstone(&self, ended: EndedIncarnation) -> bool {
@@ -318,39 +318,39 @@ impl CatalogModel {
 
     /// Whether the directory of this incarnation is known to have been created.
     pub(crate) fn was_directory_created(&self, incarnation: u64) -> bool {
-        incarnation < self.directories_created_below && !self.is_directory_pending(incarnation)
+        incarnation < self.dirs_created_below_incarnation && !self.is_directory_creation_pending(incarnation)
     }
 
     /// Whether this incarnation's directory is created on first use, and is not yet known to exist.
-    pub(crate) fn is_directory_pending(&self, incarnation: u64) -> bool {
-        self.pending_directories.contains(&incarnation)
+    pub(crate) fn is_directory_creation_pending(&self, incarnation: u64) -> bool {
+        self.incarnations_awaiting_directory.contains(&incarnation)
     }
 
-    pub(crate) fn journal_count(&self) -> u32 {
-        self.journal_count
+    pub(crate) fn journal_file_count(&self) -> u32 {
+        self.journal_file_count
     }
 
     /// Every partition, by incarnation.
-    pub(crate) fn incarnations(&self) -> HashMap<u64, PartitionId> {
-        self.entries().into_iter().map(|entry| (entry.incarnation, entry.id)).collect()
+    pub(crate) fn partitions_by_incarnation(&self) -> HashMap<u64, PartitionId> {
+        self.partition_entries().into_iter().map(|entry| (entry.incarnation, entry.id)).collect()
     }
 
     pub(crate) fn has_issued(&self, incarnation: u64) -> bool {
-        (self.first_incarnation..self.issued_below).contains(&incarnation)
+        (self.first_incarnation..self.persisted_next_incarnation).contains(&incarnation)
     }
 
     /// True if the incarnation was issued after this copy of the catalog was made.
-    pub(crate) fn was_issued_later(&self, incarnation: u64) -> bool {
-        incarnation >= self.issued_below
+    pub(crate) fn was_issued_by_newer_catalog(&self, incarnation: u64) -> bool {
+        incarnation >= self.persisted_next_incarnation
     }
 
     /// Whether this is a version 2 catalog that has not been upgraded yet. That version does not
     /// record which directories were created.
-    pub(crate) fn lacks_creation_records(&self) -> bool {
-        self.directories_created_below == 0
+    pub(crate) fn predates_directory_tracking(&self) -> bool {
+        self.dirs_created_below_incarnation == 0
     }
 
-    pub(crate) fn options(&self, stream: u32, topic: u32) -> Option<&Arc<TopicOptions>> {
+    pub(crate) fn topic_options(&self, stream: u32, topic: u32) -> Option<&Arc<TopicOptions>> {
         Some(self.streams.get(stream)?.topics.get(topic)?.options())
     }
 
@@ -369,9 +369,9 @@ impl CatalogModel {
     }
 
     /// One partition with its topic's configuration.
-    pub(crate) fn entry(&self, id: PartitionId) -> Option<PartitionEntry> {
+    pub(crate) fn partition_entry(&self, id: PartitionId) -> Option<PartitionEntry> {
         let topic = self.streams.get(id.stream)?.topics.get(id.topic)?;
-        topic.entries(id.stream, id.topic, id.partition).next()
+        topic.partition_entries(id.stream, id.topic, id.partition).next()
     }
 }
 
@@ -388,7 +388,7 @@ impl Stream {
                     record,
                     partitions: Vec::new(),
                     groups: NamedMap::default(),
-                    round_robin: Arc::default(),
+                    round_robin_counter: Arc::default(),
                     options_without_retention: None,
                 };
                 self.topics.insert(id, topic)
@@ -413,32 +413,32 @@ impl Topic {
         let (before, after) = (self.record.partitions(), record.partitions());
         self.record = record;
         if before != after {
-            self.groups.iter().for_each(|(_, group)| group.roster.set_partitions(after));
+            self.groups.iter().for_each(|(_, group)| group.roster.set_partition_count(after));
         }
     }
 
     /// Returns the entries of the partitions numbered `from` and higher.
-    pub(super) fn entries(
+    pub(super) fn partition_entries(
         &self,
         stream: u32,
         topic: u32,
         from: u32,
     ) -> impl Iterator<Item = PartitionEntry> + '_ {
         let numbered = (from..).zip(self.partitions.iter().skip(from as usize));
-        let topic_state = self.state_for_partitions();
+        let topic_state = self.retention_and_groups();
         numbered.map(move |(partition, record)| PartitionEntry {
             id: PartitionId::new(stream, topic, partition),
             incarnation: record.incarnation,
             config: self.record.options.config().log_config(),
-            topic_state: topic_state.clone(),
+            retention_and_groups: topic_state.clone(),
         })
     }
 
     /// Returns the topic state that its partitions need: the retention policy and the consumer
     /// groups.
-    fn state_for_partitions(&self) -> Follow {
+    fn retention_and_groups(&self) -> Follow {
         let groups = self.groups.iter().map(|(id, _)| id).collect();
         let retention = self.options().config().retention();
-        Follow { retention, groups, next_group: self.record.next_group }
+        Follow { retention, groups, next_group: self.record.next_group_id }
     }
 }

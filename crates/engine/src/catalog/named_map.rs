@@ -15,7 +15,7 @@ pub(super) struct NamedMap<T> {
     by_id: BTreeMap<u32, T>,
     ids_by_name: HashMap<Arc<str>, u32>,
     /// The first id of each run of free ids, so that memory does not depend on how high the ids are.
-    free_run_starts: BTreeSet<u32>,
+    free_id_range_starts: BTreeSet<u32>,
 }
 
 impl<T> Default for NamedMap<T> {
@@ -23,7 +23,7 @@ impl<T> Default for NamedMap<T> {
         NamedMap {
             by_id: BTreeMap::new(),
             ids_by_name: HashMap::new(),
-            free_run_starts: BTreeSet::from([0]),
+            free_id_range_starts: BTreeSet::from([0]),
         }
     }
 }
@@ -50,14 +50,14 @@ impl<T: HasName> NamedMap<T> {
         self.ids_by_name.get(name).copied()
     }
 
-    pub(super) fn lowest_free(&self) -> u32 {
-        self.free_run_starts.first().copied().unwrap_or(u32::MAX)
+    pub(super) fn lowest_free_id(&self) -> u32 {
+        self.free_id_range_starts.first().copied().unwrap_or(u32::MAX)
     }
 
     /// The lowest free id that `is_reserved` does not exclude.
-    pub(super) fn lowest_unreserved(&self, is_reserved: impl Fn(u32) -> bool) -> u32 {
+    pub(super) fn lowest_unreserved_id(&self, is_reserved: impl Fn(u32) -> bool) -> u32 {
         let is_free = |id: &u32| self.get(*id).is_none() && !is_reserved(*id);
-        (self.lowest_free()..u32::MAX).find(is_free).unwrap_or(u32::MAX)
+        (self.lowest_free_id()..u32::MAX).find(is_free).unwrap_or(u32::MAX)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -75,8 +75,8 @@ impl<T: HasName> NamedMap<T> {
             return false;
         }
         self.ids_by_name.insert(Arc::clone(item.name()), id);
-        self.free_run_starts.remove(&id);
-        self.free_run_starts
+        self.free_id_range_starts.remove(&id);
+        self.free_id_range_starts
             .extend(id.checked_add(1).filter(|next| !self.by_id.contains_key(next)));
         self.by_id.insert(id, item);
         true
@@ -100,10 +100,10 @@ impl<T: HasName> NamedMap<T> {
         let item = self.by_id.remove(&id)?;
         self.ids_by_name.remove(item.name());
         if let Some(next) = id.checked_add(1) {
-            self.free_run_starts.remove(&next);
+            self.free_id_range_starts.remove(&next);
         }
         if id.checked_sub(1).is_none_or(|previous| self.by_id.contains_key(&previous)) {
-            self.free_run_starts.insert(id);
+            self.free_id_range_starts.insert(id);
         }
         Some(item)
     }
@@ -131,34 +131,34 @@ mod tests {
     fn the_lowest_free_id_is_reused() {
         let mut named = NamedMap::default();
         for name in ["a", "b", "c", "d"] {
-            let id = named.lowest_free();
+            let id = named.lowest_free_id();
             assert!(insert(&mut named, id, name));
         }
-        assert_eq!(named.lowest_free(), 4);
+        assert_eq!(named.lowest_free_id(), 4);
         named.remove(1);
         named.remove(2);
-        assert_eq!(named.lowest_free(), 1);
+        assert_eq!(named.lowest_free_id(), 1);
         assert!(insert(&mut named, 1, "e"));
-        assert_eq!(named.lowest_free(), 2);
+        assert_eq!(named.lowest_free_id(), 2);
         named.remove(3);
-        assert_eq!(named.lowest_free(), 2);
+        assert_eq!(named.lowest_free_id(), 2);
         for id in [0, 1] {
             named.remove(id);
         }
-        assert_eq!((named.lowest_free(), named.len(), named.free_run_starts.len()), (0, 0, 1));
+        assert_eq!((named.lowest_free_id(), named.len(), named.free_id_range_starts.len()), (0, 0, 1));
         assert!(insert(&mut named, 9, "far"));
-        assert_eq!(named.lowest_free(), 0);
+        assert_eq!(named.lowest_free_id(), 0);
     }
 
     #[test]
-    fn high_ids_take_no_more_memory_and_are_unique() {
+    fn a_high_id_keeps_the_free_list_small_and_cannot_be_inserted_twice() {
         let mut named = NamedMap::default();
         assert!(insert(&mut named, 100_000, "high"));
-        assert!(named.free_run_starts.len() <= 2);
+        assert!(named.free_id_range_starts.len() <= 2);
         assert!(!insert(&mut named, 100_000, "again"));
         assert!(insert(&mut named, u32::MAX, "last"));
         assert!(named.remove(u32::MAX).is_some());
-        assert_eq!(named.lowest_free(), 0);
+        assert_eq!(named.lowest_free_id(), 0);
     }
 
     #[test]

@@ -47,7 +47,7 @@ impl CatalogModel {
 
     /// Builds a catalog with placeholder names for the incarnations in `found`, which is sorted by
     /// id. Its topics have `enforce_fsync` and no retention.
-    pub(crate) fn placeholder(
+    pub(crate) fn with_placeholder_names(
         found: &[(PartitionId, u64)],
         groups: &BTreeSet<GroupId>,
     ) -> Result<CatalogModel, CatalogError> {
@@ -62,21 +62,21 @@ impl CatalogModel {
             .map(|(id, incarnation)| (*id, DirContents::Incarnation(*incarnation)))
             .collect();
         let options = TopicConfig { enforce_fsync: true, ..TopicConfig::default() }.into();
-        let model = load([model.rows(), model.adopt(&found, &options, true)?.1.rows].concat())?;
-        load([model.rows(), model.plan_after_open(None, groups).rows].concat())
+        let model = load([model.rows(), model.plan_adopting_unlisted_dirs(&found, &options, true)?.1.rows].concat())?;
+        load([model.rows(), model.plan_created_dirs_and_unlisted_groups(None, groups).rows].concat())
     }
 
     /// Returns the ownership claim that this catalog last published to its bucket.
-    pub(crate) fn claim(&self) -> Option<OwnerClaim> {
-        self.claim
+    pub(crate) fn bucket_owner_claim(&self) -> Option<OwnerClaim> {
+        self.bucket_owner_claim
     }
 
     /// Atomically and durably replaces the catalog file `path` with this model and the ownership
     /// claim of `published`, which must already be in the bucket.
-    pub(crate) fn write(&self, path: &Path, published: &RemoteCatalog) -> Result<(), CatalogError> {
+    pub(crate) fn write_with_owner_claim(&self, path: &Path, published: &RemoteCatalog) -> Result<(), CatalogError> {
         let (&RemoteCatalog { owner, sequence, generation, .. }, mut rows) =
             (published, self.rows());
-        rows.push(Row::Claim(OwnerClaim { owner, sequence, generation, is_fenced: false }));
+        rows.push(Row::BucketClaim(OwnerClaim { owner, sequence, generation, is_fenced: false }));
         store::create(path, &rows)
     }
 }

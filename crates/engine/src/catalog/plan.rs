@@ -27,12 +27,12 @@ use crate::topic::{
 pub(crate) struct ChangePlan {
     pub(super) rows: Vec<Row>,
     /// The incarnations that end, in the order of their rows.
-    pub(crate) ended: Vec<EndedIncarnation>,
+    pub(crate) ended_incarnations: Vec<EndedIncarnation>,
     /// The new incarnations to open.
-    pub(crate) created: Vec<PartitionEntry>,
+    pub(crate) created_partitions: Vec<PartitionEntry>,
     /// The topic's new retention policy and consumer groups, to send to each partition that stays
     /// open.
-    pub(crate) topic_updates: Vec<(PartitionId, Follow)>,
+    pub(crate) retention_and_group_updates: Vec<(PartitionId, Follow)>,
 }
 
 /// An incarnation of a partition that was deleted or purged.
@@ -56,11 +56,11 @@ impl CatalogModel {
             });
         }
         let is_reserved = |id| {
-            self.first_reserved_from(PartitionId::new(id, 0, 0)).is_some_and(|at| at.stream == id)
+            self.first_reserved_id_from(PartitionId::new(id, 0, 0)).is_some_and(|at| at.stream == id)
         };
         let id = check_id_limit(
             CatalogItem::Stream,
-            self.streams.lowest_unreserved(is_reserved),
+            self.streams.lowest_unreserved_id(is_reserved),
             STREAMS_MAX,
         )?;
         let record = Some(StreamRecord { created_us: now_us, name });
@@ -99,7 +99,7 @@ impl CatalogModel {
         for (topic_id, topic) in stream.topics.iter() {
             plan.purge_topic(id, topic_id, topic, &mut allocator);
         }
-        allocator.finish(&mut plan);
+        allocator.record_counter_in(&mut plan);
         Ok(((), plan))
     }
 
@@ -120,7 +120,7 @@ impl CatalogModel {
                 id,
             });
         }
-        self.new_topic(stream_id, &stream.topics, name, options, now_us)
+        self.plan_new_topic(stream_id, &stream.topics, name, options, now_us)
     }
 
     /// Returns the partitions of a topic, and plans the creation of the topic and its stream if
@@ -147,13 +147,13 @@ impl CatalogModel {
             topic.record.options.check_fixed_settings_match(options)?;
             return Ok((ids(id, topic.record.partitions()), before));
         }
-        let ((_, id), mut plan) = self.new_topic(stream, topics, name, options, now_us)?;
+        let ((_, id), mut plan) = self.plan_new_topic(stream, topics, name, options, now_us)?;
         plan.rows.splice(..0, before.rows);
         Ok((ids(id, options.config().partitions), plan))
     }
 
     /// Plans a new topic among `topics`. The caller has checked that `name` is unused.
-    fn new_topic(
+    fn plan_new_topic(
         &self,
         stream_id: u32,
         topics: &NamedMap<Topic>,
@@ -166,19 +166,19 @@ impl CatalogModel {
         // A topic may be created with no partitions.
         check_partitions_per_request(count, 0)?;
         let is_reserved = |id| {
-            let next = self.first_reserved_from(PartitionId::new(stream_id, id, 0));
+            let next = self.first_reserved_id_from(PartitionId::new(stream_id, id, 0));
             next.is_some_and(|at| (at.stream, at.topic) == (stream_id, id))
         };
         let id =
-            check_id_limit(CatalogItem::Topic, topics.lowest_unreserved(is_reserved), TOPICS_MAX)?;
-        let options = Arc::new(options.clone().with_legacy(LegacyRetention::default()));
-        let record = TopicRecord { created_us: now_us, name, options, next_group: 0 };
+            check_id_limit(CatalogItem::Topic, topics.lowest_unreserved_id(is_reserved), TOPICS_MAX)?;
+        let options = Arc::new(options.clone().with_legacy_retention(LegacyRetention::default()));
+        let record = TopicRecord { created_us: now_us, name, options, next_group_id: 0 };
         let mut plan = ChangePlan::default();
         let row = Row::Topic { stream: stream_id, id, record: Some(record.clone()) };
         plan.rows.push(row);
         let mut allocator = IncarnationAllocator::new(self);
         plan.create_partitions(stream_id, id, &record, 0..count, &mut allocator, now_us);
-        allocator.finish(&mut plan);
+        allocator.record_counter_in(&mut plan);
         Ok(((stream_id, id), plan))
     }
 
@@ -203,7 +203,7 @@ impl CatalogModel {
         let record = TopicRecord { name, options, ..topic.record.clone() };
         let rows = vec![Row::Topic { stream: stream_id, id, record: Some(record.clone()) }];
         let mut plan = ChangePlan { rows, ..ChangePlan::default() };
-        plan.notify_partitions(stream_id, id, topic, &record, 0..topic.partitions.len() as u32);
+        plan.queue_retention_and_group_updates(stream_id, id, topic, &record, 0..topic.partitions.len() as u32);
         Ok(((stream_id, id), plan))
     }
 
@@ -243,7 +243,7 @@ impl CatalogModel {
         let mut plan = ChangePlan::default();
         let mut allocator = IncarnationAllocator::new(self);
         plan.purge_topic(stream_id, id, topic, &mut allocator);
-        allocator.finish(&mut plan);
+        allocator.record_counter_in(&mut plan);
         Ok(((), plan))
     }
 
@@ -263,7 +263,7 @@ impl CatalogModel {
         if after > PARTITIONS_MAX {
             return Err(ChangeError::Full { what: CatalogItem::Partition, max: PARTITIONS_MAX });
         }
-        if let Some(partition) = self.first_reserved_from(PartitionId::new(stream_id, id, before))
+        if let Some(partition) = self.first_reserved_id_from(PartitionId::new(stream_id, id, before))
             && partition < PartitionId::new(stream_id, id, after)
         {
             return Err(ChangeError::Unlisted { partition });
@@ -274,8 +274,8 @@ impl CatalogModel {
         plan.rows.push(Row::Topic { stream: stream_id, id, record: Some(record.clone()) });
         let mut allocator = IncarnationAllocator::new(self);
         plan.create_partitions(stream_id, id, &record, before..after, &mut allocator, now_us);
-        allocator.finish(&mut plan);
-        plan.notify_resized(stream_id, id, topic, &record);
+        allocator.record_counter_in(&mut plan);
+        plan.queue_partition_count_updates(stream_id, id, topic, &record);
         Ok(((stream_id, id), plan))
     }
 
@@ -296,7 +296,7 @@ impl CatalogModel {
         let mut plan = ChangePlan::default();
         plan.delete_partitions(stream_id, id, topic, after);
         let record = topic.record.with_partitions(after);
-        plan.notify_resized(stream_id, id, topic, &record);
+        plan.queue_partition_count_updates(stream_id, id, topic, &record);
         plan.rows.push(Row::Topic { stream: stream_id, id, record: Some(record) });
         Ok(((stream_id, id), plan))
     }
@@ -317,12 +317,12 @@ impl CatalogModel {
             let (what, name) = (CatalogItem::ConsumerGroup, name.to_string());
             return Err(ChangeError::NameTaken { what, name, id });
         }
-        let id = topic.record.next_group;
+        let id = topic.record.next_group_id;
         let Some(next_group) = id.checked_add(1) else {
             return Err(ChangeError::Full { what: CatalogItem::ConsumerGroup, max: u32::MAX });
         };
         let record = Some(GroupRecord { created_us: now_us, name });
-        let topic_record = Some(TopicRecord { next_group, ..topic.record.clone() });
+        let topic_record = Some(TopicRecord { next_group_id: next_group, ..topic.record.clone() });
         let rows = vec![
             Row::Topic { stream: stream_id, id: topic_id, record: topic_record },
             Row::Group { stream: stream_id, topic: topic_id, id, record },
@@ -344,7 +344,7 @@ impl CatalogModel {
             .ok_or_else(|| unknown_item_error(CatalogItem::ConsumerGroup, group))?;
         let row = Row::Group { stream: stream_id, topic: topic_id, id, record: None };
         let mut plan = ChangePlan { rows: vec![row], ..ChangePlan::default() };
-        plan.notify_partitions(
+        plan.queue_retention_and_group_updates(
             stream_id,
             topic_id,
             topic,
@@ -353,15 +353,15 @@ impl CatalogModel {
         );
         let groups = topic.groups.iter().map(|(other, _)| other).filter(|other| *other != id);
         let groups: Arc<[u32]> = groups.collect();
-        plan.topic_updates
+        plan.retention_and_group_updates
             .iter_mut()
             .for_each(|(_, topic_state)| topic_state.groups = Arc::clone(&groups));
         Ok(((), plan))
     }
 
     /// The first reserved id at or after `id`.
-    fn first_reserved_from(&self, id: PartitionId) -> Option<PartitionId> {
-        self.reserved_ids.range(id..).next().copied()
+    fn first_reserved_id_from(&self, id: PartitionId) -> Option<PartitionId> {
+        self.reserved_partition_ids.range(id..).next().copied()
     }
 
     fn require_stream(&self, stream: Identifier<'_>) -> Result<(u32, &Stream), ChangeError> {
@@ -375,8 +375,8 @@ impl ChangePlan {
     }
 
     /// Fails if the plan deletes or purges a partition while a backup is running.
-    pub(crate) fn check_backup(&self, backing_up: &AtomicBool) -> Result<(), ChangeError> {
-        match !self.ended.is_empty() && backing_up.load(Ordering::Acquire) {
+    pub(crate) fn refuse_deletion_during_backup(&self, backing_up: &AtomicBool) -> Result<(), ChangeError> {
+        match !self.ended_incarnations.is_empty() && backing_up.load(Ordering::Acquire) {
             true => Err(ChangeError::BackupRunning),
             false => Ok(()),
         }
@@ -389,7 +389,7 @@ impl ChangePlan {
     }
 
     /// Adds rows that clear the pending-directory mark of these incarnations.
-    pub(crate) fn with_pending_directories_cleared(mut self, incarnations: Vec<u64>) -> ChangePlan {
+    pub(crate) fn with_lazy_directory_rows_removed(mut self, incarnations: Vec<u64>) -> ChangePlan {
         self.rows.extend(
             incarnations.into_iter().map(|incarnation| Row::DirectoryPending(incarnation, false)),
         );
@@ -397,28 +397,28 @@ impl ChangePlan {
     }
 
     /// Adds a row with the number of journal files, if `count` is given.
-    pub(crate) fn with_journal_count(mut self, count: Option<u32>) -> ChangePlan {
+    pub(crate) fn with_journal_file_count(mut self, count: Option<u32>) -> ChangePlan {
         self.rows.extend(count.map(Row::JournalCount));
         self
     }
 
     /// If `is_lazy`, marks the directories of the new partitions as pending, to be created on first
     /// use. Always clears that mark for the incarnations that end.
-    pub(crate) fn with_pending_directories(
+    pub(crate) fn with_lazy_directory_rows(
         mut self,
         model: &CatalogModel,
         is_lazy: bool,
     ) -> ChangePlan {
-        let created = self.created.iter().filter(|_| is_lazy);
+        let created = self.created_partitions.iter().filter(|_| is_lazy);
         self.rows.extend(created.map(|entry| Row::DirectoryPending(entry.incarnation, true)));
-        let ended = self.ended.iter().map(|ended| ended.incarnation);
-        let unused = ended.filter(|incarnation| model.is_directory_pending(*incarnation)).collect();
-        self.with_pending_directories_cleared(unused)
+        let ended = self.ended_incarnations.iter().map(|ended| ended.incarnation);
+        let unused = ended.filter(|incarnation| model.is_directory_creation_pending(*incarnation)).collect();
+        self.with_lazy_directory_rows_removed(unused)
     }
 
     fn end_incarnation(&mut self, ended: EndedIncarnation) {
         self.rows.push(Row::DirectoryTombstone(ended));
-        self.ended.push(ended);
+        self.ended_incarnations.push(ended);
     }
 
     fn create_partitions(
@@ -438,11 +438,11 @@ impl ChangePlan {
             let (config, retention) =
                 (record.options.config(), record.options.config().retention());
             let topic_state = Follow { retention, ..Follow::default() };
-            self.created.push(PartitionEntry {
+            self.created_partitions.push(PartitionEntry {
                 id,
                 incarnation,
                 config: config.log_config(),
-                topic_state,
+                retention_and_groups: topic_state,
             });
         }
     }
@@ -450,15 +450,15 @@ impl ChangePlan {
     /// Queues the updates for a change of the partition count. New partitions need the list of
     /// groups. Existing partitions need an update only if the topic has a size limit, because their
     /// share of it changes.
-    fn notify_resized(&mut self, stream: u32, id: u32, topic: &Topic, record: &TopicRecord) {
+    fn queue_partition_count_updates(&mut self, stream: u32, id: u32, topic: &Topic, record: &TopicRecord) {
         let is_limited = record.options.config().max_topic_size.is_some();
         let first = if is_limited { 0 } else { topic.record.partitions() };
-        self.notify_partitions(stream, id, topic, record, first..record.partitions());
+        self.queue_retention_and_group_updates(stream, id, topic, record, first..record.partitions());
     }
 
     /// Queues an update for each of `partitions`, with the settings of `record` and the groups of
     /// `topic`.
-    fn notify_partitions(
+    fn queue_retention_and_group_updates(
         &mut self,
         stream: u32,
         id: u32,
@@ -473,9 +473,9 @@ impl ChangePlan {
             .config()
             .retention();
         let groups: Arc<[u32]> = topic.groups.iter().map(|(group, _)| group).collect();
-        self.topic_updates.extend(partitions.map(|partition| {
+        self.retention_and_group_updates.extend(partitions.map(|partition| {
             let groups = Arc::clone(&groups);
-            let topic_state = Follow { retention, groups, next_group: record.next_group };
+            let topic_state = Follow { retention, groups, next_group: record.next_group_id };
             (PartitionId::new(stream, id, partition), topic_state)
         }));
     }
@@ -483,11 +483,11 @@ impl ChangePlan {
     /// Deletes the partitions numbered `from` and higher. Their rows are removed in descending
     /// order.
     fn delete_partitions(&mut self, stream: u32, topic: u32, item: &Topic, from: u32) {
-        let first = self.ended.len();
-        for PartitionEntry { id, incarnation, .. } in item.entries(stream, topic, from) {
+        let first = self.ended_incarnations.len();
+        for PartitionEntry { id, incarnation, .. } in item.partition_entries(stream, topic, from) {
             self.end_incarnation(EndedIncarnation { id, incarnation });
         }
-        let deleted = self.ended[first..].iter().rev();
+        let deleted = self.ended_incarnations[first..].iter().rev();
         self.rows.extend(deleted.map(|ended| Row::Partition { id: ended.id, record: None }));
     }
 
@@ -506,12 +506,12 @@ impl ChangePlan {
         topic: &Topic,
         allocator: &mut IncarnationAllocator,
     ) {
-        for (old, record) in topic.entries(stream, id, 0).zip(&topic.partitions) {
+        for (old, record) in topic.partition_entries(stream, id, 0).zip(&topic.partitions) {
             self.end_incarnation(EndedIncarnation { id: old.id, incarnation: old.incarnation });
             let incarnation = allocator.next();
             let record = Some(PartitionRecord { incarnation, ..*record });
             self.rows.push(Row::Partition { id: old.id, record });
-            self.created.push(PartitionEntry { incarnation, ..old });
+            self.created_partitions.push(PartitionEntry { incarnation, ..old });
         }
     }
 }
@@ -533,7 +533,7 @@ impl IncarnationAllocator {
     }
 
     /// Adds the new value of the counter to `plan`, so that no allocated number is ever reused.
-    fn finish(self, plan: &mut ChangePlan) {
+    fn record_counter_in(self, plan: &mut ChangePlan) {
         if self.next != self.first {
             plan.rows.push(Row::NextIncarnation(self.next));
         }

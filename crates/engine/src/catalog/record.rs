@@ -19,12 +19,12 @@ pub(super) const VERSION: u16 = 2;
 /// The byte position and length of a field in a record.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Field {
-    at: usize,
+    position: usize,
     len: usize,
 }
 
-const fn field(at: usize, len: usize) -> Field {
-    Field { at, len }
+const fn field(position: usize, len: usize) -> Field {
+    Field { position, len }
 }
 
 /// The fixed fields of a stream record or a group record. The name follows them.
@@ -54,7 +54,7 @@ mod topic {
     pub(super) const INDEX_STEP: Field = field(48, 8);
     pub(super) const MESSAGE_EXPIRY_US: Field = field(56, 8);
     pub(super) const MAX_TOPIC_SIZE: Field = field(64, 8);
-    pub(super) const NEXT_GROUP: Field = field(72, 4);
+    pub(super) const NEXT_GROUP_ID: Field = field(72, 4);
     pub(super) const EXPLICIT_OPTIONS_LEN: Field = field(76, 4);
     pub(super) const LEN: usize = 80;
 }
@@ -69,11 +69,11 @@ mod partition {
     pub(super) const LEN: usize = 24;
 }
 
-const ENFORCE_FSYNC: u64 = 1;
-const PREALLOCATE: u64 = 2;
-const VERIFY_READS: u64 = 4;
-const ROLL_BY_AGE: u64 = 8;
-const EXACT_SIZE: u64 = 16;
+const FLAG_ENFORCE_FSYNC: u64 = 1;
+const FLAG_PREALLOCATE: u64 = 2;
+const FLAG_VERIFY_READS: u64 = 4;
+const FLAG_ROLL_BY_AGE: u64 = 8;
+const FLAG_EXACT_SIZE_RETENTION: u64 = 16;
 
 /// The stored record of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,7 +89,7 @@ pub(crate) struct TopicRecord {
     pub(crate) name: Arc<str>,
     pub(crate) options: Arc<TopicOptions>,
     /// The id of the next consumer group. It never decreases.
-    pub(crate) next_group: u32,
+    pub(crate) next_group_id: u32,
 }
 
 /// The stored record of a partition.
@@ -109,14 +109,14 @@ pub(crate) struct GroupRecord {
 impl Field {
     fn get(self, bytes: &[u8]) -> u64 {
         let mut wide = [0; 8];
-        wide[..self.len].copy_from_slice(&bytes[self.at..self.at + self.len]);
+        wide[..self.len].copy_from_slice(&bytes[self.position..self.position + self.len]);
         u64::from_le_bytes(wide)
     }
 
     fn put(self, bytes: &mut [u8], value: u64) {
         let wide = value.to_le_bytes();
         debug_assert!(wide[self.len..].iter().all(|byte| *byte == 0), "{value} in {self:?}");
-        bytes[self.at..self.at + self.len].copy_from_slice(&wide[..self.len]);
+        bytes[self.position..self.position + self.len].copy_from_slice(&wide[..self.len]);
     }
 }
 
@@ -164,7 +164,7 @@ fn name_and_rest<'a>(
 }
 
 /// Encodes a stream or group record, which consists of a creation time and a name.
-fn encode_named(created_us: u64, name: &str) -> Vec<u8> {
+fn encode_stream_or_group(created_us: u64, name: &str) -> Vec<u8> {
     let mut bytes = vec![0; stream_or_group::LEN];
     stream_or_group::VERSION.put(&mut bytes, u64::from(VERSION));
     stream_or_group::NAME_LEN.put(&mut bytes, name.len() as u64);
@@ -173,7 +173,7 @@ fn encode_named(created_us: u64, name: &str) -> Vec<u8> {
     bytes
 }
 
-fn decode_named(record: &'static str, bytes: &[u8]) -> Result<(u64, Arc<str>), CatalogError> {
+fn decode_stream_or_group(record: &'static str, bytes: &[u8]) -> Result<(u64, Arc<str>), CatalogError> {
     check_fixed_part(record, bytes, stream_or_group::LEN, stream_or_group::RESERVED)?;
     let name_len = stream_or_group::NAME_LEN.get(bytes);
     let (name, rest) = name_and_rest(record, &bytes[stream_or_group::LEN..], name_len)?;
@@ -185,22 +185,22 @@ fn decode_named(record: &'static str, bytes: &[u8]) -> Result<(u64, Arc<str>), C
 
 impl StreamRecord {
     pub(super) fn encode(&self) -> Vec<u8> {
-        encode_named(self.created_us, &self.name)
+        encode_stream_or_group(self.created_us, &self.name)
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        let (created_us, name) = decode_named("stream", bytes)?;
+        let (created_us, name) = decode_stream_or_group("stream", bytes)?;
         Ok(StreamRecord { created_us, name })
     }
 }
 
 impl GroupRecord {
     pub(super) fn encode(&self) -> Vec<u8> {
-        encode_named(self.created_us, &self.name)
+        encode_stream_or_group(self.created_us, &self.name)
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        let (created_us, name) = decode_named("consumer group", bytes)?;
+        let (created_us, name) = decode_stream_or_group("consumer group", bytes)?;
         Ok(GroupRecord { created_us, name })
     }
 }
@@ -219,11 +219,11 @@ impl TopicRecord {
     pub(super) fn encode(&self) -> Vec<u8> {
         let (config, explicit) = (self.options.config(), self.options.explicit());
         let flag = |set: bool, flag: u64| if set { flag } else { 0 };
-        let flags = flag(config.enforce_fsync, ENFORCE_FSYNC)
-            | flag(config.preallocate_segments, PREALLOCATE)
-            | flag(config.verify_reads, VERIFY_READS)
-            | flag(!self.options.legacy().expiry, ROLL_BY_AGE)
-            | flag(!self.options.legacy().size, EXACT_SIZE);
+        let flags = flag(config.enforce_fsync, FLAG_ENFORCE_FSYNC)
+            | flag(config.preallocate_segments, FLAG_PREALLOCATE)
+            | flag(config.verify_reads, FLAG_VERIFY_READS)
+            | flag(!self.options.legacy_retention().expiry, FLAG_ROLL_BY_AGE)
+            | flag(!self.options.legacy_retention().size, FLAG_EXACT_SIZE_RETENTION);
         let mut bytes = vec![0; topic::LEN];
         let mut put = |field: Field, value: u64| field.put(&mut bytes, value);
         put(topic::VERSION, u64::from(VERSION));
@@ -241,7 +241,7 @@ impl TopicRecord {
         let expiry_us = config.message_expiry.map_or(NO_LIMIT, |expiry| expiry.as_micros() as u64);
         put(topic::MESSAGE_EXPIRY_US, expiry_us);
         put(topic::MAX_TOPIC_SIZE, config.max_topic_size.unwrap_or(NO_LIMIT));
-        put(topic::NEXT_GROUP, u64::from(self.next_group));
+        put(topic::NEXT_GROUP_ID, u64::from(self.next_group_id));
         put(topic::EXPLICIT_OPTIONS_LEN, explicit.len() as u64);
         bytes.extend_from_slice(self.name.as_bytes());
         bytes.extend_from_slice(&explicit);
@@ -253,7 +253,7 @@ impl TopicRecord {
         let get = |field: Field| field.get(bytes);
         let damaged = |why: String| CatalogError::damaged(format!("a topic record {why}"));
         let flags = get(topic::FLAGS);
-        if flags & !(ENFORCE_FSYNC | PREALLOCATE | VERIFY_READS | ROLL_BY_AGE | EXACT_SIZE) != 0 {
+        if flags & !(FLAG_ENFORCE_FSYNC | FLAG_PREALLOCATE | FLAG_VERIFY_READS | FLAG_ROLL_BY_AGE | FLAG_EXACT_SIZE_RETENTION) != 0 {
             return Err(damaged(format!("has the flags {flags:#x}")));
         }
         let (name, explicit) = name_and_rest("topic", &bytes[topic::LEN..], get(topic::NAME_LEN))?;
@@ -270,13 +270,13 @@ impl TopicRecord {
         let limit = |field| Some(get(field)).filter(|limit| *limit != NO_LIMIT);
         let log = LogConfig {
             segment_bytes: get(topic::SEGMENT_BYTES),
-            enforce_fsync: flags & ENFORCE_FSYNC != 0,
+            enforce_fsync: flags & FLAG_ENFORCE_FSYNC != 0,
             messages_required_to_save: get(topic::MESSAGES_REQUIRED_TO_SAVE) as u32,
             size_of_messages_required_to_save: get(topic::BYTES_REQUIRED_TO_SAVE),
-            preallocate_segments: flags & PREALLOCATE != 0,
+            preallocate_segments: flags & FLAG_PREALLOCATE != 0,
             flush_after: Duration::from_micros(get(topic::FLUSH_AFTER_US)),
             index_step: get(topic::INDEX_STEP),
-            verify_reads: flags & VERIFY_READS != 0,
+            verify_reads: flags & FLAG_VERIFY_READS != 0,
         };
         let config = TopicConfig {
             compression_algorithm,
@@ -290,15 +290,15 @@ impl TopicRecord {
         }
         let options = TopicOptions::from_stored(config, &explicit)
             .ok_or_else(|| damaged("has unknown options".to_owned()))?
-            .with_legacy(LegacyRetention {
-                expiry: flags & ROLL_BY_AGE == 0,
-                size: flags & EXACT_SIZE == 0,
+            .with_legacy_retention(LegacyRetention {
+                expiry: flags & FLAG_ROLL_BY_AGE == 0,
+                size: flags & FLAG_EXACT_SIZE_RETENTION == 0,
             });
         Ok(TopicRecord {
             created_us: get(topic::CREATED_US),
             name,
             options: Arc::new(options),
-            next_group: get(topic::NEXT_GROUP) as u32,
+            next_group_id: get(topic::NEXT_GROUP_ID) as u32,
         })
     }
 }

@@ -13,14 +13,14 @@ use super::row::Row;
 use super::{CatalogCopy, CatalogError, CatalogModel, row_key};
 use crate::topic::STREAMS_MAX;
 
-const FIRST_INCARNATION: u8 = 1;
-const NEXT_INCARNATION: u8 = 2;
-const STREAM: u8 = 3;
-const TOPIC: u8 = 4;
-const PARTITION: u8 = 5;
-const GROUP: u8 = 6;
+const TAG_FIRST_INCARNATION: u8 = 1;
+const TAG_NEXT_INCARNATION: u8 = 2;
+const TAG_STREAM: u8 = 3;
+const TAG_TOPIC: u8 = 4;
+const TAG_PARTITION: u8 = 5;
+const TAG_GROUP: u8 = 6;
 /// This tag is exchanged only between replicas, and is never written to the bucket.
-const APPLIED_INDEX: u8 = 7;
+const TAG_APPLIED_INDEX: u8 = 7;
 
 impl CatalogCopy {
     /// Returns the partitions and encoded rows to publish to the bucket.
@@ -40,7 +40,7 @@ impl CatalogCopy {
             |why: String| CatalogError::Damaged { path: Path::new(CATALOG_KEY).into(), why };
         let mut model =
             CatalogModel::load(decode(bytes, damaged)?, Arc::default()).map_err(damaged)?;
-        model.directories_created_below = model.next_incarnation;
+        model.dirs_created_below_incarnation = model.next_incarnation;
         Ok(CatalogCopy::from_model(&model))
     }
 }
@@ -51,20 +51,20 @@ pub(super) fn encode(rows: &[Row]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for row in rows {
         let (tag, key, record) = match row {
-            Row::FirstIncarnation(first) => (FIRST_INCARNATION, *first, None),
-            Row::NextIncarnation(next) => (NEXT_INCARNATION, *next, None),
-            Row::AppliedIndex(index) => (APPLIED_INDEX, *index, None),
+            Row::FirstIncarnation(first) => (TAG_FIRST_INCARNATION, *first, None),
+            Row::NextIncarnation(next) => (TAG_NEXT_INCARNATION, *next, None),
+            Row::AppliedIndex(index) => (TAG_APPLIED_INDEX, *index, None),
             Row::Stream { id, record } => {
-                (STREAM, (*id).into(), record.as_ref().map(StreamRecord::encode))
+                (TAG_STREAM, (*id).into(), record.as_ref().map(StreamRecord::encode))
             }
             Row::Topic { stream, id, record } => {
-                (TOPIC, row_key::topic(*stream, *id).into(), record.as_ref().map(TopicRecord::encode))
+                (TAG_TOPIC, row_key::pack_topic(*stream, *id).into(), record.as_ref().map(TopicRecord::encode))
             }
             Row::Partition { id, record } => {
-                (PARTITION, row_key::partition(*id), record.map(|record| record.encode().to_vec()))
+                (TAG_PARTITION, row_key::pack_partition(*id), record.map(|record| record.encode().to_vec()))
             }
             Row::Group { stream, topic, id, record } => {
-                (GROUP, row_key::group(*stream, *topic, *id), record.as_ref().map(GroupRecord::encode))
+                (TAG_GROUP, row_key::pack_group(*stream, *topic, *id), record.as_ref().map(GroupRecord::encode))
             }
             _ => continue,
         };
@@ -88,26 +88,26 @@ pub(super) fn decode(
             split_first_row(bytes).ok_or_else(|| damaged("a row is cut off".into()))?;
         let record = Some(record).filter(|record| !record.is_empty());
         rows.push(match tag {
-            FIRST_INCARNATION => Row::FirstIncarnation(key),
-            NEXT_INCARNATION => Row::NextIncarnation(key),
-            APPLIED_INDEX => Row::AppliedIndex(key),
-            STREAM if key >= u64::from(STREAMS_MAX) => {
+            TAG_FIRST_INCARNATION => Row::FirstIncarnation(key),
+            TAG_NEXT_INCARNATION => Row::NextIncarnation(key),
+            TAG_APPLIED_INDEX => Row::AppliedIndex(key),
+            TAG_STREAM if key >= u64::from(STREAMS_MAX) => {
                 return Err(damaged(format!("a stream has the id {key}")));
             }
-            STREAM => Row::Stream {
+            TAG_STREAM => Row::Stream {
                 id: key as u32,
                 record: record.map(StreamRecord::decode).transpose()?,
             },
-            TOPIC => {
-                let (stream, id) = row_key::topic_ids(key as u32);
+            TAG_TOPIC => {
+                let (stream, id) = row_key::unpack_topic(key as u32);
                 Row::Topic { stream, id, record: record.map(TopicRecord::decode).transpose()? }
             }
-            PARTITION => {
+            TAG_PARTITION => {
                 let record = record.map(PartitionRecord::decode).transpose()?;
-                Row::Partition { id: row_key::partition_id(key), record }
+                Row::Partition { id: row_key::unpack_partition(key), record }
             }
-            GROUP => {
-                let (stream, topic, id) = row_key::group_ids(key);
+            TAG_GROUP => {
+                let (stream, topic, id) = row_key::unpack_group(key);
                 Row::Group {
                     stream,
                     topic,
@@ -124,14 +124,14 @@ pub(super) fn decode(
 /// True if `ours` has every stream, topic, partition and group of `theirs`, unchanged.
 pub(super) fn includes_all_items(ours: &[u8], theirs: &[u8]) -> bool {
     let ours: HashSet<_> = encoded_rows(ours).collect();
-    let mut items = encoded_rows(theirs).filter(|(tag, ..)| (STREAM..=GROUP).contains(tag));
+    let mut items = encoded_rows(theirs).filter(|(tag, ..)| (TAG_STREAM..=TAG_GROUP).contains(tag));
     items.all(|row| ours.contains(&row))
 }
 
 /// Returns the first incarnation in `rows`, which identifies the original catalog that they descend
 /// from.
 pub(super) fn first_incarnation(rows: &[u8]) -> Option<u64> {
-    encoded_rows(rows).find(|(tag, ..)| *tag == FIRST_INCARNATION).map(|(_, first, _)| first)
+    encoded_rows(rows).find(|(tag, ..)| *tag == TAG_FIRST_INCARNATION).map(|(_, first, _)| first)
 }
 
 fn encoded_rows(bytes: &[u8]) -> impl Iterator<Item = (u8, u64, &[u8])> {

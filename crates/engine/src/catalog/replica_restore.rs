@@ -13,15 +13,15 @@ use crate::data_dir::DirContents;
 
 /// What remains on the replica's own disk. An export has no rows that describe local files, so a
 /// restore rebuilds those rows from this state.
-pub(crate) struct SurvivingState<'a> {
+pub(crate) struct SurvivingLocalState<'a> {
     /// The partition directories that are not empty, sorted by id.
     pub(crate) directories: &'a [(PartitionId, DirContents)],
     /// Earlier exports and planned changes, as encoded rows.
-    pub(crate) history: &'a [&'a [u8]],
+    pub(crate) encoded_row_history: &'a [&'a [u8]],
     pub(crate) journal_count: u32,
     pub(crate) saved_bucket_catalog: Option<SavedCatalog>,
     /// The previous catalog's record of who owns the bucket, if that catalog is readable.
-    pub(crate) claim: Option<OwnerClaim>,
+    pub(crate) bucket_claim: Option<OwnerClaim>,
 }
 
 impl CatalogModel {
@@ -29,14 +29,14 @@ impl CatalogModel {
     pub(crate) fn restore(
         path: &Path,
         export: &[u8],
-        surviving: SurvivingState<'_>,
+        surviving: SurvivingLocalState<'_>,
     ) -> Result<(), CatalogError> {
-        let SurvivingState { directories, history, journal_count, saved_bucket_catalog, claim } =
+        let SurvivingLocalState { directories, encoded_row_history: history, journal_count, saved_bucket_catalog, bucket_claim: claim } =
             surviving;
         let decode = |bytes| remote_encoding::decode(bytes, CatalogError::damaged);
         let model =
             CatalogModel::load(decode(export)?, Arc::default()).map_err(CatalogError::damaged)?;
-        let (live, mut rows, mut known) = (model.incarnations(), model.rows(), HashSet::new());
+        let (live, mut rows, mut known) = (model.partitions_by_incarnation(), model.rows(), HashSet::new());
         rows.extend([
             Row::DirectoriesCreatedBelow(model.next_incarnation),
             Row::JournalCount(journal_count),
@@ -69,12 +69,12 @@ impl CatalogModel {
         if let Some(SavedCatalog { catalog, .. }) = saved_bucket_catalog {
             let RemoteCatalog { owner, sequence, generation, .. } = catalog;
             let is_fenced = claim.is_some_and(|claim| claim.is_fenced);
-            rows.push(Row::Claim(OwnerClaim { owner, sequence, generation, is_fenced }));
+            rows.push(Row::BucketClaim(OwnerClaim { owner, sequence, generation, is_fenced }));
             let listed = catalog.partitions.iter().map(|it| it.incarnation);
             let ended = listed.filter(|it| known.contains(it)).chain(catalog.ended);
             rows.extend(ended.filter(has_ended).map(|it| Row::BucketTombstone(it, true)));
         } else {
-            rows.extend(claim.map(Row::Claim));
+            rows.extend(claim.map(Row::BucketClaim));
         }
         store::create(path, &rows)
     }

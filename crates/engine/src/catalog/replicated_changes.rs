@@ -11,30 +11,30 @@ use super::{CatalogError, CatalogModel, ChangeError, ChangePlan, EndedIncarnatio
 impl CatalogModel {
     /// Encodes `plan` for the replicas. The first row is the log index at which it was planned.
     pub(crate) fn encode_proposal(&self, plan: &ChangePlan) -> Vec<u8> {
-        let base = remote_encoding::encode(&[Row::AppliedIndex(self.applied_index.unwrap_or(0))]);
+        let base = remote_encoding::encode(&[Row::AppliedIndex(self.applied_log_index.unwrap_or(0))]);
         [base, remote_encoding::encode(&plan.rows)].concat()
     }
 
     /// Encodes the rows that are the same on all replicas.
     pub(crate) fn export(&self) -> Vec<u8> {
         let mut rows = self.rows();
-        rows.extend(self.applied_index.is_none().then_some(Row::AppliedIndex(0)));
+        rows.extend(self.applied_log_index.is_none().then_some(Row::AppliedIndex(0)));
         remote_encoding::encode(&rows)
     }
 
     /// Returns the plan for rows from [`CatalogModel::encode_proposal`] at `index` of the log. The
     /// plan is empty if they were already applied.
-    pub(crate) fn plan_proposed(
+    pub(crate) fn plan_from_proposal(
         &self,
         index: u64,
         bytes: &[u8],
     ) -> Result<ChangePlan, ChangeError> {
-        if self.applied_index >= Some(index) {
+        if self.applied_log_index >= Some(index) {
             return Ok(ChangePlan::default());
         }
         let mut rows = remote_encoding::decode(bytes, CatalogError::damaged)?;
         match rows.first_mut() {
-            Some(Row::AppliedIndex(base)) if self.applied_index == Some(*base) => *base = index,
+            Some(Row::AppliedIndex(base)) if self.applied_log_index == Some(*base) => *base = index,
             _ => return Err(ChangeError::Outdated),
         }
         let ended = rows.iter().filter_map(|row| match row {
@@ -44,7 +44,7 @@ impl CatalogModel {
             _ => None,
         });
         let ended = ended.collect();
-        Ok(self.replicated_plan(rows, ended))
+        Ok(self.plan_from_replicated_rows(rows, ended))
     }
 
     /// The plan that makes this catalog equal to an exported one.
@@ -53,7 +53,7 @@ impl CatalogModel {
         let target =
             CatalogModel::load(imported.clone(), Arc::default()).map_err(CatalogError::damaged)?;
         let incarnations = self
-            .entries()
+            .partition_entries()
             .into_iter()
             .map(|it| EndedIncarnation { id: it.id, incarnation: it.incarnation });
         let ended = incarnations
@@ -69,20 +69,20 @@ impl CatalogModel {
             }
             _ => None,
         });
-        Ok(self.replicated_plan(removals.chain(imported).collect(), ended.collect()))
+        Ok(self.plan_from_replicated_rows(removals.chain(imported).collect(), ended.collect()))
     }
 
-    fn replicated_plan(&self, mut rows: Vec<Row>, ended: Vec<EndedIncarnation>) -> ChangePlan {
+    fn plan_from_replicated_rows(&self, mut rows: Vec<Row>, ended: Vec<EndedIncarnation>) -> ChangePlan {
         // Incarnations from another node may be lower than the next incarnation that this node
         // would issue.
         let lowest = self.new_incarnations(&rows).map(|(_, incarnation)| incarnation).min();
         rows.extend(
             lowest
-                .filter(|lowest| *lowest < self.directories_created_below)
+                .filter(|lowest| *lowest < self.dirs_created_below_incarnation)
                 .map(Row::DirectoriesCreatedBelow),
         );
         rows.extend(ended.iter().copied().map(Row::DirectoryTombstone));
-        ChangePlan { rows, ended, ..ChangePlan::default() }
+        ChangePlan { rows, ended_incarnations: ended, ..ChangePlan::default() }
     }
 
     /// Returns the partitions that get a new incarnation in `rows`, each with that incarnation.
@@ -99,7 +99,7 @@ impl CatalogModel {
 /// are known only after its rows are applied to the model.
 pub(crate) struct AffectedItems {
     created_partitions: Vec<PartitionId>,
-    topics: BTreeSet<(u32, u32)>,
+    changed_topic_ids: BTreeSet<(u32, u32)>,
 }
 
 impl ChangePlan {
@@ -118,8 +118,8 @@ impl ChangePlan {
             }
             _ => None,
         });
-        let affected = AffectedItems { created_partitions, topics: topics.collect() };
-        let mut plan = self.with_pending_directories(model, false);
+        let affected = AffectedItems { created_partitions, changed_topic_ids: topics.collect() };
+        let mut plan = self.with_lazy_directory_rows(model, false);
         plan.rows.extend(
             incarnations
                 .into_iter()
@@ -133,17 +133,17 @@ impl ChangePlan {
 impl AffectedItems {
     /// Adds to `plan` the partitions to open and to notify. `model` must already include the plan's
     /// rows.
-    pub(crate) fn complete_plan(self, model: &CatalogModel, plan: &mut ChangePlan) {
-        plan.created = self.created_partitions.iter().filter_map(|id| model.entry(*id)).collect();
+    pub(crate) fn add_to_plan(self, model: &CatalogModel, plan: &mut ChangePlan) {
+        plan.created_partitions = self.created_partitions.iter().filter_map(|id| model.partition_entry(*id)).collect();
         let created_partitions: HashSet<_> = self.created_partitions.into_iter().collect();
-        for (stream, id) in self.topics {
+        for (stream, id) in self.changed_topic_ids {
             let Some(topic) = model.streams.get(stream).and_then(|it| it.topics.get(id)) else {
                 continue;
             };
             let kept = topic
-                .entries(stream, id, 0)
+                .partition_entries(stream, id, 0)
                 .filter(|entry| !created_partitions.contains(&entry.id));
-            plan.topic_updates.extend(kept.map(|entry| (entry.id, entry.topic_state)));
+            plan.retention_and_group_updates.extend(kept.map(|entry| (entry.id, entry.retention_and_groups)));
         }
     }
 }

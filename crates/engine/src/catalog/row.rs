@@ -50,5 +50,5 @@ pub(crate) enum Row {
     /// [`Row::BucketTombstone`] for the incarnation removes it.
     GracePeriodStart(u64, u64),
     /// The ownership claim that was last published to the bucket.
-    Claim(OwnerClaim),
+    BucketClaim(OwnerClaim),
 }

@@ -9,36 +9,36 @@ const TOPIC_BITS: u32 = 12;
 const PARTITION_BITS: u32 = 20;
 
 /// `stream << 12 | topic`.
-pub(super) fn topic(stream: u32, topic: u32) -> u32 {
+pub(super) fn pack_topic(stream: u32, topic: u32) -> u32 {
     stream << TOPIC_BITS | topic
 }
 
 /// Unpacks a topic's key into the stream and topic ids.
-pub(super) fn topic_ids(key: u32) -> (u32, u32) {
+pub(super) fn unpack_topic(key: u32) -> (u32, u32) {
     (key >> TOPIC_BITS, key & ((1 << TOPIC_BITS) - 1))
 }
 
 /// `stream << 32 | topic << 20 | partition`.
-pub(super) fn partition(id: PartitionId) -> u64 {
-    u64::from(topic(id.stream, id.topic)) << PARTITION_BITS | u64::from(id.partition)
+pub(super) fn pack_partition(id: PartitionId) -> u64 {
+    u64::from(pack_topic(id.stream, id.topic)) << PARTITION_BITS | u64::from(id.partition)
 }
 
 /// Unpacks a partition's key.
-pub(super) fn partition_id(key: u64) -> PartitionId {
+pub(super) fn unpack_partition(key: u64) -> PartitionId {
     // A valid key has 52 bits, and higher bits are ignored. Loading the model detects an invalid
     // key by counting each topic's partitions.
-    let (stream, topic) = topic_ids((key >> PARTITION_BITS) as u32);
+    let (stream, topic) = unpack_topic((key >> PARTITION_BITS) as u32);
     PartitionId { stream, topic, partition: (key & ((1 << PARTITION_BITS) - 1)) as u32 }
 }
 
 /// `stream << 44 | topic << 32 | group`.
-pub(super) fn group(stream: u32, topic_id: u32, group: u32) -> u64 {
-    u64::from(topic(stream, topic_id)) << 32 | u64::from(group)
+pub(super) fn pack_group(stream: u32, topic_id: u32, group: u32) -> u64 {
+    u64::from(pack_topic(stream, topic_id)) << 32 | u64::from(group)
 }
 
 /// Unpacks a group's key into the stream, topic and group ids.
-pub(super) fn group_ids(key: u64) -> (u32, u32, u32) {
-    let (stream, topic) = topic_ids((key >> 32) as u32);
+pub(super) fn unpack_group(key: u64) -> (u32, u32, u32) {
+    let (stream, topic) = unpack_topic((key >> 32) as u32);
     (stream, topic, key as u32)
 }
 
@@ -53,11 +53,11 @@ mod tests {
             PartitionId::new(1, 2, 3),
             PartitionId::new(1_048_575, 4_095, 999_999),
         ] {
-            assert_eq!(partition_id(partition(id)), id);
-            assert_eq!(topic_ids(topic(id.stream, id.topic)), (id.stream, id.topic));
+            assert_eq!(unpack_partition(pack_partition(id)), id);
+            assert_eq!(unpack_topic(pack_topic(id.stream, id.topic)), (id.stream, id.topic));
             let ids = (id.stream, id.topic, u32::MAX);
-            assert_eq!(group_ids(group(ids.0, ids.1, ids.2)), ids);
+            assert_eq!(unpack_group(pack_group(ids.0, ids.1, ids.2)), ids);
         }
-        assert_eq!(partition(PartitionId::new(1, 2, 3)), 0x1_0020_0003);
+        assert_eq!(pack_partition(PartitionId::new(1, 2, 3)), 0x1_0020_0003);
     }
 }

@@ -25,10 +25,10 @@ impl CatalogCopy {
                     | Row::AppliedIndex(_)
                     | Row::BucketTombstone(..)
                     | Row::GracePeriodStart(..)
-                    | Row::Claim(_)
+                    | Row::BucketClaim(_)
             )
         });
-        CatalogCopy { rows, partitions: model.entries() }
+        CatalogCopy { rows, partitions: model.partition_entries() }
     }
 
     /// Creates the catalog file `path`, atomically and durably.

@@ -32,7 +32,7 @@ const VERSION: u64 = 5;
 /// The version of a catalog that has journals or pending directories, but is not replicated.
 const VERSION_JOURNALED: u64 = 4;
 /// The version of a catalog that has no journals and no pending directories, and is not replicated.
-const VERSION_PLAIN: u64 = 3;
+const VERSION_UNJOURNALED: u64 = 3;
 /// The oldest readable version. It has no tombstones, and its first change upgrades it.
 const VERSION_MIN: u64 = 2;
 /// The size of the database's page cache.
@@ -55,16 +55,16 @@ const PENDING_DIRECTORIES: TableDefinition<'_, u64, ()> = TableDefinition::new("
 /// releases ignore it.
 const BUCKET_TOMBSTONES: TableDefinition<'_, u64, ()> = TableDefinition::new("tier_ended");
 /// See [`Row::GracePeriodStart`]. Only a tiered directory has this table.
-const GRACE_PERIOD_STARTS: TableDefinition<'_, u64, u64> = TableDefinition::new("tier_ended_since");
-/// The keys of the fields of [`Row::Claim`]. Only a tiered directory has them.
-const META_CLAIM: [&str; 4] = ["tier_owner", "tier_sequence", "tier_generation", "tier_fenced"];
+const DELETION_GRACE_PERIOD_STARTS: TableDefinition<'_, u64, u64> = TableDefinition::new("tier_ended_since");
+/// The keys of the fields of [`Row::BucketClaim`]. Only a tiered directory has them.
+const META_BUCKET_CLAIM_KEYS: [&str; 4] = ["tier_owner", "tier_sequence", "tier_generation", "tier_fenced"];
 
 /// See [`Row::JournalCount`]. Absent if the count is 0.
-const META_JOURNALS: &str = "journals";
+const META_JOURNAL_COUNT: &str = "journals";
 /// See [`Row::AppliedIndex`]. Only version 5 has it.
-const META_APPLIED: &str = "applied";
+const META_APPLIED_INDEX: &str = "applied";
 /// See [`Row::DirectoriesCreatedBelow`].
-const META_CREATED_BELOW: &str = "created_below";
+const META_DIRECTORIES_CREATED_BELOW: &str = "created_below";
 const META_VERSION: &str = "version";
 /// The first incarnation that this catalog issued. Directories with a lower incarnation belong to
 /// another catalog.
@@ -95,7 +95,7 @@ impl CatalogStore {
         // created.
         match fs::symlink_metadata(path) {
             Ok(meta) if meta.is_file() => {}
-            Ok(_) => return Err(damaged(path, "it is not a regular file")),
+            Ok(_) => return Err(damaged_error(path, "it is not a regular file")),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 create(path, &empty_catalog_rows(now_us))?;
             }
@@ -108,7 +108,7 @@ impl CatalogStore {
                 open_memory_copy(path)
             }
             CatalogError::Io(error) if error.is_full() => {
-                disk_reserve::release(path);
+                disk_reserve::release_space_if_disk_full(path);
                 open(path)
             }
             error => Err(error),
@@ -121,7 +121,7 @@ impl CatalogStore {
         };
         store.check_version(&database)?;
         store.database.replace(Some(database));
-        disk_reserve::reserve(path);
+        disk_reserve::reserve_disk_space(path);
         Ok(store)
     }
 
@@ -137,7 +137,7 @@ impl CatalogStore {
                 known: VERSION as u32,
             }),
             Some(found @ 1..VERSION_MIN) => Err(CatalogError::Older { found: found as u32 }),
-            found => Err(self.damaged(format!("its version is {found:?}"))),
+            found => Err(self.damaged_error(format!("its version is {found:?}"))),
         }
     }
 
@@ -151,15 +151,15 @@ impl CatalogStore {
         let number = |key| {
             let value =
                 meta.get(key).map_err(|e| self.convert_error(e))?.map(|value| value.value());
-            value.ok_or_else(|| self.damaged(format!("it has no {key}")))
+            value.ok_or_else(|| self.damaged_error(format!("it has no {key}")))
         };
         let (first, next) = (number(META_FIRST_INCARNATION)?, number(META_NEXT_INCARNATION)?);
         if first > next {
-            return Err(self.damaged(format!("its next incarnation, {next}, is before {first}")));
+            return Err(self.damaged_error(format!("its next incarnation, {next}, is before {first}")));
         }
         rows.extend([Row::FirstIncarnation(first), Row::NextIncarnation(next)]);
 
-        let created = meta.get(META_CREATED_BELOW).map_err(|e| self.convert_error(e))?;
+        let created = meta.get(META_DIRECTORIES_CREATED_BELOW).map_err(|e| self.convert_error(e))?;
         rows.extend(created.map(|below| Row::DirectoriesCreatedBelow(below.value())));
         if number(META_VERSION)? > VERSION_MIN {
             let deleted =
@@ -167,18 +167,18 @@ impl CatalogStore {
             for row in deleted.iter().map_err(|e| self.convert_error(e))? {
                 let (partition, incarnation) = row.map_err(|e| self.convert_error(e))?.0.value();
                 rows.push(Row::DirectoryTombstone(EndedIncarnation {
-                    id: row_key::partition_id(partition),
+                    id: row_key::unpack_partition(partition),
                     incarnation,
                 }));
             }
         }
         if number(META_VERSION)? > VERSION_JOURNALED {
-            rows.push(Row::AppliedIndex(number(META_APPLIED)?));
+            rows.push(Row::AppliedIndex(number(META_APPLIED_INDEX)?));
         }
-        if number(META_VERSION)? > VERSION_PLAIN {
-            if let Some(count) = meta.get(META_JOURNALS).map_err(|e| self.convert_error(e))? {
+        if number(META_VERSION)? > VERSION_UNJOURNALED {
+            if let Some(count) = meta.get(META_JOURNAL_COUNT).map_err(|e| self.convert_error(e))? {
                 let count = u16::try_from(count.value());
-                let count = count.map_err(|_| self.damaged("it has too many journals".into()))?;
+                let count = count.map_err(|_| self.damaged_error("it has too many journals".into()))?;
                 rows.push(Row::JournalCount(count.into()));
             }
             let pending_directories =
@@ -190,10 +190,10 @@ impl CatalogStore {
                 ));
             }
         }
-        if meta.get(META_CLAIM[0]).map_err(|e| self.convert_error(e))?.is_some() {
-            let [owner, sequence, generation, fenced] = META_CLAIM.map(number);
+        if meta.get(META_BUCKET_CLAIM_KEYS[0]).map_err(|e| self.convert_error(e))?.is_some() {
+            let [owner, sequence, generation, fenced] = META_BUCKET_CLAIM_KEYS.map(number);
             let (owner, sequence, generation) = (owner?, sequence?, generation?);
-            rows.push(Row::Claim(OwnerClaim {
+            rows.push(Row::BucketClaim(OwnerClaim {
                 owner,
                 sequence,
                 generation,
@@ -215,7 +215,7 @@ impl CatalogStore {
                 }
             }
         }
-        match read.open_table(GRACE_PERIOD_STARTS) {
+        match read.open_table(DELETION_GRACE_PERIOD_STARTS) {
             Err(TableError::TableDoesNotExist(_)) => {}
             since => {
                 for row in since
@@ -231,28 +231,28 @@ impl CatalogStore {
         let streams = read.open_table(STREAMS).map_err(|e| self.convert_error(e))?;
         for row in streams.iter().map_err(|e| self.convert_error(e))? {
             let (id, record) = row.map_err(|e| self.convert_error(e))?;
-            let record = StreamRecord::decode(record.value()).map_err(|e| self.add_path(e))?;
+            let record = StreamRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
             rows.push(Row::Stream { id: id.value(), record: Some(record) });
         }
         let topics = read.open_table(TOPICS).map_err(|e| self.convert_error(e))?;
         for row in topics.iter().map_err(|e| self.convert_error(e))? {
             let (topic, record) = row.map_err(|e| self.convert_error(e))?;
-            let (stream, id) = row_key::topic_ids(topic.value());
-            let record = TopicRecord::decode(record.value()).map_err(|e| self.add_path(e))?;
+            let (stream, id) = row_key::unpack_topic(topic.value());
+            let record = TopicRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
             rows.push(Row::Topic { stream, id, record: Some(record) });
         }
         let partitions = read.open_table(PARTITIONS).map_err(|e| self.convert_error(e))?;
         for row in partitions.iter().map_err(|e| self.convert_error(e))? {
             let (partition, record) = row.map_err(|e| self.convert_error(e))?;
-            let record = PartitionRecord::decode(record.value()).map_err(|e| self.add_path(e))?;
-            let id = row_key::partition_id(partition.value());
+            let record = PartitionRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
+            let id = row_key::unpack_partition(partition.value());
             rows.push(Row::Partition { id, record: Some(record) });
         }
         let groups = read.open_table(GROUPS).map_err(|e| self.convert_error(e))?;
         for row in groups.iter().map_err(|e| self.convert_error(e))? {
             let (group, record) = row.map_err(|e| self.convert_error(e))?;
-            let (stream, topic, id) = row_key::group_ids(group.value());
-            let record = GroupRecord::decode(record.value()).map_err(|e| self.add_path(e))?;
+            let (stream, topic, id) = row_key::unpack_group(group.value());
+            let record = GroupRecord::decode(record.value()).map_err(|e| self.add_path_to_error(e))?;
             rows.push(Row::Group { stream, topic, id, record: Some(record) });
         }
         Ok(rows)
@@ -269,9 +269,9 @@ impl CatalogStore {
         all_rows: impl Fn() -> Vec<Row>,
     ) -> Result<(), CatalogError> {
         if rows.iter().any(|row| {
-            matches!(row, Row::DirectoryTombstone(_) | Row::Claim(_) | Row::GracePeriodStart(..))
+            matches!(row, Row::DirectoryTombstone(_) | Row::BucketClaim(_) | Row::GracePeriodStart(..))
         }) {
-            disk_reserve::release(&self.path);
+            disk_reserve::release_space_if_disk_full(&self.path);
         }
         // Take the database out, and put it back only on success, so that a panic also forces a
         // rewrite.
@@ -282,12 +282,12 @@ impl CatalogStore {
         let changed = commit_rows(&database, rows);
         if let Err(error) = &changed {
             drop(database);
-            self.events.catalog_failed(&self.path, error);
+            self.events.log_catalog_change_failed(&self.path, error);
             self.database.replace(self.rewrite_file(&all_rows()).ok());
         } else {
             self.database.replace(Some(database));
         }
-        disk_reserve::reserve(&self.path);
+        disk_reserve::reserve_disk_space(&self.path);
         changed.map_err(|error| self.convert_error(error))
     }
 
@@ -295,8 +295,8 @@ impl CatalogStore {
     fn rewrite_file(&self, rows: &[Row]) -> Result<Database, CatalogError> {
         let rewritten = create(&self.path, rows).and_then(|()| open(&self.path));
         match &rewritten {
-            Ok(_) => self.events.catalog_renewed(&self.path),
-            Err(error) => self.events.catalog_not_renewed(&self.path, error),
+            Ok(_) => self.events.log_catalog_rewritten(&self.path),
+            Err(error) => self.events.log_catalog_rewrite_failed(&self.path, error),
         }
         rewritten
     }
@@ -305,14 +305,14 @@ impl CatalogStore {
         convert_error(&self.path, error)
     }
 
-    fn damaged(&self, why: String) -> CatalogError {
+    fn damaged_error(&self, why: String) -> CatalogError {
         CatalogError::Damaged { path: self.path.clone(), why }
     }
 
     /// Adds the catalog's path to an error from decoding a record.
-    fn add_path(&self, error: CatalogError) -> CatalogError {
+    fn add_path_to_error(&self, error: CatalogError) -> CatalogError {
         match error {
-            CatalogError::Damaged { why, .. } => self.damaged(why),
+            CatalogError::Damaged { why, .. } => self.damaged_error(why),
             other => other,
         }
     }
@@ -337,8 +337,8 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
     let mut partitions = write.open_table(PARTITIONS)?;
     let mut groups = write.open_table(GROUPS)?;
     let mut deleted = write.open_table(DIRECTORY_TOMBSTONES)?;
-    let tombstone = |ended: &EndedIncarnation| (row_key::partition(ended.id), ended.incarnation);
-    let was_plain = meta.get(META_VERSION)?.is_none_or(|found| found.value() <= VERSION_PLAIN);
+    let tombstone = |ended: &EndedIncarnation| (row_key::pack_partition(ended.id), ended.incarnation);
+    let was_plain = meta.get(META_VERSION)?.is_none_or(|found| found.value() <= VERSION_UNJOURNALED);
     let is_newer = |row: &Row| {
         matches!(
             row,
@@ -350,8 +350,8 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
         if is_plain { None } else { Some(write.open_table(PENDING_DIRECTORIES)?) };
     for row in rows {
         match row {
-            Row::JournalCount(0) => drop(meta.remove(META_JOURNALS)?),
-            Row::JournalCount(count) => drop(meta.insert(META_JOURNALS, u64::from(*count))?),
+            Row::JournalCount(0) => drop(meta.remove(META_JOURNAL_COUNT)?),
+            Row::JournalCount(count) => drop(meta.insert(META_JOURNAL_COUNT, u64::from(*count))?),
             Row::DirectoryPending(incarnation, is_pending) => match &mut pending_directories {
                 Some(pending_directories) if *is_pending => {
                     drop(pending_directories.insert(incarnation, ())?)
@@ -359,22 +359,22 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
                 Some(pending_directories) => drop(pending_directories.remove(incarnation)?),
                 None => {}
             },
-            Row::AppliedIndex(index) => drop(meta.insert(META_APPLIED, index)?),
+            Row::AppliedIndex(index) => drop(meta.insert(META_APPLIED_INDEX, index)?),
             Row::FirstIncarnation(first) => drop(meta.insert(META_FIRST_INCARNATION, first)?),
             Row::NextIncarnation(next) => drop(meta.insert(META_NEXT_INCARNATION, next)?),
-            Row::DirectoriesCreatedBelow(below) => drop(meta.insert(META_CREATED_BELOW, below)?),
+            Row::DirectoriesCreatedBelow(below) => drop(meta.insert(META_DIRECTORIES_CREATED_BELOW, below)?),
             Row::BucketTombstone(incarnation, is_ended) => {
-                write.open_table(GRACE_PERIOD_STARTS)?.remove(incarnation)?;
+                write.open_table(DELETION_GRACE_PERIOD_STARTS)?.remove(incarnation)?;
                 let mut ended = write.open_table(BUCKET_TOMBSTONES)?;
                 if *is_ended { ended.insert(incarnation, ()) } else { ended.remove(incarnation) }?;
             }
             Row::GracePeriodStart(incarnation, us) => {
-                write.open_table(GRACE_PERIOD_STARTS)?.insert(incarnation, us)?;
+                write.open_table(DELETION_GRACE_PERIOD_STARTS)?.insert(incarnation, us)?;
             }
-            Row::Claim(claim) => {
+            Row::BucketClaim(claim) => {
                 let values =
                     [claim.owner, claim.sequence, claim.generation, claim.is_fenced.into()];
-                for (key, value) in META_CLAIM.into_iter().zip(values) {
+                for (key, value) in META_BUCKET_CLAIM_KEYS.into_iter().zip(values) {
                     meta.insert(key, value)?;
                 }
             }
@@ -385,31 +385,31 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
                 streams.insert(id, &record.encode()[..])?;
             }
             Row::Topic { stream, id, record: None } => {
-                topics.remove(row_key::topic(*stream, *id))?;
+                topics.remove(row_key::pack_topic(*stream, *id))?;
             }
             Row::Topic { stream, id, record: Some(record) } => {
-                topics.insert(row_key::topic(*stream, *id), &record.encode()[..])?;
+                topics.insert(row_key::pack_topic(*stream, *id), &record.encode()[..])?;
             }
             Row::Partition { id, record: None } => {
-                partitions.remove(row_key::partition(*id))?;
+                partitions.remove(row_key::pack_partition(*id))?;
             }
             Row::Partition { id, record: Some(record) } => {
-                partitions.insert(row_key::partition(*id), &record.encode()[..])?;
+                partitions.insert(row_key::pack_partition(*id), &record.encode()[..])?;
             }
             Row::Group { stream, topic, id, record: None } => {
-                groups.remove(row_key::group(*stream, *topic, *id))?;
+                groups.remove(row_key::pack_group(*stream, *topic, *id))?;
             }
             Row::Group { stream, topic, id, record: Some(record) } => {
-                groups.insert(row_key::group(*stream, *topic, *id), &record.encode()[..])?;
+                groups.insert(row_key::pack_group(*stream, *topic, *id), &record.encode()[..])?;
             }
         }
     }
     // Store the lowest version that can represent the contents. An older release then refuses the
     // catalog only if it contains data that the older release would ignore.
-    let mut version = VERSION_PLAIN;
+    let mut version = VERSION_UNJOURNALED;
     if let Some(pending_directories) = pending_directories {
-        match pending_directories.first()?.is_some() || meta.get(META_JOURNALS)?.is_some() {
-            _ if meta.get(META_APPLIED)?.is_some() => version = VERSION,
+        match pending_directories.first()?.is_some() || meta.get(META_JOURNAL_COUNT)?.is_some() {
+            _ if meta.get(META_APPLIED_INDEX)?.is_some() => version = VERSION,
             true => version = VERSION_JOURNALED,
             false => drop(write.delete_table(pending_directories)?),
         }
@@ -418,7 +418,7 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
     Ok(())
 }
 
-fn damaged(path: &Path, why: &str) -> CatalogError {
+fn damaged_error(path: &Path, why: &str) -> CatalogError {
     CatalogError::Damaged { path: path.to_owned(), why: why.to_owned() }
 }
 
@@ -427,12 +427,12 @@ impl Drop for CatalogStore {
     /// free the space preallocated after its end.
     fn drop(&mut self) {
         if self.database.take().is_some() {
-            disk_reserve::reserve(&self.path);
+            disk_reserve::reserve_disk_space(&self.path);
         }
     }
 }
 
-fn builder() -> Builder {
+fn database_builder() -> Builder {
     let mut builder = Builder::new();
     builder.set_cache_size(CACHE_BYTES);
     builder
@@ -441,7 +441,7 @@ fn builder() -> Builder {
 fn open(path: &Path) -> Result<Database, CatalogError> {
     // The integrity check reads the whole file. Without it, a corrupted file would be trusted, and
     // the database might panic later.
-    let opened = builder().set_check_integrity_on_open(true).open(path);
+    let opened = database_builder().set_check_integrity_on_open(true).open(path);
     opened.map_err(|error| convert_error(path, error))
 }
 
@@ -451,7 +451,7 @@ fn open_memory_copy(path: &Path) -> Result<Database, CatalogError> {
     let memory = InMemoryBackend::new();
     let copied = memory.set_len(bytes.len() as u64).and_then(|()| memory.write(0, &bytes));
     copied.map_err(|why| IoError::other(IoOp::Read, path, why))?;
-    let opened = builder().set_check_integrity_on_open(true).create_with_backend(memory);
+    let opened = database_builder().set_check_integrity_on_open(true).create_with_backend(memory);
     opened.map_err(|error| convert_error(path, error))
 }
 
@@ -480,7 +480,7 @@ fn empty_catalog_rows(now_us: u64) -> [Row; 3] {
 }
 
 fn write_new_database(path: &Path, rows: &[Row]) -> Result<(), redb::Error> {
-    let database = builder().create(path)?;
+    let database = database_builder().create(path)?;
     let write = database.begin_write()?;
     put_rows(&write, rows)?;
     write.commit()?;

@@ -12,12 +12,12 @@ fn open(path: &Path) -> Result<CatalogHandle, CatalogError> {
 }
 
 /// Makes a change on the catalog's thread and waits for it.
-fn change<T: Send + 'static>(
+fn commit_change<T: Send + 'static>(
     catalog: &CatalogHandle,
     plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
 ) -> Result<(T, ChangePlan), ChangeError> {
     let (done, receiver) = mpsc::channel();
-    catalog.submit(move |writer| drop(done.send(writer.change(plan)))).unwrap();
+    catalog.submit(move |writer| drop(done.send(writer.commit_change(plan)))).unwrap();
     receiver.recv().unwrap()
 }
 
@@ -27,15 +27,15 @@ fn create_stream_and_topic(
     name: &'static str,
     partitions: u32,
 ) -> Vec<PartitionEntry> {
-    let (stream, _) = change(catalog, move |model| model.create_stream(name, 1)).unwrap();
+    let (stream, _) = commit_change(catalog, move |model| model.create_stream(name, 1)).unwrap();
     let config = TopicConfig { partitions, enforce_fsync: true, ..TopicConfig::default() };
     let options = TopicOptions::from(config);
     let stream = Identifier::Numeric(stream);
-    change(catalog, move |model| model.create_topic(stream, name, &options, 2)).unwrap().1.created
+    commit_change(catalog, move |model| model.create_topic(stream, name, &options, 2)).unwrap().1.created_partitions
 }
 
 fn entries(catalog: &CatalogHandle) -> Vec<PartitionEntry> {
-    catalog.model().entries()
+    catalog.model().partition_entries()
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn created_items_survive_a_reopen_and_have_unique_incarnations() {
     assert_eq!(entries(&catalog), []);
     let first = create_stream_and_topic(&catalog, "first", 3);
     let second = create_stream_and_topic(&catalog, "second", 1_000);
-    let (group, _) = change(&catalog, |model| {
+    let (group, _) = commit_change(&catalog, |model| {
         model.create_group(Identifier::Numeric(1), Identifier::Numeric(0), "readers", 3)
     })
     .unwrap();
@@ -63,7 +63,7 @@ fn created_items_survive_a_reopen_and_have_unique_incarnations() {
         ids_and_incarnations(&entries(&catalog))
             == ids_and_incarnations(&[&first[..], &second[..]].concat())
     );
-    assert_eq!(entries(&catalog)[3].topic_state.groups[..], [0], "it is told of the group");
+    assert_eq!(entries(&catalog)[3].retention_and_groups.groups[..], [0], "it is told of the group");
     // Opening advances the incarnation counter to the current time.
     let moved = catalog.model().next_incarnation;
     assert!(moved >= next);
@@ -85,15 +85,15 @@ fn loading_the_rows_of_a_model_reproduces_the_model() {
     let dir = tempfile::tempdir().unwrap();
     let catalog = open(&dir.path().join("catalog.redb")).unwrap();
     create_stream_and_topic(&catalog, "first", 3);
-    change(&catalog, |model| model.create_stream("empty", 1)).unwrap();
+    commit_change(&catalog, |model| model.create_stream("empty", 1)).unwrap();
     create_stream_and_topic(&catalog, "third", 2);
     for name in ["readers", "others"] {
         let stream = Identifier::Numeric(2);
         let made =
             move |model: &CatalogModel| model.create_group(stream, Identifier::Numeric(0), name, 3);
-        change(&catalog, made).unwrap();
+        commit_change(&catalog, made).unwrap();
     }
-    change(&catalog, |model| model.delete_stream(Identifier::Numeric(0))).unwrap();
+    commit_change(&catalog, |model| model.delete_stream(Identifier::Numeric(0))).unwrap();
     let again = CatalogModel::load(catalog.model().rows(), Arc::default()).unwrap();
     assert_eq!(
         sorted_words(&format!("{again:?}")),
@@ -115,15 +115,15 @@ fn a_deleted_stream_stays_deleted_after_a_reopen() {
     let catalog = open(&path).unwrap();
     create_stream_and_topic(&catalog, "first", 3);
     let kept = create_stream_and_topic(&catalog, "second", 2);
-    change(&catalog, |model| {
+    commit_change(&catalog, |model| {
         model.create_group(Identifier::Numeric(0), Identifier::Numeric(0), "readers", 3)
     })
     .unwrap();
-    change(&catalog, |model| model.delete_stream(Identifier::Numeric(0))).unwrap();
+    commit_change(&catalog, |model| model.delete_stream(Identifier::Numeric(0))).unwrap();
     drop(catalog);
     let catalog = open(&path).unwrap();
     assert_eq!(entries(&catalog), kept);
-    let (id, _) = change(&catalog, |model| model.create_stream("third", 1)).unwrap();
+    let (id, _) = commit_change(&catalog, |model| model.create_stream("third", 1)).unwrap();
     assert_eq!(id, 0, "the lowest free one");
 }
 
@@ -242,9 +242,9 @@ fn a_rejected_change_leaves_the_model_unchanged() {
     create_stream_and_topic(&catalog, "a", 2);
     let before = format!("{:?}", catalog.model());
     for error in [
-        change(&catalog, |model| model.create_stream("a", 1)).map(drop).unwrap_err(),
-        change(&catalog, |model| model.create_stream("", 1)).map(drop).unwrap_err(),
-        change(&catalog, |model| model.delete_stream(Identifier::Numeric(5)))
+        commit_change(&catalog, |model| model.create_stream("a", 1)).map(drop).unwrap_err(),
+        commit_change(&catalog, |model| model.create_stream("", 1)).map(drop).unwrap_err(),
+        commit_change(&catalog, |model| model.delete_stream(Identifier::Numeric(5)))
             .map(drop)
             .unwrap_err(),
     ] {

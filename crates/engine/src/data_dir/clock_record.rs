@@ -20,7 +20,7 @@ pub enum ClockError {
     #[error("{0}")]
     Io(#[source] IoError),
     /// The record is damaged, or has a version that this build cannot read.
-    #[error("{path}: {why}{}", advice(.why))]
+    #[error("{path}: {why}{}", operator_advice(.why))]
     Record {
         /// The file that holds the record.
         path: PathBuf,
@@ -33,7 +33,7 @@ pub enum ClockError {
 /// The maximum amount by which one startup advances the clock record: one hour. While the record is
 /// ahead of the wall clock, each batch uses up one microsecond, so this is enough for 3.6 billion
 /// batches per partition.
-const STEP_MAX_US: u64 = 3_600_000_000;
+const ADVANCE_PER_STARTUP_MAX_US: u64 = 3_600_000_000;
 
 /// Returns the lowest timestamp that the record at `path` allows, or 0 if there is no record.
 ///
@@ -46,16 +46,16 @@ pub(crate) fn reserve_timestamp_floor_us(path: &Path, now_us: u64) -> Result<u64
     let picked =
         ClockRecord::pick(a, b).map_err(|why| ClockError::Record { path: path.to_owned(), why })?;
     let Some((record, slot)) = picked else { return Ok(0) };
-    let step_us = (record.ceiling_us.saturating_sub(now_us) / 8).min(STEP_MAX_US);
+    let step_us = (record.ceiling_us.saturating_sub(now_us) / 8).min(ADVANCE_PER_STARTUP_MAX_US);
     if step_us > 0 {
         // A full disk must not prevent the startup.
-        let _ = advance(path, record, slot, step_us);
+        let _ = advance_clock_record(path, record, slot, step_us);
     }
     Ok(record.ceiling_us)
 }
 
 /// Advances the record by `step_us`. Writes both slots, the current slot last.
-fn advance(path: &Path, mut record: ClockRecord, current: Slot, step_us: u64) -> io::Result<()> {
+fn advance_clock_record(path: &Path, mut record: ClockRecord, current: Slot, step_us: u64) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     record.ceiling_us = record.ceiling_us.saturating_add(step_us);
     for slot in [current.other(), current] {
@@ -72,7 +72,7 @@ impl From<IoError> for ClockError {
     }
 }
 
-fn advice(why: &SlotError) -> &'static str {
+fn operator_advice(why: &SlotError) -> &'static str {
     match why {
         SlotError::BothDamaged { .. } => "; if the system clock is correct, move the file away",
         _ => "",

@@ -31,7 +31,7 @@ pub fn replace(path: &Path, temporary: &str, bytes: &[u8], mode: u32) -> Result<
     let temporary = path.with_file_name(temporary);
     ignore_missing(fs::remove_file(&temporary)).map_err(to_io_error(IoOp::Remove, &temporary))?;
     write_new(&temporary, bytes, mode).map_err(to_io_error(IoOp::Write, &temporary))?;
-    change_entry(IoOp::Rename, path, EntryKind::File, || fs::rename(&temporary, path))
+    change_entry_and_sync(IoOp::Rename, path, EntryKind::File, || fs::rename(&temporary, path))
 }
 
 /// Like [`replace`], for a file `draft` that the caller has written in the same directory.
@@ -40,7 +40,7 @@ pub fn replace(path: &Path, temporary: &str, bytes: &[u8], mode: u32) -> Result<
 /// As for [`replace`].
 pub fn install(draft: &Path, path: &Path) -> Result<(), IoError> {
     File::open(draft).and_then(|file| file.sync_all()).map_err(to_io_error(IoOp::Sync, draft))?;
-    change_entry(IoOp::Rename, path, EntryKind::File, || fs::rename(draft, path))
+    change_entry_and_sync(IoOp::Rename, path, EntryKind::File, || fs::rename(draft, path))
 }
 
 /// Stores a record of at most one sector. An existing file is overwritten in place, which is atomic and works on a
@@ -70,7 +70,7 @@ pub fn overwrite(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoError> {
 /// # Errors
 /// Those of the file system.
 pub fn create_marker(path: &Path, text: &str) -> Result<(), IoError> {
-    create_entry(IoOp::Write, path, EntryKind::File, || write_new(path, text.as_bytes(), FILE_MODE))
+    create_entry_and_sync(IoOp::Write, path, EntryKind::File, || write_new(path, text.as_bytes(), FILE_MODE))
 }
 
 /// Creates `dir` with `mode`, and its missing parents. If it exists, its entry is synced, because the process that
@@ -82,7 +82,7 @@ pub fn create_dir(dir: &Path, mode: u32) -> Result<(), IoError> {
     if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         create_dirs(parent)?;
     }
-    create_entry(IoOp::CreateDir, dir, EntryKind::Directory, || {
+    create_entry_and_sync(IoOp::CreateDir, dir, EntryKind::Directory, || {
         DirBuilder::new().mode(mode).create(dir)
     })
 }
@@ -118,7 +118,7 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), IoError> {
 pub fn remove(path: &Path) -> Result<bool, IoError> {
     let existed = path.symlink_metadata().is_ok();
     let Some(kind) = prepare_removal(path)? else { return Ok(false) };
-    change_entry(IoOp::Remove, path, kind, || ignore_missing(kind.remove(path))).map(|()| existed)
+    change_entry_and_sync(IoOp::Remove, path, kind, || ignore_missing(kind.remove(path))).map(|()| existed)
 }
 
 /// Removes the entries of `dir` whose names match, with their contents. It syncs `dir` once, even if none matches.
@@ -140,7 +140,7 @@ pub fn remove_matching(dir: &Path, matches: impl Fn(&str) -> bool) -> Result<(),
         ignore_missing(result).map_err(to_io_error(IoOp::Remove, path))?;
         removed.push((path.as_path(), kind));
     }
-    directory.sync_and_record(&removed)
+    directory.sync_and_update_unsynced_paths(&removed)
 }
 
 /// Syncs directory entries that the caller has just created in bulk, or that a killed process may
@@ -186,13 +186,13 @@ impl<'a> Directory<'a> {
 
     fn sync(&self) -> Result<(), IoError> {
         #[cfg(test)]
-        tests::injected_failure().map_err(to_io_error(IoOp::SyncDir, self.path))?;
+        tests::inject_sync_failure_if_due().map_err(to_io_error(IoOp::SyncDir, self.path))?;
         self.file.sync_all().map_err(to_io_error(IoOp::SyncDir, self.path))
     }
 
     /// Syncs the directory. Adds the `changed` entries to [`unsynced_paths`] on failure, and
     /// removes them from it on success.
-    fn sync_and_record(&self, changed: &[(&Path, EntryKind)]) -> Result<(), IoError> {
+    fn sync_and_update_unsynced_paths(&self, changed: &[(&Path, EntryKind)]) -> Result<(), IoError> {
         let synced = self.sync();
         let mut unsynced = unsynced_paths();
         for &(path, kind) in changed {
@@ -206,7 +206,7 @@ impl<'a> Directory<'a> {
 }
 
 /// Changes the entry `path` with `apply`, and syncs its directory.
-fn change_entry(
+fn change_entry_and_sync(
     op: IoOp,
     path: &Path,
     kind: EntryKind,
@@ -214,11 +214,11 @@ fn change_entry(
 ) -> Result<(), IoError> {
     let directory = Directory::open(parent(path)).map_err(to_io_error(op, path))?;
     apply().map_err(to_io_error(op, path))?;
-    directory.sync_and_record(&[(path, kind)])
+    directory.sync_and_update_unsynced_paths(&[(path, kind)])
 }
 
 /// Creates the entry `path` with `make`, unless it exists, and syncs its directory.
-fn create_entry(
+fn create_entry_and_sync(
     op: IoOp,
     path: &Path,
     kind: EntryKind,
@@ -229,7 +229,7 @@ fn create_entry(
         match ignore_missing(kind.remove(path)) {
             // A directory that already has entries cannot be recreated, so only sync again.
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
-                return directory.sync_and_record(&[(path, kind)]);
+                return directory.sync_and_update_unsynced_paths(&[(path, kind)]);
             }
             removed => removed.map_err(to_io_error(IoOp::Remove, path))?,
         }
@@ -240,7 +240,7 @@ fn create_entry(
         Err(error) if error.kind() == ErrorKind::AlreadyExists => directory.sync(),
         Err(error) => Err(IoError::new(op, path, error)),
         Ok(()) => {
-            directory.sync_and_record(&[(path, kind)]).inspect_err(|_| drop(kind.remove(path)))
+            directory.sync_and_update_unsynced_paths(&[(path, kind)]).inspect_err(|_| drop(kind.remove(path)))
         }
     }
 }

@@ -51,12 +51,12 @@ pub enum LockError {
 impl DirLock {
     /// Locks `dir`. Fails immediately if it is already locked.
     pub(crate) fn acquire(dir: &DataDir) -> Result<DirLock, LockError> {
-        DirLock::acquire_with(dir, true)
+        DirLock::acquire_with_access(dir, true)
     }
 
     /// Like [`DirLock::acquire`]. If `must_write` is false, an existing data directory may be
     /// read-only.
-    pub(crate) fn acquire_with(dir: &DataDir, must_write: bool) -> Result<DirLock, LockError> {
+    pub(crate) fn acquire_with_access(dir: &DataDir, must_write: bool) -> Result<DirLock, LockError> {
         let flags = (OFlags::DIRECTORY | OFlags::CLOEXEC).bits() as i32;
         let root = dir.root();
         let opened = OpenOptions::new().read(true).custom_flags(flags).open(root);

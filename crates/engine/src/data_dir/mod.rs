@@ -93,7 +93,7 @@ impl DataDir {
     }
 
     /// Classifies a partition's directory by its manifest, or by its files if it has no manifest.
-    pub(crate) fn contents(&self, id: PartitionId) -> Result<DirContents, IoError> {
+    pub(crate) fn classify_partition_dir(&self, id: PartitionId) -> Result<DirContents, IoError> {
         let dir = self.partition_dir(id);
         let slots = read_file_prefix(&dir.join(MANIFEST_FILE), 2 * SLOT_LEN)?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
@@ -183,7 +183,7 @@ pub(crate) fn is_read_only(root: &Path) -> bool {
 
 /// The existing file with which to probe for O_DIRECT if `root` is full or read-only. A read-only
 /// directory may have no lock file.
-pub(crate) fn probe_fallback(root: &Path, error: &io::Error) -> Option<&'static str> {
+pub(crate) fn fallback_file_for_direct_io_probe(root: &Path, error: &io::Error) -> Option<&'static str> {
     if is_disk_full(error) { Some(LOCK_FILE) } else { is_read_only(root).then_some(CATALOG_FILE) }
 }
 
@@ -208,7 +208,7 @@ pub(crate) fn read_file_prefix(path: &Path, max: usize) -> Result<Vec<u8>, IoErr
 }
 
 /// Entries that a file system may keep in its root directory, often readable only by root.
-const FILE_SYSTEM_ENTRIES: [&str; 6] =
+const FILE_SYSTEM_RESERVED_NAMES: [&str; 6] =
     ["lost+found", ".snapshot", ".snapshots", ".zfs", "aquota.user", "aquota.group"];
 
 /// Returns the entries of `dir`, except those that belong to the file system. The list is empty if
@@ -219,7 +219,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<fs::DirEntry>, IoError> {
         !entry
             .as_ref()
             .map(fs::DirEntry::file_name)
-            .is_ok_and(|name| FILE_SYSTEM_ENTRIES.iter().any(|it| name == *it))
+            .is_ok_and(|name| FILE_SYSTEM_RESERVED_NAMES.iter().any(|it| name == *it))
     };
     match fs::read_dir(dir).and_then(|entries| entries.filter(is_listed).collect()) {
         Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(Vec::new()),

@@ -25,11 +25,11 @@ use super::partition_path;
 /// The approximate size limit of one [`Quarantine::read`]. That call searches at most
 /// `FILES_SEARCHED_MAX` files: those that begin closest to the batch that its caller knows to be
 /// valid.
-const READ_BYTES: u64 = 1 << 20;
-const FILES_MAX: usize = 16;
+const READ_BYTES_SOFT_MAX: u64 = 1 << 20;
+const FILES_SEARCHED_MAX: usize = 16;
 /// The distance in bytes between index entries. All indexes are dropped when they exceed
 /// `INDEX_ENTRIES_MAX` entries in total.
-const INDEX_STEP: u64 = 16 << 10;
+const INDEX_STEP_BYTES: u64 = 16 << 10;
 const INDEX_ENTRIES_MAX: usize = 2 << 20;
 const BATCH_HEADER_BYTES: u64 = BATCH_HEADER_LEN as u64;
 const FRAME_HEADER_BYTES: u64 = FRAME_HEADER_LEN as u64;
@@ -40,14 +40,14 @@ pub struct Quarantine {
     root: PathBuf,
     /// The runs found in each file, by path and modification time, so that each version of a file
     /// is scanned only once.
-    runs: HashMap<(PathBuf, SystemTime), Vec<BatchRun>>,
-    index_entries: usize,
+    batch_runs_by_file: HashMap<(PathBuf, SystemTime), Vec<BatchRun>>,
+    index_entry_count: usize,
 }
 
 /// A file in a partition's quarantine.
 struct QuarantinedFile {
     /// The file holds no batch below this offset.
-    offset: u64,
+    lowest_offset: u64,
     path: PathBuf,
 }
 
@@ -55,15 +55,15 @@ struct QuarantinedFile {
 #[derive(Debug, Default)]
 struct BatchRun {
     /// A sparse index of base offsets and file positions. It always includes the first batch.
-    index: Vec<(u64, u64)>,
+    offset_to_position_index: Vec<(u64, u64)>,
     /// The offset and the file position after the last batch.
-    end: (u64, u64),
+    end_offset_and_position: (u64, u64),
 }
 
 impl Quarantine {
     /// Creates a reader for the quarantines of the data directory `root`.
     pub fn new(root: &Path) -> Quarantine {
-        Quarantine { root: root.to_owned(), runs: HashMap::new(), index_entries: 0 }
+        Quarantine { root: root.to_owned(), batch_runs_by_file: HashMap::new(), index_entry_count: 0 }
     }
 
     /// True if the partition's quarantine is known to hold no part of a segment.
@@ -76,7 +76,7 @@ impl Quarantine {
     /// # Errors
     /// The quarantine cannot be listed.
     pub fn altered(&self, id: PartitionId) -> io::Result<Vec<u64>> {
-        Ok(self.files(id, Some(QuarantineKind::Altered))?.iter().map(|file| file.offset).collect())
+        Ok(self.files(id, Some(QuarantineKind::Altered))?.iter().map(|file| file.lowest_offset).collect())
     }
 
     /// Calls `visit` for every intact batch, including those of an abandoned history. It also
@@ -105,16 +105,16 @@ impl Quarantine {
         proof: (u64, u64),
         report: impl Fn(&Path, &io::Error),
     ) -> Bytes {
-        if self.index_entries > INDEX_ENTRIES_MAX {
+        if self.index_entry_count > INDEX_ENTRIES_MAX {
             *self = Quarantine::new(&self.root);
         }
         let files = self
             .files(id, Some(QuarantineKind::Batches))
             .inspect_err(|error| report(&self.dir(id), error));
         let mut earliest = (u64::MAX, Vec::new());
-        let closest = files.iter().flatten().rev().filter(|file| file.offset < proof.0);
-        for QuarantinedFile { path, .. } in closest.take(FILES_MAX) {
-            match self.read_file(id, path, offset, proof) {
+        let closest = files.iter().flatten().rev().filter(|file| file.lowest_offset < proof.0);
+        for QuarantinedFile { path, .. } in closest.take(FILES_SEARCHED_MAX) {
+            match self.read_batches_from_file(id, path, offset, proof) {
                 Ok(Some((first, bytes))) if first <= offset => return bytes.into(),
                 Ok(Some(found)) if found.0 < earliest.0 => earliest = found,
                 Ok(_) => {}
@@ -125,7 +125,7 @@ impl Quarantine {
     }
 
     /// Like `read`, for one file. Also returns the base offset of the first batch.
-    fn read_file(
+    fn read_batches_from_file(
         &mut self,
         id: PartitionId,
         path: &Path,
@@ -134,28 +134,28 @@ impl Quarantine {
     ) -> io::Result<Option<(u64, Vec<u8>)>> {
         let reader = QuarantineReader::open(path)?;
         let key = (path.to_owned(), reader.file.metadata()?.modified()?);
-        if !self.runs.contains_key(&key) {
+        if !self.batch_runs_by_file.contains_key(&key) {
             // If the scan fails, the runs found before the error stay cached and usable.
-            let runs = self.runs.entry(key.clone()).or_default();
+            let runs = self.batch_runs_by_file.entry(key.clone()).or_default();
             reader.scan(id, |at, _, batch| {
                 let header = batch.header();
                 let start = (header.base_offset, at);
-                let mut run = runs.pop_if(|run| run.end == start).unwrap_or_default();
-                if run.index.last().is_none_or(|last| at - last.1 >= INDEX_STEP) {
-                    run.index.push(start);
-                    self.index_entries += 1;
+                let mut run = runs.pop_if(|run| run.end_offset_and_position == start).unwrap_or_default();
+                if run.offset_to_position_index.last().is_none_or(|last| at - last.1 >= INDEX_STEP_BYTES) {
+                    run.offset_to_position_index.push(start);
+                    self.index_entry_count += 1;
                 }
-                run.end = (header.end_offset().unwrap_or(u64::MAX), at + header.batch_length);
+                run.end_offset_and_position = (header.end_offset().unwrap_or(u64::MAX), at + header.batch_length);
                 runs.push(run);
             })?;
         }
-        let may_prove = |run: &&BatchRun| offset.max(run.index[0].0) < end && end <= run.end.0;
-        for run in self.runs[&key].iter().filter(may_prove) {
+        let may_prove = |run: &&BatchRun| offset.max(run.offset_to_position_index[0].0) < end && end <= run.end_offset_and_position.0;
+        for run in self.batch_runs_by_file[&key].iter().filter(may_prove) {
             let (last_at, last) = reader.seek(run, end - 1)?;
             if (last.end_offset(), last.base_timestamp) == (Some(end), timestamp) {
                 let (at, first) = reader.seek(run, offset)?;
                 let len =
-                    (last_at + last.batch_length - at).min(READ_BYTES).max(first.batch_length);
+                    (last_at + last.batch_length - at).min(READ_BYTES_SOFT_MAX).max(first.batch_length);
                 return Ok(Some((first.base_offset, reader.read(at, len)?)));
             }
         }
@@ -179,10 +179,10 @@ impl Quarantine {
         };
         let parse = |path: PathBuf| {
             let (offset, found) = QuarantineKind::parse(path.file_name()?.to_str()?)?;
-            kind.is_none_or(|kind| kind == found).then_some(QuarantinedFile { offset, path })
+            kind.is_none_or(|kind| kind == found).then_some(QuarantinedFile { lowest_offset: offset, path })
         };
         let mut files: Vec<_> = entries.iter().map(fs::DirEntry::path).filter_map(parse).collect();
-        files.sort_by(|a, b| (a.offset, &a.path).cmp(&(b.offset, &b.path)));
+        files.sort_by(|a, b| (a.lowest_offset, &a.path).cmp(&(b.lowest_offset, &b.path)));
         Ok(files)
     }
 }
@@ -192,7 +192,7 @@ impl Quarantine {
 struct QuarantineReader {
     file: File,
     len: u64,
-    budget: RefCell<SearchBudget>,
+    search_budget: RefCell<SearchBudget>,
 }
 
 impl QuarantineReader {
@@ -204,7 +204,7 @@ impl QuarantineReader {
         Ok(QuarantineReader {
             file,
             len,
-            budget: SearchBudget::of_file(len + 4 * BATCH_BYTES_MAX).into(),
+            search_budget: SearchBudget::of_file(len + 4 * BATCH_BYTES_MAX).into(),
         })
     }
 
@@ -216,8 +216,8 @@ impl QuarantineReader {
         mut visit: impl FnMut(u64, &[u8], &Batch<'_>),
     ) -> io::Result<()> {
         let mut at = 0;
-        while at < self.len && !self.budget.borrow().is_used_up() {
-            let header = self.header(at)?.filter(|it| it.partition_id == u64::from(id.partition));
+        while at < self.len && !self.search_budget.borrow().is_used_up() {
+            let header = self.read_header_at(at)?.filter(|it| it.partition_id == u64::from(id.partition));
             let (len, lead) = (header.map_or(0, |it| it.batch_length), at.min(FRAME_HEADER_BYTES));
             let bytes = self.read(at - lead, lead + len)?;
             let (before, bytes) = bytes.split_at(lead as usize);
@@ -232,19 +232,19 @@ impl QuarantineReader {
         Ok(())
     }
 
-    /// Returns the position at which to resume after the damaged batch at `at`. It uses the batch's
+    /// Returns the position at which to resume after the damaged batch at `position`. It uses the batch's
     /// header and intact frames before it resorts to a search, because a payload may itself contain
     /// batches. `Walk` in `corelog_format::tier` does the same, but needs to know the file's first
     /// and last offset.
-    fn skip_damage(&self, at: u64, header: Option<BatchHeader>) -> io::Result<u64> {
+    fn skip_damage(&self, position: u64, header: Option<BatchHeader>) -> io::Result<u64> {
         if let Some(header) = header
-            && let Some(next) = self.header(at + header.batch_length)?
+            && let Some(next) = self.read_header_at(position + header.batch_length)?
             && header.end_offset() == Some(next.base_offset)
         {
-            return Ok(at + header.batch_length);
+            return Ok(position + header.batch_length);
         }
-        let frames = skip_sound_frames(self.len - at, |from, len| self.read(at + from, len))?;
-        let mut from = at + frames.map_or(1, |(end, _)| end);
+        let frames = skip_sound_frames(self.len - position, |from, len| self.read(position + from, len))?;
+        let mut from = position + frames.map_or(1, |(end, _)| end);
         while from < self.len {
             if let Some((found, _)) = next_any_header(&self.read(from, 16 * BATCH_HEADER_BYTES)?) {
                 return Ok(from + found as u64);
@@ -256,9 +256,9 @@ impl QuarantineReader {
 
     /// The position and header of the first batch of `run` that ends after `offset`.
     fn seek(&self, run: &BatchRun, offset: u64) -> io::Result<(u64, BatchHeader)> {
-        let mut at = run.index[run.index.partition_point(|it| it.0 <= offset).saturating_sub(1)].1;
+        let mut at = run.offset_to_position_index[run.offset_to_position_index.partition_point(|it| it.0 <= offset).saturating_sub(1)].1;
         loop {
-            let header = self.header(at)?.ok_or(io::ErrorKind::InvalidData)?;
+            let header = self.read_header_at(at)?.ok_or(io::ErrorKind::InvalidData)?;
             if header.end_offset() > Some(offset) {
                 return Ok((at, header));
             }
@@ -266,14 +266,14 @@ impl QuarantineReader {
         }
     }
 
-    fn header(&self, at: u64) -> io::Result<Option<BatchHeader>> {
+    fn read_header_at(&self, at: u64) -> io::Result<Option<BatchHeader>> {
         Ok(BatchHeader::parse_any(&self.read(at, BATCH_HEADER_BYTES)?).ok())
     }
 
     /// Reads `len` bytes at position `at`. Bytes beyond the end of the file read as zeros, because
     /// trailing zeros were stripped when the data was copied into the quarantine.
     fn read(&self, at: u64, len: u64) -> io::Result<Vec<u8>> {
-        self.budget.borrow_mut().charge(len);
+        self.search_budget.borrow_mut().charge(len);
         let mut bytes = vec![0; len as usize];
         self.file.read_exact_at(&mut bytes[..self.len.saturating_sub(at).min(len) as usize], at)?;
         Ok(bytes)

@@ -10,7 +10,7 @@ use super::list;
 
 const RESCAN_INTERVAL: Duration = Duration::from_secs(30);
 /// The number of directory levels from `streams` down to a partition's directory.
-const PARTITION_DEPTH: usize = 5;
+const PARTITION_DIR_DEPTH: usize = 5;
 
 /// The size and free space of one file system.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub struct Volume {
 /// The file systems that hold partitions. For Corelog's own crates; not a stable API.
 pub struct Volumes {
     data_dirs: Vec<PathBuf>,
-    other_dirs: Vec<PathBuf>,
+    dirs_without_partitions: Vec<PathBuf>,
     /// One directory on each file system, by device number.
     dirs_by_device: BTreeMap<u64, PathBuf>,
     last_scan: Option<Instant>,
@@ -36,19 +36,19 @@ impl Volumes {
     /// Tracks the file systems that hold the partitions of `data_dirs`, and those that hold
     /// `other_dirs`.
     pub fn new(data_dirs: Vec<PathBuf>, other_dirs: Vec<PathBuf>) -> Volumes {
-        Volumes { data_dirs, other_dirs, dirs_by_device: BTreeMap::new(), last_scan: None }
+        Volumes { data_dirs, dirs_without_partitions: other_dirs, dirs_by_device: BTreeMap::new(), last_scan: None }
     }
 
     /// Measures each file system that reports a size. Blocks.
     pub fn measure(&mut self) -> Vec<Volume> {
         let is_due = self.last_scan.is_none_or(|at| at.elapsed() > RESCAN_INTERVAL);
-        if is_due || self.dirs_by_device.iter().any(|(known, dir)| device(dir) != Some(*known)) {
+        if is_due || self.dirs_by_device.iter().any(|(known, dir)| device_number(dir) != Some(*known)) {
             (self.dirs_by_device, self.last_scan) = (BTreeMap::new(), Some(Instant::now()));
-            self.other_dirs.iter().for_each(|dir| find_devices(dir, 0, &mut self.dirs_by_device));
+            self.dirs_without_partitions.iter().for_each(|dir| find_devices(dir, 0, &mut self.dirs_by_device));
             for data in &self.data_dirs {
                 match data.join("streams") {
                     streams if streams.exists() => {
-                        find_devices(&streams, PARTITION_DEPTH, &mut self.dirs_by_device)
+                        find_devices(&streams, PARTITION_DIR_DEPTH, &mut self.dirs_by_device)
                     }
                     _ => find_devices(data, 0, &mut self.dirs_by_device),
                 }
@@ -72,12 +72,12 @@ fn measure(dir: &Path) -> io::Result<Volume> {
     })
 }
 
-fn device(dir: &Path) -> Option<u64> {
+fn device_number(dir: &Path) -> Option<u64> {
     dir.metadata().ok().filter(|it| it.is_dir()).map(|it| it.dev())
 }
 
 fn find_devices(dir: &Path, depth: usize, found: &mut BTreeMap<u64, PathBuf>) {
-    let Some(device) = device(dir) else { return };
+    let Some(device) = device_number(dir) else { return };
     found.entry(device).or_insert_with(|| dir.to_owned());
     let Some(depth) = depth.checked_sub(1) else { return };
     let is_ours =

@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use super::group::{Group, StablePartition};
+use super::group::{Group, FastPathPartitionState};
 use super::progress::{PartitionProgress, StoredOffsetState};
 use super::{ClientId, GroupError, GroupId, Member, OwnershipEpoch, Roster};
 
@@ -21,36 +21,36 @@ const CACHED_SLOTS_MAX: usize = 1 << 14;
 type SlotCacheKey = (usize, GroupId, u32);
 
 thread_local! {
-    static CACHE: RefCell<HashMap<SlotCacheKey, Weak<PartitionSlot>>> = RefCell::default();
+    static CACHE: RefCell<HashMap<SlotCacheKey, Weak<PartitionFastPathSlot>>> = RefCell::default();
 }
 
 /// The state of one partition in one group, while it is checked out of the group for the fast path.
 /// Its methods mirror those of [`Roster`].
 #[repr(align(128))]
-pub(crate) struct PartitionSlot {
+pub(crate) struct PartitionFastPathSlot {
     roster: Weak<Roster>,
     group: GroupId,
     partition: u32,
-    state: Mutex<Option<StablePartition>>,
+    state: Mutex<Option<FastPathPartitionState>>,
 }
 
-impl PartitionSlot {
+impl PartitionFastPathSlot {
     pub(super) fn new(
         roster: &Arc<Roster>,
         group: GroupId,
         partition: u32,
-        state: Option<StablePartition>,
-    ) -> Arc<PartitionSlot> {
+        state: Option<FastPathPartitionState>,
+    ) -> Arc<PartitionFastPathSlot> {
         let (roster, state) = (Arc::downgrade(roster), Mutex::new(state));
-        Arc::new(PartitionSlot { roster, group, partition, state })
+        Arc::new(PartitionFastPathSlot { roster, group, partition, state })
     }
 
     /// Returns the slot from this thread's cache if it is still current, and otherwise calls
     /// `find`.
-    pub(crate) fn cached<E>(
+    pub(crate) fn get_cached_or_find<E>(
         key: SlotCacheKey,
-        find: impl FnOnce() -> Result<Arc<PartitionSlot>, E>,
-    ) -> Result<Arc<PartitionSlot>, E> {
+        find: impl FnOnce() -> Result<Arc<PartitionFastPathSlot>, E>,
+    ) -> Result<Arc<PartitionFastPathSlot>, E> {
         // The thread-local cache may already be destroyed if the thread is exiting.
         if let Ok(Some(slot)) = CACHE.try_with(|cache| cache.borrow().get(&key)?.upgrade())
             && slot.roster.strong_count() > 0
@@ -69,9 +69,9 @@ impl PartitionSlot {
         Ok(slot)
     }
 
-    pub(super) fn check_in_to(&self, group: &mut Group) {
+    pub(super) fn return_state_to_group(&self, group: &mut Group) {
         if let Some(state) = self.lock().take() {
-            group.check_in(self.partition, &state);
+            group.restore_state_from_fast_path(self.partition, &state);
         }
     }
 
@@ -105,24 +105,24 @@ impl PartitionSlot {
         }
     }
 
-    pub(crate) fn begin_store(&self, client: ClientId) -> Result<OwnershipEpoch, GroupError> {
+    pub(crate) fn begin_offset_store(&self, client: ClientId) -> Result<OwnershipEpoch, GroupError> {
         let result = self.with_state_if_owner(client, |state| state.epoch);
-        result.map_or_else(|| self.roster(client)?.begin_store(client, self.partition), Ok)
+        result.map_or_else(|| self.roster(client)?.begin_offset_store(client, self.partition), Ok)
     }
 
-    pub(crate) fn end_store(&self, epoch: OwnershipEpoch, stored: Option<Option<u64>>) {
+    pub(crate) fn end_offset_store(&self, epoch: OwnershipEpoch, stored: Option<Option<u64>>) {
         let known = stored.map_or(StoredOffsetState::Unknown, StoredOffsetState::from);
-        if !self.update_if_epoch_matches(epoch, |progress| progress.set_stored(known))
+        if !self.update_if_epoch_matches(epoch, |progress| progress.set_stored_offset(known))
             && let Some(roster) = self.roster.upgrade()
         {
-            roster.end_store(self.partition, epoch, stored);
+            roster.end_offset_store(self.partition, epoch, stored);
         }
     }
 
     fn with_state_if_owner<T>(
         &self,
         client: ClientId,
-        then: impl FnOnce(&mut StablePartition) -> T,
+        then: impl FnOnce(&mut FastPathPartitionState) -> T,
     ) -> Option<T> {
         self.lock().as_mut().filter(|state| state.owner == client).map(then)
     }
@@ -141,7 +141,7 @@ impl PartitionSlot {
         self.roster.upgrade().ok_or(GroupError::NotMember(Member { group: self.group, client }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<StablePartition>> {
+    fn lock(&self) -> MutexGuard<'_, Option<FastPathPartitionState>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -161,13 +161,13 @@ mod tests {
         Roster::new(GROUP, 4, &Arc::new(MembershipRegistry::new(limits)))
     }
 
-    fn slot(roster: &Arc<Roster>, partition: u32) -> Arc<PartitionSlot> {
-        PartitionSlot::cached((0, GROUP, partition), || Ok::<_, ()>(roster.slot(partition)))
+    fn slot(roster: &Arc<Roster>, partition: u32) -> Arc<PartitionFastPathSlot> {
+        PartitionFastPathSlot::get_cached_or_find((0, GROUP, partition), || Ok::<_, ()>(roster.fast_path_slot(partition)))
             .unwrap()
     }
 
     #[test]
-    fn a_stable_group_is_locked_once_per_partition() {
+    fn repeated_polls_without_a_rebalance_take_the_group_lock_once_per_partition() {
         let (roster, client) = (roster(), ClientId(1));
         roster.join(client).unwrap();
         LOCKS.set(0);
@@ -176,7 +176,7 @@ mod tests {
             let (epoch, _) = slot.begin_poll(client).unwrap();
             slot.record_offset_lookup(epoch, None);
             slot.end_poll(client, epoch, Some(7), false).unwrap();
-            slot.end_store(slot.begin_store(client).unwrap(), Some(Some(7)));
+            slot.end_offset_store(slot.begin_offset_store(client).unwrap(), Some(Some(7)));
         }
         assert_eq!(LOCKS.get(), 4);
     }
@@ -193,7 +193,7 @@ mod tests {
                     0..3 => assert_eq!(fast.join(client), plain.join(client)),
                     3 => assert_eq!(fast.leave(client), plain.leave(client)),
                     4 if flag => [&fast, &plain].iter().for_each(|it| it.on_purge(partition)),
-                    4 => [&fast, &plain].iter().for_each(|it| it.set_partitions(partition + 2)),
+                    4 => [&fast, &plain].iter().for_each(|it| it.set_partition_count(partition + 2)),
                     5..18 => {
                         let slot = slot(&fast, partition);
                         let result = slot.begin_poll(client);
@@ -202,8 +202,8 @@ mod tests {
                     }
                     18..26 => {
                         let slot = slot(&fast, partition);
-                        let result = slot.begin_store(client);
-                        assert_eq!(result, plain.begin_store(client, partition), "{seed}");
+                        let result = slot.begin_offset_store(client);
+                        assert_eq!(result, plain.begin_offset_store(client, partition), "{seed}");
                         stores.extend(result.map(|epoch| (slot, epoch)));
                     }
                     26..34 => {
@@ -215,8 +215,8 @@ mod tests {
                     }
                     _ => {
                         let Some((slot, epoch)) = stores.pop() else { continue };
-                        slot.end_store(epoch, flag.then_some(offset));
-                        plain.end_store(slot.partition, epoch, flag.then_some(offset));
+                        slot.end_offset_store(epoch, flag.then_some(offset));
+                        plain.end_offset_store(slot.partition, epoch, flag.then_some(offset));
                     }
                 }
                 assert_eq!(fast.details(), plain.details(), "{seed}");

@@ -13,15 +13,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::group::{FencingReason, Group, OwnershipEpoch};
-use super::{Assignment, ClientId, GroupDetails, GroupError, GroupId, Member, PartitionSlot};
+use super::{Assignment, ClientId, GroupDetails, GroupError, GroupId, Member, PartitionFastPathSlot};
 
 /// The engine-wide limits of consumer groups.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GroupLimits {
     /// The maximum number of memberships.
-    pub(crate) members: usize,
+    pub(crate) members_max: usize,
     /// The maximum number of partitions, summed over all groups that have members.
-    pub(crate) partitions: usize,
+    pub(crate) partitions_max: usize,
     /// How long a member may keep a partition that is being reassigned to another member.
     pub(crate) reassignment_timeout: Duration,
 }
@@ -29,8 +29,8 @@ pub(crate) struct GroupLimits {
 impl Default for GroupLimits {
     fn default() -> Self {
         GroupLimits {
-            members: 16_384,
-            partitions: 1 << 22,
+            members_max: 16_384,
+            partitions_max: 1 << 22,
             reassignment_timeout: Duration::from_secs(30),
         }
     }
@@ -45,9 +45,9 @@ pub(crate) struct MembershipRegistry {
 
 #[derive(Debug, Default)]
 struct MembershipUsage {
-    members: usize,
-    partitions: usize,
-    by_client: HashMap<ClientId, BTreeSet<GroupId>>,
+    member_count: usize,
+    partition_count: usize,
+    groups_by_client: HashMap<ClientId, BTreeSet<GroupId>>,
 }
 
 impl Default for MembershipRegistry {
@@ -64,27 +64,27 @@ impl MembershipRegistry {
     /// The groups in which `client` is a member.
     pub(crate) fn groups_of(&self, client: ClientId) -> Vec<GroupId> {
         let usage = self.lock();
-        usage.by_client.get(&client).into_iter().flatten().copied().collect()
+        usage.groups_by_client.get(&client).into_iter().flatten().copied().collect()
     }
 
     fn add_member(&self, member: Member) -> Result<(), GroupError> {
         let mut usage = self.lock();
-        let max = self.limits.members;
-        if usage.members >= max {
+        let max = self.limits.members_max;
+        if usage.member_count >= max {
             return Err(GroupError::TooMany { what: "group members", max });
         }
-        usage.members += 1;
-        usage.by_client.entry(member.client).or_default().insert(member.group);
+        usage.member_count += 1;
+        usage.groups_by_client.entry(member.client).or_default().insert(member.group);
         Ok(())
     }
 
     fn remove_member(&self, member: Member) {
         let mut usage = self.lock();
-        usage.members -= 1;
-        if let Some(groups) = usage.by_client.get_mut(&member.client) {
+        usage.member_count -= 1;
+        if let Some(groups) = usage.groups_by_client.get_mut(&member.client) {
             groups.remove(&member.group);
             if groups.is_empty() {
-                usage.by_client.remove(&member.client);
+                usage.groups_by_client.remove(&member.client);
             }
         }
     }
@@ -93,12 +93,12 @@ impl MembershipRegistry {
     /// increase would exceed the limit.
     fn update_partition_count(&self, before: u32, after: u32) -> Result<(), GroupError> {
         let mut usage = self.lock();
-        let others = usage.partitions - before as usize;
-        let (sum, max) = (others + after as usize, self.limits.partitions);
+        let others = usage.partition_count - before as usize;
+        let (sum, max) = (others + after as usize, self.limits.partitions_max);
         if after > before && sum > max {
             return Err(GroupError::TooMany { what: "partitions in groups with members", max });
         }
-        usage.partitions = sum;
+        usage.partition_count = sum;
         Ok(())
     }
 
@@ -126,7 +126,7 @@ pub(crate) struct Roster {
     group: Mutex<Group>,
     /// The slots of the partitions whose state was moved out of `group`, so that their polls and
     /// offset stores do not take the group's lock.
-    slots: Mutex<HashMap<u32, Arc<PartitionSlot>>>,
+    fast_path_slots: Mutex<HashMap<u32, Arc<PartitionFastPathSlot>>>,
 }
 
 impl Roster {
@@ -138,11 +138,11 @@ impl Roster {
         let timeout_us =
             u64::try_from(registry.limits.reassignment_timeout.as_micros()).unwrap_or(u64::MAX);
         let group = Mutex::new(Group::new(partitions, timeout_us));
-        Arc::new(Roster { id, registry: Arc::clone(registry), group, slots: Mutex::default() })
+        Arc::new(Roster { id, registry: Arc::clone(registry), group, fast_path_slots: Mutex::default() })
     }
 
     pub(crate) fn join(&self, client: ClientId) -> Result<Assignment, GroupError> {
-        let mut group = self.lock_all();
+        let mut group = self.lock_with_all_partitions();
         if !group.has_member(client) {
             self.registry.add_member(self.member(client))?;
             if group.is_empty()
@@ -157,18 +157,18 @@ impl Roster {
     }
 
     pub(crate) fn leave(&self, client: ClientId) -> Result<(), GroupError> {
-        let mut group = self.lock_all();
+        let mut group = self.lock_with_all_partitions();
         if !group.leave(client) {
             return Err(GroupError::NotMember(self.member(client)));
         }
         self.registry.remove_member(self.member(client));
         if group.is_empty() {
-            self.release_partition_count(&group);
+            self.release_partition_quota(&group);
         }
         Ok(())
     }
 
-    pub(crate) fn sync(&self, client: ClientId) -> Result<Assignment, GroupError> {
+    pub(crate) fn current_assignment(&self, client: ClientId) -> Result<Assignment, GroupError> {
         self.lock().assignment(client).map_err(|_| GroupError::NotMember(self.member(client)))
     }
 
@@ -186,7 +186,7 @@ impl Roster {
         client: ClientId,
         partition: u32,
     ) -> Result<(OwnershipEpoch, bool), GroupError> {
-        let begun = self.lock_partition(partition).begin_poll(client, partition);
+        let begun = self.lock_with_partition(partition).begin_poll(client, partition);
         begun.map_err(|reason| self.fencing_error(reason, client, partition))
     }
 
@@ -196,7 +196,7 @@ impl Roster {
         epoch: OwnershipEpoch,
         stored: Option<u64>,
     ) {
-        self.lock_partition(partition).record_offset_lookup(partition, epoch, stored);
+        self.lock_with_partition(partition).record_offset_lookup(partition, epoch, stored);
     }
 
     /// Ends a poll. Fails if the partition was reassigned while the poll was in flight.
@@ -208,7 +208,7 @@ impl Roster {
         last: Option<u64>,
         has_stored: bool,
     ) -> Result<(), GroupError> {
-        let mut group = self.lock_partition(partition);
+        let mut group = self.lock_with_partition(partition);
         if group.end_poll(partition, epoch, last, has_stored) {
             return Ok(());
         }
@@ -220,22 +220,22 @@ impl Roster {
         Err(self.fencing_error(reason, client, partition))
     }
 
-    pub(crate) fn begin_store(
+    pub(crate) fn begin_offset_store(
         &self,
         client: ClientId,
         partition: u32,
     ) -> Result<OwnershipEpoch, GroupError> {
-        let begun = self.lock_partition(partition).begin_store(client, partition);
+        let begun = self.lock_with_partition(partition).begin_offset_store(client, partition);
         begun.map_err(|reason| self.fencing_error(reason, client, partition))
     }
 
-    pub(crate) fn end_store(
+    pub(crate) fn end_offset_store(
         &self,
         partition: u32,
         epoch: OwnershipEpoch,
         stored: Option<Option<u64>>,
     ) {
-        self.lock_partition(partition).end_store(partition, epoch, stored);
+        self.lock_with_partition(partition).end_offset_store(partition, epoch, stored);
     }
 
     fn fencing_error(&self, reason: FencingReason, client: ClientId, partition: u32) -> GroupError {
@@ -249,25 +249,25 @@ impl Roster {
 
     /// Sets the partition count of the group's topic. If that exceeds the engine-wide limit, all
     /// members are removed, and get the limit error when they try to join again.
-    pub(crate) fn set_partitions(&self, count: u32) {
-        let mut group = self.lock_all();
+    pub(crate) fn set_partition_count(&self, count: u32) {
+        let mut group = self.lock_with_all_partitions();
         if !group.is_empty()
             && self.registry.update_partition_count(group.partition_count(), count).is_err()
         {
             self.remove_all_members(&mut group);
         }
-        group.set_partitions(count);
+        group.set_partition_count(count);
     }
 
     /// Records that a partition of the group's topic was purged.
     pub(crate) fn on_purge(&self, partition: u32) {
-        self.lock_partition(partition).on_purge(partition);
+        self.lock_with_partition(partition).on_purge(partition);
     }
 
     /// Removes all members because the group was deleted. Calls in flight then fail with
     /// `NotMember`.
     pub(crate) fn close(&self) {
-        let mut group = self.lock_all();
+        let mut group = self.lock_with_all_partitions();
         if !group.is_empty() {
             self.remove_all_members(&mut group);
         }
@@ -277,11 +277,11 @@ impl Roster {
         for client in group.clients() {
             self.registry.remove_member(self.member(client));
         }
-        self.release_partition_count(group);
+        self.release_partition_quota(group);
         group.clear();
     }
 
-    fn release_partition_count(&self, group: &Group) {
+    fn release_partition_quota(&self, group: &Group) {
         self.registry.update_partition_count(group.partition_count(), 0).expect("less always fits");
     }
 
@@ -291,31 +291,31 @@ impl Roster {
 
     /// Returns the slot of `partition`. The slot is empty unless the partition has an owner and is
     /// not being reassigned.
-    pub(crate) fn slot(self: &Arc<Self>, partition: u32) -> Arc<PartitionSlot> {
+    pub(crate) fn fast_path_slot(self: &Arc<Self>, partition: u32) -> Arc<PartitionFastPathSlot> {
         let group = self.lock();
-        let new = |state| PartitionSlot::new(self, self.id, partition, state);
-        match group.check_out(partition) {
+        let new = |state| PartitionFastPathSlot::new(self, self.id, partition, state);
+        match group.copy_state_for_fast_path(partition) {
             None => new(None),
-            state => Arc::clone(self.slots().entry(partition).or_insert_with(|| new(state))),
+            state => Arc::clone(self.lock_fast_path_slots().entry(partition).or_insert_with(|| new(state))),
         }
     }
 
-    fn slots(&self) -> MutexGuard<'_, HashMap<u32, Arc<PartitionSlot>>> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_fast_path_slots(&self) -> MutexGuard<'_, HashMap<u32, Arc<PartitionFastPathSlot>>> {
+        self.fast_path_slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks the group, after moving the state of all partitions from their slots back into it.
-    fn lock_all(&self) -> MutexGuard<'_, Group> {
+    fn lock_with_all_partitions(&self) -> MutexGuard<'_, Group> {
         let mut group = self.lock();
-        std::mem::take(&mut *self.slots()).values().for_each(|slot| slot.check_in_to(&mut group));
+        std::mem::take(&mut *self.lock_fast_path_slots()).values().for_each(|slot| slot.return_state_to_group(&mut group));
         group
     }
 
     /// Locks the group, after moving the state of `partition` from its slot back into it.
-    fn lock_partition(&self, partition: u32) -> MutexGuard<'_, Group> {
+    fn lock_with_partition(&self, partition: u32) -> MutexGuard<'_, Group> {
         let mut group = self.lock();
-        if let Some(slot) = self.slots().remove(&partition) {
-            slot.check_in_to(&mut group);
+        if let Some(slot) = self.lock_fast_path_slots().remove(&partition) {
+            slot.return_state_to_group(&mut group);
         }
         group
     }
@@ -349,59 +349,59 @@ mod tests {
 
     const CLIENT: ClientId = ClientId(1);
 
-    fn rosters(members: usize, partitions: usize) -> (Arc<MembershipRegistry>, [Arc<Roster>; 2]) {
+    fn two_rosters_with_limits(members: usize, partitions: usize) -> (Arc<MembershipRegistry>, [Arc<Roster>; 2]) {
         let reassignment_timeout = Duration::from_secs(30);
         let registry = Arc::new(MembershipRegistry::new(GroupLimits {
-            members,
-            partitions,
+            members_max: members,
+            partitions_max: partitions,
             reassignment_timeout,
         }));
         let rosters = [0, 1].map(|group| Roster::new(GroupId::new(0, 0, group), 4, &registry));
         (registry, rosters)
     }
 
-    fn usage_counts(registry: &MembershipRegistry) -> (usize, usize, usize) {
+    fn member_partition_and_client_counts(registry: &MembershipRegistry) -> (usize, usize, usize) {
         let usage = registry.lock();
-        (usage.members, usage.partitions, usage.by_client.len())
+        (usage.member_count, usage.partition_count, usage.groups_by_client.len())
     }
 
     #[test]
     fn the_member_limit_is_enforced_and_leaving_or_closing_frees_capacity() {
-        let (registry, [first, second]) = rosters(3, 100);
+        let (registry, [first, second]) = two_rosters_with_limits(3, 100);
         for client in [1, 2] {
             first.join(ClientId(client)).unwrap();
         }
         second.join(CLIENT).unwrap();
         second.join(CLIENT).expect("it is a member");
-        assert_eq!(usage_counts(&registry), (3, 8, 2));
+        assert_eq!(member_partition_and_client_counts(&registry), (3, 8, 2));
         let error = second.join(ClientId(4)).unwrap_err();
         assert!(matches!(error, GroupError::TooMany { max: 3, .. }), "{error}");
         assert_eq!(registry.groups_of(CLIENT), [first.id, second.id]);
 
         second.leave(CLIENT).unwrap();
         assert_eq!(
-            (usage_counts(&registry), registry.groups_of(CLIENT)),
+            (member_partition_and_client_counts(&registry), registry.groups_of(CLIENT)),
             ((2, 4, 2), vec![first.id])
         );
         first.close();
-        assert_eq!((usage_counts(&registry), registry.groups_of(CLIENT)), ((0, 0, 0), vec![]));
+        assert_eq!((member_partition_and_client_counts(&registry), registry.groups_of(CLIENT)), ((0, 0, 0), vec![]));
     }
 
     #[test]
     fn a_group_that_outgrows_the_partition_limit_loses_its_members() {
-        let (registry, [first, second]) = rosters(10, 10);
+        let (registry, [first, second]) = two_rosters_with_limits(10, 10);
         first.join(CLIENT).unwrap();
         first.join(ClientId(2)).unwrap();
         second.join(CLIENT).unwrap();
-        second.set_partitions(6);
-        assert_eq!(usage_counts(&registry), (3, 10, 2));
-        first.set_partitions(5);
-        assert_eq!(usage_counts(&registry), (1, 6, 1));
-        assert_eq!(first.sync(CLIENT), Err(GroupError::NotMember(first.member(CLIENT))));
+        second.set_partition_count(6);
+        assert_eq!(member_partition_and_client_counts(&registry), (3, 10, 2));
+        first.set_partition_count(5);
+        assert_eq!(member_partition_and_client_counts(&registry), (1, 6, 1));
+        assert_eq!(first.current_assignment(CLIENT), Err(GroupError::NotMember(first.member(CLIENT))));
         let error = first.join(CLIENT).unwrap_err();
         assert!(matches!(error, GroupError::TooMany { max: 10, .. }), "{error}");
-        assert_eq!(usage_counts(&registry), (1, 6, 1));
-        second.set_partitions(5);
+        assert_eq!(member_partition_and_client_counts(&registry), (1, 6, 1));
+        second.set_partition_count(5);
         assert_eq!(first.join(CLIENT).unwrap().partitions, [0, 1, 2, 3, 4]);
     }
 }

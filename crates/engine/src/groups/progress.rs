@@ -28,15 +28,15 @@ pub(super) struct PartitionProgress {
     /// The number of polls in flight, each of which may deliver more messages.
     polls_in_flight: u32,
     /// The highest offset that was delivered to the owner.
-    last_delivered: Option<u64>,
-    stored: StoredOffsetState,
+    last_delivered_offset: Option<u64>,
+    stored_offset: StoredOffsetState,
 }
 
 impl PartitionProgress {
     /// Whether the owner has a poll in flight, or has received messages whose offset it has not
     /// stored.
     pub(super) fn has_uncommitted_work(&self) -> bool {
-        let all_done = match (self.last_delivered, self.stored) {
+        let all_done = match (self.last_delivered_offset, self.stored_offset) {
             (None, _) => true,
             (Some(polled), StoredOffsetState::Offset(stored)) => stored >= polled,
             (Some(_), StoredOffsetState::Unknown | StoredOffsetState::Absent) => false,
@@ -47,34 +47,34 @@ impl PartitionProgress {
     /// Begins a poll, and returns whether it must look up the stored offset.
     pub(super) fn begin_poll(&mut self) -> bool {
         self.polls_in_flight += 1;
-        self.stored == StoredOffsetState::Unknown
+        self.stored_offset == StoredOffsetState::Unknown
     }
 
     /// Ends a poll that delivered messages up to offset `last`. `has_stored` is true if the poll
     /// also committed that offset.
     pub(super) fn end_poll(&mut self, last: Option<u64>, has_stored: bool) {
         self.polls_in_flight = self.polls_in_flight.checked_sub(1).expect("each poll ends once");
-        self.last_delivered = self.last_delivered.max(last);
+        self.last_delivered_offset = self.last_delivered_offset.max(last);
         if has_stored && let Some(last) = last {
-            self.raise_stored(last);
+            self.raise_stored_offset(last);
         }
     }
 
     /// Records the result of an offset lookup. It is ignored if the offset is already known,
     /// because that value is newer.
     pub(super) fn record_offset_lookup(&mut self, stored: Option<u64>) {
-        if self.stored == StoredOffsetState::Unknown {
-            self.stored = stored.into();
+        if self.stored_offset == StoredOffsetState::Unknown {
+            self.stored_offset = stored.into();
         }
     }
 
-    pub(super) fn set_stored(&mut self, stored: StoredOffsetState) {
-        self.stored = stored;
+    pub(super) fn set_stored_offset(&mut self, stored: StoredOffsetState) {
+        self.stored_offset = stored;
     }
 
     /// Raises the stored offset to `to`. Like auto-commit, it never lowers the offset.
-    fn raise_stored(&mut self, to: u64) {
-        self.stored = match self.stored {
+    fn raise_stored_offset(&mut self, to: u64) {
+        self.stored_offset = match self.stored_offset {
             StoredOffsetState::Offset(stored) => StoredOffsetState::Offset(stored.max(to)),
             StoredOffsetState::Unknown | StoredOffsetState::Absent => StoredOffsetState::Offset(to),
         };
@@ -83,12 +83,12 @@ impl PartitionProgress {
     /// Resets the state for a new owner, which has polled nothing. The stored offset belongs to the
     /// group and is kept.
     pub(super) fn reset_for_new_owner(&mut self) {
-        *self = PartitionProgress { stored: self.stored, ..PartitionProgress::default() };
+        *self = PartitionProgress { stored_offset: self.stored_offset, ..PartitionProgress::default() };
     }
 
     /// Resets the state after a purge, which also deleted the stored offset.
     pub(super) fn reset_after_purge(&mut self) {
         *self =
-            PartitionProgress { stored: StoredOffsetState::Absent, ..PartitionProgress::default() };
+            PartitionProgress { stored_offset: StoredOffsetState::Absent, ..PartitionProgress::default() };
     }
 }

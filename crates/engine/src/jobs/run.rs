@@ -66,7 +66,7 @@ impl<T: Send> CancelReply for ReplySlot<T> {
 }
 
 /// Returns a job that runs `code` and sends its result, or `Panicked`, to `reply`.
-pub(crate) fn job<C, T, F>(
+pub(crate) fn job_with_reply<C, T, F>(
     code: impl FnOnce(C) -> F + Send + 'static,
     reply: &Arc<ReplySlot<Result<T, RunError>>>,
 ) -> Job<C>

@@ -39,7 +39,7 @@ impl<C> Default for JobQueue<C> {
                 waker: None,
                 closed: false,
                 replies,
-                prune_at_len: 0,
+                prune_replies_at_len: 0,
             }),
         }
     }
@@ -50,16 +50,16 @@ struct JobQueueState<C> {
     waker: Option<Waker>,
     closed: bool,
     /// The reply slots of submitted jobs. Dead references are pruned when the length reaches
-    /// `prune_at_len`.
+    /// `prune_replies_at_len`.
     replies: Vec<Weak<dyn CancelReply>>,
-    prune_at_len: usize,
+    prune_replies_at_len: usize,
 }
 
 impl<C> JobQueueState<C> {
     fn register_reply(&mut self, reply: Weak<dyn CancelReply>) {
-        if self.replies.len() >= self.prune_at_len {
+        if self.replies.len() >= self.prune_replies_at_len {
             self.replies.retain(|reply| reply.strong_count() > 0);
-            self.prune_at_len = (2 * self.replies.len()).max(64);
+            self.prune_replies_at_len = (2 * self.replies.len()).max(64);
         }
         self.replies.push(reply);
     }

@@ -38,7 +38,7 @@ use crate::limits::BUSY_RETRY_DELAY;
 /// The maximum number of concurrent snapshot requests. Each one flushes a partition.
 const SNAPSHOTS_IN_FLIGHT: usize = 64;
 
-const MARKER_TEXT: &str =
+const INCOMPLETE_MARKER_TEXT: &str =
     "This backup is being written, was interrupted or lacks messages. Do not restore it.\n";
 
 /// A completed backup.
@@ -63,7 +63,7 @@ pub struct BackupReport {
 }
 
 /// Whether a backup omits evicted segments or downloads them.
-pub(crate) enum EvictedSegments {
+pub(crate) enum EvictedSegmentPolicy {
     Omit,
     Download(Option<Box<Tier>>),
 }
@@ -144,7 +144,7 @@ pub enum BackupError {
     },
 }
 
-pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
+pub(crate) fn reject_incomplete_backup(dir: &DataDir) -> Result<(), OpenError> {
     match fs::symlink_metadata(dir.root().join(INCOMPLETE_BACKUP_FILE)) {
         Ok(_) => Err(OpenError::IncompleteBackup { path: dir.root().to_owned() }),
         Err(_) => Ok(()),
@@ -158,7 +158,7 @@ pub(crate) fn back_up(
     to: &Path,
     client: &Client,
     jobs: &CatalogJobQueue,
-    evicted: &EvictedSegments,
+    evicted: &EvictedSegmentPolicy,
     expected: &Expected,
 ) -> Result<BackupReport, BackupError> {
     let from = reconciler.dir();
@@ -168,7 +168,7 @@ pub(crate) fn back_up(
     let mut snapshots = Vec::with_capacity(catalog.partitions.len());
     for entries in catalog.partitions.chunks(SNAPSHOTS_IN_FLIGHT) {
         snapshots
-            .extend(take_snapshots(client, entries, |entry| is_unused(reconciler, jobs, entry))?);
+            .extend(take_snapshots(client, entries, |entry| is_partition_unused(reconciler, jobs, entry))?);
     }
     let is_closed = || jobs.is_closed();
     let mut copier = Copier::new(&is_closed);
@@ -182,16 +182,16 @@ pub(crate) fn back_up(
             return Ok(create_empty_partition(entry.incarnation, &to)?);
         };
         snapshot.set_committed(&committed);
-        if let EvictedSegments::Download(tier) = evicted {
+        if let EvictedSegmentPolicy::Download(tier) = evicted {
             let store = tier.as_ref().map(|tier| &*tier.store);
-            let download = PartitionDownload { store, entry, to: &to, is_closed: &is_closed };
+            let download = PartitionDownload { store, entry, destination_dir: &to, is_engine_closed: &is_closed };
             downloaded_bytes += download.run(&mut snapshot, &from, &mut copier)?;
         }
         shortfall.missing.extend(snapshot.missing().into_iter().map(|it| (entry.id, it)));
-        let (messages, bytes) = remote::count_omitted(&snapshot);
+        let (messages, bytes) = remote::bucket_only_messages_and_bytes(&snapshot);
         omitted_messages += messages;
         omitted_bytes += bytes;
-        Ok(copier.copy_partition(&snapshot, &entry.topic_state.groups, &from, &to)?)
+        Ok(copier.copy_partition(&snapshot, &entry.retention_and_groups.groups, &from, &to)?)
     };
     let copied = catalog.partitions.iter().zip(snapshots).try_for_each(copy);
     let copied = copied.and_then(|()| Ok(copy_top_level_files(&mut copier, from, &to)?));
@@ -200,8 +200,8 @@ pub(crate) fn back_up(
         return Err(BackupError::Closed);
     }
     copied?;
-    if matches!(evicted, EvictedSegments::Omit) {
-        owner_file::disown(from, &to)?;
+    if matches!(evicted, EvictedSegmentPolicy::Omit) {
+        owner_file::mark_backup_as_non_owner(from, &to)?;
     }
     catalog.write(&to.catalog_path())?;
     let marker = to.root().join(INCOMPLETE_BACKUP_FILE);
@@ -236,13 +236,13 @@ fn create_destination(from: &DataDir, to: &Path) -> Result<DataDir, BackupError>
     }
     let is_new = !path.exists();
     let to = DataDir::create(&path)?;
-    write_new_file(&to.root().join(INCOMPLETE_BACKUP_FILE), MARKER_TEXT.as_bytes())?;
+    write_new_file(&to.root().join(INCOMPLETE_BACKUP_FILE), INCOMPLETE_MARKER_TEXT.as_bytes())?;
     if let (true, Ok(source)) = (is_new, fs::metadata(from.root())) {
         // Give the backup the source's permissions, if the file system supports them.
         let _ = fs::set_permissions(to.root(), source.permissions());
     }
     sync_dir(to.root())?;
-    durable::create_marker(&to.catalog_path(), MARKER_TEXT)?;
+    durable::create_marker(&to.catalog_path(), INCOMPLETE_MARKER_TEXT)?;
     Ok(to)
 }
 
@@ -274,7 +274,7 @@ fn read_model<T: Send + 'static>(
 
 /// Whether the partition was never used: neither the catalog, the journals nor its files show that
 /// its creation was completed.
-fn is_unused(
+fn is_partition_unused(
     reconciler: &Reconciler,
     jobs: &CatalogJobQueue,
     &PartitionEntry { id, incarnation, .. }: &PartitionEntry,
@@ -282,16 +282,16 @@ fn is_unused(
     let is_blank = |file: &fs::DirEntry| {
         file.metadata().is_ok_and(|metadata| metadata.len() <= 2 * SLOT_LEN as u64)
             && fs::read(file.path())
-                .is_ok_and(|bytes| is_from_incomplete_creation(&bytes, incarnation))
+                .is_ok_and(|bytes| is_left_by_interrupted_creation(&bytes, incarnation))
     };
-    read_model(jobs, move |model| model.is_directory_pending(incarnation)).unwrap_or(false)
-        && !reconciler.journals().replaying.contains(&id)
+    read_model(jobs, move |model| model.is_directory_creation_pending(incarnation)).unwrap_or(false)
+        && !reconciler.journals().partitions_to_replay.contains(&id)
         && list(&reconciler.dir().partition_dir(id)).is_ok_and(|files| files.iter().all(is_blank))
 }
 
 /// Whether `bytes` is what an interrupted partition creation leaves in a file: zeros, or only the
 /// first slot of an empty log's manifest.
-fn is_from_incomplete_creation(bytes: &[u8], incarnation: u64) -> bool {
+fn is_left_by_interrupted_creation(bytes: &[u8], incarnation: u64) -> bool {
     let (first, second) = bytes.split_at(SLOT_LEN.min(bytes.len()));
     let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
     let is_empty_log = matches!(Manifest::pick(first, second), Ok(Some((it, _))) if it.incarnation == incarnation && it.mark.next_offset == 0);
@@ -369,18 +369,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manifest_with_only_its_first_slot_written_counts_as_unused() {
+    fn a_half_written_manifest_of_an_empty_log_means_partition_creation_was_interrupted() {
         let slot = |next_offset| {
             let mark = Mark { segment: next_offset, next_offset, ..Mark::default() };
             Manifest { sequence: 1, incarnation: 7, first_offset: 0, adopted_end: 0, mark }.encode()
         };
         let half = [slot(0), [0; SLOT_LEN]].concat();
         assert!(
-            is_from_incomplete_creation(&half, 7)
-                && is_from_incomplete_creation(&[], 7)
-                && !is_from_incomplete_creation(&half, 8)
+            is_left_by_interrupted_creation(&half, 7)
+                && is_left_by_interrupted_creation(&[], 7)
+                && !is_left_by_interrupted_creation(&half, 8)
         );
-        assert!(!is_from_incomplete_creation(&[slot(0), slot(0)].concat(), 7));
-        assert!(!is_from_incomplete_creation(&[slot(1), [0; SLOT_LEN]].concat(), 7));
+        assert!(!is_left_by_interrupted_creation(&[slot(0), slot(0)].concat(), 7));
+        assert!(!is_left_by_interrupted_creation(&[slot(1), [0; SLOT_LEN]].concat(), 7));
     }
 }

@@ -18,52 +18,52 @@ use crate::catalog::{CatalogJobQueue, CatalogQueueError, CatalogWriter};
 
 /// The number of partitions that are opened together in the background. The first request for an
 /// unopened partition may have to wait until one such batch is open.
-const SWEEP_BATCH_SIZE: usize = 128;
+const BACKGROUND_OPEN_BATCH_SIZE: usize = 128;
 /// The delay before retrying a job that the catalog rejected or that did not complete.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The maximum delay before the catalog records newly created directories.
-const RECORD_DELAY_MAX: Duration = Duration::from_secs(1);
+const CATALOG_UPDATE_DELAY_MAX: Duration = Duration::from_secs(1);
 
-pub(super) struct DeferredPartitions {
+pub(super) struct DeferredPartitionOpener {
     shards: Shards,
     wakeup: SyncSender<()>,
     state: Mutex<DeferredState>,
 }
 
 struct DeferredState {
-    deferred: HashMap<PartitionId, SweepPriority>,
+    unopened_partitions: HashMap<PartitionId, BackgroundOpenPriority>,
     /// The partitions to open in the background. Queue 0 is served first, and holds those with
     /// batches in a journal of the previous run. Queue 1 holds the other partitions with data.
-    sweep_queues: [VecDeque<PartitionId>; 2],
+    background_open_queues: [VecDeque<PartitionId>; 2],
     /// When a partition was first opened after the catalog last recorded the newly created
     /// directories.
-    unrecorded_since: Option<Instant>,
+    catalog_update_pending_since: Option<Instant>,
     wakeup_receiver: Option<Receiver<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// When the background sweep opens a deferred partition that receives no request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SweepPriority {
+pub(super) enum BackgroundOpenPriority {
     First,
     Later,
     /// The partition has no directory, so only a request opens it.
     Never,
 }
 
-impl DeferredPartitions {
+impl DeferredPartitionOpener {
     pub(super) fn new(shards: Shards) -> Self {
         let (wakeup, wakeup_receiver) = mpsc::sync_channel(1);
         let (deferred, sweep_queues) = Default::default();
         let state = DeferredState {
-            deferred,
-            sweep_queues,
-            unrecorded_since: None,
+            unopened_partitions: deferred,
+            background_open_queues: sweep_queues,
+            catalog_update_pending_since: None,
             wakeup_receiver: Some(wakeup_receiver),
             thread: None,
         };
-        DeferredPartitions { shards, wakeup, state: Mutex::new(state) }
+        DeferredPartitionOpener { shards, wakeup, state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, DeferredState> {
@@ -71,24 +71,24 @@ impl DeferredPartitions {
     }
 
     /// Returns a callback that wakes the helper thread.
-    pub(super) fn wakeup(&self) -> Bell {
+    pub(super) fn wakeup_callback(&self) -> Bell {
         let wakeup = self.wakeup.clone();
         Arc::new(move || wakeup.try_send(()).unwrap_or_default())
     }
 
-    pub(super) fn defer(&self, partitions: &[(PartitionId, SweepPriority)]) {
+    pub(super) fn defer(&self, partitions: &[(PartitionId, BackgroundOpenPriority)]) {
         let mut by_shard = vec![Vec::new(); self.shards.count()];
         let mut state = self.state();
         for &(partition, sweep) in partitions {
-            state.deferred.insert(partition, sweep);
-            if sweep != SweepPriority::Never {
-                state.sweep_queues[usize::from(sweep == SweepPriority::Later)].push_back(partition);
+            state.unopened_partitions.insert(partition, sweep);
+            if sweep != BackgroundOpenPriority::Never {
+                state.background_open_queues[usize::from(sweep == BackgroundOpenPriority::Later)].push_back(partition);
             }
-            let deferred = Deferred { partition, is_empty: sweep == SweepPriority::Never };
+            let deferred = Deferred { partition, is_empty: sweep == BackgroundOpenPriority::Never };
             by_shard[self.shards.owner(partition)].push(deferred);
         }
         drop(state);
-        let wakeup = self.wakeup();
+        let wakeup = self.wakeup_callback();
         for (shard, partitions) in by_shard.iter().enumerate().filter(|(_, all)| !all.is_empty()) {
             // Ignore the error: requests to a stopped shard fail anyway.
             let _ =
@@ -99,26 +99,26 @@ impl DeferredPartitions {
     /// Forgets a closed partition. Its shard need not be notified: closing the partition has
     /// already removed it from the shard's deferred partitions.
     pub(super) fn forget(&self, id: PartitionId) {
-        self.state().deferred.remove(&id);
+        self.state().unopened_partitions.remove(&id);
     }
 
     /// Removes and returns the partitions to open next: those with waiting requests, or else the
     /// next few from the background queues. If `is_closing`, returns all partitions that have
     /// waiting requests or journaled batches to replay.
-    pub(super) fn take_due(&self, is_closing: bool) -> Vec<(PartitionId, SweepPriority)> {
-        if self.state().deferred.is_empty() {
-            self.state().sweep_queues = Default::default();
+    pub(super) fn take_partitions_to_open(&self, is_closing: bool) -> Vec<(PartitionId, BackgroundOpenPriority)> {
+        if self.state().unopened_partitions.is_empty() {
+            self.state().background_open_queues = Default::default();
             return Vec::new();
         }
         let wanted = |shard| call_with_retry(|| self.shards.wanted(shard)).unwrap_or_default();
         let mut due: Vec<_> = (0..self.shards.count()).flat_map(wanted).collect();
-        let DeferredState { deferred, sweep_queues, .. } = &mut *self.state();
+        let DeferredState { unopened_partitions: deferred, background_open_queues: sweep_queues, .. } = &mut *self.state();
         if is_closing {
             due.extend(sweep_queues[0].drain(..));
         } else if let (true, Some(sweep)) =
             (due.is_empty(), sweep_queues.iter_mut().find(|s| !s.is_empty()))
         {
-            due.extend(sweep.drain(..SWEEP_BATCH_SIZE.min(sweep.len())));
+            due.extend(sweep.drain(..BACKGROUND_OPEN_BATCH_SIZE.min(sweep.len())));
         }
         due.iter().filter_map(|id| deferred.remove_entry(id)).collect()
     }
@@ -126,10 +126,10 @@ impl DeferredPartitions {
     /// Returns the time until the catalog should record the opened partitions, or `None` if there
     /// is nothing to record. Recording is batched, because each commit delays the first requests of
     /// other partitions.
-    pub(super) fn time_until_record(&self, has_opened: bool) -> Option<Duration> {
-        let unrecorded = &mut self.state().unrecorded_since;
+    pub(super) fn schedule_catalog_update(&self, has_opened: bool) -> Option<Duration> {
+        let unrecorded = &mut self.state().catalog_update_pending_since;
         *unrecorded = unrecorded.or_else(|| has_opened.then(Instant::now));
-        let left = RECORD_DELAY_MAX.saturating_sub(unrecorded.as_ref()?.elapsed());
+        let left = CATALOG_UPDATE_DELAY_MAX.saturating_sub(unrecorded.as_ref()?.elapsed());
         unrecorded.take_if(|_| left.is_zero());
         Some(left)
     }
@@ -141,11 +141,11 @@ impl DeferredPartitions {
     /// Whether any partition with batches in a journal of the previous run is still queued to be
     /// opened.
     pub(super) fn has_pending_replays(&self) -> bool {
-        !self.state().sweep_queues[0].is_empty()
+        !self.state().background_open_queues[0].is_empty()
     }
 
-    pub(super) fn is_sweeping(&self) -> bool {
-        self.state().sweep_queues.iter().any(|sweep| !sweep.is_empty())
+    pub(super) fn has_pending_background_opens(&self) -> bool {
+        self.state().background_open_queues.iter().any(|sweep| !sweep.is_empty())
     }
 
     /// Starts the helper thread. It runs `job` on the catalog's thread after each wake-up, and when

@@ -27,7 +27,7 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{Bell, ControlError, PartitionId, Shards};
 use corelog_storage::{JournalConfig, OpenError as StorageError, Recovered, Replay};
 
-use super::operator_decision::DecisionMarker;
+use super::operator_decision::OperatorDecisionMarker;
 use super::error::OpenError;
 use super::partition_opener::{
     LOCK_RETRY_DELAY, LOCK_TIMEOUT, call_with_retry, retry_while_busy, wait_with_retry,
@@ -37,31 +37,31 @@ use crate::data_dir::{DataDir, create_dirs, durable, list};
 use crate::observe::Events;
 
 /// The interval between checks of whether the old journals have been replayed.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const REPLAY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before another attempt to remove or create the journal files.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Automatic journals, which are created on demand, together take at most the free disk space
 /// divided by this number. They are not created if that would shrink each one below
 /// `AUTOMATIC_JOURNAL_BYTES_MIN`.
-const FREE_SPACE_DIVISOR: u64 = 16;
-const AUTOMATIC_BYTES_MIN: u64 = 16 << 20;
+const FREE_SPACE_TO_JOURNAL_RATIO_MIN: u64 = 16;
+const AUTOMATIC_JOURNAL_BYTES_MIN: u64 = 16 << 20;
 
 type BoxedError = Box<dyn std::error::Error>;
 
 /// The settings for this run's journals.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct JournalSettings {
-    pub(crate) bytes: u64,
-    pub(crate) direct_partitions: Option<usize>,
+    pub(crate) file_bytes: u64,
+    pub(crate) unjournaled_partitions_max: Option<usize>,
     /// Whether the journals are created only when a shard first needs one.
-    pub(crate) is_automatic: bool,
+    pub(crate) is_created_on_demand: bool,
 }
 
-enum JournalStage {
+enum JournalSetupStage {
     /// The old files are needed until their batches are in the segments.
     Replaying {
-        was_reported: bool,
+        is_delay_logged: bool,
     },
     /// An attempt to replace the journal files failed at this time.
     Failed(Instant),
@@ -69,7 +69,7 @@ enum JournalStage {
     AwaitingLossAcceptance,
     /// No journal files exist, because automatic journals are not needed yet or do not fit on the
     /// disk.
-    Standby,
+    CreationDeferred,
     Done,
 }
 
@@ -78,30 +78,30 @@ enum JournalStage {
 pub(crate) struct JournalLoss {
     pub(crate) cause: String,
     /// The line that identifies this loss in the marker file that accepts it.
-    pub(crate) evidence: String,
+    pub(crate) acceptance_marker_line: String,
     /// The partitions that may have lost batches, with their incarnations.
     pub(crate) affected_partitions: Vec<(PartitionId, u64)>,
     /// Whether the loss was already accepted at startup, and has therefore been applied.
-    pub(crate) is_applied: bool,
+    pub(crate) was_accepted_at_startup: bool,
     /// The lost file's path, and its metadata at startup.
-    file: Option<(PathBuf, Option<FileVersion>)>,
+    lost_file_at_startup: Option<(PathBuf, Option<FileLenInodeMtime>)>,
 }
 
 /// A file's length, inode and modification time (seconds and nanoseconds).
-type FileVersion = (u64, u64, i64, i64);
+type FileLenInodeMtime = (u64, u64, i64, i64);
 
 /// Returns the metadata by which a change of the file is detected, or `None` if the file is missing
 /// or empty.
-fn file_version(path: &Path) -> Option<FileVersion> {
+fn file_len_inode_mtime(path: &Path) -> Option<FileLenInodeMtime> {
     let file = fs::metadata(path).ok().filter(|file| file.len() > 0)?;
     Some((file.len(), file.ino(), file.mtime(), file.mtime_nsec()))
 }
 
 impl JournalLoss {
     /// Whether the lost journal file has been restored or replaced since startup.
-    pub(crate) fn is_replaced(&self) -> bool {
-        let Some((path, at_startup)) = &self.file else { return false };
-        file_version(path).is_some_and(|now| Some(now) != *at_startup)
+    pub(crate) fn is_lost_file_replaced(&self) -> bool {
+        let Some((path, at_startup)) = &self.lost_file_at_startup else { return false };
+        file_len_inode_mtime(path).is_some_and(|now| Some(now) != *at_startup)
     }
 }
 
@@ -111,16 +111,16 @@ pub(crate) struct Journals {
     events: Events,
     settings: Option<JournalSettings>,
     /// Whether this run has journals or has old ones to replay.
-    is_used: bool,
+    is_enabled_or_has_old_files: bool,
     /// Whether losses are accepted automatically, without an operator's decision.
-    accepts_loss: bool,
+    accepts_loss_automatically: bool,
     /// The numbers of the old journal files that must be quarantined.
-    damaged: BTreeSet<u32>,
+    file_numbers_to_quarantine: BTreeSet<u32>,
     /// Partitions that have batches to replay.
-    pub(super) replaying: BTreeSet<PartitionId>,
+    pub(super) partitions_to_replay: BTreeSet<PartitionId>,
     pub(crate) losses: Vec<JournalLoss>,
-    is_needed: Arc<AtomicBool>,
-    stage: Mutex<JournalStage>,
+    is_creation_requested: Arc<AtomicBool>,
+    stage: Mutex<JournalSetupStage>,
 }
 
 /// The marker file for journals that predate a rebuild of the catalog. A partition that the rebuilt
@@ -138,12 +138,12 @@ impl Journals {
         model: &CatalogModel,
     ) -> Result<Journals, OpenError> {
         let mut numbers = journal_numbers(&dir).map_err(OpenError::Directory)?;
-        numbers.extend(0..model.journal_count());
+        numbers.extend(0..model.journal_file_count());
         let is_used = settings.is_some() || !numbers.is_empty();
         let stage = if is_used {
-            JournalStage::Replaying { was_reported: false }
+            JournalSetupStage::Replaying { is_delay_logged: false }
         } else {
-            JournalStage::Done
+            JournalSetupStage::Done
         };
         let (damaged, replaying, stage) = (BTreeSet::new(), BTreeSet::new(), Mutex::new(stage));
         let mut journals = Journals {
@@ -151,12 +151,12 @@ impl Journals {
             shards,
             events,
             settings,
-            is_used,
-            accepts_loss,
-            damaged,
-            replaying,
+            is_enabled_or_has_old_files: is_used,
+            accepts_loss_automatically: accepts_loss,
+            file_numbers_to_quarantine: damaged,
+            partitions_to_replay: replaying,
             losses: Vec::new(),
-            is_needed: Arc::default(),
+            is_creation_requested: Arc::default(),
             stage,
         };
         if is_used {
@@ -171,7 +171,7 @@ impl Journals {
         model: &CatalogModel,
     ) -> Result<(), OpenError> {
         let (live, is_rebuilt) =
-            (model.incarnations(), self.dir.journal_dir().join(CATALOG_REBUILT_MARKER).exists());
+            (model.partitions_by_incarnation(), self.dir.journal_dir().join(CATALOG_REBUILT_MARKER).exists());
         let mut replays = vec![Vec::new(); self.shards.count()];
         let read = |number: u32| {
             let shard = number as usize % self.shards.count();
@@ -181,32 +181,32 @@ impl Journals {
         let (mut all, mut unlisted) = (Vec::new(), 0);
         for (number, first) in calls {
             let (mut result, started) = (wait_with_retry(first, || read(number)), Instant::now());
-            while is_locked(&result) && started.elapsed() < LOCK_TIMEOUT {
+            while is_file_locked_error(&result) && started.elapsed() < LOCK_TIMEOUT {
                 thread::sleep(LOCK_RETRY_DELAY);
                 result = call_with_retry(|| read(number));
             }
             all.push((number, result.map_err(OpenError::Journal)?));
         }
-        let newest = newest_timestamps(&all);
+        let newest = newest_timestamp_by_incarnation(&all);
         for (number, recovered) in all {
-            for (incarnation, replay) in self.check_for_loss(number, recovered, model, &live) {
+            for (incarnation, replay) in self.report_damage_and_take_replays(number, recovered, model, &live) {
                 if let Some(id) = live.get(&incarnation) {
                     if replay.last_timestamp().is_some_and(|last| last < newest[&incarnation]) {
                         // Another journal has newer batches of this partition. A partition uses
                         // only one journal per run, so this file must have been restored from an
                         // earlier run.
-                        self.damaged.insert(number);
+                        self.file_numbers_to_quarantine.insert(number);
                         continue;
                     }
-                    self.replaying.extend((replay.batches() > 0).then_some(*id));
+                    self.partitions_to_replay.extend((replay.batches() > 0).then_some(*id));
                     replays[self.shards.owner(*id)].push((incarnation, replay));
                 } else if !model.has_issued(incarnation) || is_rebuilt {
-                    if model.was_issued_later(incarnation) {
+                    if model.was_issued_by_newer_catalog(incarnation) {
                         return Err(OpenError::CatalogOlderThanJournal { path: self.path(number) });
                     }
                     // The partition belongs to a lost or replaced catalog, and the current catalog
                     // has not adopted it.
-                    self.damaged.insert(number);
+                    self.file_numbers_to_quarantine.insert(number);
                     unlisted += 1;
                 }
             }
@@ -220,11 +220,11 @@ impl Journals {
             let cause =
                 format!("{unlisted} partitions have journaled batches, but are not in the catalog");
             if !self.record_loss(JournalLoss {
-                evidence: cause.clone(),
+                acceptance_marker_line: cause.clone(),
                 cause,
                 ..Default::default()
             }) {
-                self.events.journal_unlisted(unlisted);
+                self.events.log_journal_has_unknown_partitions(unlisted);
             }
         }
         for (shard, replays) in replays.into_iter().enumerate() {
@@ -236,22 +236,22 @@ impl Journals {
 
     /// Records a loss and returns whether it is accepted. If it is not, the old files are kept.
     fn record_loss(&mut self, loss: JournalLoss) -> bool {
-        let is_applied = self.accepts_loss || self.loss_marker().covers(&loss.evidence);
+        let is_applied = self.accepts_loss_automatically || self.loss_acceptance_marker().applies_to_problem(&loss.acceptance_marker_line);
         if !is_applied {
-            self.stage = Mutex::new(JournalStage::AwaitingLossAcceptance);
+            self.stage = Mutex::new(JournalSetupStage::AwaitingLossAcceptance);
         }
-        self.losses.push(JournalLoss { is_applied, ..loss });
+        self.losses.push(JournalLoss { was_accepted_at_startup: is_applied, ..loss });
         is_applied
     }
 
-    fn loss_marker(&self) -> DecisionMarker {
-        DecisionMarker::for_loss(&self.dir.journal_dir())
+    fn loss_acceptance_marker(&self) -> OperatorDecisionMarker {
+        OperatorDecisionMarker::for_loss_acceptance(&self.dir.journal_dir())
     }
 
     /// Reports a journal's damage, and returns the batches to replay, by incarnation. If a
     /// partition may have lost batches, its [`Replay`] records that, and whether the loss was
     /// accepted.
-    fn check_for_loss(
+    fn report_damage_and_take_replays(
         &mut self,
         number: u32,
         mut recovered: Recovered,
@@ -259,41 +259,41 @@ impl Journals {
         live: &HashMap<u64, PartitionId>,
     ) -> BTreeMap<u64, Replay> {
         let path = self.path(number);
-        if recovered.is_absent && number < model.journal_count() {
+        if recovered.is_absent && number < model.journal_file_count() {
             let why = io::Error::other("the journal is missing or empty");
             recovered.loss = Some(Arc::new(IoError::new(IoOp::Read, &path, why)));
         }
         if recovered.damaged_batches > 0 || recovered.loss.is_some() {
-            self.damaged.insert(number);
+            self.file_numbers_to_quarantine.insert(number);
         }
         if recovered.damaged_batches > 0 {
-            self.events.journal_damaged(&path, recovered.damaged_batches);
+            self.events.log_journal_damaged(&path, recovered.damaged_batches);
         }
         let Some(loss) = recovered.loss.clone() else { return recovered.replays };
-        let shards = recovered.shards.unwrap_or(model.journal_count()) as usize;
+        let shards = recovered.shards.unwrap_or(model.journal_file_count()) as usize;
         let is_affected = |(incarnation, id): &(&u64, &PartitionId)| {
             (shards == 0 || id.owner(shards) == number as usize)
                 && recovered.may_have_lost(**incarnation)
-                && (!model.is_directory_pending(**incarnation)
+                && (!model.is_directory_creation_pending(**incarnation)
                     || self.dir.partition_dir(**id).exists())
         };
-        let affected: Vec<u64> = live.iter().filter(is_affected).map(|(life, _)| *life).collect();
+        let affected: Vec<u64> = live.iter().filter(is_affected).map(|(affected_incarnation, _)| *affected_incarnation).collect();
         if affected.is_empty() {
-            self.events.journal_incomplete(&loss);
+            self.events.log_journal_partly_unreadable(&loss);
             return recovered.replays;
         }
         let mut ids: Vec<_> = affected.iter().map(|victim| (live[victim], *victim)).collect();
         ids.sort_unstable();
-        let version = file_version(&path);
+        let version = file_len_inode_mtime(&path);
         let bytes = version.map_or(0, |(len, ..)| len);
         if self.record_loss(JournalLoss {
             cause: loss.to_string(),
-            evidence: format!("{} has {bytes} bytes: {}", journal_file_name(number), loss.source),
+            acceptance_marker_line: format!("{} has {bytes} bytes: {}", journal_file_name(number), loss.source),
             affected_partitions: ids,
-            file: Some((path.clone(), version)),
-            is_applied: false,
+            lost_file_at_startup: Some((path.clone(), version)),
+            was_accepted_at_startup: false,
         }) {
-            self.events.journal_loss_accepted(&loss, affected.len());
+            self.events.log_journal_loss_accepted(&loss, affected.len());
             for victim in affected {
                 let replay = recovered.replays.entry(victim).or_default();
                 *replay = std::mem::take(replay).forked();
@@ -303,7 +303,7 @@ impl Journals {
         // Create the journal directory, so that the operator can accept the loss by putting a
         // marker file in it.
         let _ = create_dirs(&self.dir.journal_dir());
-        self.events.journal_lost(&loss, affected.len(), self.loss_marker().path());
+        self.events.log_journal_lost(&loss, affected.len(), self.loss_acceptance_marker().path());
         let why = format!(
             "{}, so this partition's last batches may be lost; restore the file and restart, or \
              accept the loss with `corelog-broker losses`",
@@ -327,18 +327,18 @@ impl Journals {
     }
 
     /// True if a new partition gets its directory on first use.
-    pub(crate) fn defers_directories(&self) -> bool {
-        self.settings.is_some_and(|settings| !settings.is_automatic)
+    pub(crate) fn creates_partition_dirs_lazily(&self) -> bool {
+        self.settings.is_some_and(|settings| !settings.is_created_on_demand)
     }
 
     /// Makes the shards call `wakeup` when they need an automatic journal.
-    pub(super) fn notify_when_needed(&self, wakeup: Bell) {
-        let is_needed = Arc::clone(&self.is_needed);
+    pub(super) fn notify_on_creation_request(&self, wakeup: Bell) {
+        let is_needed = Arc::clone(&self.is_creation_requested);
         let wakeup: Bell = Arc::new(move || {
             is_needed.store(true, Ordering::SeqCst);
             wakeup();
         });
-        if self.settings.is_some_and(|settings| settings.is_automatic) {
+        if self.settings.is_some_and(|settings| settings.is_created_on_demand) {
             for shard in 0..self.shards.count() {
                 // This fails only if the shard has stopped.
                 let _ =
@@ -349,31 +349,31 @@ impl Journals {
 
     /// Returns the settings of the journals to create now, if any. Automatic journals are limited
     /// to a small share of the free space.
-    fn settings_to_create(&self) -> Option<JournalSettings> {
+    fn settings_for_new_files(&self) -> Option<JournalSettings> {
         let settings = self.settings?;
-        if !settings.is_automatic {
+        if !settings.is_created_on_demand {
             return Some(settings);
         }
-        self.is_needed.load(Ordering::SeqCst).then_some(())?;
+        self.is_creation_requested.load(Ordering::SeqCst).then_some(())?;
         let disk = rustix::fs::statvfs(self.dir.journal_dir())
             .or_else(|_| rustix::fs::statvfs(self.dir.root()))
             .ok()?;
         let share = disk.f_bavail.saturating_mul(disk.f_frsize)
-            / FREE_SPACE_DIVISOR
+            / FREE_SPACE_TO_JOURNAL_RATIO_MIN
             / self.shards.count() as u64;
-        let bytes = settings.bytes.min(corelog_io::align_down(share));
-        (bytes >= settings.bytes.min(AUTOMATIC_BYTES_MIN))
-            .then_some(JournalSettings { bytes, ..settings })
+        let bytes = settings.file_bytes.min(corelog_io::align_down(share));
+        (bytes >= settings.file_bytes.min(AUTOMATIC_JOURNAL_BYTES_MIN))
+            .then_some(JournalSettings { file_bytes: bytes, ..settings })
     }
 
     /// Whether the old files are gone and the new journals, if any, accept batches.
-    pub(crate) fn is_done(&self) -> bool {
-        matches!(*self.stage.lock().unwrap_or_else(PoisonError::into_inner), JournalStage::Done)
+    pub(crate) fn is_setup_complete(&self) -> bool {
+        matches!(*self.stage.lock().unwrap_or_else(PoisonError::into_inner), JournalSetupStage::Done)
     }
 
     /// Discards the journaled batches of a partition that has been closed and deleted.
     pub(super) fn discard_batches(&self, ended: EndedIncarnation) {
-        if self.is_used {
+        if self.is_enabled_or_has_old_files {
             retry_while_busy(|| self.shards.forget_journaled(ended.id, ended.incarnation));
         }
     }
@@ -381,20 +381,20 @@ impl Journals {
     /// Replaces the old journal files once their batches are replayed, and returns the delay until
     /// the next call. Call it after trying to open the partitions that have batches to replay. A
     /// closing engine creates no new files.
-    pub(super) fn replace_if_replayed(
+    pub(super) fn replace_files_if_replayed(
         &self,
         writer: &CatalogWriter,
         is_closing: bool,
     ) -> Option<Duration> {
         let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
-        let settings = self.settings_to_create().filter(|_| !is_closing);
-        let standby = self.is_needed.load(Ordering::SeqCst).then_some(RETRY_DELAY);
+        let settings = self.settings_for_new_files().filter(|_| !is_closing);
+        let standby = self.is_creation_requested.load(Ordering::SeqCst).then_some(RETRY_DELAY);
         match &mut *stage {
-            JournalStage::Standby if settings.is_none() => return standby,
-            JournalStage::AwaitingLossAcceptance | JournalStage::Done => return None,
-            JournalStage::Failed(at) if at.elapsed() < RETRY_DELAY => return Some(CHECK_INTERVAL),
-            JournalStage::Failed(_) | JournalStage::Standby => {}
-            JournalStage::Replaying { was_reported } => {
+            JournalSetupStage::CreationDeferred if settings.is_none() => return standby,
+            JournalSetupStage::AwaitingLossAcceptance | JournalSetupStage::Done => return None,
+            JournalSetupStage::Failed(at) if at.elapsed() < RETRY_DELAY => return Some(REPLAY_CHECK_INTERVAL),
+            JournalSetupStage::Failed(_) | JournalSetupStage::CreationDeferred => {}
+            JournalSetupStage::Replaying { is_delay_logged: was_reported } => {
                 let replays = |shard| {
                     Some(
                         call_with_retry(|| self.shards.totals(shard))
@@ -406,9 +406,9 @@ impl Journals {
                 let left: usize = (0..self.shards.count()).map(replays).sum::<Option<_>>()?;
                 if left > 0 {
                     if !std::mem::replace(was_reported, true) {
-                        self.events.journal_kept(&self.dir.journal_dir(), left);
+                        self.events.log_old_journals_kept(&self.dir.journal_dir(), left);
                     }
-                    return Some(CHECK_INTERVAL);
+                    return Some(REPLAY_CHECK_INTERVAL);
                 }
             }
         }
@@ -417,34 +417,34 @@ impl Journals {
             None => Ok(()),
         });
         if let Err(error) = replaced {
-            self.events.journal_not_started(&*error);
-            *stage = JournalStage::Failed(Instant::now());
-            return Some(CHECK_INTERVAL);
+            self.events.log_journal_start_failed(&*error);
+            *stage = JournalSetupStage::Failed(Instant::now());
+            return Some(REPLAY_CHECK_INTERVAL);
         }
         if settings.is_none() && self.is_enabled() && !is_closing {
-            *stage = JournalStage::Standby;
+            *stage = JournalSetupStage::CreationDeferred;
             return standby;
         }
-        *stage = JournalStage::Done;
+        *stage = JournalSetupStage::Done;
         None
     }
 
     fn remove_old_files(&self, writer: &CatalogWriter) -> Result<(), BoxedError> {
-        writer.set_journal_count(0)?;
+        writer.set_journal_file_count(0)?;
         let dir = self.dir.journal_dir();
         for number in journal_numbers(&self.dir)? {
             let path = self.path(number);
-            if self.damaged.contains(&number) && file_version(&path).is_some() {
+            if self.file_numbers_to_quarantine.contains(&number) && file_len_inode_mtime(&path).is_some() {
                 self.quarantine(&path, number)?;
             }
         }
         if dir.is_dir() {
             durable::remove_matching(&dir, |name| parse_journal_file_name(name).is_some())?;
             // Remove the markers, so that they do not apply to later journals.
-            self.loss_marker().remove()?;
+            self.loss_acceptance_marker().remove()?;
             durable::remove(&dir.join(CATALOG_REBUILT_MARKER))?;
         }
-        if !self.defers_directories() {
+        if !self.creates_partition_dirs_lazily() {
             // This fails harmlessly if the directory is a mount point or holds quarantined files.
             let _ = fs::remove_dir(&dir);
         }
@@ -456,7 +456,7 @@ impl Journals {
         create_dirs(&dir)?;
         let to = dir.join(format!("{}.{}", journal_file_name(number), now_us()));
         durable::rename(path, &to)?;
-        self.events.journal_quarantined(&to);
+        self.events.log_journal_quarantined(&to);
         Ok(())
     }
 
@@ -469,11 +469,11 @@ impl Journals {
         let count = self.shards.count();
         let create = |shard: usize| {
             let salt = RandomState::new().hash_one(shard);
-            let mut config = JournalConfig::new(self.path(shard as u32), settings.bytes, salt);
+            let mut config = JournalConfig::new(self.path(shard as u32), settings.file_bytes, salt);
             config.shards = count as u32;
-            let default = if settings.is_automatic { usize::MAX } else { config.direct_partitions };
-            config.direct_partitions = settings.direct_partitions.unwrap_or(default);
-            config.routes_by_cost = settings.direct_partitions.is_none();
+            let default = if settings.is_created_on_demand { usize::MAX } else { config.direct_partitions };
+            config.direct_partitions = settings.unjournaled_partitions_max.unwrap_or(default);
+            config.routes_by_cost = settings.unjournaled_partitions_max.is_none();
             self.shards.create_journal(shard, config)
         };
         let calls: Vec<_> = (0..count).map(create).collect();
@@ -483,7 +483,7 @@ impl Journals {
             .map(|(shard, call)| wait_with_retry(call, || create(shard)))
             .collect();
         let created = created.into_iter().collect::<Result<(), _>>().map_err(BoxedError::from);
-        if let Err(error) = created.and_then(|()| Ok(writer.set_journal_count(count as u32)?)) {
+        if let Err(error) = created.and_then(|()| Ok(writer.set_journal_file_count(count as u32)?)) {
             // Truncate the new files, which would otherwise use the last space on a full disk.
             // Unlinking does not free the space of an open file.
             for number in 0..count as u32 {
@@ -496,7 +496,7 @@ impl Journals {
             // running journals.
             let _ = call_with_retry(|| self.shards.start_journal(shard));
         }
-        self.events.journal_started(&self.dir.journal_dir(), settings.bytes);
+        self.events.log_journal_started(&self.dir.journal_dir(), settings.file_bytes);
         Ok(())
     }
 }
@@ -508,7 +508,7 @@ pub(super) fn journal_numbers(dir: &DataDir) -> Result<BTreeSet<u32>, IoError> {
 }
 
 /// The timestamp of each incarnation's last batch in any of the `journals`.
-fn newest_timestamps(journals: &[(u32, Recovered)]) -> HashMap<u64, u64> {
+fn newest_timestamp_by_incarnation(journals: &[(u32, Recovered)]) -> HashMap<u64, u64> {
     let mut newest = HashMap::new();
     for (incarnation, replay) in journals.iter().flat_map(|(_, journal)| &journal.replays) {
         let known = newest.entry(*incarnation).or_insert(0);
@@ -517,6 +517,6 @@ fn newest_timestamps(journals: &[(u32, Recovered)]) -> HashMap<u64, u64> {
     newest
 }
 
-fn is_locked(result: &Result<Recovered, ControlError>) -> bool {
+fn is_file_locked_error(result: &Result<Recovered, ControlError>) -> bool {
     matches!(result, Err(ControlError::Journal(error)) if matches!(**error, StorageError::Locked { .. }))
 }

@@ -18,19 +18,19 @@ const MARKER_BYTES_MAX: usize = 1 << 20;
 /// directory.
 const TEMPORARY_FILE: &str = "decision.record.tmp";
 
-pub(crate) struct DecisionMarker {
+pub(crate) struct OperatorDecisionMarker {
     dir: PathBuf,
     path: PathBuf,
 }
 
-impl DecisionMarker {
-    pub(crate) fn new(dir: &Path, name: &str) -> DecisionMarker {
-        DecisionMarker { dir: dir.to_owned(), path: dir.join(name) }
+impl OperatorDecisionMarker {
+    pub(crate) fn new(dir: &Path, name: &str) -> OperatorDecisionMarker {
+        OperatorDecisionMarker { dir: dir.to_owned(), path: dir.join(name) }
     }
 
     /// Returns the marker that accepts the loss of files in `dir`.
-    pub(crate) fn for_loss(dir: &Path) -> DecisionMarker {
-        DecisionMarker::new(dir, ACCEPT_LOSS)
+    pub(crate) fn for_loss_acceptance(dir: &Path) -> OperatorDecisionMarker {
+        OperatorDecisionMarker::new(dir, ACCEPT_LOSS)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -38,26 +38,26 @@ impl DecisionMarker {
     }
 
     /// Whether the marker exists but lists no problems, which means that it applies to any problem.
-    pub(crate) fn is_unconditional(&self) -> bool {
+    pub(crate) fn applies_to_any_problem(&self) -> bool {
         fs::metadata(&self.path).is_ok_and(|it| it.is_dir() || it.len() == 0)
     }
 
     /// Returns the marker's text, with one line for each problem that the operator has reviewed.
     /// Returns `None` if the marker is missing, empty or unreadable.
-    pub(crate) fn evidence(&self) -> Option<String> {
+    pub(crate) fn read_reviewed_problems(&self) -> Option<String> {
         let text = String::from_utf8(read_file_prefix(&self.path, MARKER_BYTES_MAX).ok()?).ok()?;
         (!text.is_empty()).then(|| text.trim_end().to_owned())
     }
 
     /// Whether the operator's decision applies to the problem described by the line `evidence`.
-    pub(crate) fn covers(&self, evidence: &str) -> bool {
-        self.is_unconditional()
-            || self.evidence().is_some_and(|named| named.lines().any(|line| line == evidence))
+    pub(crate) fn applies_to_problem(&self, evidence: &str) -> bool {
+        self.applies_to_any_problem()
+            || self.read_reviewed_problems().is_some_and(|named| named.lines().any(|line| line == evidence))
     }
 
     /// Replaces the marker atomically and durably. A crash must not leave it empty, because an
     /// empty marker applies to any problem.
-    pub(crate) fn record(&self, evidence: &str) -> Result<(), IoError> {
+    pub(crate) fn record_reviewed_problems(&self, evidence: &str) -> Result<(), IoError> {
         create_dirs(&self.dir)?;
         if self.path.is_dir() {
             self.remove()?;

@@ -16,7 +16,7 @@ use corelog_storage::{ACCEPT_LOSS, MANIFEST_FILE, OpenError, OpenReport, Place, 
 use crate::catalog::{CatalogModel, EndedIncarnation, PartitionEntry, now_us};
 use crate::data_dir::{DataDir, DirContents, create_dirs};
 use crate::groups::GroupId;
-use crate::lifecycle::operator_decision::DecisionMarker;
+use crate::lifecycle::operator_decision::OperatorDecisionMarker;
 use crate::lifecycle::progress::ProgressTracker;
 use crate::lifecycle::tier::bucket_check::{BucketCheck, BucketCheckError, STORE_TIMEOUT};
 use crate::lifecycle::tier::settings::Tier;
@@ -36,29 +36,29 @@ pub(super) const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 pub(crate) struct PartitionOpener {
     dir: DataDir,
     shards: Shards,
-    pub(crate) rules: OpenRules,
-    pub(crate) bucket: BucketCheck,
+    pub(crate) settings: PartitionOpenSettings,
+    pub(crate) bucket_check: BucketCheck,
     /// When this opener was created. No partition was opened earlier.
-    pub(crate) started_us: u64,
+    pub(crate) created_at_us: u64,
     events: Events,
     state: Mutex<OpenerState>,
 }
 
 /// Engine-wide settings that apply to every partition.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct OpenRules {
+pub(crate) struct PartitionOpenSettings {
     /// See [`EngineBuilder::strict_directories`](crate::EngineBuilder::strict_directories).
     pub(crate) strict_directories: bool,
     /// See [`EngineBuilder::open_lazily`](crate::EngineBuilder::open_lazily).
     pub(crate) open_lazily: bool,
     /// See [`EngineBuilder::state_machine`](crate::EngineBuilder::state_machine).
-    pub(crate) state_machine: bool,
+    pub(crate) is_replicated_state_machine: bool,
     /// See [`EngineBuilder::accept_journal_loss`](crate::EngineBuilder::accept_journal_loss).
     pub(crate) accept_journal_loss: bool,
     /// Whether the engine has an object store.
     pub(crate) tiered: bool,
     /// The part of each partition's policy that does not depend on its topic.
-    pub(crate) policy: Policy,
+    pub(crate) base_partition_policy: Policy,
 }
 
 #[derive(Default)]
@@ -66,16 +66,16 @@ struct OpenerState {
     /// The incarnations of all existing partitions.
     live_incarnations: HashSet<u64>,
     /// The incarnations whose directory may not have been created yet.
-    uncreated: BTreeSet<u64>,
+    incarnations_awaiting_directory: BTreeSet<u64>,
     /// The incarnations whose directory was created on first use, and which the catalog has not
     /// recorded yet.
-    newly_created: Vec<u64>,
+    incarnations_with_new_directory: Vec<u64>,
     /// The consumer groups that have offsets stored in a partition, but were created after this
     /// copy of the catalog was written.
-    unlisted_groups: BTreeSet<GroupId>,
+    groups_missing_from_catalog: BTreeSet<GroupId>,
     /// When the object store last timed out. For `STORE_TIMEOUT` afterwards, partitions are opened
     /// without querying the store.
-    store_timed_out: Option<Instant>,
+    object_store_timed_out_at: Option<Instant>,
 }
 
 /// The result of opening one partition.
@@ -85,12 +85,12 @@ impl PartitionOpener {
     pub(crate) fn new(
         dir: DataDir,
         shards: Shards,
-        rules: OpenRules,
+        rules: PartitionOpenSettings,
         tier: Option<&Tier>,
         events: Events,
     ) -> PartitionOpener {
         let (bucket, started_us) = (BucketCheck::new(dir.clone(), tier), now_us());
-        PartitionOpener { dir, shards, rules, bucket, started_us, events, state: Mutex::default() }
+        PartitionOpener { dir, shards, settings: rules, bucket_check: bucket, created_at_us: started_us, events, state: Mutex::default() }
     }
 
     /// Opens `entries` concurrently, and returns their results in the same order. One partition's
@@ -136,10 +136,10 @@ impl PartitionOpener {
     pub(crate) fn register_partitions(&self, model: &CatalogModel, entries: &[PartitionEntry]) {
         let incarnations = entries.iter().map(|entry| entry.incarnation);
         let is_uncreated = |incarnation: &u64| {
-            !model.was_directory_created(*incarnation) && !model.is_directory_pending(*incarnation)
+            !model.was_directory_created(*incarnation) && !model.is_directory_creation_pending(*incarnation)
         };
         self.state().live_incarnations.extend(incarnations.clone());
-        self.state().uncreated.extend(incarnations.filter(is_uncreated));
+        self.state().incarnations_awaiting_directory.extend(incarnations.filter(is_uncreated));
     }
 
     fn start_open(
@@ -152,10 +152,10 @@ impl PartitionOpener {
         // partition's directory must already exist, that root is therefore set to `dir` itself, so
         // that opening fails instead of creating the directory.
         let was_created = model.was_directory_created(entry.incarnation);
-        let mut must_exist = self.rules.strict_directories && was_created;
+        let mut must_exist = self.settings.strict_directories && was_created;
         let is_lost = must_exist && self.has_unaccepted_loss(entry);
-        if !self.rules.strict_directories
-            && self.rules.tiered
+        if !self.settings.strict_directories
+            && self.settings.tiered
             && was_created
             && self.has_unaccepted_loss(entry)
         {
@@ -163,7 +163,7 @@ impl PartitionOpener {
             // bucket's copy.
             must_exist = create_dirs(&dir).is_ok();
         } else if is_lost {
-            self.events.partition_unavailable(&dir);
+            self.events.log_partition_unavailable(&dir);
         }
         let location = Place {
             root: if must_exist { dir.clone() } else { self.dir.root().to_owned() },
@@ -172,7 +172,7 @@ impl PartitionOpener {
             incarnation: entry.incarnation,
         };
         let mut config = entry.config.clone();
-        config.enforce_fsync &= !self.rules.state_machine;
+        config.enforce_fsync &= !self.settings.is_replicated_state_machine;
         loop {
             let call = self.shards.open_as(entry.id, location.clone(), config.clone(), is_lost);
             match call.refusal() {
@@ -189,25 +189,25 @@ impl PartitionOpener {
         let dir = self.dir.partition_dir(entry.id);
         // Check the manifest's size first, so that a normal startup reads no manifest twice.
         !fs::metadata(dir.join(MANIFEST_FILE)).is_ok_and(|manifest| manifest.len() > 0)
-            && matches!(self.dir.contents(entry.id), Ok(DirContents::Empty))
-            && !self.is_loss_accepted(&DecisionMarker::for_loss(&dir), entry.incarnation)
+            && matches!(self.dir.classify_partition_dir(entry.id), Ok(DirContents::Empty))
+            && !self.is_loss_accepted(&OperatorDecisionMarker::for_loss_acceptance(&dir), entry.incarnation)
     }
 
     /// Whether the loss that the operator accepted in `marker` is the same as the partition's
     /// current loss. They can differ, because the extent of the loss depends on what the bucket
     /// holds, and this run may use a different object store from the one that the operator checked,
     /// or none.
-    fn is_loss_accepted(&self, marker: &DecisionMarker, incarnation: u64) -> bool {
+    fn is_loss_accepted(&self, marker: &OperatorDecisionMarker, incarnation: u64) -> bool {
         let recently_timed_out =
-            self.state().store_timed_out.is_some_and(|at| at.elapsed() < STORE_TIMEOUT);
-        if recently_timed_out || marker.evidence().is_none() {
-            return marker.is_unconditional();
+            self.state().object_store_timed_out_at.is_some_and(|at| at.elapsed() < STORE_TIMEOUT);
+        if recently_timed_out || marker.read_reviewed_problems().is_none() {
+            return marker.applies_to_any_problem();
         }
         let found =
-            self.bucket.describe_lost_directory(incarnation, Instant::now() + STORE_TIMEOUT);
-        self.state().store_timed_out =
+            self.bucket_check.describe_lost_directory(incarnation, Instant::now() + STORE_TIMEOUT);
+        self.state().object_store_timed_out_at =
             (found == Err(BucketCheckError::TimedOut)).then(Instant::now);
-        found.is_ok_and(|(_, evidence)| marker.covers(&evidence))
+        found.is_ok_and(|(_, evidence)| marker.applies_to_problem(&evidence))
     }
 
     fn finish_open(
@@ -221,74 +221,74 @@ impl PartitionOpener {
         let (id, begin) = (entry.id, || self.start_open(model, entry));
         let mut result = wait_with_retry(call, begin);
         let deadline = Instant::now() + LOCK_TIMEOUT;
-        while matches!(open_error(&result), Some(OpenError::Locked { .. }))
+        while matches!(as_storage_open_error(&result), Some(OpenError::Locked { .. }))
             && Instant::now() < deadline
             && !progress.is_cancelled()
         {
             thread::sleep(LOCK_RETRY_DELAY);
             result = wait_with_retry(begin(), begin);
         }
-        if let Some(error @ OpenError::Locked { .. }) = open_error(&result) {
-            self.events.partition_not_opened(self.shards.owner(id), id, error);
+        if let Some(error @ OpenError::Locked { .. }) = as_storage_open_error(&result) {
+            self.events.log_partition_open_failed(self.shards.owner(id), id, error);
         }
         let was_created = model.was_directory_created(entry.incarnation);
-        if let Some(incarnation) = other_incarnation(&result)
-            && self.is_obsolete(entry, incarnation)
-            && !(self.rules.strict_directories && was_created)
+        if let Some(incarnation) = unexpected_incarnation(&result)
+            && self.is_obsolete_incarnation(entry, incarnation)
+            && !(self.settings.strict_directories && was_created)
         {
             let found = EndedIncarnation { id, incarnation };
             let cleared = match model.has_tombstone(found) {
                 true => trash.discard(model, found).map(|()| {
-                    self.events.deletion_resumed(&self.dir.partition_dir(id));
-                    trash.remove(vec![found]);
+                    self.events.log_directory_deletion_resumed(&self.dir.partition_dir(id));
+                    trash.remove_in_background(vec![found]);
                 }),
                 false => {
-                    trash.set_aside(found).map(|path| self.events.directory_set_aside(id, &path))
+                    trash.move_aside_and_keep(found).map(|path| self.events.log_unknown_directory_moved_aside(id, &path))
                 }
             };
             result = cleared
-                .map_err(|error| open_failure(id, error))
+                .map_err(|error| open_failure_from_io_error(id, error))
                 .and_then(|()| wait_with_retry(begin(), begin));
         }
         if let Ok(report) = &mut result {
             let dir = self.dir.partition_dir(id);
-            let marker = DecisionMarker::for_loss(&dir);
+            let marker = OperatorDecisionMarker::for_loss_acceptance(&dir);
             let is_unknown =
-                model.lacks_creation_records() && !model.is_directory_pending(entry.incarnation);
+                model.predates_directory_tracking() && !model.is_directory_creation_pending(entry.incarnation);
             if report.created && (was_created || is_unknown) {
                 // On a replica, a loss acceptance marker that names no specific loss means that the
                 // directory was recreated on purpose, to be refilled from other replicas.
-                match self.rules.state_machine && marker.is_unconditional() {
-                    true => self.events.partition_refilling(&dir),
-                    false => self.events.partition_lost(&dir),
+                match self.settings.is_replicated_state_machine && marker.applies_to_any_problem() {
+                    true => self.events.log_partition_refilling_from_replicas(&dir),
+                    false => self.events.log_partition_files_lost(&dir),
                 }
             }
             report.ignored.retain(|name| name != ACCEPT_LOSS || marker.remove().is_err());
-            report.ignored.iter().for_each(|name| self.events.file_ignored(&dir.join(name)));
+            report.ignored.iter().for_each(|name| self.events.log_file_ignored(&dir.join(name)));
             // On a read-only file system, a new partition is served without a directory.
             if !report.created || report.replay_errno != Some(libc::EROFS) {
-                self.state().uncreated.remove(&entry.incarnation);
-                self.state().newly_created.extend(
-                    Some(entry.incarnation).filter(|life| model.is_directory_pending(*life)),
+                self.state().incarnations_awaiting_directory.remove(&entry.incarnation);
+                self.state().incarnations_with_new_directory.extend(
+                    Some(entry.incarnation).filter(|opened_incarnation| model.is_directory_creation_pending(*opened_incarnation)),
                 );
             }
             // The partition may have missed the last topic change because of a crash.
-            self.send_topic_state(model, id, &self.with_newer_groups(entry, report));
+            self.send_topic_state(model, id, &self.topic_state_with_recovered_groups(entry, report));
         }
-        progress.count_done();
+        progress.record_partition_finished();
         (id, result)
     }
 
     /// Returns the entry's topic state, extended with the groups that have stored offsets but are
     /// newer than the catalog. Their offsets would otherwise be deleted.
-    fn with_newer_groups(&self, entry: &PartitionEntry, report: &OpenReport) -> Follow {
+    fn topic_state_with_recovered_groups(&self, entry: &PartitionEntry, report: &OpenReport) -> Follow {
         let (mut topic_state, PartitionId { stream, topic, .. }) =
-            (entry.topic_state.clone(), entry.id);
-        let is_newer = |group: &u32| (entry.topic_state.next_group..u32::MAX).contains(group);
+            (entry.retention_and_groups.clone(), entry.id);
+        let is_newer = |group: &u32| (entry.retention_and_groups.next_group..u32::MAX).contains(group);
         let newer: Vec<u32> = report.stored_groups.iter().copied().filter(is_newer).collect();
-        if self.rules.strict_directories && !newer.is_empty() {
+        if self.settings.strict_directories && !newer.is_empty() {
             self.state()
-                .unlisted_groups
+                .groups_missing_from_catalog
                 .extend(newer.iter().map(|id| GroupId::new(stream, topic, *id)));
             topic_state.groups = topic_state.groups.iter().copied().chain(newer).collect();
         }
@@ -299,12 +299,12 @@ impl PartitionOpener {
     /// were found to be missing from the catalog since the last call.
     pub(crate) fn take_catalog_updates(&self) -> (Option<u64>, BTreeSet<GroupId>) {
         let mut state = self.state();
-        (state.uncreated.first().copied(), std::mem::take(&mut state.unlisted_groups))
+        (state.incarnations_awaiting_directory.first().copied(), std::mem::take(&mut state.groups_missing_from_catalog))
     }
 
     /// Returns the incarnations whose directories were created on first use since the last call.
-    pub(crate) fn take_newly_created(&self) -> Vec<u64> {
-        std::mem::take(&mut self.state().newly_created)
+    pub(crate) fn take_incarnations_with_new_directory(&self) -> Vec<u64> {
+        std::mem::take(&mut self.state().incarnations_with_new_directory)
     }
 
     /// Sends a partition its topic's policy and state. A partition that is not open receives them
@@ -315,9 +315,9 @@ impl PartitionOpener {
         id: PartitionId,
         topic_state: &Follow,
     ) {
-        if let Some(options) = model.options(id.stream, id.topic) {
-            let mut policy = options.policy(self.rules.policy);
-            policy.durable_offsets &= !self.rules.state_machine;
+        if let Some(options) = model.topic_options(id.stream, id.topic) {
+            let mut policy = options.apply_to_policy(self.settings.base_partition_policy);
+            policy.durable_offsets &= !self.settings.is_replicated_state_machine;
             retry_while_busy(|| self.shards.set_policy(id, policy));
         }
         retry_while_busy(|| self.shards.follow(id, topic_state.clone()));
@@ -327,16 +327,16 @@ impl PartitionOpener {
     /// `entry`, and belongs to no other partition. A newer incarnation means that the catalog is an
     /// old copy, and another partition's incarnation means that directories were swapped. Only an
     /// operator can resolve those cases.
-    fn is_obsolete(&self, entry: &PartitionEntry, found: u64) -> bool {
+    fn is_obsolete_incarnation(&self, entry: &PartitionEntry, found: u64) -> bool {
         found < entry.incarnation && !self.state().live_incarnations.contains(&found)
     }
 
     /// Forgets incarnations that have been deleted or purged.
-    pub(crate) fn forget(&self, incarnations: impl IntoIterator<Item = u64>) {
+    pub(crate) fn forget_incarnations(&self, incarnations: impl IntoIterator<Item = u64>) {
         let mut state = self.state();
         for incarnation in incarnations {
             state.live_incarnations.remove(&incarnation);
-            state.uncreated.remove(&incarnation);
+            state.incarnations_awaiting_directory.remove(&incarnation);
         }
     }
 
@@ -354,8 +354,8 @@ pub(crate) fn retry_while_busy(send: impl Fn() -> Result<(), Unavailable>) {
 
 /// Returns the incarnation that was found instead of the expected one, if that is why the open
 /// failed.
-pub(crate) fn other_incarnation(result: &Result<OpenReport, ControlError>) -> Option<u64> {
-    match open_error(result)? {
+pub(crate) fn unexpected_incarnation(result: &Result<OpenReport, ControlError>) -> Option<u64> {
+    match as_storage_open_error(result)? {
         OpenError::OtherIncarnation { found, .. } => Some(*found),
         _ => None,
     }
@@ -363,11 +363,11 @@ pub(crate) fn other_incarnation(result: &Result<OpenReport, ControlError>) -> Op
 
 /// Whether the open failed with an I/O error.
 pub(super) fn is_io_error(result: &Result<OpenReport, ControlError>) -> bool {
-    matches!(open_error(result), Some(OpenError::Io(_)))
+    matches!(as_storage_open_error(result), Some(OpenError::Io(_)))
 }
 
 pub(super) fn is_out_of_space(result: &Result<OpenReport, ControlError>) -> bool {
-    matches!(open_error(result), Some(OpenError::Io(error)) if error.is_full())
+    matches!(as_storage_open_error(result), Some(OpenError::Io(error)) if error.is_full())
 }
 
 /// Waits for `call`, and repeats it with `again` while the shard's mailbox is full.
@@ -394,7 +394,7 @@ pub(crate) fn call_with_retry<T>(
 }
 
 /// Returns the storage layer's error, if that is why the partition did not open.
-fn open_error(result: &Result<OpenReport, ControlError>) -> Option<&OpenError> {
+fn as_storage_open_error(result: &Result<OpenReport, ControlError>) -> Option<&OpenError> {
     match result {
         Err(ControlError::Unavailable(Unavailable::PartitionFailed(failure))) => {
             match &failure.reason {
@@ -406,7 +406,7 @@ fn open_error(result: &Result<OpenReport, ControlError>) -> Option<&OpenError> {
     }
 }
 
-pub(crate) fn open_failure(partition: PartitionId, error: IoError) -> ControlError {
+pub(crate) fn open_failure_from_io_error(partition: PartitionId, error: IoError) -> ControlError {
     let reason = FailureReason::Open(Arc::new(OpenError::Io(error)));
     Unavailable::PartitionFailed(PartitionFailure { partition, reason }).into()
 }

@@ -39,7 +39,7 @@ impl ProgressListener {
     /// Calls the listener, and returns whether startup should be cancelled. A panic also cancels
     /// it, instead of unwinding through a half-opened engine. The panic hook has already reported
     /// the message.
-    fn report(&self, progress: OpenProgress) -> bool {
+    fn report_and_check_cancelled(&self, progress: OpenProgress) -> bool {
         let outcome = catch_unwind(AssertUnwindSafe(|| (self.0)(progress)));
         outcome.map_or(true, |outcome| outcome.is_break())
     }
@@ -54,19 +54,19 @@ impl fmt::Debug for ProgressListener {
 /// Counts partitions as they are opened, and records whether startup was cancelled.
 #[derive(Debug, Default)]
 pub(crate) struct ProgressTracker {
-    partitions: AtomicUsize,
-    done: AtomicUsize,
+    total_partitions: AtomicUsize,
+    finished_partitions: AtomicUsize,
     cancelled: AtomicBool,
 }
 
 impl ProgressTracker {
     pub(crate) fn set_total(&self, partitions: usize) {
-        self.partitions.store(partitions, Ordering::Relaxed);
+        self.total_partitions.store(partitions, Ordering::Relaxed);
     }
 
     /// Counts one partition that has opened or failed to open.
-    pub(crate) fn count_done(&self) {
-        self.done.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn record_partition_finished(&self) {
+        self.finished_partitions.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Whether startup was cancelled, so that no further partition should be opened.
@@ -88,11 +88,11 @@ impl ProgressTracker {
             let report_loop = move || {
                 while ended.recv_timeout(REPORT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                     let progress = OpenProgress {
-                        done: self.done.load(Ordering::Relaxed),
-                        partitions: self.partitions.load(Ordering::Relaxed),
+                        done: self.finished_partitions.load(Ordering::Relaxed),
+                        partitions: self.total_partitions.load(Ordering::Relaxed),
                         elapsed: started.elapsed(),
                     };
-                    if listener.report(progress) {
+                    if listener.report_and_check_cancelled(progress) {
                         self.cancelled.store(true, Ordering::Relaxed);
                         return;
                     }
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_listener_is_called_during_the_work_and_can_cancel_it() {
+    fn the_listener_receives_progress_reports_and_can_cancel_startup() {
         let (tracker, reports) = (ProgressTracker::default(), Arc::new(Mutex::new(Vec::new())));
         tracker.set_total(3);
         let notes = Arc::clone(&reports);
@@ -126,7 +126,7 @@ mod tests {
             if notes.len() == 2 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         let work = || {
-            tracker.count_done();
+            tracker.record_partition_finished();
             until("the listener stops it", || &tracker, |tracker| tracker.is_cancelled());
             7
         };
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_listener_the_work_runs_and_is_not_cancelled() {
+    fn without_a_progress_listener_startup_runs_and_is_not_cancelled() {
         let tracker = ProgressTracker::default();
         assert_eq!(tracker.run_with_reports(None, || 1), 1);
         assert!(!tracker.is_cancelled());

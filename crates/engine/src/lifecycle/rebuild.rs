@@ -83,22 +83,22 @@ pub fn rebuild_catalog(
         false => Ok(()),
     };
     let dir = DataDir::create(path).map_err(OpenError::Directory)?;
-    super::backup::refuse_incomplete(&dir)?;
+    super::backup::reject_incomplete_backup(&dir)?;
     let _lock = DirLock::acquire(&dir)?;
     chown_to_owner(&dir.lock_path())?;
     let (found, groups) = scan_partitions(&dir).map_err(OpenError::Directory)?;
     let (catalog, draft) = (dir.catalog_path(), dir.catalog_path().with_extension("rebuild"));
     let journals = super::journals::journal_numbers(&dir).map_err(OpenError::Directory)?;
     let journals = journals.last().map(|last| last.saturating_add(1).min(u16::MAX.into()));
-    let adopted = open_draft(&dir, &draft).and_then(|(handle, source)| {
+    let adopted = open_catalog_working_copy(&dir, &draft).and_then(|(handle, source)| {
         let streams = handle.model().stream_infos();
         let topics = handle.run_at_startup(move |writer| {
-            adopt_directories(writer, &found, &groups, &options, journals)
+            add_directories_to_catalog(writer, &found, &groups, &options, journals)
         })?;
         let rebuilt = build_report(&handle.model(), &dir, streams, topics);
         Ok((
-            Rebuilt { is_from_bucket: source == DraftSource::SavedBucketCatalog, ..rebuilt },
-            source == DraftSource::LocalCatalog,
+            Rebuilt { is_from_bucket: source == RebuildSource::SavedBucketCatalog, ..rebuilt },
+            source == RebuildSource::LocalCatalog,
         ))
     });
     let _ = chown_to_owner(&catalog.with_extension("reserve"));
@@ -143,11 +143,11 @@ fn build_report(
         let new = model.stream_info(Identifier::Numeric(old.id))?;
         (new.name != old.name).then(|| (old.name.to_string(), new))
     });
-    let missing = model.entries().into_iter().filter_map(|entry| {
+    let missing = model.partition_entries().into_iter().filter_map(|entry| {
         let path = dir.partition_dir(entry.id);
         let is_emptied = model.was_directory_created(entry.incarnation)
-            && matches!(dir.contents(entry.id), Ok(DirContents::Empty));
-        (is_emptied || !(path.is_dir() || model.is_directory_pending(entry.incarnation)))
+            && matches!(dir.classify_partition_dir(entry.id), Ok(DirContents::Empty));
+        (is_emptied || !(path.is_dir() || model.is_directory_creation_pending(entry.incarnation)))
             .then_some(path)
     });
     Rebuilt { topics, renamed: renamed.collect(), missing: missing.collect(), ..Rebuilt::default() }
@@ -159,14 +159,14 @@ fn to_open_error(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
 
 /// The catalog from which a rebuild starts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum DraftSource {
+enum RebuildSource {
     LocalCatalog,
     SavedBucketCatalog,
     Empty,
 }
 
 /// Opens a working copy, at `draft`, of the best catalog that the directory has.
-fn open_draft(dir: &DataDir, draft: &Path) -> Result<(CatalogHandle, DraftSource), OpenError> {
+fn open_catalog_working_copy(dir: &DataDir, draft: &Path) -> Result<(CatalogHandle, RebuildSource), OpenError> {
     let events = Events::new(dir.root(), Duration::MAX);
     let open = || CatalogHandle::open(draft, GroupLimits::default(), &events);
     let _ = fs::remove_file(draft);
@@ -182,13 +182,13 @@ fn open_draft(dir: &DataDir, draft: &Path) -> Result<(CatalogHandle, DraftSource
         match open() {
             Err(CatalogError::Damaged { .. } | CatalogError::Store(_)) => {}
             Ok(handle) if is_superseded(&handle.model()) => {}
-            opened => return Ok((opened?, DraftSource::LocalCatalog)),
+            opened => return Ok((opened?, RebuildSource::LocalCatalog)),
         }
         fs::remove_file(draft).map_err(to_open_error(IoOp::Remove, draft))?;
     }
-    let Some(saved) = saved else { return Ok((open()?, DraftSource::Empty)) };
+    let Some(saved) = saved else { return Ok((open()?, RebuildSource::Empty)) };
     create_from_saved(draft, &saved)?;
-    Ok((open()?, DraftSource::SavedBucketCatalog))
+    Ok((open()?, RebuildSource::SavedBucketCatalog))
 }
 
 type DirectoryScan = (Vec<(PartitionId, DirContents)>, BTreeSet<GroupId>);
@@ -200,7 +200,7 @@ fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
     let (mut found, mut groups) = (Vec::new(), BTreeSet::new());
     for id in ids {
         let path = dir.partition_dir(id);
-        found.push(match dir.contents(id)? {
+        found.push(match dir.classify_partition_dir(id)? {
             // A directory that has files but no messages is an empty Iggy partition. Adopt it,
             // because the partition count affects routing by key.
             DirContents::Empty if !list(&path)?.is_empty() => {
@@ -231,24 +231,24 @@ fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
     Ok((found, groups))
 }
 
-fn adopt_directories(
+fn add_directories_to_catalog(
     writer: &CatalogWriter,
     found: &[(PartitionId, DirContents)],
     groups: &BTreeSet<GroupId>,
     options: &TopicOptions,
     journals: Option<u32>,
 ) -> Result<Vec<AdoptedTopic>, CatalogError> {
-    let apply = |plan: ChangePlan| match writer.change(|_| Ok(((), plan))) {
+    let apply = |plan: ChangePlan| match writer.commit_change(|_| Ok(((), plan))) {
         Ok(_) => Ok(()),
         Err(ChangeError::Catalog(error)) => Err(error),
         Err(other) => Err(CatalogError::Store(other.into())),
     };
-    writer.reserve_unlisted(found);
-    let (mut topics, plan) = writer.model().adopt(found, options, journals.is_some())?;
-    apply(plan.with_journal_count(journals))?;
+    writer.reserve_ids_of_unlisted_dirs(found);
+    let (mut topics, plan) = writer.model().plan_adopting_unlisted_dirs(found, options, journals.is_some())?;
+    apply(plan.with_journal_file_count(journals))?;
     let is_listed = |group: &&GroupId| writer.model().roster(**group).is_some();
     let unlisted: Vec<_> = groups.iter().filter(|group| !is_listed(group)).collect();
-    let plan = writer.model().plan_after_open(Some(0), groups);
+    let plan = writer.model().plan_created_dirs_and_unlisted_groups(Some(0), groups);
     apply(plan)?;
     for group in unlisted.into_iter().filter(is_listed) {
         topics.entry((group.stream, group.topic)).or_default();

@@ -1,5 +1,5 @@
 //! Applies catalog changes to the partitions: closes them, opens them and deletes their
-//! directories. All functions block. `catalog/protocol.rs` defines the steps.
+//! directories. All functions block. `catalog/directory_steps.rs` defines the steps.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -17,11 +17,11 @@ use crate::catalog::{
     EndedIncarnation, PartitionEntry, startup_steps, steps_after_change,
 };
 use crate::data_dir::{DataDir, DirContents, list};
-use crate::lifecycle::deferred_open::{DeferredPartitions, SweepPriority};
+use crate::lifecycle::deferred_open::{DeferredPartitionOpener, BackgroundOpenPriority};
 use crate::lifecycle::journals::Journals;
 use crate::lifecycle::partition_opener::{
-    OpenRules, PartitionOpenResult, PartitionOpener, is_io_error, is_out_of_space, open_failure,
-    other_incarnation, retry_while_busy,
+    PartitionOpenSettings, PartitionOpenResult, PartitionOpener, is_io_error, is_out_of_space, open_failure_from_io_error,
+    unexpected_incarnation, retry_while_busy,
 };
 use crate::lifecycle::progress::ProgressTracker;
 use crate::lifecycle::tier::settings::Tier;
@@ -36,7 +36,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What to do with a directory that has no readable manifest to identify its incarnation.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum IfUnidentified {
+enum UnidentifiedDirAction {
     /// Discard the directory. It belonged to the incarnation that has just ended, and would
     /// otherwise be mistaken for the next incarnation's log.
     Discard,
@@ -46,12 +46,12 @@ enum IfUnidentified {
 
 /// The result of opening the catalog's partitions at startup.
 pub(crate) struct StartupResult {
-    pub(crate) opened: Vec<PartitionOpenResult>,
+    pub(crate) open_results: Vec<PartitionOpenResult>,
     /// The number of partitions that will be opened later.
-    pub(crate) deferred: usize,
+    pub(crate) deferred_partition_count: usize,
     /// The directories that the catalog does not list. They are left unchanged, and their ids are
     /// reserved.
-    pub(crate) unlisted: Vec<PathBuf>,
+    pub(crate) dirs_missing_from_catalog: Vec<PathBuf>,
 }
 
 /// Opens, closes and deletes partitions to match the catalog.
@@ -61,18 +61,18 @@ pub(crate) struct Reconciler {
     opener: PartitionOpener,
     trash: Trash,
     journals: Journals,
-    deferred: DeferredPartitions,
-    rules: OpenRules,
+    deferred_opener: DeferredPartitionOpener,
+    open_settings: PartitionOpenSettings,
     events: Events,
     /// See [`Catalog::progress`](crate::streams::Catalog::progress).
-    progress: AtomicU64,
+    completed_steps: AtomicU64,
 }
 
 impl Reconciler {
     pub(crate) fn new(
         dir: DataDir,
         shards: Shards,
-        rules: OpenRules,
+        rules: PartitionOpenSettings,
         tier: Option<&Tier>,
         jobs: CatalogJobQueue,
         journals: Journals,
@@ -81,23 +81,23 @@ impl Reconciler {
         let opener = PartitionOpener::new(dir.clone(), shards.clone(), rules, tier, events.clone());
         Reconciler {
             trash: Trash::new(dir.clone(), jobs, events.clone()),
-            deferred: DeferredPartitions::new(shards.clone()),
+            deferred_opener: DeferredPartitionOpener::new(shards.clone()),
             journals,
             dir,
             shards,
             opener,
-            rules,
+            open_settings: rules,
             events,
-            progress: AtomicU64::new(0),
+            completed_steps: AtomicU64::new(0),
         }
     }
 
-    pub(crate) fn progress(&self) -> u64 {
-        self.progress.load(Ordering::Relaxed)
+    pub(crate) fn completed_steps(&self) -> u64 {
+        self.completed_steps.load(Ordering::Relaxed)
     }
 
-    fn count_progress(&self) {
-        self.progress.fetch_add(1, Ordering::Relaxed);
+    fn record_step_completed(&self) {
+        self.completed_steps.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Completes recorded deletions, and opens or defers every partition of the catalog.
@@ -113,16 +113,16 @@ impl Reconciler {
                 // The directory is already in the trash. Anything at its old path was created
                 // afterwards.
                 DirectoryStep::MoveToTrash(ended) if self.trash.path(ended).exists() => {
-                    self.events.deletion_resumed(&self.trash.path(ended));
+                    self.events.log_directory_deletion_resumed(&self.trash.path(ended));
                     discarded.push(ended);
                 }
                 DirectoryStep::MoveToTrash(ended) => {
                     // If the move fails, the next startup tries again.
-                    let Ok(moved) = self.move_to_trash(&model, ended, IfUnidentified::Keep) else {
+                    let Ok(moved) = self.move_to_trash(&model, ended, UnidentifiedDirAction::Keep) else {
                         continue;
                     };
                     if moved {
-                        self.events.deletion_resumed(&self.dir.partition_dir(ended.id));
+                        self.events.log_directory_deletion_resumed(&self.dir.partition_dir(ended.id));
                     }
                     discarded.push(ended);
                 }
@@ -130,10 +130,10 @@ impl Reconciler {
                 DirectoryStep::Close(_) => {}
             }
         }
-        let mut unlisted = self.unlisted_directories(&model);
+        let mut unlisted = self.dirs_missing_from_catalog(&model);
         let mut paths: Vec<_> =
             unlisted.iter().map(|(id, _)| self.dir.partition_dir(*id)).collect();
-        let deferred = self.defer(&model, &mut entries, self.rules.open_lazily);
+        let deferred = self.defer_partition_opens(&model, &mut entries, self.open_settings.open_lazily);
         let opened = self.opener.open_all(&model, &self.trash, entries, tracker, |_| {});
         let deleted: BTreeSet<_> =
             model.directory_tombstones().map(|ended| self.trash.path(ended)).collect();
@@ -141,24 +141,24 @@ impl Reconciler {
         paths.extend(in_trash.map(|entry| entry.path()).filter(|path| !deleted.contains(path)));
         paths
             .iter()
-            .for_each(|path| self.events.directory_unlisted(path, model.applied_index.is_some()));
+            .for_each(|path| self.events.log_directory_not_in_catalog(path, model.applied_log_index.is_some()));
         drop(model);
-        self.trash.remove(discarded);
+        self.trash.remove_in_background(discarded);
         unlisted.retain(|(_, contents)| {
-            self.rules.strict_directories || *contents != DirContents::SegmentsWithoutManifest
+            self.open_settings.strict_directories || *contents != DirContents::SegmentsWithoutManifest
         });
-        unlisted.extend(other_incarnations(&opened));
-        writer.reserve_unlisted(&unlisted);
+        unlisted.extend(dirs_with_unexpected_incarnation(&opened));
+        writer.reserve_ids_of_unlisted_dirs(&unlisted);
         self.record_open_results(writer);
-        if !tracker.is_cancelled() && !self.deferred.has_pending_replays() {
-            self.journals.replace_if_replayed(writer, false);
+        if !tracker.is_cancelled() && !self.deferred_opener.has_pending_replays() {
+            self.journals.replace_files_if_replayed(writer, false);
         }
-        StartupResult { opened, deferred, unlisted: paths }
+        StartupResult { open_results: opened, deferred_partition_count: deferred, dirs_missing_from_catalog: paths }
     }
 
     /// Removes from `entries` the partitions that will be opened later, and returns their number.
     /// If `is_lazy`, all partitions are deferred.
-    fn defer(
+    fn defer_partition_opens(
         &self,
         model: &CatalogModel,
         entries: &mut Vec<PartitionEntry>,
@@ -167,21 +167,21 @@ impl Reconciler {
         self.opener.register_partitions(model, entries);
         let mut deferred = Vec::new();
         entries.retain(|&PartitionEntry { id, incarnation, .. }| {
-            let has_replay = self.journals.replaying.contains(&id);
-            let is_unused = self.journals.defers_directories()
-                && model.is_directory_pending(incarnation)
+            let has_replay = self.journals.partitions_to_replay.contains(&id);
+            let is_unused = self.journals.creates_partition_dirs_lazily()
+                && model.is_directory_creation_pending(incarnation)
                 && !has_replay
                 && matches!(self.dir.partition_dir(id).try_exists(), Ok(false));
             let sweep = match (is_unused, is_lazy) {
-                (true, _) => SweepPriority::Never,
-                (false, true) if has_replay => SweepPriority::First,
-                (false, true) => SweepPriority::Later,
+                (true, _) => BackgroundOpenPriority::Never,
+                (false, true) if has_replay => BackgroundOpenPriority::First,
+                (false, true) => BackgroundOpenPriority::Later,
                 (false, false) => return true,
             };
             deferred.push((id, sweep));
             false
         });
-        self.deferred.defer(&deferred);
+        self.deferred_opener.defer(&deferred);
         deferred.len()
     }
 
@@ -190,12 +190,12 @@ impl Reconciler {
         self: &Arc<Self>,
         jobs: CatalogJobQueue,
     ) -> std::io::Result<()> {
-        if !self.rules.open_lazily && !self.journals.is_enabled() && self.journals.is_done() {
+        if !self.open_settings.open_lazily && !self.journals.is_enabled() && self.journals.is_setup_complete() {
             return Ok(());
         }
-        self.journals.notify_when_needed(self.deferred.wakeup());
+        self.journals.notify_on_creation_request(self.deferred_opener.wakeup_callback());
         let reconciler = Arc::clone(self);
-        self.deferred.start(jobs, move |writer| reconciler.run_deferred_work(writer, false))
+        self.deferred_opener.start(jobs, move |writer| reconciler.run_deferred_work(writer, false))
     }
 
     /// Opens the deferred partitions that are due, and replaces the journals when possible. Returns
@@ -205,9 +205,9 @@ impl Reconciler {
         writer: &CatalogWriter,
         is_closing: bool,
     ) -> Option<Duration> {
-        let (due, model) = (self.deferred.take_due(is_closing), writer.model());
-        let entries = due.iter().filter_map(|(id, _)| model.entry(*id)).collect();
-        let admit = |(id, _): &PartitionOpenResult| self.deferred.release_waiting_requests(*id);
+        let (due, model) = (self.deferred_opener.take_partitions_to_open(is_closing), writer.model());
+        let entries = due.iter().filter_map(|(id, _)| model.partition_entry(*id)).collect();
+        let admit = |(id, _): &PartitionOpenResult| self.deferred_opener.release_waiting_requests(*id);
         let opened =
             self.opener.open_all(&model, &self.trash, entries, &ProgressTracker::default(), admit);
         drop(model);
@@ -217,23 +217,23 @@ impl Reconciler {
             opened.iter().filter(|o| is_io_error(&o.1)).map(|o| o.0).collect();
         let again = due
             .into_iter()
-            .filter(|(id, priority)| *priority == SweepPriority::Never && not_created.contains(id));
-        self.deferred.defer(&again.collect::<Vec<_>>());
-        writer.reserve_unlisted(&other_incarnations(&opened).collect::<Vec<_>>());
-        let record_after = self.deferred.time_until_record(!opened.is_empty());
+            .filter(|(id, priority)| *priority == BackgroundOpenPriority::Never && not_created.contains(id));
+        self.deferred_opener.defer(&again.collect::<Vec<_>>());
+        writer.reserve_ids_of_unlisted_dirs(&dirs_with_unexpected_incarnation(&opened).collect::<Vec<_>>());
+        let record_after = self.deferred_opener.schedule_catalog_update(!opened.is_empty());
         if is_closing || record_after == Some(Duration::ZERO) {
             self.record_open_results(writer);
         }
-        let can_replace = !self.deferred.has_pending_replays();
+        let can_replace = !self.deferred_opener.has_pending_replays();
         let pause =
-            can_replace.then(|| self.journals.replace_if_replayed(writer, is_closing)).flatten();
-        let sweep = self.deferred.is_sweeping().then_some(Duration::ZERO);
+            can_replace.then(|| self.journals.replace_files_if_replayed(writer, is_closing)).flatten();
+        let sweep = self.deferred_opener.has_pending_background_opens().then_some(Duration::ZERO);
         [sweep, pause, record_after].into_iter().flatten().min()
     }
 
     /// Stops the background thread. Call it after the catalog has been closed.
     pub(crate) fn stop_background_work(&self) {
-        self.deferred.stop();
+        self.deferred_opener.stop();
     }
 
     pub(crate) fn opener(&self) -> &PartitionOpener {
@@ -246,11 +246,11 @@ impl Reconciler {
 
     /// Returns the directories that hold data but are not in the catalog. An unreadable directory
     /// counts as damaged.
-    fn unlisted_directories(&self, model: &CatalogModel) -> Vec<(PartitionId, DirContents)> {
+    fn dirs_missing_from_catalog(&self, model: &CatalogModel) -> Vec<(PartitionId, DirContents)> {
         let (found, errors) = self.dir.list_partitions();
-        errors.iter().for_each(|error| self.events.directory_unreadable(error));
+        errors.iter().for_each(|error| self.events.log_directory_unreadable(error));
         let orphans = found.into_iter().filter(|id| !model.has_partition(*id));
-        let orphans = orphans.map(|id| (id, self.dir.contents(id).unwrap_or(DirContents::Damaged)));
+        let orphans = orphans.map(|id| (id, self.dir.classify_partition_dir(id).unwrap_or(DirContents::Damaged)));
         orphans.filter(|(id, contents)| model.holds_live_data(*id, *contents)).collect()
     }
 
@@ -260,10 +260,10 @@ impl Reconciler {
         let (uncreated, groups) = self.opener.take_catalog_updates();
         let plan = writer
             .model()
-            .plan_after_open(uncreated, &groups)
-            .with_pending_directories_cleared(self.opener.take_newly_created());
-        if !plan.is_empty() && writer.change(|_| Ok(((), plan))).is_ok() {
-            groups.iter().for_each(|group| self.events.group_recovered(*group));
+            .plan_created_dirs_and_unlisted_groups(uncreated, &groups)
+            .with_lazy_directory_rows_removed(self.opener.take_incarnations_with_new_directory());
+        if !plan.is_empty() && writer.commit_change(|_| Ok(((), plan))).is_ok() {
+            groups.iter().for_each(|group| self.events.log_consumer_group_recovered(*group));
         }
     }
 
@@ -273,7 +273,7 @@ impl Reconciler {
 
     /// Returns the deletions that were completed since the last call.
     pub(crate) fn take_completed_deletions(&self) -> Vec<EndedIncarnation> {
-        self.trash.completed_deletions()
+        self.trash.take_completed_deletions()
     }
 
     /// Carries out every step of the committed `plan`, even if some fail. Returns the first failure.
@@ -284,26 +284,26 @@ impl Reconciler {
     ) -> Result<(), ChangeError> {
         let (mut closes, mut to_open, mut discarded) = (Vec::new(), Vec::new(), Vec::new());
         let mut failed = None;
-        self.opener.forget(plan.ended.iter().map(|ended| ended.incarnation));
+        self.opener.forget_incarnations(plan.ended_incarnations.iter().map(|ended| ended.incarnation));
         for step in steps_after_change(plan) {
             match step {
                 DirectoryStep::Close(id) => closes.push(id),
                 DirectoryStep::MoveToTrash(ended) => {
                     self.close_all(std::mem::take(&mut closes));
-                    self.count_progress();
-                    self.deferred.forget(ended.id);
+                    self.record_step_completed();
+                    self.deferred_opener.forget(ended.id);
                     self.journals.discard_batches(ended);
                     if !model.has_partition(ended.id) {
                         retry_while_busy(|| self.shards.retire(ended.id));
                     }
-                    match self.move_to_trash(model, ended, IfUnidentified::Discard) {
+                    match self.move_to_trash(model, ended, UnidentifiedDirAction::Discard) {
                         Ok(_) if model.has_partition(ended.id) => discarded.push(ended),
                         Ok(_) => {
-                            self.trash.remove_link_if_empty(ended.id);
+                            self.trash.remove_symlink_to_empty_dir(ended.id);
                             discarded.push(ended);
                         }
                         Err(error) => {
-                            let (partition, why) = (ended.id, open_failure(ended.id, error));
+                            let (partition, why) = (ended.id, open_failure_from_io_error(ended.id, error));
                             failed.get_or_insert(ChangeError::Partition { partition, why });
                         }
                     }
@@ -311,22 +311,22 @@ impl Reconciler {
                 DirectoryStep::Open(entry) => to_open.push(entry),
             }
         }
-        self.defer(model, &mut to_open, false);
+        self.defer_partition_opens(model, &mut to_open, false);
         let mut results = self.open_all(model, to_open);
         if !discarded.is_empty() && results.iter().any(|(_, opened)| is_out_of_space(opened)) {
             // A purge on a full disk needs the space of the old logs for the new ones.
             self.trash.free_space_now(&discarded);
             let refused = results.extract_if(.., |(_, opened)| is_out_of_space(opened));
-            let again = refused.filter_map(|(id, _)| model.entry(id)).collect();
+            let again = refused.filter_map(|(id, _)| model.partition_entry(id)).collect();
             results.extend(self.open_all(model, again));
         }
-        self.trash.remove(discarded);
+        self.trash.remove_in_background(discarded);
         for (partition, opened) in results {
             if let Err(why) = opened {
                 failed.get_or_insert(ChangeError::Partition { partition, why });
             }
         }
-        for (partition, topic_state) in &plan.topic_updates {
+        for (partition, topic_state) in &plan.retention_and_group_updates {
             self.opener.send_topic_state(model, *partition, topic_state);
         }
         failed.map_or(Ok(()), Err)
@@ -346,7 +346,7 @@ impl Reconciler {
                 // A failed partition is retried indefinitely, so a failure does not count as
                 // progress.
                 if result.is_ok() {
-                    self.count_progress();
+                    self.record_step_completed();
                 }
             },
         )
@@ -356,7 +356,7 @@ impl Reconciler {
     /// durable. If `report` has no error code, the cause is a full disk.
     pub(crate) fn not_durable_error(&self, id: PartitionId, report: &OpenReport) -> ControlError {
         let source = std::io::Error::from_raw_os_error(report.replay_errno.unwrap_or(libc::ENOSPC));
-        open_failure(id, IoError::new(IoOp::Write, self.dir.partition_dir(id), source))
+        open_failure_from_io_error(id, IoError::new(IoOp::Write, self.dir.partition_dir(id), source))
     }
 
     /// Stops the thread that empties the trash.
@@ -370,7 +370,7 @@ impl Reconciler {
             let calls: Vec<_> = run.iter().map(|id| (*id, self.shards.close(*id))).collect();
             for (id, call) in calls {
                 self.close_one(id, call);
-                self.count_progress();
+                self.record_step_completed();
             }
         }
     }
@@ -397,24 +397,24 @@ impl Reconciler {
         &self,
         model: &CatalogModel,
         ended: EndedIncarnation,
-        if_unidentified: IfUnidentified,
+        if_unidentified: UnidentifiedDirAction,
     ) -> Result<bool, IoError> {
         // The path may already hold a newer incarnation, or files that were put there from outside.
-        let should_discard = match self.dir.contents(ended.id) {
+        let should_discard = match self.dir.classify_partition_dir(ended.id) {
             Ok(DirContents::Incarnation(found)) => found == ended.incarnation,
-            Err(error) if if_unidentified == IfUnidentified::Keep => return Err(error),
-            _ => if_unidentified == IfUnidentified::Discard,
+            Err(error) if if_unidentified == UnidentifiedDirAction::Keep => return Err(error),
+            _ => if_unidentified == UnidentifiedDirAction::Discard,
         };
         if should_discard { self.trash.discard(model, ended).map(|()| true) } else { Ok(false) }
     }
 }
 
 /// Returns the directories that did not open because they belong to another incarnation.
-fn other_incarnations(
+fn dirs_with_unexpected_incarnation(
     opened: &[PartitionOpenResult],
 ) -> impl Iterator<Item = (PartitionId, DirContents)> {
     let found = |(id, result): &PartitionOpenResult| {
-        Some((*id, DirContents::Incarnation(other_incarnation(result)?)))
+        Some((*id, DirContents::Incarnation(unexpected_incarnation(result)?)))
     };
     opened.iter().filter_map(found)
 }

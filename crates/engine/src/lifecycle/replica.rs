@@ -10,8 +10,8 @@ use corelog_shard::PartitionId;
 
 use super::error::OpenError;
 use super::tier::worker::saved_catalog;
-use super::trash::set_aside_as_sibling;
-use crate::catalog::{CatalogError, CatalogHandle, CatalogModel, SurvivingState};
+use super::trash::rename_with_kept_suffix;
+use crate::catalog::{CatalogError, CatalogHandle, CatalogModel, SurvivingLocalState};
 use crate::data_dir::lock::DirLock;
 use crate::data_dir::{DataDir, DirContents, create_dirs};
 use crate::groups::GroupLimits;
@@ -40,7 +40,7 @@ impl OfflineReplica {
         let (ids, mut errors) = dir.list_partitions();
         errors.pop().map_or(Ok(()), Err).map_err(OpenError::Directory)?;
         let directories =
-            ids.into_iter().map(|id| (id, dir.contents(id).unwrap_or(DirContents::Damaged)));
+            ids.into_iter().map(|id| (id, dir.classify_partition_dir(id).unwrap_or(DirContents::Damaged)));
         let mut directories: Vec<_> =
             directories.filter(|(_, it)| *it != DirContents::Empty).collect();
         directories.sort_unstable_by_key(|(id, _)| *id);
@@ -50,7 +50,7 @@ impl OfflineReplica {
     /// Returns the catalog's [applied index](crate::streams::Catalog::applied), or `None` if it has
     /// none or the catalog is lost or damaged.
     pub fn applied(&self) -> Option<u64> {
-        self.catalog.as_ref()?.model().applied_index
+        self.catalog.as_ref()?.model().applied_log_index
     }
 
     /// True if a partition's directory is newer than the catalog, which suggests an old copy of the catalog.
@@ -58,7 +58,7 @@ impl OfflineReplica {
         let Some(model) = self.catalog.as_ref().map(CatalogHandle::model) else { return false };
         self.directories
             .iter()
-            .any(|it| matches!(it.1, DirContents::Incarnation(it) if model.was_issued_later(it)))
+            .any(|it| matches!(it.1, DirContents::Incarnation(it) if model.was_issued_by_newer_catalog(it)))
     }
 
     /// Replaces the catalog atomically with an [export](crate::streams::Catalog::export) that has
@@ -73,14 +73,14 @@ impl OfflineReplica {
     pub fn replace_catalog(&mut self, export: &[u8], history: &[&[u8]]) -> Result<(), OpenError> {
         let (path, previous) = (self.dir.catalog_path(), self.catalog.take());
         let journals = super::journals::journal_numbers(&self.dir).map_err(OpenError::Directory)?;
-        let remains = SurvivingState {
+        let remains = SurvivingLocalState {
             directories: &self.directories,
-            history,
+            encoded_row_history: history,
             journal_count: journals
                 .last()
                 .map_or(0, |last| last.saturating_add(1).min(u16::MAX.into())),
             saved_bucket_catalog: saved_catalog::load(&self.dir),
-            claim: previous.and_then(|catalog| catalog.model().claim()),
+            bucket_claim: previous.and_then(|catalog| catalog.model().bucket_owner_claim()),
         };
         let mut names = (1_u64..).map(|copy| path.with_extension(format!("redb.old-{copy}")));
         let _ = names.find(|name| !name.exists()).map(|name| fs::hard_link(&path, name));
@@ -95,7 +95,7 @@ impl OfflineReplica {
         let Some(model) = self.catalog.as_ref().map(CatalogHandle::model) else {
             return Vec::new();
         };
-        let all = Vec::from_iter(model.entries().into_iter().map(|it| (it.id, it.incarnation)));
+        let all = Vec::from_iter(model.partition_entries().into_iter().map(|it| (it.id, it.incarnation)));
         let current: HashSet<u64> = all.iter().map(|it| it.1).collect();
         let is_lost = |&(id, incarnation): &(PartitionId, u64)| match self.contents(id) {
             DirContents::Empty => true,
@@ -116,13 +116,13 @@ impl OfflineReplica {
     /// # Errors
     /// Its directory cannot be created, for example because a link leads to a volume that is not mounted.
     pub fn recreate(&self, id: PartitionId) -> Result<(), OpenError> {
-        let entry = self.catalog.as_ref().and_then(|catalog| catalog.model().entry(id));
-        if let (Some(entry), Ok(DirContents::Incarnation(found))) = (entry, self.dir.contents(id))
+        let entry = self.catalog.as_ref().and_then(|catalog| catalog.model().partition_entry(id));
+        if let (Some(entry), Ok(DirContents::Incarnation(found))) = (entry, self.dir.classify_partition_dir(id))
             && found < entry.incarnation
         {
             let kept =
-                set_aside_as_sibling(&self.dir.partition_dir(id)).map_err(OpenError::Directory)?;
-            Events::new(self.dir.root(), Duration::MAX).directory_set_aside(id, &kept);
+                rename_with_kept_suffix(&self.dir.partition_dir(id)).map_err(OpenError::Directory)?;
+            Events::new(self.dir.root(), Duration::MAX).log_unknown_directory_moved_aside(id, &kept);
         }
         create_dirs(&self.dir.partition_dir(id).join(ACCEPT_LOSS)).map_err(OpenError::Directory)
     }

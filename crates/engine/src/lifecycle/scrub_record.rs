@@ -50,8 +50,8 @@ pub struct ScrubStatus {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ScrubProgress {
     /// When the last pass began, or scrubbing was first enabled.
-    pub(crate) began_us: u64,
-    pub(crate) completed_us: u64,
+    pub(crate) last_pass_began_us: u64,
+    pub(crate) last_pass_completed_us: u64,
     /// The partition and offset at which the pass continues; `None` between passes.
     pub(crate) resume_at: Option<(PartitionId, u64)>,
     pub(crate) report: ScrubReport,
@@ -79,8 +79,8 @@ impl ScrubProgress {
             _ => return None,
         };
         Some(ScrubProgress {
-            began_us,
-            completed_us,
+            last_pass_began_us: began_us,
+            last_pass_completed_us: completed_us,
             resume_at,
             report: ScrubReport { bytes, damaged, repaired, unchecked },
         })
@@ -88,7 +88,7 @@ impl ScrubProgress {
 
     /// Replaces the file without syncing it. If the file is lost, some work is merely repeated.
     pub(crate) fn store(&self, dir: &DataDir) -> io::Result<()> {
-        let ScrubProgress { began_us, completed_us, resume_at, report } = self;
+        let ScrubProgress { last_pass_began_us: began_us, last_pass_completed_us: completed_us, resume_at, report } = self;
         let ScrubReport { bytes, damaged, repaired, unchecked } = report;
         let resume_at = resume_at
             .map(|(id, at)| format!(" {} {} {} {at}", id.stream, id.topic, id.partition))

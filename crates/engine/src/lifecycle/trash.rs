@@ -25,7 +25,7 @@ use crate::data_dir::{DataDir, DirContents, create_dirs, durable, list, sync_dir
 use crate::observe::Events;
 
 /// The entries of a partition's directory, other than segments, gap records and the manifest.
-const PARTITION_ENTRY_NAMES: [&str; 7] = [
+const PARTITION_AUXILIARY_FILE_NAMES: [&str; 7] = [
     "consumer_offsets",
     "consumer_offsets.partial",
     "consumer_offsets.tmp",
@@ -43,13 +43,13 @@ pub(crate) struct Trash {
     stop: Arc<AtomicBool>,
     /// The deletions that are complete and durable, whose tombstones the catalog may drop.
     completed_deletions: Arc<Mutex<Vec<EndedIncarnation>>>,
-    remover: Mutex<Option<JoinHandle<()>>>,
+    removal_thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Trash {
     pub(crate) fn new(dir: DataDir, jobs: CatalogJobQueue, events: Events) -> Trash {
         let (stop, completed_deletions, remover) = Default::default();
-        Trash { dir, jobs, events, stop, completed_deletions, remover }
+        Trash { dir, jobs, events, stop, completed_deletions, removal_thread: remover }
     }
 
     /// Returns the path in the trash for the directory of `ended`.
@@ -72,17 +72,17 @@ impl Trash {
             error.is_full()
                 || matches!(kind, AlreadyExists | CrossesDevices | DirectoryNotEmpty | ResourceBusy)
         };
-        if let Some(real) = self.external_path(&from) {
+        if let Some(real) = self.real_path_outside_data_dir(&from) {
             check_no_other_writer(&from)?;
-            let left = self.detach_external(model, ended, real)?;
-            self.events.directory_left(ended.id, &left);
+            let left = self.detach_symlinked_directory(model, ended, real)?;
+            self.events.log_external_directory_not_deleted(ended.id, &left);
             return Ok(());
         }
         if from.is_symlink() {
-            return empty_in_place(&from);
+            return remove_partition_files_in_place(&from);
         }
         match self.rename(&from, &self.path(ended)) {
-            Err(error) if is_immovable(&error) => empty_in_place(&from)?,
+            Err(error) if is_immovable(&error) => remove_partition_files_in_place(&from)?,
             moved => moved?,
         }
         self.dir.remove_empty_parents(ended.id);
@@ -90,7 +90,7 @@ impl Trash {
     }
 
     /// Returns the real path of `dir` if a symbolic link places it outside the data directory.
-    fn external_path(&self, dir: &Path) -> Option<PathBuf> {
+    fn real_path_outside_data_dir(&self, dir: &Path) -> Option<PathBuf> {
         let root = self.dir.root().canonicalize().ok()?;
         dir.canonicalize().ok().filter(|real| !real.starts_with(root))
     }
@@ -98,7 +98,7 @@ impl Trash {
     /// Unlinks or renames a partition directory whose files are at `real`, outside the data
     /// directory, and returns their path. The files are kept, because a copy of the data directory
     /// may share them.
-    fn detach_external(
+    fn detach_symlinked_directory(
         &self,
         model: &CatalogModel,
         ended: EndedIncarnation,
@@ -109,7 +109,7 @@ impl Trash {
         // How many trailing components of `streams/S/topics/T/partitions/P` are no longer needed: 1
         // if the topic still exists, 3 if only the stream does, and 5 if the stream was deleted
         // too.
-        let unused = match model.options(id.stream, id.topic) {
+        let unused = match model.topic_options(id.stream, id.topic) {
             Some(_) => 1,
             None if model.has_stream(id.stream) => 3,
             None => 5,
@@ -120,40 +120,40 @@ impl Trash {
         let link = levels.into_iter().rfind(|level| level.is_symlink());
         let link = link.and_then(|link| Some((link, link.parent()?)));
         if let Some((link, parent)) =
-            link.filter(|(_, parent)| self.external_path(parent).is_none())
+            link.filter(|(_, parent)| self.real_path_outside_data_dir(parent).is_none())
         {
             let target = link.canonicalize().unwrap_or(real);
             fs::remove_file(link).map_err(|source| IoError::new(IoOp::Remove, link, source))?;
             if model.has_partition(id) {
-                relink(link, &target, incarnation);
+                symlink_to_new_sibling_dir(link, &target, incarnation);
             }
             sync_dir(parent)?;
             return Ok(target);
         }
-        let to = unused_sibling(&from, "deleted", incarnation);
+        let to = unused_sibling_path(&from, "deleted", incarnation);
         durable::rename(&from, &to)?;
         Ok(to.canonicalize().unwrap_or(to))
     }
 
     /// Removes the symbolic link of a deleted partition, so that the next partition with this id
     /// does not inherit it.
-    pub(crate) fn remove_link_if_empty(&self, id: PartitionId) {
+    pub(crate) fn remove_symlink_to_empty_dir(&self, id: PartitionId) {
         let link = self.dir.partition_dir(id);
-        if link.is_symlink() && matches!(self.dir.contents(id), Ok(DirContents::Empty)) {
+        if link.is_symlink() && matches!(self.dir.classify_partition_dir(id), Ok(DirContents::Empty)) {
             let _ = fs::remove_file(link);
         }
     }
 
     /// Renames a directory that the catalog does not record as deleted, and returns its new path.
     /// The engine never removes it from there.
-    pub(crate) fn set_aside(&self, found: EndedIncarnation) -> Result<PathBuf, IoError> {
+    pub(crate) fn move_aside_and_keep(&self, found: EndedIncarnation) -> Result<PathBuf, IoError> {
         let mut names =
             (1_u64..).map(|copy| self.path(found).with_extension(format!("kept-{copy}")));
         let to = names.find(|path| !path.exists()).expect("there are unused names");
         let from = self.dir.partition_dir(found.id);
         match self.rename(&from, &to) {
             Err(error) if error.source.kind() == io::ErrorKind::CrossesDevices => {
-                set_aside_as_sibling(&from)
+                rename_with_kept_suffix(&from)
             }
             moved => moved.map(|()| to),
         }
@@ -167,7 +167,7 @@ impl Trash {
         }
     }
 
-    /// Frees the space of directories that this run has just discarded. [`Trash::remove`] completes their deletion.
+    /// Frees the space of directories that this run has just discarded. [`Trash::remove_in_background`] completes their deletion.
     pub(crate) fn free_space_now(&self, discarded: &[EndedIncarnation]) {
         for ended in discarded {
             remove_tree(&self.path(*ended), &self.stop);
@@ -179,8 +179,8 @@ impl Trash {
 
     /// Starts removing `discarded` from the trash in the background. The next startup retries any
     /// failed removal.
-    pub(crate) fn remove(&self, discarded: Vec<EndedIncarnation>) {
-        let mut remover = self.remover.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn remove_in_background(&self, discarded: Vec<EndedIncarnation>) {
+        let mut remover = self.removal_thread.lock().unwrap_or_else(PoisonError::into_inner);
         if discarded.is_empty() || self.stop.load(Ordering::Relaxed) {
             return;
         }
@@ -215,14 +215,14 @@ impl Trash {
     }
 
     /// Returns the deletions that were completed since the last call.
-    pub(crate) fn completed_deletions(&self) -> Vec<EndedIncarnation> {
+    pub(crate) fn take_completed_deletions(&self) -> Vec<EndedIncarnation> {
         take_all(&self.completed_deletions)
     }
 
     /// Stops the background removal after the current file, and waits for its thread.
     pub(crate) fn close(&self) {
         self.stop.store(true, Ordering::Relaxed);
-        let remover = self.remover.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let remover = self.removal_thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(remover) = remover {
             let _ = remover.join();
         }
@@ -276,8 +276,8 @@ fn check_no_other_writer(dir: &Path) -> Result<(), IoError> {
 
 /// Links a purged partition to a new directory next to `old`, so that it stays on the same device.
 /// If that is not possible, the partition continues in the data directory.
-fn relink(link: &Path, old: &Path, incarnation: u64) {
-    let new = unused_sibling(old, "after", incarnation);
+fn symlink_to_new_sibling_dir(link: &Path, old: &Path, incarnation: u64) {
+    let new = unused_sibling_path(old, "after", incarnation);
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
     if old.parent().and_then(device) == device(old) && create_dirs(&new).is_ok() {
         let _ = symlink(new, link);
@@ -286,13 +286,13 @@ fn relink(link: &Path, old: &Path, incarnation: u64) {
 
 /// Renames a partition's directory to `ID.kept-N` in the same parent directory, and returns the new
 /// path.
-pub(super) fn set_aside_as_sibling(dir: &Path) -> Result<PathBuf, IoError> {
-    let to = unused_sibling(dir, "kept", 1);
+pub(super) fn rename_with_kept_suffix(dir: &Path) -> Result<PathBuf, IoError> {
+    let to = unused_sibling_path(dir, "kept", 1);
     durable::rename(dir, &to).map(|()| to)
 }
 
 /// Returns `path` with the extension `{label}-{number}`, using a higher number if that path exists.
-fn unused_sibling(path: &Path, label: &str, number: u64) -> PathBuf {
+fn unused_sibling_path(path: &Path, label: &str, number: u64) -> PathBuf {
     let mut names = (number..).map(|number| path.with_extension(format!("{label}-{number}")));
     names.find(|name| name.symlink_metadata().is_err()).expect("there are unused names")
 }
@@ -313,14 +313,14 @@ fn remove_tree(dir: &Path, stop: &AtomicBool) -> bool {
 
 /// Removes a partition's own files from `dir`. The manifest is removed last, because it identifies
 /// the other files after a crash.
-fn empty_in_place(dir: &Path) -> Result<(), IoError> {
+fn remove_partition_files_in_place(dir: &Path) -> Result<(), IoError> {
     let is_own = |name: &str| {
         parse_file_name(name).is_some()
             || parse_gap_file_name(name).is_some()
             || corelog_format::SegmentNote::parse(name).is_some()
             || corelog_format::parse_generation_file_name(name).is_some()
             || name.ends_with(".fork")
-            || PARTITION_ENTRY_NAMES.contains(&name)
+            || PARTITION_AUXILIARY_FILE_NAMES.contains(&name)
     };
     durable::remove_matching(dir, is_own)?;
     durable::remove_matching(dir, |name| name == MANIFEST_FILE)?;

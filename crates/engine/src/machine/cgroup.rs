@@ -57,7 +57,7 @@ pub struct Cgroup {
 
 /// In cgroup v1, a memory limit at or above this value means "unlimited". It is `i64::MAX` rounded
 /// down to a page of up to 64 KiB.
-const V1_MEMORY_MAX: u64 = i64::MAX as u64 - 65_535;
+const V1_UNLIMITED_MEMORY_THRESHOLD: u64 = i64::MAX as u64 - 65_535;
 
 impl Cgroup {
     /// Reads this process's limits from `/sys/fs/cgroup`.
@@ -78,14 +78,14 @@ impl Cgroup {
             })
             .collect();
         let v2 = V2Hierarchy::find(root, &lines);
-        let v1 = V1Hierarchies { root, lines: &lines };
+        let v1 = V1Hierarchies { root, controllers_and_group_paths: &lines };
         let mut cgroup = Cgroup {
             version: None,
-            memory_bytes: strictest(v2.memory("memory.max"), v1.memory()),
-            memory_high_bytes: v2.memory("memory.high"),
+            memory_bytes: strictest(v2.memory_limit("memory.max"), v1.memory_limit()),
+            memory_high_bytes: v2.memory_limit("memory.high"),
             cpus: strictest(v2.cpus(), v1.cpus()),
             cpuset: v2.cpuset().or_else(|| v1.cpuset()),
-            io: v2.io().or_else(|| v1.io()),
+            io: v2.io_limits().or_else(|| v1.io_limits()),
         };
         cgroup.version = match (v2.has_controllers(), v1.has_controllers()) {
             (true, true) => Some("v1 and v2"),
@@ -138,7 +138,7 @@ fn io_limit_lines(dirs: &[PathBuf], names: &[&str]) -> Option<Vec<String>> {
 
 /// The cgroup v2 hierarchy: one tree for all controllers.
 struct V2Hierarchy {
-    dirs: Vec<PathBuf>,
+    group_and_ancestor_dirs: Vec<PathBuf>,
 }
 
 impl V2Hierarchy {
@@ -148,15 +148,15 @@ impl V2Hierarchy {
             .into_iter()
             .find(|mount| mount.join("cgroup.controllers").exists());
         let dirs = mount.zip(group).map(|(mount, (_, path))| group_and_ancestors(&mount, path));
-        V2Hierarchy { dirs: dirs.unwrap_or_default() }
+        V2Hierarchy { group_and_ancestor_dirs: dirs.unwrap_or_default() }
     }
 
     fn has_controllers(&self) -> bool {
-        self.dirs.iter().any(|dir| read(dir.join("cgroup.controllers")).is_some())
+        self.group_and_ancestor_dirs.iter().any(|dir| read(dir.join("cgroup.controllers")).is_some())
     }
 
-    fn memory(&self, name: &str) -> Option<Quota<u64>> {
-        strictest_in_dirs(&self.dirs, |dir| match read(dir.join(name))?.as_str() {
+    fn memory_limit(&self, name: &str) -> Option<Quota<u64>> {
+        strictest_in_dirs(&self.group_and_ancestor_dirs, |dir| match read(dir.join(name))?.as_str() {
             "max" => Some(Quota::Max),
             bytes => bytes.parse().ok().map(Quota::At),
         })
@@ -164,7 +164,7 @@ impl V2Hierarchy {
 
     /// Parses `cpu.max`, which holds the quota and the period in microseconds.
     fn cpus(&self) -> Option<Quota<f64>> {
-        strictest_in_dirs(&self.dirs, |dir| {
+        strictest_in_dirs(&self.group_and_ancestor_dirs, |dir| {
             let text = read(dir.join("cpu.max"))?;
             match text.split_once(' ')? {
                 ("max", _) => Some(Quota::Max),
@@ -174,24 +174,24 @@ impl V2Hierarchy {
     }
 
     fn cpuset(&self) -> Option<String> {
-        self.dirs.iter().find_map(|dir| read(dir.join("cpuset.cpus.effective")))
+        self.group_and_ancestor_dirs.iter().find_map(|dir| read(dir.join("cpuset.cpus.effective")))
     }
 
-    fn io(&self) -> Option<Vec<String>> {
-        io_limit_lines(&self.dirs, &["io.max"])
+    fn io_limits(&self) -> Option<Vec<String>> {
+        io_limit_lines(&self.group_and_ancestor_dirs, &["io.max"])
     }
 }
 
 /// The cgroup v1 hierarchies: one tree per controller or set of controllers.
 struct V1Hierarchies<'a> {
     root: &'a Path,
-    lines: &'a [(&'a str, &'a str)],
+    controllers_and_group_paths: &'a [(&'a str, &'a str)],
 }
 
 impl V1Hierarchies<'_> {
     fn dirs(&self, controller: &str) -> Vec<PathBuf> {
         let line = self
-            .lines
+            .controllers_and_group_paths
             .iter()
             .find(|(controllers, _)| controllers.split(',').any(|one| one == controller));
         let Some((controllers, group)) = line else { return Vec::new() };
@@ -206,7 +206,7 @@ impl V1Hierarchies<'_> {
         ["memory", "cpu", "blkio"].iter().any(|controller| !self.dirs(controller).is_empty())
     }
 
-    fn memory(&self) -> Option<Quota<u64>> {
+    fn memory_limit(&self) -> Option<Quota<u64>> {
         strictest_in_dirs(&self.dirs("memory"), |dir| {
             let own: u64 = read(dir.join("memory.limit_in_bytes"))?.parse().ok()?;
             // A container cannot see its parents' directories, but their limit shows here.
@@ -215,7 +215,7 @@ impl V1Hierarchies<'_> {
                 .lines()
                 .find_map(|line| line.strip_prefix("hierarchical_memory_limit ")?.parse().ok());
             let bytes = own.min(inherited.unwrap_or(own));
-            Some(if bytes >= V1_MEMORY_MAX { Quota::Max } else { Quota::At(bytes) })
+            Some(if bytes >= V1_UNLIMITED_MEMORY_THRESHOLD { Quota::Max } else { Quota::At(bytes) })
         })
     }
 
@@ -236,7 +236,7 @@ impl V1Hierarchies<'_> {
         })
     }
 
-    fn io(&self) -> Option<Vec<String>> {
+    fn io_limits(&self) -> Option<Vec<String>> {
         io_limit_lines(
             &self.dirs("blkio"),
             &[
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn v1_inherits_the_memory_limit_of_a_hidden_parent() {
+    fn v1_reads_a_parent_cgroups_memory_limit_from_memory_stat() {
         const UNLIMITED: &str = "9223372036854771712";
         for (own, inherited, expected) in [
             (UNLIMITED, "268435456", Quota::At(256 << 20)),
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn invisible_limits_are_unknown_rather_than_unlimited() {
+    fn without_cgroup_files_limits_are_unknown_rather_than_unlimited() {
         let temp_dir = create_cgroup_tree("cgroup-none", &[("other", "")]);
         let root = temp_dir.path().join("cgroup");
         assert_eq!(Cgroup::read(&root, "0::/a\n"), Cgroup::default());

@@ -3,25 +3,25 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{Cgroup, Quota};
-use crate::limits::{Limits, largest_read_bytes};
+use crate::limits::{Limits, largest_read_buffer_bytes};
 
 const MIB: usize = 1 << 20;
 /// The memory per shard at or above which the default buffer sizes are not scaled down. The buffers
 /// take about half of it.
-const UNSCALED_SHARD_MEMORY: usize = 256 * MIB;
+const SHARD_MEMORY_FOR_DEFAULT_LIMITS: usize = 256 * MIB;
 /// The default shard count leaves each shard at least this much memory.
 const SHARD_MEMORY_MIN: usize = 128 * MIB;
 /// The maximum size per shard to which the buffer pool is grown.
-const GROWN_POOL_MAX: usize = 128 * MIB;
+const ENLARGED_BUFFER_POOL_BYTES_MAX: usize = 128 * MIB;
 /// The number of descriptors per shard at or above which the default file limits are not scaled
 /// down.
-const UNSCALED_SHARD_FILES: usize = 2048;
+const SHARD_FDS_FOR_DEFAULT_LIMITS: usize = 2048;
 /// The default shard count leaves each shard at least this many descriptors.
-const SHARD_FILES_MIN: usize = 64;
+const SHARD_FDS_MIN: usize = 64;
 /// The descriptors reserved for a shard's rings and timers.
-const RUNTIME_FILES: usize = 16;
+const RUNTIME_FDS_PER_SHARD: usize = 16;
 /// The descriptors reserved for the catalog, the locks and the host program.
-const OTHER_FILES: usize = 32;
+const RESERVED_NON_SHARD_FDS: usize = 32;
 
 /// The machine resources that an engine may use. Its default shard count and limits are scaled to
 /// fit them.
@@ -37,7 +37,7 @@ pub struct Resources {
     /// Whether the CPU quota was fractional, so that `cpus` is rounded up.
     is_cpu_quota_fractional: bool,
     /// Which of [`Resources::SCALED`] were chosen explicitly.
-    explicit_limits: [bool; Resources::SCALED.len()],
+    is_limit_set_explicitly: [bool; Resources::SCALED.len()],
 }
 
 impl Resources {
@@ -77,7 +77,7 @@ impl Resources {
             is_cpu_quota_fractional,
             memory_bytes: memory as usize,
             open_files,
-            explicit_limits: Default::default(),
+            is_limit_set_explicitly: Default::default(),
         }
     }
 
@@ -85,7 +85,7 @@ impl Resources {
     /// if it equals its default. Names that are not in [`Resources::SCALED`] have no effect.
     #[must_use]
     pub fn keeping(mut self, limit: &str) -> Resources {
-        for (name, kept) in Resources::SCALED.iter().zip(&mut self.explicit_limits) {
+        for (name, kept) in Resources::SCALED.iter().zip(&mut self.is_limit_set_explicitly) {
             *kept |= *name == limit;
         }
         self
@@ -94,14 +94,14 @@ impl Resources {
     fn is_explicit(&self, limit: &str) -> bool {
         Resources::SCALED
             .iter()
-            .zip(self.explicit_limits)
+            .zip(self.is_limit_set_explicitly)
             .any(|(name, kept)| kept && *name == limit)
     }
 
     /// The default shard count with `cpus` usable CPUs.
     pub fn shards(&self, cpus: usize) -> usize {
         let by_memory = self.memory_bytes / SHARD_MEMORY_MIN;
-        cpus.min(self.cpus).min(by_memory).min(self.open_files / SHARD_FILES_MIN).max(1)
+        cpus.min(self.cpus).min(by_memory).min(self.open_files / SHARD_FDS_MIN).max(1)
     }
 
     /// Whether `shards` shards on `cpus` usable CPUs may busy-poll. Each shard needs its own CPU,
@@ -120,23 +120,23 @@ impl Resources {
         let memory = (self.memory_bytes / shards).max(1);
         // Opening a partition reads its last batch. If memory is too small for every shard to hold
         // a batch of the maximum size, each shard opens one partition at a time.
-        let is_memory_scarce = shards > 1 && memory < largest_read_bytes();
+        let is_memory_scarce = shards > 1 && memory < largest_read_buffer_bytes();
         if is_memory_scarce && limits.openings == default.openings && !self.is_explicit("openings")
         {
             limits.openings = 1;
         }
-        let files = self.open_files.saturating_sub(OTHER_FILES) / shards;
-        let files = files.saturating_sub(RUNTIME_FILES).min(UNSCALED_SHARD_FILES);
+        let files = self.open_files.saturating_sub(RESERVED_NON_SHARD_FDS) / shards;
+        let files = files.saturating_sub(RUNTIME_FDS_PER_SHARD).min(SHARD_FDS_FOR_DEFAULT_LIMITS);
         for (name, value, default) in [
             ("active_files", &mut limits.active_files, default.active_files),
             ("open_files", &mut limits.open_files, default.open_files),
             ("openings", &mut limits.openings, default.openings),
         ] {
             if *value == default && !self.is_explicit(name) {
-                *value = (default * files / UNSCALED_SHARD_FILES).max(1);
+                *value = (default * files / SHARD_FDS_FOR_DEFAULT_LIMITS).max(1);
             }
         }
-        let divisor = UNSCALED_SHARD_MEMORY.div_ceil(memory).next_power_of_two().min(16);
+        let divisor = SHARD_MEMORY_FOR_DEFAULT_LIMITS.div_ceil(memory).next_power_of_two().min(16);
         for (name, value, default) in [
             ("registered_bytes", &mut limits.registered_bytes, default.registered_bytes),
             ("cache_bytes", &mut limits.cache_bytes, default.cache_bytes),
@@ -160,8 +160,8 @@ impl Resources {
             // The read budget must always fit one batch of the maximum size, so only the rest of it
             // is scaled down. That rest is then too small for a second such batch.
             let rest =
-                2 * default.lease_bytes + default.cache_bytes + default.shared_limits().held_bytes;
-            let scaled = largest_read_bytes() + rest / divisor;
+                2 * default.lease_bytes + default.cache_bytes + default.shared_storage_limits().held_bytes;
+            let scaled = largest_read_buffer_bytes() + rest / divisor;
             limits.read_bytes = scaled.max(limits.read_bytes_min().min(default.read_bytes));
         }
         limits
@@ -180,7 +180,7 @@ impl Resources {
             return limits;
         }
         let pool =
-            (self.memory_bytes / 16 / shards.max(1)).clamp(limits.registered_bytes, GROWN_POOL_MAX);
+            (self.memory_bytes / 16 / shards.max(1)).clamp(limits.registered_bytes, ENLARGED_BUFFER_POOL_BYTES_MAX);
         let more = (1 << pool.ilog2()) - limits.registered_bytes;
         Limits {
             registered_bytes: limits.registered_bytes + more,
@@ -257,9 +257,9 @@ mod tests {
             limits.validate().unwrap();
             assert!(shards * limits.registered_bytes <= 128 * MIB, "{limits:?}");
             assert!(shards * limits.write_bytes <= 256 * MIB, "{limits:?}");
-            assert!(shards * limits.shared_limits().held_bytes <= 128 * MIB, "{limits:?}");
+            assert!(shards * limits.shared_storage_limits().held_bytes <= 128 * MIB, "{limits:?}");
             let files = limits.active_files + limits.open_files + 3 * limits.openings;
-            assert!(shards * (files + RUNTIME_FILES) < 1024, "{limits:?}");
+            assert!(shards * (files + RUNTIME_FDS_PER_SHARD) < 1024, "{limits:?}");
         }
     }
 
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn explicit_values_and_large_machines_are_not_scaled() {
+    fn limits_are_not_scaled_down_if_set_explicitly_or_on_a_large_machine() {
         let large = resources_in_cgroup("max 100000", "max", 1 << 20);
         assert_eq!(large.fit(Limits::default(), 32), Limits::default());
         let chosen = Limits { active_files: 900, cache_bytes: 30 * MIB, ..Limits::default() };

@@ -16,7 +16,7 @@
 //! ```
 //!
 //! Names and units follow the conventions of Prometheus; they are listed in `docs/operations.md`.
-//! Per-shard metrics have the label `shard`. Per-partition metrics add a series for each partition,
+//! Per-shard metrics have the label `shard_stats_values`. Per-partition metrics add a series for each partition,
 //! so they are [opt-in](Publisher::partitions). Only a shard that has or replays a journal has the
 //! series `corelog_journal_*`, and only an engine with an object store has `corelog_tier_*`.
 
@@ -30,8 +30,8 @@ use corelog_shard::PartitionId;
 use crate::api::stats::EngineStats;
 use crate::observe::Latencies;
 use table::{
-    BUCKET, COUNTS, DEFERRED, ENGINE, FILE_IO, IO_QUEUE, JOURNAL, LATENCIES, MEMORY, Metric,
-    MetricKind, PARTITION, SCRUB, SHARD, TIER,
+    BUCKET_METRICS, LOG_ACTIVITY_METRICS, DEFERRED_PARTITION_METRICS, ENGINE_METRICS, FILE_IO_METRICS, IO_QUEUE_METRICS, JOURNAL_METRICS, LATENCY_METRICS, MEMORY_METRICS, Metric,
+    MetricKind, PARTITION_METRICS, SCRUB_METRICS, SHARD_METRICS, TIER_METRICS,
 };
 
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, None);
@@ -44,26 +44,26 @@ static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, 
 #[derive(Debug, Default)]
 pub struct Publisher {
     labels: Vec<Label>,
-    with_partitions: bool,
-    described: bool,
-    engine: Vec<u64>,
-    bucket: Vec<u64>,
-    scrub: Vec<u64>,
-    shards: Vec<PublishedShard>,
-    partitions: HashMap<PartitionId, Vec<u64>>,
+    publishes_partition_metrics: bool,
+    has_registered_descriptions: bool,
+    last_engine_values: Vec<u64>,
+    last_bucket_values: Vec<u64>,
+    last_scrub_values: Vec<u64>,
+    last_shard_values: Vec<PublishedShardMetrics>,
+    last_partition_values: HashMap<PartitionId, Vec<u64>>,
 }
 
 /// The values that were last published for one shard.
 #[derive(Debug, Default)]
-struct PublishedShard {
-    counts: Vec<u64>,
-    shard: Vec<u64>,
-    deferred: Vec<u64>,
-    io_queues: Vec<Vec<u64>>,
-    journal: Vec<u64>,
-    tier: Vec<u64>,
-    memory: Vec<u64>,
-    files: Vec<u64>,
+struct PublishedShardMetrics {
+    log_activity_values: Vec<u64>,
+    shard_stats_values: Vec<u64>,
+    deferred_partition_values: Vec<u64>,
+    io_queue_values: Vec<Vec<u64>>,
+    journal_values: Vec<u64>,
+    tier_values: Vec<u64>,
+    memory_values: Vec<u64>,
+    file_io_values: Vec<u64>,
     latencies: Option<Latencies>,
 }
 
@@ -85,7 +85,7 @@ impl Publisher {
     /// values until it expires idle series.
     #[must_use]
     pub fn partitions(mut self) -> Publisher {
-        self.with_partitions = true;
+        self.publishes_partition_metrics = true;
         self
     }
 
@@ -93,52 +93,52 @@ impl Publisher {
     /// it does nothing, and a later call includes those changes.
     pub fn publish(&mut self, stats: &EngineStats) {
         with_recorder(|recorder| {
-            if !std::mem::replace(&mut self.described, true) {
-                table::describe(recorder);
+            if !std::mem::replace(&mut self.has_registered_descriptions, true) {
+                table::register_all_descriptions(recorder);
             }
-            publish_metrics(recorder, ENGINE, stats, &self.labels, &mut self.engine);
+            publish_metrics(recorder, ENGINE_METRICS, stats, &self.labels, &mut self.last_engine_values);
             if let Some(bucket) = &stats.tier {
-                publish_metrics(recorder, BUCKET, bucket, &self.labels, &mut self.bucket);
+                publish_metrics(recorder, BUCKET_METRICS, bucket, &self.labels, &mut self.last_bucket_values);
             }
             if let Some(scrub) = &stats.scrub {
-                publish_metrics(recorder, SCRUB, scrub, &self.labels, &mut self.scrub);
+                publish_metrics(recorder, SCRUB_METRICS, scrub, &self.labels, &mut self.last_scrub_values);
             }
-            self.shards.resize_with(stats.shards.len(), PublishedShard::default);
-            for (number, published) in self.shards.iter_mut().enumerate() {
+            self.last_shard_values.resize_with(stats.shards.len(), PublishedShardMetrics::default);
+            for (number, published) in self.last_shard_values.iter_mut().enumerate() {
                 let labels = with_labels(&self.labels, [("shard", number.to_string())]);
                 let shard = &stats.shards[number];
-                publish_metrics(recorder, COUNTS, &shard.counts, &labels, &mut published.counts);
-                publish_metrics(recorder, SHARD, shard, &labels, &mut published.shard);
-                published.io_queues.resize_with(shard.io_queues.len(), Vec::new);
+                publish_metrics(recorder, LOG_ACTIVITY_METRICS, &shard.counts, &labels, &mut published.log_activity_values);
+                publish_metrics(recorder, SHARD_METRICS, shard, &labels, &mut published.shard_stats_values);
+                published.io_queue_values.resize_with(shard.io_queues.len(), Vec::new);
                 for ((class, queue), published) in
-                    shard.io_queues.iter().zip(&mut published.io_queues)
+                    shard.io_queues.iter().zip(&mut published.io_queue_values)
                 {
                     let labels = with_labels(&labels, [("class", class.name().to_owned())]);
-                    publish_metrics(recorder, IO_QUEUE, queue, &labels, published);
+                    publish_metrics(recorder, IO_QUEUE_METRICS, queue, &labels, published);
                 }
                 // Once the gauge has been published, keep updating it so that it returns to 0.
-                if shard.journal.is_some() || shard.deferred > 0 || !published.deferred.is_empty() {
-                    publish_metrics(recorder, DEFERRED, shard, &labels, &mut published.deferred);
+                if shard.journal.is_some() || shard.deferred > 0 || !published.deferred_partition_values.is_empty() {
+                    publish_metrics(recorder, DEFERRED_PARTITION_METRICS, shard, &labels, &mut published.deferred_partition_values);
                 }
                 if let Some(journal) = &shard.journal {
-                    publish_metrics(recorder, JOURNAL, journal, &labels, &mut published.journal);
+                    publish_metrics(recorder, JOURNAL_METRICS, journal, &labels, &mut published.journal_values);
                 }
                 if let Some(tier) = &shard.tier {
-                    publish_metrics(recorder, TIER, tier, &labels, &mut published.tier);
+                    publish_metrics(recorder, TIER_METRICS, tier, &labels, &mut published.tier_values);
                 }
                 publish_metrics(
                     recorder,
-                    MEMORY,
+                    MEMORY_METRICS,
                     &stats.memory[number],
                     &labels,
-                    &mut published.memory,
+                    &mut published.memory_values,
                 );
                 publish_metrics(
                     recorder,
-                    FILE_IO,
+                    FILE_IO_METRICS,
                     &stats.io[number],
                     &labels,
-                    &mut published.files,
+                    &mut published.file_io_values,
                 );
                 publish_latencies(
                     recorder,
@@ -147,21 +147,21 @@ impl Publisher {
                     &mut published.latencies,
                 );
             }
-            if self.with_partitions {
+            if self.publishes_partition_metrics {
                 self.publish_partitions(recorder, stats);
             }
         });
     }
 
     fn publish_partitions(&mut self, recorder: &dyn Recorder, stats: &EngineStats) {
-        let mut before = std::mem::take(&mut self.partitions);
+        let mut before = std::mem::take(&mut self.last_partition_values);
         for (id, partition) in stats.shards.iter().flat_map(|shard| &shard.partitions) {
             let PartitionId { stream, topic, partition: number } = id;
             let ids = [("stream", stream), ("topic", topic), ("partition", number)];
             let labels = with_labels(&self.labels, ids.map(|(key, id)| (key, id.to_string())));
             let mut published = before.remove(id).unwrap_or_default();
-            publish_metrics(recorder, PARTITION, partition, &labels, &mut published);
-            self.partitions.insert(*id, published);
+            publish_metrics(recorder, PARTITION_METRICS, partition, &labels, &mut published);
+            self.last_partition_values.insert(*id, published);
         }
     }
 }
@@ -205,13 +205,13 @@ fn publish_latencies(
     labels: &[Label],
     published: &mut Option<Latencies>,
 ) {
-    for row in LATENCIES {
+    for row in LATENCY_METRICS {
         let mut labels = labels.to_vec();
         labels.extend(row.label.map(|(key, value)| Label::from_static_parts(key, value)));
         let key = Key::from_parts(row.name, labels);
         let histogram = recorder.register_histogram(&key, &METADATA);
         let before = published.as_ref().map(|published| &published[row.operation]);
-        for (time, count) in latencies[row.operation].since(before) {
+        for (time, count) in latencies[row.operation].samples_added_since(before) {
             let count = usize::try_from(count).unwrap_or(usize::MAX);
             histogram.record_many(time.as_secs_f64(), count);
         }

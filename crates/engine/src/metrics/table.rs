@@ -56,7 +56,7 @@ const fn gauge<S>(
 use Unit::{Bytes, Count, Seconds};
 
 #[rustfmt::skip]
-pub(super) const ENGINE: &[Metric<EngineStats>] = &[
+pub(super) const ENGINE_METRICS: &[Metric<EngineStats>] = &[
     counter("corelog_panics_total", Count, |e| e.panics,
         "Tasks that panicked on a shard."),
     counter("corelog_clock_failures_total", Count, |e| e.clock_failures,
@@ -66,7 +66,7 @@ pub(super) const ENGINE: &[Metric<EngineStats>] = &[
 ];
 
 #[rustfmt::skip]
-pub(super) const COUNTS: &[Metric<Counts>] = &[
+pub(super) const LOG_ACTIVITY_METRICS: &[Metric<Counts>] = &[
     counter("corelog_append_batches_total", Count, |c| c.batches,
         "Batches appended."),
     counter("corelog_append_messages_total", Count, |c| c.messages,
@@ -117,7 +117,7 @@ pub(super) const COUNTS: &[Metric<Counts>] = &[
 ];
 
 #[rustfmt::skip]
-pub(super) const SCRUB: &[Metric<ScrubStatus>] = &[
+pub(super) const SCRUB_METRICS: &[Metric<ScrubStatus>] = &[
     gauge("corelog_scrub_running", Count, |s| s.is_running.into(),
         "1 during a pass of the scrubber."),
     gauge("corelog_scrub_completed_timestamp_seconds", Seconds, |s| s.completed_us,
@@ -131,7 +131,7 @@ pub(super) const SCRUB: &[Metric<ScrubStatus>] = &[
 ];
 
 #[rustfmt::skip]
-pub(super) const SHARD: &[Metric<ShardStats>] = &[
+pub(super) const SHARD_METRICS: &[Metric<ShardStats>] = &[
     counter("corelog_requests_total", Count, |s| s.requests,
         "Requests of all kinds served by the shard."),
     counter("corelog_mailbox_runs_total", Count, |s| s.runs,
@@ -171,13 +171,13 @@ pub(super) const SHARD: &[Metric<ShardStats>] = &[
 ];
 
 #[rustfmt::skip]
-pub(super) const DEFERRED: &[Metric<ShardStats>] = &[
+pub(super) const DEFERRED_PARTITION_METRICS: &[Metric<ShardStats>] = &[
     gauge("corelog_partitions_deferred", Count, |s| s.deferred as u64,
         "Partitions that will be opened on first use or by the background sweep."),
 ];
 
 #[rustfmt::skip]
-pub(super) const IO_QUEUE: &[Metric<IoQueueStats>] = &[
+pub(super) const IO_QUEUE_METRICS: &[Metric<IoQueueStats>] = &[
     counter("corelog_io_queue_requests_total", Count, |q| q.requests,
         "Reads and writes that the I/O scheduler passed to the device, by class."),
     counter("corelog_io_queue_bytes_total", Bytes, |q| q.bytes,
@@ -191,7 +191,7 @@ pub(super) const IO_QUEUE: &[Metric<IoQueueStats>] = &[
 ];
 
 #[rustfmt::skip]
-pub(super) const JOURNAL: &[Metric<JournalStats>] = &[
+pub(super) const JOURNAL_METRICS: &[Metric<JournalStats>] = &[
     gauge("corelog_journal_active", Count, |j| j.is_active.into(),
         "1 if the journal takes batches, 0 if it is not started, has failed or is stalled."),
     gauge("corelog_journal_capacity_bytes", Bytes, |j| j.capacity_bytes,
@@ -225,7 +225,7 @@ pub(super) const JOURNAL: &[Metric<JournalStats>] = &[
 ];
 
 #[rustfmt::skip]
-pub(super) const BUCKET: &[Metric<TierStatus>] = &[
+pub(super) const BUCKET_METRICS: &[Metric<TierStatus>] = &[
     gauge("corelog_tier_catalog_current", Count, |t| (t.is_current || t.is_read_only).into(),
         "1 if the bucket has the current catalog, or is only read."),
     gauge("corelog_tier_fenced", Count, |t| t.is_fenced.into(),
@@ -245,7 +245,7 @@ pub(super) const BUCKET: &[Metric<TierStatus>] = &[
 ];
 
 #[rustfmt::skip]
-pub(super) const TIER: &[Metric<TierStats>] = &[
+pub(super) const TIER_METRICS: &[Metric<TierStats>] = &[
     gauge("corelog_tier_upload_lag_segments", Count, |t| t.lag_segments,
         "Sealed segments that are not published."),
     gauge("corelog_tier_upload_lag_bytes", Bytes, |t| t.lag_bytes,
@@ -291,7 +291,7 @@ pub(super) const TIER: &[Metric<TierStats>] = &[
 ];
 
 #[rustfmt::skip]
-pub(super) const MEMORY: &[Metric<MemoryUse>] = &[
+pub(super) const MEMORY_METRICS: &[Metric<MemoryUse>] = &[
     counter("corelog_read_waits_total", Count, |m| m.read_waits,
         "Reads that waited for a buffer."),
     counter("corelog_lease_copies_total", Count, |m| m.copied,
@@ -311,7 +311,7 @@ pub(super) const MEMORY: &[Metric<MemoryUse>] = &[
 ];
 
 #[rustfmt::skip]
-pub(super) const FILE_IO: &[Metric<IoStats>] = &[
+pub(super) const FILE_IO_METRICS: &[Metric<IoStats>] = &[
     counter("corelog_slow_io_total", Count, |i| i.slow,
         "File operations that were slow."),
     counter("corelog_io_errors_total", Count, |i| i.errors,
@@ -323,7 +323,7 @@ pub(super) const FILE_IO: &[Metric<IoStats>] = &[
 ];
 
 #[rustfmt::skip]
-pub(super) const PARTITION: &[Metric<PartitionStats>] = &[
+pub(super) const PARTITION_METRICS: &[Metric<PartitionStats>] = &[
     counter("corelog_partition_append_batches_total", Count, |p| p.batches,
         "Batches appended to the partition."),
     counter("corelog_partition_append_messages_total", Count, |p| p.messages,
@@ -374,7 +374,7 @@ const fn latency_metric(
     LatencyMetric { name, label, operation }
 }
 
-pub(super) const LATENCIES: &[LatencyMetric] = &[
+pub(super) const LATENCY_METRICS: &[LatencyMetric] = &[
     latency_metric(APPEND_LATENCY.0, Some(("ack", "appended")), Timed::AppendAppended),
     latency_metric(APPEND_LATENCY.0, Some(("ack", "written")), Timed::AppendWritten),
     latency_metric(APPEND_LATENCY.0, Some(("ack", "durable")), Timed::AppendDurable),
@@ -388,25 +388,25 @@ pub(super) const LATENCIES: &[LatencyMetric] = &[
 ];
 
 /// Registers the unit and the description of every metric with `recorder`.
-pub(super) fn describe(recorder: &dyn Recorder) {
-    describe_all(recorder, ENGINE);
-    describe_all(recorder, COUNTS);
-    describe_all(recorder, SHARD);
-    describe_all(recorder, DEFERRED);
-    describe_all(recorder, IO_QUEUE);
-    describe_all(recorder, JOURNAL);
-    describe_all(recorder, BUCKET);
-    describe_all(recorder, TIER);
-    describe_all(recorder, SCRUB);
-    describe_all(recorder, MEMORY);
-    describe_all(recorder, FILE_IO);
-    describe_all(recorder, PARTITION);
+pub(super) fn register_all_descriptions(recorder: &dyn Recorder) {
+    register_descriptions(recorder, ENGINE_METRICS);
+    register_descriptions(recorder, LOG_ACTIVITY_METRICS);
+    register_descriptions(recorder, SHARD_METRICS);
+    register_descriptions(recorder, DEFERRED_PARTITION_METRICS);
+    register_descriptions(recorder, IO_QUEUE_METRICS);
+    register_descriptions(recorder, JOURNAL_METRICS);
+    register_descriptions(recorder, BUCKET_METRICS);
+    register_descriptions(recorder, TIER_METRICS);
+    register_descriptions(recorder, SCRUB_METRICS);
+    register_descriptions(recorder, MEMORY_METRICS);
+    register_descriptions(recorder, FILE_IO_METRICS);
+    register_descriptions(recorder, PARTITION_METRICS);
     for (name, description) in [APPEND_LATENCY, POLL_LATENCY, MAILBOX_LATENCY, IO_LATENCY] {
         recorder.describe_histogram(KeyName::from(name), Some(Seconds), description.into());
     }
 }
 
-fn describe_all<S>(recorder: &dyn Recorder, metrics: &[Metric<S>]) {
+fn register_descriptions<S>(recorder: &dyn Recorder, metrics: &[Metric<S>]) {
     for Metric { name, kind, unit, description, .. } in metrics {
         let (key, unit, description) = (KeyName::from(*name), Some(*unit), (*description).into());
         match kind {

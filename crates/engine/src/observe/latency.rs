@@ -119,7 +119,7 @@ impl Latency {
 #[cfg(feature = "metrics")]
 impl Latency {
     /// As [`Latency::each`], but without the samples that `before` already contains.
-    pub(crate) fn since<'a>(
+    pub(crate) fn samples_added_since<'a>(
         &'a self,
         before: Option<&'a Latency>,
     ) -> impl Iterator<Item = (Duration, u64)> + 'a {
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn timed_all_lists_the_operations_in_discriminant_order() {
+    fn the_list_of_all_timed_operations_is_in_discriminant_order() {
         for (position, operation) in Timed::ALL.into_iter().enumerate() {
             assert_eq!(operation as usize, position);
         }

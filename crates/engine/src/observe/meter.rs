@@ -12,8 +12,8 @@ use corelog_runtime::{IoObserver, RealDisk};
 
 use super::{Events, Latencies, Timed, ticks};
 
-/// An operation counts as hanging after this multiple of the `slow_io` threshold.
-const HANG_THRESHOLD_FACTOR: u32 = 10;
+/// An operation counts as hanging after this multiple of the `slow_io_threshold` threshold.
+const HANG_TO_SLOW_THRESHOLD_RATIO: u32 = 10;
 
 /// Statistics of one shard's file operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -22,9 +22,9 @@ pub struct IoStats {
     /// The number of file and directory operations in flight.
     pub under_way: usize,
     /// The number of operations in flight that have been reported as hanging, after running for ten
-    /// times the `slow_io` threshold.
+    /// times the `slow_io_threshold` threshold.
     pub hanging: usize,
-    /// The number of completed operations that reached the `slow_io` threshold, since the shard
+    /// The number of completed operations that reached the `slow_io_threshold` threshold, since the shard
     /// started.
     pub slow: u64,
     /// The number of failed operations, excluding "file not found".
@@ -32,13 +32,13 @@ pub struct IoStats {
 }
 
 /// One shard's latency histograms and file operation counters. Local to the shard's thread.
-pub(crate) struct Meter {
+pub(crate) struct ShardLatencyMeter {
     shard: usize,
     events: Events,
     latencies: RefCell<Latencies>,
     in_flight: RefCell<OperationSlab>,
-    slow_count: Cell<u64>,
-    error_count: Cell<u64>,
+    slow_io_count: Cell<u64>,
+    io_error_count: Cell<u64>,
 }
 
 /// A slab of the file operations in flight. An operation's id is its index, and is reused after the
@@ -58,20 +58,20 @@ struct InFlightOperation {
     is_hanging: bool,
 }
 
-impl Meter {
-    pub(crate) fn new(shard: usize, events: Events) -> Meter {
-        Meter {
+impl ShardLatencyMeter {
+    pub(crate) fn new(shard: usize, events: Events) -> ShardLatencyMeter {
+        ShardLatencyMeter {
             shard,
             events,
             latencies: RefCell::new(Latencies::new()),
             in_flight: RefCell::default(),
-            slow_count: Cell::new(0),
-            error_count: Cell::new(0),
+            slow_io_count: Cell::new(0),
+            io_error_count: Cell::new(0),
         }
     }
 
     /// Returns the meter that observes `disk`.
-    pub(crate) fn from_disk(disk: &RealDisk) -> Rc<Meter> {
+    pub(crate) fn from_disk(disk: &RealDisk) -> Rc<ShardLatencyMeter> {
         let observer: Rc<dyn Any> = disk.observer().clone();
         observer.downcast().expect("the engine gives every shard a meter")
     }
@@ -125,14 +125,14 @@ impl Meter {
                 .flatten()
                 .filter(|operation| operation.is_hanging)
                 .count(),
-            slow: self.slow_count.get(),
-            errors: self.error_count.get(),
+            slow: self.slow_io_count.get(),
+            errors: self.io_error_count.get(),
         };
         (self.latencies.borrow().clone(), stats)
     }
 }
 
-impl IoObserver for Meter {
+impl IoObserver for ShardLatencyMeter {
     fn begin(&self, op: IoOp, path: &Rc<Path>, position: Option<u64>) -> usize {
         let operation = InFlightOperation {
             started_ns: ticks(),
@@ -155,7 +155,7 @@ impl IoObserver for Meter {
     }
 
     fn end(&self, id: usize, failed: bool) {
-        self.error_count.set(self.error_count.get() + u64::from(failed));
+        self.io_error_count.set(self.io_error_count.get() + u64::from(failed));
         let operation = {
             let in_flight = &mut *self.in_flight.borrow_mut();
             in_flight.free_slots.push(id);
@@ -164,25 +164,25 @@ impl IoObserver for Meter {
         let ns = ticks().saturating_sub(operation.started_ns);
         self.record_latency(Timed::from_io_op(operation.op), ns);
         let duration = Duration::from_nanos(ns);
-        if duration >= self.events.slow_io() {
-            self.slow_count.set(self.slow_count.get() + 1);
+        if duration >= self.events.slow_io_threshold() {
+            self.slow_io_count.set(self.slow_io_count.get() + 1);
             let InFlightOperation { op, path, position, is_hanging, .. } = operation;
-            self.events.io_slow(self.shard, op, &path, position, duration, is_hanging);
+            self.events.log_slow_io(self.shard, op, &path, position, duration, is_hanging);
         }
     }
 
     fn check_interval(&self) -> Duration {
-        self.events.slow_io().max(Duration::from_millis(10))
+        self.events.slow_io_threshold().max(Duration::from_millis(10))
     }
 
     fn report_hangs(&self) -> bool {
-        let (now, threshold) = (ticks(), self.events.slow_io() * HANG_THRESHOLD_FACTOR);
+        let (now, threshold) = (ticks(), self.events.slow_io_threshold() * HANG_TO_SLOW_THRESHOLD_RATIO);
         let mut next_index = 0;
         // No borrow is held while an event is logged, because the subscriber can run arbitrary
         // code.
         while let Some(operation) = self.next_unreported_hang(&mut next_index, now, threshold) {
             let (op, path, position, elapsed) = operation;
-            self.events.io_hangs(self.shard, op, &path, position, elapsed);
+            self.events.log_hung_io(self.shard, op, &path, position, elapsed);
         }
         let in_flight = self.in_flight.borrow();
         in_flight.slots.len() > in_flight.free_slots.len()
@@ -196,8 +196,8 @@ mod tests {
 
     use super::*;
 
-    fn meter(slow: Duration) -> (Rc<Meter>, Rc<Path>) {
-        (Rc::new(Meter::new(3, Events::new(Path::new("data"), slow))), Path::new("a.log").into())
+    fn meter(slow: Duration) -> (Rc<ShardLatencyMeter>, Rc<Path>) {
+        (Rc::new(ShardLatencyMeter::new(3, Events::new(Path::new("data"), slow))), Path::new("a.log").into())
     }
 
     #[test]

@@ -23,13 +23,13 @@ pub(crate) use corelog_runtime::ticks;
 pub(crate) use events::{Events, ScaledDefaults};
 pub use latency::{Latencies, Latency, Timed};
 pub use meter::IoStats;
-pub(crate) use meter::Meter;
+pub(crate) use meter::ShardLatencyMeter;
 pub(crate) use panics::PanicStats;
 pub(crate) use shard_observer::ShardObserver;
 
 /// Whether the partition was found as a clean shutdown leaves it. A partition that had to be
 /// created is not clean: partitions are created with their topic, so its files must have been lost.
-pub(crate) fn is_clean(report: &OpenReport) -> bool {
+pub(crate) fn was_shut_down_cleanly(report: &OpenReport) -> bool {
     !report.adopted
         && !report.created
         && report.recovered_batches == 0

@@ -7,48 +7,48 @@ use corelog_shard::{FailureReason, Observer, PartitionId, ShardNotice, Took};
 use corelog_storage::{Ack, JournalNotice, Notice, OpenError};
 
 use super::panics::PanicStats;
-use super::{Meter, Timed};
+use super::{ShardLatencyMeter, Timed};
 
 /// The observer of one shard. Local to the shard's thread.
 pub(crate) struct ShardObserver {
-    meter: Rc<Meter>,
+    meter: Rc<ShardLatencyMeter>,
     panics: Arc<PanicStats>,
 }
 
 impl ShardObserver {
-    pub(crate) fn new(meter: Rc<Meter>, panics: Arc<PanicStats>) -> ShardObserver {
+    pub(crate) fn new(meter: Rc<ShardLatencyMeter>, panics: Arc<PanicStats>) -> ShardObserver {
         ShardObserver { meter, panics }
     }
 
     fn log_notice(&self, id: PartitionId, notice: &Notice<'_>) {
         let (shard, events) = (self.meter.shard(), self.meter.events());
         match notice {
-            Notice::Poisoned(fault) => events.partition_poisoned(shard, id, fault),
-            Notice::StorageFull(error) => events.storage_full(shard, id, error),
-            Notice::SpaceIsBack => events.storage_back(shard, id),
-            Notice::OffsetsUnread(error) => events.offsets_unread(shard, id, error),
-            Notice::OffsetsRead { damaged } => events.offsets_read(shard, id, *damaged),
-            Notice::FilesRemoved(path) => events.files_removed(shard, id, path),
-            Notice::FilesReturned => events.files_returned(shard, id),
-            Notice::NoFile(error) => events.no_file(shard, id, error),
-            Notice::GapSkipped { from, resume } => events.gap_skipped(shard, id, *from, *resume),
-            Notice::RetentionBlocked(hold) => events.retention_blocked(shard, id, *hold),
+            Notice::Poisoned(fault) => events.log_partition_poisoned(shard, id, fault),
+            Notice::StorageFull(error) => events.log_storage_full(shard, id, error),
+            Notice::SpaceIsBack => events.log_disk_space_available_again(shard, id),
+            Notice::OffsetsUnread(error) => events.log_consumer_offsets_unreadable(shard, id, error),
+            Notice::OffsetsRead { damaged } => events.log_consumer_offsets_readable_again(shard, id, *damaged),
+            Notice::FilesRemoved(path) => events.log_files_removed_externally(shard, id, path),
+            Notice::FilesReturned => events.log_removed_files_restored(shard, id),
+            Notice::NoFile(error) => events.log_segment_open_failed(shard, id, error),
+            Notice::GapSkipped { from, resume } => events.log_poll_skipped_gap(shard, id, *from, *resume),
+            Notice::RetentionBlocked(hold) => events.log_retention_blocked(shard, id, *hold),
             Notice::ConsumerOvertaken { consumer, offset } => {
-                events.consumer_overtaken(shard, id, *consumer, *offset)
+                events.log_retention_deleted_unread_messages(shard, id, *consumer, *offset)
             }
-            Notice::TimestampsAhead { by_us } => events.timestamps_ahead(shard, id, *by_us),
-            Notice::MarkLags(error) => events.mark_lags(shard, id, error),
+            Notice::TimestampsAhead { by_us } => events.log_timestamps_ahead_of_clock(shard, id, *by_us),
+            Notice::MarkLags(error) => events.log_durable_mark_write_failed(shard, id, error),
             Notice::Sealed { segment, bytes, next } => {
-                events.segment_sealed(shard, id, *segment, *bytes, *next);
+                events.log_segment_sealed(shard, id, *segment, *bytes, *next);
             }
-            Notice::TierFailed(error) => events.tier_failed(shard, id, error),
-            Notice::UploadedDamaged { segment } => events.damage_uploaded(shard, id, *segment),
-            Notice::RemoteManifestReplaced => events.remote_manifest_replaced(shard, id),
+            Notice::TierFailed(error) => events.log_tiering_failed(shard, id, error),
+            Notice::UploadedDamaged { segment } => events.log_corrupt_segment_uploaded(shard, id, *segment),
+            Notice::RemoteManifestReplaced => events.log_bucket_manifest_replaced(shard, id),
             Notice::Evicted { local_start, segments } => {
-                events.segments_evicted(shard, id, *local_start, *segments);
+                events.log_segments_evicted(shard, id, *local_start, *segments);
             }
             Notice::Dropped { start, segments } => {
-                events.segments_dropped(shard, id, *start, *segments);
+                events.log_segments_trimmed(shard, id, *start, *segments);
             }
             other => events.log_repair_notice(shard, id, other),
         }
@@ -76,9 +76,9 @@ impl Observer for ShardObserver {
     fn journal(&self, notice: &JournalNotice<'_>) {
         let (shard, events) = (self.meter.shard(), self.meter.events());
         match notice {
-            JournalNotice::Failed(error) => events.journal_failed(shard, error),
-            JournalNotice::Stalled => events.journal_stalled(shard),
-            JournalNotice::Resumed => events.journal_resumed(shard),
+            JournalNotice::Failed(error) => events.log_journal_failed(shard, error),
+            JournalNotice::Stalled => events.log_journal_stalled(shard),
+            JournalNotice::Resumed => events.log_journal_resumed(shard),
             _ => {}
         }
     }
@@ -87,21 +87,21 @@ impl Observer for ShardObserver {
         let (shard, events) = (self.meter.shard(), self.meter.events());
         match notice {
             ShardNotice::Opened { report, reopened } => {
-                events.partition_opened(shard, id, report, *reopened);
+                events.log_partition_opened(shard, id, report, *reopened);
             }
             ShardNotice::Failed(failure) => match &failure.reason {
                 FailureReason::Panicked(message) => {
                     self.panics.record(shard, message);
-                    events.partition_panicked(shard, id, message);
+                    events.log_partition_panicked(shard, id, message);
                 }
                 // `PartitionOpener` retries while a segment file is locked, and logs the failure
                 // itself if it gives up.
                 FailureReason::Open(error) if matches!(**error, OpenError::Locked { .. }) => {}
-                FailureReason::Open(error) => events.partition_not_opened(shard, id, error),
+                FailureReason::Open(error) => events.log_partition_open_failed(shard, id, error),
                 _ => {}
             },
-            ShardNotice::Damaged(error) => events.damage_read(shard, id, error),
-            ShardNotice::NotTrimmed(error) => events.segments_stay(shard, id, error),
+            ShardNotice::Damaged(error) => events.log_damage_found_by_poll(shard, id, error),
+            ShardNotice::NotTrimmed(error) => events.log_trim_failed(shard, id, error),
             ShardNotice::Log(notice) => self.log_notice(id, notice),
             _ => {}
         }
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     /// A subscriber that records the name, target, level and fields of each event. It panics on the
-    /// event `storage_back`.
+    /// event `log_disk_space_available_again`.
     #[derive(Clone, Default)]
     struct RecordingSubscriber(Arc<Mutex<Vec<String>>>, Arc<Mutex<RecordedFields>>);
 
@@ -166,7 +166,7 @@ mod tests {
         let (subscriber, panics) =
             (RecordingSubscriber::default(), Arc::new(PanicStats::default()));
         let observer =
-            ShardObserver::new(Rc::new(Meter::new(2, Events::for_test())), Arc::clone(&panics));
+            ShardObserver::new(Rc::new(ShardLatencyMeter::new(2, Events::for_test())), Arc::clone(&panics));
         let partition = PartitionId::new(0, 1, 2);
         tracing::subscriber::with_default(subscriber.clone(), || {
             observer.notice(partition, &ShardNotice::Log(&Notice::SpaceIsBack));

@@ -134,12 +134,12 @@ impl TopicConfig {
     /// Checks that all values are within their limits. Call it before changing anything.
     pub(crate) fn validate(&self) -> Result<(), InvalidTopic> {
         self.log_config().validate().map_err(InvalidTopic::Config)?;
-        check_expiry(self.message_expiry).map_err(InvalidTopic::Option)?;
+        validate_expiry(self.message_expiry).map_err(InvalidTopic::Option)?;
         self.check_cross_option_constraints().map_err(InvalidTopic::Option)
     }
 }
 
-fn check_expiry(expiry: Option<Duration>) -> Result<(), OptionError> {
+fn validate_expiry(expiry: Option<Duration>) -> Result<(), OptionError> {
     let Some(expiry) = expiry else { return Ok(()) };
     let us = expiry.as_micros();
     let whole = Duration::from_micros(us as u64) == expiry;

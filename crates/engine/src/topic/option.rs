@@ -7,8 +7,8 @@ use corelog_storage::SEGMENT_BYTES_MAX;
 /// The sentinel for "never" in `message_expiry` and for "unlimited" in `max_topic_size`.
 pub(crate) const NO_LIMIT: u64 = u64::MAX;
 
-pub(super) const REPLICATED: &str = "replicated";
-pub(super) const PERSISTED: &str = "persisted";
+pub(super) const DURABILITY_REPLICATED: &str = "replicated";
+pub(super) const DURABILITY_PERSISTED: &str = "persisted";
 
 /// Selects the option keys under which a topic's durability is reported, which differ between Iggy
 /// versions. As input, the keys of both versions are always accepted.
@@ -114,7 +114,7 @@ impl TopicOption {
                 HeaderValue::Bool(false)
             }
             TopicOption::Durability | TopicOption::ConsumerOffsetDurability => {
-                HeaderValue::String(REPLICATED)
+                HeaderValue::String(DURABILITY_REPLICATED)
             }
             TopicOption::MessagesRequiredToSave => HeaderValue::Uint32(1024),
             TopicOption::SizeOfMessagesRequiredToSave => HeaderValue::Uint64(1 << 20),

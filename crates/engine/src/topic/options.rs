@@ -11,7 +11,7 @@ use corelog_format::{HeaderValue, OptionsBlock, OptionsBuilder};
 use corelog_storage::Policy;
 
 use super::error::OptionError;
-use super::option::{NO_LIMIT, OptionKeys, PERSISTED, TopicOption};
+use super::option::{NO_LIMIT, OptionKeys, DURABILITY_PERSISTED, TopicOption};
 use super::value::OptionValue;
 use super::{PREALLOCATED_BYTES_MAX, TopicConfig};
 
@@ -137,7 +137,7 @@ impl TopicOptions {
     /// The values that were set explicitly, as an encoded options block, sorted by key.
     pub fn explicit(&self) -> Vec<u8> {
         let values = self.explicit.iter();
-        encode(values.map(|(key, (code, bytes))| (*key, HeaderValue::from_parts(*code, bytes))))
+        encode_options_block(values.map(|(key, (code, bytes))| (*key, HeaderValue::from_parts(*code, bytes))))
     }
 
     /// The defaults of all options that were not set explicitly, as an encoded options block,
@@ -160,13 +160,13 @@ impl TopicOptions {
                 None => derived.insert(key, option.default_value()),
             };
         }
-        (encode(explicit.into_iter()), encode(derived.into_iter()))
+        (encode_options_block(explicit.into_iter()), encode_options_block(derived.into_iter()))
     }
 
     /// Whether `consumer_offset_durability` is `persisted`; `None` if it was not given.
     pub fn persisted_offsets(&self) -> Option<bool> {
         let (_, value) = self.explicit.get(TopicOption::ConsumerOffsetDurability.key())?;
-        Some(**value == *PERSISTED.as_bytes())
+        Some(**value == *DURABILITY_PERSISTED.as_bytes())
     }
 
     /// Whether `option` was set explicitly under its alias. `durability` and `enforce_fsync` are
@@ -181,7 +181,7 @@ impl TopicOptions {
     }
 
     /// Returns the engine-wide `policy` with this topic's settings applied.
-    pub(crate) fn policy(&self, mut policy: Policy) -> Policy {
+    pub(crate) fn apply_to_policy(&self, mut policy: Policy) -> Policy {
         let size = self.config.max_topic_size.filter(|_| !self.legacy.size);
         policy.sealed_bytes = size.map(|bytes| bytes / u64::from(self.config.partitions.max(1)));
         policy.roll_by_age = !self.legacy.expiry;
@@ -195,11 +195,11 @@ impl TopicOptions {
         options
     }
 
-    pub(crate) fn legacy(&self) -> LegacyRetention {
+    pub(crate) fn legacy_retention(&self) -> LegacyRetention {
         self.legacy
     }
 
-    pub(crate) fn with_legacy(self, legacy: LegacyRetention) -> Self {
+    pub(crate) fn with_legacy_retention(self, legacy: LegacyRetention) -> Self {
         TopicOptions { legacy, ..self }
     }
 
@@ -327,7 +327,7 @@ fn invalid_value_error(option: TopicOption, value: HeaderValue<'_>) -> OptionErr
     OptionError::Value { key, found: format!("{value:?}"), allowed }
 }
 
-fn encode<'a>(values: impl Iterator<Item = (&'static str, HeaderValue<'a>)>) -> Vec<u8> {
+fn encode_options_block<'a>(values: impl Iterator<Item = (&'static str, HeaderValue<'a>)>) -> Vec<u8> {
     let mut block = OptionsBuilder::new();
     for (key, value) in values {
         block.push(key, value).expect("a few keys of known length");

@@ -4,7 +4,7 @@ use corelog_format::{HeaderValue, OptionsBlock, OptionsBuilder};
 
 use super::*;
 
-fn block(pairs: &[(&str, HeaderValue<'_>)]) -> OptionsBuilder {
+fn options_block(pairs: &[(&str, HeaderValue<'_>)]) -> OptionsBuilder {
     let mut block = OptionsBuilder::new();
     for (key, value) in pairs {
         block.push(key, *value).unwrap();
@@ -12,7 +12,7 @@ fn block(pairs: &[(&str, HeaderValue<'_>)]) -> OptionsBuilder {
     block
 }
 
-fn hex(text: &str) -> Vec<u8> {
+fn decode_hex(text: &str) -> Vec<u8> {
     (0..text.len())
         .step_by(2)
         .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
@@ -23,40 +23,40 @@ fn hex(text: &str) -> Vec<u8> {
 /// (connections 0 and 2 of the `iggy-0.11` test vectors) and one `UpdateTopic` (connection 12).
 #[test]
 fn encoded_blocks_match_the_iggy_servers_responses() {
-    const COMPRESSION: &str =
+    const COMPRESSION_OPTION_HEX: &str =
         "0215000000636f6d7072657373696f6e5f616c676f726974686d02040000006e6f6e65";
-    const FSYNC: &str = "020d000000656e666f7263655f6673796e63030100000000";
-    const MAX_SIZE: &str = "020e0000006d61785f746f7069635f73697a650c08000000ffffffffffffffff";
-    const EXPIRY: &str = "020e0000006d6573736167655f6578706972790c08000000ffffffffffffffff";
-    const MESSAGES: &str =
+    const FSYNC_OPTION_HEX: &str = "020d000000656e666f7263655f6673796e63030100000000";
+    const MAX_SIZE_OPTION_HEX: &str = "020e0000006d61785f746f7069635f73697a650c08000000ffffffffffffffff";
+    const EXPIRY_OPTION_HEX: &str = "020e0000006d6573736167655f6578706972790c08000000ffffffffffffffff";
+    const FLUSH_MESSAGES_OPTION_HEX: &str =
         "02190000006d657373616765735f72657175697265645f746f5f736176650b040000000004000002";
-    const PREALLOCATE: &str = "14000000707265616c6c6f636174655f7365676d656e7473030100000000";
-    const SEGMENT: &str = "020c0000007365676d656e745f73697a650c080000000000004000000000";
-    const BYTES: &str = "022100000073697a655f6f665f6d657373616765735f72657175697265645f746f5f736176\
+    const PREALLOCATE_OPTION_HEX: &str = "14000000707265616c6c6f636174655f7365676d656e7473030100000000";
+    const SEGMENT_SIZE_OPTION_HEX: &str = "020c0000007365676d656e745f73697a650c080000000000004000000000";
+    const FLUSH_BYTES_OPTION_HEX: &str = "022100000073697a655f6f665f6d657373616765735f72657175697265645f746f5f736176\
                          650c080000000000100000000000";
     let plain = TopicOptions::resolve(2, &OptionsBuilder::new().block()).unwrap();
     assert_eq!(plain.explicit(), b"");
-    let all = [COMPRESSION, FSYNC, MAX_SIZE, EXPIRY, MESSAGES, PREALLOCATE, SEGMENT, BYTES];
-    assert_eq!(plain.derived(), hex(&all.concat()));
+    let all = [COMPRESSION_OPTION_HEX, FSYNC_OPTION_HEX, MAX_SIZE_OPTION_HEX, EXPIRY_OPTION_HEX, FLUSH_MESSAGES_OPTION_HEX, PREALLOCATE_OPTION_HEX, SEGMENT_SIZE_OPTION_HEX, FLUSH_BYTES_OPTION_HEX];
+    assert_eq!(plain.derived(), decode_hex(&all.concat()));
 
-    let nothing = block(&[("max_topic_size", HeaderValue::Uint64(0))]);
+    let nothing = options_block(&[("max_topic_size", HeaderValue::Uint64(0))]);
     let nothing = TopicOptions::resolve(2, &nothing.block()).unwrap();
     assert_eq!(nothing, plain, "0 is as if its key was not there");
 
-    let requested = block(&[
+    let requested = options_block(&[
         ("message_expiry", HeaderValue::Uint64(86_400_000_000)),
         ("segment_size", HeaderValue::String("1MiB")),
     ]);
     let created = TopicOptions::resolve(3, &requested.block()).unwrap();
     let expiry = "020e0000006d6573736167655f6578706972790c080000000060d71d14000000";
     let segment = "020c0000007365676d656e745f73697a650c080000000000100000000000";
-    assert_eq!(created.explicit(), hex(&[expiry, segment].concat()));
-    let rest = [COMPRESSION, FSYNC, MAX_SIZE, MESSAGES, PREALLOCATE, BYTES];
-    assert_eq!(created.derived(), hex(&rest.concat()));
+    assert_eq!(created.explicit(), decode_hex(&[expiry, segment].concat()));
+    let rest = [COMPRESSION_OPTION_HEX, FSYNC_OPTION_HEX, MAX_SIZE_OPTION_HEX, FLUSH_MESSAGES_OPTION_HEX, PREALLOCATE_OPTION_HEX, FLUSH_BYTES_OPTION_HEX];
+    assert_eq!(created.derived(), decode_hex(&rest.concat()));
     assert_eq!(created.config().message_expiry, Some(Duration::from_secs(86_400)));
     assert_eq!(created.config().segment_bytes, 1 << 20);
 
-    let patch = block(&[
+    let patch = options_block(&[
         ("compression_algorithm", HeaderValue::String("none")),
         ("max_topic_size", HeaderValue::Uint64(0)),
         ("message_expiry", HeaderValue::Uint64(172_800_000_000)),
@@ -66,12 +66,12 @@ fn encoded_blocks_match_the_iggy_servers_responses() {
     assert_eq!(updated.config().max_topic_size, None, "0 leaves what is in force");
     let zero = "020e0000006d61785f746f7069635f73697a650c080000000000000000000000";
     let expiry = "020e0000006d6573736167655f6578706972790c0800000000c0ae3b28000000";
-    assert_eq!(updated.explicit(), hex(&[COMPRESSION, zero, expiry, segment].concat()));
+    assert_eq!(updated.explicit(), decode_hex(&[COMPRESSION_OPTION_HEX, zero, expiry, segment].concat()));
 }
 
 #[test]
 fn creation_canonicalises_values_and_an_update_keeps_them_as_sent() {
-    let requested = block(&[("max_topic_size", HeaderValue::String("2 GiB"))]);
+    let requested = options_block(&[("max_topic_size", HeaderValue::String("2 GiB"))]);
     let created = TopicOptions::resolve(1, &requested.block()).unwrap();
     let stored = created.explicit();
     let stored = OptionsBlock::decode(&stored).unwrap();
@@ -85,7 +85,7 @@ fn creation_canonicalises_values_and_an_update_keeps_them_as_sent() {
 
 #[test]
 fn options_round_trip_through_their_stored_form() {
-    let requested = block(&[
+    let requested = options_block(&[
         ("preallocate_segments", HeaderValue::Bool(true)),
         ("message_expiry", HeaderValue::String("1h")),
     ]);
@@ -93,14 +93,14 @@ fn options_round_trip_through_their_stored_form() {
     let explicit = created.explicit();
     let explicit = OptionsBlock::decode(&explicit).unwrap();
     assert_eq!(TopicOptions::from_stored(created.config().clone(), &explicit), Some(created));
-    let strange = block(&[("colour", HeaderValue::Bool(true))]);
+    let strange = options_block(&[("colour", HeaderValue::Bool(true))]);
     assert_eq!(TopicOptions::from_stored(TopicConfig::default(), &strange.block()), None);
 }
 
 #[test]
 fn errors_identify_the_invalid_option() {
     let resolve = |partitions, pairs: &[(&str, HeaderValue<'_>)]| {
-        TopicOptions::resolve(partitions, &block(pairs).block()).unwrap_err()
+        TopicOptions::resolve(partitions, &options_block(pairs).block()).unwrap_err()
     };
     let unknown = resolve(1, &[("Segment_size", HeaderValue::Uint64(0))]);
     assert_eq!(unknown, OptionError::Unknown { key: "Segment_size".to_owned() });
@@ -112,12 +112,12 @@ fn errors_identify_the_invalid_option() {
     let preallocate = ("preallocate_segments", HeaderValue::Bool(true));
     let ahead = resolve(65, &[preallocate]);
     assert!(matches!(ahead, OptionError::Preallocation { partitions: 65, .. }), "{ahead}");
-    TopicOptions::resolve(64, &block(&[preallocate]).block()).unwrap();
+    TopicOptions::resolve(64, &options_block(&[preallocate]).block()).unwrap();
 
     let topic = TopicOptions::from(TopicConfig::default());
-    let fixed = topic.patched(&block(&[("segment_size", HeaderValue::Uint64(1 << 20))]).block());
+    let fixed = topic.patched(&options_block(&[("segment_size", HeaderValue::Uint64(1 << 20))]).block());
     assert_eq!(fixed.unwrap_err(), OptionError::Fixed { key: "segment_size" });
-    let small = topic.patched(&block(&[("max_topic_size", HeaderValue::Uint64(5))]).block());
+    let small = topic.patched(&options_block(&[("max_topic_size", HeaderValue::Uint64(5))]).block());
     assert!(matches!(small, Err(OptionError::TopicSize { .. })));
 }
 
@@ -204,7 +204,7 @@ fn numeric_options_are_accepted_only_within_their_bounds() {
     ];
     for value in all {
         for (key, fits) in options {
-            let requested = block(&[(key, HeaderValue::Uint64(value))]);
+            let requested = options_block(&[(key, HeaderValue::Uint64(value))]);
             match TopicOptions::resolve(1, &requested.block()) {
                 Ok(options) => {
                     assert!(fits(value), "{key} = {value}");
@@ -219,11 +219,11 @@ fn numeric_options_are_accepted_only_within_their_bounds() {
             }
         }
         let Ok(messages) = u32::try_from(value) else { continue };
-        let requested = block(&[("messages_required_to_save", HeaderValue::Uint32(messages))]);
+        let requested = options_block(&[("messages_required_to_save", HeaderValue::Uint32(messages))]);
         let resolved = TopicOptions::resolve(1, &requested.block());
         assert_eq!(resolved.is_ok(), (1..=16_777_216).contains(&messages), "{messages}");
         // An integer of another width has the wrong type, and is rejected.
-        let wide = block(&[("messages_required_to_save", HeaderValue::Uint64(value))]);
+        let wide = options_block(&[("messages_required_to_save", HeaderValue::Uint64(value))]);
         assert!(TopicOptions::resolve(1, &wide.block()).is_err());
     }
 }

@@ -6,7 +6,7 @@ use corelog_format::{Compression, OptionsBuilder};
 
 use super::option::{NO_LIMIT, TopicOption};
 use super::value::OptionValue;
-use super::{OptionError, TopicConfig, check_expiry};
+use super::{OptionError, TopicConfig, validate_expiry};
 
 /// Changes for [`Catalog::alter_topic`](crate::streams::Catalog::alter_topic). Settings that are
 /// not set here are unchanged. The other fields of [`TopicConfig`] are fixed at creation.
@@ -56,7 +56,7 @@ impl TopicUpdate {
             patch.push(option.key(), parsed.to_canonical(option)).expect("three short options fit");
         };
         if let Some(expiry) = self.message_expiry {
-            check_expiry(expiry)?;
+            validate_expiry(expiry)?;
             let us = expiry.map_or(NO_LIMIT, |expiry| expiry.as_micros() as u64);
             set(TopicOption::MessageExpiry, OptionValue::Number(us));
         }

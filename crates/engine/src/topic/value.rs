@@ -7,11 +7,11 @@ use bytesize::ByteSize;
 use corelog_format::{Compression, HeaderValue};
 use corelog_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
-use super::option::{NO_LIMIT, PERSISTED, REPLICATED, TopicOption};
+use super::option::{NO_LIMIT, DURABILITY_PERSISTED, DURABILITY_REPLICATED, TopicOption};
 
 const FLUSH_MESSAGES_MAX: u32 = 16_777_216;
 const FLUSH_BYTES_MAX: u64 = 1 << 30;
-const NEVER_SPELLINGS: [&str; 5] = ["unlimited", "none", "None", "Unlimited", "never_expire"];
+const NEVER_EXPIRE_SPELLINGS: [&str; 5] = ["unlimited", "none", "None", "Unlimited", "never_expire"];
 const SERVER_DEFAULT_SPELLINGS: [&str; 4] =
     ["default", "server_default", "Default", "Server_default"];
 const ZERO_BYTES_SPELLINGS: [&str; 5] = ["0", "unlimited", "Unlimited", "none", "None"];
@@ -38,19 +38,19 @@ impl TopicOption {
                 parse_flag(value).map(OptionValue::Flag)
             }
             TopicOption::Durability | TopicOption::ConsumerOffsetDurability => {
-                is_persisted(value).map(OptionValue::Flag)
+                parse_durability_is_persisted(value).map(OptionValue::Flag)
             }
-            TopicOption::MessageExpiry => parse_expiry(value).map(number_or_default),
-            TopicOption::MaxTopicSize => parse_topic_size(value).map(number_or_default),
+            TopicOption::MessageExpiry => parse_expiry(value).map(server_default_if_zero),
+            TopicOption::MaxTopicSize => parse_topic_size(value).map(server_default_if_zero),
             TopicOption::SegmentSize => {
                 let bytes = parse_size(value)?;
                 let fits = (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&bytes)
                     && bytes.is_multiple_of(512);
-                (bytes == 0 || fits).then(|| number_or_default(bytes))
+                (bytes == 0 || fits).then(|| server_default_if_zero(bytes))
             }
             TopicOption::SizeOfMessagesRequiredToSave => {
                 let bytes = parse_size(value)?;
-                (bytes <= FLUSH_BYTES_MAX).then(|| number_or_default(bytes))
+                (bytes <= FLUSH_BYTES_MAX).then(|| server_default_if_zero(bytes))
             }
             TopicOption::MessagesRequiredToSave => {
                 let messages = match value {
@@ -72,7 +72,7 @@ impl OptionValue {
         match (self, option.default_value()) {
             (OptionValue::Compression(algorithm), _) => HeaderValue::String(algorithm.name()),
             (OptionValue::Flag(flag), HeaderValue::String(_)) => {
-                HeaderValue::String(if flag { PERSISTED } else { REPLICATED })
+                HeaderValue::String(if flag { DURABILITY_PERSISTED } else { DURABILITY_REPLICATED })
             }
             (OptionValue::Flag(flag), _) => HeaderValue::Bool(flag),
             (OptionValue::Number(number), HeaderValue::Uint32(_)) => {
@@ -84,7 +84,7 @@ impl OptionValue {
     }
 }
 
-fn number_or_default(number: u64) -> OptionValue {
+fn server_default_if_zero(number: u64) -> OptionValue {
     if number == 0 { OptionValue::ServerDefault } else { OptionValue::Number(number) }
 }
 
@@ -105,10 +105,10 @@ fn parse_flag(value: HeaderValue<'_>) -> Option<bool> {
     }
 }
 
-fn is_persisted(value: HeaderValue<'_>) -> Option<bool> {
+fn parse_durability_is_persisted(value: HeaderValue<'_>) -> Option<bool> {
     match value {
-        HeaderValue::String(text) if text.eq_ignore_ascii_case(PERSISTED) => Some(true),
-        HeaderValue::String(text) if text.eq_ignore_ascii_case(REPLICATED) => Some(false),
+        HeaderValue::String(text) if text.eq_ignore_ascii_case(DURABILITY_PERSISTED) => Some(true),
+        HeaderValue::String(text) if text.eq_ignore_ascii_case(DURABILITY_REPLICATED) => Some(false),
         _ => None,
     }
 }
@@ -125,7 +125,7 @@ fn parse_expiry(value: HeaderValue<'_>) -> Option<u64> {
         HeaderValue::String(text) => text,
         _ => return None,
     };
-    if NEVER_SPELLINGS.contains(&text) {
+    if NEVER_EXPIRE_SPELLINGS.contains(&text) {
         return Some(NO_LIMIT);
     }
     if SERVER_DEFAULT_SPELLINGS.contains(&text) {

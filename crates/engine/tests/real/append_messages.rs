@@ -5,7 +5,7 @@ use corelog::{Ack, BatchBuilder, HeaderValue, Message};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    P, SentBatch, assert_same_batches, fresh_dir, open_with_topic, poll_all, reopen_clean,
+    PARTITION, SentBatch, assert_same_batches, fresh_dir, open_with_topic, poll_all, reopen_clean,
     small_segments,
 };
 
@@ -20,15 +20,15 @@ fn messages(count: usize) -> impl Iterator<Item = Message<'static>> {
 fn every_append_api_stores_the_same_bytes_as_the_batch_builder() {
     let dir = fresh_dir("append_messages");
     let (engine, client) = open_with_topic(&dir, 2, small_segments());
-    let (mut sent, mut producer) = (Vec::new(), client.producer(P));
+    let (mut sent, mut producer) = (Vec::new(), client.producer(PARTITION));
     for count in [1, 2, 100] {
         let on_shard = |index| {
             block_on(engine.run_on_shard(index, move |shard| {
-                shard.append_messages(P, messages(count), Ack::Durable)
+                shard.append_messages(PARTITION, messages(count), Ack::Durable)
             }))
         };
         for result in [
-            client.append_messages(P, messages(count), Ack::Durable).wait(),
+            client.append_messages(PARTITION, messages(count), Ack::Durable).wait(),
             producer.send_messages_blocking(messages(count), Ack::Durable).unwrap().wait(),
             on_shard(0).unwrap(),
             on_shard(1).unwrap(),
@@ -39,15 +39,15 @@ fn every_append_api_stores_the_same_bytes_as_the_batch_builder() {
     }
     engine.close_blocking().unwrap();
     let (_engine, client) = reopen_clean(&dir, 1);
-    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
 }
 
 #[test]
-fn messages_that_do_not_form_one_batch_store_nothing() {
+fn appending_messages_that_cannot_form_a_valid_batch_fails_and_stores_nothing() {
     let (_engine, client) = open_with_topic(&fresh_dir("append_no_batch"), 1, small_segments());
     let refusal = |messages: &[Message<'_>]| {
-        let sent = client.producer(P).send_messages_blocking(messages.to_vec(), Ack::Written);
-        match (client.append_messages(P, messages.to_vec(), Ack::Written).wait(), sent) {
+        let sent = client.producer(PARTITION).send_messages_blocking(messages.to_vec(), Ack::Written);
+        match (client.append_messages(PARTITION, messages.to_vec(), Ack::Written).wait(), sent) {
             (Err(AppendError::Build(one)), Err(AppendError::Build(other))) if one == other => one,
             other => panic!("{other:?}"),
         }
@@ -58,15 +58,15 @@ fn messages_that_do_not_form_one_batch_store_nothing() {
     assert!(matches!(refusal(&[valid, late]), BuildError::SpanTooLong { .. }));
     assert!(matches!(refusal(&[valid, malformed]), BuildError::UserHeaders(_)));
     let endless = std::iter::repeat(Message::new(&[0; 4096]));
-    let result = client.append_messages(P, endless, Ack::Written).wait();
+    let result = client.append_messages(PARTITION, endless, Ack::Written).wait();
     assert!(matches!(result, Err(AppendError::Build(BuildError::BatchFull { .. }))));
-    assert_eq!(client.append_messages(P, [valid], Ack::Written).wait().unwrap().base_offset, 0);
+    assert_eq!(client.append_messages(PARTITION, [valid], Ack::Written).wait().unwrap().base_offset, 0);
 }
 
 #[test]
 fn a_task_that_sends_borrowed_messages_can_move_to_another_thread() {
     let (_engine, client) = open_with_topic(&fresh_dir("append_in_task"), 1, small_segments());
-    let (mut producer, lines) = (client.producer(P), ["one", "two"].map(String::from));
+    let (mut producer, lines) = (client.producer(PARTITION), ["one", "two"].map(String::from));
     let task = async move {
         let messages = lines.iter().map(|line| Message::new(line.as_bytes()));
         producer.send_messages(messages, Ack::Written).await?.await

@@ -13,7 +13,7 @@ use corelog::{Ack, PartitionId, TopicConfig};
 use corelog_format::segment_file_name;
 use corelog_testkit::wait::until;
 
-use crate::replication::{open_replica, segment_files, stamped_batch};
+use crate::replication::{open_replica, segment_files, leader_batch_at};
 use crate::support::*;
 
 #[test]
@@ -25,7 +25,7 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
     fs::write(data.join("root-password"), "secret").unwrap();
     fs::set_permissions(data.join("root-password"), fs::Permissions::from_mode(0o600)).unwrap();
     client.catalog().create_group(0, 0, "billing").wait().unwrap();
-    let ids = [0, 1].map(|partition| PartitionId { partition, ..P });
+    let ids = [0, 1].map(|partition| PartitionId { partition, ..PARTITION });
     let (durable, stop) = ([0, 0].map(AtomicU64::new), AtomicBool::new(false));
     let mut backups = Vec::new();
     thread::scope(|scope| {
@@ -33,7 +33,7 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
             let (client, stop) = (&client, &stop);
             scope.spawn(move || {
                 for tag in (0..1_000).take_while(|_| !stop.load(Ordering::Relaxed)) {
-                    client.append_blocking(*id, batch(tag, 1, 70_001), Ack::Durable).unwrap();
+                    client.append_blocking(*id, tagged_batch(tag, 1, 70_001), Ack::Durable).unwrap();
                     durable.store(tag + 1, Ordering::Release);
                 }
             });
@@ -41,7 +41,7 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
         until("a sealed segment", || durable[0].load(Ordering::Acquire), |batches| *batches >= 20);
         for round in 0..3 {
             let before = [0, 1].map(|at| durable[at].load(Ordering::Acquire));
-            client.store_offset(P, ConsumerKey::group(0), round, Ack::Appended).wait().unwrap();
+            client.store_offset(PARTITION, ConsumerKey::group(0), round, Ack::Appended).wait().unwrap();
             let report = client.backup(dir.join(round.to_string())).wait().unwrap();
             backups.push((round, before, report));
         }
@@ -55,7 +55,7 @@ fn backups_during_appends_open_cleanly_and_contain_all_durable_batches() {
         let (opened, restored) = (engine.opened(), engine.client());
         assert!(opened.not_clean.is_empty() && opened.unlisted.is_empty(), "{opened:?}");
         assert_eq!(&*restored.catalog().group(0, 0, 0).unwrap().name, "billing");
-        assert_eq!(restored.offset(P, ConsumerKey::group(0)).wait().unwrap(), Some(round));
+        assert_eq!(restored.offset(PARTITION, ConsumerKey::group(0)).wait().unwrap(), Some(round));
         for (id, before) in ids.into_iter().zip(before) {
             let held = poll_all(&restored, id, 0, 1 << 20);
             assert!(held.len() as u64 >= before, "{} of {before}", held.len());
@@ -75,8 +75,8 @@ fn truncating_a_hard_linked_segment_does_not_change_the_other_copy() {
     let saved = segment_files(&first);
     let restored = builder(&second, 1).replica(true).open().unwrap();
     for (client, end) in [(client, 6), (restored.client(), 1)] {
-        client.log(P).truncate_to(end).wait().unwrap();
-        client.log(P).append_stamped(stamped_batch(1, end), Ack::Durable).wait().unwrap();
+        client.log(PARTITION).truncate_to(end).wait().unwrap();
+        client.log(PARTITION).append_stamped(leader_batch_at(1, end), Ack::Durable).wait().unwrap();
     }
     assert!(segment_files(&first) == saved);
     assert!(segment_files(&data)[0] == saved[0]);
@@ -90,11 +90,11 @@ fn recovery_unshares_a_hard_linked_segment_before_it_becomes_active_again() {
     client.backup(&backup).wait().unwrap();
     engine.close_blocking().unwrap();
     for lost in ["manifest", "00000000000000000004.log"] {
-        fs::remove_file(partition_dir(&data, P).join(lost)).unwrap();
+        fs::remove_file(partition_dir(&data, PARTITION).join(lost)).unwrap();
     }
     let engine = builder(&data, 1).open().unwrap();
-    assert_eq!(engine.client().log(P).bounds().wait().unwrap().end, 4);
-    let sealed = partition_dir(&backup, P).join("00000000000000000000.log");
+    assert_eq!(engine.client().log(PARTITION).bounds().wait().unwrap().end, 4);
+    let sealed = partition_dir(&backup, PARTITION).join("00000000000000000000.log");
     assert_eq!(fs::metadata(sealed).unwrap().nlink(), 1);
 }
 
@@ -121,7 +121,7 @@ fn a_running_backup_blocks_purges_and_other_backups() {
 }
 
 #[test]
-fn a_failed_backup_is_recognised_and_unsuitable_destinations_are_refused() {
+fn a_failed_backup_cannot_be_opened_and_invalid_destinations_are_refused() {
     let dir = fresh_dir("backup_incomplete");
     let (data, backup) = (dir.join("data"), dir.join("backup"));
     let (_engine, client) = open_replica(&data, 6);
@@ -130,7 +130,7 @@ fn a_failed_backup_is_recognised_and_unsuitable_destinations_are_refused() {
     assert!(
         matches!(inside, Err(BackupError::InsideData { .. })) && !data.join("streams/7").exists()
     );
-    fs::remove_file(partition_dir(&data, P).join("00000000000000000000.log")).unwrap();
+    fs::remove_file(partition_dir(&data, PARTITION).join("00000000000000000000.log")).unwrap();
     let error = client.backup(&backup).wait().unwrap_err();
     assert!(error.to_string().contains("00000000000000000000.log"), "{error}");
     assert!(matches!(builder(&backup, 1).open().err(), Some(OpenError::IncompleteBackup { .. })));
@@ -148,19 +148,19 @@ fn a_backup_with_missing_data_is_incomplete_until_the_loss_is_accepted() {
     let data = dir.join("data");
     let (engine, client) = open_with_topic(&data, 1, small_segments());
     for tag in 0..18 {
-        client.append_blocking(P, batch(tag, 1, 300_000), Ack::Written).unwrap();
+        client.append_blocking(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).unwrap();
     }
     engine.close_blocking().unwrap();
-    let file = |segment| partition_dir(&data, P).join(segment_file_name(segment));
+    let file = |segment| partition_dir(&data, PARTITION).join(segment_file_name(segment));
     fs::remove_file(file(0)).unwrap();
     fs::File::options().write(true).open(file(8)).unwrap().set_len(700_000).unwrap();
     let (_engine, client) = reopen_clean(&data, 1);
     let error = client.backup(dir.join("partial")).wait().unwrap_err();
     let BackupError::Incomplete { shortfall, marker } = error else { panic!("{error}") };
-    assert_eq!(shortfall.missing, [(P, 0..4), (P, 10..12)]);
+    assert_eq!(shortfall.missing, [(PARTITION, 0..4), (PARTITION, 10..12)]);
     fs::remove_file(marker).unwrap();
     let (_copy, copy) = reopen_clean(&dir.join("partial"), 1);
-    assert_eq!(poll_all(&copy, P, 12, 1 << 20).len(), 6);
+    assert_eq!(poll_all(&copy, PARTITION, 12, 1 << 20).len(), 6);
     for (id, offsets) in shortfall.missing {
         accept_loss(&client, &LossId::Messages(id, offsets)).unwrap();
     }
@@ -168,14 +168,14 @@ fn a_backup_with_missing_data_is_incomplete_until_the_loss_is_accepted() {
 }
 
 #[test]
-fn a_backup_of_a_replica_with_missing_offsets_fails_also_after_a_restart() {
+fn a_backup_of_a_replica_that_lacks_messages_fails_even_after_a_restart() {
     let dir = fresh_dir("backup_refilling");
     let assert_incomplete = |client: &corelog::Client, name| {
         let error = client.backup(dir.join(name)).wait().unwrap_err().to_string();
-        assert!(error.contains(&format!("offsets 2 to 1999 of {P}")), "{error}");
+        assert!(error.contains(&format!("offsets 2 to 1999 of {PARTITION}")), "{error}");
     };
     let (engine, client) = open_replica(&dir.join("data"), 2);
-    client.log(P).expect_offsets(0..2_000).wait().unwrap();
+    client.log(PARTITION).expect_offsets(0..2_000).wait().unwrap();
     assert_incomplete(&client, "running");
     engine.close_blocking().unwrap();
     assert_incomplete(&reopen_clean(&dir.join("data"), 1).1, "stopped");

@@ -7,10 +7,10 @@ use std::task::Poll as Polled;
 
 use corelog::error::{AppendError, ControlError, OffsetError, PollError, RunError, Unavailable};
 use corelog::{Ack, Poll, TopicConfig};
-use corelog_testkit::wait::{LIMIT, until};
+use corelog_testkit::wait::{WAIT_TIMEOUT, until};
 
 use crate::support::{
-    P, SentBatch, assert_same_batches, batch, fresh_dir, open_with_topic, poll_all,
+    PARTITION, SentBatch, assert_same_batches, tagged_batch, fresh_dir, open_with_topic, poll_all,
 };
 
 #[tokio::test]
@@ -24,22 +24,22 @@ async fn the_engine_can_be_used_from_tokio() {
     client.catalog().create_topic("s", "t", config).await.expect("the topic is new");
     let mut sent = Vec::new();
     for tag in 0..20 {
-        let bytes = batch(tag, 2, 500);
-        let task = tokio::spawn(client.append(P, bytes.clone(), Ack::Durable));
+        let bytes = tagged_batch(tag, 2, 500);
+        let task = tokio::spawn(client.append(PARTITION, bytes.clone(), Ack::Durable));
         let appended = task.await.expect("it does not panic").expect("it fits");
         sent.push(SentBatch { bytes, appended });
     }
-    client.flush(P, Ack::Durable).await.expect("the disk works");
-    assert_eq!(client.watermarks(P).await.expect("it is open").durable(), 40);
-    let records = client.poll(P, Poll::first()).await.expect("nothing is damaged");
-    assert_same_batches(P, &sent, &crate::support::batches(&records));
+    client.flush(PARTITION, Ack::Durable).await.expect("the disk works");
+    assert_eq!(client.watermarks(PARTITION).await.expect("it is open").durable(), 40);
+    let records = client.poll(PARTITION, Poll::first()).await.expect("nothing is damaged");
+    assert_same_batches(PARTITION, &sent, &crate::support::verified_batches(&records));
     let kept = records.to_owned();
     drop(records);
     let stats = client.stats().await.expect("the engine is open");
     assert_eq!(stats.shards.len(), 2);
     assert_eq!(stats.shards.iter().map(|shard| shard.partitions.len()).sum::<usize>(), 1);
     engine.close().await.expect("nothing is wrong");
-    assert_same_batches(P, &sent, &crate::support::batches(&kept));
+    assert_same_batches(PARTITION, &sent, &crate::support::verified_batches(&kept));
 }
 
 #[test]
@@ -51,9 +51,9 @@ fn the_engine_can_be_used_from_plain_threads() {
         for partition in 0..4 {
             let client = client.clone();
             scope.spawn(move || {
-                let id = corelog::PartitionId { partition, ..P };
+                let id = corelog::PartitionId { partition, ..PARTITION };
                 let append = |tag| {
-                    let bytes = batch(tag, 3, 200);
+                    let bytes = tagged_batch(tag, 3, 200);
                     let appended = client.append_blocking(id, bytes.clone(), Ack::Written);
                     SentBatch { bytes, appended: appended.expect("it fits") }
                 };
@@ -74,10 +74,10 @@ fn code_on_a_shard_can_use_local_and_remote_partitions() {
         assert_eq!(shard.index(), 1);
         let mut owned = 0;
         for partition in 0..2 {
-            let id = corelog::PartitionId { partition, ..P };
+            let id = corelog::PartitionId { partition, ..PARTITION };
             owned += u32::from(shard.owns(id));
             for tag in 0..10 {
-                shard.append(id, batch(tag, 1, 100), Ack::Written).await.expect("it fits");
+                shard.append(id, tagged_batch(tag, 1, 100), Ack::Written).await.expect("it fits");
             }
             shard.flush(id, Ack::Durable).await.expect("the disk works");
             assert_eq!(shard.watermarks(id).await.expect("it is open").durable(), 10);
@@ -88,7 +88,7 @@ fn code_on_a_shard_can_use_local_and_remote_partitions() {
     });
     assert_eq!(block_on(run).expect("it runs to its end"), 1, "one of two partitions is its own");
     for partition in 0..2 {
-        let id = corelog::PartitionId { partition, ..P };
+        let id = corelog::PartitionId { partition, ..PARTITION };
         assert_eq!(poll_all(&client, id, 0, 1 << 20).len(), 10);
     }
     engine.close_blocking().expect("nothing is wrong");
@@ -102,27 +102,27 @@ fn blocking_calls_on_a_shard_are_refused() {
     let inside = client.clone();
     let other = fresh_dir("blocking_on_shard_other");
     let run = engine.run_on_shard(0, move |_| async move {
-        let append = inside.append_blocking(P, batch(1, 1, 10), Ack::Written);
+        let append = inside.append_blocking(PARTITION, tagged_batch(1, 1, 10), Ack::Written);
         assert!(matches!(append, Err(AppendError::OnShard)), "{append:?}");
-        let flush = inside.flush_blocking(P, Ack::Written);
+        let flush = inside.flush_blocking(PARTITION, Ack::Written);
         assert!(matches!(flush, Err(AppendError::OnShard)), "{flush:?}");
-        let poll = inside.poll_blocking(P, Poll::first());
+        let poll = inside.poll_blocking(PARTITION, Poll::first());
         assert!(matches!(poll, Err(PollError::OnShard)), "{poll:?}");
-        let marks = inside.watermarks_blocking(P);
+        let marks = inside.watermarks_blocking(PARTITION);
         assert!(matches!(marks, Err(PollError::OnShard)), "{marks:?}");
         let create = inside.catalog().create_stream("inside").wait();
         assert!(matches!(create, Err(corelog::error::ChangeError::OnShard)), "{create:?}");
         let stats = inside.stats_blocking();
         assert!(matches!(stats, Err(ControlError::Unavailable(Unavailable::OnShard))), "{stats:?}");
-        let scope = corelog::stats::Scope::Partition(P);
+        let scope = corelog::stats::Scope::Partition(PARTITION);
         let figures = inside.figures_blocking(scope);
         assert!(
             matches!(figures, Err(ControlError::Unavailable(Unavailable::OnShard))),
             "{figures:?}"
         );
-        let reopened = inside.reopen_partition_blocking(P);
+        let reopened = inside.reopen_partition_blocking(PARTITION);
         assert!(reopened.is_err_and(|error| error.to_string().contains("shard's own thread")));
-        let stored = inside.offset(P, corelog::consumers::ConsumerKey::group(1)).wait();
+        let stored = inside.offset(PARTITION, corelog::consumers::ConsumerKey::group(1)).wait();
         assert!(
             matches!(stored, Err(OffsetError::Unavailable(Unavailable::OnShard))),
             "{stored:?}"
@@ -131,7 +131,7 @@ fn blocking_calls_on_a_shard_are_refused() {
         assert!(matches!(opened, Err(corelog::error::OpenError::OnShard)), "{opened:?}");
     });
     block_on(run).expect("it runs to its end");
-    assert_eq!(client.watermarks_blocking(P).expect("it is open").appended(), 0);
+    assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), 0);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -147,11 +147,11 @@ fn a_panic_in_a_user_task_does_not_stop_the_shard() {
     });
     assert!(matches!(block_on(later), Err::<(), _>(RunError::Panicked)));
     // A spawned task panics while it holds polled records.
-    client.append_blocking(P, batch(1, 5, 1000), Ack::Written).expect("it fits");
+    client.append_blocking(PARTITION, tagged_batch(1, 5, 1000), Ack::Written).expect("it fits");
     let spawner = engine.run_on_shard(0, |shard| async move {
         let inside = shard.clone();
         shard.spawn(async move {
-            let _held = inside.poll(P, Poll::first()).await.expect("nothing is damaged");
+            let _held = inside.poll(PARTITION, Poll::first()).await.expect("nothing is damaged");
             panic!("with records");
         });
     });
@@ -159,7 +159,7 @@ fn a_panic_in_a_user_task_does_not_stop_the_shard() {
     let stats = || client.stats_blocking().expect("the shard lives");
     let stats = until("the task panics", stats, |stats| stats.panics > 0);
     assert!(stats.panic.as_ref().is_some_and(|text| text.contains("with records")), "{stats:?}");
-    assert_eq!(poll_all(&client, P, 0, 1 << 20).len(), 1);
+    assert_eq!(poll_all(&client, PARTITION, 0, 1 << 20).len(), 1);
     assert!(matches!(
         block_on(engine.run_on_shard(9, |_| async {})),
         Err(RunError::NoSuchShard { index: 9, shards: 1 })
@@ -182,7 +182,7 @@ fn closing_the_engine_drops_unfinished_user_tasks() {
     });
     assert_eq!(has_started.recv(), Ok("started"));
     engine.close_blocking().expect("nothing is wrong");
-    assert_eq!(has_started.recv_timeout(LIMIT), Ok("dropped"));
+    assert_eq!(has_started.recv_timeout(WAIT_TIMEOUT), Ok("dropped"));
     assert!(matches!(block_on(run), Err(RunError::Closed)));
 }
 
@@ -196,13 +196,13 @@ impl Drop for DropNotifier {
 
 /// Blocks this thread on `future` without a runtime, since the engine's futures need none.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    struct Unpark(std::thread::Thread);
-    impl std::task::Wake for Unpark {
+    struct ThreadWaker(std::thread::Thread);
+    impl std::task::Wake for ThreadWaker {
         fn wake(self: std::sync::Arc<Self>) {
             self.0.unpark();
         }
     }
-    let waker = std::sync::Arc::new(Unpark(std::thread::current())).into();
+    let waker = std::sync::Arc::new(ThreadWaker(std::thread::current())).into();
     let mut cx = std::task::Context::from_waker(&waker);
     let mut future = pin!(future);
     loop {
@@ -219,7 +219,7 @@ fn dropped_appends_leave_no_gap_or_duplicate_in_the_log() {
     let dir = fresh_dir("dropped_append");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     for tag in 0..50 {
-        let mut call = client.append(P, batch(tag, 1, 5000), Ack::Durable);
+        let mut call = client.append(PARTITION, tagged_batch(tag, 1, 5000), Ack::Durable);
         if tag % 2 == 0 {
             let polled_once = poll_fn(|cx| {
                 let _ = std::pin::Pin::new(&mut call).poll(cx);
@@ -229,8 +229,8 @@ fn dropped_appends_leave_no_gap_or_duplicate_in_the_log() {
         }
         drop(call);
     }
-    let last = client.append_blocking(P, batch(99, 1, 10), Ack::Durable).expect("it fits");
-    let stored = poll_all(&client, P, 0, 1 << 20);
+    let last = client.append_blocking(PARTITION, tagged_batch(99, 1, 10), Ack::Durable).expect("it fits");
+    let stored = poll_all(&client, PARTITION, 0, 1 << 20);
     assert_eq!(stored.len() as u64, last.base_offset + 1, "all in a row, none twice");
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -8,8 +8,8 @@ use corelog::streams::Ident;
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 
 use crate::support::{
-    P, batch, builder, file_names, fresh_dir, poll_all, reopen_clean, small_segments,
-    until_trash_has,
+    PARTITION, tagged_batch, builder, file_names, fresh_dir, poll_all, reopen_clean, small_segments,
+    wait_for_trash_to_shrink_to,
 };
 
 fn topic_config(partitions: u32) -> TopicConfig {
@@ -17,8 +17,8 @@ fn topic_config(partitions: u32) -> TopicConfig {
 }
 
 /// Appends a batch whose payload contains `tag`, and returns its offset.
-fn append(client: &Client, id: PartitionId, tag: u64) -> u64 {
-    client.append_blocking(id, batch(tag, 1, 100), Ack::Written).expect("it fits").base_offset
+fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64) -> u64 {
+    client.append_blocking(id, tagged_batch(tag, 1, 100), Ack::Written).expect("it fits").base_offset
 }
 
 fn batch_count(client: &Client, id: PartitionId) -> usize {
@@ -38,8 +38,8 @@ fn partition_statistics_follow_appends_trims_purges_and_deletions() {
         catalog.create_topic("s", name, topic_config(3)).wait().expect("it is new");
     }
     let (t, u) = (Scope::Topic { stream: 0, topic: 0 }, Scope::Topic { stream: 0, topic: 1 });
-    let second = PartitionId { partition: 1, ..P };
-    let bytes = batch(1, 3, 100_000);
+    let second = PartitionId { partition: 1, ..PARTITION };
+    let bytes = tagged_batch(1, 3, 100_000);
     for _ in 0..5 {
         client.append_blocking(second, bytes.clone(), Ack::Written).expect("it fits");
     }
@@ -50,12 +50,12 @@ fn partition_statistics_follow_appends_trims_purges_and_deletions() {
     };
     let empty = (1, 0, 0, None);
     let full = (2, 5 * bytes.len() as u64, 15, Some(14));
-    let ids = [0, 1, 2].map(|partition| PartitionId { partition, ..P });
+    let ids = [0, 1, 2].map(|partition| PartitionId { partition, ..PARTITION });
     assert_eq!(statistics(t), (ids.to_vec(), vec![empty, full, empty]));
     assert_eq!(statistics(Scope::Partition(second)), (vec![second], vec![full]));
     assert_eq!(statistics(u).1, [empty; 3]);
     assert_eq!((statistics(Scope::Stream(0)).0.len(), statistics(Scope::All).0.len()), (6, 6));
-    let nothing = [Scope::Stream(1), Scope::Partition(PartitionId { topic: 7, ..P })];
+    let nothing = [Scope::Stream(1), Scope::Partition(PartitionId { topic: 7, ..PARTITION })];
     assert!(nothing.iter().all(|scope| statistics(*scope).0.is_empty()));
 
     client.delete_segments(second, 1).wait().expect("it is sealed");
@@ -78,24 +78,24 @@ fn a_deleted_topic_is_gone_at_once_and_a_topic_that_reuses_its_id_is_empty() {
     catalog.create_topic("s", "t", topic_config(3)).wait().expect("it is new");
     for partition in 0..3 {
         for tag in 0..20 {
-            append(&client, PartitionId { partition, ..P }, tag);
+            append_tagged_batch(&client, PartitionId { partition, ..PARTITION }, tag);
         }
     }
     catalog.delete_topic("s", "t").wait().expect("it is there");
-    let error = client.append_blocking(P, batch(1, 1, 1), Ack::Written).unwrap_err();
+    let error = client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written).unwrap_err();
     assert!(matches!(error, AppendError::UnknownPartition(_)), "{error}");
-    let error = client.poll_blocking(P, Poll::first()).unwrap_err();
+    let error = client.poll_blocking(PARTITION, Poll::first()).unwrap_err();
     assert!(matches!(error, PollError::UnknownPartition(_)), "{error}");
-    until_trash_has(&dir, 0);
+    wait_for_trash_to_shrink_to(&dir, 0);
     assert!(!dir.join("streams/0/topics").exists(), "nothing of it is left");
 
     let made = catalog.create_topic("s", "another", topic_config(1)).wait().expect("it is new");
     assert_eq!(made, (0, 0), "the id is used again");
-    assert_eq!(batch_count(&client, P), 0);
-    assert_eq!(append(&client, P, 7), 0);
+    assert_eq!(batch_count(&client, PARTITION), 0);
+    assert_eq!(append_tagged_batch(&client, PARTITION, 7), 0);
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_clean(&dir, 1);
-    assert_eq!(batch_count(&client, P), 1);
+    assert_eq!(batch_count(&client, PARTITION), 1);
     assert_eq!(client.catalog().topics("s").expect("it is there").len(), 1);
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -112,23 +112,23 @@ fn a_purge_empties_only_the_selected_topic_or_stream() {
     }
     let (other, last) = (PartitionId::new(0, 1, 1), PartitionId::new(0, 0, 1));
     for tag in 0..5 {
-        for id in [P, last, other] {
-            append(&client, id, tag);
+        for id in [PARTITION, last, other] {
+            append_tagged_batch(&client, id, tag);
         }
     }
     // Polled records stay readable after their partition is purged.
-    let out = client.poll_blocking(P, Poll::first()).expect("it is there");
+    let out = client.poll_blocking(PARTITION, Poll::first()).expect("it is there");
     catalog.purge_topic("s", "a").wait().expect("it is there");
-    assert_eq!(crate::support::batches(&out).len(), 5);
-    assert_eq!([P, last, other].map(|id| batch_count(&client, id)), [0, 0, 5]);
-    assert_eq!(append(&client, P, 9), 0, "offsets begin again");
+    assert_eq!(crate::support::verified_batches(&out).len(), 5);
+    assert_eq!([PARTITION, last, other].map(|id| batch_count(&client, id)), [0, 0, 5]);
+    assert_eq!(append_tagged_batch(&client, PARTITION, 9), 0, "offsets begin again");
     drop(out);
-    until_trash_has(&dir, 0);
+    wait_for_trash_to_shrink_to(&dir, 0);
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_clean(&dir, 1);
-    assert_eq!([P, last, other].map(|id| batch_count(&client, id)), [1, 0, 5]);
+    assert_eq!([PARTITION, last, other].map(|id| batch_count(&client, id)), [1, 0, 5]);
     client.catalog().purge_stream("s").wait().expect("it is there");
-    assert_eq!([P, last, other].map(|id| batch_count(&client, id)), [0, 0, 0]);
+    assert_eq!([PARTITION, last, other].map(|id| batch_count(&client, id)), [0, 0, 0]);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -141,12 +141,12 @@ fn only_the_highest_numbered_partitions_are_added_and_removed() {
     catalog.create_stream("s").wait().expect("it is new");
     catalog.create_topic("s", "t", topic_config(0)).wait().expect("a topic may begin without any");
     catalog.add_partitions("s", "t", 3).wait().expect("there is room");
-    let id = |partition| PartitionId { partition, ..P };
+    let id = |partition| PartitionId { partition, ..PARTITION };
     for partition in 0..3 {
-        append(&client, id(partition), 1);
+        append_tagged_batch(&client, id(partition), 1);
     }
     catalog.remove_partitions("s", "t", 2).wait().expect("there are three");
-    assert_eq!((catalog.partition("s", "t", 0), catalog.partition("s", "t", 1)), (Some(P), None));
+    assert_eq!((catalog.partition("s", "t", 0), catalog.partition("s", "t", 1)), (Some(PARTITION), None));
     let error = catalog.remove_partitions("s", "t", 2).wait().unwrap_err();
     assert!(matches!(error, ChangeError::TooFewPartitions { there: 1, .. }), "{error}");
     catalog.add_partitions("s", "t", 1).wait().expect("there is room");
@@ -214,13 +214,13 @@ fn stream_topic_and_group_names_are_never_used_as_paths() {
 /// Startup deletes a directory only if the catalog has a tombstone for it. These directories have
 /// none; `catalog_crashes.rs` tests directories that have one.
 #[test]
-fn unlisted_partition_directories_are_reported_and_kept() {
+fn partition_directories_that_are_not_in_the_catalog_are_reported_and_kept() {
     let dir = fresh_dir("catalog_leftovers");
     let engine = builder(&dir, 1).open().expect("a fresh directory opens");
     let client = engine.client();
     client.catalog().create_stream("s").wait().expect("it is new");
     client.catalog().create_topic("s", "t", topic_config(2)).wait().expect("it is new");
-    append(&client, P, 1);
+    append_tagged_batch(&client, PARTITION, 1);
     engine.close_blocking().expect("nothing is wrong");
     let partitions = dir.join("streams/0/topics/0/partitions");
     let copy = |to: &str| {
@@ -239,9 +239,9 @@ fn unlisted_partition_directories_are_reported_and_kept() {
 
     let (engine, client) = reopen_clean(&dir, 1);
     assert_eq!(engine.opened().partitions, 2);
-    assert_eq!(batch_count(&client, P), 1);
+    assert_eq!(batch_count(&client, PARTITION), 1);
     assert_eq!(engine.opened().unlisted, ["7", "8"].map(|name| partitions.join(name)));
-    until_trash_has(&dir, 0);
+    wait_for_trash_to_shrink_to(&dir, 0);
     assert_eq!(file_names(&partitions, ""), ["0", "1", "7", "8", "notes"]);
     engine.close_blocking().expect("nothing is wrong");
 
@@ -263,18 +263,18 @@ fn data_that_belongs_to_another_catalog_is_kept_in_the_trash() {
     };
     let engine = builder(&older, 1).open().expect("a fresh directory opens");
     create(&engine.client());
-    append(&engine.client(), P, 1);
+    append_tagged_batch(&engine.client(), PARTITION, 1);
     engine.close_blocking().expect("nothing is wrong");
 
     let engine = builder(&dir, 1).open().expect("a fresh directory opens");
     let client = engine.client();
     fs::rename(older.join("streams"), dir.join("streams")).expect("it is one file system");
     create(&client);
-    assert_eq!(batch_count(&client, P), 0);
+    assert_eq!(batch_count(&client, PARTITION), 0);
     client.catalog().purge_topic("s", "t").wait().expect("it is there");
     engine.close_blocking().expect("nothing is wrong");
     let (engine, _) = reopen_clean(&dir, 1);
-    until_trash_has(&dir, 1);
+    wait_for_trash_to_shrink_to(&dir, 1);
     engine.close_blocking().expect("nothing is wrong");
     let kept = file_names(&dir.join("trash"), "");
     assert_eq!(kept.len(), 1, "{kept:?}");

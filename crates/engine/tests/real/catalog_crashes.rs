@@ -11,14 +11,14 @@ use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::Manifest;
 
 use crate::support::{
-    batch, batches, builder, fresh_dir, reopen_clean, small_segments, until_trash_has,
+    tagged_batch, verified_batches, builder, fresh_dir, reopen_clean, small_segments, wait_for_trash_to_shrink_to,
 };
 
-type Change = fn(&Client) -> Result<(), ChangeError>;
+type CatalogChange = fn(&Client) -> Result<(), ChangeError>;
 
 /// Each kind of change that creates or deletes partitions, applied to the state from
 /// `create_initial_state`.
-const CHANGES: [(&str, Change); 8] = [
+const CATALOG_CHANGES: [(&str, CatalogChange); 8] = [
     ("create a topic", |c| c.catalog().create_topic(0, "new", topic_config(3)).wait().map(drop)),
     ("delete a topic", |c| c.catalog().delete_topic(0, "x").wait()),
     ("purge a topic", |c| c.catalog().purge_topic(0, "x").wait()),
@@ -51,7 +51,7 @@ fn create_initial_state(data: &Path) {
     for id in partition_ids(&client) {
         let tag = u64::from(id.stream * 100 + id.topic * 10 + id.partition) + 1;
         for number in 0..tag % 7 + 1 {
-            let bytes = batch(tag * 1_000 + number, 1, 500);
+            let bytes = tagged_batch(tag * 1_000 + number, 1, 500);
             client.append_blocking(id, bytes, Ack::Durable).expect("it fits");
         }
     }
@@ -77,7 +77,7 @@ fn partition_ids(client: &Client) -> Vec<PartitionId> {
 fn batches_by_partition(client: &Client) -> BTreeMap<PartitionId, Vec<Vec<u8>>> {
     let all = |id| {
         let poll = Poll::first().max_bytes(1 << 20);
-        batches(&client.poll_blocking(id, poll).unwrap_or_else(|error| panic!("{id}: {error}")))
+        verified_batches(&client.poll_blocking(id, poll).unwrap_or_else(|error| panic!("{id}: {error}")))
     };
     partition_ids(client).into_iter().map(|id| (id, all(id))).collect()
 }
@@ -117,14 +117,14 @@ fn incarnations_on_disk(data: &Path) -> BTreeMap<PathBuf, u64> {
 }
 
 /// The effect of one step of a catalog change on the partition directories.
-enum DirectoryStep {
+enum PartitionDirOperation {
     MoveToTrash(PathBuf, u64),
     Create(PathBuf),
 }
 
-fn apply_step(step: &DirectoryStep, data: &Path, after: &Path) {
+fn apply_dir_operation(step: &PartitionDirOperation, data: &Path, data_after_change: &Path) {
     match step {
-        DirectoryStep::MoveToTrash(path, incarnation) => {
+        PartitionDirOperation::MoveToTrash(path, incarnation) => {
             let numbers: Vec<_> = path
                 .iter()
                 .filter_map(|part| part.to_str().and_then(|part| part.parse::<u32>().ok()))
@@ -135,20 +135,20 @@ fn apply_step(step: &DirectoryStep, data: &Path, after: &Path) {
             let to = trash.join(format!("{}-{incarnation}", numbers.join("-")));
             fs::rename(data.join(path), to).expect("it is there");
         }
-        DirectoryStep::Create(path) => copy_dir(&after.join(path), &data.join(path)),
+        PartitionDirOperation::Create(path) => copy_dir(&data_after_change.join(path), &data.join(path)),
     }
 }
 
 /// Waits until the trash is empty, then asserts that exactly the `wanted` partition directories
 /// exist.
-fn assert_cleaned_up(data: &Path, wanted: &BTreeMap<PathBuf, u64>, what: &str) {
-    until_trash_has(data, 0);
+fn assert_only_expected_partition_dirs(data: &Path, wanted: &BTreeMap<PathBuf, u64>, what: &str) {
+    wait_for_trash_to_shrink_to(data, 0);
     assert_eq!(&incarnations_on_disk(data), wanted, "{what}: directories and their lives");
 }
 
 /// Applies `change` to the data directory `data`. Returns the contents of the catalog file right
 /// after the commit, when it still has the tombstones of the directories to delete.
-fn committed_catalog(data: &Path, change: Change) -> Vec<u8> {
+fn commit_change_and_read_catalog(data: &Path, change: CatalogChange) -> Vec<u8> {
     let (engine, client) = reopen_clean(data, 1);
     // Deleting a partition moves its directory into `trash/`. A regular file at that path makes the
     // move fail after the commit, so the tombstones stay in the catalog.
@@ -167,7 +167,7 @@ fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
     let before = root.join("before");
     create_initial_state(&before);
     let mut crashes = 0;
-    for (number, (what, change)) in CHANGES.iter().enumerate() {
+    for (number, (what, change)) in CATALOG_CHANGES.iter().enumerate() {
         let [live, after] = ["live", "after"].map(|name| root.join(format!("{name}_{number}")));
         copy_dir(&before, &live);
         let (engine, client) = reopen_clean(&live, 1);
@@ -175,7 +175,7 @@ fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
         let wanted = batches_by_partition(&client);
         engine.close_blocking().expect("nothing is wrong");
         copy_dir(&before, &after);
-        let catalog = committed_catalog(&after, *change);
+        let catalog = commit_change_and_read_catalog(&after, *change);
         assert!(
             incarnations_on_disk(&after).keys().eq(incarnations_on_disk(&live).keys()),
             "{what}"
@@ -184,9 +184,9 @@ fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
         let ended = old.iter().filter(|(path, incarnation)| new.get(*path) != Some(incarnation));
         let begun = new.iter().filter(|(path, incarnation)| old.get(*path) != Some(incarnation));
         let moves =
-            ended.map(|(path, incarnation)| DirectoryStep::MoveToTrash(path.clone(), *incarnation));
-        let steps: Vec<DirectoryStep> =
-            moves.chain(begun.map(|(path, _)| DirectoryStep::Create(path.clone()))).collect();
+            ended.map(|(path, incarnation)| PartitionDirOperation::MoveToTrash(path.clone(), *incarnation));
+        let steps: Vec<PartitionDirOperation> =
+            moves.chain(begun.map(|(path, _)| PartitionDirOperation::Create(path.clone()))).collect();
         assert!(!steps.is_empty(), "{what}");
         for taken in 0..=steps.len() {
             let what = format!("{what}, {taken} of {} steps", steps.len());
@@ -194,7 +194,7 @@ fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
             let _ = fs::remove_dir_all(&data);
             copy_dir(&before, &data);
             fs::write(data.join("catalog.redb"), &catalog).expect("it is there");
-            steps[..taken].iter().for_each(|step| apply_step(step, &data, &after));
+            steps[..taken].iter().for_each(|step| apply_dir_operation(step, &data, &after));
             for restart in 0..2 {
                 let engine = builder(&data, 1 + restart).open();
                 let engine = engine.unwrap_or_else(|error| panic!("{what}: {error}"));
@@ -203,7 +203,7 @@ fn startup_completes_a_catalog_change_after_a_crash_at_any_step() {
                 let gone = old.len().max(4) as u32 + 7;
                 let orphan = PartitionId::new(0, 0, gone);
                 assert!(client.poll_blocking(orphan, Poll::first()).is_err());
-                assert_cleaned_up(&data, &new, &what);
+                assert_only_expected_partition_dirs(&data, &new, &what);
                 engine.close_blocking().expect("nothing is wrong");
             }
             crashes += 1;

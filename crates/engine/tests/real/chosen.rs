@@ -2,6 +2,6 @@
 
 use corelog::machine::Runtime;
 
-pub(crate) fn runtime() -> Runtime {
+pub(crate) fn runtime_under_test() -> Runtime {
     corelog_testkit::runtime_name().parse().expect("CORELOG_TEST_RUNTIME names a runtime")
 }

@@ -7,11 +7,11 @@ use corelog::{Ack, Client, Position};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    P, batch, builder, create_topic, fresh_dir, open_with_topic, reopen_clean, small_segments,
+    PARTITION, tagged_batch, builder, create_topic, fresh_dir, open_with_topic, reopen_clean, small_segments,
 };
 
-fn position_at(client: &Client, offset: u64) -> Position {
-    Position { incarnation: client.catalog().incarnation(P).unwrap(), offset }
+fn append_position_at(client: &Client, offset: u64) -> Position {
+    Position { incarnation: client.catalog().incarnation(PARTITION).unwrap(), offset }
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn exactly_one_racing_writer_wins_each_offset() {
         let client = engine.client();
         create_topic(&client, small_segments());
         let wins = |offset: &u64| match client
-            .append_if(P, position_at(&client, *offset), batch(0, 2, 9), Ack::Written)
+            .append_if(PARTITION, append_position_at(&client, *offset), tagged_batch(0, 2, 9), Ack::Written)
             .wait()
         {
             Err(Conflict { end }) if end > *offset => false,
@@ -45,26 +45,26 @@ fn exactly_one_racing_writer_wins_each_offset() {
 }
 
 #[test]
-fn a_position_stays_valid_after_a_restart_but_not_a_purge_or_deletion() {
+fn an_expected_append_position_is_valid_after_a_restart_but_not_a_purge_or_deletion() {
     let dir = fresh_dir("positions");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
-    let first = position_at(&client, 0);
+    let first = append_position_at(&client, 0);
     drop(engine);
     let (engine, client) = reopen_clean(&dir, 1);
     let append = |position| {
         block_on(engine.run_on_shard(0, move |shard| {
-            shard.append_if(P, position, batch(0, 1, 9), Ack::Durable)
+            shard.append_if(PARTITION, position, tagged_batch(0, 1, 9), Ack::Durable)
         }))
         .unwrap()
     };
-    assert!(matches!(append(position_at(&client, 1)), Err(Conflict { end: 0 })));
+    assert!(matches!(append(append_position_at(&client, 1)), Err(Conflict { end: 0 })));
     append(first).unwrap();
     assert!(matches!(append(first), Err(Conflict { end: 1 })));
     client.catalog().purge_topic(0, 0).wait().unwrap();
     assert!(matches!(append(first), Err(Replaced)));
-    let purged = position_at(&client, 0);
+    let purged = append_position_at(&client, 0);
     client.catalog().delete_topic(0, 0).wait().unwrap();
     create_topic(&client, small_segments());
     assert!(matches!([first, purged].map(append), [Err(Replaced), Err(Replaced)]));
-    assert_eq!(append(position_at(&client, 0)).unwrap().base_offset, 0);
+    assert_eq!(append(append_position_at(&client, 0)).unwrap().base_offset, 0);
 }

@@ -11,26 +11,26 @@ use corelog_format::{HeaderValue, OptionsBuilder};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    P, batch, file_names, fresh_dir, partition_dir, reopen_clean, small_segments,
+    PARTITION, tagged_batch, file_names, fresh_dir, partition_dir, reopen_clean, small_segments,
 };
 use crate::support::{
-    builder, create_topic, open_with_topic, until_retention_has_run, until_segments,
+    builder, create_topic, open_with_topic, wait_for_retention_pass, wait_for_segment_count,
 };
 
-fn consumer(id: u32) -> ConsumerKey {
+fn consumer_key(id: u32) -> ConsumerKey {
     ConsumerKey { kind: ConsumerKind::Consumer, id }
 }
 
-fn group(id: u32) -> ConsumerKey {
+fn group_key(id: u32) -> ConsumerKey {
     ConsumerKey { kind: ConsumerKind::ConsumerGroup, id }
 }
 
-fn append(client: &Client, id: PartitionId, tag: u64, len: usize) {
-    client.append_blocking(id, batch(tag, 1, len), Ack::Written).expect("it fits");
+fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64, len: usize) {
+    client.append_blocking(id, tagged_batch(tag, 1, len), Ack::Written).expect("it fits");
 }
 
 fn segment_count(dir: &Path) -> usize {
-    file_names(&partition_dir(dir, P), ".log").len()
+    file_names(&partition_dir(dir, PARTITION), ".log").len()
 }
 
 #[test]
@@ -38,18 +38,18 @@ fn a_consumer_resumes_from_its_stored_offset_after_a_restart() {
     let dir = fresh_dir("consumers_go_on");
     let (engine, client) = open_with_topic(&dir, 2, TopicConfig::default());
     let made = client.catalog().create_group(0, 0, "readers").wait().expect("it is new");
-    let readers = group(made.2);
+    let readers = group_key(made.2);
     for tag in 0..10 {
-        append(&client, P, tag, 100);
+        append_tagged_batch(&client, PARTITION, tag, 100);
     }
     let next = |client: &Client, key| {
         let poll = Poll::next(key).auto_commit(key).max_messages(4);
-        client.poll_blocking(P, poll).expect("it is served").first_offset()
+        client.poll_blocking(PARTITION, poll).expect("it is served").first_offset()
     };
     assert_eq!([next(&client, readers), next(&client, readers)], [Some(0), Some(4)]);
-    assert_eq!(client.offset(P, readers).wait().expect("it is known"), Some(7));
-    client.store_offset(P, consumer(7), 2, Ack::Durable).wait().expect("it is there");
-    let error = client.store_offset(P, consumer(7), 10, Ack::Durable).wait().unwrap_err();
+    assert_eq!(client.offset(PARTITION, readers).wait().expect("it is known"), Some(7));
+    client.store_offset(PARTITION, consumer_key(7), 2, Ack::Durable).wait().expect("it is there");
+    let error = client.store_offset(PARTITION, consumer_key(7), 10, Ack::Durable).wait().unwrap_err();
     let storage::OffsetError::OutOfRange { last: Some(9), .. } = (match &error {
         OffsetError::Storage(error) => error,
         other => panic!("{other}"),
@@ -60,15 +60,15 @@ fn a_consumer_resumes_from_its_stored_offset_after_a_restart() {
 
     let (engine, client) = reopen_clean(&dir, 1);
     assert_eq!(next(&client, readers), Some(8));
-    assert_eq!(next(&client, consumer(7)), Some(3));
-    assert_eq!(next(&client, consumer(8)), Some(0));
-    client.delete_offset(P, consumer(7), Ack::Durable).wait().expect("it is there");
-    let error = client.delete_offset(P, consumer(7), Ack::Durable).wait().unwrap_err();
+    assert_eq!(next(&client, consumer_key(7)), Some(3));
+    assert_eq!(next(&client, consumer_key(8)), Some(0));
+    client.delete_offset(PARTITION, consumer_key(7), Ack::Durable).wait().expect("it is there");
+    let error = client.delete_offset(PARTITION, consumer_key(7), Ack::Durable).wait().unwrap_err();
     assert!(matches!(error, OffsetError::Storage(storage::OffsetError::NothingStored)), "{error}");
     // A purge also deletes the stored offsets.
     client.catalog().purge_topic(0, 0).wait().expect("it is there");
-    append(&client, P, 1, 100);
-    assert_eq!(client.offset(P, readers).wait().expect("it is known"), None);
+    append_tagged_batch(&client, PARTITION, 1, 100);
+    assert_eq!(client.offset(PARTITION, readers).wait().expect("it is known"), None);
     assert_eq!(next(&client, readers), Some(0));
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -82,13 +82,13 @@ fn offsets_and_groups_survive_changes_of_the_shard_count() {
     let config = TopicConfig { partitions: PARTITIONS, ..TopicConfig::default() };
     let (engine, client) = open_with_topic(&dir, 2, config);
     let (_, _, readers) = client.catalog().create_group(0, 0, "readers").wait().expect("new");
-    let ids = (0..PARTITIONS).map(|partition| PartitionId { partition, ..P });
+    let ids = (0..PARTITIONS).map(|partition| PartitionId { partition, ..PARTITION });
     let ids: Vec<_> = ids.collect();
     let store = |client: &Client, id, offset: u64| {
-        append(client, id, offset, 100);
-        append(client, id, offset, 100);
-        client.store_offset(id, consumer(7), offset, Ack::Durable).wait().expect("it is there");
-        let of_group = client.store_offset(id, group(readers), offset + 1, Ack::Appended);
+        append_tagged_batch(client, id, offset, 100);
+        append_tagged_batch(client, id, offset, 100);
+        client.store_offset(id, consumer_key(7), offset, Ack::Durable).wait().expect("it is there");
+        let of_group = client.store_offset(id, group_key(readers), offset + 1, Ack::Appended);
         of_group.wait().expect("it is there");
     };
     ids.iter().for_each(|id| store(&client, *id, 0));
@@ -99,9 +99,9 @@ fn offsets_and_groups_survive_changes_of_the_shard_count() {
         assert_eq!(known.id, readers);
         for id in &ids {
             let stored = |key| client.offset(*id, key).wait().expect("it is known");
-            let (own, of_group) = (stored(consumer(7)), stored(group(readers)));
+            let (own, of_group) = (stored(consumer_key(7)), stored(group_key(readers)));
             assert_eq!((own, of_group), (Some(round - 1), Some(round)), "{id} on {shards}");
-            let next = client.poll_blocking(*id, Poll::next(consumer(7))).expect("it is served");
+            let next = client.poll_blocking(*id, Poll::next(consumer_key(7))).expect("it is served");
             let left = 2 * round - round;
             assert_eq!((next.first_offset(), u64::from(next.messages())), (Some(round), left));
             store(&client, *id, round);
@@ -114,12 +114,12 @@ fn offsets_and_groups_survive_changes_of_the_shard_count() {
 fn code_on_a_shard_can_store_read_and_delete_offsets() {
     let dir = fresh_dir("consumers_on_shard");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    append(&client, P, 1, 10);
+    append_tagged_batch(&client, PARTITION, 1, 10);
     let stored = engine.run_on_shard(0, move |shard| async move {
-        shard.store_offset(P, consumer(1), 0, Ack::Durable).await?;
-        let stored = shard.offset(P, consumer(1)).await?;
-        shard.delete_offset(P, consumer(1), Ack::Appended).await?;
-        Ok::<_, OffsetError>((stored, shard.offset(P, consumer(1)).await?))
+        shard.store_offset(PARTITION, consumer_key(1), 0, Ack::Durable).await?;
+        let stored = shard.offset(PARTITION, consumer_key(1)).await?;
+        shard.delete_offset(PARTITION, consumer_key(1), Ack::Appended).await?;
+        Ok::<_, OffsetError>((stored, shard.offset(PARTITION, consumer_key(1)).await?))
     });
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("it starts");
     let stored = runtime.block_on(stored).expect("it ran").expect("it is stored");
@@ -135,16 +135,16 @@ fn a_long_poll_is_woken_by_an_append_and_does_not_delay_closing() {
     let waiter = client.clone();
     let waiting = thread::spawn(move || {
         let poll = Poll::offset(0).max_wait(Duration::from_secs(3_600));
-        waiter.poll_blocking(P, poll).expect("it is served").messages()
+        waiter.poll_blocking(PARTITION, poll).expect("it is served").messages()
     });
     until("the poll waits", polls, |polls| *polls == 1);
-    append(&client, P, 1, 10);
+    append_tagged_batch(&client, PARTITION, 1, 10);
     assert_eq!(waiting.join().expect("it was answered"), 1);
 
     let waiter = client.clone();
     let waiting = thread::spawn(move || {
         let poll = Poll::offset(1).max_wait(Duration::from_secs(3_600));
-        waiter.poll_blocking(P, poll).map(|records| records.messages())
+        waiter.poll_blocking(PARTITION, poll).map(|records| records.messages())
     });
     until("the poll waits", polls, |polls| *polls == 1);
     engine.close_blocking().expect("nothing is wrong");
@@ -159,31 +159,31 @@ fn an_updated_expiry_takes_effect_but_keeps_unread_messages() {
     let catalog = client.catalog();
     let (_, _, id) = catalog.create_group(0, 0, "readers").wait().expect("it is new");
     for tag in 0..80 {
-        append(&client, P, tag, 60_000);
+        append_tagged_batch(&client, PARTITION, tag, 60_000);
     }
     let before = segment_count(&dir);
     assert!(before >= 4, "{before} segments");
-    client.store_offset(P, group(id), 0, Ack::Durable).wait().expect("it is there");
-    assert_eq!(client.delete_segments(P, 1).wait().expect("nothing is wrong").segments, 0);
+    client.store_offset(PARTITION, group_key(id), 0, Ack::Durable).wait().expect("it is there");
+    assert_eq!(client.delete_segments(PARTITION, 1).wait().expect("nothing is wrong").segments, 0);
 
     let name = catalog.topic(0, 0).expect("it is there").name;
     let mut patch = OptionsBuilder::new();
     patch.push("message_expiry", HeaderValue::String("1us")).expect("it fits");
     catalog.update_topic(0, 0, &name, &patch.block()).wait().expect("it may be changed");
-    until_segments(&dir, P, |count| count != before);
-    until_retention_has_run(&client);
+    wait_for_segment_count(&dir, PARTITION, |count| count != before);
+    wait_for_retention_pass(&client);
     assert_eq!(segment_count(&dir), before + 1, "rolled by age; the group has read one message");
     catalog.delete_group(0, 0, "readers").wait().expect("it is there");
-    until_segments(&dir, P, |count| count == 1);
-    assert!(client.poll_blocking(P, Poll::first()).expect("it is served").is_empty());
+    wait_for_segment_count(&dir, PARTITION, |count| count == 1);
+    assert!(client.poll_blocking(PARTITION, Poll::first()).expect("it is served").is_empty());
     engine.close_blocking().expect("nothing is wrong");
 
     // The updated options still apply after a restart.
     let (engine, client) = reopen_clean(&dir, 1);
     for tag in 0..40 {
-        append(&client, P, tag, 60_000);
+        append_tagged_batch(&client, PARTITION, tag, 60_000);
     }
-    until_segments(&dir, P, |count| count == 1);
+    wait_for_segment_count(&dir, PARTITION, |count| count == 1);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -194,10 +194,10 @@ fn an_updated_size_limit_takes_effect_without_a_restart() {
     let (engine, client) =
         open_with_topic(&dir, 1, TopicConfig { partitions: 2, ..small_segments() });
     for tag in 0..30 {
-        append(&client, P, tag, 1 << 20);
+        append_tagged_batch(&client, PARTITION, tag, 1 << 20);
     }
     let before = segment_count(&dir);
-    until_retention_has_run(&client);
+    wait_for_retention_pass(&client);
     assert_eq!(segment_count(&dir), before, "a new topic has no limit");
     let catalog = client.catalog();
     let update = |size| {
@@ -207,15 +207,15 @@ fn an_updated_size_limit_takes_effect_without_a_restart() {
         catalog.update_topic(0, 0, &name, &patch.block()).wait().expect("it may be changed");
     };
     update("30 MiB");
-    until_segments(&dir, P, |count| count <= 17);
-    until_retention_has_run(&client);
+    wait_for_segment_count(&dir, PARTITION, |count| count <= 17);
+    wait_for_retention_pass(&client);
     assert!(segment_count(&dir) >= 13, "and no others: {}", segment_count(&dir));
     update("unlimited");
     let left = segment_count(&dir);
     for tag in 30..40 {
-        append(&client, P, tag, 1 << 20);
+        append_tagged_batch(&client, PARTITION, tag, 1 << 20);
     }
-    until_retention_has_run(&client);
+    wait_for_retention_pass(&client);
     assert!(segment_count(&dir) >= left + 9, "without a limit nothing goes");
     engine.close_blocking().expect("nothing is wrong");
     let _ = std::fs::remove_dir_all(dir);
@@ -230,10 +230,10 @@ fn stored_offsets_are_deleted_with_their_group_partition_or_topic() {
     let client = engine.client();
     let config = TopicConfig { partitions: 2, ..small_segments() };
     create_topic(&client, config.clone());
-    let last = PartitionId { partition: 1, ..P };
+    let last = PartitionId { partition: 1, ..PARTITION };
     let fill = |client: &Client| {
-        for id in [P, last] {
-            (0..12).for_each(|tag| append(client, id, tag, 100));
+        for id in [PARTITION, last] {
+            (0..12).for_each(|tag| append_tagged_batch(client, id, tag, 100));
         }
     };
     let assert_starts_at_zero = |client: &Client, id, key| {
@@ -243,43 +243,43 @@ fn stored_offsets_are_deleted_with_their_group_partition_or_topic() {
     };
     fill(&client);
     let catalog = client.catalog();
-    let old = group(catalog.create_group(0, 0, "g").wait().expect("it is new").2);
-    for id in [P, last] {
-        for key in [old, consumer(7)] {
+    let old = group_key(catalog.create_group(0, 0, "g").wait().expect("it is new").2);
+    for id in [PARTITION, last] {
+        for key in [old, consumer_key(7)] {
             client.store_offset(id, key, 10, Ack::Durable).wait().expect("it is there");
         }
     }
     catalog.delete_group(0, 0, "g").wait().expect("it is there");
-    let new = group(catalog.create_group(0, 0, "g").wait().expect("it is new").2);
+    let new = group_key(catalog.create_group(0, 0, "g").wait().expect("it is new").2);
     assert_ne!(old, new, "no group's number comes again");
-    let stored = || client.offset(P, old).wait().expect("it is known");
+    let stored = || client.offset(PARTITION, old).wait().expect("it is known");
     until("the old group's offset is deleted", stored, Option::is_none);
     for key in [old, new] {
-        assert_starts_at_zero(&client, P, key);
+        assert_starts_at_zero(&client, PARTITION, key);
     }
-    assert_eq!(client.offset(P, consumer(7)).wait().expect("it is known"), Some(10));
+    assert_eq!(client.offset(PARTITION, consumer_key(7)).wait().expect("it is known"), Some(10));
 
     catalog.remove_partitions(0, 0, 1).wait().expect("there are two");
     catalog.add_partitions(0, 0, 1).wait().expect("there is room");
-    (0..12).for_each(|tag| append(&client, last, tag, 100));
-    assert_starts_at_zero(&client, last, consumer(7));
+    (0..12).for_each(|tag| append_tagged_batch(&client, last, tag, 100));
+    assert_starts_at_zero(&client, last, consumer_key(7));
     engine.close_blocking().expect("nothing is wrong");
 
     let (engine, client) = reopen_clean(&dir, 1);
-    assert_starts_at_zero(&client, P, new);
-    assert_starts_at_zero(&client, last, consumer(7));
-    assert_eq!(client.offset(P, consumer(7)).wait().expect("it is known"), Some(10));
-    client.store_offset(last, consumer(7), 3, Ack::Durable).wait().expect("it is there");
+    assert_starts_at_zero(&client, PARTITION, new);
+    assert_starts_at_zero(&client, last, consumer_key(7));
+    assert_eq!(client.offset(PARTITION, consumer_key(7)).wait().expect("it is known"), Some(10));
+    client.store_offset(last, consumer_key(7), 3, Ack::Durable).wait().expect("it is there");
     client.catalog().delete_topic(0, 0).wait().expect("it is there");
     create_topic(&client, config);
     fill(&client);
-    for id in [P, last] {
-        assert_starts_at_zero(&client, id, consumer(7));
+    for id in [PARTITION, last] {
+        assert_starts_at_zero(&client, id, consumer_key(7));
     }
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_clean(&dir, 1);
-    for id in [P, last] {
-        assert_starts_at_zero(&client, id, consumer(7));
+    for id in [PARTITION, last] {
+        assert_starts_at_zero(&client, id, consumer_key(7));
     }
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -290,16 +290,16 @@ fn stored_offsets_are_deleted_with_their_group_partition_or_topic() {
 fn offsets_of_unknown_groups_are_deleted_at_startup() {
     let dir = fresh_dir("consumers_ghosts");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    append(&client, P, 1, 10);
+    append_tagged_batch(&client, PARTITION, 1, 10);
     let (_, _, id) = client.catalog().create_group(0, 0, "g").wait().expect("it is new");
-    for key in [group(id), group(99), consumer(99)] {
-        client.store_offset(P, key, 0, Ack::Durable).wait().expect("it is there");
+    for key in [group_key(id), group_key(99), consumer_key(99)] {
+        client.store_offset(PARTITION, key, 0, Ack::Durable).wait().expect("it is there");
     }
     engine.close_blocking().expect("nothing is wrong");
     let engine = builder(&dir, 1).open().expect("what was closed opens");
     let client = engine.client();
-    let stored = [group(id), group(99), consumer(99)]
-        .map(|key| client.offset(P, key).wait().expect("it is known"));
+    let stored = [group_key(id), group_key(99), consumer_key(99)]
+        .map(|key| client.offset(PARTITION, key).wait().expect("it is known"));
     assert_eq!(stored, [Some(0), None, Some(0)]);
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use corelog::error::{LockError, OpenError};
 use corelog::{Ack, TopicConfig};
 
-use crate::support::{P, batch, builder, fresh_dir, open_with_topic, reopen_clean};
+use crate::support::{PARTITION, tagged_batch, builder, fresh_dir, open_with_topic, reopen_clean};
 
 fn open_error(dir: &Path) -> OpenError {
     let error = builder(dir, 1).open().map(drop).expect_err("it must be refused");
@@ -19,7 +19,7 @@ fn open_error(dir: &Path) -> OpenError {
 fn a_missing_directory_is_created_with_its_parents() {
     let dir = fresh_dir("missing").join("a/b/c");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    client.append_blocking(P, batch(1, 1, 1), Ack::Durable).expect("it fits");
+    client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Durable).expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
     reopen_clean(&dir, 1).0.close_blocking().expect("nothing is wrong");
 }
@@ -41,8 +41,8 @@ fn a_data_directory_can_be_opened_by_only_one_engine() {
     let (first, first_client) = open_with_topic(&one, 1, TopicConfig::default());
     let (second, second_client) = open_with_topic(&two, 1, TopicConfig::default());
     for tag in 0..10 {
-        first_client.append_blocking(P, batch(tag, 1, 1), Ack::Written).expect("it fits");
-        second_client.append_blocking(P, batch(tag, 1, 1), Ack::Written).expect("it fits");
+        first_client.append_blocking(PARTITION, tagged_batch(tag, 1, 1), Ack::Written).expect("it fits");
+        second_client.append_blocking(PARTITION, tagged_batch(tag, 1, 1), Ack::Written).expect("it fits");
     }
     let here = std::process::id();
     let error = open_error(&one);

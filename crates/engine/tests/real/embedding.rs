@@ -19,17 +19,17 @@ use corelog_format::{Expect, Step, scan};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::support::{
-    P, batch, batches, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_all,
+    PARTITION, tagged_batch, verified_batches, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_all,
     reopen_clean, small_segments,
 };
 
-fn append(client: &Client, tag: u64, len: usize) -> u64 {
-    let appended = client.append_blocking(P, batch(tag, 1, len), Ack::Written).expect("it fits");
+fn append_tagged_batch(client: &Client, tag: u64, len: usize) -> u64 {
+    let appended = client.append_blocking(PARTITION, tagged_batch(tag, 1, len), Ack::Written).expect("it fits");
     appended.base_offset
 }
 
 fn segment_count(client: &Client) -> usize {
-    client.figures_blocking(Scope::Partition(P)).expect("it is served")[0].1.segments
+    client.figures_blocking(Scope::Partition(PARTITION)).expect("it is served")[0].1.segments
 }
 
 /// An append returns its offset. A poll does not change the stored offset, so repeating the poll
@@ -39,21 +39,21 @@ fn polling_does_not_advance_the_stored_offset() {
     let dir = fresh_dir("peek");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let me = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
-    let offsets: Vec<_> = (0..5).map(|tag| append(&client, tag, 100)).collect();
+    let offsets: Vec<_> = (0..5).map(|tag| append_tagged_batch(&client, tag, 100)).collect();
     assert_eq!(offsets, [0, 1, 2, 3, 4]);
     let peek = || {
-        let records = client.poll_blocking(P, Poll::next(me).max_messages(2));
-        batches(&records.expect("it is served"))
+        let records = client.poll_blocking(PARTITION, Poll::next(me).max_messages(2));
+        verified_batches(&records.expect("it is served"))
     };
-    let stored = || client.offset(P, me).wait().expect("it is known");
+    let stored = || client.offset(PARTITION, me).wait().expect("it is known");
     let first = peek();
     assert_eq!((peek(), stored()), (first.clone(), None));
-    client.store_offset(P, me, 1, Ack::Durable).wait().expect("it is there");
+    client.store_offset(PARTITION, me, 1, Ack::Durable).wait().expect("it is there");
     let second = peek();
     assert!(second != first);
     assert_eq!((peek(), stored()), (second, Some(1)));
     // The offset can also move back, because storing an offset deletes no messages.
-    client.store_offset(P, me, 0, Ack::Durable).wait().expect("it may go back");
+    client.store_offset(PARTITION, me, 0, Ack::Durable).wait().expect("it may go back");
     assert_eq!(peek()[0], first[1]);
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -64,21 +64,21 @@ fn polling_does_not_advance_the_stored_offset() {
 fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
     let dir = fresh_dir("full_segment");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
-    append(&client, 0, 100);
-    let first = client.poll_blocking(P, Poll::first().max_messages(1)).expect("it is served");
-    let first = batches(&first);
+    append_tagged_batch(&client, 0, 100);
+    let first = client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is served");
+    let first = verified_batches(&first);
     let mut tag = 1;
     for rolled in 1..4 {
         assert_eq!(segment_count(&client), rolled);
         while segment_count(&client) == rolled {
-            append(&client, tag, 60_000);
+            append_tagged_batch(&client, tag, 60_000);
             tag += 1;
         }
     }
     assert!(tag > 3 * (1 << 20) / 60_400, "each is filled: {tag}");
-    assert_eq!(poll_all(&client, P, 0, 1 << 20).len() as u64, tag);
-    let again = client.poll_blocking(P, Poll::first().max_messages(1)).expect("it is served");
-    assert_eq!(batches(&again), first);
+    assert_eq!(poll_all(&client, PARTITION, 0, 1 << 20).len() as u64, tag);
+    let again = client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is served");
+    assert_eq!(verified_batches(&again), first);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -86,7 +86,7 @@ fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
 /// appends. If its segment is deleted, it continues at the first remaining message. A poll is empty
 /// only at `end_offset`.
 #[test]
-fn a_cursor_follows_the_end_over_rolls_and_deletions() {
+fn a_reader_polling_by_offset_continues_across_segment_rolls_and_deleted_segments() {
     const MESSAGES: u64 = 130;
     let dir = fresh_dir("cursor");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
@@ -94,21 +94,21 @@ fn a_cursor_follows_the_end_over_rolls_and_deletions() {
     thread::scope(|scope| {
         scope.spawn(|| {
             for tag in 0..MESSAGES {
-                append(&client, tag, 60_000);
+                append_tagged_batch(&client, tag, 60_000);
             }
             done.store(true, Ordering::Relaxed);
         });
         let mut next = 0;
         while next < MESSAGES {
             let poll = Poll::offset(next).max_bytes(150_000).max_wait(Duration::from_secs(5));
-            let records = client.poll_blocking(P, poll).expect("nothing is damaged");
+            let records = client.poll_blocking(PARTITION, poll).expect("nothing is damaged");
             match records.is_empty() {
                 true => assert!(records.end_offset() == next, "only the end has nothing"),
                 false => assert_eq!(records.first_offset(), Some(next), "no gap, no return"),
             }
             next = records.next_offset();
         }
-        let end = client.poll_blocking(P, Poll::offset(next)).expect("it is served");
+        let end = client.poll_blocking(PARTITION, Poll::offset(next)).expect("it is served");
         assert!(end.is_empty() && end.end_offset() == next);
     });
     assert!(done.into_inner() && segment_count(&client) > 6);
@@ -116,12 +116,12 @@ fn a_cursor_follows_the_end_over_rolls_and_deletions() {
     let mut next = 10;
     let peek = |next| {
         let poll = Poll::offset(next).max_messages(1);
-        client.poll_blocking(P, poll).expect("it is served")
+        client.poll_blocking(PARTITION, poll).expect("it is served")
     };
     assert_eq!(peek(next).first_offset(), Some(10));
-    let trimmed = client.delete_segments(P, 3).wait().expect("nothing is wrong");
+    let trimmed = client.delete_segments(PARTITION, 3).wait().expect("nothing is wrong");
     assert_eq!(trimmed.segments, 3);
-    let start = client.watermarks_blocking(P).expect("it is open").start();
+    let start = client.watermarks_blocking(PARTITION).expect("it is open").start();
     assert!(start > next, "it was parked in what went");
     let mut seen = 0;
     while next < MESSAGES {
@@ -151,11 +151,11 @@ fn snapshot_files(dir: &Path, files: &mut FileSnapshot) {
     }
 }
 
-/// Returns the complete batches of partition `P`, read directly from its segment files.
+/// Returns the complete batches of partition `PARTITION`, read directly from its segment files.
 fn scan_segment_files(dir: &Path) -> Vec<Vec<u8>> {
     let mut found = Vec::new();
-    for log in file_names(&partition_dir(dir, P), ".log") {
-        let bytes = fs::read(partition_dir(dir, P).join(log)).expect("it can be read");
+    for log in file_names(&partition_dir(dir, PARTITION), ".log") {
+        let bytes = fs::read(partition_dir(dir, PARTITION).join(log)).expect("it can be read");
         let expect = Expect { next_offset: Some(found.len() as u64), ..Expect::default() };
         for step in scan(&bytes, 0, expect) {
             if let Step::Batch { batch, .. } = step {
@@ -173,18 +173,18 @@ fn reading_segment_files_directly_finds_durable_batches_and_changes_nothing() {
     let dir = fresh_dir("read_beside");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     for tag in 0..40 {
-        append(&client, tag, 60_000);
+        append_tagged_batch(&client, tag, 60_000);
     }
-    client.flush_blocking(P, Ack::Durable).expect("the disk works");
-    let served = poll_all(&client, P, 0, 1 << 20);
+    client.flush_blocking(PARTITION, Ack::Durable).expect("the disk works");
+    let served = poll_all(&client, PARTITION, 0, 1 << 20);
     assert!(scan_segment_files(&dir) == served, "beside an engine that runs");
     // The direct read has not disturbed the engine.
-    append(&client, 40, 60_000);
-    let stored = poll_all(&client, P, 0, 1 << 20);
+    append_tagged_batch(&client, 40, 60_000);
+    let stored = poll_all(&client, PARTITION, 0, 1 << 20);
     engine.close_blocking().expect("nothing is wrong");
 
-    for index in file_names(&partition_dir(&dir, P), ".index") {
-        fs::remove_file(partition_dir(&dir, P).join(index)).expect("it is there");
+    for index in file_names(&partition_dir(&dir, PARTITION), ".index") {
+        fs::remove_file(partition_dir(&dir, PARTITION).join(index)).expect("it is there");
     }
     let (mut before, mut after) = (FileSnapshot::new(), FileSnapshot::new());
     snapshot_files(&dir, &mut before);
@@ -193,7 +193,7 @@ fn reading_segment_files_directly_finds_durable_batches_and_changes_nothing() {
     assert!(before == after);
     // The engine rebuilds the missing indexes.
     let (engine, client) = reopen_clean(&dir, 1);
-    assert!(poll_all(&client, P, 0, 1 << 20) == stored);
+    assert!(poll_all(&client, PARTITION, 0, 1 << 20) == stored);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -203,9 +203,9 @@ fn dir_with_locked_segment(name: &str) -> (PathBuf, fs::File) {
     let dir = fresh_dir(name);
     let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
     let (engine, client) = open_with_topic(&dir, 1, config);
-    append(&client, 1, 100);
+    append_tagged_batch(&client, 1, 100);
     engine.close_blocking().expect("nothing is wrong");
-    let log = partition_dir(&dir, P).join("00000000000000000000.log");
+    let log = partition_dir(&dir, PARTITION).join("00000000000000000000.log");
     let held = fs::File::open(log).expect("it is there");
     flock(&held, FlockOperation::LockExclusive).expect("nobody has it");
     (dir, held)
@@ -236,7 +236,7 @@ fn a_slow_startup_reports_progress_and_can_be_cancelled() {
     assert_eq!((progress.done, progress.partitions), (0, 3), "the first one held all up");
     for engine in [engine, builder(&other, 1).open().expect("the lock went")] {
         assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
-        assert_eq!(poll_all(&engine.client(), P, 0, 1 << 20).len(), 1);
+        assert_eq!(poll_all(&engine.client(), PARTITION, 0, 1 << 20).len(), 1);
         engine.close_blocking().expect("nothing is wrong");
     }
 }

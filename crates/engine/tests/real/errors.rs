@@ -10,7 +10,7 @@ use corelog::error::{
 };
 use corelog::stats::Condition;
 
-use crate::support::{P, builder, fresh_dir};
+use crate::support::{PARTITION, builder, fresh_dir};
 
 #[test]
 fn an_error_reports_whether_to_retry_and_whether_the_batch_may_be_stored() {
@@ -25,7 +25,7 @@ fn an_error_reports_whether_to_retry_and_whether_the_batch_may_be_stored() {
         (TailError::from(PollError::Busy).into(), true, false),
         (ReopenError::Partition(busy()).into(), true, false),
         (GroupOffsetError::Offset(Unavailable::Busy.into()).into(), true, false),
-        (ChangeError::Partition { partition: P, why: busy() }.into(), false, false),
+        (ChangeError::Partition { partition: PARTITION, why: busy() }.into(), false, false),
         (AppendError::Conflict { end: 1 }.into(), false, false),
         (AppendError::from(storage::AppendError::Closed).into(), false, false),
         (PollError::Closed.into(), false, false),

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use corelog::{Ack, PartitionId, TopicConfig};
 
 use crate::support::{
-    P, batch, builder, fresh_dir, open_with_topic, partition_dir, small_segments,
+    PARTITION, tagged_batch, builder, fresh_dir, open_with_topic, partition_dir, small_segments,
 };
 
 macro_rules! example {
@@ -53,11 +53,11 @@ fn the_recover_example_reports_damage_and_reads_the_rest() {
     let dir = fresh_dir("example_recover");
     let config = TopicConfig { partitions: 3, ..small_segments() };
     let (engine, client) = open_with_topic(&dir, 1, config);
-    let id = |partition| PartitionId { partition, ..P };
+    let id = |partition| PartitionId { partition, ..PARTITION };
     for partition in 0..3 {
         for tag in 0..10 {
             let appended =
-                client.append_blocking(id(partition), batch(tag, 1, 5_000), Ack::Written);
+                client.append_blocking(id(partition), tagged_batch(tag, 1, 5_000), Ack::Written);
             appended.expect("it fits");
         }
     }

@@ -17,7 +17,7 @@ macro_rules! type_names {
 }
 
 #[test]
-fn signatures_can_be_written_with_corelog_paths() {
+fn types_in_public_signatures_can_be_named_through_the_corelog_crate() {
     let _: fn(&Client, PartitionId, Bytes, Ack) -> AppendCall = Client::append;
     let _: fn(&Client, PartitionId, Ack) -> FlushCall = Client::flush;
     let _: fn(&Client, PartitionId, Poll) -> PollCall = Client::poll;
@@ -30,12 +30,12 @@ fn signatures_can_be_written_with_corelog_paths() {
     let _: fn(&Records) -> Batches<'_> = Records::batches;
     assert_eq!(PollQuery::from(Poll::last(3)).from, PollStart::Last(3));
 
-    fn is_stream<S>()
+    fn assert_is_record_stream<S>()
     where
         S: Stream<Item = Result<Record, error::TailError>> + FusedStream + Send + Unpin + 'static,
     {
     }
-    is_stream::<Tail>();
+    assert_is_record_stream::<Tail>();
 }
 
 #[test]

@@ -9,7 +9,7 @@ use corelog::{Ack, Engine, Limits, TopicConfig};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    P, SentBatch, assert_same_batches, batch, create_topic, poll_all, rerun_in_child,
+    PARTITION, SentBatch, assert_same_batches, tagged_batch, create_topic, poll_all, rerun_in_child,
 };
 
 /// Returns the resident anonymous memory in MiB, which excludes the test binary.
@@ -21,13 +21,13 @@ fn resident_mib() -> usize {
 
 /// Returns the bytes registered with all io_uring rings of the process, or 0 if the locked-memory
 /// limit prevents registration.
-fn registered_bytes() -> usize {
+fn io_uring_buffer_bytes() -> usize {
     // Take the maximum of several samples, because some kernels leave a ring's registered buffers
     // out of `/proc/self/fdinfo` while the ring is busy.
-    (0..20).map(|_| sample_registered_bytes()).max().unwrap()
+    (0..20).map(|_| sample_io_uring_buffer_bytes()).max().unwrap()
 }
 
-fn sample_registered_bytes() -> usize {
+fn sample_io_uring_buffer_bytes() -> usize {
     let files = fs::read_dir("/proc/self/fdinfo").unwrap().flatten();
     let text: String = files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect();
     let len = |line: &str| line.split_once(": 0x")?.1.split_once('/')?.1.parse::<usize>().ok();
@@ -48,38 +48,38 @@ fn assert_pool_starts_small_and_grows(dir: &Path, shards: usize) {
         let client = engine.client();
         create_topic(&client, TopicConfig::default());
         let send = |tag, len| {
-            let bytes = batch(tag, 1, len);
+            let bytes = tagged_batch(tag, 1, len);
             SentBatch {
-                appended: client.append_blocking(P, bytes.clone(), Ack::Written).unwrap(),
+                appended: client.append_blocking(PARTITION, bytes.clone(), Ack::Written).unwrap(),
                 bytes,
             }
         };
         let mut sent: Vec<_> = (0..100).map(|tag| send(tag, 100)).collect();
         let grown = resident_mib().saturating_sub(before);
         assert!(grown <= 8 + 8 * shards, "{runtime}: {grown} MiB");
-        let at_first = registered_bytes();
+        let at_first = io_uring_buffer_bytes();
         sent.extend((0..24).map(|tag| send(tag, 100_000 << (tag % 6))));
-        until(&format!("{runtime}: growth by writes"), registered_bytes, |now| {
+        until(&format!("{runtime}: growth by writes"), io_uring_buffer_bytes, |now| {
             *now >= 2 * at_first
         });
         engine.close_blocking().unwrap();
         let engine = builder.open().unwrap();
-        assert_same_batches(P, &sent, &poll_all(&engine.client(), P, 0, 4 << 20));
+        assert_same_batches(PARTITION, &sent, &poll_all(&engine.client(), PARTITION, 0, 4 << 20));
         let has_grown = |now: &usize| at_first == 0 || *now > at_first;
-        until(&format!("{runtime}: growth by reads"), registered_bytes, has_grown);
+        until(&format!("{runtime}: growth by reads"), io_uring_buffer_bytes, has_grown);
         engine.close_blocking().unwrap();
     }
 }
 
 #[test]
-fn pools_grow_on_demand() {
-    let Some(dir) = rerun_in_child("footprint::pools_grow_on_demand", &["env"]) else { return };
+fn buffer_pools_start_small_and_grow_under_load() {
+    let Some(dir) = rerun_in_child("footprint::buffer_pools_start_small_and_grow_under_load", &["env"]) else { return };
     assert_pool_starts_small_and_grows(&dir, 1);
 }
 
 #[test]
-fn pools_grow_at_startup_on_request() {
-    let Some(dir) = rerun_in_child("footprint::pools_grow_at_startup_on_request", &["env"]) else {
+fn prefault_makes_buffer_pools_resident_at_startup() {
+    let Some(dir) = rerun_in_child("footprint::prefault_makes_buffer_pools_resident_at_startup", &["env"]) else {
         return;
     };
     for runtime in [Runtime::Ring, Runtime::Epoll] {
@@ -93,10 +93,10 @@ fn pools_grow_at_startup_on_request() {
 }
 
 #[test]
-fn pools_grow_with_little_locked_memory() {
+fn buffer_pools_grow_despite_a_low_memlock_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
-    let name = "footprint::pools_grow_with_little_locked_memory";
+    let name = "footprint::buffer_pools_grow_despite_a_low_memlock_limit";
     let Some(dir) = rerun_in_child(name, &["env"]) else { return };
     let mut sets = capabilities(None).unwrap();
     sets.effective.remove(CapabilitySet::IPC_LOCK);

@@ -3,22 +3,22 @@
 use corelog::{Ack, ShardContext, TopicConfig};
 use futures_lite::future::block_on;
 
-use crate::support::{P, batch, fresh_dir, open_with_topic};
+use crate::support::{PARTITION, tagged_batch, fresh_dir, open_with_topic};
 
 #[test]
-fn producers_on_a_shard_share_one_write_per_round() {
+fn concurrent_durable_appends_of_producers_on_a_shard_share_one_write() {
     const PRODUCERS: u64 = 16;
-    const ROUNDS: u64 = 400;
+    const APPENDS_PER_PRODUCER: u64 = 400;
     let config = TopicConfig { enforce_fsync: true, ..TopicConfig::default() };
     let (engine, client) = open_with_topic(&fresh_dir("group_commit"), 1, config);
     let (done_sender, done_receiver) = std::sync::mpsc::channel();
     let start = move |shard: ShardContext| async move {
         for tag in 0..PRODUCERS {
             let (context, done_sender, bytes) =
-                (shard.clone(), done_sender.clone(), batch(tag, 1, 50));
+                (shard.clone(), done_sender.clone(), tagged_batch(tag, 1, 50));
             shard.spawn(async move {
-                for _ in 0..ROUNDS {
-                    context.append(P, bytes.clone(), Ack::Durable).await.expect("it fits");
+                for _ in 0..APPENDS_PER_PRODUCER {
+                    context.append(PARTITION, bytes.clone(), Ack::Durable).await.expect("it fits");
                 }
                 done_sender.send(()).expect("the test waits");
             });
@@ -29,6 +29,6 @@ fn producers_on_a_shard_share_one_write_per_round() {
     let writes = client.stats_blocking().expect("it is open").shards[0].counts.writes;
     // Ideally, each write carries one append of every producer. If the producers split into two
     // groups that take turns, there would be twice as many writes.
-    assert!(writes < ROUNDS * 3 / 2, "{writes} writes in {ROUNDS} rounds");
+    assert!(writes < APPENDS_PER_PRODUCER * 3 / 2, "{writes} writes in {APPENDS_PER_PRODUCER} rounds");
     engine.close_blocking().expect("nothing failed");
 }

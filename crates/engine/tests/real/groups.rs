@@ -13,7 +13,7 @@ use corelog::error::{Unavailable, storage};
 use corelog::{Ack, Client, Engine, Limits, PartitionId, Poll, Records, TopicConfig};
 use corelog_testkit::wait::until;
 
-use crate::support::{P, batch, builder, fresh_dir, open_with_topic, reopen_clean, small_limits};
+use crate::support::{PARTITION, tagged_batch, builder, fresh_dir, open_with_topic, reopen_clean, small_limits};
 
 const GROUP: GroupId = GroupId::new(0, 0, 0);
 const MEMBER_A: Member = Member { group: GROUP, client: ClientId(0xA) };
@@ -29,11 +29,11 @@ fn open_with_group(name: &str, shards: usize, partitions: u32) -> (Engine, Clien
 }
 
 fn append(client: &Client, partition: u32, messages: u32) {
-    let bytes = batch(u64::from(partition), messages, 10);
+    let bytes = tagged_batch(u64::from(partition), messages, 10);
     client.append_blocking(GROUP.partition(partition), bytes, Ack::Written).expect("it fits");
 }
 
-fn next_poll_for_group() -> Poll {
+fn poll_from_group_offset() -> Poll {
     Poll::next(GROUP.consumer())
 }
 
@@ -43,7 +43,7 @@ fn poll_offsets(
     member: Member,
     partition: u32,
 ) -> Result<Vec<u64>, GroupPollError> {
-    client.poll_as(member, partition, next_poll_for_group()).wait().map(|records| offsets(&records))
+    client.poll_as(member, partition, poll_from_group_offset()).wait().map(|records| offsets(&records))
 }
 
 fn offsets(records: &Records) -> Vec<u64> {
@@ -71,24 +71,24 @@ fn assert_offset_refused(result: Result<(), GroupOffsetError>, want: GroupError)
 }
 
 /// The state that the members in [`each_message_goes_to_exactly_one_member`] share.
-struct SharedProgress {
+struct SharedConsumerState {
     auto_commit: bool,
-    remaining: AtomicI64,
+    unconsumed_messages: AtomicI64,
     /// The members that have yet to join, in reverse order, as `(threshold, member)`. Each joins
     /// when `unconsumed_messages` falls to its threshold.
-    joining: Mutex<Vec<(i64, Member)>>,
+    pending_joins_by_threshold: Mutex<Vec<(i64, Member)>>,
 }
 
 /// Polls each partition assigned to `me` once, and returns the partition and offset of each
 /// message.
-fn consume_once(client: &Client, me: Member, progress: &SharedProgress) -> Vec<(u32, u64)> {
+fn consume_assigned_partitions_once(client: &Client, me: Member, progress: &SharedConsumerState) -> Vec<(u32, u64)> {
     let mut got = Vec::new();
     let partitions = match client.groups().sync(me) {
         Err(GroupError::NotMember(_)) => Vec::new(),
         assigned => assigned.expect("the group exists").partitions,
     };
     for partition in partitions {
-        let poll = next_poll_for_group().max_messages(7);
+        let poll = poll_from_group_offset().max_messages(7);
         let poll = if progress.auto_commit { poll.auto_commit(GROUP.consumer()) } else { poll };
         let offsets = match client.poll_as(me, partition, poll).wait() {
             Ok(records) => offsets(&records),
@@ -100,23 +100,23 @@ fn consume_once(client: &Client, me: Member, progress: &SharedProgress) -> Vec<(
         let Some(last) = offsets.last() else { continue };
         got.extend(offsets.iter().map(|offset| (partition, *offset)));
         // Let the next member join between this poll and the storing of its offset.
-        let is_due = |(at, _): &mut (i64, Member)| progress.remaining.load(Ordering::SeqCst) <= *at;
-        if let Some((_, member)) = progress.joining.lock().expect("no panic").pop_if(is_due) {
+        let is_due = |(at, _): &mut (i64, Member)| progress.unconsumed_messages.load(Ordering::SeqCst) <= *at;
+        if let Some((_, member)) = progress.pending_joins_by_threshold.lock().expect("no panic").pop_if(is_due) {
             client.groups().join(member).expect("there is room");
         }
         if !progress.auto_commit {
             client.store_offset_as(me, partition, *last, Ack::Appended).wait().expect("mine");
         }
-        progress.remaining.fetch_sub(offsets.len() as i64, Ordering::SeqCst);
+        progress.unconsumed_messages.fetch_sub(offsets.len() as i64, Ordering::SeqCst);
     }
     got
 }
 
 /// Consumes until the group has consumed all messages, and returns the messages that `me` received.
-fn consume(client: &Client, me: Member, progress: &SharedProgress) -> Vec<(u32, u64)> {
-    let (mut got, left) = (Vec::new(), || progress.remaining.load(Ordering::SeqCst));
+fn consume_until_group_is_done(client: &Client, me: Member, progress: &SharedConsumerState) -> Vec<(u32, u64)> {
+    let (mut got, left) = (Vec::new(), || progress.unconsumed_messages.load(Ordering::SeqCst));
     while left() > 0 {
-        let poll = || (consume_once(client, me, progress), left());
+        let poll = || (consume_assigned_partitions_once(client, me, progress), left());
         got.extend(
             until("messages, or the end", poll, |(new, left)| !new.is_empty() || *left <= 0).0,
         );
@@ -133,17 +133,17 @@ fn each_message_goes_to_exactly_one_member() {
         let member = |number| Member { group: GROUP, client: ClientId(u128::from(number)) };
         let joining =
             (1..members).rev().map(|number| (total - 150 * number as i64, member(number)));
-        let progress = SharedProgress {
+        let progress = SharedConsumerState {
             auto_commit,
-            remaining: total.into(),
-            joining: Mutex::new(joining.collect()),
+            unconsumed_messages: total.into(),
+            pending_joins_by_threshold: Mutex::new(joining.collect()),
         };
         client.groups().join(member(0)).expect("there is room");
         let got: Vec<Vec<_>> = thread::scope(|scope| {
             let (client, progress) = (&client, &progress);
             let members: Vec<_> = (0..members)
                 .map(member)
-                .map(|me| scope.spawn(move || consume(client, me, progress)))
+                .map(|me| scope.spawn(move || consume_until_group_is_done(client, me, progress)))
                 .collect();
             for round in 0..100 {
                 // Append the last messages only when every member has its share of the partitions.
@@ -220,8 +220,8 @@ fn requests_of_non_members_and_non_owners_are_refused_with_the_reason() {
     append(&client, 1, 1);
     assert_eq!(poll_offsets(&client, MEMBER_B, 1).expect("it is B's"), [3]);
 
-    let missing = PartitionId { partition: 2, ..P };
-    match client.poll_as(MEMBER_A, 2, next_poll_for_group()).wait() {
+    let missing = PartitionId { partition: 2, ..PARTITION };
+    match client.poll_as(MEMBER_A, 2, poll_from_group_offset()).wait() {
         Err(GroupPollError::Poll(PollError::UnknownPartition(id))) => assert_eq!(id, missing),
         other => panic!("{other:?}"),
     }
@@ -242,7 +242,7 @@ fn uncommitted_messages_of_a_disconnected_member_are_redelivered() {
     (0..2).for_each(|partition| append(&client, partition, 4));
     let groups = client.groups();
     groups.join(MEMBER_A).expect("there is room");
-    let poll = next_poll_for_group().max_messages(2);
+    let poll = poll_from_group_offset().max_messages(2);
     for expected in [0, 2] {
         let records = client.poll_as(MEMBER_A, 1, poll).wait().expect("it is A's");
         assert_eq!(records.first_offset(), Some(expected));
@@ -304,7 +304,7 @@ fn a_long_poll_is_refused_after_its_partition_is_reassigned() {
     let joined = |member| groups.join(member).expect("there is room").partitions;
     assert_eq!(joined(MEMBER_B), [0, 1]);
     assert_eq!(joined(MEMBER_A), [1]);
-    let long = next_poll_for_group().max_wait(Duration::from_secs(3_600));
+    let long = poll_from_group_offset().max_wait(Duration::from_secs(3_600));
     let waits = client.poll_as(MEMBER_A, 1, long);
     let stores = client.poll_as(MEMBER_A, 1, long.auto_commit(GROUP.consumer()));
     // When B leaves, partition 0 moves from B to A, and partition 1 from A to C.
@@ -418,8 +418,8 @@ fn a_deleted_group_is_gone_with_its_members_and_offsets() {
     catalog.delete_group(0, 0, "readers").wait().expect("it is there");
     assert_eq!(groups.sync(MEMBER_A), Err(GroupError::Unknown(GROUP)));
     assert_eq!(groups.of(MEMBER_A.client), []);
-    assert_eq!(client.offset(P, GROUP.consumer()).wait().expect("it is known"), None);
-    let error = client.store_offset(P, GROUP.consumer(), 1, Ack::Appended).wait().unwrap_err();
+    assert_eq!(client.offset(PARTITION, GROUP.consumer()).wait().expect("it is known"), None);
+    let error = client.store_offset(PARTITION, GROUP.consumer(), 1, Ack::Appended).wait().unwrap_err();
     let OffsetError::Storage(storage::OffsetError::GroupIsGone { id: 0 }) = error else {
         panic!("{error}")
     };
@@ -452,7 +452,7 @@ fn group_membership_is_also_checked_for_code_on_a_shard() {
         let mine = groups.join(MEMBER_A).expect("there is room").partitions;
         for partition in mine {
             let records = shard
-                .poll_as(&groups, MEMBER_A, partition, next_poll_for_group())
+                .poll_as(&groups, MEMBER_A, partition, poll_from_group_offset())
                 .await
                 .expect("it is A's");
             let last = records.next_offset() - 1;
@@ -460,7 +460,7 @@ fn group_membership_is_also_checked_for_code_on_a_shard() {
             stored.await.expect("it is A's");
             polled_lengths.push(
                 shard
-                    .poll_as(&groups, MEMBER_A, partition, next_poll_for_group())
+                    .poll_as(&groups, MEMBER_A, partition, poll_from_group_offset())
                     .await
                     .expect("A's")
                     .len(),
@@ -468,7 +468,7 @@ fn group_membership_is_also_checked_for_code_on_a_shard() {
         }
         let deleted = shard.delete_offset_as(&groups, MEMBER_A, 0, Ack::Durable);
         deleted.await.expect("it is A's");
-        let refused = shard.poll_as(&groups, MEMBER_B, 0, next_poll_for_group()).await;
+        let refused = shard.poll_as(&groups, MEMBER_B, 0, poll_from_group_offset()).await;
         assert_poll_refused(refused, GroupError::NotMember(MEMBER_B));
         polled_lengths
     });
@@ -482,6 +482,6 @@ fn group_membership_is_also_checked_for_code_on_a_shard() {
     });
     let polled_lengths = result.recv().expect("it is sent").expect("it ran");
     assert_eq!(polled_lengths, [0, 0]);
-    assert_eq!(client.offset(P, GROUP.consumer()).wait().expect("it is known"), None);
+    assert_eq!(client.offset(PARTITION, GROUP.consumer()).wait().expect("it is known"), None);
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -6,18 +6,18 @@ use std::path::Path;
 use corelog::{Ack, Poll, TopicConfig};
 
 use crate::support::{
-    P, batch, file_names, fresh_dir, open_with_topic, partition_dir, poll_all, reopen_clean,
+    PARTITION, tagged_batch, file_names, fresh_dir, open_with_topic, partition_dir, poll_all, reopen_clean,
 };
 
 /// A partition directory that the Iggy server wrote: 1,548 messages in 20 batches.
-const REFERENCE_PARTITION_DIR: &str = "../format/tests/vectors/iggy-0.11/partition-0";
+const IGGY_PARTITION_DIR: &str = "../format/tests/vectors/iggy-0.11/partition-0";
 const LOG_FILE: &str = "00000000000000000000.log";
 
 #[test]
-fn a_reference_server_segment_is_adopted_unchanged_and_accepts_appends() {
+fn a_segment_written_by_iggy_is_served_unchanged_and_accepts_appends() {
     let dir = fresh_dir("adopted");
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(REFERENCE_PARTITION_DIR);
-    let target = partition_dir(&dir, P);
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(IGGY_PARTITION_DIR);
+    let target = partition_dir(&dir, PARTITION);
     fs::create_dir_all(&target).expect("the target is writable");
     for name in file_names(&source, "") {
         fs::copy(source.join(&name), target.join(&name)).expect("it can be copied");
@@ -25,20 +25,20 @@ fn a_reference_server_segment_is_adopted_unchanged_and_accepts_appends() {
     let written = fs::read(source.join(LOG_FILE)).expect("the vector is there");
 
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    let marks = client.watermarks_blocking(P).expect("it is open");
+    let marks = client.watermarks_blocking(PARTITION).expect("it is open");
     assert_eq!((marks.start(), marks.durable(), marks.appended()), (0, 1_548, 1_548));
-    assert_eq!(poll_all(&client, P, 0, 50_000).concat(), written, "as the server wrote it");
-    let last = client.poll_blocking(P, Poll::last(1)).expect("nothing is damaged");
+    assert_eq!(poll_all(&client, PARTITION, 0, 50_000).concat(), written, "as the server wrote it");
+    let last = client.poll_blocking(PARTITION, Poll::last(1)).expect("nothing is damaged");
     assert_eq!((last.first_offset(), last.next_offset()), (Some(1_547), 1_548));
     let before = last.batches().next().expect("one").expect("a header").header().base_timestamp;
 
-    let appended = client.append_blocking(P, batch(1, 2, 100), Ack::Durable).expect("it fits");
+    let appended = client.append_blocking(PARTITION, tagged_batch(1, 2, 100), Ack::Durable).expect("it fits");
     assert_eq!(appended.base_offset, 1_548);
     assert!(appended.base_timestamp > before);
     engine.close_blocking().expect("nothing is wrong");
 
     let (engine, client) = reopen_clean(&dir, 2);
-    let stored = poll_all(&client, P, 0, 1 << 20).concat();
+    let stored = poll_all(&client, PARTITION, 0, 1 << 20).concat();
     assert_eq!(stored[..written.len()], written, "still as the server wrote it");
     engine.close_blocking().expect("nothing is wrong");
     assert_eq!(

@@ -18,12 +18,12 @@ use crate::support::*;
 
 /// Returns a crash image with two shards and four partitions. Each partition has three batches that
 /// are only in a journal.
-fn crashed_dir(name: &str) -> (PathBuf, Ledger) {
-    let (dir, mut ledger) = (fresh_dir(name).join("data"), Ledger::default());
+fn crash_image_with_journaled_batches(name: &str) -> (PathBuf, AckedBatches) {
+    let (dir, mut ledger) = (fresh_dir(name).join("data"), AckedBatches::default());
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 2), 4);
-    ledger.append(&client, &first_partitions(4), 3, 100);
-    assert_eq!(journal_total(&client, |stats| stats.batches), 12);
-    (crash_image(&client, &dir, "crashed"), ledger)
+    ledger.append_and_record(&client, &first_partitions(4), 3, 100);
+    assert_eq!(sum_journal_statistic(&client, |stats| stats.batches), 12);
+    (copy_as_crash_image(&client, &dir, "crashed"), ledger)
 }
 
 fn journal_files(dir: &Path) -> Vec<String> {
@@ -31,7 +31,7 @@ fn journal_files(dir: &Path) -> Vec<String> {
 }
 
 /// Asserts that releases without journal support could read everything in the closed directory.
-fn assert_readable_without_journal(dir: &Path, ledger: &Ledger) {
+fn assert_readable_without_journal(dir: &Path, ledger: &AckedBatches) {
     assert_eq!((catalog_version(dir), dir.join("journal").exists()), (3, false));
     for (id, sent) in &ledger.0 {
         let segment = partition_dir(dir, *id).join(format!("{:020}.log", 0));
@@ -44,11 +44,11 @@ fn assert_readable_without_journal(dir: &Path, ledger: &Ledger) {
 
 #[test]
 fn a_disabled_journal_adds_no_file_and_keeps_the_catalog_version() {
-    let (dir, mut ledger) = (fresh_dir("journal_off").join("data"), Ledger::default());
+    let (dir, mut ledger) = (fresh_dir("journal_off").join("data"), AckedBatches::default());
     let builder = builder(&dir, 2).journal_bytes(JOURNAL_BYTES).journal_above(0);
     let (engine, client) = open_with_partitions(builder, 3);
     assert!(partition_dir(&dir, nth_partition(2)).join("manifest").exists());
-    ledger.append(&client, &first_partitions(2), 2, 100);
+    ledger.append_and_record(&client, &first_partitions(2), 2, 100);
     let shards = client.stats_blocking().unwrap().shards;
     assert!(shards.iter().all(|shard| shard.journal.is_none() && shard.deferred == 0));
     let known = ["LOCK", "catalog.redb", "catalog.reserve", "streams", "trash"];
@@ -60,16 +60,16 @@ fn a_disabled_journal_adds_no_file_and_keeps_the_catalog_version() {
 
 #[test]
 fn toggling_the_journal_after_a_clean_close_loses_nothing() {
-    let (dir, mut ledger) = (fresh_dir("journal_toggle").join("data"), Ledger::default());
+    let (dir, mut ledger) = (fresh_dir("journal_toggle").join("data"), AckedBatches::default());
     let (engine, client) = open_with_partitions(builder(&dir, 2), 4);
-    ledger.append(&client, &first_partitions(4), 2, 100);
+    ledger.append_and_record(&client, &first_partitions(4), 2, 100);
     engine.close_blocking().unwrap();
     for is_on in [true, true, false, true, false] {
         let (engine, client) =
-            open(journaled_builder(&dir, 2).journal(is_on).strict_directories(true));
+            open_engine(journaled_builder(&dir, 2).journal(is_on).strict_directories(true));
         assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
-        ledger.append(&client, &first_partitions(4), 2, 100);
-        assert_eq!(journal_total(&client, |stats| stats.batches), if is_on { 8 } else { 0 });
+        ledger.append_and_record(&client, &first_partitions(4), 2, 100);
+        assert_eq!(sum_journal_statistic(&client, |stats| stats.batches), if is_on { 8 } else { 0 });
         ledger.assert_stored(&client);
         engine.close_blocking().unwrap();
         match is_on {
@@ -81,60 +81,60 @@ fn toggling_the_journal_after_a_clean_close_loses_nothing() {
 
 #[test]
 fn enabling_the_journal_after_a_crash_loses_nothing() {
-    let (dir, mut ledger) = (fresh_dir("journal_enable").join("data"), Ledger::default());
+    let (dir, mut ledger) = (fresh_dir("journal_enable").join("data"), AckedBatches::default());
     let (_engine, client) = open_with_partitions(builder(&dir, 2), 4);
-    ledger.append(&client, &first_partitions(4), 2, 100);
-    let dir = crash_image(&client, &dir, "plain");
-    let (_engine, client) = open(journaled_builder(&dir, 2));
-    ledger.append(&client, &first_partitions(4), 2, 100);
-    let (engine, client) = open(journaled_builder(&crash_image(&client, &dir, "journaled"), 2));
+    ledger.append_and_record(&client, &first_partitions(4), 2, 100);
+    let dir = copy_as_crash_image(&client, &dir, "plain");
+    let (_engine, client) = open_engine(journaled_builder(&dir, 2));
+    ledger.append_and_record(&client, &first_partitions(4), 2, 100);
+    let (engine, client) = open_engine(journaled_builder(&copy_as_crash_image(&client, &dir, "journaled"), 2));
     assert_eq!(replayed_batches(&engine), 8);
     ledger.assert_stored(&client);
 }
 
 #[test]
-fn disabling_the_journal_after_a_crash_replays_it_and_restores_catalog_version_3() {
-    let (dir, mut ledger) = crashed_dir("journal_disable");
+fn disabling_the_journal_after_a_crash_replays_it_and_downgrades_the_catalog_format() {
+    let (dir, mut ledger) = crash_image_with_journaled_batches("journal_disable");
     assert_eq!(catalog_version(&dir), 4);
-    let (engine, client) = open(builder(&dir, 2).strict_directories(true));
+    let (engine, client) = open_engine(builder(&dir, 2).strict_directories(true));
     assert_eq!((replayed_batches(&engine), dir.join("journal").exists()), (12, false));
-    ledger.append(&client, &first_partitions(4), 1, 100);
+    ledger.append_and_record(&client, &first_partitions(4), 1, 100);
     engine.close_blocking().unwrap();
     assert_readable_without_journal(&dir, &ledger);
 }
 
 #[test]
 fn replay_survives_changes_of_the_shard_count_and_journal_size() {
-    let (mut dir, mut ledger) = crashed_dir("journal_shards");
+    let (mut dir, mut ledger) = crash_image_with_journaled_batches("journal_shards");
     let mut pending = 12;
     // The second iteration journals more bytes than the third iteration's journal can hold, and
     // replay must cope with that. Its batch length is chosen so that three batches stay below 64
     // KiB, because a burst of that size would bypass the journal.
     for (shards, bytes, len) in [(3, 1 << 20, 100), (1, 4 << 20, 21_500), (2, 256 << 10, 100)] {
-        let (engine, client) = open(journaled_builder(&dir, shards).journal_bytes(bytes + 100));
+        let (engine, client) = open_engine(journaled_builder(&dir, shards).journal_bytes(bytes + 100));
         assert_eq!((replayed_batches(&engine), journal_files(&dir).len()), (pending, shards));
         let len_on_disk = fs::metadata(dir.join("journal/0.journal")).unwrap().len();
         assert_eq!(len_on_disk, JOURNAL_RING_AT + bytes as u64);
-        ledger.append(&client, &first_partitions(4), 3, len);
+        ledger.append_and_record(&client, &first_partitions(4), 3, len);
         ledger.assert_stored(&client);
-        pending = journal_total(&client, |stats| stats.batches);
+        pending = sum_journal_statistic(&client, |stats| stats.batches);
         assert_eq!(pending, 12);
-        dir = crash_image(&client, &dir, &format!("{shards}-shards"));
+        dir = copy_as_crash_image(&client, &dir, &format!("{shards}-shards"));
     }
-    let (_engine, client) = open(builder(&dir, 1));
+    let (_engine, client) = open_engine(builder(&dir, 1));
     ledger.assert_stored(&client);
 }
 
 #[test]
 fn a_journal_that_wraps_several_times_loses_nothing_and_drains_on_close() {
-    let (dir, mut ledger) = (fresh_dir("journal_laps").join("data"), Ledger::default());
+    let (dir, mut ledger) = (fresh_dir("journal_laps").join("data"), AckedBatches::default());
     let (engine, client) =
         open_with_partitions(journaled_builder(&dir, 1).journal_bytes(256 << 10), 16);
-    while journal_total(&client, |stats| stats.bytes_written / stats.capacity_bytes) < 5 {
-        ledger.append(&client, &first_partitions(16), 1, 2_000);
-        assert!(ledger.0[&P].len() < 200, "the journal is not used");
+    while sum_journal_statistic(&client, |stats| stats.bytes_written / stats.capacity_bytes) < 5 {
+        ledger.append_and_record(&client, &first_partitions(16), 1, 2_000);
+        assert!(ledger.0[&PARTITION].len() < 200, "the journal is not used");
     }
-    assert!(journal_total(&client, |stats| stats.drains) >= 16);
+    assert!(sum_journal_statistic(&client, |stats| stats.drains) >= 16);
     ledger.assert_stored(&client);
     engine.close_blocking().unwrap();
     reopen_clean(&dir, 1).0.close_blocking().unwrap();
@@ -148,7 +148,7 @@ fn partitions_by_shard() -> (Vec<PartitionId>, Vec<PartitionId>) {
 
 fn assert_read_only(client: &Client, ids: &[PartitionId]) {
     for id in ids {
-        let error = client.append_blocking(*id, batch(0, 1, 1), Ack::Durable).unwrap_err();
+        let error = client.append_blocking(*id, tagged_batch(0, 1, 1), Ack::Durable).unwrap_err();
         assert!(
             matches!(error, AppendError::Storage(storage::AppendError::Poisoned(_))),
             "{error}"
@@ -162,53 +162,53 @@ fn assert_read_only(client: &Client, ids: &[PartitionId]) {
 #[test]
 fn a_missing_journal_makes_its_partitions_read_only_until_the_loss_is_accepted() {
     let ((dir, mut ledger), (victims, others)) =
-        (crashed_dir("journal_missing"), partitions_by_shard());
+        (crash_image_with_journaled_batches("journal_missing"), partitions_by_shard());
     fs::remove_file(dir.join("journal/0.journal")).unwrap();
     ledger.0.retain(|id, _| others.contains(id));
     for (shards, is_on) in [(2, true), (3, true), (1, false)] {
-        let (engine, client) = open(journaled_builder(&dir, shards).journal(is_on));
+        let (engine, client) = open_engine(journaled_builder(&dir, shards).journal(is_on));
         let damaged = engine.opened().not_clean.iter().filter_map(|(id, report)| {
             report.as_ref().unwrap().damage.contains(&OpenDamage::Journal).then_some(*id)
         });
         assert_eq!(damaged.collect::<Vec<_>>(), victims);
         assert_read_only(&client, &victims);
-        ledger.append(&client, &others, 1, 100);
+        ledger.append_and_record(&client, &others, 1, 100);
         ledger.assert_stored(&client);
     }
     fs::create_dir(dir.join("journal/accept-loss")).unwrap();
-    let (_engine, client) = open(journaled_builder(&dir, 2));
+    let (_engine, client) = open_engine(journaled_builder(&dir, 2));
     assert_eq!(journal_files(&dir), ["0.journal", "1.journal"], "the marker is used up");
-    ledger.append(&client, &first_partitions(4), 1, 100);
-    assert_eq!(journal_total(&client, |stats| stats.batches), 4);
+    ledger.append_and_record(&client, &first_partitions(4), 1, 100);
+    assert_eq!(sum_journal_statistic(&client, |stats| stats.batches), 4);
     ledger.assert_stored(&client);
 }
 
 #[test]
-fn the_loss_of_a_journal_can_be_accepted_in_advance() {
-    let ((dir, mut ledger), (_, others)) = (crashed_dir("journal_accepted"), partitions_by_shard());
+fn with_accept_journal_loss_set_partitions_stay_writable_if_a_journal_is_missing() {
+    let ((dir, mut ledger), (_, others)) = (crash_image_with_journaled_batches("journal_accepted"), partitions_by_shard());
     fs::remove_file(dir.join("journal/0.journal")).unwrap();
     ledger.0.retain(|id, _| others.contains(id));
-    let (_engine, client) = open(journaled_builder(&dir, 2).accept_journal_loss(true));
-    ledger.append(&client, &first_partitions(4), 1, 100);
+    let (_engine, client) = open_engine(journaled_builder(&dir, 2).accept_journal_loss(true));
+    ledger.append_and_record(&client, &first_partitions(4), 1, 100);
     ledger.assert_stored(&client);
 }
 
 #[test]
 fn a_missing_journal_that_is_put_back_loses_nothing() {
-    let (dir, mut ledger) = crashed_dir("journal_put_back");
+    let (dir, mut ledger) = crash_image_with_journaled_batches("journal_put_back");
     fs::rename(dir.join("journal"), dir.with_file_name("away")).unwrap();
-    let (engine, client) = open(journaled_builder(&dir, 2));
+    let (engine, client) = open_engine(journaled_builder(&dir, 2));
     assert_read_only(&client, &partitions_by_shard().0);
     drop(engine);
     fs::rename(dir.with_file_name("away"), dir.join("journal")).unwrap();
-    let (_engine, client) = open(journaled_builder(&dir, 2));
-    ledger.append(&client, &first_partitions(4), 1, 100);
+    let (_engine, client) = open_engine(journaled_builder(&dir, 2));
+    ledger.append_and_record(&client, &first_partitions(4), 1, 100);
     ledger.assert_stored(&client);
 }
 
-/// As [`crashed_dir`], but the journals are moved to `away`, next to the data directory.
-fn crashed_dir_without_journals(name: &str) -> (PathBuf, Ledger) {
-    let (dir, lost) = crashed_dir(name);
+/// As [`crash_image_with_journaled_batches`], but the journals are moved to `away`, next to the data directory.
+fn crash_image_without_journals(name: &str) -> (PathBuf, AckedBatches) {
+    let (dir, lost) = crash_image_with_journaled_batches(name);
     fs::rename(dir.join("journal"), dir.with_file_name("away")).unwrap();
     (dir, lost)
 }
@@ -221,19 +221,19 @@ fn restore_journals(dir: &Path, names: &[&str]) {
 }
 
 #[test]
-fn a_journal_accepted_as_lost_is_replayed_only_where_no_offset_was_reused() {
+fn a_lost_journal_that_reappears_is_replayed_only_into_partitions_without_new_appends() {
     for (shards, has_forks) in [(2, true), (1, true), (2, false)] {
         let (dir, lost) =
-            crashed_dir_without_journals(&format!("journal_returns_{shards}_{has_forks}"));
-        let (engine, client) = open(journaled_builder(&dir, shards).accept_journal_loss(true));
-        let mut ledger = Ledger([(P, lost.0[&P].clone())].into());
+            crash_image_without_journals(&format!("journal_returns_{shards}_{has_forks}"));
+        let (engine, client) = open_engine(journaled_builder(&dir, shards).accept_journal_loss(true));
+        let mut ledger = AckedBatches([(PARTITION, lost.0[&PARTITION].clone())].into());
         let reused = [
             (nth_partition(1), 1),
             (nth_partition(2), 3),
             (nth_partition(3), if has_forks { 5 } else { 2 }),
         ];
         for (id, batches) in reused {
-            ledger.append(&client, &[id], batches, 100);
+            ledger.append_and_record(&client, &[id], batches, 100);
         }
         engine.close_blocking().unwrap();
         // Optionally remove the `.fork` files, which record where offsets were reused. A restored
@@ -244,11 +244,11 @@ fn a_journal_accepted_as_lost_is_replayed_only_where_no_offset_was_reused() {
             fs::remove_file(path.join(&file_names(&path, ".fork")[0])).unwrap();
         }
         restore_journals(&dir, &["0.journal", "1.journal"]);
-        let (engine, client) = open(journaled_builder(&dir, shards));
-        ledger.append(&client, &first_partitions(4), 1, 100);
+        let (engine, client) = open_engine(journaled_builder(&dir, shards));
+        ledger.append_and_record(&client, &first_partitions(4), 1, 100);
         ledger.assert_stored(&client);
         assert_eq!(
-            (replayed_batches(&engine), journal_total(&client, |stats| stats.batches)),
+            (replayed_batches(&engine), sum_journal_statistic(&client, |stats| stats.batches)),
             (3, 4)
         );
         for (id, _) in reused {
@@ -262,16 +262,16 @@ fn a_journal_accepted_as_lost_is_replayed_only_where_no_offset_was_reused() {
 }
 
 #[test]
-fn a_journal_accepted_as_lost_does_not_extend_a_sealed_or_trimmed_segment() {
+fn a_lost_journal_that_reappears_is_not_replayed_into_a_sealed_or_trimmed_segment() {
     for is_trimmed in [false, true] {
         let (dir, _) =
-            crashed_dir_without_journals(&format!("journal_returns_sealed_{is_trimmed}"));
-        let (engine, client) = open(journaled_builder(&dir, 2).accept_journal_loss(true));
-        Ledger::default().append(&client, &[P], 1, 100);
+            crash_image_without_journals(&format!("journal_returns_sealed_{is_trimmed}"));
+        let (engine, client) = open_engine(journaled_builder(&dir, 2).accept_journal_loss(true));
+        AckedBatches::default().append_and_record(&client, &[PARTITION], 1, 100);
         engine.close_blocking().unwrap();
         // Simulate sealing by age, which leaves an empty active segment. Retention may then delete
         // the sealed segment.
-        let path = partition_dir(&dir, P).join("manifest");
+        let path = partition_dir(&dir, PARTITION).join("manifest");
         let slots = fs::read(&path).unwrap();
         let (mut manifest, _) =
             Manifest::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..]).unwrap().unwrap();
@@ -280,10 +280,10 @@ fn a_journal_accepted_as_lost_does_not_extend_a_sealed_or_trimmed_segment() {
         fs::write(&path, manifest.encode().repeat(2)).unwrap();
         fs::write(path.with_file_name(segment_file_name(1)), []).unwrap();
         restore_journals(&dir, &["0.journal", "1.journal"]);
-        let (_engine, client) = open(journaled_builder(&dir, 2));
-        let bounds = client.log(P).bounds().wait().unwrap();
+        let (_engine, client) = open_engine(journaled_builder(&dir, 2));
+        let bounds = client.log(PARTITION).bounds().wait().unwrap();
         assert_eq!((bounds.start, bounds.end), (is_trimmed.into(), 1));
-        assert_eq!(file_names(&partition_dir(&dir, P).join("quarantine"), "").len(), 1);
+        assert_eq!(file_names(&partition_dir(&dir, PARTITION).join("quarantine"), "").len(), 1);
     }
 }
 
@@ -291,13 +291,13 @@ fn a_journal_accepted_as_lost_does_not_extend_a_sealed_or_trimmed_segment() {
 fn the_older_of_two_journals_for_one_partition_is_quarantined() {
     for (old, current) in [("0.journal", "1.journal"), ("1.journal", "0.journal")] {
         let ((dir, _), mut ledger) =
-            (crashed_dir_without_journals(&format!("journal_two_{old}")), Ledger::default());
-        let (_engine, client) = open(journaled_builder(&dir, 1).accept_journal_loss(true));
-        ledger.append(&client, &first_partitions(4), 1, 100);
-        let dir = crash_image(&client, &dir, "crashed-again");
+            (crash_image_without_journals(&format!("journal_two_{old}")), AckedBatches::default());
+        let (_engine, client) = open_engine(journaled_builder(&dir, 1).accept_journal_loss(true));
+        ledger.append_and_record(&client, &first_partitions(4), 1, 100);
+        let dir = copy_as_crash_image(&client, &dir, "crashed-again");
         fs::rename(dir.join("journal/0.journal"), dir.join("journal").join(current)).unwrap();
         restore_journals(&dir, &[old]);
-        let (_engine, client) = open(journaled_builder(&dir, 1));
+        let (_engine, client) = open_engine(journaled_builder(&dir, 1));
         ledger.assert_stored(&client);
         let kept = file_names(&dir.join("journal/quarantine"), "");
         assert!(kept.len() == 1 && kept[0].starts_with(old), "{kept:?}");
@@ -306,13 +306,13 @@ fn the_older_of_two_journals_for_one_partition_is_quarantined() {
 
 #[test]
 fn a_damaged_journal_batch_is_reported_as_corrupt_and_the_journal_is_quarantined() {
-    let ((dir, mut ledger), victim) = (crashed_dir("journal_rot"), partitions_by_shard().0[0]);
+    let ((dir, mut ledger), victim) = (crash_image_with_journaled_batches("journal_rot"), partitions_by_shard().0[0]);
     let (path, sent) = (dir.join("journal/0.journal"), ledger.0.remove(&victim).unwrap());
     let (mut bytes, frames) = (fs::read(&path).unwrap(), &sent[1].bytes[BATCH_HEADER_LEN..]);
     let at = bytes.windows(frames.len()).position(|found| found == frames).unwrap();
     bytes[at + frames.len() - 1] ^= 1;
     fs::write(&path, &bytes).unwrap();
-    let (_engine, client) = open(journaled_builder(&dir, 2));
+    let (_engine, client) = open_engine(journaled_builder(&dir, 2));
     let error = client.poll_blocking(victim, Poll::offset(1)).map(drop).unwrap_err();
     let PollError::Storage(storage::PollError::Corrupt { resume_offset, .. }) = error else {
         panic!("{error}");
@@ -320,7 +320,7 @@ fn a_damaged_journal_batch_is_reported_as_corrupt_and_the_journal_is_quarantined
     assert_eq!(resume_offset, Some(2));
     assert_same_batches(victim, &sent[2..], &poll_all(&client, victim, 2, 1 << 20));
     assert_eq!(
-        client.append_blocking(victim, batch(0, 1, 1), Ack::Durable).unwrap().base_offset,
+        client.append_blocking(victim, tagged_batch(0, 1, 1), Ack::Durable).unwrap().base_offset,
         3
     );
     ledger.assert_stored(&client);
@@ -336,14 +336,14 @@ fn a_catalog_older_than_the_journal_is_refused_until_it_is_rebuilt() {
         open_with_partitions(journaled_builder(&dir, 1), 1).0.close_blocking().unwrap();
         let old = fs::read(dir.join("catalog.redb")).unwrap();
         let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 1);
-        let (mut ledger, newer) = (Ledger::default(), PartitionId::new(0, 1, 0));
-        ledger.append(&client, &[P, newer], 2, 100);
+        let (mut ledger, newer) = (AckedBatches::default(), PartitionId::new(0, 1, 0));
+        ledger.append_and_record(&client, &[PARTITION, newer], 2, 100);
         if is_deleted {
             client.catalog().delete_topic(0, 1).wait().unwrap();
-            until_trash_has(&dir, 0);
+            wait_for_trash_to_shrink_to(&dir, 0);
             ledger.0.remove(&newer);
         }
-        let dir = crash_image(&client, &dir, "crashed");
+        let dir = copy_as_crash_image(&client, &dir, "crashed");
         fs::write(dir.join("catalog.redb"), old).unwrap();
         let journal = fs::read(dir.join("journal/0.journal")).unwrap();
         for is_on in [true, false] {
@@ -353,7 +353,7 @@ fn a_catalog_older_than_the_journal_is_refused_until_it_is_rebuilt() {
         }
         assert!(fs::read(dir.join("journal/0.journal")).unwrap() == journal);
         rebuild_catalog(&dir, TopicConfig::default()).unwrap();
-        let (_engine, client) = open(journaled_builder(&dir, 1));
+        let (_engine, client) = open_engine(journaled_builder(&dir, 1));
         ledger.assert_stored(&client);
         // If the topic was deleted, the restored catalog has no record of that. Its missing
         // directory might just be unmounted, so the journal with its batches is kept in quarantine.
@@ -362,32 +362,32 @@ fn a_catalog_older_than_the_journal_is_refused_until_it_is_rebuilt() {
 }
 
 #[test]
-fn a_rebuilt_catalog_gets_the_journaled_batches() {
+fn journaled_batches_are_replayed_after_the_catalog_is_rebuilt() {
     for is_started_first in [false, true] {
-        let (dir, mut ledger) = crashed_dir(&format!("journal_rebuild_{is_started_first}"));
+        let (dir, mut ledger) = crash_image_with_journaled_batches(&format!("journal_rebuild_{is_started_first}"));
         fs::remove_file(dir.join("catalog.redb")).unwrap();
         if is_started_first {
             drop(journaled_builder(&dir, 2).open());
         }
         assert_eq!(rebuild_catalog(&dir, TopicConfig::default()).unwrap().topics.len(), 1);
-        let (engine, client) = open(journaled_builder(&dir, 2).strict_directories(true));
+        let (engine, client) = open_engine(journaled_builder(&dir, 2).strict_directories(true));
         assert_eq!(replayed_batches(&engine), 12, "started first: {is_started_first}");
-        ledger.append(&client, &first_partitions(4), 1, 100);
+        ledger.append_and_record(&client, &first_partitions(4), 1, 100);
         ledger.assert_stored(&client);
     }
 }
 
 #[test]
 fn a_backup_holds_journaled_batches_and_opens_without_a_journal() {
-    let (dir, mut ledger) = (fresh_dir("journal_backup").join("data"), Ledger::default());
+    let (dir, mut ledger) = (fresh_dir("journal_backup").join("data"), AckedBatches::default());
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 2), 5);
-    ledger.append(&client, &first_partitions(4), 3, 100);
-    assert_eq!(journal_total(&client, |stats| stats.backlog_partitions as u64), 4);
+    ledger.append_and_record(&client, &first_partitions(4), 3, 100);
+    assert_eq!(sum_journal_statistic(&client, |stats| stats.backlog_partitions as u64), 4);
     assert!(client.backup(dir.join("journal/backup")).wait().is_err());
     let report = client.backup(dir.with_file_name("backup")).wait().unwrap();
     let mut saved = ledger.clone();
     saved.0.insert(nth_partition(4), Vec::new());
-    ledger.append(&client, &first_partitions(5), 1, 100);
+    ledger.append_and_record(&client, &first_partitions(5), 1, 100);
     ledger.assert_stored(&client);
     assert_eq!(report.partitions, 5);
     assert_readable_without_journal(&report.path, &saved);
@@ -395,22 +395,22 @@ fn a_backup_holds_journaled_batches_and_opens_without_a_journal() {
 
 #[test]
 fn purged_and_deleted_backlogs_are_released_and_never_replayed() {
-    let (dir, mut ledger) = (fresh_dir("journal_purge").join("data"), Ledger::default());
+    let (dir, mut ledger) = (fresh_dir("journal_purge").join("data"), AckedBatches::default());
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 2);
     (0..2).for_each(|_| create_topic(&client, TopicConfig::default()));
     let (deleted, kept) = (PartitionId::new(0, 1, 0), PartitionId::new(0, 2, 0));
     // `kept` is appended to first and is not drained, so the journal cannot free the later records
     // of the partitions that are purged and deleted below.
-    ledger.append(&client, &[kept, nth_partition(0), nth_partition(1), deleted], 3, 100);
+    ledger.append_and_record(&client, &[kept, nth_partition(0), nth_partition(1), deleted], 3, 100);
     client.catalog().purge_topic(0, 0).wait().unwrap();
     client.catalog().delete_topic(0, 1).wait().unwrap();
-    assert_eq!(journal_total(&client, |stats| stats.backlog_partitions as u64), 1);
+    assert_eq!(sum_journal_statistic(&client, |stats| stats.backlog_partitions as u64), 1);
     ledger.0.remove(&deleted);
     ledger.0.extend(first_partitions(2).into_iter().map(|id| (id, Vec::new())));
-    ledger.append(&client, &[P], 1, 100);
-    until_trash_has(&dir, 0);
-    let dir = crash_image(&client, &dir, "crashed");
-    let (engine, client) = open(journaled_builder(&dir, 1).strict_directories(true));
+    ledger.append_and_record(&client, &[PARTITION], 1, 100);
+    wait_for_trash_to_shrink_to(&dir, 0);
+    let dir = copy_as_crash_image(&client, &dir, "crashed");
+    let (engine, client) = open_engine(journaled_builder(&dir, 1).strict_directories(true));
     assert_eq!((replayed_batches(&engine), engine.opened().partitions), (4, 3));
     assert!(!partition_dir(&dir, deleted).exists() && engine.opened().unlisted.is_empty());
     assert_eq!(journal_files(&dir), ["0.journal"]);
@@ -419,10 +419,10 @@ fn purged_and_deleted_backlogs_are_released_and_never_replayed() {
 
 #[test]
 fn a_replica_replays_the_journals_that_it_finds() {
-    let (dir, _) = crashed_dir("journal_replica");
-    let (_engine, client) = open(builder(&dir, 1).replica(true).open_lazily(true));
+    let (dir, _) = crash_image_with_journaled_batches("journal_replica");
+    let (_engine, client) = open_engine(builder(&dir, 1).replica(true).open_lazily(true));
     assert!(!dir.join("journal").exists());
-    assert_eq!(client.log(P).bounds().wait().unwrap().end, 3);
+    assert_eq!(client.log(PARTITION).bounds().wait().unwrap().end, 3);
 }
 
 #[test]
@@ -459,11 +459,11 @@ fn no_thread_or_descriptor_outlives_the_engine() {
         entries("/proc/self/task").filter_map(name).filter(is_meant).count()
     };
     open_with_partitions(journaled_builder(&dir, 2), 8).0.close_blocking().unwrap();
-    let mut ledger = Ledger::default();
+    let mut ledger = AckedBatches::default();
     for round in 0..6 {
         let (engine, client) =
-            open(journaled_builder(&dir, 2).journal(round < 4).open_lazily(round > 1));
-        ledger.append(&client, &first_partitions(round + 1), 1, 100);
+            open_engine(journaled_builder(&dir, 2).journal(round < 4).open_lazily(round > 1));
+        ledger.append_and_record(&client, &first_partitions(round + 1), 1, 100);
         assert!(files() > 0 && threads(false) > 0 && threads(true) > 0);
         match round % 2 {
             0 => engine.close_blocking().unwrap(),
@@ -475,6 +475,6 @@ fn no_thread_or_descriptor_outlives_the_engine() {
     // On a busy machine a glommio executor may miss its startup deadline. It is replaced, but its
     // two threads remain (see `leaks.rs`). This test starts 14 executors, and tolerates 4 abandoned
     // ones.
-    let abandoned = if chosen::runtime() == Runtime::Glommio { 2 * 4 } else { 0 };
+    let abandoned = if chosen::runtime_under_test() == Runtime::Glommio { 2 * 4 } else { 0 };
     until("the shards' threads end", || threads(true), |threads| *threads <= abandoned);
 }

@@ -9,7 +9,7 @@ use corelog::stats::JournalStats;
 use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, TopicConfig};
 use redb::{ReadableDatabase, TableDefinition};
 
-use crate::support::{P, SentBatch, assert_same_batches, batch, builder, create_topic, poll_all};
+use crate::support::{PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, create_topic, poll_all};
 
 pub(crate) const JOURNAL_BYTES: usize = 512 << 10;
 
@@ -18,7 +18,7 @@ pub(crate) fn journaled_builder(dir: &Path, shards: usize) -> EngineBuilder {
     builder(dir, shards).journal(true).journal_bytes(JOURNAL_BYTES).journal_above(0)
 }
 
-pub(crate) fn open(builder: EngineBuilder) -> (Engine, Client) {
+pub(crate) fn open_engine(builder: EngineBuilder) -> (Engine, Client) {
     let engine = builder.open().unwrap();
     let client = engine.client();
     (engine, client)
@@ -26,14 +26,14 @@ pub(crate) fn open(builder: EngineBuilder) -> (Engine, Client) {
 
 /// Opens the engine, and creates a topic with the given number of partitions.
 pub(crate) fn open_with_partitions(builder: EngineBuilder, partitions: u32) -> (Engine, Client) {
-    let (engine, client) = open(builder);
+    let (engine, client) = open_engine(builder);
     create_topic(&client, TopicConfig { partitions, ..TopicConfig::default() });
     (engine, client)
 }
 
 /// Returns the id of the given partition of the first topic.
 pub(crate) fn nth_partition(partition: u32) -> PartitionId {
-    PartitionId { partition, ..P }
+    PartitionId { partition, ..PARTITION }
 }
 
 pub(crate) fn first_partitions(count: u32) -> Vec<PartitionId> {
@@ -42,14 +42,14 @@ pub(crate) fn first_partitions(count: u32) -> Vec<PartitionId> {
 
 /// The batches that were acknowledged as durable.
 #[derive(Default, Clone)]
-pub(crate) struct Ledger(pub(crate) BTreeMap<PartitionId, Vec<SentBatch>>);
+pub(crate) struct AckedBatches(pub(crate) BTreeMap<PartitionId, Vec<SentBatch>>);
 
-impl Ledger {
+impl AckedBatches {
     /// Appends `rounds` batches of one message to each of `ids`.
-    pub(crate) fn append(&mut self, client: &Client, ids: &[PartitionId], rounds: u64, len: usize) {
+    pub(crate) fn append_and_record(&mut self, client: &Client, ids: &[PartitionId], rounds: u64, len: usize) {
         for _ in 0..rounds {
             let send = |id: &PartitionId| {
-                let bytes = batch(fastrand::u32(..).into(), 1, len);
+                let bytes = tagged_batch(fastrand::u32(..).into(), 1, len);
                 (*id, client.append(*id, bytes.clone(), Ack::Durable), bytes)
             };
             for (id, call, bytes) in ids.iter().map(send).collect::<Vec<_>>() {
@@ -69,7 +69,7 @@ impl Ledger {
 }
 
 /// Returns a journal statistic, summed over the shards.
-pub(crate) fn journal_total(client: &Client, statistic: impl Fn(JournalStats) -> u64) -> u64 {
+pub(crate) fn sum_journal_statistic(client: &Client, statistic: impl Fn(JournalStats) -> u64) -> u64 {
     client.totals_blocking().unwrap().shards.iter().filter_map(|s| s.journal).map(statistic).sum()
 }
 
@@ -80,12 +80,12 @@ pub(crate) fn replayed_batches(engine: &Engine) -> u64 {
 }
 
 /// Copies the directory of a running engine. The copy is what killing the process would leave.
-pub(crate) fn crash_image(client: &Client, dir: &Path, name: &str) -> PathBuf {
+pub(crate) fn copy_as_crash_image(client: &Client, dir: &Path, name: &str) -> PathBuf {
     // The stream is created only as a barrier: the reply shows that the catalog thread has finished
     // its earlier work.
     client.catalog().create_stream(&format!("before {name}")).wait().unwrap();
     let image = dir.with_file_name(name);
-    corelog_testkit::copy_at_one_moment(dir, &image);
+    corelog_testkit::copy_consistent_snapshot(dir, &image);
     image
 }
 

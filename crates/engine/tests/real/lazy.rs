@@ -21,7 +21,7 @@ fn partitions_with_directories(dir: &Path) -> Vec<u32> {
     (0..64).filter(|number| partition_dir(dir, nth_partition(*number)).exists()).collect()
 }
 
-fn deferred_count(client: &Client) -> usize {
+fn unopened_partition_count(client: &Client) -> usize {
     client.totals_blocking().unwrap().shards.iter().map(|shard| shard.deferred).sum()
 }
 
@@ -31,21 +31,21 @@ fn message_counts(client: &Client, scope: Scope) -> Vec<u64> {
 
 #[test]
 fn unused_partitions_have_statistics_but_no_directory() {
-    let (dir, mut ledger) = (fresh_dir("lazy_figures").join("data"), Ledger::default());
+    let (dir, mut ledger) = (fresh_dir("lazy_figures").join("data"), AckedBatches::default());
     let (engine, client) = open_with_partitions(journaled_builder(&dir, 2), 4);
-    ledger.append(&client, &[nth_partition(2)], 3, 100);
+    ledger.append_and_record(&client, &[nth_partition(2)], 3, 100);
     let check = |client: &Client| {
         for scope in [Scope::All, Scope::Stream(0), Scope::Topic { stream: 0, topic: 0 }] {
             assert_eq!(message_counts(client, scope), [0, 0, 3, 0]);
         }
-        assert_eq!(message_counts(client, Scope::Partition(P)), [0]);
+        assert_eq!(message_counts(client, Scope::Partition(PARTITION)), [0]);
         let shards = client.stats_blocking().unwrap().shards;
         assert_eq!(shards.iter().map(|shard| shard.partitions.len()).sum::<usize>(), 1);
-        assert_eq!((deferred_count(client), partitions_with_directories(&dir)), (3, vec![2]));
+        assert_eq!((unopened_partition_count(client), partitions_with_directories(&dir)), (3, vec![2]));
     };
     check(&client);
     engine.close_blocking().unwrap();
-    let (engine, client) = open(journaled_builder(&dir, 3).strict_directories(true));
+    let (engine, client) = open_engine(journaled_builder(&dir, 3).strict_directories(true));
     let opened = engine.opened();
     assert_eq!((opened.partitions, opened.deferred, opened.not_clean.len()), (4, 3, 0));
     check(&client);
@@ -54,12 +54,12 @@ fn unused_partitions_have_statistics_but_no_directory() {
 
     // Directories are created lazily only if the journal is enabled. A startup without it creates
     // the missing ones.
-    let (engine, client) = open(builder(&dir, 1).strict_directories(true));
+    let (engine, client) = open_engine(builder(&dir, 1).strict_directories(true));
     assert_eq!(
         (engine.opened().partitions, partitions_with_directories(&dir)),
         (4, vec![0, 1, 2, 3])
     );
-    ledger.append(&client, &first_partitions(4), 1, 100);
+    ledger.append_and_record(&client, &first_partitions(4), 1, 100);
     engine.close_blocking().unwrap();
     assert_eq!(catalog_version(&dir), 3);
 }
@@ -71,7 +71,7 @@ fn an_unused_partition_handles_any_first_request_like_an_empty_partition() {
         let dir = fresh_dir(&format!("lazy_first_{is_on}"));
         let (_engine, client) = open_with_partitions(journaled_builder(&dir, 2).journal(is_on), 10);
         let appended =
-            client.append_blocking(nth_partition(0), batch(0, 1, 1), Ack::Durable).unwrap();
+            client.append_blocking(nth_partition(0), tagged_batch(0, 1, 1), Ack::Durable).unwrap();
         assert_eq!(appended.base_offset, 0);
         assert!(client.poll_blocking(nth_partition(1), Poll::first()).unwrap().is_empty());
         assert_eq!(client.offset(nth_partition(2), me).wait().unwrap(), None);
@@ -92,21 +92,21 @@ fn an_unused_partition_handles_any_first_request_like_an_empty_partition() {
 }
 
 #[test]
-fn requests_that_wait_for_the_directory_keep_their_order() {
+fn requests_keep_their_order_while_the_partition_directory_is_being_created() {
     let dir = fresh_dir("lazy_order");
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 1);
-    let waiting = client.poll(P, Poll::first().max_wait(Duration::from_secs(30)));
-    let sent: Vec<_> = (0..100).map(|tag| batch(tag, 1, 100)).collect();
-    let calls: Vec<_> = sent.iter().map(|b| client.append(P, b.clone(), Ack::Appended)).collect();
-    let flushed = client.flush(P, Ack::Durable);
+    let waiting = client.poll(PARTITION, Poll::first().max_wait(Duration::from_secs(30)));
+    let sent: Vec<_> = (0..100).map(|tag| tagged_batch(tag, 1, 100)).collect();
+    let calls: Vec<_> = sent.iter().map(|b| client.append(PARTITION, b.clone(), Ack::Appended)).collect();
+    let flushed = client.flush(PARTITION, Ack::Durable);
     let pending = sent.into_iter().zip(calls);
     let sent: Vec<_> =
         pending.map(|(bytes, call)| SentBatch { bytes, appended: call.wait().unwrap() }).collect();
     flushed.wait().unwrap();
-    assert_eq!(client.watermarks_blocking(P).unwrap().durable(), 100);
+    assert_eq!(client.watermarks_blocking(PARTITION).unwrap().durable(), 100);
     assert_eq!(waiting.wait().unwrap().first_offset(), Some(0));
     assert!(sent.iter().map(|sent| sent.appended.base_offset).eq(0..100));
-    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn code_on_a_shard_can_be_the_first_to_use_a_partition() {
         let mut offsets = Vec::new();
         // In each pair, one partition belongs to this shard and one to the other shard.
         for id in [nth_partition(0), nth_partition(1)] {
-            let calls = [0, 1, 2].map(|tag| shard.append(id, batch(tag, 1, 100), Ack::Durable));
+            let calls = [0, 1, 2].map(|tag| shard.append(id, tagged_batch(tag, 1, 100), Ack::Durable));
             for call in calls {
                 offsets.push(call.await.unwrap().base_offset);
             }
@@ -135,11 +135,11 @@ fn code_on_a_shard_can_be_the_first_to_use_a_partition() {
 fn appends_to_unused_partitions_survive_an_immediate_close() {
     let dir = fresh_dir("lazy_close");
     let (engine, client) = open_with_partitions(journaled_builder(&dir, 2), 16);
-    let bytes = batch(0, 1, 100);
+    let bytes = tagged_batch(0, 1, 100);
     let send = |id| (id, client.append(id, bytes.clone(), Ack::Durable));
     let calls: Vec<_> = first_partitions(16).into_iter().map(send).collect();
     engine.close_blocking().unwrap();
-    let mut ledger = Ledger::default();
+    let mut ledger = AckedBatches::default();
     for (id, call) in calls {
         ledger
             .0
@@ -151,19 +151,19 @@ fn appends_to_unused_partitions_survive_an_immediate_close() {
 
 #[test]
 fn a_lost_directory_is_distinguished_from_one_that_was_never_created() {
-    let (dir, mut ledger) = (fresh_dir("lazy_lost").join("data"), Ledger::default());
+    let (dir, mut ledger) = (fresh_dir("lazy_lost").join("data"), AckedBatches::default());
     let (engine, client) = open_with_partitions(journaled_builder(&dir, 1), 2);
-    ledger.append(&client, &[P], 1, 70_000);
-    let crashed = crash_image(&client, &dir, "crashed");
+    ledger.append_and_record(&client, &[PARTITION], 1, 70_000);
+    let crashed = copy_as_crash_image(&client, &dir, "crashed");
     engine.close_blocking().unwrap();
     for dir in [dir, crashed] {
-        fs::remove_dir_all(partition_dir(&dir, P)).unwrap();
+        fs::remove_dir_all(partition_dir(&dir, PARTITION)).unwrap();
         for (is_on, is_lazy) in [(true, false), (true, true), (false, false)] {
             let builder = journaled_builder(&dir, 1).journal(is_on).open_lazily(is_lazy);
-            let (engine, client) = open(builder.strict_directories(true));
+            let (engine, client) = open_engine(builder.strict_directories(true));
             let failed = engine.opened().not_clean.iter().filter(|(_, result)| result.is_err());
             assert_eq!(failed.count(), usize::from(!is_lazy));
-            let error = client.append_blocking(P, batch(0, 1, 1), Ack::Durable).unwrap_err();
+            let error = client.append_blocking(PARTITION, tagged_batch(0, 1, 1), Ack::Durable).unwrap_err();
             assert!(matches!(error, AppendError::PartitionFailed(_)), "{error}");
             assert_eq!(partitions_with_directories(&dir), if is_on { vec![] } else { vec![1] });
         }
@@ -172,54 +172,54 @@ fn a_lost_directory_is_distinguished_from_one_that_was_never_created() {
 
 #[test]
 fn a_failed_directory_creation_is_retried_by_the_next_request() {
-    let (dir, mut ledger) = (fresh_dir("lazy_retry").join("data"), Ledger::default());
+    let (dir, mut ledger) = (fresh_dir("lazy_retry").join("data"), AckedBatches::default());
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 1);
     fs::write(dir.join("streams"), "in the way").unwrap();
-    let refused = client.append(P, batch(0, 1, 100), Ack::Durable).wait();
+    let refused = client.append(PARTITION, tagged_batch(0, 1, 100), Ack::Durable).wait();
     assert!(matches!(refused, Err(AppendError::PartitionFailed(_))), "{refused:?}");
-    until("it is deferred again", || deferred_count(&client), |deferred| *deferred == 1);
+    until("it is deferred again", || unopened_partition_count(&client), |deferred| *deferred == 1);
     fs::remove_file(dir.join("streams")).unwrap();
-    ledger.append(&client, &[P], 1, 100);
+    ledger.append_and_record(&client, &[PARTITION], 1, 100);
     ledger.assert_stored(&client);
 }
 
 #[test]
 fn a_catalog_is_rebuilt_although_most_partitions_were_never_used() {
-    let (dir, mut ledger) = (fresh_dir("lazy_sparse").join("data"), Ledger::default());
+    let (dir, mut ledger) = (fresh_dir("lazy_sparse").join("data"), AckedBatches::default());
     let (engine, client) = open_with_partitions(journaled_builder(&dir, 1), 1000);
     client.catalog().add_partitions(0, 0, 5).wait().unwrap();
-    ledger.append(&client, &[nth_partition(1004)], 1, 100);
+    ledger.append_and_record(&client, &[nth_partition(1004)], 1, 100);
     engine.close_blocking().unwrap();
     fs::remove_file(dir.join("catalog.redb")).unwrap();
     assert_eq!(rebuild_catalog(&dir, TopicConfig::default()).unwrap().topics[0].missing, 1004);
-    ledger.assert_stored(&open(journaled_builder(&dir, 1).open_lazily(true)).1);
+    ledger.assert_stored(&open_engine(journaled_builder(&dir, 1).open_lazily(true)).1);
 }
 
 #[test]
 fn unused_partitions_can_be_purged_removed_and_deleted() {
-    let (dir, mut ledger) = (fresh_dir("lazy_purge").join("data"), Ledger::default());
+    let (dir, mut ledger) = (fresh_dir("lazy_purge").join("data"), AckedBatches::default());
     let (engine, client) = open_with_partitions(journaled_builder(&dir, 2), 4);
     let catalog = client.catalog();
-    ledger.append(&client, &[nth_partition(1)], 2, 100);
+    ledger.append_and_record(&client, &[nth_partition(1)], 2, 100);
     catalog.purge_topic(0, 0).wait().unwrap();
     assert_eq!(
         (message_counts(&client, Scope::All), partitions_with_directories(&dir)),
         (vec![0; 4], vec![])
     );
     catalog.remove_partitions(0, 0, 2).wait().unwrap();
-    let error = client.append_blocking(nth_partition(3), batch(0, 1, 1), Ack::Durable).unwrap_err();
+    let error = client.append_blocking(nth_partition(3), tagged_batch(0, 1, 1), Ack::Durable).unwrap_err();
     assert!(matches!(error, AppendError::UnknownPartition(_)), "{error}");
     catalog.add_partitions(0, 0, 1).wait().unwrap();
     ledger.0.clear();
-    ledger.append(&client, &[nth_partition(1), nth_partition(2)], 1, 100);
-    assert_eq!((message_counts(&client, Scope::All), deferred_count(&client)), (vec![0, 1, 1], 1));
+    ledger.append_and_record(&client, &[nth_partition(1), nth_partition(2)], 1, 100);
+    assert_eq!((message_counts(&client, Scope::All), unopened_partition_count(&client)), (vec![0, 1, 1], 1));
 
     // A first request that races with the deletion may succeed or fail, but it leaves no directory.
-    let (deleted, racing) = (catalog.delete_topic(0, 0), client.poll(P, Poll::first()));
+    let (deleted, racing) = (catalog.delete_topic(0, 0), client.poll(PARTITION, Poll::first()));
     deleted.wait().unwrap();
     let polled = racing.wait().map(|records| records.messages());
     assert!(matches!(polled, Ok(0) | Err(PollError::UnknownPartition(_))), "{polled:?}");
-    assert_eq!((deferred_count(&client), partitions_with_directories(&dir)), (0, vec![]));
+    assert_eq!((unopened_partition_count(&client), partitions_with_directories(&dir)), (0, vec![]));
     engine.close_blocking().unwrap();
     let (engine, _) = reopen_clean(&dir, 1);
     assert_eq!((engine.opened().partitions, engine.opened().unlisted.len()), (0, 0));
@@ -228,22 +228,22 @@ fn unused_partitions_can_be_purged_removed_and_deleted() {
 }
 
 /// Returns a crash image of eight partitions with two batches each.
-fn crashed_dir(name: &str, is_journaled: bool) -> (PathBuf, Ledger) {
-    let (dir, mut ledger) = (fresh_dir(name).join("data"), Ledger::default());
+fn crash_image_with_batches(name: &str, is_journaled: bool) -> (PathBuf, AckedBatches) {
+    let (dir, mut ledger) = (fresh_dir(name).join("data"), AckedBatches::default());
     let (_engine, client) =
         open_with_partitions(journaled_builder(&dir, 2).journal(is_journaled), 8);
-    ledger.append(&client, &first_partitions(8), 2, 100);
-    (crash_image(&client, &dir, "crashed"), ledger)
+    ledger.append_and_record(&client, &first_partitions(8), 2, 100);
+    (copy_as_crash_image(&client, &dir, "crashed"), ledger)
 }
 
 #[test]
 fn open_lazily_recovers_each_partition_before_its_first_request() {
     for is_on in [false, true] {
-        let (dir, mut ledger) = crashed_dir(&format!("lazily_{is_on}"), is_on);
-        let (engine, client) = open(journaled_builder(&dir, 2).journal(is_on).open_lazily(true));
+        let (dir, mut ledger) = crash_image_with_batches(&format!("lazily_{is_on}"), is_on);
+        let (engine, client) = open_engine(journaled_builder(&dir, 2).journal(is_on).open_lazily(true));
         let opened = engine.opened();
         assert_eq!((opened.partitions, opened.deferred, opened.not_clean.len()), (8, 8, 0));
-        ledger.append(&client, &[nth_partition(7)], 1, 100);
+        ledger.append_and_record(&client, &[nth_partition(7)], 1, 100);
         assert_eq!(message_counts(&client, Scope::All), [2, 2, 2, 2, 2, 2, 2, 3]);
         ledger.assert_stored(&client);
         engine.close_blocking().unwrap();
@@ -253,34 +253,34 @@ fn open_lazily_recovers_each_partition_before_its_first_request() {
 
 #[test]
 fn open_lazily_opens_partitions_in_the_background_and_then_starts_the_journal() {
-    let (dir, mut ledger) = crashed_dir("lazily_sweep", true);
-    let (_engine, client) = open(journaled_builder(&dir, 2).open_lazily(true));
-    let active = || journal_total(&client, |stats| stats.is_active.into());
+    let (dir, mut ledger) = crash_image_with_batches("lazily_sweep", true);
+    let (_engine, client) = open_engine(journaled_builder(&dir, 2).open_lazily(true));
+    let active = || sum_journal_statistic(&client, |stats| stats.is_active.into());
     until("every journal is active", active, |active| *active == 2);
-    assert_eq!(deferred_count(&client), 0);
-    ledger.append(&client, &first_partitions(8), 1, 100);
-    let (engine, client) = open(builder(&crash_image(&client, &dir, "again"), 1));
+    assert_eq!(unopened_partition_count(&client), 0);
+    ledger.append_and_record(&client, &first_partitions(8), 1, 100);
+    let (engine, client) = open_engine(builder(&copy_as_crash_image(&client, &dir, "again"), 1));
     assert_eq!(replayed_batches(&engine), 8);
     ledger.assert_stored(&client);
 }
 
 #[test]
 fn the_journal_starts_even_if_requests_open_all_partitions_first() {
-    let (dir, mut ledger) = (fresh_dir("lazily_overtaken").join("data"), Ledger::default());
+    let (dir, mut ledger) = (fresh_dir("lazily_overtaken").join("data"), AckedBatches::default());
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 140);
-    ledger.append(&client, &first_partitions(140), 1, 100);
+    ledger.append_and_record(&client, &first_partitions(140), 1, 100);
     let (_engine, client) =
-        open(journaled_builder(&crash_image(&client, &dir, "crashed"), 1).open_lazily(true));
-    ledger.append(&client, &first_partitions(140), 1, 100);
-    let active = || journal_total(&client, |stats| stats.is_active.into());
+        open_engine(journaled_builder(&copy_as_crash_image(&client, &dir, "crashed"), 1).open_lazily(true));
+    ledger.append_and_record(&client, &first_partitions(140), 1, 100);
+    let active = || sum_journal_statistic(&client, |stats| stats.is_active.into());
     until("every journal is active", active, |active| *active == 1);
 }
 
 #[test]
 fn open_lazily_may_be_followed_at_once_by_a_close_a_backup_or_a_purge() {
     for step in ["close", "backup", "purge"] {
-        let (mut dir, mut ledger) = crashed_dir(&format!("lazily_{step}"), true);
-        let (engine, client) = open(builder(&dir, 2).open_lazily(true));
+        let (mut dir, mut ledger) = crash_image_with_batches(&format!("lazily_{step}"), true);
+        let (engine, client) = open_engine(builder(&dir, 2).open_lazily(true));
         match step {
             "backup" => dir = client.backup(dir.with_file_name(step)).wait().unwrap().path,
             "purge" => {
@@ -297,11 +297,11 @@ fn open_lazily_may_be_followed_at_once_by_a_close_a_backup_or_a_purge() {
 }
 
 #[test]
-fn open_lazily_keeps_and_stores_offsets_of_journaled_batches() {
-    let (dir, _) = crashed_dir("lazily_offsets", true);
+fn with_lazy_opening_consumer_offsets_into_journaled_batches_survive_a_restart() {
+    let (dir, _) = crash_image_with_batches("lazily_offsets", true);
     let me = ConsumerKey::consumer(Identifier::Numeric(1));
     for stored in [None, Some(1)] {
-        let (_engine, client) = open(journaled_builder(&dir, 2).open_lazily(true));
+        let (_engine, client) = open_engine(journaled_builder(&dir, 2).open_lazily(true));
         client.store_offset(nth_partition(0), me, 1, Ack::Durable).wait().unwrap();
         assert_eq!(client.offset(nth_partition(1), me).wait().unwrap(), stored);
         let records =

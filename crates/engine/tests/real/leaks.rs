@@ -13,11 +13,11 @@ use corelog::{Ack, Client, Poll, TopicConfig};
 use crate::callers::block_on;
 use crate::chosen;
 use crate::support::{
-    P, batch, builder, create_topic, open_with_topic, poll_all, rerun_in_child, small_limits,
-    small_segments, until_idle,
+    PARTITION, tagged_batch, builder, create_topic, open_with_topic, poll_all, rerun_in_child, small_limits,
+    small_segments, wait_until_idle,
 };
 
-fn open_descriptors() -> usize {
+fn open_descriptor_count() -> usize {
     fs::read_dir("/proc/self/fd").expect("proc is mounted").count()
 }
 
@@ -35,32 +35,32 @@ fn a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory() {
     let name = "leaks::a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory";
     let Some(dir) = rerun_in_child(name, &["env"]) else { return };
     const SHARDS: usize = 2;
-    const RUNS: usize = 100;
-    const REGISTERED_KIB: usize = 4 << 10;
+    const RESTARTS: usize = 100;
+    const REGISTERED_BUFFERS_KIB: usize = 4 << 10;
     /// The number of executors that may miss their startup deadline on a busy machine. Each is
     /// abandoned together with its buffers.
     const MAX_ABANDONED_EXECUTORS: usize = 8;
     let run_engine = |round: u64| {
-        let limits = corelog::Limits { registered_bytes: REGISTERED_KIB << 10, ..small_limits() };
+        let limits = corelog::Limits { registered_bytes: REGISTERED_BUFFERS_KIB << 10, ..small_limits() };
         let engine = builder(&dir, SHARDS).limits(limits).open().expect("it opens");
         let client = engine.client();
         if round == 0 {
             create_topic(&client, TopicConfig { partitions: 4, ..TopicConfig::default() });
         }
-        client.append_blocking(P, batch(round, 1, 1_000), Ack::Durable).expect("it fits");
+        client.append_blocking(PARTITION, tagged_batch(round, 1, 1_000), Ack::Durable).expect("it fits");
         match round % 2 {
             0 => engine.close_blocking().expect("nothing is wrong"),
             _ => drop(engine),
         }
     };
     (0..10).for_each(run_engine);
-    let (open, memory) = (open_descriptors(), resident_kib());
-    (10..10 + RUNS as u64).for_each(run_engine);
-    let (open, memory) = (open_descriptors() - open, resident_kib().saturating_sub(memory));
-    println!("{open} descriptors and {memory} KiB in {RUNS} lives");
-    let of_each = usize::from(chosen::runtime() == Runtime::Glommio);
-    assert!(open <= of_each * SHARDS * RUNS + 20, "{open} descriptors");
-    let bound = 100 * SHARDS * RUNS + MAX_ABANDONED_EXECUTORS * REGISTERED_KIB;
+    let (open, memory) = (open_descriptor_count(), resident_kib());
+    (10..10 + RESTARTS as u64).for_each(run_engine);
+    let (open, memory) = (open_descriptor_count() - open, resident_kib().saturating_sub(memory));
+    println!("{open} descriptors and {memory} KiB in {RESTARTS} lives");
+    let of_each = usize::from(chosen::runtime_under_test() == Runtime::Glommio);
+    assert!(open <= of_each * SHARDS * RESTARTS + 20, "{open} descriptors");
+    let bound = 100 * SHARDS * RESTARTS + MAX_ABANDONED_EXECUTORS * REGISTERED_BUFFERS_KIB;
     assert!(memory <= bound as u64, "{memory} KiB");
 }
 
@@ -72,13 +72,13 @@ fn poll_once_and_drop(mut future: impl Future + Unpin) {
 }
 
 /// Makes a thousand rounds of every kind of call, and drops each future at once or after one poll.
-fn start_and_drop_calls(client: &Client, from: u64) {
+fn start_and_drop_calls(client: &Client, first_tag: u64) {
     let me = ConsumerKey { kind: ConsumerKind::Consumer, id: 7 };
-    for number in from..from + 1_000 {
-        let append = client.append(P, batch(number, 1, 4_000), Ack::Durable);
-        let poll = client.poll(P, Poll::offset(number % 700).max_bytes(100_000));
-        let waiting = client.poll(P, Poll::offset(u64::MAX - 1).max_wait(Duration::from_millis(5)));
-        let store = client.store_offset(P, me, 0, Ack::Appended);
+    for number in first_tag..first_tag + 1_000 {
+        let append = client.append(PARTITION, tagged_batch(number, 1, 4_000), Ack::Durable);
+        let poll = client.poll(PARTITION, Poll::offset(number % 700).max_bytes(100_000));
+        let waiting = client.poll(PARTITION, Poll::offset(u64::MAX - 1).max_wait(Duration::from_millis(5)));
+        let store = client.store_offset(PARTITION, me, 0, Ack::Appended);
         match number % 2 {
             0 => drop((append, poll, waiting, store)),
             _ => {
@@ -88,7 +88,7 @@ fn start_and_drop_calls(client: &Client, from: u64) {
                 poll_once_and_drop(store);
             }
         }
-        drop((client.flush(P, Ack::Durable), client.watermarks(P), client.offset(P, me)));
+        drop((client.flush(PARTITION, Ack::Durable), client.watermarks(PARTITION), client.offset(PARTITION, me)));
         if number % 100 == 0 {
             drop((client.stats(), client.catalog().create_stream("again and again")));
         }
@@ -103,11 +103,11 @@ fn thousands_of_dropped_futures_leak_nothing() {
     let Some(dir) = rerun_in_child(name, &["env"]) else { return };
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     for tag in 0..700 {
-        client.append_blocking(P, batch(tag, 1, 4_000), Ack::Appended).expect("it fits");
+        client.append_blocking(PARTITION, tagged_batch(tag, 1, 4_000), Ack::Appended).expect("it fits");
     }
     let round = |number: u64| {
         start_and_drop_calls(&client, number * 1_000);
-        until_idle(&client, 0)
+        wait_until_idle(&client, 0)
     };
     // Warm up first: the allocator keeps memory from the peak load, which is not a leak.
     (1..9).for_each(|number| drop(round(number)));
@@ -121,7 +121,7 @@ fn thousands_of_dropped_futures_leak_nothing() {
     let grown = resident_kib().saturating_sub(memory);
     assert!(grown < 16 << 10, "{grown} KiB for 20,000 rounds");
     // A dropped append may be stored, but at most once, and the log has no gaps.
-    let last = client.append_blocking(P, batch(0, 1, 10), Ack::Durable).expect("it fits");
-    assert_eq!(poll_all(&client, P, 0, 1 << 20).len() as u64, last.base_offset + 1);
+    let last = client.append_blocking(PARTITION, tagged_batch(0, 1, 10), Ack::Durable).expect("it fits");
+    assert_eq!(poll_all(&client, PARTITION, 0, 1 << 20).len() as u64, last.base_offset + 1);
     engine.close_blocking().expect("nothing is wrong");
 }

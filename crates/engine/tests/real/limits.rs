@@ -10,7 +10,7 @@ use corelog::{Ack, Client, Limits, Poll, TopicConfig};
 
 use crate::chosen;
 use crate::support::{
-    P, SentBatch, assert_same_batches, batch, builder, create_topic, file_names, fresh_dir,
+    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, create_topic, file_names, fresh_dir,
     open_with_topic, partition_dir, poll_all, rerun_in_child, small_limits, small_segments,
 };
 
@@ -23,9 +23,9 @@ fn open_files_below(dir: &Path) -> Vec<PathBuf> {
     targets
 }
 
-fn append(client: &Client, tag: u64) -> SentBatch {
-    let bytes = batch(tag, 2, 30_000);
-    let appended = client.append_blocking(P, bytes.clone(), Ack::Durable).expect("it fits");
+fn append_tagged_batch(client: &Client, tag: u64) -> SentBatch {
+    let bytes = tagged_batch(tag, 2, 30_000);
+    let appended = client.append_blocking(PARTITION, bytes.clone(), Ack::Durable).expect("it fits");
     SentBatch { bytes, appended }
 }
 
@@ -44,14 +44,14 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     let name = "limits::descriptor_exhaustion_causes_errors_but_the_engine_recovers";
     let Some(dir) = rerun_in_child(name, &["prlimit", "--nofile=64:1024"]) else { return };
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
-    let mut sent: Vec<_> = (0..2_000).map(|tag| append(&client, tag)).collect();
-    assert!(file_names(&partition_dir(&dir, P), ".log").len() > 100, "a hundred sealed segments");
+    let mut sent: Vec<_> = (0..2_000).map(|tag| append_tagged_batch(&client, tag)).collect();
+    assert!(file_names(&partition_dir(&dir, PARTITION), ".log").len() > 100, "a hundred sealed segments");
     // The offsets are far apart, so each needs another file. There are too few descriptors for all
     // of them, so cached files must be closed.
     let read_far_apart = |client: &Client, sent: &[SentBatch]| {
         for number in (0..sent.len()).step_by(19) {
             let at = sent[number].appended.base_offset;
-            let records = client.poll_blocking(P, Poll::offset(at).max_messages(1));
+            let records = client.poll_blocking(PARTITION, Poll::offset(at).max_messages(1));
             assert_eq!(records.expect("it is read").first_offset(), Some(at));
         }
     };
@@ -76,20 +76,20 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     // The test now holds nearly all descriptors, so polls may fail.
     for number in (0..sent.len()).step_by(190) {
         let at = sent[number].appended.base_offset;
-        match client.poll_blocking(P, Poll::offset(at).max_messages(1)) {
+        match client.poll_blocking(PARTITION, Poll::offset(at).max_messages(1)) {
             Ok(records) => assert_eq!(records.first_offset(), Some(at)),
             Err(error) => assert!(error.to_string().contains("os error 24"), "{error}"),
         }
     }
     drop(taken);
     set_descriptor_limit(1_024);
-    sent.extend((3_000..3_040).map(|tag| append(&client, tag)));
-    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    sent.extend((3_000..3_040).map(|tag| append_tagged_batch(&client, tag)));
+    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
     let again = client.catalog().create_topic(0, "again", config()).wait();
     again.expect("there is room again");
     engine.close_blocking().expect("nothing is wrong");
     let engine = builder(&dir, 1).open().expect("it opens again");
-    assert_same_batches(P, &sent, &poll_all(&engine.client(), P, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_all(&engine.client(), PARTITION, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
     assert_eq!(open_files_below(&dir), [] as [PathBuf; 0]);
 }
@@ -133,11 +133,11 @@ fn every_descriptor_is_closed_once() {
                 create_topic(&client, small_segments());
             }
             for tag in 0..60 {
-                append(&client, round << 32 | tag);
+                append_tagged_batch(&client, round << 32 | tag);
             }
             // With only two cached handles, these polls open and close files continuously.
             for at in (0..(round + 1) * 120).rev().step_by(7) {
-                let polls = client.poll(P, Poll::offset(at).max_messages(1));
+                let polls = client.poll(PARTITION, Poll::offset(at).max_messages(1));
                 if at % 3 == 0 {
                     drop(polls);
                 } else {
@@ -157,12 +157,12 @@ fn every_descriptor_is_closed_once() {
 /// On glommio, the error names the limit, its value and how to raise it. The other runtimes work
 /// without locked memory.
 #[test]
-fn too_little_locked_memory_is_reported_or_tolerated() {
-    let name = "limits::too_little_locked_memory_is_reported_or_tolerated";
+fn a_zero_memlock_limit_fails_startup_only_on_glommio() {
+    let name = "limits::a_zero_memlock_limit_fails_startup_only_on_glommio";
     let Some(dir) = rerun_in_child(name, &["prlimit", "--memlock=0:0"]) else { return };
-    if chosen::runtime() != Runtime::Glommio {
+    if chosen::runtime_under_test() != Runtime::Glommio {
         let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-        append(&client, 1);
+        append_tagged_batch(&client, 1);
         return engine.close_blocking().expect("nothing is wrong");
     }
     let error = builder(&dir, 1).open().map(drop).expect_err("it cannot start");
@@ -193,16 +193,16 @@ fn peak_resident_bytes() -> u64 {
 }
 
 /// The memory that the limits do not cover: code, stacks, the catalog's cache and tables.
-const MEMORY_OVERHEAD: u64 = 64 << 20;
+const MEMORY_OVERHEAD_BYTES: u64 = 64 << 20;
 
 /// Returns the most memory that an engine with these limits may use while it serves polls of
 /// `poll_bytes`. This does not cover a poll of a batch of the maximum size.
-fn memory_bound(limits: &Limits, poll: usize) -> u64 {
+fn memory_bound_bytes(limits: &Limits, poll_bytes: usize) -> u64 {
     let Limits { registered_bytes, write_bytes, cache_bytes, lease_bytes, .. } = limits;
     // A lease keeps a whole buffer alive, which may be twice as large as the leased bytes. A poll
     // also needs its read buffer and the caller's copy.
-    let named = registered_bytes + write_bytes + cache_bytes + 2 * lease_bytes + 3 * poll;
-    named as u64 + MEMORY_OVERHEAD
+    let named = registered_bytes + write_bytes + cache_bytes + 2 * lease_bytes + 3 * poll_bytes;
+    named as u64 + MEMORY_OVERHEAD_BYTES
 }
 
 /// The data is several times larger than the memory bound. The process stays within the bound while
@@ -216,11 +216,11 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
     const POLL_BYTES: usize = 4 << 20;
     let config = TopicConfig { partitions: PARTITIONS, segment_bytes: 4 << 20, ..small_segments() };
     let (engine, client) = open_with_topic(&dir, 1, config);
-    let max_bytes = memory_bound(&small_limits(), POLL_BYTES);
+    let max_bytes = memory_bound_bytes(&small_limits(), POLL_BYTES);
     assert!(TOTAL_BYTES > 3 * max_bytes, "{} MiB", max_bytes >> 20);
-    let one = batch(1, 4, 60_000);
+    let one = tagged_batch(1, 4, 60_000);
     for number in 0..(TOTAL_BYTES / one.len() as u64) as u32 {
-        let id = corelog::PartitionId { partition: number % PARTITIONS, ..P };
+        let id = corelog::PartitionId { partition: number % PARTITIONS, ..PARTITION };
         // Most appends do not wait for their write, so all partitions have unwritten data in their
         // tail buffers.
         let ack = if number % 64 == 63 { Ack::Written } else { Ack::Appended };
@@ -234,7 +234,7 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
     let client = engine.client();
     let mut bytes = 0;
     for partition in 0..PARTITIONS {
-        let id = corelog::PartitionId { partition, ..P };
+        let id = corelog::PartitionId { partition, ..PARTITION };
         let mut next = 0;
         loop {
             let poll = Poll::offset(next).max_bytes(POLL_BYTES);
@@ -271,11 +271,11 @@ fn the_largest_batch_can_be_polled_while_all_leases_are_held() {
     // batch therefore starts at an unaligned position, and needs the largest possible buffer.
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     for tag in 0..41 {
-        let bytes = batch(tag, 1, (512 << 10) + 8_192);
-        client.append_blocking(P, bytes, Ack::Written).expect("it fits");
+        let bytes = tagged_batch(tag, 1, (512 << 10) + 8_192);
+        client.append_blocking(PARTITION, bytes, Ack::Written).expect("it fits");
     }
-    let largest = batch(99, 1, (64 << 20) - 256 - 48);
-    let appended = client.append_blocking(P, largest.clone(), Ack::Durable).expect("it fits");
+    let largest = tagged_batch(99, 1, (64 << 20) - 256 - 48);
+    let appended = client.append_blocking(PARTITION, largest.clone(), Ack::Durable).expect("it fits");
     let last = appended.base_offset;
     // Restart, so that the polls read from disk.
     engine.close_blocking().expect("nothing is wrong");
@@ -284,7 +284,7 @@ fn the_largest_batch_can_be_polled_while_all_leases_are_held() {
     let copied = || client.stats_blocking().expect("it is open").memory[0].copied;
     let mut kept = Vec::new();
     for offset in (0..41).cycle().take(200) {
-        let records = client.poll_blocking(P, Poll::offset(offset).max_messages(1));
+        let records = client.poll_blocking(PARTITION, Poll::offset(offset).max_messages(1));
         kept.push(records.expect("it is there"));
         if copied() > 4 {
             break;
@@ -292,11 +292,11 @@ fn the_largest_batch_can_be_polled_while_all_leases_are_held() {
     }
     assert!(copied() > 4, "all leases are out");
     let (done, reply) = std::sync::mpsc::channel();
-    let poll = client.poll(P, Poll::offset(last));
+    let poll = client.poll(PARTITION, Poll::offset(last));
     std::thread::spawn(move || drop(done.send(poll.wait())));
-    let served = reply.recv_timeout(corelog_testkit::wait::LIMIT);
+    let served = reply.recv_timeout(corelog_testkit::wait::WAIT_TIMEOUT);
     let records = served.expect("it waits for nobody's leases").expect("it is there");
-    let stored = crate::support::batches(&records);
+    let stored = crate::support::verified_batches(&records);
     assert!(stored[0][256..] == largest[256..], "the largest batch came back");
     drop((kept, records));
     engine.close_blocking().expect("nothing is wrong");

@@ -6,7 +6,7 @@ use corelog_format::{
 };
 
 use crate::support::{
-    P, SentBatch, assert_same_batches, batch, batches, file_names, fresh_dir, open_with_topic,
+    PARTITION, SentBatch, assert_same_batches, tagged_batch, verified_batches, file_names, fresh_dir, open_with_topic,
     partition_dir, poll_all, reopen_clean, small_segments,
 };
 
@@ -15,21 +15,21 @@ use crate::support::{
 fn append_mixed_batches(client: &Client) -> Vec<SentBatch> {
     (0..60)
         .map(|tag| {
-            let bytes = batch(tag, 1 + tag as u32 % 5, 3_000 + tag as usize * 450);
+            let bytes = tagged_batch(tag, 1 + tag as u32 % 5, 3_000 + tag as usize * 450);
             let ack = [Ack::Appended, Ack::Written, Ack::Durable][tag as usize % 3];
-            let appended = client.append_blocking(P, bytes.clone(), ack).expect("it fits");
+            let appended = client.append_blocking(PARTITION, bytes.clone(), ack).expect("it fits");
             SentBatch { bytes, appended }
         })
         .collect()
 }
 
 fn first_offset(client: &Client, poll: Poll) -> Option<u64> {
-    client.poll_blocking(P, poll).expect("nothing is damaged").first_offset()
+    client.poll_blocking(PARTITION, poll).expect("nothing is damaged").first_offset()
 }
 
 /// Checks every kind of poll start position against the batches that were sent.
 fn assert_poll_strategies(client: &Client, sent: &[SentBatch]) {
-    let end = client.watermarks_blocking(P).expect("it is open").appended();
+    let end = client.watermarks_blocking(PARTITION).expect("it is open").appended();
     let last = sent.last().expect("there is one").appended;
     assert_eq!(end, last.base_offset + u64::from(last.message_count));
     assert_eq!(first_offset(client, Poll::first()), Some(0));
@@ -51,10 +51,10 @@ fn assert_poll_strategies(client: &Client, sent: &[SentBatch]) {
     // A poll that starts inside a batch returns a new header and only the requested frames.
     let whole = sent.iter().find(|sent| sent.appended.message_count == 5).expect("there is one");
     let middle = Poll::offset(whole.appended.base_offset + 2).max_messages(2);
-    let records = client.poll_blocking(P, middle).expect("nothing is damaged");
+    let records = client.poll_blocking(PARTITION, middle).expect("nothing is damaged");
     assert_eq!(records.messages(), 2);
     assert_eq!(records.next_offset(), whole.appended.base_offset + 4);
-    let sliced = &batches(&records)[0];
+    let sliced = &verified_batches(&records)[0];
     let (sliced, whole) = (
         UnverifiedBatch::new(sliced).and_then(UnverifiedBatch::verify).expect("it is whole"),
         UnverifiedBatch::new(&whole.bytes).and_then(UnverifiedBatch::verify).expect("it was sent"),
@@ -69,24 +69,24 @@ fn every_poll_strategy_works_before_and_after_a_restart() {
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     let mut sent = append_mixed_batches(&client);
     assert_poll_strategies(&client, &sent);
-    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 200_000));
-    client.flush_blocking(P, Ack::Durable).expect("the disk works");
-    let marks = client.watermarks_blocking(P).expect("it is open");
+    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 200_000));
+    client.flush_blocking(PARTITION, Ack::Durable).expect("the disk works");
+    let marks = client.watermarks_blocking(PARTITION).expect("it is open");
     assert_eq!(marks.durable(), marks.appended());
     engine.close_blocking().expect("nothing is wrong");
 
     let (engine, client) = reopen_clean(&dir, 1);
     assert_poll_strategies(&client, &sent);
-    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
     sent.extend(append_one_more(&client, &sent));
-    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1));
+    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1));
     engine.close_blocking().expect("nothing is wrong");
 }
 
 fn append_one_more(client: &Client, before: &[SentBatch]) -> Vec<SentBatch> {
     let last = before.last().expect("there is one").appended;
-    let bytes = batch(1_000, 2, 10);
-    let appended = client.append_blocking(P, bytes.clone(), Ack::Written).expect("it fits");
+    let bytes = tagged_batch(1_000, 2, 10);
+    let appended = client.append_blocking(PARTITION, bytes.clone(), Ack::Written).expect("it fits");
     assert_eq!(appended.base_offset, last.base_offset + u64::from(last.message_count));
     assert!(appended.base_timestamp > last.base_timestamp);
     vec![SentBatch { bytes, appended }]
@@ -95,12 +95,12 @@ fn append_one_more(client: &Client, before: &[SentBatch]) -> Vec<SentBatch> {
 /// The files look like the Iggy server's: names of 20 digits, only contiguous batches, and 24-byte
 /// index entries that point to the starts of batches.
 #[test]
-fn closed_files_follow_the_reference_format() {
+fn segment_and_index_files_have_iggys_format_after_a_clean_close() {
     let dir = fresh_dir("format_rules");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     let sent = append_mixed_batches(&client);
     engine.close_blocking().expect("nothing is wrong");
-    let dir = partition_dir(&dir, P);
+    let dir = partition_dir(&dir, PARTITION);
     let logs = file_names(&dir, ".log");
     assert!(logs.len() >= 3, "{logs:?}");
     let (mut number, mut entries) = (0, 0);
@@ -137,9 +137,9 @@ fn a_topic_that_enforces_fsync_acknowledges_only_durable_appends() {
     let config = TopicConfig { enforce_fsync: true, ..small_segments() };
     let (engine, client) = open_with_topic(&dir, 1, config);
     for tag in 0..40 {
-        let bytes = batch(tag, 3, 12_000);
-        let appended = client.append_blocking(P, bytes, Ack::Appended).expect("it fits");
-        let marks = client.watermarks_blocking(P).expect("it is open");
+        let bytes = tagged_batch(tag, 3, 12_000);
+        let appended = client.append_blocking(PARTITION, bytes, Ack::Appended).expect("it fits");
+        let marks = client.watermarks_blocking(PARTITION).expect("it is open");
         let end = appended.base_offset + u64::from(appended.message_count);
         assert!(marks.durable() >= end, "{marks:?}");
         assert_eq!(first_offset(&client, Poll::offset(end)), None, "polls end at durable");
@@ -152,14 +152,14 @@ fn the_largest_batch_is_read_back_before_and_after_a_restart() {
     let dir = fresh_dir("largest");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     let frame = (64 << 20) - 256 - 48;
-    let largest = batch(1, 1, frame);
+    let largest = tagged_batch(1, 1, frame);
     assert_eq!(largest.len(), 64 << 20);
-    let appended = client.append_blocking(P, largest.clone(), Ack::Written).expect("it fits");
+    let appended = client.append_blocking(PARTITION, largest.clone(), Ack::Written).expect("it fits");
     let mut sent = vec![SentBatch { bytes: largest, appended }];
     sent.extend(append_one_more(&client, &sent));
-    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_clean(&dir, 1);
-    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
 }

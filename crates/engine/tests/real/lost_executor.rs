@@ -27,23 +27,23 @@ fn builder(runtime: Runtime, dir: &Path) -> EngineBuilder {
     crate::support::builder(dir, 2).runtime(runtime)
 }
 
-fn batch(tag: u64) -> Vec<u8> {
+fn tagged_batch(tag: u64) -> Vec<u8> {
     let mut batch = BatchBuilder::new();
     batch.push(Message::new(&[tag as u8; 20_000])).expect("it fits");
     batch.finish().expect("there is a message")
 }
 
-fn append_written(client: &Client, id: PartitionId, tag: u64) {
-    client.append_blocking(id, batch(tag), Ack::Written).expect("it fits");
+fn append_with_written_ack(client: &Client, id: PartitionId, tag: u64) {
+    client.append_blocking(id, tagged_batch(tag), Ack::Written).expect("it fits");
 }
 
 /// Returns the first byte of each payload in a partition.
-fn stored_tags(client: &Client, id: PartitionId) -> Vec<u8> {
+fn stored_first_payload_bytes(client: &Client, id: PartitionId) -> Vec<u8> {
     let records = client.poll_blocking(id, Poll::first()).expect("it is served");
-    tags(&records)
+    first_payload_bytes(&records)
 }
 
-fn tags(records: &Records) -> Vec<u8> {
+fn first_payload_bytes(records: &Records) -> Vec<u8> {
     let tag = |batch: corelog_shard::RecordBatch<'_>| {
         batch.verify().expect("whole").frames().map(|frame| frame.payload()[0]).collect::<Vec<_>>()
     };
@@ -101,7 +101,7 @@ fn assert_executor_death_is_isolated(runtime: Runtime) {
     let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
     client.catalog().create_topic(0, "t", config).wait().expect("it is new");
     for id in PARTITIONS {
-        (0..10).for_each(|tag| append_written(&client, id, tag));
+        (0..10).for_each(|tag| append_with_written_ack(&client, id, tag));
     }
     let [lost, alive] = PARTITIONS;
     let held = client.poll_blocking(lost, Poll::first()).expect("it is served");
@@ -119,7 +119,7 @@ fn assert_executor_death_is_isolated(runtime: Runtime) {
     let ran = engine.run_on_shard(dying_shard, move |shard| async move {
         // Writes are in flight when the executor dies.
         let _calls: Vec<_> =
-            (10..30).map(|tag| shard.append(lost, batch(tag), Ack::Durable)).collect();
+            (10..30).map(|tag| shard.append(lost, tagged_batch(tag), Ack::Durable)).collect();
         shard.yield_now().await;
         kill_executor(runtime);
         std::future::pending::<()>().await;
@@ -131,11 +131,11 @@ fn assert_executor_death_is_isolated(runtime: Runtime) {
     assert!(matches!(waited, Err(PollError::Closed)), "{waited:?}");
     let waited = waiting.wait();
     assert!(matches!(waited, Err(PollError::Closed)), "{waited:?}");
-    let late = client.append_blocking(lost, batch(99), Ack::Written);
+    let late = client.append_blocking(lost, tagged_batch(99), Ack::Written);
     assert!(matches!(late, Err(AppendError::Closed)), "{late:?}");
-    append_written(&client, alive, 10);
-    assert_eq!(stored_tags(&client, alive), (0..11).collect::<Vec<_>>());
-    assert_eq!(tags(&held), (0..10).collect::<Vec<_>>());
+    append_with_written_ack(&client, alive, 10);
+    assert_eq!(stored_first_payload_bytes(&client, alive), (0..11).collect::<Vec<_>>());
+    assert_eq!(first_payload_bytes(&held), (0..10).collect::<Vec<_>>());
     match engine.close_blocking() {
         Err(CloseError::Incomplete { partitions, shards, clock: None }) => {
             assert!(partitions.is_empty(), "the other one's are in order: {partitions:?}");
@@ -150,15 +150,15 @@ fn assert_executor_death_is_isolated(runtime: Runtime) {
         }
         other => panic!("{other:?}"),
     }
-    assert_eq!(tags(&held), (0..10).collect::<Vec<_>>(), "for ever");
+    assert_eq!(first_payload_bytes(&held), (0..10).collect::<Vec<_>>(), "for ever");
 
     // Open a copy, because the dead executor still holds the locks of the original.
     copy_dir(&data, &dir.join("copy"));
     let engine = builder(runtime, &dir.join("copy")).open().expect("it opens");
     let client = engine.client();
-    let found = stored_tags(&client, lost);
+    let found = stored_first_payload_bytes(&client, lost);
     assert!(found.len() >= 10, "{found:?}");
     assert_eq!(found, (0..found.len() as u8).collect::<Vec<_>>());
-    assert_eq!(stored_tags(&client, alive), (0..11).collect::<Vec<_>>());
+    assert_eq!(stored_first_payload_bytes(&client, alive), (0..11).collect::<Vec<_>>());
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::support::{child_command, child_dir, fresh_dir};
+use crate::support::{child_test_command, test_dir_if_child_process, fresh_dir};
 
 #[rustfmt::skip]
 mod readme_example {
@@ -72,7 +72,7 @@ mod pipelined_appends_example {
 }
 
 #[test]
-fn every_rust_block_is_compiled() {
+fn every_rust_code_block_in_the_docs_has_a_compiled_copy_in_this_file() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let (root, compiled) =
         (Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."), words(include_str!("manual.rs")));
@@ -92,8 +92,8 @@ fn every_rust_block_is_compiled() {
 }
 
 #[test]
-fn the_programs_run_twice() {
-    if let Some(dir) = child_dir() {
+fn doc_examples_print_the_expected_output_on_new_and_existing_data() {
+    if let Some(dir) = test_dir_if_child_process() {
         std::env::set_current_dir(dir).unwrap();
         return [readme_example::MAIN, exactly_once_example::MAIN, pipelined_appends_example::MAIN].iter().for_each(|main| main().unwrap());
     }
@@ -103,7 +103,7 @@ fn the_programs_run_twice() {
         "hello\nrent has offset 0\nwater has offset 1\nthe last batch has offset 3000\n",
         "hello\nhello\nrent was stored before\nwater was stored before\nthe last batch has offset 7000\n",
     ] {
-        let output = child_command("manual::the_programs_run_twice", &[], &dir).output().unwrap();
+        let output = child_test_command("manual::doc_examples_print_the_expected_output_on_new_and_existing_data", &[], &dir).output().unwrap();
         assert!(
             output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected),
             "{output:?}"

@@ -9,7 +9,7 @@ use corelog::{
     Ack, BatchBuilder, Client, HeaderValue, Message, PartitionId, Poll, Record, TopicConfig,
 };
 
-use crate::support::{P, batch, fresh_dir, open_with_topic, partition_dir, reopen_clean};
+use crate::support::{PARTITION, tagged_batch, fresh_dir, open_with_topic, partition_dir, reopen_clean};
 
 /// Builds a batch in which message `n` has id `100 + n`, origin timestamp `5000 - n`, payload
 /// `[n; len]` and header `n`.
@@ -23,7 +23,7 @@ fn numbered_batch(numbers: std::ops::Range<u8>, len: usize) -> Vec<u8> {
     batch.finish().unwrap()
 }
 
-fn assert_numbered(record: &Record, n: u8, len: usize) {
+fn assert_is_message_number(record: &Record, n: u8, len: usize) {
     assert_eq!(record.id(), 100 + u128::from(n));
     assert_eq!(record.origin_timestamp(), 5_000 - u64::from(n));
     assert!(record.payload() == vec![n; len], "payload of {n}");
@@ -36,7 +36,7 @@ fn read_to_end(client: &Client, mut next: u64, count: u32) -> Vec<Record> {
     let mut read = Vec::new();
     loop {
         let poll = Poll::offset(next).max_messages(count).max_bytes(8 << 20);
-        let records = client.poll_blocking(P, poll).unwrap();
+        let records = client.poll_blocking(PARTITION, poll).unwrap();
         assert_eq!(records.iter().count(), records.messages() as usize);
         read.extend(records.iter().map(Result::unwrap));
         if records.lag() == 0 {
@@ -48,11 +48,11 @@ fn read_to_end(client: &Client, mut next: u64, count: u32) -> Vec<Record> {
 
 #[test]
 fn every_offset_range_is_read_correctly_from_memory_and_from_disk() {
-    const LEN: usize = 150_000;
+    const PAYLOAD_BYTES: usize = 150_000;
     let dir = fresh_dir("messages_ranges");
     let (mut engine, mut client) = open_with_topic(&dir, 1, TopicConfig::default());
     let append =
-        |range| client.append_blocking(P, numbered_batch(range, LEN), Ack::Written).unwrap();
+        |range| client.append_blocking(PARTITION, numbered_batch(range, PAYLOAD_BYTES), Ack::Written).unwrap();
     let times = [0..4, 4..8, 8..12].map(|range| append(range).base_timestamp);
     for _ in ["memory", "disk"] {
         for (start, count) in (0..12_u8).flat_map(|start| [1, 3, 12].map(|count| (start, count))) {
@@ -61,8 +61,8 @@ fn every_offset_range_is_read_correctly_from_memory_and_from_disk() {
             for (n, record) in (start..).zip(read) {
                 assert_eq!(record.offset(), u64::from(n));
                 assert_eq!(record.timestamp(), times[usize::from(n / 4)]);
-                assert_numbered(&record, n, LEN);
-                assert!(record.into_payload() == vec![n; LEN]);
+                assert_is_message_number(&record, n, PAYLOAD_BYTES);
+                assert!(record.into_payload() == vec![n; PAYLOAD_BYTES]);
             }
         }
         engine.close_blocking().unwrap();
@@ -74,8 +74,8 @@ fn every_offset_range_is_read_correctly_from_memory_and_from_disk() {
 fn record_payloads_point_into_the_polled_buffers_without_a_copy() {
     let (_engine, client) =
         open_with_topic(&fresh_dir("messages_views"), 1, TopicConfig::default());
-    client.append_blocking(P, numbered_batch(0..5, 100), Ack::Durable).unwrap();
-    let records = client.poll_blocking(P, Poll::offset(2)).unwrap();
+    client.append_blocking(PARTITION, numbered_batch(0..5, 100), Ack::Durable).unwrap();
+    let records = client.poll_blocking(PARTITION, Poll::offset(2)).unwrap();
     let payloads: Vec<_> = records.iter().map(|record| record.unwrap().into_payload()).collect();
     assert_eq!(payloads.len(), 3);
     for payload in payloads {
@@ -106,29 +106,29 @@ fn with_wrong_offset_deltas(mut bytes: Vec<u8>) -> Vec<u8> {
 }
 
 #[test]
-fn messages_of_an_adopted_batch_get_consecutive_offsets_despite_wrong_deltas() {
+fn messages_in_an_iggy_segment_get_consecutive_offsets_despite_wrong_offset_deltas() {
     let dir = fresh_dir("messages_adopted");
-    let partition = partition_dir(&dir, P);
+    let partition = partition_dir(&dir, PARTITION);
     fs::create_dir_all(&partition).unwrap();
     let segment = with_wrong_offset_deltas(numbered_batch(0..4, 10));
     fs::write(partition.join("00000000000000000000.log"), segment).unwrap();
     let (_engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    let adopted = client.poll_blocking(P, Poll::first()).unwrap();
+    let adopted = client.poll_blocking(PARTITION, Poll::first()).unwrap();
     let again = adopted.batches().next().unwrap().unwrap().to_appendable().unwrap();
-    client.append_blocking(P, again, Ack::Appended).unwrap();
+    client.append_blocking(PARTITION, again, Ack::Appended).unwrap();
     let read = read_to_end(&client, 1, 100);
     assert_eq!(read.len(), 7);
     for (n, record) in (1..).zip(read) {
         assert_eq!(record.offset(), u64::from(n));
-        assert_numbered(&record, n % 4, 10);
+        assert_is_message_number(&record, n % 4, 10);
     }
 }
 
 #[test]
 fn the_lag_is_zero_at_and_beyond_the_end_of_the_log() {
     let (_engine, client) = open_with_topic(&fresh_dir("messages_lag"), 1, TopicConfig::default());
-    client.append_blocking(P, batch(0, 5, 10), Ack::Appended).unwrap();
-    let poll = |offset| client.poll_blocking(P, Poll::offset(offset).max_messages(2)).unwrap();
+    client.append_blocking(PARTITION, tagged_batch(0, 5, 10), Ack::Appended).unwrap();
+    let poll = |offset| client.poll_blocking(PARTITION, Poll::offset(offset).max_messages(2)).unwrap();
     assert_eq!([0, 3, 5, 1_000_000].map(|offset| poll(offset).lag()), [3, 0, 0, 0]);
     let beyond = poll(1_000_000);
     assert_eq!((beyond.next_offset(), beyond.end_offset()), (1_000_000, 5));
@@ -139,9 +139,9 @@ fn the_lag_is_zero_at_and_beyond_the_end_of_the_log() {
 fn a_batch_polled_from_its_middle_can_be_appended_again() {
     let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
     let (_engine, client) = open_with_topic(&fresh_dir("messages_again"), 1, config);
-    let copy = PartitionId { partition: 1, ..P };
-    client.append_blocking(P, numbered_batch(0..6, 20), Ack::Appended).unwrap();
-    let records = client.poll_blocking(P, Poll::offset(2).max_messages(3)).unwrap();
+    let copy = PartitionId { partition: 1, ..PARTITION };
+    client.append_blocking(PARTITION, numbered_batch(0..6, 20), Ack::Appended).unwrap();
+    let records = client.poll_blocking(PARTITION, Poll::offset(2).max_messages(3)).unwrap();
     let sliced = records.batches().next().unwrap().unwrap();
     let verbatim = client.append_blocking(copy, sliced.bytes().to_vec(), Ack::Appended);
     assert!(matches!(verbatim, Err(AppendError::Refused(_))));
@@ -154,12 +154,12 @@ fn a_batch_polled_from_its_middle_can_be_appended_again() {
     let copied = client.poll_blocking(copy, Poll::first()).unwrap();
     assert_eq!(copied.messages(), 6);
     for (n, record) in [2, 3, 4, 2, 3, 4].into_iter().zip(copied) {
-        assert_numbered(&record.unwrap(), n, 20);
+        assert_is_message_number(&record.unwrap(), n, 20);
     }
 }
 
 #[test]
-fn making_a_batch_appendable_does_not_hide_damage() {
+fn a_corrupt_batch_is_still_rejected_after_conversion_for_appending_again() {
     let mut damaged = with_wrong_offset_deltas(numbered_batch(0..2, 10));
     let appendable = |bytes: &[u8]| {
         UnverifiedBatch::new(bytes).unwrap().verify_layout().unwrap().to_appendable()

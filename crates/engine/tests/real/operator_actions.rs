@@ -12,11 +12,11 @@ use corelog::streams::rebuild_catalog;
 use corelog::{Ack, Client, Engine, PartitionId, TopicConfig, TopicUpdate};
 
 use crate::support::{
-    P, batch, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_all,
-    until_retention_has_run,
+    PARTITION, tagged_batch, builder, file_names, fresh_dir, open_with_topic, partition_dir, poll_all,
+    wait_for_retention_pass,
 };
 
-fn open(dir: &Path) -> Engine {
+fn open_with_strict_directories(dir: &Path) -> Engine {
     builder(dir, 2).strict_directories(true).open().unwrap()
 }
 
@@ -27,14 +27,14 @@ fn create_filled_topic(client: &Client, name: &str, batches: u64) -> PartitionId
         client.catalog().create_topic("s", name, TopicConfig::default()).wait().unwrap();
     let id = PartitionId::new(stream, topic, 0);
     for tag in 0..batches {
-        client.append_blocking(id, batch(tag, 1, 10), Ack::Written).unwrap();
+        client.append_blocking(id, tagged_batch(tag, 1, 10), Ack::Written).unwrap();
     }
     id
 }
 
 /// Opens `dir`, and returns `stream/topic=batches` for every topic.
 fn topic_summaries(dir: &Path) -> Vec<String> {
-    let engine = open(dir);
+    let engine = open_with_strict_directories(dir);
     let (client, mut all) = (engine.client(), Vec::new());
     for stream in client.catalog().streams() {
         for topic in client.catalog().topics(stream.id).unwrap() {
@@ -48,7 +48,7 @@ fn topic_summaries(dir: &Path) -> Vec<String> {
 /// Runs `change`, then puts back the catalog from before it.
 fn change_then_restore_catalog(dir: &Path, change: impl FnOnce(&Client)) {
     let saved = fs::read(dir.join("catalog.redb")).unwrap();
-    change(&open(dir).client());
+    change(&open_with_strict_directories(dir).client());
     fs::write(dir.join("catalog.redb"), saved).unwrap();
 }
 
@@ -56,7 +56,7 @@ fn change_then_restore_catalog(dir: &Path, change: impl FnOnce(&Client)) {
 fn an_old_catalog_neither_serves_nor_deletes_newer_topics() {
     for strict in [false, true] {
         let dir = fresh_dir(&format!("old_catalog_{strict}"));
-        create_filled_topic(&open(&dir).client(), "old", 1);
+        create_filled_topic(&open_with_strict_directories(&dir).client(), "old", 1);
         change_then_restore_catalog(&dir, |client| {
             create_filled_topic(client, "a", 2);
             create_filled_topic(client, "b", 3);
@@ -64,7 +64,7 @@ fn an_old_catalog_neither_serves_nor_deletes_newer_topics() {
         let engine = builder(&dir, 1).strict_directories(strict).open().unwrap();
         assert_eq!(
             engine.opened().unlisted,
-            [1, 2].map(|topic| partition_dir(&dir, PartitionId { topic, ..P }))
+            [1, 2].map(|topic| partition_dir(&dir, PartitionId { topic, ..PARTITION }))
         );
         create_filled_topic(&engine.client(), "new", 0);
         assert!(rebuild_catalog(&dir, TopicConfig::default()).is_err(), "the directory is locked");
@@ -78,44 +78,44 @@ fn an_old_catalog_neither_serves_nor_deletes_newer_topics() {
 }
 
 #[test]
-fn a_reused_id_is_not_served_under_its_old_name() {
+fn an_outdated_catalog_does_not_serve_a_newer_topic_that_reused_a_topic_id() {
     let dir = fresh_dir("reused_id");
-    create_filled_topic(&open(&dir).client(), "old", 1);
+    create_filled_topic(&open_with_strict_directories(&dir).client(), "old", 1);
     change_then_restore_catalog(&dir, |client| {
         client.catalog().delete_topic("s", "old").wait().unwrap();
         create_filled_topic(client, "secret", 2);
     });
-    assert_eq!(open(&dir).opened().partitions, 0);
+    assert_eq!(open_with_strict_directories(&dir).opened().partitions, 0);
     change_then_restore_catalog(&dir, |client| client.catalog().delete_stream("s").wait().unwrap());
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
     assert_eq!(topic_summaries(&dir), ["stream-0/topic-0=2"]);
 }
 
 #[test]
-fn an_old_catalog_loses_no_partition_and_no_group_offset() {
+fn rebuilding_an_outdated_catalog_recovers_newer_partitions_and_group_offsets() {
     let dir = fresh_dir("old_catalog_parts");
-    create_filled_topic(&open(&dir).client(), "t", 3);
+    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 3);
     change_then_restore_catalog(&dir, |client| {
         client.catalog().add_partitions("s", "t", 1).wait().unwrap();
         client.catalog().create_group("s", "t", "g").wait().unwrap();
-        client.store_offset(P, ConsumerKey::group(0), 1, Ack::Durable).wait().unwrap();
+        client.store_offset(PARTITION, ConsumerKey::group(0), 1, Ack::Durable).wait().unwrap();
     });
-    let engine = open(&dir);
+    let engine = open_with_strict_directories(&dir);
     let catalog = engine.client().catalog();
     let refused = catalog.add_partitions("s", "t", 1).wait();
     assert!(matches!(refused, Err(ChangeError::Unlisted { .. })), "{refused:?}");
     assert_eq!(catalog.create_group("s", "t", "other").wait().unwrap().2, 1);
     drop(engine);
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
-    let engine = open(&dir);
+    let engine = open_with_strict_directories(&dir);
     assert_eq!(engine.client().catalog().topic("s", "t").unwrap().partitions.len(), 2);
-    assert_eq!(engine.client().offset(P, ConsumerKey::group(0)).wait().unwrap(), Some(1));
+    assert_eq!(engine.client().offset(PARTITION, ConsumerKey::group(0)).wait().unwrap(), Some(1));
 }
 
 #[test]
 fn a_lost_or_damaged_catalog_is_rebuilt() {
     let dir = fresh_dir("lost_catalog");
-    create_filled_topic(&open(&dir).client(), "t", 3);
+    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 3);
     let catalog = dir.join("catalog.redb");
     for junk in [None, Some(0), Some(100_000)] {
         junk.map_or_else(|| fs::remove_file(&catalog), |len| fs::write(&catalog, vec![7; len]))
@@ -128,7 +128,7 @@ fn a_lost_or_damaged_catalog_is_rebuilt() {
 }
 
 #[test]
-fn an_iggy_directory_is_refused_until_it_is_adopted() {
+fn an_iggy_data_directory_is_refused_until_a_catalog_is_built_for_it() {
     let (dir, id) = (fresh_dir("iggy_directory"), PartitionId::new(2, 5, 0));
     let log = "00000000000000000000.log";
     let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../format/tests/vectors");
@@ -152,11 +152,11 @@ fn an_iggy_directory_is_refused_until_it_is_adopted() {
 #[test]
 fn a_moved_directory_is_reported_and_works_through_a_symlink() {
     let dir = fresh_dir("moved").join("data");
-    create_filled_topic(&open(&dir).client(), "t", 2);
-    let (partition, elsewhere) = (partition_dir(&dir, P), dir.with_file_name("elsewhere"));
+    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 2);
+    let (partition, elsewhere) = (partition_dir(&dir, PARTITION), dir.with_file_name("elsewhere"));
     for level in partition.ancestors().take(6) {
         fs::rename(level, &elsewhere).unwrap();
-        let error = open(&dir).client().watermarks_blocking(P).unwrap_err().to_string();
+        let error = open_with_strict_directories(&dir).client().watermarks_blocking(PARTITION).unwrap_err().to_string();
         assert!(error.contains(partition.to_str().unwrap()), "{error}");
         symlink(&elsewhere, level).expect("nothing was created in its place");
         assert_eq!(topic_summaries(&dir), ["s/t=2"]);
@@ -167,9 +167,9 @@ fn a_moved_directory_is_reported_and_works_through_a_symlink() {
     symlink(&elsewhere, &partition).unwrap();
     fs::write(elsewhere.join("notes"), "the operator's").unwrap();
     let before = file_names(&elsewhere, "");
-    open(&dir).client().catalog().purge_topic("s", "t").wait().unwrap();
+    open_with_strict_directories(&dir).client().catalog().purge_topic("s", "t").wait().unwrap();
     assert!(topic_summaries(&dir) == ["s/t=0"] && partition.is_symlink());
-    open(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
+    open_with_strict_directories(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
     assert_eq!(file_names(&elsewhere, ""), before);
 }
 
@@ -182,9 +182,9 @@ fn copy_dir(from: &Path, to: &Path) {
 #[test]
 fn the_backup_of_a_deleted_topic_can_be_restored() {
     let dir = fresh_dir("restored_topic").join("data");
-    create_filled_topic(&open(&dir).client(), "t", 2);
+    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 2);
     copy_dir(&dir.join("streams"), &dir.with_file_name("backup"));
-    open(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
+    open_with_strict_directories(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
     copy_dir(&dir.with_file_name("backup"), &dir.join("streams"));
     assert!(topic_summaries(&dir).is_empty());
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
@@ -195,37 +195,37 @@ fn the_backup_of_a_deleted_topic_can_be_restored() {
 fn a_directory_copy_cannot_delete_a_symlinked_partition_that_the_original_uses() {
     let dir = fresh_dir("shared_link").join("data");
     let (other, elsewhere) = (dir.with_file_name("copy"), dir.with_file_name("elsewhere"));
-    create_filled_topic(&open(&dir).client(), "t", 2);
-    fs::rename(partition_dir(&dir, P), &elsewhere).unwrap();
-    symlink(&elsewhere, partition_dir(&dir, P)).unwrap();
+    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 2);
+    fs::rename(partition_dir(&dir, PARTITION), &elsewhere).unwrap();
+    symlink(&elsewhere, partition_dir(&dir, PARTITION)).unwrap();
     copy_dir(&dir, &other);
-    let original = open(&dir);
-    let error = open(&other).client().catalog().delete_topic("s", "t").wait().unwrap_err();
+    let original = open_with_strict_directories(&dir);
+    let error = open_with_strict_directories(&other).client().catalog().delete_topic("s", "t").wait().unwrap_err();
     assert!(error.to_string().contains("another engine"), "{error}");
     drop(original);
     assert_eq!(topic_summaries(&dir), ["s/t=2"]);
-    open(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
-    assert!(!partition_dir(&dir, P).is_symlink());
+    open_with_strict_directories(&dir).client().catalog().delete_topic("s", "t").wait().unwrap();
+    assert!(!partition_dir(&dir, PARTITION).is_symlink());
 }
 
 #[test]
 fn a_rebuilt_topic_inherits_nothing_from_the_previous_owner_of_its_id() {
     let dir = fresh_dir("replaced_topic");
-    create_filled_topic(&open(&dir).client(), "old", 1);
-    open(&dir).client().catalog().add_partitions("s", "old", 3).wait().unwrap();
-    open(&dir).client().catalog().create_group("s", "old", "billing").wait().unwrap();
+    create_filled_topic(&open_with_strict_directories(&dir).client(), "old", 1);
+    open_with_strict_directories(&dir).client().catalog().add_partitions("s", "old", 3).wait().unwrap();
+    open_with_strict_directories(&dir).client().catalog().create_group("s", "old", "billing").wait().unwrap();
     change_then_restore_catalog(&dir, |client| {
         client.catalog().delete_topic("s", "old").wait().unwrap();
         create_filled_topic(client, "new", 2);
         client.catalog().create_group("s", "new", "audit").wait().unwrap();
-        client.store_offset(P, ConsumerKey::group(0), 1, Ack::Durable).wait().unwrap();
+        client.store_offset(PARTITION, ConsumerKey::group(0), 1, Ack::Durable).wait().unwrap();
     });
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
-    let engine = open(&dir);
+    let engine = open_with_strict_directories(&dir);
     let catalog = engine.client().catalog();
     assert_eq!(catalog.topic(0, 0).unwrap().partitions.len(), 1);
     assert_eq!(&*catalog.group(0, 0, 0).unwrap().name, "group-0");
-    assert_eq!(engine.client().offset(P, ConsumerKey::group(0)).wait().unwrap(), Some(1));
+    assert_eq!(engine.client().offset(PARTITION, ConsumerKey::group(0)).wait().unwrap(), Some(1));
 }
 
 #[test]
@@ -235,13 +235,13 @@ fn a_deletion_in_a_directory_copy_keeps_the_symlinked_data_of_the_original() {
     for level in 0..5 {
         let dir = fresh_dir(&format!("stopped_original_{level}")).join("data");
         let (other, elsewhere) = (dir.with_file_name("copy"), dir.with_file_name("elsewhere"));
-        create_filled_topic(&open(&dir).client(), "t", 2);
-        let link = partition_dir(&dir, P).ancestors().nth(level).unwrap().to_owned();
+        create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 2);
+        let link = partition_dir(&dir, PARTITION).ancestors().nth(level).unwrap().to_owned();
         fs::rename(&link, &elsewhere).unwrap();
         symlink(&elsewhere, &link).unwrap();
         copy_dir(&dir, &other);
-        open(&other).client().catalog().delete_stream("s").wait().unwrap();
-        create_filled_topic(&open(&other).client(), "t", 1);
+        open_with_strict_directories(&other).client().catalog().delete_stream("s").wait().unwrap();
+        create_filled_topic(&open_with_strict_directories(&other).client(), "t", 1);
         assert_eq!(topic_summaries(&other), ["s/t=1"]);
         assert_eq!(topic_summaries(&dir), ["s/t=2"]);
     }
@@ -251,12 +251,12 @@ fn a_deletion_in_a_directory_copy_keeps_the_symlinked_data_of_the_original() {
 fn purging_a_symlinked_topic_keeps_the_old_log_under_another_name() {
     let dir = fresh_dir("linked_topic").join("data");
     let (topic, elsewhere) = (dir.join("streams/0/topics/0"), dir.with_file_name("elsewhere"));
-    create_filled_topic(&open(&dir).client(), "t", 2);
+    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 2);
     fs::rename(&topic, &elsewhere).unwrap();
     symlink(&elsewhere, &topic).unwrap();
     let log = "00000000000000000000.log";
-    let written = fs::read(partition_dir(&dir, P).join(log)).unwrap();
-    open(&dir).client().catalog().purge_topic("s", "t").wait().unwrap();
+    let written = fs::read(partition_dir(&dir, PARTITION).join(log)).unwrap();
+    open_with_strict_directories(&dir).client().catalog().purge_topic("s", "t").wait().unwrap();
     assert!(topic_summaries(&dir) == ["s/t=0"] && topic.is_symlink());
     let partitions = elsewhere.join("partitions");
     let [_, aside] = &file_names(&partitions, "")[..] else { panic!("the old log is gone") };
@@ -264,14 +264,14 @@ fn purging_a_symlinked_topic_keeps_the_old_log_under_another_name() {
 }
 
 #[test]
-fn a_rebuild_keeps_a_stream_name_only_for_topics_that_belong_to_it() {
+fn a_catalog_rebuild_resets_the_name_of_a_stream_that_holds_another_streams_topic() {
     let dir = fresh_dir("restored_into_another_stream").join("data");
     let (topic, backup) = (dir.join("streams/0/topics/1"), dir.with_file_name("backup"));
-    create_filled_topic(&open(&dir).client(), "a", 1);
-    create_filled_topic(&open(&dir).client(), "b", 2);
+    create_filled_topic(&open_with_strict_directories(&dir).client(), "a", 1);
+    create_filled_topic(&open_with_strict_directories(&dir).client(), "b", 2);
     copy_dir(&topic, &backup);
-    open(&dir).client().catalog().delete_stream("s").wait().unwrap();
-    create_filled_topic(&open(&dir).client(), "newer", 3);
+    open_with_strict_directories(&dir).client().catalog().delete_stream("s").wait().unwrap();
+    create_filled_topic(&open_with_strict_directories(&dir).client(), "newer", 3);
     copy_dir(&backup, &topic);
     rebuild_catalog(&dir, TopicConfig::default()).unwrap();
     assert_eq!(topic_summaries(&dir), ["stream-0/newer=3", "stream-0/topic-1=2"]);
@@ -280,7 +280,7 @@ fn a_rebuild_keeps_a_stream_name_only_for_topics_that_belong_to_it() {
 #[test]
 fn a_rebuild_distinguishes_a_copied_directory_from_a_moved_one() {
     let dir = fresh_dir("copied_partition");
-    create_filled_topic(&open(&dir).client(), "t", 1);
+    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 1);
     let error = || rebuild_catalog(&dir, TopicConfig::default()).unwrap_err().to_string();
     copy_dir(&dir.join("streams/0/topics/0"), &dir.join("streams/0/topics/1"));
     assert!(error().contains("a copy of streams/0/topics/0/partitions/0"), "{}", error());
@@ -291,13 +291,13 @@ fn a_rebuild_distinguishes_a_copied_directory_from_a_moved_one() {
 #[test]
 fn an_emptied_directory_is_not_served_until_the_loss_is_accepted() {
     let dir = fresh_dir("emptied_partition");
-    let (partition, marker) = (partition_dir(&dir, P), partition_dir(&dir, P).join("accept-loss"));
+    let (partition, marker) = (partition_dir(&dir, PARTITION), partition_dir(&dir, PARTITION).join("accept-loss"));
     let empty = || fs::remove_dir_all(&partition).and_then(|()| fs::create_dir(&partition));
-    create_filled_topic(&open(&dir).client(), "t", 2);
+    create_filled_topic(&open_with_strict_directories(&dir).client(), "t", 2);
     empty().unwrap();
-    let engine = open(&dir);
-    assert!(engine.client().reopen_partition_blocking(P).is_err());
-    let error = engine.client().watermarks_blocking(P).unwrap_err().to_string();
+    let engine = open_with_strict_directories(&dir);
+    assert!(engine.client().reopen_partition_blocking(PARTITION).is_err());
+    let error = engine.client().watermarks_blocking(PARTITION).unwrap_err().to_string();
     assert!(error.contains(partition.to_str().unwrap()), "{error}");
     assert!(
         error.contains("corelog-broker losses") && file_names(&partition, "").is_empty(),
@@ -307,14 +307,14 @@ fn an_emptied_directory_is_not_served_until_the_loss_is_accepted() {
     fs::write(&marker, "").unwrap();
     assert!(topic_summaries(&dir) == ["s/t=0"] && !marker.exists());
     empty().unwrap();
-    assert_eq!(open(&dir).opened().partitions, 0);
+    assert_eq!(open_with_strict_directories(&dir).opened().partitions, 0);
     assert_eq!(builder(&dir, 1).open().unwrap().opened().partitions, 1);
 }
 
 #[test]
-fn an_interrupted_creation_is_completed_in_an_empty_directory() {
+fn startup_completes_an_interrupted_topic_creation_that_left_an_empty_directory() {
     let dir = fresh_dir("interrupted_creation");
-    let (engine, partition) = (open(&dir), partition_dir(&dir, P));
+    let (engine, partition) = (open_with_strict_directories(&dir), partition_dir(&dir, PARTITION));
     let catalog = engine.client().catalog();
     catalog.create_stream("s").wait().unwrap();
     // The catalog commits the topic, but its directory cannot be created.
@@ -330,20 +330,20 @@ fn an_interrupted_creation_is_completed_in_an_empty_directory() {
 fn expiry_is_suspended_after_a_startup_with_the_clock_far_ahead() {
     let dir = fresh_dir("clock_ahead_at_start");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    client.append_blocking(P, batch(0, 1, 10), Ack::Written).unwrap();
+    client.append_blocking(PARTITION, tagged_batch(0, 1, 10), Ack::Written).unwrap();
     drop(engine);
     let catalog = fs::File::open(dir.join("catalog.redb")).unwrap();
     catalog.set_modified(SystemTime::now() - Duration::from_secs(365 * 86_400)).unwrap();
-    let start = |engine: &Engine| engine.client().watermarks_blocking(P).unwrap().start();
+    let start = |engine: &Engine| engine.client().watermarks_blocking(PARTITION).unwrap().start();
     let engine = builder(&dir, 1).open().unwrap();
     let expiry = TopicUpdate::default().message_expiry(Some(Duration::from_micros(1)));
     engine.client().catalog().alter_topic(0, 0, expiry).wait().unwrap();
-    until_retention_has_run(&engine.client());
+    wait_for_retention_pass(&engine.client());
     assert_eq!(start(&engine), 0);
     drop(engine);
     let engine = builder(&dir, 1).open().unwrap();
     // Wait for two retention passes: the first may only seal the expired segment, which the second
     // then deletes.
-    (0..2).for_each(|_| until_retention_has_run(&engine.client()));
+    (0..2).for_each(|_| wait_for_retention_pass(&engine.client()));
     assert_eq!(start(&engine), 1, "a normal restart does not wait");
 }

@@ -8,7 +8,7 @@ use corelog::error::AppendError;
 use corelog::{Ack, Appended, Poll, TopicConfig};
 
 use crate::support::{
-    P, SentBatch, assert_same_batches, batch, builder, fresh_dir, open_with_topic, poll_all,
+    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, fresh_dir, open_with_topic, poll_all,
     small_limits, small_segments,
 };
 
@@ -16,8 +16,8 @@ use crate::support::{
 fn pipelined_appends_keep_their_order() {
     let dir = fresh_dir("pipelined");
     let (engine, client) = open_with_topic(&dir, 2, small_segments());
-    let bytes: Vec<_> = (0..1_000).map(|tag| batch(tag, 2, 1_000)).collect();
-    let call = |bytes: &bytes::Bytes| client.append(P, bytes.clone(), Ack::Written);
+    let bytes: Vec<_> = (0..1_000).map(|tag| tagged_batch(tag, 2, 1_000)).collect();
+    let call = |bytes: &bytes::Bytes| client.append(PARTITION, bytes.clone(), Ack::Written);
     let calls: Vec<_> = bytes.iter().map(call).collect();
     let await_ack = |(bytes, call): (&bytes::Bytes, Call<Appended, AppendError>)| SentBatch {
         bytes: bytes.clone(),
@@ -27,7 +27,7 @@ fn pipelined_appends_keep_their_order() {
     for (number, sent) in sent.iter().enumerate() {
         assert_eq!(sent.appended.base_offset, 2 * number as u64);
     }
-    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -41,14 +41,14 @@ fn a_producer_keeps_its_order_across_busy_errors() {
     let engine = builder(&dir, 1).limits(limits).open().expect("a fresh directory opens");
     let client = engine.client();
     crate::support::create_topic(&client, TopicConfig::default());
-    let mut producer = client.producer(P);
+    let mut producer = client.producer(PARTITION);
     let mut in_flight: VecDeque<Call<Appended, AppendError>> = VecDeque::new();
     let (mut busy, mut offsets) = (0, Vec::new());
     for tag in 0..500 {
-        let mut call = producer.append(batch(tag, 1, 300), Ack::Written);
+        let mut call = producer.append(tagged_batch(tag, 1, 300), Ack::Written);
         while let Some(AppendError::Busy) = call.refusal() {
             busy += 1;
-            let out_of_turn = producer.append(batch(9_999, 1, 10), Ack::Written);
+            let out_of_turn = producer.append(tagged_batch(9_999, 1, 10), Ack::Written);
             assert!(matches!(out_of_turn.refusal(), Some(AppendError::OutOfTurn)));
             if let Some(oldest) = in_flight.pop_front() {
                 offsets.push(oldest.wait().expect("it fits").base_offset);
@@ -60,9 +60,9 @@ fn a_producer_keeps_its_order_across_busy_errors() {
     offsets.extend(in_flight.into_iter().map(|call| call.wait().expect("it fits").base_offset));
     assert!(busy > 0, "the limit was never met");
     assert_eq!(offsets, (0..500).collect::<Vec<_>>());
-    let stored = poll_all(&client, P, 0, 1 << 20);
+    let stored = poll_all(&client, PARTITION, 0, 1 << 20);
     for (tag, stored) in (0..500).zip(&stored) {
-        assert!(stored[256..] == batch(tag, 1, 300)[256..], "batch {tag}");
+        assert!(stored[256..] == tagged_batch(tag, 1, 300)[256..], "batch {tag}");
     }
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -82,8 +82,8 @@ fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
             for nth in 0..BATCHES_PER_THREAD {
                 let tag = thread * BATCHES_PER_THREAD + nth;
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][(tag % 3) as usize];
-                let bytes = batch(tag, 1 + (tag % 4) as u32, 100 + tag as usize % 900);
-                in_flight.push_back((tag, client.append(P, bytes, ack)));
+                let bytes = tagged_batch(tag, 1 + (tag % 4) as u32, 100 + tag as usize % 900);
+                in_flight.push_back((tag, client.append(PARTITION, bytes, ack)));
                 while in_flight.len() > (tag % 5) as usize {
                     let (tag, call) = in_flight.pop_front().expect("there is one");
                     let Appended { base_offset, message_count, .. } = call.wait().expect("it fits");
@@ -112,11 +112,11 @@ fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
         next += u64::from(*message_count);
     }
     assert_eq!(acks.len() as u64, THREADS * BATCHES_PER_THREAD);
-    assert_eq!(client.watermarks_blocking(P).expect("it is open").appended(), next);
+    assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), next);
     engine.close_blocking().expect("nothing is wrong");
 
     // Scan the segment files directly, without the engine.
-    let dir = crate::support::partition_dir(&dir, P);
+    let dir = crate::support::partition_dir(&dir, PARTITION);
     let mut stored = acks.iter();
     for log in crate::support::file_names(&dir, ".log") {
         let bytes = std::fs::read(dir.join(&log)).expect("it can be read");
@@ -128,7 +128,7 @@ fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
                     let header = found.header();
                     assert_eq!(header.base_offset, *base_offset, "{log}");
                     let len = 100 + *tag as usize % 900;
-                    assert!(found.bytes()[256..] == batch(*tag, *message_count, len)[256..]);
+                    assert!(found.bytes()[256..] == tagged_batch(*tag, *message_count, len)[256..]);
                     end = at + found.bytes().len() as u64;
                 }
                 corelog_format::Step::End { at } => assert_eq!(at, bytes.len() as u64, "{log}"),
@@ -154,8 +154,8 @@ fn readers_see_no_gap_while_producers_append() {
                 scope.spawn(move || {
                     let mut before = None;
                     for tag in 0..300 {
-                        let bytes = batch(producer << 32 | tag, 1 + tag as u32 % 3, 8_000);
-                        let appended = client.append_blocking(P, bytes, Ack::Appended);
+                        let bytes = tagged_batch(producer << 32 | tag, 1 + tag as u32 % 3, 8_000);
+                        let appended = client.append_blocking(PARTITION, bytes, Ack::Appended);
                         let offset = Some(appended.expect("it fits").base_offset);
                         assert!(offset > before, "a producer's own appends are in order");
                         before = offset;
@@ -171,7 +171,7 @@ fn readers_see_no_gap_while_producers_append() {
                     let last_round = done.load(Ordering::Acquire);
                     let poll =
                         if next == 0 { start } else { Poll::offset(next).max_bytes(100_000) };
-                    let records = client.poll_blocking(P, poll).expect("nothing is damaged");
+                    let records = client.poll_blocking(PARTITION, poll).expect("nothing is damaged");
                     if records.is_empty() {
                         if last_round {
                             break;

@@ -5,12 +5,12 @@ use corelog::{Ack, PartitionId, Poll, ShardContext};
 
 use crate::callers::block_on;
 use crate::support::{
-    P, SentBatch, assert_same_batches, batch, poll_all, reopen_clean, rerun_in_child,
+    PARTITION, SentBatch, assert_same_batches, tagged_batch, poll_all, reopen_clean, rerun_in_child,
     small_segments,
 };
-use crate::support::{batches, open_with_topic, until_idle};
+use crate::support::{verified_batches, open_with_topic, wait_until_idle};
 
-const OTHER_PARTITION: PartitionId = PartitionId { partition: 1, ..P };
+const OTHER_PARTITION: PartitionId = PartitionId { partition: 1, ..PARTITION };
 
 /// Panics when it is dropped, unless that is because of another panic.
 struct PanicOnDrop;
@@ -25,12 +25,12 @@ impl Drop for PanicOnDrop {
 
 /// Panics while it holds records and has appends and polls of both partitions in flight.
 async fn panic_with_io_in_flight(shard: ShardContext, tag: u64) {
-    let held = shard.poll(P, Poll::first()).await.expect("it is served");
+    let held = shard.poll(PARTITION, Poll::first()).await.expect("it is served");
     let mut calls = Vec::new();
     let mut polls = Vec::new();
     for number in 0..8 {
-        for id in [P, OTHER_PARTITION] {
-            calls.push(shard.append(id, batch(tag << 8 | number, 1, 60_000), Ack::Durable));
+        for id in [PARTITION, OTHER_PARTITION] {
+            calls.push(shard.append(id, tagged_batch(tag << 8 | number, 1, 60_000), Ack::Durable));
             polls.push(shard.poll(id, Poll::offset(number).max_messages(1)));
         }
     }
@@ -63,35 +63,35 @@ fn a_panic_with_leases_held_and_io_in_flight_affects_only_its_task() {
     let config = corelog::TopicConfig { partitions: 2, ..small_segments() };
     let (engine, client) = open_with_topic(&dir, 2, config);
     let append = |id, tag| {
-        let bytes = batch(tag, 1, 60_000);
+        let bytes = tagged_batch(tag, 1, 60_000);
         let appended = client.append_blocking(id, bytes.clone(), Ack::Written).expect("it fits");
         SentBatch { bytes, appended }
     };
-    let first: Vec<_> = (0..20).map(|tag| append(P, tag)).collect();
+    let first: Vec<_> = (0..20).map(|tag| append(PARTITION, tag)).collect();
     append(OTHER_PARTITION, 0);
     for round in 1..=24 {
-        let held = client.poll_blocking(P, Poll::first()).expect("it is served");
+        let held = client.poll_blocking(PARTITION, Poll::first()).expect("it is served");
         let ran = block_on(engine.run_on_shard(round as usize % 2, move |shard| async move {
             panic_with_io_in_flight(shard, round).await;
         }));
         assert!(matches!(ran, Err(RunError::Panicked)), "{ran:?}");
         // Both shards still serve other requests, and the leased records are unchanged.
-        for id in [P, OTHER_PARTITION] {
+        for id in [PARTITION, OTHER_PARTITION] {
             append(id, 1_000 + round);
         }
-        assert_same_batches(P, &first[..batches(&held).len()], &batches(&held));
+        assert_same_batches(PARTITION, &first[..verified_batches(&held).len()], &verified_batches(&held));
     }
     // Only the panics of spawned tasks are counted. A panic in `run_on_shard` is returned to its
     // caller.
-    let stats = until_idle(&client, 8);
+    let stats = wait_until_idle(&client, 8);
     assert!(stats.shards.iter().all(|shard| shard.failed.is_empty()), "no partition was hurt");
-    let stored = [P, OTHER_PARTITION].map(|id| poll_all(&client, id, 0, 1 << 20));
+    let stored = [PARTITION, OTHER_PARTITION].map(|id| poll_all(&client, id, 0, 1 << 20));
     // A dropped append may be stored, but at most once, intact and in order. `poll_all` verifies
     // that.
     assert!(stored[0].len() >= 20 + 24 && stored[1].len() > 24);
     engine.close_blocking().expect("the shards end in order");
     let (engine, client) = reopen_clean(&dir, 1);
-    for (id, before) in [P, OTHER_PARTITION].into_iter().zip(&stored) {
+    for (id, before) in [PARTITION, OTHER_PARTITION].into_iter().zip(&stored) {
         assert!(poll_all(&client, id, 0, 1 << 20) == *before, "{id}");
     }
     engine.close_blocking().expect("nothing is wrong");

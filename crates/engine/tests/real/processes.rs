@@ -8,7 +8,7 @@ use corelog::error::{LockError, OpenError};
 use corelog::{Ack, TopicConfig};
 
 use crate::support::{
-    P, batch, builder, child_command, child_dir, fresh_dir, open_with_topic, poll_all, reopen_clean,
+    PARTITION, tagged_batch, builder, child_test_command, test_dir_if_child_process, fresh_dir, open_with_topic, poll_all, reopen_clean,
 };
 
 /// The number of batches that the child process appends.
@@ -25,10 +25,10 @@ impl Drop for KillOnDrop {
 }
 
 /// Runs in the child process: opens the directory, appends, prints `holding` and waits for ever.
-fn hold_directory(dir: &Path) -> ! {
+fn keep_directory_locked_forever(dir: &Path) -> ! {
     let (_engine, client) = open_with_topic(dir, 1, TopicConfig::default());
     for tag in 0..BATCHES {
-        client.append_blocking(P, batch(tag, 1, 5_000), Ack::Written).expect("it fits");
+        client.append_blocking(PARTITION, tagged_batch(tag, 1, 5_000), Ack::Written).expect("it fits");
     }
     eprintln!("holding");
     loop {
@@ -40,13 +40,13 @@ fn hold_directory(dir: &Path) -> ! {
 /// its stale lock file blocks no other process, and its written batches are intact.
 #[test]
 fn a_second_process_is_kept_out_until_the_first_is_gone() {
-    if let Some(dir) = child_dir() {
-        hold_directory(&dir);
+    if let Some(dir) = test_dir_if_child_process() {
+        keep_directory_locked_forever(&dir);
     }
     let dir = fresh_dir("two_processes");
     let name = "processes::a_second_process_is_kept_out_until_the_first_is_gone";
     let started =
-        child_command(name, &[], &dir).stderr(Stdio::piped()).stdout(Stdio::null()).spawn();
+        child_test_command(name, &[], &dir).stderr(Stdio::piped()).stdout(Stdio::null()).spawn();
     let mut holder = KillOnDrop(started.expect("it can be started"));
     let child_stderr = BufReader::new(holder.0.stderr.take().expect("it is piped"));
     assert!(child_stderr.lines().map_while(Result::ok).any(|line| line == "holding"), "it holds");
@@ -60,7 +60,7 @@ fn a_second_process_is_kept_out_until_the_first_is_gone() {
     let stale = std::fs::read_to_string(dir.join("LOCK")).expect("nobody has removed it");
     assert_eq!(stale.trim(), other.to_string());
     let engine = builder(&dir, 1).open().expect("nobody has it any more");
-    let stored = poll_all(&engine.client(), P, 0, 1 << 20);
+    let stored = poll_all(&engine.client(), PARTITION, 0, 1 << 20);
     assert_eq!(stored.len() as u64, BATCHES, "all that was answered as written");
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -71,7 +71,7 @@ fn a_second_process_is_kept_out_until_the_first_is_gone() {
 fn a_child_process_inherits_no_engine_descriptors() {
     let dir = fresh_dir("inherited");
     let (engine, client) = open_with_topic(&dir, 2, TopicConfig::default());
-    client.append_blocking(P, batch(1, 1, 5_000), Ack::Written).expect("it fits");
+    client.append_blocking(PARTITION, tagged_batch(1, 1, 5_000), Ack::Written).expect("it fits");
     let mut command = Command::new("sh");
     command.args(["-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut program = KillOnDrop(command.spawn().expect("it can be started"));

@@ -9,32 +9,32 @@ use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::error::{AppendError, PollError, storage};
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_format::BatchHeader;
-use corelog_testkit::campaign_size;
+use corelog_testkit::sample_or_full_size;
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    P, batch, batches, builder, fresh_dir, open_with_topic, partition_dir, reopen_clean,
+    PARTITION, tagged_batch, verified_batches, builder, fresh_dir, open_with_topic, partition_dir, reopen_clean,
     small_segments,
 };
 
 const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
-const PARTITION: PartitionId = P;
+const PURGED_PARTITION: PartitionId = PARTITION;
 
 /// Whether `error` means that the partition is being purged or was deleted.
 fn is_partition_gone(error: &PollError) -> bool {
     let gone_messages =
-        [PollError::UnknownPartition(PARTITION).to_string(), PollError::Closed.to_string()];
+        [PollError::UnknownPartition(PURGED_PARTITION).to_string(), PollError::Closed.to_string()];
     gone_messages.contains(&error.to_string())
         || matches!(error, PollError::Storage(storage::PollError::Closed))
 }
 
 /// Appends batches that are tagged with `round`, which is incremented after each purge. Returns the
 /// number that were stored.
-fn produce(client: &Client, round: &AtomicU64, end: &AtomicBool) -> u64 {
+fn append_until_stopped(client: &Client, round: &AtomicU64, should_stop: &AtomicBool) -> u64 {
     let mut stored = 0;
-    while !end.load(Ordering::Relaxed) {
+    while !should_stop.load(Ordering::Relaxed) {
         let tag = round.load(Ordering::SeqCst);
-        match client.append_blocking(P, batch(tag, 1, 20_000), Ack::Written) {
+        match client.append_blocking(PARTITION, tagged_batch(tag, 1, 20_000), Ack::Written) {
             Ok(_) => stored += 1,
             Err(AppendError::UnknownPartition(_) | AppendError::Storage(_)) => {}
             Err(error) => panic!("{error}"),
@@ -46,18 +46,18 @@ fn produce(client: &Client, round: &AtomicU64, end: &AtomicBool) -> u64 {
 /// Reads the log from the start repeatedly, and checks that batches are intact and in order.
 /// `round` is incremented after each purge, so a batch with a tag below `round - 1` has survived a
 /// purge, and fails the test.
-fn consume(
+fn poll_and_verify_until_stopped(
     client: &Client,
     round: &AtomicU64,
-    end: &AtomicBool,
+    should_stop: &AtomicBool,
     wait: Duration,
     served: &AtomicU64,
 ) {
     let mut next = 0;
-    while !end.load(Ordering::Relaxed) {
+    while !should_stop.load(Ordering::Relaxed) {
         let last_ended_round = round.load(Ordering::SeqCst).saturating_sub(1);
         let poll = Poll::offset(next).max_bytes(200_000).max_wait(wait);
-        let records = match client.poll_blocking(P, poll) {
+        let records = match client.poll_blocking(PARTITION, poll) {
             Ok(records) => records,
             Err(error) if is_partition_gone(&error) => {
                 next = 0;
@@ -66,7 +66,7 @@ fn consume(
             Err(error) => panic!("{error}"),
         };
         let mut expected = records.first_offset();
-        for stored in batches(&records) {
+        for stored in verified_batches(&records) {
             let header = BatchHeader::parse(&stored).expect("it was verified");
             assert_eq!(Some(header.base_offset), expected);
             expected = header.end_offset();
@@ -91,16 +91,16 @@ fn polls_never_return_batches_from_before_a_purge() {
     let served = [0; 3].map(AtomicU64::new);
     thread::scope(|scope| {
         let (round, end, client, served) = (&round, &end, &client, &served);
-        let producer = scope.spawn(move || produce(client, round, end));
+        let producer = scope.spawn(move || append_until_stopped(client, round, end));
         for (wait, served) in [0, 0, 3_600].map(Duration::from_secs).into_iter().zip(served) {
-            scope.spawn(move || consume(client, round, end, wait, served));
+            scope.spawn(move || poll_and_verify_until_stopped(client, round, end, wait, served));
         }
         // The purge loop runs in its own thread, so that this thread can still stop the producer
         // and the readers if an assertion in the loop fails.
         let rounds = scope.spawn(move || {
-            for _ in 0..campaign_size(6, 20) {
+            for _ in 0..sample_or_full_size(6, 20) {
                 let progress = || {
-                    let appended = client.watermarks_blocking(P).map(|marks| marks.appended());
+                    let appended = client.watermarks_blocking(PARTITION).map(|marks| marks.appended());
                     (appended.ok(), served.each_ref().map(|count| count.load(Ordering::Relaxed)))
                 };
                 until(
@@ -108,14 +108,14 @@ fn polls_never_return_batches_from_before_a_purge() {
                     progress,
                     |(appended, served)| *appended > Some(60) && !served.contains(&0),
                 );
-                let stored = client.store_offset(P, CONSUMER, 0, Ack::Durable).wait();
+                let stored = client.store_offset(PARTITION, CONSUMER, 0, Ack::Durable).wait();
                 assert!(stored.is_ok(), "{stored:?}");
                 client.catalog().purge_topic(0, 0).wait().expect("it is there");
                 // The purge has removed all earlier batches. The new log may still receive batches
                 // that are tagged with the old value of `round`, because the producer may have read
                 // it before this increment.
                 round.fetch_add(1, Ordering::SeqCst);
-                let left = client.offset(P, CONSUMER).wait().expect("it is known");
+                let left = client.offset(PARTITION, CONSUMER).wait().expect("it is known");
                 assert_eq!(left, None, "what was stored goes with the messages");
             }
         });
@@ -126,7 +126,7 @@ fn polls_never_return_batches_from_before_a_purge() {
         assert!(producer.join().expect("no panic") > 10);
         // The scope ends only if deleting the topic wakes the reader whose poll waits for an hour.
     });
-    assert!(client.poll_blocking(P, Poll::first()).is_err());
+    assert!(client.poll_blocking(PARTITION, Poll::first()).is_err());
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -137,20 +137,20 @@ fn a_partition_with_a_damaged_manifest_can_be_purged_or_deleted() {
     for delete in [false, true] {
         let dir = fresh_dir(&format!("emptying_unreadable_{delete}"));
         let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-        client.append_blocking(P, batch(1, 1, 100), Ack::Durable).expect("it fits");
+        client.append_blocking(PARTITION, tagged_batch(1, 1, 100), Ack::Durable).expect("it fits");
         engine.close_blocking().expect("nothing is wrong");
-        fs::write(partition_dir(&dir, P).join("manifest"), [0xEE; 8192]).expect("it is there");
+        fs::write(partition_dir(&dir, PARTITION).join("manifest"), [0xEE; 8192]).expect("it is there");
         let engine = builder(&dir, 1).open().expect("it is read without a mark");
         let client = engine.client();
-        assert_eq!(client.poll_blocking(P, Poll::first()).expect("it is served").messages(), 1);
-        fs::write(partition_dir(&dir, P).join("manifest"), [0xEE; 8192]).expect("it is there");
+        assert_eq!(client.poll_blocking(PARTITION, Poll::first()).expect("it is served").messages(), 1);
+        fs::write(partition_dir(&dir, PARTITION).join("manifest"), [0xEE; 8192]).expect("it is there");
         if delete {
             client.catalog().delete_topic(0, 0).wait().expect("it is there");
             client.catalog().create_topic(0, "0", TopicConfig::default()).wait().expect("it goes");
         } else {
             client.catalog().purge_topic(0, 0).wait().expect("it is there");
         }
-        let records = client.poll_blocking(P, Poll::first()).expect("it is served");
+        let records = client.poll_blocking(PARTITION, Poll::first()).expect("it is served");
         assert!(records.is_empty(), "{} messages came back", records.messages());
         engine.close_blocking().expect("nothing is wrong");
     }
@@ -162,9 +162,9 @@ fn stored_offsets_are_deleted_with_a_removed_partition() {
     let dir = fresh_dir("emptying_stored");
     let (engine, client) =
         open_with_topic(&dir, 1, TopicConfig { partitions: 2, ..small_segments() });
-    let id = PartitionId { partition: 1, ..P };
+    let id = PartitionId { partition: 1, ..PARTITION };
     let catalog = client.catalog();
-    let append = |tag| client.append_blocking(id, batch(tag, 1, 9), Ack::Durable).expect("it fits");
+    let append = |tag| client.append_blocking(id, tagged_batch(tag, 1, 9), Ack::Durable).expect("it fits");
     for tag in 0..3 {
         append(tag);
     }

@@ -4,12 +4,12 @@ use corelog::{Ack, Client, Limits, Poll, Records, TopicConfig};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    P, batch, batches, builder, fresh_dir, open_with_topic, reopen_clean, small_limits,
+    PARTITION, tagged_batch, verified_batches, builder, fresh_dir, open_with_topic, reopen_clean, small_limits,
 };
 
 /// Returns the number of leases, the buffer bytes that they keep alive, and how often reply data
 /// was copied instead of leased.
-fn lease_stats(client: &Client) -> (usize, usize, u64) {
+fn lease_count_bytes_and_copies(client: &Client) -> (usize, usize, u64) {
     let memory = client.totals_blocking().expect("it is open").memory[0];
     (memory.leases, memory.lease_bytes, memory.copied)
 }
@@ -19,7 +19,7 @@ fn concatenated_bytes(records: &Records) -> Vec<u8> {
 }
 
 /// Returns the length, message count and offsets of `records`.
-fn length_and_offsets(records: &Records) -> (usize, u32, Option<u64>, u64, u64) {
+fn length_count_and_offsets(records: &Records) -> (usize, u32, Option<u64>, u64, u64) {
     let (first, next, end) = (records.first_offset(), records.next_offset(), records.end_offset());
     (records.len(), records.messages(), first, next, end)
 }
@@ -27,15 +27,15 @@ fn length_and_offsets(records: &Records) -> (usize, u32, Option<u64>, u64, u64) 
 /// Polls records and copies them. Checks that no lease remains after the original is dropped, and
 /// returns the copy.
 fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
-    let poll = || client.poll_blocking(P, Poll::first()).expect("nothing is damaged");
+    let poll = || client.poll_blocking(PARTITION, Poll::first()).expect("nothing is damaged");
     let records = poll();
-    let (leases, bytes, copied) = lease_stats(client);
+    let (leases, bytes, copied) = lease_count_bytes_and_copies(client);
     assert!(leases > 0 && bytes >= records.len() && copied == 0, "{leases}, {bytes}, {copied}");
     let owned = records.to_owned();
-    assert_eq!(lease_stats(client), (leases, bytes, 0), "the records still hold theirs");
+    assert_eq!(lease_count_bytes_and_copies(client), (leases, bytes, 0), "the records still hold theirs");
     assert_eq!(
-        (length_and_offsets(&owned), owned.slices().len()),
-        (length_and_offsets(&records), 1)
+        (length_count_and_offsets(&owned), owned.slices().len()),
+        (length_count_and_offsets(&records), 1)
     );
     assert!(concatenated_bytes(&owned) == concatenated_bytes(&records), "the bytes are the same");
     assert!(concatenated_bytes(&owned) == sent, "and are those of the log");
@@ -43,7 +43,7 @@ fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
     let (theirs, ours) = (address_range(&records), address_range(&owned));
     assert!(theirs.end <= ours.start || ours.end <= theirs.start, "memory of its own");
     drop(records);
-    assert_eq!(lease_stats(client), (0, 0, 0), "all buffers are at home, and a copy is out");
+    assert_eq!(lease_count_bytes_and_copies(client), (0, 0, 0), "all buffers are at home, and a copy is out");
     owned
 }
 
@@ -53,10 +53,10 @@ fn copying_records_releases_their_leases_and_keeps_the_bytes() {
     let dir = fresh_dir("views_copied");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     for tag in 0..20 {
-        client.append_blocking(P, batch(tag, 3, 3_000), Ack::Written).expect("it fits");
+        client.append_blocking(PARTITION, tagged_batch(tag, 3, 3_000), Ack::Written).expect("it fits");
     }
-    let records = client.poll_blocking(P, Poll::first()).expect("nothing is damaged");
-    let (sent, stored) = (concatenated_bytes(&records), batches(&records));
+    let records = client.poll_blocking(PARTITION, Poll::first()).expect("nothing is damaged");
+    let (sent, stored) = (concatenated_bytes(&records), verified_batches(&records));
     assert_eq!((stored.len(), stored.concat() == sent), (20, true));
     drop(records);
     let of_memory = assert_copy_releases_leases(&client, &sent);
@@ -67,8 +67,8 @@ fn copying_records_releases_their_leases_and_keeps_the_bytes() {
     assert!(client.totals_blocking().expect("it is open").shards[0].counts.disk_reads > 0);
     engine.close_blocking().expect("nothing is wrong");
     // The copies stay readable although closing the engine has freed the shard's buffers.
-    assert!(concatenated_bytes(&of_memory) == sent && batches(&of_memory) == stored);
-    assert!(concatenated_bytes(&of_files) == sent && batches(&of_files) == stored);
+    assert!(concatenated_bytes(&of_memory) == sent && verified_batches(&of_memory) == stored);
+    assert!(concatenated_bytes(&of_files) == sent && verified_batches(&of_files) == stored);
 }
 
 /// Above the lease budget the engine returns copies: they have the same bytes and take no further
@@ -78,29 +78,29 @@ fn polls_return_copies_while_the_lease_budget_is_exhausted() {
     let dir = fresh_dir("views_budget");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     for tag in 0..20 {
-        client.append_blocking(P, batch(tag, 3, 3_000), Ack::Written).expect("it fits");
+        client.append_blocking(PARTITION, tagged_batch(tag, 3, 3_000), Ack::Written).expect("it fits");
     }
     engine.close_blocking().expect("nothing is wrong");
     let few = Limits { leases: 2, ..small_limits() };
     let engine = builder(&dir, 1).limits(few).open().expect("it was closed");
     let client = engine.client();
-    let poll = || client.poll_blocking(P, Poll::first().max_messages(3)).expect("it is served");
+    let poll = || client.poll_blocking(PARTITION, Poll::first().max_messages(3)).expect("it is served");
     let mut kept = vec![poll()];
     let one = concatenated_bytes(&kept[0]);
-    while lease_stats(&client).2 == 0 {
+    while lease_count_bytes_and_copies(&client).2 == 0 {
         assert!(kept.len() < 4, "two leases are all there are");
         kept.push(poll());
     }
-    let out = lease_stats(&client);
+    let out = lease_count_bytes_and_copies(&client);
     assert_eq!(out.0, 2, "the limit");
     kept.push(poll());
-    let more = lease_stats(&client);
+    let more = lease_count_bytes_and_copies(&client);
     assert!((more.0, more.1) == (out.0, out.1) && more.2 > out.2, "{more:?} after {out:?}");
     assert!(kept.iter().all(|records| concatenated_bytes(records) == one), "a copy or not");
     drop(kept);
-    until("the leases come back", || lease_stats(&client), |(leases, ..)| *leases == 0);
+    until("the leases come back", || lease_count_bytes_and_copies(&client), |(leases, ..)| *leases == 0);
     let view = poll();
-    assert_eq!((lease_stats(&client).0 > 0, lease_stats(&client).2), (true, more.2), "lent again");
+    assert_eq!((lease_count_bytes_and_copies(&client).0 > 0, lease_count_bytes_and_copies(&client).2), (true, more.2), "lent again");
     drop(view);
     engine.close_blocking().expect("nothing is wrong");
 }

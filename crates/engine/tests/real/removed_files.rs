@@ -11,17 +11,17 @@ use corelog_testkit::wait::until;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::journal_support::{
-    Ledger, crash_image, first_partitions, journal_total, journaled_builder, nth_partition, open,
+    AckedBatches, copy_as_crash_image, first_partitions, sum_journal_statistic, journaled_builder, nth_partition, open_engine,
     open_with_partitions,
 };
 use crate::support::{
-    P, SentBatch, assert_same_batches, batch, builder, create_topic, file_names, fresh_dir,
+    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, create_topic, file_names, fresh_dir,
     open_with_topic, partition_dir, poll_all, reopen_clean, rerun_in_child, small_limits,
     small_segments,
 };
 
-fn append(client: &Client, id: PartitionId, tag: u64) -> SentBatch {
-    let bytes = batch(tag, 1, 60_000);
+fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64) -> SentBatch {
+    let bytes = tagged_batch(tag, 1, 60_000);
     let appended = client.append_blocking(id, bytes.clone(), Ack::Durable).expect("it fits");
     SentBatch { bytes, appended }
 }
@@ -38,19 +38,19 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     let engine = open();
     let client = engine.client();
     create_topic(&client, TopicConfig { partitions: 2, ..small_segments() });
-    let neighbour = PartitionId { partition: 1, ..P };
-    let mut sent: Vec<_> = (0..100).map(|tag| append(&client, P, tag)).collect();
-    let beside: Vec<_> = (0..40).map(|tag| append(&client, neighbour, tag)).collect();
-    let files = file_names(&partition_dir(&dir, P), ".log");
+    let neighbour = PartitionId { partition: 1, ..PARTITION };
+    let mut sent: Vec<_> = (0..100).map(|tag| append_tagged_batch(&client, PARTITION, tag)).collect();
+    let beside: Vec<_> = (0..40).map(|tag| append_tagged_batch(&client, neighbour, tag)).collect();
+    let files = file_names(&partition_dir(&dir, PARTITION), ".log");
     assert!(files.len() >= 5);
     let first_of = |file: &str| file[..20].parse::<u64>().expect("twenty digits");
     let (gone, resume_at) = (first_of(&files[1]), first_of(&files[2]));
     for ending in ["log", "index"] {
-        let file = partition_dir(&dir, P).join(&files[1]).with_extension(ending);
+        let file = partition_dir(&dir, PARTITION).join(&files[1]).with_extension(ending);
         fs::remove_file(file).expect("it is there");
     }
 
-    let poll = |offset| client.poll_blocking(P, Poll::offset(offset).max_bytes(1));
+    let poll = |offset| client.poll_blocking(PARTITION, Poll::offset(offset).max_bytes(1));
     let (mut served, mut refused) = (0, 0);
     for offset in (0..100).rev().chain(0..100) {
         match poll(offset) {
@@ -69,9 +69,9 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     let missing = resume_at - gone;
     // A handle that is still open can serve the removed file once more.
     assert!(refused >= missing && served >= 2 * (100 - missing), "{served} and {refused}");
-    sent.extend((100..140).map(|tag| append(&client, P, tag)));
+    sent.extend((100..140).map(|tag| append_tagged_batch(&client, PARTITION, tag)));
     assert_same_batches(neighbour, &beside, &poll_all(&client, neighbour, 0, 1 << 20));
-    client.delete_segments(P, 1).wait().expect("the oldest one is there");
+    client.delete_segments(PARTITION, 1).wait().expect("the oldest one is there");
     let closed = engine.close_blocking();
     closed.expect("a sealed segment is not needed to close");
 
@@ -79,19 +79,19 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     // resume.
     let engine = open();
     let client = engine.client();
-    let error = client.poll_blocking(P, Poll::offset(gone)).expect_err("it is not there");
+    let error = client.poll_blocking(PARTITION, Poll::offset(gone)).expect_err("it is not there");
     let PollError::Storage(storage::PollError::Corrupt { resume_offset, .. }) = error else {
         panic!("{error}")
     };
     assert_eq!(resume_offset, Some(resume_at));
-    assert_same_batches(P, &sent[resume_at as usize..], &poll_all(&client, P, resume_at, 1 << 20));
+    assert_same_batches(PARTITION, &sent[resume_at as usize..], &poll_all(&client, PARTITION, resume_at, 1 << 20));
     // Deleting segments works across the gap.
-    client.delete_segments(P, 2).wait().expect("nothing is wrong");
-    let first = client.poll_blocking(P, Poll::first()).expect("it is served").first_offset();
+    client.delete_segments(PARTITION, 2).wait().expect("nothing is wrong");
+    let first = client.poll_blocking(PARTITION, Poll::first()).expect("it is served").first_offset();
     assert!(first >= Some(resume_at), "{first:?}");
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_clean(&dir, 1);
-    assert_eq!(client.watermarks_blocking(P).expect("it is open").appended(), 140);
+    assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), 140);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -104,15 +104,15 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
         let engine = builder(&dir, 1).open().expect("a fresh directory opens");
         let client = engine.client();
         create_topic(&client, TopicConfig { partitions: 2, ..small_segments() });
-        let whole = PartitionId { partition: 1, ..P };
-        let sent = [append(&client, whole, 1)];
-        append(&client, P, 2);
+        let whole = PartitionId { partition: 1, ..PARTITION };
+        let sent = [append_tagged_batch(&client, whole, 1)];
+        append_tagged_batch(&client, PARTITION, 2);
         engine.close_blocking().expect("nothing is wrong");
         // Make the partition completely unreadable: its log becomes a non-empty directory.
-        let log = partition_dir(&dir, P).join("00000000000000000000.log");
+        let log = partition_dir(&dir, PARTITION).join("00000000000000000000.log");
         fs::remove_file(&log).expect("it is there");
         fs::create_dir_all(log.join("nested")).expect("the target is writable");
-        let manifest = partition_dir(&dir, P).join("manifest");
+        let manifest = partition_dir(&dir, PARTITION).join("manifest");
         fs::remove_file(&manifest).expect("it is there");
         fs::create_dir(&manifest).expect("the target is writable");
 
@@ -121,10 +121,10 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
         let [(id, Err(why))] = &engine.opened().not_clean[..] else {
             panic!("{:?}", engine.opened());
         };
-        assert!(*id == P && why.to_string().contains("manifest"), "{why}");
-        let refused = client.append_blocking(P, batch(1, 1, 10), Ack::Written);
+        assert!(*id == PARTITION && why.to_string().contains("manifest"), "{why}");
+        let refused = client.append_blocking(PARTITION, tagged_batch(1, 1, 10), Ack::Written);
         assert!(matches!(refused, Err(AppendError::PartitionFailed(_))), "{refused:?}");
-        assert_eq!(client.catalog().partition(0, 0, 0), Some(P), "the catalog still has it");
+        assert_eq!(client.catalog().partition(0, 0, 0), Some(PARTITION), "the catalog still has it");
         assert_same_batches(whole, &sent, &poll_all(&client, whole, 0, 1 << 20));
 
         match how {
@@ -135,12 +135,12 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
         if how == "delete" {
             create_topic(&client, small_segments());
         }
-        let mut sent = vec![append(&client, P, 3)];
+        let mut sent = vec![append_tagged_batch(&client, PARTITION, 3)];
         assert_eq!(sent[0].appended.base_offset, 0);
         engine.close_blocking().expect("nothing is wrong");
         let (engine, client) = reopen_clean(&dir, 1);
-        sent.push(append(&client, P, 4));
-        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        sent.push(append_tagged_batch(&client, PARTITION, 4));
+        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -151,27 +151,27 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
 fn a_poll_by_timestamp_reports_the_first_of_two_emptied_segments_as_corrupt() {
     let dir = fresh_dir("emptied_segments");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
-    let sent = Vec::from_iter((0..60).map(|tag| append(&client, P, tag)));
+    let sent = Vec::from_iter((0..60).map(|tag| append_tagged_batch(&client, PARTITION, tag)));
     engine.close_blocking().unwrap();
-    let files = partition_dir(&dir, P);
+    let files = partition_dir(&dir, PARTITION);
     fs::remove_file(files.join("manifest")).unwrap();
     file_names(&files, ".log")[..2].iter().for_each(|log| fs::write(files.join(log), []).unwrap());
     let engine = builder(&dir, 1).open().unwrap();
     let poll = Poll::timestamp(sent[0].appended.base_timestamp);
-    let error = engine.client().poll_blocking(P, poll).map(drop).unwrap_err();
+    let error = engine.client().poll_blocking(PARTITION, poll).map(drop).unwrap_err();
     let is_first =
         matches!(error, PollError::Storage(storage::PollError::Corrupt { segment: 0, .. }));
     assert!(is_first, "{error}");
 }
 
-const REMEDY_TEXT: &str = "move the original back";
+const EXPECTED_ERROR_ADVICE: &str = "move the original back";
 
 fn first_segment(dir: &Path, id: PartitionId) -> PathBuf {
     partition_dir(dir, id).join(format!("{:020}.log", 0))
 }
 
 /// Waits until exactly the `expected` partitions of a single shard report removed files.
-fn until_removal_reported(client: &Client, expected: &[PartitionId]) {
+fn wait_for_files_removed_condition(client: &Client, expected: &[PartitionId]) {
     let removed = || {
         let all = client.stats_blocking().unwrap().shards.remove(0).partitions.into_iter();
         Vec::from_iter(all.filter(|it| it.1.condition == Condition::FilesRemoved).map(|it| it.0))
@@ -179,9 +179,9 @@ fn until_removal_reported(client: &Client, expected: &[PartitionId]) {
     until("the partitions with removed files", removed, |ids| ids == expected);
 }
 
-fn assert_refused<T>(result: Result<T, impl ToString>) {
+fn assert_files_removed_error<T>(result: Result<T, impl ToString>) {
     let error = result.err().expect("it is refused").to_string();
-    assert!(error.contains(REMEDY_TEXT), "{error}");
+    assert!(error.contains(EXPECTED_ERROR_ADVICE), "{error}");
 }
 
 /// Replaces a file with a copy, which may get the same inode number if the file is closed.
@@ -201,44 +201,44 @@ fn replace_with_copy(path: &Path) {
 fn only_partitions_whose_active_segment_is_gone_refuse_appends() {
     let dir = fresh_dir("active_removed").join("data");
     let (_engine, client) = open_with_partitions(builder(&dir, 1), 4);
-    Ledger::default().append(&client, &first_partitions(4), 1, 100);
+    AckedBatches::default().append_and_record(&client, &first_partitions(4), 1, 100);
     fs::remove_file(first_segment(&dir, nth_partition(0))).unwrap();
     replace_with_copy(&first_segment(&dir, nth_partition(1)));
     fs::rename(partition_dir(&dir, nth_partition(2)), dir.with_file_name("away")).unwrap();
-    until_removal_reported(&client, &first_partitions(3));
+    wait_for_files_removed_condition(&client, &first_partitions(3));
     for id in first_partitions(3) {
-        assert_refused(client.append_blocking(id, batch(0, 1, 1), Ack::Appended));
+        assert_files_removed_error(client.append_blocking(id, tagged_batch(0, 1, 1), Ack::Appended));
     }
-    assert_refused(client.backup(dir.with_file_name("backup")).wait());
-    append(&client, nth_partition(3), 0);
+    assert_files_removed_error(client.backup(dir.with_file_name("backup")).wait());
+    append_tagged_batch(&client, nth_partition(3), 0);
     client.catalog().purge_topic(0, 0).wait().unwrap();
-    Ledger::default().append(&client, &first_partitions(4), 1, 100);
+    AckedBatches::default().append_and_record(&client, &first_partitions(4), 1, 100);
 }
 
 #[test]
 fn a_data_directory_that_is_moved_back_loses_nothing() {
     let dir = fresh_dir("data_moved").join("data");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
-    let mut sent = Vec::from_iter((0..20).map(|tag| append(&client, P, tag)));
+    let mut sent = Vec::from_iter((0..20).map(|tag| append_tagged_batch(&client, PARTITION, tag)));
     fs::rename(&dir, dir.with_file_name("away")).unwrap();
-    until_removal_reported(&client, &[P]);
-    assert_refused(client.delete_segments(P, 1).wait());
+    wait_for_files_removed_condition(&client, &[PARTITION]);
+    assert_files_removed_error(client.delete_segments(PARTITION, 1).wait());
     fs::rename(dir.with_file_name("away"), &dir).unwrap();
-    until_removal_reported(&client, &[]);
-    sent.extend((20..40).map(|tag| append(&client, P, tag)));
+    wait_for_files_removed_condition(&client, &[]);
+    sent.extend((20..40).map(|tag| append_tagged_batch(&client, PARTITION, tag)));
     engine.close_blocking().unwrap();
     let (_engine, client) = reopen_clean(&dir, 1);
-    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
 }
 
 #[test]
-fn a_roll_does_not_hide_the_removal_of_the_active_segment() {
+fn a_segment_roll_is_refused_if_the_active_segment_file_was_removed() {
     let dir = fresh_dir("removed_before_roll");
     let (_engine, client) = open_with_topic(&dir, 1, small_segments());
-    fs::remove_file(first_segment(&dir, P)).unwrap();
-    let send = |tag| client.append_blocking(P, batch(tag, 1, 600_000), Ack::Written).map(drop);
-    assert_refused((0..3).try_for_each(send));
-    assert!(file_names(&partition_dir(&dir, P), ".log").is_empty());
+    fs::remove_file(first_segment(&dir, PARTITION)).unwrap();
+    let send = |tag| client.append_blocking(PARTITION, tagged_batch(tag, 1, 600_000), Ack::Written).map(drop);
+    assert_files_removed_error((0..3).try_for_each(send));
+    assert!(file_names(&partition_dir(&dir, PARTITION), ".log").is_empty());
 }
 
 #[test]
@@ -246,24 +246,24 @@ fn an_idle_partition_does_not_append_to_a_replaced_segment() {
     let dir = fresh_dir("replaced_while_parked");
     let limits = Limits { active_files: 1, ..small_limits() };
     let (_engine, client) = open_with_partitions(builder(&dir, 1).limits(limits), 2);
-    append(&client, P, 0);
-    append(&client, nth_partition(1), 0);
-    let is_unlocked = || fs::File::open(first_segment(&dir, P)).unwrap().try_lock().is_ok();
+    append_tagged_batch(&client, PARTITION, 0);
+    append_tagged_batch(&client, nth_partition(1), 0);
+    let is_unlocked = || fs::File::open(first_segment(&dir, PARTITION)).unwrap().try_lock().is_ok();
     until("a parked segment", is_unlocked, |it| *it);
-    replace_with_copy(&first_segment(&dir, P));
-    assert_refused(client.append_blocking(P, batch(1, 1, 1), Ack::Durable));
+    replace_with_copy(&first_segment(&dir, PARTITION));
+    assert_files_removed_error(client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Durable));
 }
 
 #[test]
 fn the_batches_of_a_removed_journal_are_drained() {
-    let (dir, mut ledger) = (fresh_dir("journal_removed").join("data"), Ledger::default());
+    let (dir, mut ledger) = (fresh_dir("journal_removed").join("data"), AckedBatches::default());
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 2);
-    ledger.append(&client, &first_partitions(2), 3, 100);
+    ledger.append_and_record(&client, &first_partitions(2), 3, 100);
     fs::remove_file(dir.join("journal/0.journal")).unwrap();
-    until_removal_reported(&client, &first_partitions(2));
-    assert_refused(client.append_blocking(P, batch(0, 1, 1), Ack::Durable));
-    until("a drain", || journal_total(&client, |stats| stats.backlog_bytes), |bytes| *bytes == 0);
-    let (_engine, client) = open(journaled_builder(&crash_image(&client, &dir, "crashed"), 1));
+    wait_for_files_removed_condition(&client, &first_partitions(2));
+    assert_files_removed_error(client.append_blocking(PARTITION, tagged_batch(0, 1, 1), Ack::Durable));
+    until("a drain", || sum_journal_statistic(&client, |stats| stats.backlog_bytes), |bytes| *bytes == 0);
+    let (_engine, client) = open_engine(journaled_builder(&copy_as_crash_image(&client, &dir, "crashed"), 1));
     ledger.assert_stored(&client);
 }
 
@@ -276,21 +276,21 @@ fn reopening_a_partition_does_not_replace_a_removed_log_with_an_empty_one() {
     };
     let (data, away) = (dir.join("data"), dir.join("away"));
     let (_engine, client) = open_with_topic(&data, 1, TopicConfig::default());
-    let sent = [append(&client, P, 0)];
+    let sent = [append_tagged_batch(&client, PARTITION, 0)];
     // Poison the partition with a write beyond `RLIMIT_FSIZE`. That limit applies to the whole
     // process, so first wait, by creating a stream, until the catalog has finished its own writes.
     client.catalog().create_stream("barrier").wait().unwrap();
     let limit = getrlimit(Resource::Fsize);
     setrlimit(Resource::Fsize, Rlimit { current: Some(16 << 10), ..limit }).unwrap();
-    client.append_blocking(P, batch(1, 1, 60_000), Ack::Durable).unwrap_err();
+    client.append_blocking(PARTITION, tagged_batch(1, 1, 60_000), Ack::Durable).unwrap_err();
     setrlimit(Resource::Fsize, limit).unwrap();
 
-    fs::rename(partition_dir(&data, P), &away).unwrap();
-    assert_refused(client.reopen_partition_blocking(P));
-    assert!(!partition_dir(&data, P).exists());
-    fs::rename(&away, partition_dir(&data, P)).unwrap();
-    client.reopen_partition_blocking(P).unwrap();
+    fs::rename(partition_dir(&data, PARTITION), &away).unwrap();
+    assert_files_removed_error(client.reopen_partition_blocking(PARTITION));
+    assert!(!partition_dir(&data, PARTITION).exists());
+    fs::rename(&away, partition_dir(&data, PARTITION)).unwrap();
+    client.reopen_partition_blocking(PARTITION).unwrap();
     // The append that failed may have been stored too.
-    assert!(append(&client, P, 2).appended.base_offset > 0);
-    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20)[..1]);
+    assert!(append_tagged_batch(&client, PARTITION, 2).appended.base_offset > 0);
+    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20)[..1]);
 }

@@ -16,18 +16,18 @@ use corelog_storage::{RepairSource, SourceError};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    P, batch, fresh_dir, open_with_topic, partition_dir, poll_all, reopen_clean, small_segments,
+    PARTITION, tagged_batch, fresh_dir, open_with_topic, partition_dir, poll_all, reopen_clean, small_segments,
 };
 
 fn append_and_read_back(client: &Client) -> Vec<Vec<u8>> {
     for tag in 0..30 {
-        client.append_blocking(P, batch(tag, 1, 300_000), Ack::Written).unwrap();
+        client.append_blocking(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).unwrap();
     }
-    poll_all(client, P, 0, 1 << 20)
+    poll_all(client, PARTITION, 0, 1 << 20)
 }
 
 #[track_caller]
-fn until_scrub_status(client: &Client, is_reached: impl Fn(&ScrubStatus) -> bool) -> ScrubStatus {
+fn wait_for_scrub_status(client: &Client, is_reached: impl Fn(&ScrubStatus) -> bool) -> ScrubStatus {
     until("the scrubber's progress", || client.stats_blocking().unwrap().scrub.unwrap(), is_reached)
 }
 
@@ -37,11 +37,11 @@ fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
     let engines = dirs.each_ref().map(|dir| open_with_topic(dir, 1, small_segments()));
     let stored = append_and_read_back(&engines[0].1);
     for batch in &stored {
-        engines[1].1.log(P).append_stamped(batch.clone(), Ack::Written).wait().unwrap();
+        engines[1].1.log(PARTITION).append_stamped(batch.clone(), Ack::Written).wait().unwrap();
     }
     drop(engines);
     let path =
-        |copy: usize, segment| partition_dir(&dirs[copy], P).join(segment_file_name(segment));
+        |copy: usize, segment| partition_dir(&dirs[copy], PARTITION).join(segment_file_name(segment));
     let sound = fs::read(path(0, 0)).unwrap();
     for (copy, segment, at) in [(0, 0, 1_000), (1, 0, 400_000), (0, 8, 1_000), (1, 8, 1_000)] {
         File::options()
@@ -53,15 +53,15 @@ fn two_logs_repair_each_other_and_fail_where_both_are_damaged() {
     }
     let engines = dirs.each_ref().map(|dir| reopen_clean(dir, 1));
     for (copy, (_, client)) in engines.iter().enumerate() {
-        let other = Arc::new(engines[1 - copy].1.log(P));
-        client.log(P).set_repair_source(Some(other)).wait().unwrap();
+        let other = Arc::new(engines[1 - copy].1.log(PARTITION));
+        client.log(PARTITION).set_repair_source(Some(other)).wait().unwrap();
     }
     for (copy, (_, client)) in engines.iter().enumerate() {
         let report = Scrubber::start(client, ScrubOptions::default()).unwrap().scrub_now().unwrap();
         assert_eq!(report.damaged - report.repaired, 1);
         assert!(fs::read(path(copy, 0)).unwrap() == sound);
         assert!(
-            client.poll_blocking(P, Poll::offset(8)).unwrap_err().to_string().contains("damaged")
+            client.poll_blocking(PARTITION, Poll::offset(8)).unwrap_err().to_string().contains("damaged")
         );
     }
 }
@@ -76,12 +76,12 @@ fn a_due_scrub_starts_by_itself_and_resumes_after_a_restart() {
     (options.every, options.bytes_per_second) = (Some(Duration::from_millis(1)), 1 << 20);
     let scrubber = Scrubber::start(&client, options).unwrap();
     assert!(Scrubber::start(&client, options).is_err());
-    let before = until_scrub_status(&client, |status| status.total.bytes > 0).total.bytes;
+    let before = wait_for_scrub_status(&client, |status| status.total.bytes > 0).total.bytes;
     drop((scrubber, engine));
 
     let (_engine, client) = reopen_clean(&dir, 1);
     let scrubber = Scrubber::start(&client, ScrubOptions::default()).unwrap();
-    let after = until_scrub_status(&client, |status| status.completed_us > 0).total.bytes;
+    let after = wait_for_scrub_status(&client, |status| status.completed_us > 0).total.bytes;
     assert!(after > 0 && before + after <= bytes, "{before} and {after} of {bytes}");
     assert_eq!(scrubber.scrub_now().unwrap().bytes, bytes);
 }
@@ -89,31 +89,31 @@ fn a_due_scrub_starts_by_itself_and_resumes_after_a_restart() {
 /// A repair source that signals each read, and blocks it until the catalog differs from
 /// `initial_catalog_export`.
 struct BlockingRepairSource {
-    reads: mpsc::Sender<()>,
+    read_started: mpsc::Sender<()>,
     catalog: Catalog,
-    before: Vec<u8>,
+    initial_catalog_export: Vec<u8>,
 }
 
 impl RepairSource for BlockingRepairSource {
     fn read(&self, _: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
-        let _ = self.reads.send(());
-        until("the deletion", || self.catalog.export(), |it| *it != self.before);
+        let _ = self.read_started.send(());
+        until("the deletion", || self.catalog.export(), |it| *it != self.initial_catalog_export);
         Box::pin(std::future::ready(Err(SourceError::Unavailable("deleted".to_owned()))))
     }
 }
 
 #[test]
-fn a_topic_that_is_deleted_or_purged_during_a_check_has_no_findings() {
+fn scrubs_and_loss_scans_report_no_damage_for_a_topic_deleted_or_purged_meanwhile() {
     for (purges, scrubs) in [(true, false), (true, true), (false, false), (false, true)] {
         let dir = fresh_dir(&format!("check-deleted-{purges}-{scrubs}"));
         let (_engine, client) = open_with_topic(&dir, 1, small_segments());
-        client.append_blocking(P, batch(0, 1, 300_000), Ack::Durable).unwrap();
-        let path = partition_dir(&dir, P).join(segment_file_name(0));
+        client.append_blocking(PARTITION, tagged_batch(0, 1, 300_000), Ack::Durable).unwrap();
+        let path = partition_dir(&dir, PARTITION).join(segment_file_name(0));
         File::options().write(true).open(path).unwrap().write_all_at(b"damage", 1_000).unwrap();
         let ((reads, read), catalog) = (mpsc::channel(), client.catalog());
         let before = catalog.export();
-        let source = BlockingRepairSource { reads, catalog: client.catalog(), before };
-        client.log(P).set_repair_source(Some(Arc::new(source))).wait().unwrap();
+        let source = BlockingRepairSource { read_started: reads, catalog: client.catalog(), initial_catalog_export: before };
+        client.log(PARTITION).set_repair_source(Some(Arc::new(source))).wait().unwrap();
         let deletion = thread::spawn(move || {
             read.recv().unwrap();
             if purges { catalog.purge_topic(0, 0) } else { catalog.delete_topic(0, 0) }

@@ -16,9 +16,9 @@ mod mirror;
 
 /// Returns the one-message batch that the leader of `term` has at `offset`. Four such batches fill
 /// a segment.
-pub(crate) fn stamped_batch(term: u64, offset: u64) -> Vec<u8> {
-    let mut bytes = batch(term << 32 | offset, 1, 300_000).to_vec();
-    stamp(&mut bytes, P, offset, 1_000 * (offset + 1) - term).unwrap();
+pub(crate) fn leader_batch_at(term: u64, offset: u64) -> Vec<u8> {
+    let mut bytes = tagged_batch(term << 32 | offset, 1, 300_000).to_vec();
+    stamp(&mut bytes, PARTITION, offset, 1_000 * (offset + 1) - term).unwrap();
     bytes
 }
 
@@ -28,14 +28,14 @@ pub(crate) fn open_replica(dir: &Path, end: u64) -> (Engine, Client) {
     let client = engine.client();
     create_topic(&client, small_segments());
     for offset in 0..end {
-        client.log(P).append_stamped(stamped_batch(0, offset), Ack::Durable).wait().unwrap();
+        client.log(PARTITION).append_stamped(leader_batch_at(0, offset), Ack::Durable).wait().unwrap();
     }
     (engine, client)
 }
 
-/// The names and bytes of the segments of partition `P`.
+/// The names and bytes of the segments of partition `PARTITION`.
 pub(crate) fn segment_files(dir: &Path) -> Vec<(String, Vec<u8>)> {
-    let dir = partition_dir(dir, P);
+    let dir = partition_dir(dir, PARTITION);
     let read = |name: String| (name.clone(), fs::read(dir.join(name)).unwrap());
     file_names(&dir, ".log").into_iter().map(read).collect()
 }
@@ -48,9 +48,9 @@ fn the_mirror_example_makes_equal_files_and_follows_retention() {
     assert!(segment_files(&source) == segment_files(&copy));
     let (engine, client) = reopen_clean(&source, 1);
     for tag in 0..12 {
-        client.append_blocking(P, batch(tag, 1, 300_000), Ack::Written).unwrap();
+        client.append_blocking(PARTITION, tagged_batch(tag, 1, 300_000), Ack::Written).unwrap();
     }
-    let start = client.trim_to(P, 110).wait().unwrap().start;
+    let start = client.trim_to(PARTITION, 110).wait().unwrap().start;
     assert!((101..=110).contains(&start), "{start}");
     engine.close_blocking().unwrap();
     assert_eq!(mirror::run(&source, &copy).unwrap(), 212);
@@ -60,12 +60,12 @@ fn the_mirror_example_makes_equal_files_and_follows_retention() {
 #[test]
 fn requests_keep_their_order_across_a_truncation() {
     let (_engine, client) = open_replica(&fresh_dir("truncation_order"), 6);
-    let log = client.log(P);
+    let log = client.log(PARTITION);
     log.set_visible(2).wait().unwrap();
-    let tailing = client.poll(P, Poll::offset(2).max_wait(Duration::from_secs(60)));
-    let before = log.append_stamped(stamped_batch(0, 6), Ack::Durable);
+    let tailing = client.poll(PARTITION, Poll::offset(2).max_wait(Duration::from_secs(60)));
+    let before = log.append_stamped(leader_batch_at(0, 6), Ack::Durable);
     let (refused, truncated) = (log.truncate_to(1), log.truncate_to(2));
-    let after = log.append_stamped(stamped_batch(1, 2), Ack::Durable);
+    let after = log.append_stamped(leader_batch_at(1, 2), Ack::Durable);
     let shown = log.set_visible(3);
     assert_eq!(before.wait().unwrap().base_offset, 6);
     let refused = refused.wait().unwrap_err();
@@ -76,10 +76,10 @@ fn requests_keep_their_order_across_a_truncation() {
     shown.wait().unwrap();
     // The long poll that began before the truncation returns either nothing or the batch that was
     // appended after it. It never fails.
-    assert!(batches(&tailing.wait().unwrap()).iter().all(|batch| *batch == stamped_batch(1, 2)));
+    assert!(verified_batches(&tailing.wait().unwrap()).iter().all(|batch| *batch == leader_batch_at(1, 2)));
     assert!(
-        poll_all(&client, P, 0, 1)
-            == [stamped_batch(0, 0), stamped_batch(0, 1), stamped_batch(1, 2)]
+        poll_all(&client, PARTITION, 0, 1)
+            == [leader_batch_at(0, 0), leader_batch_at(0, 1), leader_batch_at(1, 2)]
     );
 }
 
@@ -87,13 +87,13 @@ fn requests_keep_their_order_across_a_truncation() {
 fn an_engine_that_is_not_a_replica_refuses_to_truncate_visible_messages() {
     let (_engine, client) = open_with_topic(&fresh_dir("ordinary_cut"), 1, small_segments());
     for tag in 0..2 {
-        client.append_blocking(P, batch(tag, 1, 10), Ack::Written).unwrap();
+        client.append_blocking(PARTITION, tagged_batch(tag, 1, 10), Ack::Written).unwrap();
     }
-    let log = client.log(P);
+    let log = client.log(PARTITION);
     for refused in [log.truncate_to(1), log.reset_to(1)] {
         assert!(refused.wait().unwrap_err().to_string().contains("below the visible end, 2"));
     }
     assert_eq!(log.reset_to(50).wait().unwrap().start, 50);
-    let appended = client.append_blocking(P, batch(2, 1, 10), Ack::Written).unwrap();
+    let appended = client.append_blocking(PARTITION, tagged_batch(2, 1, 10), Ack::Written).unwrap();
     assert_eq!(appended.base_offset, 50);
 }

@@ -10,11 +10,11 @@ use corelog::error::{
 };
 use corelog::{Ack, Engine, PartitionId, Poll, TopicConfig};
 use corelog_format::{ClockRecord, SLOT_LEN};
-use corelog_testkit::wait::{LIMIT, within};
+use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout};
 
 use crate::callers::block_on;
 use crate::support::{
-    P, SentBatch, assert_same_batches, batch, builder, file_names, fresh_dir, open_with_topic,
+    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, file_names, fresh_dir, open_with_topic,
     partition_dir, poll_all, reopen_clean, small_segments,
 };
 
@@ -25,9 +25,9 @@ fn now_us() -> u64 {
     since.as_micros() as u64
 }
 
-fn append(client: &corelog::Client, tag: u64) -> SentBatch {
-    let bytes = batch(tag, 2, 3_000);
-    let appended = client.append_blocking(P, bytes.clone(), Ack::Written).expect("it fits");
+fn append_tagged_batch(client: &corelog::Client, tag: u64) -> SentBatch {
+    let bytes = tagged_batch(tag, 2, 3_000);
+    let appended = client.append_blocking(PARTITION, bytes.clone(), Ack::Written).expect("it fits");
     SentBatch { bytes, appended }
 }
 
@@ -40,13 +40,13 @@ fn dropping_without_a_close_loses_nothing_that_was_written() {
             0 => open_with_topic(&dir, 2, TopicConfig::default()),
             _ => reopen_clean(&dir, 2),
         };
-        sent.extend((0..50).map(|tag| append(&client, tag)));
+        sent.extend((0..50).map(|tag| append_tagged_batch(&client, tag)));
         drop(engine);
-        let gone = client.append_blocking(P, batch(1, 1, 1), Ack::Written);
+        let gone = client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written);
         assert!(matches!(gone, Err(AppendError::Closed)), "{gone:?}");
     }
     let (engine, client) = reopen_clean(&dir, 2);
-    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -54,14 +54,14 @@ fn dropping_without_a_close_loses_nothing_that_was_written() {
 fn clients_of_a_closed_engine_get_a_closed_error() {
     let dir = fresh_dir("told_closed");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    append(&client, 1);
-    let records = client.poll_blocking(P, Poll::first()).expect("it is there");
+    append_tagged_batch(&client, 1);
+    let records = client.poll_blocking(PARTITION, Poll::first()).expect("it is there");
     block_on(engine.close()).expect("nothing is wrong, and the records may stay out");
     assert_eq!(records.messages(), 2);
-    assert_eq!(crate::support::batches(&records).len(), 1, "and can be read for ever");
-    let append = client.append_blocking(P, batch(1, 1, 1), Ack::Written);
+    assert_eq!(crate::support::verified_batches(&records).len(), 1, "and can be read for ever");
+    let append = client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written);
     assert!(matches!(append, Err(AppendError::Closed)), "{append:?}");
-    let poll = client.poll_blocking(P, Poll::first());
+    let poll = client.poll_blocking(PARTITION, Poll::first());
     assert!(matches!(poll, Err(PollError::Closed)), "{poll:?}");
     let create = client.catalog().create_stream("late").wait();
     assert!(matches!(create, Err(ChangeError::Closed)), "{create:?}");
@@ -73,21 +73,21 @@ fn appends_in_flight_during_a_close_are_stored_or_refused() {
     let dir = fresh_dir("close_under_load");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     let calls: Vec<_> =
-        (0..500).map(|tag| client.append(P, batch(tag, 1, 2_000), Ack::Durable)).collect();
+        (0..500).map(|tag| client.append(PARTITION, tagged_batch(tag, 1, 2_000), Ack::Durable)).collect();
     engine.close_blocking().expect("nothing is wrong");
     let results: Vec<_> = calls.into_iter().map(corelog::calls::Call::wait).collect();
     let stored = results.iter().take_while(|result| result.is_ok()).count();
     let refused = results.iter().skip(stored).all(|a| matches!(a, Err(AppendError::Closed)));
     assert!(refused, "a prefix is stored, the rest refused");
     let (engine, client) = reopen_clean(&dir, 1);
-    assert_eq!(client.watermarks_blocking(P).expect("it is open").appended(), stored as u64);
+    assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), stored as u64);
     engine.close_blocking().expect("nothing is wrong");
 }
 
 /// Opens a directory that another engine may still be closing in the background.
 fn open_when_unlocked(dir: &std::path::Path) -> Engine {
     let is_free = |opened: &_| !matches!(opened, Err(OpenError::Lock(LockError::Held { .. })));
-    let (Ok(last) | Err(last)) = within(LIMIT, || builder(dir, 1).open(), is_free);
+    let (Ok(last) | Err(last)) = poll_with_timeout(WAIT_TIMEOUT, || builder(dir, 1).open(), is_free);
     last.expect("it was closed in order")
 }
 
@@ -105,7 +105,7 @@ fn an_engine_dropped_or_closed_on_a_shard_shuts_down_in_the_background() {
                 (engine, client)
             }
         };
-        sent.push(append(&client, 1));
+        sent.push(append_tagged_batch(&client, 1));
         let engine = Arc::new(std::sync::Mutex::new(Some(engine)));
         let inside = Arc::clone(&engine);
         let run = engine.lock().expect("no panic").as_ref().expect("it is open").run_on_shard(
@@ -129,7 +129,7 @@ fn an_engine_dropped_or_closed_on_a_shard_shuts_down_in_the_background() {
         assert!(matches!(ran, Ok(()) | Err(RunError::Closed)), "{how}: {ran:?}");
     }
     let engine = open_when_unlocked(&dir);
-    assert_same_batches(P, &sent, &poll_all(&engine.client(), P, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_all(&engine.client(), PARTITION, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -137,15 +137,15 @@ fn an_engine_dropped_or_closed_on_a_shard_shuts_down_in_the_background() {
 /// of a newer release, and one has lost its log. The engine opens, reports the problems and serves
 /// the remaining data.
 #[test]
-fn a_damaged_partition_never_stops_the_rest() {
+fn the_engine_opens_and_serves_intact_data_despite_damaged_partitions() {
     let dir = fresh_dir("damaged_partition");
     let config = TopicConfig { partitions: 4, ..small_segments() };
     let (engine, client) = open_with_topic(&dir, 2, config);
-    let id = |partition| PartitionId { partition, ..P };
+    let id = |partition| PartitionId { partition, ..PARTITION };
     for partition in 0..4 {
         for tag in 0..20 {
             client
-                .append_blocking(id(partition), batch(tag, 1, 5_000), Ack::Written)
+                .append_blocking(id(partition), tagged_batch(tag, 1, 5_000), Ack::Written)
                 .expect("fits");
         }
     }
@@ -178,14 +178,14 @@ fn a_damaged_partition_never_stops_the_rest() {
 
     let client = engine.client();
     assert_eq!(poll_all(&client, id(0), 0, 1 << 20).len(), 20);
-    client.append_blocking(id(0), batch(1, 1, 10), Ack::Written).expect("it is whole");
+    client.append_blocking(id(0), tagged_batch(1, 1, 10), Ack::Written).expect("it is whole");
     let records = client.poll_blocking(id(1), Poll::first()).expect("up to the damage");
     assert!(records.messages() > 5 && records.messages() < 20, "{records:?}");
     let damaged = client.poll_blocking(id(1), Poll::offset(records.next_offset()));
     assert!(matches!(damaged, Err(PollError::Storage(_))), "{damaged:?}");
-    let refused = client.append_blocking(id(2), batch(1, 1, 10), Ack::Written);
+    let refused = client.append_blocking(id(2), tagged_batch(1, 1, 10), Ack::Written);
     assert!(matches!(refused, Err(AppendError::PartitionFailed(_))), "{refused:?}");
-    let next = client.append_blocking(id(3), batch(1, 1, 10), Ack::Written).expect("it goes on");
+    let next = client.append_blocking(id(3), tagged_batch(1, 1, 10), Ack::Written).expect("it goes on");
     assert_eq!(next.base_offset, 20, "behind what was lost");
     engine.close_blocking().expect("what is open closes in order");
 }
@@ -198,7 +198,7 @@ fn a_directory_of_an_earlier_incarnation_is_moved_to_the_trash_intact() {
     let (streams, earlier) = (dir.join("streams"), dir.join("earlier"));
     for round in 1..=2 {
         let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-        append(&client, round);
+        append_tagged_batch(&client, round);
         engine.close_blocking().expect("nothing is wrong");
         if round == 1 {
             fs::rename(&streams, &earlier).expect("it is closed");
@@ -208,29 +208,29 @@ fn a_directory_of_an_earlier_incarnation_is_moved_to_the_trash_intact() {
     fs::remove_dir_all(&streams).expect("it is closed");
     fs::rename(&earlier, &streams).expect("it is closed");
     let engine = builder(&dir, 1).open().expect("one partition never stops the engine");
-    let [(P, Ok(report))] = &engine.opened().not_clean[..] else {
+    let [(PARTITION, Ok(report))] = &engine.opened().not_clean[..] else {
         panic!("{:?}", engine.opened());
     };
     assert!(report.created, "{report:?}");
-    let marks = engine.client().watermarks_blocking(P).expect("it is open");
+    let marks = engine.client().watermarks_blocking(PARTITION).expect("it is open");
     assert_eq!(marks.appended(), 0);
     engine.close_blocking().expect("nothing is wrong");
     let trash = dir.join("trash");
     let moved = trash.join(&file_names(&trash, "")[0]);
     let log = fs::read(moved.join("00000000000000000000.log")).expect("it was moved whole");
-    assert!(log[256..] == batch(1, 2, 3_000)[256..]);
+    assert!(log[256..] == tagged_batch(1, 2, 3_000)[256..]);
 }
 
 /// If two partitions' manifests or directories were swapped, only an operator can sort them out.
 /// The engine moves nothing, and swapping them back restores the original state.
 #[test]
-fn swapped_partitions_are_refused_and_left_unchanged() {
+fn partitions_with_swapped_directories_or_manifests_fail_to_open_and_stay_unchanged() {
     let dir = fresh_dir("changed_places");
     let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
     let (engine, client) = open_with_topic(&dir, 1, config);
-    append(&client, 1);
+    append_tagged_batch(&client, 1);
     engine.close_blocking().expect("nothing is wrong");
-    let [one, two] = [0, 1].map(|partition| partition_dir(&dir, PartitionId { partition, ..P }));
+    let [one, two] = [0, 1].map(|partition| partition_dir(&dir, PartitionId { partition, ..PARTITION }));
     for below in ["manifest", ""] {
         let swap = || {
             let between = dir.join("between");
@@ -249,7 +249,7 @@ fn swapped_partitions_are_refused_and_left_unchanged() {
         assert!(!dir.join("trash").exists(), "nothing was moved");
         swap();
         let (engine, client) = reopen_clean(&dir, 1);
-        assert_eq!(client.watermarks_blocking(P).expect("it is open").appended(), 2);
+        assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), 2);
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -259,7 +259,7 @@ fn swapped_partitions_are_refused_and_left_unchanged() {
 fn a_missing_catalog_is_reported_and_not_recreated() {
     let dir = fresh_dir("no_catalog");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    append(&client, 1);
+    append_tagged_batch(&client, 1);
     engine.close_blocking().expect("nothing is wrong");
     let (catalog, copy) = (dir.join("catalog.redb"), dir.join("copy"));
     fs::rename(&catalog, &copy).expect("it is closed");
@@ -268,7 +268,7 @@ fn a_missing_catalog_is_reported_and_not_recreated() {
     assert!(!catalog.exists());
     fs::rename(&copy, &catalog).expect("it is there");
     let (engine, client) = reopen_clean(&dir, 1);
-    assert_eq!(client.watermarks_blocking(P).expect("it is open").appended(), 2);
+    assert_eq!(client.watermarks_blocking(PARTITION).expect("it is open").appended(), 2);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -278,19 +278,19 @@ fn a_missing_catalog_is_reported_and_not_recreated() {
 fn after_a_crash_timestamps_start_at_the_recorded_upper_bound() {
     let dir = fresh_dir("clock_ceiling");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    let first = append(&client, 1);
+    let first = append_tagged_batch(&client, 1);
     assert!(first.appended.base_timestamp.abs_diff(now_us()) < HOUR_US / 60);
     engine.close_blocking().expect("nothing is wrong");
     let ceiling_us = now_us() + HOUR_US;
     let record = ClockRecord { sequence: 1 << 40, ceiling_us };
     fs::write(dir.join("clock"), record.encode()).expect("it can be written");
     let (engine, client) = reopen_clean(&dir, 1);
-    let second = append(&client, 2);
+    let second = append_tagged_batch(&client, 2);
     assert!(second.appended.base_timestamp >= ceiling_us);
     engine.close_blocking().expect("nothing is wrong");
     // Timestamps do not go back after a clean close either.
     let (engine, client) = reopen_clean(&dir, 1);
-    let third = append(&client, 3);
+    let third = append_tagged_batch(&client, 3);
     assert!(third.appended.base_timestamp > second.appended.base_timestamp);
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -301,17 +301,17 @@ fn after_a_crash_timestamps_start_at_the_recorded_upper_bound() {
 fn timestamps_keep_increasing_after_stored_timestamps_in_the_future() {
     let dir = fresh_dir("future_stamps");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    append(&client, 0);
+    append_tagged_batch(&client, 0);
     engine.close_blocking().expect("nothing is wrong");
     let record = ClockRecord { sequence: 1 << 40, ceiling_us: now_us() + HOUR_US };
     fs::write(dir.join("clock"), record.encode()).expect("it can be written");
     let (engine, client) = reopen_clean(&dir, 1);
-    let ahead = append(&client, 1);
+    let ahead = append_tagged_batch(&client, 1);
     engine.close_blocking().expect("nothing is wrong");
 
     fs::remove_file(dir.join("clock")).expect("it is there");
     let (engine, client) = reopen_clean(&dir, 1);
-    let later = append(&client, 2);
+    let later = append_tagged_batch(&client, 2);
     assert!(later.appended.base_timestamp > ahead.appended.base_timestamp, "the clock was lost");
     engine.close_blocking().expect("nothing is wrong");
 
@@ -321,7 +321,7 @@ fn timestamps_keep_increasing_after_stored_timestamps_in_the_future() {
         fs::remove_file(dir.join(file)).expect("it is there");
     }
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    let adopted = append(&client, 3);
+    let adopted = append_tagged_batch(&client, 3);
     assert!(adopted.appended.base_timestamp > later.appended.base_timestamp, "it was adopted");
     assert_eq!(adopted.appended.base_offset, 6);
     engine.close_blocking().expect("nothing is wrong");

@@ -4,7 +4,7 @@ use corelog::machine::Runtime;
 use corelog::{Ack, PartitionId, TopicConfig};
 
 use crate::support::{
-    SentBatch, assert_same_batches, batch, builder, create_topic, fresh_dir, poll_all,
+    SentBatch, assert_same_batches, tagged_batch, builder, create_topic, fresh_dir, poll_all,
 };
 
 /// Each runtime serves the other runtimes' data byte for byte, appends to it and closes it. The
@@ -35,7 +35,7 @@ fn all_runtimes_can_open_the_same_directory_in_turn() {
             for number in 0..30 {
                 // Batch sizes range from less than one block to many blocks.
                 let bytes =
-                    batch(turn * 1_000 + number, 1 + number as u32 % 5, 100 << (number % 9));
+                    tagged_batch(turn * 1_000 + number, 1 + number as u32 % 5, 100 << (number % 9));
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][number as usize % 3];
                 let appended = client.append_blocking(*id, bytes.clone(), ack).expect("it fits");
                 sent.push(SentBatch { bytes, appended });
@@ -48,7 +48,7 @@ fn all_runtimes_can_open_the_same_directory_in_turn() {
 }
 
 #[test]
-fn only_the_automatic_choice_falls_back_where_io_uring_is_denied() {
+fn if_io_uring_is_denied_only_automatic_runtime_selection_falls_back_to_epoll() {
     for errno in [libc::EPERM, libc::ENOSYS] {
         let dir = fresh_dir(&format!("denied_{errno}"));
         corelog_testkit::without_io_uring(errno, || {

@@ -7,9 +7,9 @@ use corelog::error::{AppendError, RunError};
 use corelog::{Ack, Engine, Limits, PartitionId, TopicConfig};
 use futures_lite::future::{block_on, poll_once, zip};
 
-use crate::support::{P, batch, builder, create_topic, fresh_dir, small_limits, small_segments};
+use crate::support::{PARTITION, tagged_batch, builder, create_topic, fresh_dir, small_limits, small_segments};
 
-fn open(name: &str, limits: Limits) -> Engine {
+fn open_engine(name: &str, limits: Limits) -> Engine {
     let engine = builder(&fresh_dir(name), 2).limits(limits).open().unwrap();
     create_topic(&engine.client(), TopicConfig { partitions: 4, ..small_segments() });
     engine
@@ -22,14 +22,14 @@ fn sends_keep_their_order_whichever_in_flight_limit_is_reached() {
         ("send_shard", Limits { appends_in_flight: 1, ..small_limits() }),
         ("send_client", Limits { client_requests_in_flight: 1, ..small_limits() }),
     ] {
-        let engine = open(name, limits);
+        let engine = open_engine(name, limits);
         let clients = [engine.client(), engine.client()];
         thread::scope(|scope| {
             for partition in 0..4 {
                 let mut producer =
-                    clients[partition as usize / 3].producer(PartitionId { partition, ..P });
+                    clients[partition as usize / 3].producer(PartitionId { partition, ..PARTITION });
                 scope.spawn(move || {
-                    let send = |_| producer.send_blocking(batch(0, 1, 9), Ack::Written).unwrap();
+                    let send = |_| producer.send_blocking(tagged_batch(0, 1, 9), Ack::Written).unwrap();
                     for (offset, call) in (0..).zip([(); 100].map(send)) {
                         assert_eq!(call.wait().unwrap().base_offset, offset);
                     }
@@ -41,9 +41,9 @@ fn sends_keep_their_order_whichever_in_flight_limit_is_reached() {
 
 #[test]
 fn waiting_sends_proceed_in_order_and_a_dropped_one_stores_nothing() {
-    let engine = open("send_turns", Limits { appends_in_flight: 1, ..small_limits() });
-    let offsets = engine.run_on_shard(P.owner(2), |shard| async move {
-        let send = || Box::pin(async { shard.send(P, batch(0, 1, 9), Ack::Written).await?.await });
+    let engine = open_engine("send_turns", Limits { appends_in_flight: 1, ..small_limits() });
+    let offsets = engine.run_on_shard(PARTITION.owner(2), |shard| async move {
+        let send = || Box::pin(async { shard.send(PARTITION, tagged_batch(0, 1, 9), Ack::Written).await?.await });
         let [mut first, mut dropped, mut second, third] = [(); 4].map(|()| send());
         for waiting in [&mut first, &mut dropped, &mut second] {
             assert!(poll_once(waiting).await.is_none());
@@ -58,48 +58,48 @@ fn waiting_sends_proceed_in_order_and_a_dropped_one_stores_nothing() {
 
 #[test]
 fn an_unpolled_send_does_not_block_another_client() {
-    let engine = open("send_parked", Limits { appends_in_flight: 1, ..small_limits() });
-    let [mut producer, mut other] = [(); 2].map(|()| engine.client().producer(P));
+    let engine = open_engine("send_parked", Limits { appends_in_flight: 1, ..small_limits() });
+    let [mut producer, mut other] = [(); 2].map(|()| engine.client().producer(PARTITION));
     let mut parked =
-        Box::pin(async move { producer.send(batch(0, 1, 9), Ack::Written).await?.await });
+        Box::pin(async move { producer.send(tagged_batch(0, 1, 9), Ack::Written).await?.await });
     // Run on the partition's shard, where `first` cannot complete before `parked` is polled. So
     // `parked` finds the only in-flight slot taken and has to wait.
-    let started = engine.run_on_shard(P.owner(2), |shard| async move {
-        let first = shard.append(P, batch(0, 1, 9), Ack::Written);
+    let started = engine.run_on_shard(PARTITION.owner(2), |shard| async move {
+        let first = shard.append(PARTITION, tagged_batch(0, 1, 9), Ack::Written);
         assert!(poll_once(&mut parked).await.is_none());
         (first, parked)
     });
     let (first, parked) = block_on(started).unwrap();
     first.wait().unwrap();
-    let call = other.send_blocking(batch(0, 1, 9), Ack::Written).unwrap();
+    let call = other.send_blocking(tagged_batch(0, 1, 9), Ack::Written).unwrap();
     assert_eq!(call.wait().unwrap().base_offset, 1);
     assert_eq!(block_on(parked).unwrap().base_offset, 2);
 }
 
 #[test]
 fn a_send_fails_for_an_invalid_batch_and_when_the_engine_closes() {
-    let engine = open("send_closed", Limits { appends_in_flight: 1, ..small_limits() });
-    let mut producer = engine.client().producer(P);
+    let engine = open_engine("send_closed", Limits { appends_in_flight: 1, ..small_limits() });
+    let mut producer = engine.client().producer(PARTITION);
     assert!(matches!(
         producer.send_blocking(vec![1; 9], Ack::Written),
         Err(AppendError::Refused(_))
     ));
     let sending = async move {
         loop {
-            if let Err(error) = producer.send(batch(0, 1, 9), Ack::Durable).await {
+            if let Err(error) = producer.send(tagged_batch(0, 1, 9), Ack::Durable).await {
                 return error;
             }
         }
     };
     let sender = thread::spawn(|| block_on(sending));
-    engine.client().flush_blocking(P, Ack::Durable).unwrap();
+    engine.client().flush_blocking(PARTITION, Ack::Durable).unwrap();
     drop(engine);
     assert!(matches!(sender.join().unwrap(), AppendError::Closed));
 }
 
 #[test]
 fn a_joinable_task_returns_its_value_or_its_panic() {
-    let engine = open("joinable", small_limits());
+    let engine = open_engine("joinable", small_limits());
     let results = engine.run_on_shard(0, |shard| async move {
         let panicked = shard.spawn_joinable(async { None::<u8>.into_iter().max().unwrap() });
         let local = shard.spawn_joinable(async { Rc::new(7) });

@@ -7,7 +7,7 @@ use corelog::{Ack, Client, PartitionId, TopicConfig};
 
 use crate::chosen;
 use crate::support::{
-    P, SentBatch, assert_same_batches, batch, builder, file_names, fresh_dir, open_with_topic,
+    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, file_names, fresh_dir, open_with_topic,
     partition_dir, poll_all, reopen_clean, small_limits, small_segments,
 };
 
@@ -20,7 +20,7 @@ fn append_to_all(client: &Client, ids: &[PartitionId], all: &mut SentByPartition
             .iter()
             .map(|id| {
                 let tag = u64::from(id.topic) << 32 | u64::from(id.partition) << 8 | round;
-                let bytes = batch(tag, 1 + id.partition % 3, 700);
+                let bytes = tagged_batch(tag, 1 + id.partition % 3, 700);
                 (*id, bytes.clone(), client.append(*id, bytes, Ack::Written))
             })
             .collect();
@@ -47,7 +47,7 @@ fn partitions_are_independent_and_any_number_of_shards_opens_them() {
     let more = TopicConfig { partitions: 5, enforce_fsync: true, ..TopicConfig::default() };
     crate::support::create_topic(&client, more);
     let ids: Vec<_> = (0..40)
-        .map(|partition| PartitionId { partition, ..P })
+        .map(|partition| PartitionId { partition, ..PARTITION })
         .chain((0..5).map(|partition| PartitionId::new(0, 1, partition)))
         .collect();
     let mut all = SentByPartition::new();
@@ -79,7 +79,7 @@ fn concurrently_written_partitions_on_one_shard_keep_their_own_batches() {
     let (engine, client) = open_with_topic(&dir, 1, config);
     let append_all = |id: PartitionId| {
         let append = |tag: u64| {
-            let bytes = batch(u64::from(id.partition) << 32 | tag, 1, 3_000 + tag as usize * 61);
+            let bytes = tagged_batch(u64::from(id.partition) << 32 | tag, 1, 3_000 + tag as usize * 61);
             (bytes.clone(), client.append(id, bytes, Ack::Appended))
         };
         let mut sent = Vec::new();
@@ -91,7 +91,7 @@ fn concurrently_written_partitions_on_one_shard_keep_their_own_batches() {
         }
         (id, sent)
     };
-    let ids = (0..PARTITIONS).map(|partition| PartitionId { partition, ..P });
+    let ids = (0..PARTITIONS).map(|partition| PartitionId { partition, ..PARTITION });
     let all: SentByPartition = std::thread::scope(|scope| {
         let threads: Vec<_> = ids.map(|id| scope.spawn(move || append_all(id))).collect();
         threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
@@ -144,10 +144,10 @@ fn on_one_cpu(test: impl FnOnce() + Send) {
 fn one_cpu_is_enough_for_one_shard_and_for_more() {
     on_one_cpu(|| {
         let dir = fresh_dir("one_cpu");
-        let ids: Vec<_> = (0..4).map(|partition| PartitionId { partition, ..P }).collect();
+        let ids: Vec<_> = (0..4).map(|partition| PartitionId { partition, ..PARTITION }).collect();
         let mut all = SentByPartition::new();
         for (number, shards) in [Some(1), Some(2), None].into_iter().enumerate() {
-            let builder = corelog::Engine::builder(&dir).runtime(chosen::runtime());
+            let builder = corelog::Engine::builder(&dir).runtime(chosen::runtime_under_test());
             let mut builder = builder.limits(small_limits());
             if let Some(shards) = shards {
                 builder = builder.shards(shards);
@@ -199,19 +199,19 @@ fn shards_are_pinned_where_each_can_have_a_cpu_of_its_own() {
 }
 
 #[test]
-fn by_default_shards_are_pinned_only_to_all_cpus_or_to_selected_ones() {
-    fn affinity() -> Vec<usize> {
+fn by_default_shards_are_pinned_only_if_there_is_one_per_cpu_or_cpus_are_specified() {
+    fn cpus_allowed_for_this_thread() -> Vec<usize> {
         let set = rustix::thread::sched_getaffinity(None).unwrap();
         (0..rustix::thread::CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect()
     }
-    let (dir, all) = (fresh_dir("pinned_by_default"), affinity());
+    let (dir, all) = (fresh_dir("pinned_by_default"), cpus_allowed_for_this_thread());
     let of_first_shard = |builder: corelog::EngineBuilder| {
         let engine = builder.open().unwrap();
-        crate::callers::block_on(engine.run_on_shard(0, |_| async { affinity() })).unwrap()
+        crate::callers::block_on(engine.run_on_shard(0, |_| async { cpus_allowed_for_this_thread() })).unwrap()
     };
     let default = |shards| {
         corelog::Engine::builder(&dir)
-            .runtime(crate::chosen::runtime())
+            .runtime(crate::chosen::runtime_under_test())
             .limits(crate::support::small_limits())
             .shards(shards)
     };
@@ -235,6 +235,6 @@ fn the_default_in_flight_limit_of_a_client_grows_with_the_shard_count() {
     let client = engine.client();
     crate::support::create_topic(&client, TopicConfig::default());
     let poll = || corelog::Poll::first().max_wait(std::time::Duration::from_secs(600));
-    let calls: Vec<_> = (0..9000).map(|_| client.poll(crate::support::P, poll())).collect();
+    let calls: Vec<_> = (0..9000).map(|_| client.poll(crate::support::PARTITION, poll())).collect();
     assert_eq!(calls.iter().filter(|call| call.refusal().is_none()).count(), 2 * 4096);
 }

@@ -4,27 +4,27 @@ use corelog::error::{AppendError, PollError};
 use corelog::{Ack, PartitionId, Poll, TopicConfig};
 
 use crate::callers::block_on;
-use crate::support::{P, batch, create_topic, fresh_dir, open_with_topic};
+use crate::support::{PARTITION, tagged_batch, create_topic, fresh_dir, open_with_topic};
 
 #[test]
 fn a_producer_survives_a_purge_and_fails_after_a_deletion() {
     let (_engine, client) =
         open_with_topic(&fresh_dir("stale_producer"), 2, TopicConfig::default());
-    let (mut producer, pinned) = (client.producer(P), client.pinned());
+    let (mut producer, pinned) = (client.producer(PARTITION), client.pinned());
     let mut early = client.producer(PartitionId::new(0, 1, 0));
     client.catalog().purge_topic(0, 0).wait().unwrap();
-    producer.append(batch(1, 1, 1), Ack::Written).wait().unwrap();
+    producer.append(tagged_batch(1, 1, 1), Ack::Written).wait().unwrap();
     client.catalog().delete_topic(0, 0).wait().unwrap();
     create_topic(&client, TopicConfig::default());
     create_topic(&client, TopicConfig::default());
-    let refused = producer.append(batch(2, 1, 1), Ack::Written).wait();
-    assert!(matches!(refused, Err(AppendError::UnknownPartition(P))), "{refused:?}");
-    assert!(matches!(pinned.poll_blocking(P, Poll::first()), Err(PollError::UnknownPartition(P))));
+    let refused = producer.append(tagged_batch(2, 1, 1), Ack::Written).wait();
+    assert!(matches!(refused, Err(AppendError::UnknownPartition(PARTITION))), "{refused:?}");
+    assert!(matches!(pinned.poll_blocking(PARTITION, Poll::first()), Err(PollError::UnknownPartition(PARTITION))));
     assert_eq!(
-        client.producer(P).append(batch(3, 1, 1), Ack::Written).wait().unwrap().base_offset,
+        client.producer(PARTITION).append(tagged_batch(3, 1, 1), Ack::Written).wait().unwrap().base_offset,
         0
     );
-    early.append(batch(4, 1, 1), Ack::Written).wait().expect("its id was never deleted");
+    early.append(tagged_batch(4, 1, 1), Ack::Written).wait().expect("its id was never deleted");
 }
 
 #[test]
@@ -36,10 +36,10 @@ fn a_request_routed_before_a_deletion_fails_from_any_shard() {
             let pinned = shard.pinned();
             catalog.delete_topic(0, 0).await.unwrap();
             catalog.create_topic(0, "other", TopicConfig::default()).await.unwrap();
-            shard.append(P, batch(1, 1, 1), Ack::Written).await.unwrap();
-            pinned.append(P, batch(2, 1, 1), Ack::Written).await
+            shard.append(PARTITION, tagged_batch(1, 1, 1), Ack::Written).await.unwrap();
+            pinned.append(PARTITION, tagged_batch(2, 1, 1), Ack::Written).await
         }));
-        assert!(matches!(refused, Ok(Err(AppendError::UnknownPartition(P)))), "{refused:?}");
+        assert!(matches!(refused, Ok(Err(AppendError::UnknownPartition(PARTITION)))), "{refused:?}");
     }
 }
 

@@ -11,30 +11,30 @@ use corelog::{Ack, Client, Engine, Poll, TopicConfig};
 use crate::journal_support::*;
 use crate::support::*;
 
-fn plan_change<T>(client: &Client, change: impl FnOnce(&Catalog) -> T) -> (T, Option<Planned>) {
+fn plan_catalog_change<T>(client: &Client, change: impl FnOnce(&Catalog) -> T) -> (T, Option<Planned>) {
     let (proposer, proposals) = mpsc::channel();
     let reply = change(&client.catalog().proposing(move |it| proposer.send(it).unwrap()));
     (reply, proposals.recv().unwrap().plan())
 }
 
 /// Plans a change on the first of `nodes`, and applies it on all.
-fn replicate<T>(nodes: &[&Client], change: impl FnOnce(&Catalog) -> T) {
+fn replicate_catalog_change<T>(nodes: &[&Client], change: impl FnOnce(&Catalog) -> T) {
     let (index, planned) =
-        (nodes[0].catalog().applied().unwrap() + 1, plan_change(nodes[0], change).1.unwrap());
+        (nodes[0].catalog().applied().unwrap() + 1, plan_catalog_change(nodes[0], change).1.unwrap());
     for node in nodes {
         node.catalog().apply(index, planned.rows().to_vec()).wait().unwrap();
     }
 }
 
 fn open_node(name: &str) -> (Engine, Client) {
-    open(builder(&fresh_dir(name), 2).strict_directories(true))
+    open_engine(builder(&fresh_dir(name), 2).strict_directories(true))
 }
 
 #[test]
 fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
     let (_one, leader) = open_node("catalog_leader");
     let dir = fresh_dir("catalog_follower");
-    let (engine, follower) = open(builder(&dir, 1).strict_directories(true));
+    let (engine, follower) = open_engine(builder(&dir, 1).strict_directories(true));
     create_topic(&leader, TopicConfig::default());
     let both = [&leader, &follower];
     both.iter().for_each(|node| node.catalog().import(leader.catalog().export()).wait().unwrap());
@@ -42,25 +42,25 @@ fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
     // the leader's. The final comparison then detects a follower that does not use the leader's
     // incarnations.
     engine.close_blocking().unwrap();
-    let (engine, follower) = open(builder(&dir, 1).strict_directories(true));
+    let (engine, follower) = open_engine(builder(&dir, 1).strict_directories(true));
     follower.catalog().import(follower.catalog().export()).wait().unwrap();
     let both = [&leader, &follower];
     let progress = follower.catalog().progress();
-    replicate(&both, |catalog| catalog.add_partitions(0, 0, 2));
+    replicate_catalog_change(&both, |catalog| catalog.add_partitions(0, 0, 2));
     assert_eq!(follower.catalog().progress(), progress + 2);
-    replicate(&both, |catalog| catalog.create_group(0, 0, "g"));
-    follower.append_blocking(P, batch(0, 1, 10), Ack::Written).unwrap();
+    replicate_catalog_change(&both, |catalog| catalog.create_group(0, 0, "g"));
+    follower.append_blocking(PARTITION, tagged_batch(0, 1, 10), Ack::Written).unwrap();
     follower
-        .store_offset(P, corelog::consumers::ConsumerKey::group(0), 0, Ack::Appended)
+        .store_offset(PARTITION, corelog::consumers::ConsumerKey::group(0), 0, Ack::Appended)
         .wait()
         .unwrap();
-    assert_eq!(follower.log(P).offsets().wait().unwrap().len(), 1);
-    replicate(&both, |catalog| catalog.delete_group(0, 0, "g"));
-    assert_eq!(follower.log(P).offsets().wait().unwrap(), []);
-    replicate(&both, |catalog| catalog.purge_topic(0, 0));
-    assert_eq!(follower.append_blocking(P, batch(0, 1, 10), Ack::Written).unwrap().base_offset, 0);
-    replicate(&both, |catalog| catalog.remove_partitions(0, 0, 1));
-    replicate(&both, |catalog| catalog.rename_stream(0, "other"));
+    assert_eq!(follower.log(PARTITION).offsets().wait().unwrap().len(), 1);
+    replicate_catalog_change(&both, |catalog| catalog.delete_group(0, 0, "g"));
+    assert_eq!(follower.log(PARTITION).offsets().wait().unwrap(), []);
+    replicate_catalog_change(&both, |catalog| catalog.purge_topic(0, 0));
+    assert_eq!(follower.append_blocking(PARTITION, tagged_batch(0, 1, 10), Ack::Written).unwrap().base_offset, 0);
+    replicate_catalog_change(&both, |catalog| catalog.remove_partitions(0, 0, 1));
+    replicate_catalog_change(&both, |catalog| catalog.rename_stream(0, "other"));
     assert!(
         partition_dir(&dir, nth_partition(1)).exists()
             && !partition_dir(&dir, nth_partition(2)).exists()
@@ -81,8 +81,8 @@ fn a_proposal_changes_nothing_until_it_is_applied_and_applies_once() {
     let (_engine, client) = open_node("catalog_proposals");
     let catalog = client.catalog();
     catalog.import(catalog.export()).wait().unwrap();
-    let (reply, first) = plan_change(&client, |catalog| catalog.create_stream("first"));
-    let (lost, late) = plan_change(&client, |catalog| catalog.create_stream("late"));
+    let (reply, first) = plan_catalog_change(&client, |catalog| catalog.create_stream("first"));
+    let (lost, late) = plan_catalog_change(&client, |catalog| catalog.create_stream("late"));
     let (first, late) = (first.unwrap(), late.unwrap());
     assert_eq!(catalog.streams(), []);
     for _ in 0..2 {
@@ -94,7 +94,7 @@ fn a_proposal_changes_nothing_until_it_is_applied_and_applies_once() {
     drop(late);
     assert_eq!((vec![reply.wait().unwrap()], Some(7)), (catalog.streams(), catalog.applied()));
     assert!(matches!(lost.wait(), Err(ChangeError::Closed)));
-    let (taken, none) = plan_change(&client, |catalog| catalog.create_stream("first"));
+    let (taken, none) = plan_catalog_change(&client, |catalog| catalog.create_stream("first"));
     assert!(none.is_none() && matches!(taken.wait(), Err(ChangeError::NameTaken { .. })));
 }
 
@@ -108,9 +108,9 @@ fn a_catalog_import_keeps_partition_data_even_if_stream_names_were_swapped() {
         catalog.create_topic(name, "t", TopicConfig::default()).wait().unwrap();
     }
     follower.catalog().import(catalog.export()).wait().unwrap();
-    let ids = [P, corelog::PartitionId::new(1, 0, 0)];
+    let ids = [PARTITION, corelog::PartitionId::new(1, 0, 0)];
     for id in ids {
-        follower.append_blocking(id, batch(0, 1, 10), Ack::Written).unwrap();
+        follower.append_blocking(id, tagged_batch(0, 1, 10), Ack::Written).unwrap();
     }
     for (stream, name) in [(0, "c"), (1, "a"), (0, "b")] {
         catalog.rename_stream(stream, name).wait().unwrap();
@@ -126,24 +126,24 @@ fn only_visible_batches_are_journaled_so_a_replay_cannot_undo_a_truncation() {
     let dir = fresh_dir("state_machine_journal").join("data");
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1).state_machine(true), 1);
     let stamped = |tag, offset| {
-        let mut bytes = batch(tag, 1, 100).to_vec();
-        stamp(&mut bytes, P, offset, 1 + offset).unwrap();
+        let mut bytes = tagged_batch(tag, 1, 100).to_vec();
+        stamp(&mut bytes, PARTITION, offset, 1 + offset).unwrap();
         bytes
     };
-    let log = client.log(P);
+    let log = client.log(PARTITION);
     log.set_visible(2).wait().unwrap();
     assert!(log.append_stamped(stamped(0, 1), Ack::Durable).wait().is_err());
     for offset in 0..4 {
         log.append_stamped(stamped(0, offset), Ack::Durable).wait().unwrap();
     }
-    assert_eq!(journal_total(&client, |stats| stats.batches), 2);
+    assert_eq!(sum_journal_statistic(&client, |stats| stats.batches), 2);
     log.truncate_to(2).wait().unwrap();
     log.set_visible(3).wait().unwrap();
     log.append_stamped(stamped(1, 2), Ack::Durable).wait().unwrap();
-    assert_eq!(journal_total(&client, |stats| stats.batches), 3);
+    assert_eq!(sum_journal_statistic(&client, |stats| stats.batches), 3);
     let (_engine, client) =
-        open(journaled_builder(&crash_image(&client, &dir, "crashed"), 1).state_machine(true));
-    let records = client.log(P).read_batches(Poll::first()).wait().unwrap();
+        open_engine(journaled_builder(&copy_as_crash_image(&client, &dir, "crashed"), 1).state_machine(true));
+    let records = client.log(PARTITION).read_batches(Poll::first()).wait().unwrap();
     let found: Vec<_> = records.batches().map(|batch| batch.unwrap().bytes().to_vec()).collect();
     assert!(found == [stamped(0, 0), stamped(0, 1), stamped(1, 2)]);
 }
@@ -151,15 +151,15 @@ fn only_visible_batches_are_journaled_so_a_replay_cannot_undo_a_truncation() {
 #[test]
 fn in_state_machine_mode_enforce_fsync_does_not_sync_appends() {
     let dir = fresh_dir("state_machine_acks");
-    let (_engine, client) = open(builder(&dir, 1).state_machine(true).sync_interval(None));
+    let (_engine, client) = open_engine(builder(&dir, 1).state_machine(true).sync_interval(None));
     let flush_after = std::time::Duration::from_secs(60);
     create_topic(
         &client,
         TopicConfig { enforce_fsync: true, flush_after, ..TopicConfig::default() },
     );
-    let mut bytes = batch(0, 1, 100).to_vec();
-    stamp(&mut bytes, P, 0, 1).unwrap();
-    client.log(P).append_stamped(bytes, Ack::Appended).wait().unwrap();
-    assert_eq!(client.log(P).set_visible(1).wait().unwrap().visible, 1);
-    assert_eq!(client.watermarks_blocking(P).unwrap().durable(), 0);
+    let mut bytes = tagged_batch(0, 1, 100).to_vec();
+    stamp(&mut bytes, PARTITION, 0, 1).unwrap();
+    client.log(PARTITION).append_stamped(bytes, Ack::Appended).wait().unwrap();
+    assert_eq!(client.log(PARTITION).set_visible(1).wait().unwrap().visible, 1);
+    assert_eq!(client.watermarks_blocking(PARTITION).unwrap().durable(), 0);
 }

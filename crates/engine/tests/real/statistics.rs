@@ -6,7 +6,7 @@ use corelog::stats::{Counts, EngineStats, Timed};
 use corelog::{Ack, Client, Limits, PartitionId, Poll, TopicConfig};
 
 use crate::support::{
-    P, batch, builder, create_topic, fresh_dir, open_with_topic, reopen_clean, small_limits,
+    PARTITION, tagged_batch, builder, create_topic, fresh_dir, open_with_topic, reopen_clean, small_limits,
     small_segments,
 };
 
@@ -16,32 +16,32 @@ fn stats(client: &Client) -> EngineStats {
 
 /// Keeps this thread below 50,000 requests per second. Above that rate only a sample of requests is
 /// timed.
-fn throttle() {
+fn sleep_to_avoid_latency_sampling() {
     std::thread::sleep(Duration::from_micros(50));
 }
 
-fn counts(client: &Client) -> Counts {
+fn first_shard_counts(client: &Client) -> Counts {
     client.totals_blocking().expect("it is open").shards[0].counts
 }
 
 #[test]
-fn appends_and_polls_are_counted_exactly_and_all_timed_at_a_low_rate() {
+fn at_a_low_request_rate_every_append_and_poll_is_counted_and_has_its_latency_recorded() {
     let dir = fresh_dir("statistics");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     let before = stats(&client);
     let mut bytes = 0;
     for tag in 0..7 {
-        let batch = batch(tag, 3, 1000);
+        let batch = tagged_batch(tag, 3, 1000);
         bytes += batch.len() as u64;
-        client.append_blocking(P, batch, Ack::Durable).expect("it fits");
-        throttle();
+        client.append_blocking(PARTITION, batch, Ack::Durable).expect("it fits");
+        sleep_to_avoid_latency_sampling();
     }
-    assert!(client.append_blocking(P, vec![0; 300], Ack::Written).is_err());
-    let records = client.poll_blocking(P, Poll::first()).expect("it is there");
+    assert!(client.append_blocking(PARTITION, vec![0; 300], Ack::Written).is_err());
+    let records = client.poll_blocking(PARTITION, Poll::first()).expect("it is there");
     let after = stats(&client);
 
     let (shard, (id, partition)) = (&after.shards[0], &after.shards[0].partitions[0]);
-    assert_eq!(*id, P);
+    assert_eq!(*id, PARTITION);
     assert_eq!(shard.counts, partition.counts(), "there is no other partition");
     let now = shard.counts;
     assert_eq!((now.batches, now.messages, now.bytes, now.append_errors), (7, 21, bytes, 0));
@@ -92,8 +92,8 @@ fn append_latency_is_recorded_by_acknowledgement_level() {
     let timed = || kinds.map(|kind| stats(&client).latencies[0][kind].count());
     for (tag, ack) in [(0, Ack::Appended), (1, Ack::Written), (2, Ack::Durable)] {
         let before = timed();
-        throttle();
-        client.append_blocking(P, batch(tag, 1, 10), ack).expect("it fits");
+        sleep_to_avoid_latency_sampling();
+        client.append_blocking(PARTITION, tagged_batch(tag, 1, 10), ack).expect("it fits");
         let mut wanted = before;
         wanted[tag as usize] += 1;
         assert_eq!(timed(), wanted, "{ack:?}");
@@ -106,15 +106,15 @@ fn sealed_and_deleted_segments_and_file_reads_are_counted() {
     let dir = fresh_dir("statistics_files");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     for tag in 0..5 {
-        client.append_blocking(P, batch(tag, 1, 600_000), Ack::Written).expect("it fits");
+        client.append_blocking(PARTITION, tagged_batch(tag, 1, 600_000), Ack::Written).expect("it fits");
     }
-    client.flush_blocking(P, Ack::Durable).expect("nothing is wrong");
-    assert_eq!(counts(&client).sealed_segments, 2);
+    client.flush_blocking(PARTITION, Ack::Durable).expect("nothing is wrong");
+    assert_eq!(first_shard_counts(&client).sealed_segments, 2);
     engine.close_blocking().expect("nothing is wrong");
 
     let (engine, client) = reopen_clean(&dir, 1);
-    assert_eq!(counts(&client), Counts::default(), "an engine counts from its opening");
-    let records = client.poll_blocking(P, Poll::first().max_messages(1)).expect("it is there");
+    assert_eq!(first_shard_counts(&client), Counts::default(), "an engine counts from its opening");
+    let records = client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is there");
     assert_eq!(records.messages(), 1);
     drop(records);
     let now = stats(&client);
@@ -124,8 +124,8 @@ fn sealed_and_deleted_segments_and_file_reads_are_counted() {
     assert!(latencies[Timed::DeviceRead].count() >= counts_now.disk_reads);
     assert!(latencies[Timed::FileOperation].count() > 0, "files were opened");
     assert!(now.shards[0].open_handles >= 1);
-    assert_eq!(client.delete_segments(P, 2).wait().expect("there are two").segments, 2);
-    assert_eq!(counts(&client).dropped_segments, 2);
+    assert_eq!(client.delete_segments(PARTITION, 2).wait().expect("there are two").segments, 2);
+    assert_eq!(first_shard_counts(&client).dropped_segments, 2);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -137,7 +137,7 @@ fn shard_totals_include_purged_and_deleted_partitions() {
     create_topic(&client, TopicConfig { partitions: 70, ..TopicConfig::default() });
     let mut bytes = 0;
     for partition in 0..70 {
-        let batch = batch(u64::from(partition), 2, 100);
+        let batch = tagged_batch(u64::from(partition), 2, 100);
         bytes += batch.len() as u64;
         let id = PartitionId::new(0, 1, partition);
         client.append_blocking(id, batch, Ack::Written).expect("it fits");
@@ -146,11 +146,11 @@ fn shard_totals_include_purged_and_deleted_partitions() {
     assert_eq!(all.shards[0].partitions.len(), 71);
     assert!(all.shards[0].partitions.is_sorted_by_key(|(id, _)| *id));
     let of_each: u64 = all.shards[0].partitions.iter().map(|(_, partition)| partition.bytes).sum();
-    assert_eq!((of_each, counts(&client).bytes), (bytes, bytes));
+    assert_eq!((of_each, first_shard_counts(&client).bytes), (bytes, bytes));
 
     client.catalog().purge_topic(0, 1).wait().expect("it is there");
     client
-        .append_blocking(PartitionId::new(0, 1, 3), batch(1, 2, 100), Ack::Written)
+        .append_blocking(PartitionId::new(0, 1, 3), tagged_batch(1, 2, 100), Ack::Written)
         .expect("fits");
     client.catalog().delete_topic(0, 1).wait().expect("it is there");
     let left = stats(&client);
@@ -167,11 +167,11 @@ fn requests_refused_for_lack_of_capacity_are_counted() {
     let client = engine.client();
     create_topic(&client, TopicConfig::default());
     let before = stats(&client).latencies[0][Timed::PollMemory].count();
-    let waits = client.poll(P, Poll::first().max_wait(Duration::from_secs(60)));
-    assert!(client.poll_blocking(P, Poll::first()).is_err());
+    let waits = client.poll(PARTITION, Poll::first().max_wait(Duration::from_secs(60)));
+    assert!(client.poll_blocking(PARTITION, Poll::first()).is_err());
     let now = stats(&client);
     assert_eq!((now.shards[0].refused, now.shards[0].polls_in_flight), (1, 1));
-    client.append_blocking(P, batch(1, 1, 10), Ack::Written).expect("it fits");
+    client.append_blocking(PARTITION, tagged_batch(1, 1, 10), Ack::Written).expect("it fits");
     assert_eq!(waits.wait().expect("there is a message").messages(), 1);
     let timed = stats(&client).latencies[0][Timed::PollMemory].count();
     assert_eq!(timed, before, "it waited");

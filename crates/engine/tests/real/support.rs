@@ -19,7 +19,7 @@ use corelog_testkit::wait::until;
 use crate::chosen;
 
 /// The partition that most tests use.
-pub(crate) const P: PartitionId = PartitionId::new(0, 0, 0);
+pub(crate) const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 /// The origin timestamp of all test messages.
 const ORIGIN_TIMESTAMP_US: u64 = 1_700_000_000_000_000;
 
@@ -33,33 +33,33 @@ pub(crate) fn fresh_dir(name: &str) -> PathBuf {
 }
 
 /// The environment variable that passes the test directory to a process started by
-/// [`child_command`].
-const CHILD_DIR_VARIABLE: &str = "CORELOG_TEST_CHILD_DIR";
+/// [`child_test_command`].
+const CHILD_TEST_DIR_ENV_VAR: &str = "CORELOG_TEST_CHILD_DIR";
 
 /// Returns the test directory if this is a child process.
-pub(crate) fn child_dir() -> Option<PathBuf> {
-    std::env::var_os(CHILD_DIR_VARIABLE).map(PathBuf::from)
+pub(crate) fn test_dir_if_child_process() -> Option<PathBuf> {
+    std::env::var_os(CHILD_TEST_DIR_ENV_VAR).map(PathBuf::from)
 }
 
 /// Returns a command that runs the test `name` (`module::function`) on `dir` in a child process.
 /// `wrapper` is a command prefix, such as `prlimit` with its arguments.
-pub(crate) fn child_command(name: &str, wrapper: &[&str], dir: &Path) -> Command {
+pub(crate) fn child_test_command(name: &str, wrapper: &[&str], dir: &Path) -> Command {
     let binary = std::env::current_exe().expect("it runs");
     let binary = binary.to_str().expect("UTF-8");
     let words = [wrapper, &[binary, name, "--exact", "--nocapture"]].concat();
     let mut command = Command::new(words[0]);
-    command.args(&words[1..]).env(CHILD_DIR_VARIABLE, dir);
+    command.args(&words[1..]).env(CHILD_TEST_DIR_ENV_VAR, dir);
     command
 }
 
-/// In the parent, runs the test `name` again with [`child_command`] and returns `None`. In the
+/// In the parent, runs the test `name` again with [`child_test_command`] and returns `None`. In the
 /// child, returns the test directory.
 pub(crate) fn rerun_in_child(name: &str, wrapper: &[&str]) -> Option<PathBuf> {
-    if let Some(dir) = child_dir() {
+    if let Some(dir) = test_dir_if_child_process() {
         return Some(dir);
     }
     let (_, test) = name.split_once("::").expect("the module, then the function");
-    let child = child_command(name, wrapper, &fresh_dir(test)).output().expect("it can be started");
+    let child = child_test_command(name, wrapper, &fresh_dir(test)).output().expect("it can be started");
     let stderr = String::from_utf8_lossy(&child.stderr);
     assert!(child.status.success(), "{stderr}");
     assert!(String::from_utf8_lossy(&child.stdout).contains("1 passed"), "it ran: {stderr}");
@@ -83,7 +83,7 @@ pub(crate) fn small_limits() -> Limits {
 }
 
 pub(crate) fn builder(dir: &Path, shards: usize) -> EngineBuilder {
-    let builder = Engine::builder(dir).runtime(chosen::runtime());
+    let builder = Engine::builder(dir).runtime(chosen::runtime_under_test());
     builder.shards(shards).pin(false).limits(small_limits())
 }
 
@@ -120,7 +120,7 @@ pub(crate) fn small_segments() -> TopicConfig {
 
 /// Builds a batch of `count` messages. Each payload holds `tag` and the message's number, padded to
 /// `len` bytes.
-pub(crate) fn batch(tag: u64, count: u32, len: usize) -> Bytes {
+pub(crate) fn tagged_batch(tag: u64, count: u32, len: usize) -> Bytes {
     let mut builder = BatchBuilder::new();
     for number in 0..count {
         let mut payload = format!("{tag}/{number}/").into_bytes();
@@ -140,22 +140,22 @@ pub(crate) struct SentBatch {
 }
 
 /// Polls from `offset` to the end of the log, and returns the bytes of each batch.
-pub(crate) fn poll_all(client: &Client, id: PartitionId, offset: u64, step: usize) -> Vec<Vec<u8>> {
+pub(crate) fn poll_all(client: &Client, id: PartitionId, offset: u64, max_bytes_per_poll: usize) -> Vec<Vec<u8>> {
     let (mut stored, mut next) = (Vec::new(), offset);
     loop {
-        let records = client.poll_blocking(id, Poll::offset(next).max_bytes(step));
+        let records = client.poll_blocking(id, Poll::offset(next).max_bytes(max_bytes_per_poll));
         let records = records.expect("what was appended can be polled");
         if records.is_empty() {
             return stored;
         }
         assert_eq!(records.first_offset(), Some(next), "no gap");
         next = records.next_offset();
-        stored.extend(batches(&records));
+        stored.extend(verified_batches(&records));
     }
 }
 
 /// Verifies the batches in `records`, and returns their bytes.
-pub(crate) fn batches(records: &Records) -> Vec<Vec<u8>> {
+pub(crate) fn verified_batches(records: &Records) -> Vec<Vec<u8>> {
     let bytes = |batch: Result<corelog_shard::RecordBatch<'_>, _>| {
         let batch = batch.expect("a served batch has a header");
         batch.verify().expect("a served batch is whole");
@@ -204,22 +204,22 @@ pub(crate) fn partition_dir(dir: &Path, id: PartitionId) -> PathBuf {
 /// Waits until the trash of `dir` has at most `max_entries` entries. The engine must be open,
 /// because it empties the trash in the background.
 #[track_caller]
-pub(crate) fn until_trash_has(dir: &Path, left: usize) {
+pub(crate) fn wait_for_trash_to_shrink_to(dir: &Path, max_entries: usize) {
     let trash = dir.join("trash");
     let entries = || if trash.exists() { file_names(&trash, "") } else { Vec::new() };
-    until("the trash is emptied", entries, |entries| entries.len() <= left);
+    until("the trash is emptied", entries, |entries| entries.len() <= max_entries);
 }
 
 /// Waits until `accept` holds for the number of segments of `id`.
 #[track_caller]
-pub(crate) fn until_segments(dir: &Path, id: PartitionId, accept: impl Fn(usize) -> bool) {
+pub(crate) fn wait_for_segment_count(dir: &Path, id: PartitionId, accept: impl Fn(usize) -> bool) {
     let logs = || file_names(&partition_dir(dir, id), ".log");
     until("a number of segments", logs, |logs| accept(logs.len()));
 }
 
 /// Waits until `expected_panics` tasks have panicked and no request, task or lease is left.
 #[track_caller]
-pub(crate) fn until_idle(client: &Client, panics: u64) -> EngineStats {
+pub(crate) fn wait_until_idle(client: &Client, expected_panics: u64) -> EngineStats {
     let is_idle = |stats: &Result<EngineStats, ControlError>| match stats {
         Ok(stats) => {
             let is_busy = stats.shards.iter().any(|shard| {
@@ -227,7 +227,7 @@ pub(crate) fn until_idle(client: &Client, panics: u64) -> EngineStats {
             });
             !is_busy
                 && stats.memory.iter().all(|memory| memory.leases == 0)
-                && stats.panics >= panics
+                && stats.panics >= expected_panics
         }
         Err(ControlError::Unavailable(Unavailable::Busy)) => false,
         Err(error) => panic!("the shards live: {error}"),
@@ -241,13 +241,13 @@ pub(crate) fn until_idle(client: &Client, panics: u64) -> EngineStats {
 /// with the highest id. The sentinel exceeds its size limit, but an unread message blocks its
 /// retention. Its statistics show that as `retention_hold` only once a pass has reached it.
 #[track_caller]
-pub(crate) fn until_retention_has_run(client: &Client) {
+pub(crate) fn wait_for_retention_pass(client: &Client) {
     let last =
         PartitionId::new(0, client.catalog().topics(0).expect("it is there").len() as u32, 0);
     let (message_expiry, max_topic_size) = (Some(Duration::from_secs(3_600)), Some(1 << 20));
     create_topic(client, TopicConfig { message_expiry, max_topic_size, ..small_segments() });
     let append =
-        |len| client.append_blocking(last, batch(0, 1, len), Ack::Written).expect("it fits");
+        |len| client.append_blocking(last, tagged_batch(0, 1, len), Ack::Written).expect("it fits");
     append(10);
     let reader = ConsumerKey::consumer(corelog::format::Identifier::Numeric(1));
     client.store_offset(last, reader, 0, Ack::Appended).wait().expect("it is there");

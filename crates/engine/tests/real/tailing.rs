@@ -14,19 +14,19 @@ use corelog_testkit::wait::until;
 use futures_lite::future::block_on;
 
 use crate::support::{
-    P, batch, builder, create_topic, fresh_dir, open_with_topic, partition_dir, small_limits,
+    PARTITION, tagged_batch, builder, create_topic, fresh_dir, open_with_topic, partition_dir, small_limits,
 };
 
-type TailItems = Vec<Result<u64, TailError>>;
+type OffsetsOrErrors = Vec<Result<u64, TailError>>;
 
-fn open(name: &str) -> (Engine, Client) {
+fn open_with_five_messages(name: &str) -> (Engine, Client) {
     let (engine, client) = open_with_topic(&fresh_dir(name), 1, TopicConfig::default());
-    append(&client, 5);
+    append_and_get_timestamp(&client, 5);
     (engine, client)
 }
 
-fn append(client: &Client, count: u32) -> u64 {
-    client.append_blocking(P, batch(0, count, 10), Ack::Appended).unwrap().base_timestamp
+fn append_and_get_timestamp(client: &Client, count: u32) -> u64 {
+    client.append_blocking(PARTITION, tagged_batch(0, count, 10), Ack::Appended).unwrap().base_timestamp
 }
 
 fn shard_stats(client: &Client) -> ShardStats {
@@ -37,14 +37,14 @@ fn take_offsets(tail: &mut BlockingTail, count: usize) -> Vec<u64> {
     tail.take(count).map(|record| record.unwrap().offset()).collect()
 }
 
-fn remaining_items(tail: BlockingTail) -> TailItems {
+fn remaining_items(tail: BlockingTail) -> OffsetsOrErrors {
     tail.map(|record| record.map(|record| record.offset())).collect()
 }
 
 /// Starts a tail at the end of the partition on another thread, and waits until its long poll has
 /// begun.
-fn spawn_waiting_tail(client: &Client) -> JoinHandle<TailItems> {
-    let mut tail = client.tail_blocking(P, Poll::last(1));
+fn spawn_waiting_tail(client: &Client) -> JoinHandle<OffsetsOrErrors> {
+    let mut tail = client.tail_blocking(PARTITION, Poll::last(1));
     assert_eq!(take_offsets(&mut tail, 1), [4]);
     let thread = thread::spawn(move || remaining_items(tail));
     until("the tail waits", || shard_stats(client).polls_in_flight, |polls| *polls == 1);
@@ -57,10 +57,10 @@ fn is_pending(tail: &mut Tail) -> bool {
 
 #[test]
 fn a_tail_starts_at_the_requested_position_and_follows_appends() {
-    let (_engine, client) = open("tail_starts");
+    let (_engine, client) = open_with_five_messages("tail_starts");
     let starts = [Poll::first(), Poll::offset(3), Poll::last(1), Poll::last(0), Poll::offset(7)];
-    let tails = starts.map(|start| client.tail_blocking(P, start.max_messages(2)));
-    append(&client, 4);
+    let tails = starts.map(|start| client.tail_blocking(PARTITION, start.max_messages(2)));
+    append_and_get_timestamp(&client, 4);
     for (mut tail, first) in tails.into_iter().zip([0, 3, 4, 5, 7]) {
         assert_eq!(take_offsets(&mut tail, 9 - first as usize), Vec::from_iter(first..9));
     }
@@ -68,30 +68,30 @@ fn a_tail_starts_at_the_requested_position_and_follows_appends() {
 
 #[test]
 fn a_tail_from_the_end_sees_the_very_next_append() {
-    let (_engine, client) = open("tail_next_append");
+    let (_engine, client) = open_with_five_messages("tail_next_append");
     for offset in (5..405).step_by(2) {
-        let (first, second) = (batch(0, 1, 10), batch(0, 1, 10));
-        let mut tail = client.tail_blocking(P, Poll::last(0));
-        drop(client.append(P, first, Ack::Appended));
-        client.append_blocking(P, second, Ack::Appended).unwrap();
+        let (first, second) = (tagged_batch(0, 1, 10), tagged_batch(0, 1, 10));
+        let mut tail = client.tail_blocking(PARTITION, Poll::last(0));
+        drop(client.append(PARTITION, first, Ack::Appended));
+        client.append_blocking(PARTITION, second, Ack::Appended).unwrap();
         assert_eq!(take_offsets(&mut tail, 1), [offset]);
     }
 }
 
 #[test]
 fn a_tail_from_a_future_timestamp_skips_earlier_appends() {
-    let (_engine, client) = open("tail_future");
-    let start = append(&client, 1) + 300_000;
-    let mut tail = client.tail_blocking(P, Poll::timestamp(start));
+    let (_engine, client) = open_with_five_messages("tail_future");
+    let start = append_and_get_timestamp(&client, 1) + 300_000;
+    let mut tail = client.tail_blocking(PARTITION, Poll::timestamp(start));
     let reader = thread::spawn(move || tail.next().unwrap().unwrap());
-    let first = until("an append after the start", || append(&client, 1), |time| *time >= start);
+    let first = until("an append after the start", || append_and_get_timestamp(&client, 1), |time| *time >= start);
     assert_eq!(reader.join().unwrap().timestamp(), first);
 }
 
 #[test]
 fn a_tail_polls_only_on_demand_and_waits_in_one_long_poll() {
-    let (_engine, client) = open("tail_demand");
-    let mut tail = client.tail(P, Poll::first().max_messages(2));
+    let (_engine, client) = open_with_five_messages("tail_demand");
+    let mut tail = client.tail(PARTITION, Poll::first().max_messages(2));
     block_on(tail.next()).unwrap().unwrap();
     // The shard handles this request after any poll that the tail has sent.
     let now = shard_stats(&client);
@@ -109,14 +109,14 @@ fn a_tail_polls_only_on_demand_and_waits_in_one_long_poll() {
 }
 
 #[test]
-fn a_busy_tail_backs_off_and_recovers() {
+fn a_tailing_reader_backs_off_and_retries_while_its_polls_are_refused_as_busy() {
     let limits = Limits { polls_in_flight: 1, ..small_limits() };
     let engine = builder(&fresh_dir("tail_busy"), 1).limits(limits).open().unwrap();
     let client = engine.client();
     create_topic(&client, TopicConfig::default());
-    append(&client, 2);
-    let blocker = client.poll(P, Poll::offset(99).max_wait(Duration::from_secs(600)));
-    let (start, mut tail) = (Instant::now(), client.tail_blocking(P, Poll::first()));
+    append_and_get_timestamp(&client, 2);
+    let blocker = client.poll(PARTITION, Poll::offset(99).max_wait(Duration::from_secs(600)));
+    let (start, mut tail) = (Instant::now(), client.tail_blocking(PARTITION, Poll::first()));
     let reader = thread::spawn(move || take_offsets(&mut tail, 2));
     until("it was refused repeatedly", || shard_stats(&client).refused, |refused| *refused >= 9);
     assert!(start.elapsed() >= Duration::from_millis(200), "eight pauses take 227 ms");
@@ -126,33 +126,33 @@ fn a_busy_tail_backs_off_and_recovers() {
 
 #[test]
 fn closing_the_engine_ends_a_tail_without_an_error() {
-    let (engine, client) = open("tail_close");
+    let (engine, client) = open_with_five_messages("tail_close");
     let tail = spawn_waiting_tail(&client);
     engine.close_blocking().unwrap();
     assert!(matches!(tail.join().unwrap()[..], []));
-    assert!(client.tail_blocking(P, Poll::first()).next().is_none());
+    assert!(client.tail_blocking(PARTITION, Poll::first()).next().is_none());
 }
 
 #[test]
 fn deletion_ends_a_tail_with_one_error() {
-    let (_engine, client) = open("tail_delete");
+    let (_engine, client) = open_with_five_messages("tail_delete");
     let tail = spawn_waiting_tail(&client);
     client.catalog().delete_topic(0, 0).wait().unwrap();
-    assert!(matches!(tail.join().unwrap()[..], [Err(TailError::Deleted(P))]));
+    assert!(matches!(tail.join().unwrap()[..], [Err(TailError::Deleted(PARTITION))]));
     let unknown = remaining_items(client.tail_blocking(PartitionId::new(3, 3, 3), Poll::first()));
     assert!(matches!(unknown[..], [Err(TailError::Poll(PollError::UnknownPartition(_)))]));
 }
 
 #[test]
 fn a_tail_never_continues_in_a_purged_partition() {
-    let (_engine, client) = open("tail_purge");
-    let mut idle = client.tail_blocking(P, Poll::first());
+    let (_engine, client) = open_with_five_messages("tail_purge");
+    let mut idle = client.tail_blocking(PARTITION, Poll::first());
     assert_eq!(take_offsets(&mut idle, 5).len(), 5);
     let tail = spawn_waiting_tail(&client);
     client.catalog().purge_topic(0, 0).wait().unwrap();
-    append(&client, 10);
-    assert!(matches!(tail.join().unwrap()[..], [Err(TailError::Purged(P))]));
-    assert!(matches!(remaining_items(idle)[..], [Err(TailError::Purged(P))]));
+    append_and_get_timestamp(&client, 10);
+    assert!(matches!(tail.join().unwrap()[..], [Err(TailError::Purged(PARTITION))]));
+    assert!(matches!(remaining_items(idle)[..], [Err(TailError::Purged(PARTITION))]));
 }
 
 #[test]
@@ -160,15 +160,15 @@ fn damage_ends_a_tail_with_the_offset_to_resume_at() {
     let dir = fresh_dir("tail_damage");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     for tag in 0..10 {
-        client.append_blocking(P, batch(tag, 1, 5_000), Ack::Written).unwrap();
+        client.append_blocking(PARTITION, tagged_batch(tag, 1, 5_000), Ack::Written).unwrap();
     }
     engine.close_blocking().unwrap();
-    let log = partition_dir(&dir, P).join("00000000000000000000.log");
+    let log = partition_dir(&dir, PARTITION).join("00000000000000000000.log");
     let log = std::fs::OpenOptions::new().write(true).open(log).unwrap();
     log.write_all_at(&[0xEE; 64], 8_000).unwrap();
     let engine = builder(&dir, 1).open().unwrap();
     let client = engine.client();
-    let items = remaining_items(client.tail_blocking(P, Poll::first()));
+    let items = remaining_items(client.tail_blocking(PARTITION, Poll::first()));
     let [Ok(0), Err(TailError::Poll(PollError::Storage(error)))] = &items[..] else {
         panic!("{items:?}")
     };
@@ -176,11 +176,11 @@ fn damage_ends_a_tail_with_the_offset_to_resume_at() {
 }
 
 #[test]
-fn a_tail_runs_on_a_shard_but_does_not_block_there() {
-    let (engine, client) = open("tail_on_shard");
+fn on_a_shard_an_async_tail_works_and_a_blocking_tail_is_refused() {
+    let (engine, client) = open_with_five_messages("tail_on_shard");
     let task = engine.run_on_shard(0, move |_| async move {
-        let blocked = remaining_items(client.tail_blocking(P, Poll::first()));
-        let first = client.tail(P, Poll::offset(2)).next().await;
+        let blocked = remaining_items(client.tail_blocking(PARTITION, Poll::first()));
+        let first = client.tail(PARTITION, Poll::offset(2)).next().await;
         (blocked, first.unwrap().unwrap().offset())
     });
     let (blocked, first) = block_on(task).unwrap();

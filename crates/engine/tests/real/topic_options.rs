@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use corelog::{Ack, Client, Engine, PartitionId, Poll, TopicConfig};
 use corelog_format::{Compression, INDEX_ENTRY_LEN};
-use corelog_testkit::campaign_size;
+use corelog_testkit::sample_or_full_size;
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    P, batch, builder, create_topic, file_names, fresh_dir, partition_dir, reopen_clean,
-    until_segments,
+    PARTITION, tagged_batch, builder, create_topic, file_names, fresh_dir, partition_dir, reopen_clean,
+    wait_for_segment_count,
 };
 
 /// A partition of the topic without the option under test. `PARTITION_WITH_OPTION` belongs to the
 /// topic that sets it.
-const BASELINE: PartitionId = P;
-const WITH_OPTION: PartitionId = PartitionId::new(0, 1, 0);
+const BASELINE_PARTITION: PartitionId = PARTITION;
+const PARTITION_WITH_OPTION: PartitionId = PartitionId::new(0, 1, 0);
 
 fn open_with_two_topics(
     name: &str,
@@ -36,8 +36,8 @@ fn open_with_two_topics(
     (engine, client, dir)
 }
 
-fn append(client: &Client, id: PartitionId, tag: u64, len: usize, ack: Ack) -> u64 {
-    client.append_blocking(id, batch(tag, 1, len), ack).expect("it fits").base_offset
+fn append_tagged_batch(client: &Client, id: PartitionId, tag: u64, len: usize, ack: Ack) -> u64 {
+    client.append_blocking(id, tagged_batch(tag, 1, len), ack).expect("it fits").base_offset
 }
 
 fn segment_count(dir: &Path, id: PartitionId) -> usize {
@@ -89,10 +89,10 @@ fn check_partitions_and_compression() {
     assert_eq!((config(0).partitions, config(1).partitions), (1, 3));
     assert_eq!(config(0).compression_algorithm, Compression::None);
     assert_eq!(config(1).compression_algorithm, Compression::Gzip);
-    let last = PartitionId { partition: 2, ..WITH_OPTION };
-    assert_eq!(append(&client, last, 1, 10, Ack::Written), 0);
-    let unknown = PartitionId { partition: 1, ..BASELINE };
-    assert!(client.append_blocking(unknown, batch(1, 1, 10), Ack::Written).is_err());
+    let last = PartitionId { partition: 2, ..PARTITION_WITH_OPTION };
+    assert_eq!(append_tagged_batch(&client, last, 1, 10, Ack::Written), 0);
+    let unknown = PartitionId { partition: 1, ..BASELINE_PARTITION };
+    assert!(client.append_blocking(unknown, tagged_batch(1, 1, 10), Ack::Written).is_err());
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -100,23 +100,23 @@ fn check_expiry_and_size_limit() {
     let old = TopicConfig { message_expiry: Some(Duration::from_micros(1)), ..base_config() };
     let (engine, client, dir) = open_with_two_topics("expiry", base_config(), old);
     for tag in 0..60 {
-        append(&client, BASELINE, tag, 60_000, Ack::Appended);
-        append(&client, WITH_OPTION, tag, 60_000, Ack::Appended);
+        append_tagged_batch(&client, BASELINE_PARTITION, tag, 60_000, Ack::Appended);
+        append_tagged_batch(&client, PARTITION_WITH_OPTION, tag, 60_000, Ack::Appended);
     }
-    until_segments(&dir, WITH_OPTION, |count| count == 1);
-    assert_eq!(segment_count(&dir, BASELINE), 4);
+    wait_for_segment_count(&dir, PARTITION_WITH_OPTION, |count| count == 1);
+    assert_eq!(segment_count(&dir, BASELINE_PARTITION), 4);
     engine.close_blocking().expect("nothing is wrong");
 
     // The newest sealed segment stays even if it exceeds the limit.
     let large = TopicConfig { max_topic_size: Some(1 << 20), ..base_config() };
     let (engine, client, dir) = open_with_two_topics("max_size", base_config(), large);
     for tag in 0..20 {
-        append(&client, BASELINE, tag, 1 << 20, Ack::Appended);
-        append(&client, WITH_OPTION, tag, 1 << 20, Ack::Appended);
+        append_tagged_batch(&client, BASELINE_PARTITION, tag, 1 << 20, Ack::Appended);
+        append_tagged_batch(&client, PARTITION_WITH_OPTION, tag, 1 << 20, Ack::Appended);
     }
-    until_segments(&dir, WITH_OPTION, |count| count <= 2);
-    assert_eq!(segment_count(&dir, WITH_OPTION), 2, "and no others");
-    assert_eq!(segment_count(&dir, BASELINE), 20);
+    wait_for_segment_count(&dir, PARTITION_WITH_OPTION, |count| count <= 2);
+    assert_eq!(segment_count(&dir, PARTITION_WITH_OPTION), 2, "and no others");
+    assert_eq!(segment_count(&dir, BASELINE_PARTITION), 20);
     engine.close_blocking().expect("nothing is wrong");
     let _ = fs::remove_dir_all(dir);
 }
@@ -125,20 +125,20 @@ fn check_segment_size_and_preallocation() {
     let larger = TopicConfig { segment_bytes: 2 << 20, ..base_config() };
     let (engine, client, dir) = open_with_two_topics("segment_size", base_config(), larger);
     for tag in 0..60 {
-        append(&client, BASELINE, tag, 60_000, Ack::Written);
-        append(&client, WITH_OPTION, tag, 60_000, Ack::Written);
+        append_tagged_batch(&client, BASELINE_PARTITION, tag, 60_000, Ack::Written);
+        append_tagged_batch(&client, PARTITION_WITH_OPTION, tag, 60_000, Ack::Written);
     }
-    assert_eq!((segment_count(&dir, BASELINE), segment_count(&dir, WITH_OPTION)), (4, 2));
+    assert_eq!((segment_count(&dir, BASELINE_PARTITION), segment_count(&dir, PARTITION_WITH_OPTION)), (4, 2));
     engine.close_blocking().expect("nothing is wrong");
 
     let whole = TopicConfig { preallocate_segments: true, ..base_config() };
     let (engine, client, dir) = open_with_two_topics("preallocate", base_config(), whole);
     let len = |id| {
-        append(&client, id, 1, 100, Ack::Written);
+        append_tagged_batch(&client, id, 1, 100, Ack::Written);
         let log = partition_dir(&dir, id).join("00000000000000000000.log");
         fs::metadata(log).expect("it is there").len()
     };
-    let (plain, whole) = (len(BASELINE), len(WITH_OPTION));
+    let (plain, whole) = (len(BASELINE_PARTITION), len(PARTITION_WITH_OPTION));
     assert!(plain < 1 << 20, "{plain} bytes");
     assert_eq!(whole, 1 << 20);
     engine.close_blocking().expect("nothing is wrong");
@@ -158,11 +158,11 @@ fn check_flush_thresholds() {
     ] {
         let (engine, client, _) = open_with_two_topics(name, base_config(), other);
         for tag in 0..10 {
-            append(&client, BASELINE, tag, 100, Ack::Appended);
-            append(&client, WITH_OPTION, tag, 100, Ack::Appended);
+            append_tagged_batch(&client, BASELINE_PARTITION, tag, 100, Ack::Appended);
+            append_tagged_batch(&client, PARTITION_WITH_OPTION, tag, 100, Ack::Appended);
         }
-        until(name, || written_offset(&client, WITH_OPTION), |written| *written > 0);
-        assert_eq!(written_offset(&client, BASELINE), 0, "{name}");
+        until(name, || written_offset(&client, PARTITION_WITH_OPTION), |written| *written > 0);
+        assert_eq!(written_offset(&client, BASELINE_PARTITION), 0, "{name}");
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -171,10 +171,10 @@ fn check_enforce_fsync() {
     let synced = TopicConfig { enforce_fsync: true, ..base_config() };
     let (engine, client, _) = open_with_two_topics("enforce_fsync", base_config(), synced);
     let durable = |id| {
-        append(&client, id, 1, 100, Ack::Appended);
+        append_tagged_batch(&client, id, 1, 100, Ack::Appended);
         client.watermarks_blocking(id).expect("it is open").durable()
     };
-    assert_eq!((durable(BASELINE), durable(WITH_OPTION)), (0, 1));
+    assert_eq!((durable(BASELINE_PARTITION), durable(PARTITION_WITH_OPTION)), (0, 1));
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -182,15 +182,15 @@ fn check_index_step() {
     let dense = TopicConfig { index_step: 4096, ..base_config() };
     let (engine, client, dir) = open_with_two_topics("index_step", base_config(), dense);
     for tag in 0..100 {
-        append(&client, BASELINE, tag, 5_000, Ack::Appended);
-        append(&client, WITH_OPTION, tag, 5_000, Ack::Appended);
+        append_tagged_batch(&client, BASELINE_PARTITION, tag, 5_000, Ack::Appended);
+        append_tagged_batch(&client, PARTITION_WITH_OPTION, tag, 5_000, Ack::Appended);
     }
     engine.close_blocking().expect("nothing is wrong");
     let entries = |id| {
         let index = partition_dir(&dir, id).join("00000000000000000000.index");
         fs::read(index).expect("it is there").len() / INDEX_ENTRY_LEN
     };
-    assert_eq!((entries(BASELINE), entries(WITH_OPTION)), (9, 100));
+    assert_eq!((entries(BASELINE_PARTITION), entries(PARTITION_WITH_OPTION)), (9, 100));
 }
 
 /// A damaged payload on disk is detected, unless `verify_reads` is off. Then it is served
@@ -201,22 +201,22 @@ fn check_verify_reads() {
         base_config(),
         TopicConfig { verify_reads: false, ..base_config() },
     );
-    for id in [BASELINE, WITH_OPTION] {
+    for id in [BASELINE_PARTITION, PARTITION_WITH_OPTION] {
         // Append enough batches that recovery, which checks only the last ones, misses the damage.
         for tag in 0..40 {
-            append(&client, id, tag, 5_000, Ack::Appended);
+            append_tagged_batch(&client, id, tag, 5_000, Ack::Appended);
         }
     }
     engine.close_blocking().expect("nothing is wrong");
-    for id in [BASELINE, WITH_OPTION] {
+    for id in [BASELINE_PARTITION, PARTITION_WITH_OPTION] {
         let log = partition_dir(&dir, id).join("00000000000000000000.log");
         let log = fs::OpenOptions::new().write(true).open(log).expect("it is there");
         log.write_all_at(&[0xEE; 4], 3_000).expect("it can be written");
     }
     let (engine, client) = reopen_clean(&dir, 1);
     let first = Poll::first().max_messages(2);
-    assert!(client.poll_blocking(BASELINE, first).is_err());
-    assert_eq!(client.poll_blocking(WITH_OPTION, first).expect("nobody looked").messages(), 2);
+    assert!(client.poll_blocking(BASELINE_PARTITION, first).is_err());
+    assert_eq!(client.poll_blocking(PARTITION_WITH_OPTION, first).expect("nobody looked").messages(), 2);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -238,11 +238,11 @@ fn disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions() {
         for preallocate_segments in [false, true] {
             let name = format!("space_{enforce_fsync}_{preallocate_segments}");
             let busy = TopicConfig { enforce_fsync, preallocate_segments, ..base_config() };
-            let idle = TopicConfig { partitions: campaign_size(100, 1_000), ..busy.clone() };
+            let idle = TopicConfig { partitions: sample_or_full_size(100, 1_000), ..busy.clone() };
             let (engine, client, dir) = open_with_two_topics(&name, busy, idle);
-            let log = partition_dir(&dir, BASELINE);
+            let log = partition_dir(&dir, BASELINE_PARTITION);
             for tag in 0..60 {
-                append(&client, BASELINE, tag, 60_000, Ack::Written);
+                append_tagged_batch(&client, BASELINE_PARTITION, tag, 60_000, Ack::Written);
                 let logs = file_names(&log, ".log");
                 let (active, sealed) = logs.split_last().expect("there is always one");
                 let blocks = |file: &String| {
@@ -262,7 +262,7 @@ fn disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions() {
             }
             for partition in [0, 1, 50, 99] {
                 let taken =
-                    allocated_bytes(&partition_dir(&dir, PartitionId { partition, ..WITH_OPTION }));
+                    allocated_bytes(&partition_dir(&dir, PartitionId { partition, ..PARTITION_WITH_OPTION }));
                 // Only the manifest, which consists of two 4 KiB slots, uses space.
                 assert!(taken <= 8_192, "{name}: {taken} bytes of an idle partition");
             }

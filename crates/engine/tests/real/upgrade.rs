@@ -8,9 +8,9 @@ use corelog::format::{HeaderValue, Identifier, OptionsBuilder};
 use corelog::{Ack, Client, PartitionId};
 use corelog_testkit::wait::until;
 
-use crate::journal_support::{catalog_version, journaled_builder, open, replayed_batches};
+use crate::journal_support::{catalog_version, journaled_builder, open_engine, replayed_batches};
 use crate::support::{
-    P, batch, builder, fresh_dir, partition_dir, poll_all, until_retention_has_run,
+    PARTITION, tagged_batch, builder, fresh_dir, partition_dir, poll_all, wait_for_retention_pass,
 };
 
 const EXPIRING_PARTITION: PartitionId = PartitionId::new(0, 1, 0);
@@ -42,15 +42,15 @@ fn every_released_format_opens_intact_after_a_close_and_after_a_kill() {
             );
             assert!(client.catalog().group("shop", "orders", "billing").is_some());
             let consumer = ConsumerKey::consumer(Identifier::Numeric(1));
-            assert_eq!(client.offset(P, consumer).wait().unwrap(), Some(3));
+            assert_eq!(client.offset(PARTITION, consumer).wait().unwrap(), Some(3));
             for partition in 0..2 {
-                let id = PartitionId { partition, ..P };
+                let id = PartitionId { partition, ..PARTITION };
                 let stored = poll_all(&client, id, 0, 1 << 20);
                 assert_eq!(stored.len(), 11 + appended);
                 for (offset, batch) in stored[..11].iter().enumerate() {
                     assert!(batch.ends_with(format!("orders/{partition}/{offset}").as_bytes()));
                 }
-                client.append_blocking(id, batch(1, 1, 1), Ack::Durable).unwrap();
+                client.append_blocking(id, tagged_batch(1, 1, 1), Ack::Durable).unwrap();
             }
             engine.close_blocking().unwrap();
         }
@@ -63,11 +63,11 @@ fn the_journal_of_format_3_is_replayed_and_its_unused_partitions_are_not_lost() 
     for (ending, batches) in [("closed", 0), ("killed", 12)] {
         let dir = dir.join(ending);
         assert_eq!(catalog_version(&dir), 4);
-        let (engine, client) = open(journaled_builder(&dir, 3).strict_directories(true));
+        let (engine, client) = open_engine(journaled_builder(&dir, 3).strict_directories(true));
         assert_eq!((replayed_batches(&engine), engine.opened().deferred), (batches, 2));
         assert!(!partition_dir(&dir, idle).exists() && !dir.join("journal/quarantine").exists());
         assert_eq!(
-            client.append_blocking(idle, batch(1, 1, 1), Ack::Durable).unwrap().base_offset,
+            client.append_blocking(idle, tagged_batch(1, 1, 1), Ack::Durable).unwrap().base_offset,
             0
         );
     }
@@ -87,7 +87,7 @@ fn retention_options_from_format_1_delete_nothing_until_they_are_updated() {
     engine.close_blocking().unwrap();
     let engine = builder(&dir, 1).open().unwrap();
     let client = engine.client();
-    until_retention_has_run(&client);
+    wait_for_retention_pass(&client);
     assert_eq!(
         [EXPIRING_PARTITION, SIZE_LIMITED_PARTITION]
             .map(|id| poll_all(&client, id, 0, 1 << 20).len()),

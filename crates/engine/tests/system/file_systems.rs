@@ -11,7 +11,7 @@ use corelog::{Ack, Engine, TopicConfig};
 use corelog_testkit::small_disk;
 
 use crate::support::{
-    P, SentBatch, assert_same_batches, batch, builder, create_topic, file_names, fresh_dir,
+    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, create_topic, file_names, fresh_dir,
     partition_dir, poll_all, small_segments,
 };
 
@@ -33,22 +33,22 @@ fn run_workload(disk: &Path, what: &str) {
                 let config = TopicConfig { enforce_fsync, ..small_segments() };
                 create_topic(&client, config);
             }
-            assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+            assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
             for number in 0..40_u64 {
                 let tag = round << 32 | number;
-                let bytes = batch(tag, 1 + number as u32 % 4, (number as usize * 1_709) % 30_000);
+                let bytes = tagged_batch(tag, 1 + number as u32 % 4, (number as usize * 1_709) % 30_000);
                 let ack = if number % 3 == 0 { Ack::Durable } else { Ack::Written };
-                let appended = client.append_blocking(P, bytes.clone(), ack);
+                let appended = client.append_blocking(PARTITION, bytes.clone(), ack);
                 let appended = appended.unwrap_or_else(|error| panic!("{what}: {error}"));
                 sent.push(SentBatch { bytes, appended });
             }
-            assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+            assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
             match round {
                 1 => drop(running),
                 _ => running.close_blocking().expect("nothing is wrong"),
             }
         }
-        let logs = file_names(&partition_dir(&dir, P), ".log");
+        let logs = file_names(&partition_dir(&dir, PARTITION), ".log");
         assert!(logs.len() > 1, "{what}: segments were rolled: {logs:?}");
     }
 }
@@ -56,7 +56,7 @@ fn run_workload(disk: &Path, what: &str) {
 /// Mounts a file system below a fresh directory, runs the workload on it and unmounts it.
 fn test_on_file_system(
     what: &str,
-    make: impl Fn(&Path) -> (std::path::PathBuf, small_disk::Mounted),
+    make: impl Fn(&Path) -> (std::path::PathBuf, small_disk::MountGuard),
 ) {
     let dir = fresh_dir(&format!("file_systems_{}", what.replace(' ', "_")));
     let (disk, mounted) = make(&dir);
@@ -68,7 +68,7 @@ fn test_on_file_system(
 #[test]
 fn the_engine_works_on_ext4_with_both_sector_sizes() {
     for sector in [512, 4096] {
-        let make = |dir: &Path| small_disk::on_sectors(dir, "ext4", &[], 400, sector);
+        let make = |dir: &Path| small_disk::mount_with_sector_size(dir, "ext4", &[], 400, sector);
         test_on_file_system(&format!("ext4 {sector}"), make);
     }
 }
@@ -76,16 +76,16 @@ fn the_engine_works_on_ext4_with_both_sector_sizes() {
 #[test]
 fn the_engine_works_on_xfs_with_both_sector_sizes() {
     for sector in [512, 4096] {
-        let make = |dir: &Path| small_disk::on_sectors(dir, "xfs", &[], 400, sector);
+        let make = |dir: &Path| small_disk::mount_with_sector_size(dir, "xfs", &[], 400, sector);
         test_on_file_system(&format!("xfs {sector}"), make);
     }
 }
 
 #[test]
 fn the_engine_works_on_btrfs_tmpfs_and_overlay() {
-    test_on_file_system("btrfs", |dir| small_disk::on_sectors(dir, "btrfs", &[], 400, 4096));
-    test_on_file_system("tmpfs", |dir| small_disk::tmpfs(dir, 64));
-    test_on_file_system("overlay", |dir| small_disk::overlay(dir, 400));
+    test_on_file_system("btrfs", |dir| small_disk::mount_with_sector_size(dir, "btrfs", &[], 400, 4096));
+    test_on_file_system("tmpfs", |dir| small_disk::mount_tmpfs(dir, 64));
+    test_on_file_system("overlay", |dir| small_disk::mount_overlay(dir, 400));
 }
 
 /// Preallocation extends the file's length, because a length that grew with each append would add a
@@ -101,10 +101,10 @@ fn preallocated_space_extends_the_file_and_is_released_on_sealing() {
         let client = running.client();
         let config = TopicConfig { preallocate_segments, ..small_segments() };
         create_topic(&client, config);
-        let logs = partition_dir(&dir, P);
+        let logs = partition_dir(&dir, PARTITION);
         let (mut last, mut lengths) = (String::new(), Vec::new());
         for tag in 0..60 {
-            client.append_blocking(P, batch(tag, 1, 60_000), Ack::Written).expect("it fits");
+            client.append_blocking(PARTITION, tagged_batch(tag, 1, 60_000), Ack::Written).expect("it fits");
             let all = file_names(&logs, ".log");
             let (active, sealed) = all.split_last().expect("there is a segment");
             let seen = fs::metadata(logs.join(active)).expect("it is there");

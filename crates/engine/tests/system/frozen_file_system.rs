@@ -8,9 +8,9 @@ use std::sync::mpsc;
 
 use corelog::{Ack, Limits, PartitionId, TopicConfig};
 use corelog_testkit::small_disk;
-use corelog_testkit::wait::LIMIT;
+use corelog_testkit::wait::WAIT_TIMEOUT;
 
-use crate::support::{batch, builder, create_topic, fresh_dir, small_limits, small_segments};
+use crate::support::{tagged_batch, builder, create_topic, fresh_dir, small_limits, small_segments};
 
 fn fsfreeze(flag: &str, disk: &Path) {
     assert!(Command::new("fsfreeze").arg(flag).arg(disk).status().unwrap().success());
@@ -20,7 +20,7 @@ fn fsfreeze(flag: &str, disk: &Path) {
 fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
     const FROZEN_PARTITIONS: u32 = 150;
     let dir = fresh_dir("frozen");
-    let ((disk, _mounted), data) = (small_disk::ext4(&dir, 64), dir.join("data"));
+    let ((disk, _mounted), data) = (small_disk::mount_ext4(&dir, 64), dir.join("data"));
     fs::create_dir_all(data.join("streams/0/topics")).unwrap();
     symlink(&disk, data.join("streams/0/topics/0")).unwrap();
     let engine =
@@ -29,7 +29,7 @@ fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
     create_topic(&client, TopicConfig { partitions: FROZEN_PARTITIONS, ..TopicConfig::default() });
     create_topic(&client, small_segments());
     let send =
-        |number| client.append(PartitionId::new(0, 0, number), batch(0, 1, 100), Ack::Written);
+        |number| client.append(PartitionId::new(0, 0, number), tagged_batch(0, 1, 100), Ack::Written);
     // Write to half of the partitions before the freeze, so that their segments have space
     // allocated. After it, these hang in a write, and the others while allocating space.
     (0..FROZEN_PARTITIONS / 2).for_each(|number| _ = send(number).wait().unwrap());
@@ -39,12 +39,12 @@ fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
     std::thread::spawn(move || {
         for tag in 0..40 {
             other
-                .append_blocking(PartitionId::new(0, 1, 0), batch(tag, 1, 100_000), Ack::Durable)
+                .append_blocking(PartitionId::new(0, 1, 0), tagged_batch(tag, 1, 100_000), Ack::Durable)
                 .unwrap();
             done.send(()).unwrap();
         }
     });
-    let ended = (0..40).try_for_each(|_| ended.recv_timeout(LIMIT));
+    let ended = (0..40).try_for_each(|_| ended.recv_timeout(WAIT_TIMEOUT));
     fsfreeze("--unfreeze", &disk);
     ended.expect("the other topic writes, syncs and rolls");
     hung.into_iter().for_each(|call| _ = call.wait().unwrap());

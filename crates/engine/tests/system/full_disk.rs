@@ -5,18 +5,18 @@ use std::fs;
 use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::error::{AppendError, ControlError, ReopenError, storage};
 use corelog::{Ack, Client, TopicConfig, TopicUpdate};
-use corelog_testkit::small_disk::{self, fill};
+use corelog_testkit::small_disk::{self, fill_free_space};
 use corelog_testkit::wait::until;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::support::{
-    P, SentBatch, assert_same_batches, batch, fresh_dir, open_with_topic, partition_dir, poll_all,
+    PARTITION, SentBatch, assert_same_batches, tagged_batch, fresh_dir, open_with_topic, partition_dir, poll_all,
     reopen_clean,
 };
 
 fn append(client: &Client, tag: u64, ack: Ack) -> Result<SentBatch, AppendError> {
-    let bytes = batch(tag, 1, 60_000);
-    let appended = client.append_blocking(P, bytes.clone(), ack)?;
+    let bytes = tagged_batch(tag, 1, 60_000);
+    let appended = client.append_blocking(PARTITION, bytes.clone(), ack)?;
     Ok(SentBatch { bytes, appended })
 }
 
@@ -41,7 +41,7 @@ fn append_until_refused(
 fn appends_fail_on_a_full_disk_and_resume_without_reopening() {
     for enforce_fsync in [false, true] {
         let dir = fresh_dir(&format!("full_disk_{enforce_fsync}"));
-        let (disk, _mounted) = small_disk::ext4(&dir, 24);
+        let (disk, _mounted) = small_disk::mount_ext4(&dir, 24);
         let (data, filler) = (disk.join("data"), disk.join("filler"));
         let config = TopicConfig {
             segment_bytes: 1 << 20,
@@ -54,21 +54,21 @@ fn appends_fail_on_a_full_disk_and_resume_without_reopening() {
         for tag in 0..10 {
             sent.push(append(&client, tag, Ack::Written).expect("there is room"));
         }
-        fill(&filler);
+        fill_free_space(&filler);
         for _ in 0..2 {
             let refused = append_until_refused(&client, &mut sent, Ack::Written);
             assert!(matches!(refused, storage::AppendError::StorageFull(_)), "{refused}");
             assert!(refused.to_string().contains("streams"), "it says where: {refused}");
-            assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+            assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
         }
         fs::remove_file(&filler).expect("it is there");
         for tag in 1_000..1_060 {
             sent.push(append(&client, tag, Ack::Durable).expect("space is back"));
         }
-        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong");
         let (engine, client) = reopen_clean(&data, 1);
-        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -79,7 +79,7 @@ fn appends_fail_on_a_full_disk_and_resume_without_reopening() {
 fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
     for enforce_fsync in [false, true] {
         let dir = fresh_dir(&format!("refused_writes_{enforce_fsync}"));
-        let (disk, _mounted) = small_disk::ext4(&dir, 24);
+        let (disk, _mounted) = small_disk::mount_ext4(&dir, 24);
         let data = disk.join("data");
         let config = TopicConfig { enforce_fsync, ..TopicConfig::default() };
         let (engine, client) = open_with_topic(&data, 1, config);
@@ -88,31 +88,31 @@ fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
             let ack = if tag % 2 == 0 { Ack::Written } else { Ack::Durable };
             sent.push(append(&client, tag, ack).expect("there is room"));
         }
-        let healthy = client.reopen_partition_blocking(P);
+        let healthy = client.reopen_partition_blocking(PARTITION);
         assert!(
             matches!(healthy, Err(ReopenError::Partition(ControlError::NotPoisoned(_)))),
             "{healthy:?}"
         );
-        let log = partition_dir(&data, P).join("00000000000000000000.log");
-        small_disk::refuse_writes(&log, true);
+        let log = partition_dir(&data, PARTITION).join("00000000000000000000.log");
+        small_disk::set_immutable(&log, true);
         let refused = append_until_refused(&client, &mut sent, Ack::Written);
         let storage::AppendError::Poisoned(fault) = &refused else { panic!("{refused}") };
         assert!(fault.to_string().contains(log.to_str().expect("UTF-8")), "{fault}");
         assert_eq!(sent.len(), 20);
-        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
         assert!(append(&client, 99, Ack::Appended).is_err());
-        let still = client.reopen_partition_blocking(P);
+        let still = client.reopen_partition_blocking(PARTITION);
         assert!(still.is_err(), "it cannot be recovered while writes are refused");
-        small_disk::refuse_writes(&log, false);
+        small_disk::set_immutable(&log, false);
 
-        let report = client.reopen_partition_blocking(P).expect("writes work again");
+        let report = client.reopen_partition_blocking(PARTITION).expect("writes work again");
         assert_eq!(report.damage, []);
-        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
         sent.push(append(&client, 1_000, Ack::Durable).expect("it takes appends"));
-        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong any more");
         let (engine, client) = reopen_clean(&data, 1);
-        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -121,10 +121,10 @@ fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
 fn an_engine_starts_reads_and_deletes_on_a_full_disk() {
     for (kind, mib) in [("ext4", 64), ("xfs", 320), ("btrfs", 256)] {
         let dir = fresh_dir(&format!("start_full_{kind}"));
-        let (disk, _mounted) = small_disk::on_sectors(&dir, kind, &[], mib, 512);
+        let (disk, _mounted) = small_disk::mount_with_sector_size(&dir, kind, &[], mib, 512);
         let data = disk.join("data");
         let (engine, client) = open_with_topic(&data, 1, TopicConfig::default());
-        let manifest = partition_dir(&data, P).join("manifest");
+        let manifest = partition_dir(&data, PARTITION).join("manifest");
         let first_mark = fs::read(&manifest).unwrap();
         let sent: Vec<_> =
             (0..300).map(|tag| append(&client, tag, Ack::Written).unwrap()).collect();
@@ -133,11 +133,11 @@ fn an_engine_starts_reads_and_deletes_on_a_full_disk() {
         // Restore the state after a kill: the durable mark is before all batches, so recovery tries
         // to rewrite them.
         fs::write(&manifest, first_mark).unwrap();
-        fill(&disk.join("filler"));
+        fill_free_space(&disk.join("filler"));
         let engine = crate::support::builder(&data, 1).open().unwrap();
         let client = engine.client();
-        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
-        fill(&disk.join("more"));
+        assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
+        fill_free_space(&disk.join("more"));
         client
             .catalog()
             .delete_topic(0, 0)
@@ -150,11 +150,11 @@ fn an_engine_starts_reads_and_deletes_on_a_full_disk() {
 }
 
 #[test]
-fn a_segment_may_outgrow_the_free_space_of_xfs() {
-    let (disk, _mounted) = small_disk::on_sectors(&fresh_dir("xfs_space"), "xfs", &[], 320, 512);
+fn appends_can_fill_an_xfs_that_is_smaller_than_one_segment() {
+    let (disk, _mounted) = small_disk::mount_with_sector_size(&fresh_dir("xfs_space"), "xfs", &[], 320, 512);
     let (_engine, client) = open_with_topic(&disk.join("data"), 1, TopicConfig::default());
-    let bytes = batch(1, 1, 1 << 20);
-    while client.append_blocking(P, bytes.clone(), Ack::Written).is_ok() {}
+    let bytes = tagged_batch(1, 1, 1 << 20);
+    while client.append_blocking(PARTITION, bytes.clone(), Ack::Written).is_ok() {}
     let left = rustix::fs::statvfs(&disk).unwrap();
     assert!(left.f_bavail * left.f_frsize < 8 << 20, "{} blocks are free", left.f_bavail);
 }
@@ -165,7 +165,7 @@ fn operations_that_free_space_work_on_a_completely_full_disk() {
     for (kind, mib) in [("ext4", 32), ("xfs", 320)] {
         println!("{kind}");
         let dir = fresh_dir(&format!("freeing_{kind}"));
-        let (disk, _mounted) = small_disk::on_sectors(&dir, kind, &[], mib, 512);
+        let (disk, _mounted) = small_disk::mount_with_sector_size(&dir, kind, &[], mib, 512);
         let config =
             TopicConfig { partitions: 3, segment_bytes: 1 << 20, ..TopicConfig::default() };
         let (engine, client) = open_with_topic(&disk.join("data"), 1, config);
@@ -176,7 +176,7 @@ fn operations_that_free_space_work_on_a_completely_full_disk() {
         (0..120).for_each(|tag| drop(append(&client, tag, Ack::Written).unwrap()));
         let consumer = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
         let group = ConsumerKey::group(catalog.create_group(0, 0, "readers").wait().unwrap().2);
-        client.store_offset(P, consumer, 0, Ack::Durable).wait().unwrap();
+        client.store_offset(PARTITION, consumer, 0, Ack::Durable).wait().unwrap();
         let filler = fs::File::create(disk.join("filler")).unwrap();
         let take_all = || {
             for step in [16 << 20, 1 << 20, 64 << 10, 4096, 1024] {
@@ -187,18 +187,18 @@ fn operations_that_free_space_work_on_a_completely_full_disk() {
         };
         let delete_segment = || {
             take_all();
-            assert_eq!(client.delete_segments(P, 1).wait().unwrap().segments, 1);
+            assert_eq!(client.delete_segments(PARTITION, 1).wait().unwrap().segments, 1);
             take_all();
         };
         take_all();
-        client.store_offset(P, consumer, 20, Ack::Durable).wait().unwrap();
+        client.store_offset(PARTITION, consumer, 20, Ack::Durable).wait().unwrap();
         delete_segment();
-        client.store_offset(P, group, 40, Ack::Durable).wait().unwrap();
-        client.delete_offset(P, consumer, Ack::Durable).wait().unwrap();
+        client.store_offset(PARTITION, group, 40, Ack::Durable).wait().unwrap();
+        client.delete_offset(PARTITION, consumer, Ack::Durable).wait().unwrap();
         delete_segment();
         catalog.delete_group(0, 0, "readers").wait().unwrap();
         delete_segment();
-        let start = || client.watermarks_blocking(P).unwrap().start();
+        let start = || client.watermarks_blocking(PARTITION).unwrap().start();
         let before = start();
         catalog.alter_topic(0, 0, TopicUpdate::new().max_topic_size(3 << 20)).wait().unwrap();
         until("retention", start, |start| *start > before);
@@ -211,7 +211,7 @@ fn operations_that_free_space_work_on_a_completely_full_disk() {
         let catalog = client.catalog();
         take_all();
         catalog.purge_topic(0, 0).wait().unwrap();
-        assert_eq!(client.watermarks_blocking(P).unwrap().appended(), 0);
+        assert_eq!(client.watermarks_blocking(PARTITION).unwrap().appended(), 0);
         take_all();
         catalog.delete_stream(0).wait().unwrap();
     }

@@ -7,7 +7,7 @@ use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk;
 use corelog_testkit::wait::until;
 
-use crate::support::{P, batch, fresh_dir, open_with_topic};
+use crate::support::{PARTITION, tagged_batch, fresh_dir, open_with_topic};
 
 /// An interval that is longer than the period of every periodic task of a shard.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
@@ -16,15 +16,15 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 fn an_idle_engine_does_no_io() {
     let dir = fresh_dir("idle_io");
     let eager = ["-E", "lazy_itable_init=0,lazy_journal_init=0"];
-    let (point, disk) = small_disk::on_sectors(&dir, "ext4", &eager, 64, 512);
+    let (point, disk) = small_disk::mount_with_sector_size(&dir, "ext4", &eager, 64, 512);
     let (_engine, client) = open_with_topic(&point.join("data"), 2, TopicConfig::default());
-    client.append_blocking(P, batch(1, 1, 100), Ack::Durable).unwrap();
+    client.append_blocking(PARTITION, tagged_batch(1, 1, 100), Ack::Durable).unwrap();
     // Retry, because the durable mark is stored in the background after the append.
     let requests = || {
         small_disk::run(Command::new("sync").arg("-f").arg(&point));
-        let before = disk.requests();
+        let before = disk.read_write_flush_counts();
         std::thread::sleep(IDLE_INTERVAL);
-        (before, disk.requests())
+        (before, disk.read_write_flush_counts())
     };
     until("an interval without requests", requests, |(before, after)| before == after);
 }

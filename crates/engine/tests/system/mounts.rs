@@ -8,10 +8,10 @@ use std::process::Command;
 use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::error::{ChangeError, OffsetError};
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
-use corelog_testkit::small_disk::{self, refuse_writes};
+use corelog_testkit::small_disk::{self, set_immutable};
 
 use crate::support::{
-    P, SentBatch, assert_same_batches, batch, builder, create_topic, file_names, fresh_dir,
+    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, create_topic, file_names, fresh_dir,
     open_with_topic, partition_dir, poll_all, reopen_clean,
 };
 
@@ -47,7 +47,7 @@ impl Drop for ReadOnlyMount {
 fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again() {
     let dir = fresh_dir("read_only");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
-    client.append_blocking(P, batch(1, 1, 1), Ack::Durable).expect("it fits");
+    client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Durable).expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
     // Remove the lock file, because a backup has none either.
     fs::remove_file(dir.join("LOCK")).unwrap();
@@ -63,22 +63,22 @@ fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again()
     let second = builder(&dir, 1).open().map(drop).unwrap_err().to_string();
     assert!(second.contains("another engine"), "{second}");
     for text in [
-        client.append_blocking(P, batch(2, 1, 1), Ack::Appended).unwrap_err().to_string(),
-        client.reopen_partition_blocking(P).unwrap_err().to_string(),
+        client.append_blocking(PARTITION, tagged_batch(2, 1, 1), Ack::Appended).unwrap_err().to_string(),
+        client.reopen_partition_blocking(PARTITION).unwrap_err().to_string(),
     ] {
         assert!(text.contains("mount it read-write"), "{text}");
     }
     client.catalog().delete_topic(0, 0).wait().unwrap_err();
-    assert_eq!(client.poll_blocking(P, Poll::first()).unwrap().messages(), 1);
+    assert_eq!(client.poll_blocking(PARTITION, Poll::first()).unwrap().messages(), 1);
 
     small_disk::run(Command::new("mount").args(["-o", "remount,bind,rw"]).arg(&dir));
-    client.reopen_partition_blocking(P).unwrap();
-    client.append_blocking(P, batch(2, 1, 1), Ack::Durable).unwrap();
+    client.reopen_partition_blocking(PARTITION).unwrap();
+    client.append_blocking(PARTITION, tagged_batch(2, 1, 1), Ack::Durable).unwrap();
     client.catalog().create_stream("later").wait().unwrap();
     engine.close_blocking().unwrap();
     let (_engine, client) = reopen_clean(&dir, 1);
     assert!(client.catalog().stream("later").is_some());
-    assert_eq!(client.poll_blocking(P, Poll::first()).unwrap().messages(), 2);
+    assert_eq!(client.poll_blocking(PARTITION, Poll::first()).unwrap().messages(), 2);
 }
 
 /// The manifest file is made unwritable during the appends, so the stored durable mark stays before
@@ -89,7 +89,7 @@ fn data_on_an_aborted_ext4_can_still_be_polled_and_backed_up() {
     for (journal, enforce_fsync) in [(false, false), (false, true), (true, false), (true, true)] {
         println!("journal {journal}, enforce_fsync {enforce_fsync}");
         let dir = fresh_dir(&format!("aborted_{journal}_{enforce_fsync}"));
-        let (disk, mounted) = small_disk::ext4(&dir, 32);
+        let (disk, mounted) = small_disk::mount_ext4(&dir, 32);
         let data = disk.join("data");
         let open = || match journal {
             true => builder(&data, 1).journal(true).journal_bytes(1 << 20).journal_above(0).open(),
@@ -101,22 +101,22 @@ fn data_on_an_aborted_ext4_can_still_be_polled_and_backed_up() {
             &client,
             TopicConfig { partitions: 2, enforce_fsync, ..TopicConfig::default() },
         );
-        assert!(client.poll_blocking(P, Poll::first()).unwrap().is_empty());
-        let manifest = partition_dir(&data, P).join("manifest");
-        refuse_writes(&manifest, true);
+        assert!(client.poll_blocking(PARTITION, Poll::first()).unwrap().is_empty());
+        let manifest = partition_dir(&data, PARTITION).join("manifest");
+        set_immutable(&manifest, true);
         let append = |tag| {
-            let bytes = batch(tag, 1, 100);
+            let bytes = tagged_batch(tag, 1, 100);
             client
-                .append_blocking(P, bytes.clone(), Ack::Durable)
+                .append_blocking(PARTITION, bytes.clone(), Ack::Durable)
                 .map(|appended| SentBatch { bytes, appended })
         };
         let sent: Vec<_> = (0..5).map(|tag| append(tag).unwrap()).collect();
-        refuse_writes(&manifest, false);
+        set_immutable(&manifest, false);
         small_disk::run(Command::new("sync").arg("-f").arg(&disk));
-        mounted.abort();
+        mounted.abort_ext4_journal();
         assert!(append(5).is_err());
         let check = |client: &Client| {
-            assert_same_batches(P, &sent, &poll_all(client, P, 0, 1 << 20));
+            assert_same_batches(PARTITION, &sent, &poll_all(client, PARTITION, 0, 1 << 20));
             assert!(
                 client.poll_blocking(PartitionId::new(0, 0, 1), Poll::first()).unwrap().is_empty()
             );
@@ -127,20 +127,20 @@ fn data_on_an_aborted_ext4_can_still_be_polled_and_backed_up() {
             let (_copy, client) = reopen_clean(&dir.join(name), 1);
             check(&client);
         };
-        client.reopen_partition_blocking(P).unwrap_err();
+        client.reopen_partition_blocking(PARTITION).unwrap_err();
         check_with_backup(&client, "reopened");
         drop((client, engine));
 
         let engine = open().unwrap();
         check_with_backup(&engine.client(), "restarted");
-        engine.client().reopen_partition_blocking(P).unwrap_err();
+        engine.client().reopen_partition_blocking(PARTITION).unwrap_err();
         check_with_backup(&engine.client(), "reopened again");
         drop(engine);
 
         mounted.remount();
         let engine = open().unwrap();
         check(&engine.client());
-        engine.client().append_blocking(P, batch(6, 1, 100), Ack::Durable).unwrap();
+        engine.client().append_blocking(PARTITION, tagged_batch(6, 1, 100), Ack::Durable).unwrap();
         engine.close_blocking().unwrap();
     }
 }
@@ -150,60 +150,60 @@ fn data_on_an_aborted_ext4_can_still_be_polled_and_backed_up() {
 #[test]
 fn a_partly_failed_purge_is_reported_and_completed_later() {
     let dir = fresh_dir("emptying_fails");
-    let (disk, _mounted) = small_disk::ext4(&dir, 24);
+    let (disk, _mounted) = small_disk::mount_ext4(&dir, 24);
     let data = disk.join("data");
     let (engine, client) = open_with_topic(&data, 1, TopicConfig::default());
     for tag in 0..5 {
-        client.append_blocking(P, batch(tag, 1, 100), Ack::Durable).expect("it fits");
+        client.append_blocking(PARTITION, tagged_batch(tag, 1, 100), Ack::Durable).expect("it fits");
     }
-    client.store_offset(P, CONSUMER, 4, Ack::Durable).wait().expect("it is there");
-    let partition = partition_dir(&data, P);
-    refuse_writes(&partition, true);
+    client.store_offset(PARTITION, CONSUMER, 4, Ack::Durable).wait().expect("it is there");
+    let partition = partition_dir(&data, PARTITION);
+    set_immutable(&partition, true);
     let error = client.catalog().purge_topic(0, 0).wait().unwrap_err();
-    assert!(matches!(error, ChangeError::Partition { partition: P, .. }), "{error}");
+    assert!(matches!(error, ChangeError::Partition { partition: PARTITION, .. }), "{error}");
     assert!(error.to_string().contains("partitions/0"), "it says where: {error}");
-    assert!(client.poll_blocking(P, Poll::first()).is_err(), "the old log is not served");
-    assert!(matches!(client.offset(P, CONSUMER).wait(), Err(OffsetError::Unavailable(_))));
+    assert!(client.poll_blocking(PARTITION, Poll::first()).is_err(), "the old log is not served");
+    assert!(matches!(client.offset(PARTITION, CONSUMER).wait(), Err(OffsetError::Unavailable(_))));
     // A second attempt fails in the same way, and a restart cannot complete the purge either.
     assert!(client.catalog().purge_topic(0, 0).wait().is_err());
     drop(engine.close_blocking());
     let engine = builder(&data, 1).open().expect("one partition holds up nothing");
-    assert!(engine.client().poll_blocking(P, Poll::first()).is_err());
+    assert!(engine.client().poll_blocking(PARTITION, Poll::first()).is_err());
     drop(engine.close_blocking());
-    refuse_writes(&partition, false);
+    set_immutable(&partition, false);
     let engine = builder(&data, 1).open().expect("nothing is in the way");
     let client = engine.client();
-    assert!(client.poll_blocking(P, Poll::first()).expect("it is served").is_empty());
-    assert_eq!(client.offset(P, CONSUMER).wait().expect("it is known"), None);
-    let appended = client.append_blocking(P, batch(9, 1, 9), Ack::Durable).expect("it fits");
+    assert!(client.poll_blocking(PARTITION, Poll::first()).expect("it is served").is_empty());
+    assert_eq!(client.offset(PARTITION, CONSUMER).wait().expect("it is known"), None);
+    let appended = client.append_blocking(PARTITION, tagged_batch(9, 1, 9), Ack::Durable).expect("it fits");
     assert_eq!(appended.base_offset, 0);
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_clean(&data, 1);
-    assert_eq!(client.poll_blocking(P, Poll::first()).expect("it is served").messages(), 1);
+    assert_eq!(client.poll_blocking(PARTITION, Poll::first()).expect("it is served").messages(), 1);
     // A repeated purge also succeeds without a restart, even though the failed purges create
     // incarnations that never get a directory.
-    refuse_writes(&partition, true);
+    set_immutable(&partition, true);
     for _ in 0..2 {
         assert!(client.catalog().purge_topic(0, 0).wait().is_err());
     }
-    refuse_writes(&partition, false);
+    set_immutable(&partition, false);
     client.catalog().purge_topic(0, 0).wait().expect("nothing is in the way");
-    assert!(client.poll_blocking(P, Poll::first()).expect("it is served").is_empty());
+    assert!(client.poll_blocking(PARTITION, Poll::first()).expect("it is served").is_empty());
     engine.close_blocking().expect("nothing is wrong");
 }
 
 #[test]
 fn a_topic_linked_to_another_file_system_can_be_purged_and_deleted() {
     let dir = fresh_dir("other_file_system");
-    let ((disk, _mounted), data) = (small_disk::ext4(&dir, 24), dir.join("data"));
+    let ((disk, _mounted), data) = (small_disk::mount_ext4(&dir, 24), dir.join("data"));
     fs::create_dir_all(data.join("streams/0/topics")).unwrap();
     symlink(&disk, data.join("streams/0/topics/0")).unwrap();
     let (engine, client) = open_with_topic(&data, 1, TopicConfig::default());
-    client.append_blocking(P, batch(1, 1, 1), Ack::Written).unwrap();
+    client.append_blocking(PARTITION, tagged_batch(1, 1, 1), Ack::Written).unwrap();
     client.catalog().purge_topic(0, 0).wait().unwrap();
     drop(engine);
     let (_engine, client) = reopen_clean(&data, 1);
-    assert!(client.poll_blocking(P, Poll::first()).unwrap().is_empty());
+    assert!(client.poll_blocking(PARTITION, Poll::first()).unwrap().is_empty());
     client.catalog().delete_topic(0, 0).wait().unwrap();
     assert!(!data.join("streams/0/topics/0").is_symlink());
     assert_eq!(file_names(&disk.join("partitions"), "").len(), 2, "both logs are left");

@@ -7,17 +7,17 @@ use std::process::Command;
 use corelog::error::{DirectIoError, OpenError, StartError};
 use corelog::machine::DirectIo;
 use corelog::{Ack, TopicConfig};
-use corelog_testkit::fuse::{Answer, Disk, Op, Rule};
+use corelog_testkit::fuse::{FaultResponse, FuseDisk, Op, Rule};
 use corelog_testkit::small_disk;
 
-use crate::support::{P, SentBatch, assert_same_batches, batch, builder, fresh_dir, poll_all};
+use crate::support::{PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, fresh_dir, poll_all};
 
 /// ext4 with `data=journal` accepts O_DIRECT and buffers the writes, as btrfs does on some kernels.
 #[test]
-fn direct_writes_that_are_buffered_are_reported() {
+fn startup_reports_a_file_system_that_silently_buffers_o_direct_writes() {
     for (option, is_buffered) in [("data=ordered", false), ("data=journal", true)] {
         let dir = fresh_dir(&format!("buffered_direct_io_{is_buffered}"));
-        let (point, _disk) = small_disk::on_sectors(&dir, "ext4", &["-O", "has_journal"], 64, 512);
+        let (point, _disk) = small_disk::mount_with_sector_size(&dir, "ext4", &["-O", "has_journal"], 64, 512);
         let device = small_disk::run(Command::new("findmnt").args(["-no", "SOURCE"]).arg(&point));
         small_disk::run(Command::new("umount").arg(&point));
         small_disk::run(Command::new("mount").args(["-o", option, &device]).arg(&point));
@@ -32,8 +32,8 @@ fn missing_direct_io_is_an_error_or_a_reported_fallback() {
     let [backing, mount_point] = ["backing", "point"].map(|name| base.join(name));
     fs::create_dir_all(&backing).expect("the target is writable");
     fs::create_dir_all(&mount_point).expect("the target is writable");
-    let mounted = Disk::mount_without_direct_io(&backing, &mount_point).expect("it mounts");
-    mounted.begin(&[Rule::any(Op::Allocate, Answer::Errno(libc::EOPNOTSUPP))]);
+    let mounted = FuseDisk::mount_without_direct_io(&backing, &mount_point).expect("it mounts");
+    mounted.inject_faults(&[Rule::for_any_file(Op::Allocate, FaultResponse::Errno(libc::EOPNOTSUPP))]);
     let dir = mount_point.join("data");
 
     let error = builder(&dir, 1).open().map(drop).expect_err("O_DIRECT is required by default");
@@ -60,25 +60,25 @@ fn missing_direct_io_is_an_error_or_a_reported_fallback() {
         ..TopicConfig::default()
     };
     let (_, topic) = client.catalog().create_topic(0, "preallocated", config).wait().unwrap();
-    let other = corelog::PartitionId { topic, ..P };
-    client.append_blocking(other, batch(1, 1, 1), Ack::Written).unwrap();
+    let other = corelog::PartitionId { topic, ..PARTITION };
+    client.append_blocking(other, tagged_batch(1, 1, 1), Ack::Written).unwrap();
     let log = crate::support::partition_dir(&dir, other).join("00000000000000000000.log");
     assert!(fs::read(log).unwrap()[4096..] == vec![0; (3 << 20) - 4096]);
     let append = |tag| {
-        let bytes = batch(tag, 2, 20_000);
+        let bytes = tagged_batch(tag, 2, 20_000);
         let ack = if tag % 3 == 0 { Ack::Durable } else { Ack::Written };
-        let appended = client.append_blocking(P, bytes.clone(), ack).expect("it fits");
+        let appended = client.append_blocking(PARTITION, bytes.clone(), ack).expect("it fits");
         SentBatch { bytes, appended }
     };
     let sent: Vec<_> = (0..60).map(append).collect();
-    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_all(&client, PARTITION, 0, 1 << 20));
     let stats = client.stats_blocking().expect("it is open");
     assert!(!stats.direct_io, "and the statistics say so");
     engine.close_blocking().expect("nothing is wrong");
 
     let engine = preferred().expect("it opens again");
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
-    assert_same_batches(P, &sent, &poll_all(&engine.client(), P, 0, 1 << 20));
+    assert_same_batches(PARTITION, &sent, &poll_all(&engine.client(), PARTITION, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
     drop(mounted);
 }

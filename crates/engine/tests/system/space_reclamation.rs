@@ -5,56 +5,56 @@ use std::path::{Path, PathBuf};
 
 use corelog::{Ack, Client, Engine, PartitionId, Poll, Records, TopicConfig};
 use corelog_format::{HeaderValue, OptionsBuilder};
-use corelog_testkit::small_disk::{self, Mounted};
+use corelog_testkit::small_disk::{self, MountGuard};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    P, batch, batches, fresh_dir, open_with_topic, small_segments, until_trash_has,
+    PARTITION, tagged_batch, verified_batches, fresh_dir, open_with_topic, small_segments, wait_for_trash_to_shrink_to,
 };
 
 /// The number of batches per partition, which fills more than ten segments.
-const BATCHES: u64 = 180;
+const BATCHES_PER_PARTITION: u64 = 180;
 const BATCH_BYTES: usize = 60_000;
-const TEN_SEGMENTS: u64 = 10 << 20;
+const TEN_SEGMENTS_BYTES: u64 = 10 << 20;
 
 struct TestDisk {
-    data: PathBuf,
+    data_dir: PathBuf,
     mount_point: PathBuf,
-    _mounted: Mounted,
+    _mounted: MountGuard,
 }
 
 fn mount_disk(name: &str) -> TestDisk {
-    let (mount_point, mounted) = small_disk::ext4(&fresh_dir(name), 128);
-    TestDisk { data: mount_point.join("data"), mount_point, _mounted: mounted }
+    let (mount_point, mounted) = small_disk::mount_ext4(&fresh_dir(name), 128);
+    TestDisk { data_dir: mount_point.join("data"), mount_point, _mounted: mounted }
 }
 
-fn free_bytes(point: &Path) -> u64 {
-    let stat = rustix::fs::statvfs(point).expect("it is mounted");
+fn free_bytes(mount_point: &Path) -> u64 {
+    let stat = rustix::fs::statvfs(mount_point).expect("it is mounted");
     stat.f_bfree * stat.f_frsize
 }
 
 /// Waits until at least `bytes` are free.
 #[track_caller]
-fn until_free(point: &Path, bytes: u64, what: &str) {
-    until(&format!("{what}: {bytes} free bytes"), || free_bytes(point), |free| *free >= bytes);
+fn wait_for_free_bytes(mount_point: &Path, bytes: u64, what: &str) {
+    until(&format!("{what}: {bytes} free bytes"), || free_bytes(mount_point), |free| *free >= bytes);
 }
 
-fn fill(client: &Client, id: PartitionId) {
-    for tag in 0..BATCHES {
-        client.append_blocking(id, batch(tag, 1, BATCH_BYTES), Ack::Written).expect("it fits");
+fn fill_partition(client: &Client, id: PartitionId) {
+    for tag in 0..BATCHES_PER_PARTITION {
+        client.append_blocking(id, tagged_batch(tag, 1, BATCH_BYTES), Ack::Written).expect("it fits");
     }
     client.flush_blocking(id, Ack::Durable).expect("nothing is wrong");
 }
 
 /// Opens an engine with a topic of `partitions` partitions. Fills and reads each partition, so that
 /// its files are open.
-fn open_filled(disk: &TestDisk, partitions: u32) -> (Engine, Client) {
+fn open_with_filled_partitions(disk: &TestDisk, partitions: u32) -> (Engine, Client) {
     let config = TopicConfig { partitions, ..small_segments() };
-    let (engine, client) = open_with_topic(&disk.data, 1, config);
+    let (engine, client) = open_with_topic(&disk.data_dir, 1, config);
     for partition in 0..partitions {
-        let id = PartitionId { partition, ..P };
-        fill(&client, id);
-        for tag in (0..BATCHES).step_by(8) {
+        let id = PartitionId { partition, ..PARTITION };
+        fill_partition(&client, id);
+        for tag in (0..BATCHES_PER_PARTITION).step_by(8) {
             let poll = Poll::offset(tag).max_messages(1);
             assert_eq!(client.poll_blocking(id, poll).expect("it is there").messages(), 1);
         }
@@ -65,8 +65,8 @@ fn open_filled(disk: &TestDisk, partitions: u32) -> (Engine, Client) {
 /// Polls the first messages of `PARTITION` from disk. Returns the leased records and a copy of
 /// their batches.
 fn lease_first_records(client: &Client) -> (Records, Vec<Vec<u8>>) {
-    let records = client.poll_blocking(P, Poll::first().max_bytes(600_000)).expect("it is there");
-    let bytes = batches(&records);
+    let records = client.poll_blocking(PARTITION, Poll::first().max_bytes(600_000)).expect("it is there");
+    let bytes = verified_batches(&records);
     assert!(!bytes.is_empty());
     (records, bytes)
 }
@@ -74,52 +74,52 @@ fn lease_first_records(client: &Client) -> (Records, Vec<Vec<u8>>) {
 #[test]
 fn deleted_and_expired_segments_free_their_space() {
     let disk = mount_disk("space_segments");
-    let (engine, client) = open_filled(&disk, 1);
+    let (engine, client) = open_with_filled_partitions(&disk, 1);
     let before = free_bytes(&disk.mount_point);
     let (records, bytes) = lease_first_records(&client);
-    let deleted = client.delete_segments(P, 5).wait().expect("nothing is wrong");
+    let deleted = client.delete_segments(PARTITION, 5).wait().expect("nothing is wrong");
     assert_eq!(deleted.segments, 5);
-    assert_eq!(batches(&records), bytes, "what is lent out stays as it was");
+    assert_eq!(verified_batches(&records), bytes, "what is lent out stays as it was");
     drop(records);
-    until_free(&disk.mount_point, before + (5 << 20), "deleted segments");
+    wait_for_free_bytes(&disk.mount_point, before + (5 << 20), "deleted segments");
 
     let before = free_bytes(&disk.mount_point);
     let mut patch = OptionsBuilder::new();
     patch.push("message_expiry", HeaderValue::String("1us")).expect("it fits");
     client.catalog().update_topic(0, 0, "0", &patch.block()).wait().expect("it may be changed");
-    until_free(&disk.mount_point, before + (4 << 20), "what is old");
+    wait_for_free_bytes(&disk.mount_point, before + (4 << 20), "what is old");
     engine.close_blocking().expect("nothing is wrong");
 }
 
 #[test]
 fn purging_or_deleting_partitions_topics_and_streams_frees_their_space() {
     let disk = mount_disk("space_topics");
-    let (engine, client) = open_filled(&disk, 3);
+    let (engine, client) = open_with_filled_partitions(&disk, 3);
     let catalog = client.catalog();
     let full = free_bytes(&disk.mount_point);
     let (records, bytes) = lease_first_records(&client);
     catalog.remove_partitions(0, 0, 1).wait().expect("there are three");
-    until_free(&disk.mount_point, full + TEN_SEGMENTS, "a partition that was removed");
+    wait_for_free_bytes(&disk.mount_point, full + TEN_SEGMENTS_BYTES, "a partition that was removed");
     catalog.purge_topic(0, 0).wait().expect("it is there");
-    assert_eq!(batches(&records), bytes, "what is lent out stays as it was");
+    assert_eq!(verified_batches(&records), bytes, "what is lent out stays as it was");
     drop(records);
-    until_free(&disk.mount_point, full + 3 * TEN_SEGMENTS, "a topic that was emptied");
+    wait_for_free_bytes(&disk.mount_point, full + 3 * TEN_SEGMENTS_BYTES, "a topic that was emptied");
 
-    fill(&client, P);
+    fill_partition(&client, PARTITION);
     let full = free_bytes(&disk.mount_point);
     let (records, bytes) = lease_first_records(&client);
     catalog.delete_topic(0, 0).wait().expect("it is there");
-    assert_eq!(batches(&records), bytes, "what is lent out stays as it was");
+    assert_eq!(verified_batches(&records), bytes, "what is lent out stays as it was");
     drop(records);
-    until_free(&disk.mount_point, full + TEN_SEGMENTS, "a topic that was deleted");
+    wait_for_free_bytes(&disk.mount_point, full + TEN_SEGMENTS_BYTES, "a topic that was deleted");
 
     crate::support::create_topic(&client, small_segments());
-    fill(&client, P);
+    fill_partition(&client, PARTITION);
     let full = free_bytes(&disk.mount_point);
     catalog.delete_stream(0).wait().expect("it is there");
-    until_free(&disk.mount_point, full + TEN_SEGMENTS, "a stream that was deleted");
-    assert!(!disk.data.join("streams/0").exists());
+    wait_for_free_bytes(&disk.mount_point, full + TEN_SEGMENTS_BYTES, "a stream that was deleted");
+    assert!(!disk.data_dir.join("streams/0").exists());
     // Wait before closing, because a close interrupts the emptying of the trash.
-    until_trash_has(&disk.data, 0);
+    wait_for_trash_to_shrink_to(&disk.data_dir, 0);
     engine.close_blocking().expect("nothing is wrong");
 }

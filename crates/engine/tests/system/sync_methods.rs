@@ -6,26 +6,26 @@ use std::path::{Path, PathBuf};
 
 use corelog::machine::{Runtime, SyncMethod};
 use corelog::{Ack, TopicConfig};
-use corelog_testkit::small_disk::{self, Mounted};
+use corelog_testkit::small_disk::{self, MountGuard};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    P, SentBatch, assert_same_batches, batch, builder, create_topic, fresh_dir, poll_all,
+    PARTITION, SentBatch, assert_same_batches, tagged_batch, builder, create_topic, fresh_dir, poll_all,
 };
 
 /// If no sync method is configured, the engine measures each one to choose among them. This many
 /// appends are enough to complete those measurements.
 const APPENDS: u64 = 400;
-const ONE_FLUSH_EACH: Range<u64> = APPENDS..APPENDS * 5 / 4;
-const AT_LEAST_ONE_FLUSH_EACH: Range<u64> = APPENDS..u64::MAX;
+const ONE_FLUSH_PER_APPEND: Range<u64> = APPENDS..APPENDS * 5 / 4;
+const AT_LEAST_ONE_FLUSH_PER_APPEND: Range<u64> = APPENDS..u64::MAX;
 
 /// For every runtime and sync method, makes durable appends in the directory `data(case)`. Checks
 /// that the number of device flushes on `disk` is within `flushes`, and that all appends survive
 /// `crash`.
 fn check_all_sync_methods(
-    disk: &Mounted,
+    disk: &MountGuard,
     flushes: Range<u64>,
-    crash: fn(&Mounted),
+    crash: fn(&MountGuard),
     data: impl Fn(&str) -> PathBuf,
 ) {
     for runtime in [Runtime::Ring, Runtime::Glommio, Runtime::Epoll] {
@@ -44,33 +44,33 @@ fn check_all_sync_methods(
             let engine = open();
             let client = engine.client();
             create_topic(&client, TopicConfig { enforce_fsync: true, ..TopicConfig::default() });
-            let [_, _, before] = disk.requests();
+            let [_, _, before] = disk.read_write_flush_counts();
             let append = |tag| {
-                let bytes = batch(tag, 1, 100);
-                let appended = client.append_blocking(P, bytes.clone(), Ack::Durable).unwrap();
+                let bytes = tagged_batch(tag, 1, 100);
+                let appended = client.append_blocking(PARTITION, bytes.clone(), Ack::Durable).unwrap();
                 SentBatch { bytes, appended }
             };
             let sent: Vec<_> = (0..APPENDS).map(append).collect();
-            let flushed = disk.requests()[2] - before;
+            let flushed = disk.read_write_flush_counts()[2] - before;
             crash(disk);
             drop((client, engine));
             disk.remount();
-            assert_same_batches(P, &sent, &poll_all(&open().client(), P, 0, 1 << 20));
+            assert_same_batches(PARTITION, &sent, &poll_all(&open().client(), PARTITION, 0, 1 << 20));
             assert!(flushes.contains(&flushed), "{flushed} flushes for {APPENDS} appends");
         }
     }
 }
 
-fn check_journalling_file_system(kind: &str, options: &[&str]) {
+fn check_sync_methods_on_journalling_fs(kind: &str, options: &[&str]) {
     let dir = fresh_dir(&format!("sync_methods_{kind}"));
-    let (point, disk) = small_disk::on_sectors(&dir, kind, options, 400, 512);
+    let (point, disk) = small_disk::mount_with_sector_size(&dir, kind, options, 400, 512);
     assert_eq!(SyncMethod::safe_at(&point), SyncMethod::ALL);
-    check_all_sync_methods(&disk, ONE_FLUSH_EACH, Mounted::cut_power, |case| point.join(case));
+    check_all_sync_methods(&disk, ONE_FLUSH_PER_APPEND, MountGuard::cut_power, |case| point.join(case));
 }
 
-fn check_stacked_file_system(name: &str, mount: fn(&Path, u64) -> (PathBuf, Mounted)) {
+fn check_sync_methods_on_stacked_fs(name: &str, mount: fn(&Path, u64) -> (PathBuf, MountGuard)) {
     let (point, disk) = mount(&fresh_dir(name), 400);
-    check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_EACH, Mounted::cut_power, |case| {
+    check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_PER_APPEND, MountGuard::cut_power, |case| {
         point.join(case)
     });
     assert_eq!(SyncMethod::safe_at(&point), [SyncMethod::WriteThenSync]);
@@ -78,31 +78,31 @@ fn check_stacked_file_system(name: &str, mount: fn(&Path, u64) -> (PathBuf, Moun
 
 #[test]
 fn on_ext4_a_durable_append_costs_one_flush() {
-    check_journalling_file_system("ext4", &["-O", "has_journal"]);
+    check_sync_methods_on_journalling_fs("ext4", &["-O", "has_journal"]);
 }
 
 #[test]
 fn on_xfs_a_durable_append_costs_one_flush() {
-    check_journalling_file_system("xfs", &[]);
+    check_sync_methods_on_journalling_fs("xfs", &[]);
 }
 
 #[test]
 fn by_default_the_periodic_sync_makes_a_single_append_durable() {
-    let (point, disk) = small_disk::on_sectors(&fresh_dir("sync_timer"), "xfs", &[], 400, 512);
+    let (point, disk) = small_disk::mount_with_sector_size(&fresh_dir("sync_timer"), "xfs", &[], 400, 512);
     let open = || builder(&point.join("data"), 1).open().unwrap();
     let engine = open();
-    let (client, bytes) = (engine.client(), batch(1, 1, 100));
+    let (client, bytes) = (engine.client(), tagged_batch(1, 1, 100));
     create_topic(&client, TopicConfig::default());
-    let appended = client.append_blocking(P, bytes.clone(), Ack::Appended).unwrap();
+    let appended = client.append_blocking(PARTITION, bytes.clone(), Ack::Appended).unwrap();
     let age_us = || client.totals_blocking().unwrap().shards[0].unsynced_age_us;
     until("the timed sync", age_us, |age_us| *age_us == 0);
     disk.cut_power();
     drop((client, engine));
     disk.remount();
     assert_same_batches(
-        P,
+        PARTITION,
         &[SentBatch { bytes, appended }],
-        &poll_all(&open().client(), P, 0, 1 << 20),
+        &poll_all(&open().client(), PARTITION, 0, 1 << 20),
     );
 }
 
@@ -110,26 +110,26 @@ fn by_default_the_periodic_sync_makes_a_single_append_durable() {
 /// flushes.
 #[test]
 fn on_btrfs_every_durable_append_is_flushed() {
-    let (point, disk) = small_disk::on_sectors(&fresh_dir("sync_btrfs"), "btrfs", &[], 800, 4096);
+    let (point, disk) = small_disk::mount_with_sector_size(&fresh_dir("sync_btrfs"), "btrfs", &[], 800, 4096);
     assert_eq!(SyncMethod::safe_at(&point), [SyncMethod::WriteThenSync]);
-    check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_EACH, |_| (), |case| point.join(case));
+    check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_PER_APPEND, |_| (), |case| point.join(case));
 }
 
 #[test]
 fn on_an_overlay_durable_appends_survive_a_power_cut() {
-    check_stacked_file_system("sync_methods_overlay", small_disk::overlay);
+    check_sync_methods_on_stacked_fs("sync_methods_overlay", small_disk::mount_overlay);
 }
 
 #[test]
 fn on_fuse_durable_appends_survive_a_power_cut() {
-    check_stacked_file_system("sync_methods_fuse", small_disk::fuse_overlay);
+    check_sync_methods_on_stacked_fs("sync_methods_fuse", small_disk::mount_fuse_overlay);
 }
 
 #[test]
 fn with_streams_symlinked_to_fuse_durable_appends_survive_a_power_cut() {
     let dir = fresh_dir("sync_methods_linked");
-    let (point, disk) = small_disk::fuse_overlay(&dir, 400);
-    check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_EACH, Mounted::cut_power, |case| {
+    let (point, disk) = small_disk::mount_fuse_overlay(&dir, 400);
+    check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_PER_APPEND, MountGuard::cut_power, |case| {
         let (data, streams) = (dir.join(case), point.join(case));
         builder(&data, 1).open().unwrap().close_blocking().unwrap();
         let _ = std::fs::remove_dir(data.join("streams"));

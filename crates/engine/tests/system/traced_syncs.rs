@@ -13,9 +13,9 @@ use corelog::machine::{Runtime, SyncMethod};
 use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk;
 
-use crate::support::{P, batch, builder, create_topic, fresh_dir};
+use crate::support::{PARTITION, tagged_batch, builder, create_topic, fresh_dir};
 
-const EVENTS: [&str; 4] = [
+const KERNEL_TRACEPOINTS: [&str; 4] = [
     "iomap/iomap_dio_rw_begin",
     "iomap/iomap_iter",
     "iomap/iomap_dio_complete",
@@ -34,41 +34,41 @@ enum TracedCall {
         inode: u64,
     },
     /// The sync that the kernel performs for a write with `O_DSYNC`, and that some kernels omit.
-    ImplicitSync,
-    Acknowledged,
+    SyncCausedByDsync,
+    DurableAckMarker,
 }
 
 /// A private ftrace instance that records the events of one ext4 file system.
-struct Trace {
-    mount: PathBuf,
-    instance: PathBuf,
+struct KernelTrace {
+    tracefs_mount_point: PathBuf,
+    ftrace_instance_dir: PathBuf,
 }
 
-impl Trace {
-    fn start(mount: PathBuf, file_system: &Path) -> Trace {
+impl KernelTrace {
+    fn start(mount: PathBuf, file_system: &Path) -> KernelTrace {
         fs::create_dir(&mount).unwrap();
         small_disk::run(Command::new("mount").args(["-t", "tracefs", "none"]).arg(&mount));
         let device = fs::metadata(file_system).unwrap().dev();
         let instance = mount.join(format!("instances/corelog-{}-{device}", std::process::id()));
         fs::create_dir_all(&instance).unwrap();
-        let trace = Trace { mount, instance };
+        let trace = KernelTrace { tracefs_mount_point: mount, ftrace_instance_dir: instance };
         let filter = format!("dev == {}", libc::major(device) << 20 | libc::minor(device));
-        trace.write("trace_clock", "global");
-        for event in EVENTS {
-            trace.write(&format!("events/{event}/filter"), &filter);
-            trace.write(&format!("events/{event}/enable"), "1");
+        trace.write_control_file("trace_clock", "global");
+        for event in KERNEL_TRACEPOINTS {
+            trace.write_control_file(&format!("events/{event}/filter"), &filter);
+            trace.write_control_file(&format!("events/{event}/enable"), "1");
         }
         trace
     }
 
-    fn write(&self, file: &str, text: &str) {
-        fs::write(self.instance.join(file), text).unwrap_or_else(|error| panic!("{file}: {error}"));
+    fn write_control_file(&self, file: &str, text: &str) {
+        fs::write(self.ftrace_instance_dir.join(file), text).unwrap_or_else(|error| panic!("{file}: {error}"));
     }
 
     /// Returns the calls so far, and clears the trace.
-    fn take(&self) -> Vec<TracedCall> {
-        let text = fs::read_to_string(self.instance.join("trace")).unwrap();
-        self.write("trace", "");
+    fn take_calls(&self) -> Vec<TracedCall> {
+        let text = fs::read_to_string(self.ftrace_instance_dir.join("trace")).unwrap();
+        self.write_control_file("trace", "");
         let (mut calls, mut last_sync_by_thread) = (Vec::new(), HashMap::new());
         let mut transfer_by_thread = HashMap::new();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -77,7 +77,7 @@ impl Trace {
             let has_flag = |flag| field("flags").split('|').any(|it| it == flag);
             let thread = line.split_once(" [").unwrap().0;
             if line.contains("tracing_mark_write") {
-                calls.push(TracedCall::Acknowledged);
+                calls.push(TracedCall::DurableAckMarker);
             } else if line.contains("ext4_sync_file_exit") {
                 last_sync_by_thread.insert(thread, calls.len());
                 calls.push(TracedCall::Fdatasync { inode: field("ino").parse().unwrap() });
@@ -95,23 +95,23 @@ impl Trace {
                 && has_flag("DSYNC")
                 && let Some(index) = last_sync_by_thread.remove(thread)
             {
-                calls[index] = TracedCall::ImplicitSync;
+                calls[index] = TracedCall::SyncCausedByDsync;
             }
         }
         calls
     }
 }
 
-impl Drop for Trace {
+impl Drop for KernelTrace {
     fn drop(&mut self) {
-        let _ = fs::remove_dir(&self.instance);
-        let _ = Command::new("umount").arg("-l").arg(&self.mount).status();
+        let _ = fs::remove_dir(&self.ftrace_instance_dir);
+        let _ = Command::new("umount").arg("-l").arg(&self.tracefs_mount_point).status();
     }
 }
 
 /// Panics if an acknowledgement relied on `O_DSYNC` for new blocks. Returns the number of
 /// acknowledgements that needed no fdatasync.
-fn check_dsync_rule(calls: &[TracedCall], runtime: Runtime) -> usize {
+fn verify_and_count_dsync_only_acks(calls: &[TracedCall], runtime: Runtime) -> usize {
     let (mut unsynced, mut synced) = (HashSet::new(), HashSet::new());
     let (mut has_overwritten, mut has_synced, mut fast) = (false, false, 0);
     for (index, call) in calls.iter().enumerate() {
@@ -133,8 +133,8 @@ fn check_dsync_rule(calls: &[TracedCall], runtime: Runtime) -> usize {
                 has_synced |= unsynced.iter().any(|block| block.0 == *inode);
                 synced.extend(unsynced.extract_if(|block| block.0 == *inode));
             }
-            TracedCall::ImplicitSync => {}
-            TracedCall::Acknowledged => {
+            TracedCall::SyncCausedByDsync => {}
+            TracedCall::DurableAckMarker => {
                 assert!(has_overwritten || has_synced, "no fdatasync: {recent:?}");
                 fast += usize::from(!has_synced);
                 (has_overwritten, has_synced) = (false, false);
@@ -144,10 +144,10 @@ fn check_dsync_rule(calls: &[TracedCall], runtime: Runtime) -> usize {
     fast
 }
 
-fn check_runtime(runtime: Runtime) {
+fn assert_dsync_only_for_overwrites(runtime: Runtime) {
     let dir = fresh_dir(&format!("traced_syncs_{runtime}"));
-    let (point, _disk) = small_disk::on_sectors(&dir, "ext4", &["-b", "4096"], 200, 512);
-    let trace = Trace::start(dir.join("tracing"), &point);
+    let (point, _disk) = small_disk::mount_with_sector_size(&dir, "ext4", &["-b", "4096"], 200, 512);
+    let trace = KernelTrace::start(dir.join("tracing"), &point);
     let methods = [None].into_iter().chain(SyncMethod::ALL.iter().copied().map(Some));
     for (method, journal) in methods.flat_map(|it| [(it, false), (it, true)]) {
         let case = format!("{method:?}-{journal}");
@@ -163,16 +163,16 @@ fn check_runtime(runtime: Runtime) {
             TopicConfig { enforce_fsync: true, segment_bytes: 1 << 20, ..TopicConfig::default() };
         create_topic(&client, config);
         for len in [100; SMALL_APPENDS].into_iter().chain([204_800; 8]) {
-            client.append_blocking(P, batch(1, 1, len), Ack::Durable).unwrap();
-            trace.write("trace_marker", "appended");
+            client.append_blocking(PARTITION, tagged_batch(1, 1, len), Ack::Durable).unwrap();
+            trace.write_control_file("trace_marker", "appended");
         }
         for offset in 0..3 {
             let consumer = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
-            client.store_offset(P, consumer, offset, Ack::Durable).wait().unwrap();
-            trace.write("trace_marker", "stored");
+            client.store_offset(PARTITION, consumer, offset, Ack::Durable).wait().unwrap();
+            trace.write_control_file("trace_marker", "stored");
         }
         engine.close_blocking().unwrap();
-        let fast = check_dsync_rule(&trace.take(), runtime);
+        let fast = verify_and_count_dsync_only_acks(&trace.take_calls(), runtime);
         if matches!(method, Some(SyncMethod::Dsync | SyncMethod::Thread)) {
             // An append can skip the fdatasync only if it overwrites blocks that were zeroed and
             // synced in advance. In the journal, these begin 32 blocks after the first write, so
@@ -183,16 +183,16 @@ fn check_runtime(runtime: Runtime) {
 }
 
 #[test]
-fn ring_relies_on_dsync_only_for_synced_blocks() {
-    check_runtime(Runtime::Ring);
+fn the_ring_runtime_relies_on_o_dsync_only_when_overwriting_already_synced_blocks() {
+    assert_dsync_only_for_overwrites(Runtime::Ring);
 }
 
 #[test]
-fn glommio_relies_on_dsync_only_for_synced_blocks() {
-    check_runtime(Runtime::Glommio);
+fn the_glommio_runtime_relies_on_o_dsync_only_when_overwriting_already_synced_blocks() {
+    assert_dsync_only_for_overwrites(Runtime::Glommio);
 }
 
 #[test]
-fn epoll_relies_on_dsync_only_for_synced_blocks() {
-    check_runtime(Runtime::Epoll);
+fn the_epoll_runtime_relies_on_o_dsync_only_when_overwriting_already_synced_blocks() {
+    assert_dsync_only_for_overwrites(Runtime::Epoll);
 }

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 /// affects all of them equally. Rounds are short, so most of them are not interrupted.
 const ROUNDS: usize = 101;
 
-pub(crate) struct Case<'a> {
+pub(crate) struct BenchmarkCase<'a> {
     pub(crate) name: String,
-    pub(crate) bytes: usize,
+    pub(crate) bytes_per_call: usize,
     /// Performs the measured operation once.
     pub(crate) run: Box<dyn FnMut() + 'a>,
 }
@@ -16,7 +16,7 @@ pub(crate) struct Case<'a> {
 /// The measured time of a case.
 pub(crate) struct Measurement {
     pub(crate) name: String,
-    pub(crate) bytes: usize,
+    pub(crate) bytes_per_call: usize,
     /// Nanoseconds per call, as the median of the rounds.
     pub(crate) median_ns: f64,
     lower_quartile_ns: f64,
@@ -26,14 +26,14 @@ pub(crate) struct Measurement {
 impl Measurement {
     /// Formats the median, the quartiles and the median throughput in GB/s.
     pub(crate) fn summary(&self) -> String {
-        let gb_per_s = self.bytes as f64 / self.median_ns;
+        let gb_per_s = self.bytes_per_call as f64 / self.median_ns;
         let (median, low, high) = (self.median_ns, self.lower_quartile_ns, self.upper_quartile_ns);
         format!("{median:>9.1} ns ({low:.1} .. {high:.1}) {gb_per_s:>6.2} GB/s")
     }
 }
 
 /// Measures the cases in interleaved rounds, each of which lasts about `round` per case.
-pub(crate) fn measure(mut cases: Vec<Case<'_>>, round: Duration) -> Vec<Measurement> {
+pub(crate) fn measure(mut cases: Vec<BenchmarkCase<'_>>, round: Duration) -> Vec<Measurement> {
     let calls: Vec<u32> = cases.iter_mut().map(|case| calls_per_round(case, round)).collect();
     let mut samples = vec![Vec::with_capacity(ROUNDS); cases.len()];
     for _ in 0..ROUNDS {
@@ -48,7 +48,7 @@ pub(crate) fn measure(mut cases: Vec<Case<'_>>, round: Duration) -> Vec<Measurem
             samples.sort_by(f64::total_cmp);
             Measurement {
                 name: case.name,
-                bytes: case.bytes,
+                bytes_per_call: case.bytes_per_call,
                 median_ns: samples[ROUNDS / 2],
                 lower_quartile_ns: samples[ROUNDS / 4],
                 upper_quartile_ns: samples[ROUNDS * 3 / 4],
@@ -58,7 +58,7 @@ pub(crate) fn measure(mut cases: Vec<Case<'_>>, round: Duration) -> Vec<Measurem
 }
 
 /// Returns the number of calls that fill one round. This also warms the caches.
-fn calls_per_round(case: &mut Case<'_>, round: Duration) -> u32 {
+fn calls_per_round(case: &mut BenchmarkCase<'_>, round: Duration) -> u32 {
     let mut calls = 1;
     loop {
         let took = nanos_per_call(case, calls) * f64::from(calls);
@@ -69,7 +69,7 @@ fn calls_per_round(case: &mut Case<'_>, round: Duration) -> u32 {
     }
 }
 
-fn nanos_per_call(case: &mut Case<'_>, calls: u32) -> f64 {
+fn nanos_per_call(case: &mut BenchmarkCase<'_>, calls: u32) -> f64 {
     let start = Instant::now();
     for _ in 0..calls {
         (case.run)();

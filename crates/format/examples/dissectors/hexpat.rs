@@ -6,7 +6,7 @@ use corelog_format::HeaderKind;
 use corelog_format::layout::{Field, batch_header, frame_header};
 
 /// Returns the text of the complete pattern.
-pub(crate) fn pattern() -> String {
+pub(crate) fn generate_imhex_pattern() -> String {
     let mut text = String::from(include_str!("head.hexpat"));
     write_struct(&mut text, "BatchHeader", &batch_header::FIELDS);
     write_struct(&mut text, "FrameHeader", &frame_header::FIELDS);

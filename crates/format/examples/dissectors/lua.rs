@@ -7,7 +7,7 @@ use corelog_format::HeaderKind;
 use corelog_format::layout::{Field, batch_header, frame_header};
 
 /// Returns the complete Lua script.
-pub(crate) fn dissector() -> String {
+pub(crate) fn generate_wireshark_dissector() -> String {
     let mut script = String::from(include_str!("head.lua"));
     write_field_table(&mut script, "BATCH", "batch", &batch_header::FIELDS, batch_header::LEN);
     write_field_table(&mut script, "FRAME", "message", &frame_header::FIELDS, frame_header::LEN);

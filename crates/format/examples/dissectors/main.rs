@@ -6,8 +6,8 @@ mod lua;
 
 fn main() {
     match std::env::args().nth(1).as_deref() {
-        Some("wireshark") => print!("{}", lua::dissector()),
-        Some("imhex") => print!("{}", hexpat::pattern()),
+        Some("wireshark") => print!("{}", lua::generate_wireshark_dissector()),
+        Some("imhex") => print!("{}", hexpat::generate_imhex_pattern()),
         _ => {
             eprintln!("usage: dissectors wireshark | imhex");
             std::process::exit(2);

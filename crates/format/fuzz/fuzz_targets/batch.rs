@@ -4,19 +4,19 @@
 #![no_main]
 
 use corelog_format::{Batch, BatchHeader, FormatError, UnverifiedBatch, admit};
-use corelog_format_fuzz::{Repair, repair};
+use corelog_format_fuzz::{RepairOptions, repair};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
-    check_batch(input, 0, 0);
+    assert_batch_invariants(input, 0, 0);
     if let Some((&[flags, delta, from, to], batch)) = input.split_first_chunk::<4>() {
         let mut batch = batch.to_vec();
-        repair(&mut batch, Repair::from([flags, delta]));
-        check_batch(&batch, u32::from(from), u32::from(to));
+        repair(&mut batch, RepairOptions::from([flags, delta]));
+        assert_batch_invariants(&batch, u32::from(from), u32::from(to));
     }
 });
 
-fn check_batch(bytes: &[u8], from: u32, to: u32) {
+fn assert_batch_invariants(bytes: &[u8], from: u32, to: u32) {
     let read = || UnverifiedBatch::new(bytes);
     let strict = read().and_then(UnverifiedBatch::verify);
     let stored = read().and_then(UnverifiedBatch::verify_stored);
@@ -33,7 +33,7 @@ fn check_batch(bytes: &[u8], from: u32, to: u32) {
         let in_order = batch
             .frames()
             .enumerate()
-            .all(|(index, frame)| Some(frame.offset_delta()) == nth_delta(&batch, index));
+            .all(|(index, frame)| Some(frame.offset_delta()) == expected_offset_delta(&batch, index));
         assert_eq!(strict.is_ok(), in_order && batch.user_headers_well_formed());
     }
     if let Ok(batch) = layout {
@@ -57,7 +57,7 @@ fn assert_error_within_input(error: &FormatError, bytes: &[u8]) {
     assert!(error.at <= bytes.len() as u64, "{error}");
 }
 
-fn nth_delta(batch: &Batch<'_>, index: usize) -> Option<u32> {
+fn expected_offset_delta(batch: &Batch<'_>, index: usize) -> Option<u32> {
     let first = batch.frames().next()?.offset_delta();
     first.checked_add(u32::try_from(index).ok()?)
 }

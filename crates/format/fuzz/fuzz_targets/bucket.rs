@@ -11,14 +11,14 @@ use corelog_format::{BatchHeader, IndexEntry};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
-    check_records(input);
+    assert_records_round_trip(input);
     if let Some(covered) = input.get(16..) {
-        check_records(&[&input[..8], &xxh3(covered).to_le_bytes(), covered].concat());
+        assert_records_round_trip(&[&input[..8], &xxh3(covered).to_le_bytes(), covered].concat());
     }
     if let Ok(text) = str::from_utf8(input) {
-        check_key(text);
+        assert_object_key_round_trips(text);
     }
-    check_segment(input);
+    assert_each_offset_reported_once(input);
 });
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
@@ -26,7 +26,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 /// Asserts that every record that decodes successfully encodes to the same bytes.
-fn check_records(object: &[u8]) {
+fn assert_records_round_trip(object: &[u8]) {
     let manifest = RemoteManifest::decode(object, u64_at(object, 24));
     if let Ok(manifest) = &manifest {
         for segment in &manifest.segments {
@@ -46,7 +46,7 @@ fn check_records(object: &[u8]) {
     encoded.into_iter().flatten().for_each(|bytes| assert_eq!(bytes, object));
 }
 
-fn check_key(text: &str) {
+fn assert_object_key_round_trips(text: &str) {
     if let Some((segment, kind)) = RemoteSegment::of_key(text) {
         assert_eq!(RemoteSegment::of_key(&segment.key(1, kind)), Some((segment, kind)));
     }
@@ -59,7 +59,7 @@ fn check_key(text: &str) {
 /// Feeds `log` to a [`Walk`] as a downloaded segment. Asserts that each offset is reported exactly
 /// once, either as part of a batch or as lost, and that the result does not depend on the size of
 /// the downloaded chunks.
-fn check_segment(log: &[u8]) {
+fn assert_each_offset_reported_once(log: &[u8]) {
     let [count, chunk, missing, indexed, ..] = xxh3(log).to_le_bytes();
     let base = u64_at(log, 8).min(u64::MAX / 2);
     let offsets = base..base + 1 + u64::from(count % 16);
@@ -78,14 +78,14 @@ fn check_segment(log: &[u8]) {
     let walk = |chunk: usize| {
         let (partition, mut all) = (u64_at(log, 0) as u32, Vec::new());
         let mut walk = Walk::new(partition, offsets.clone(), positions.clone(), index.clone());
-        let mut record_item = |found| {
+        let mut record_batch_or_loss = |found| {
             all.push(match found {
                 Found::Batch(it, at) => (it.base_offset..it.end_offset().unwrap(), Some(at)),
                 Found::Lost(lost) => (lost.offsets, None),
             });
         };
-        log.chunks(chunk).for_each(|bytes| walk.feed(bytes, &mut record_item));
-        walk.finish(&mut record_item);
+        log.chunks(chunk).for_each(|bytes| walk.feed(bytes, &mut record_batch_or_loss));
+        walk.finish(&mut record_batch_or_loss);
         all
     };
     let whole = walk(usize::MAX);

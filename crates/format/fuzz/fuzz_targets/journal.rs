@@ -10,24 +10,24 @@ use corelog_format::{
 use libfuzzer_sys::fuzz_target;
 
 const RING_SIZE: u64 = JOURNAL_BYTES_MIN;
-const BLOCK: u64 = 4096;
+const BLOCK_BYTES: u64 = 4096;
 
 struct Ring {
     head: JournalHead,
     bytes: Vec<u8>,
     /// The position and the batch of each record that was written.
-    written: Vec<(u64, Vec<u8>)>,
+    batches_by_position: Vec<(u64, Vec<u8>)>,
 }
 
 impl Ring {
     /// Builds a ring with one group (records that are written together) for each pair of bytes in
     /// `plan`. The first byte selects the number of records, and the second their size.
-    fn write(start: u64, plan: &[u8]) -> Ring {
+    fn with_record_groups(start: u64, plan: &[u8]) -> Ring {
         let (sequence, salt, shards, is_closed) = (1, 0x5a17, 1, false);
         let mut head =
             JournalHead { sequence, salt, size: RING_SIZE, start, synced: 0, shards, is_closed };
         head.start = head.next_group(start);
-        let mut ring = Ring { head, bytes: vec![0; RING_SIZE as usize], written: Vec::new() };
+        let mut ring = Ring { head, bytes: vec![0; RING_SIZE as usize], batches_by_position: Vec::new() };
         let mut end = head.start;
         for &[records, size] in plan.as_chunks().0 {
             if end + JOURNAL_GROUP_ROOM > head.start + RING_SIZE {
@@ -35,21 +35,21 @@ impl Ring {
             }
             let mut at = end + 28;
             for _ in 0..=records % 4 {
-                let batch = batch(at, usize::from(size) * 32);
-                let header = BatchHeader::parse(&batch).expect("a valid batch");
-                let record = [&head.record_header(at, 1, &header)[..], &batch].concat();
-                ring.put(at, &record);
-                ring.written.push((at, batch));
+                let build_batch = build_batch(at, usize::from(size) * 32);
+                let header = BatchHeader::parse(&build_batch).expect("a valid batch");
+                let record = [&head.record_header(at, 1, &header)[..], &build_batch].concat();
+                ring.write_at(at, &record);
+                ring.batches_by_position.push((at, build_batch));
                 at += record.len() as u64;
             }
-            ring.put(end, &head.group_header(end, (at - end) as u32, head.start));
+            ring.write_at(end, &head.group_header(end, (at - end) as u32, head.start));
             end = head.next_group(at);
         }
         ring.head.synced = end;
         ring
     }
 
-    fn put(&mut self, position: u64, bytes: &[u8]) {
+    fn write_at(&mut self, position: u64, bytes: &[u8]) {
         self.bytes[(position % RING_SIZE) as usize..]
             .iter_mut()
             .zip(bytes)
@@ -57,36 +57,36 @@ impl Ring {
     }
 }
 
-fn batch(offset: u64, len: usize) -> Vec<u8> {
-    let mut batch = BatchBuilder::build([Message::new(&vec![1; len])]).expect("it fits");
-    let header = admit(&batch).expect("a valid batch").stamp(0, offset, 1);
-    batch[..header.len()].copy_from_slice(&header);
-    batch
+fn build_batch(offset: u64, len: usize) -> Vec<u8> {
+    let mut build_batch = BatchBuilder::build([Message::new(&vec![1; len])]).expect("it fits");
+    let header = admit(&build_batch).expect("a valid batch").stamp(0, offset, 1);
+    build_batch[..header.len()].copy_from_slice(&header);
+    build_batch
 }
 
 fuzz_target!(|bytes: &[u8]| {
     let Some((&[flags, start, groups, cut], rest)) = bytes.split_first_chunk() else { return };
     let (plan, edits) = rest.split_at(rest.len().min(usize::from(groups % 32) * 2));
-    let mut ring = Ring::write(u64::from(start) * BLOCK, plan);
+    let mut ring = Ring::with_record_groups(u64::from(start) * BLOCK_BYTES, plan);
     ring.head.is_closed = flags & 1 != 0;
     let (head, forges) = (ring.head, flags & 2 != 0);
     let mut unreadable = Vec::new();
     for edit in edits.as_chunks::<12>().0 {
-        let block = head.start + u64::from(edit[1] % 64) * BLOCK;
-        let within = u64::from(u16::from_le_bytes([edit[2], edit[3]])) % BLOCK;
+        let block = head.start + u64::from(edit[1] % 64) * BLOCK_BYTES;
+        let within = u64::from(u16::from_le_bytes([edit[2], edit[3]])) % BLOCK_BYTES;
         let number = u64::from_le_bytes(*edit.last_chunk().expect("eight bytes"));
         match edit[0] % 4 {
-            0 if forges => ring.put(block, &head.group_header(block, number as u32, number >> 32)),
+            0 if forges => ring.write_at(block, &head.group_header(block, number as u32, number >> 32)),
             1 if forges => {
-                let mut header = BatchHeader::parse(&batch(0, 0)).expect("a valid batch");
+                let mut header = BatchHeader::parse(&build_batch(0, 0)).expect("a valid batch");
                 (header.batch_length, header.base_offset) = (number, !(number >> 32));
-                ring.put(block + within, &head.record_header(block + within, 1, &header));
+                ring.write_at(block + within, &head.record_header(block + within, 1, &header));
             }
             2 => {
-                ring.put(block, &[0xff; BLOCK as usize]);
+                ring.write_at(block, &[0xff; BLOCK_BYTES as usize]);
                 unreadable.push(block % RING_SIZE);
             }
-            _ => ring.put(block + within, &edit[4..]),
+            _ => ring.write_at(block + within, &edit[4..]),
         }
     }
     unreadable.sort_unstable();
@@ -98,13 +98,13 @@ fuzz_target!(|bytes: &[u8]| {
     assert!(scan.lost.is_sorted_by(|a, b| a.end <= b.start));
     assert!(scan.lost.iter().all(|lost| !lost.is_empty() && lost.end <= scan.synced));
     for record in scan.records.iter().filter(|record| record.is_intact) {
-        let found = &ring.bytes[..len][record.batch.clone()];
-        assert!(ring.written.iter().any(|(at, batch)| *at == record.position && batch == found));
+        let found = &ring.bytes[..len][record.build_batch.clone()];
+        assert!(ring.batches_by_position.iter().any(|(at, build_batch)| *at == record.position && build_batch == found));
     }
     // The scan must either return each written record or report its position as lost. The check is
     // skipped if headers were forged, because a forged group header may make the scan skip real
     // records.
-    for (at, _) in ring.written.iter().filter(|_| !forges) {
+    for (at, _) in ring.batches_by_position.iter().filter(|_| !forges) {
         let is_found = scan.records.iter().any(|record| record.position == *at);
         assert!(is_found != scan.lost.iter().any(|lost| lost.contains(at)), "record at {at}");
     }

@@ -10,10 +10,10 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|input: &[u8]| {
     // An error only means that the fuzzer's input ran out while the segment was being generated, so
     // it is not a failure.
-    let _ = run(&mut Unstructured::new(input));
+    let _ = fuzz_segment_scan(&mut Unstructured::new(input));
 });
 
-fn run(input: &mut Unstructured<'_>) -> Result<()> {
+fn fuzz_segment_scan(input: &mut Unstructured<'_>) -> Result<()> {
     let expect = Expect {
         partition_id: input.arbitrary::<bool>()?.then_some(1),
         next_offset: input.arbitrary::<bool>()?.then_some(0),
@@ -21,15 +21,15 @@ fn run(input: &mut Unstructured<'_>) -> Result<()> {
         time_may_go_back: input.arbitrary()?,
     };
     let durable = input.arbitrary::<u16>()?;
-    let durable_to = if durable == u16::MAX { u64::MAX } else { u64::from(durable) };
+    let durable_position = if durable == u16::MAX { u64::MAX } else { u64::from(durable) };
     let mut sizes = input.arbitrary::<u64>()? | 1;
     let bytes = arbitrary_segment(input)?;
 
     let whole: Vec<String> =
-        scan(&bytes, durable_to, expect).map(|step| describe_step(&step)).collect();
-    assert_scan_invariants(&bytes, durable_to, expect);
+        scan(&bytes, durable_position, expect).map(|step| describe_step(&step)).collect();
+    assert_scan_invariants(&bytes, durable_position, expect);
     let mut windowed = Vec::new();
-    let mut scan = Scan::new(0, bytes.len() as u64, durable_to, expect);
+    let mut scan = Scan::new(0, bytes.len() as u64, durable_position, expect);
     let mut need = 0;
     loop {
         let start = scan.position();
@@ -63,34 +63,34 @@ fn run(input: &mut Unstructured<'_>) -> Result<()> {
 /// Formats a step as owned text, so that it no longer borrows the window.
 fn describe_step(step: &Step<'_>) -> String {
     match step {
-        Step::Batch { at, batch, findings } => format!("{at} {:?} {findings:?}", batch.header()),
+        Step::Batch { at, arbitrary_batch: batch, findings } => format!("{at} {:?} {findings:?}", arbitrary_batch.header()),
         other => format!("{other:?}"),
     }
 }
 
 /// Asserts the invariants that the scan of any file must satisfy.
-fn assert_scan_invariants(bytes: &[u8], durable_to: u64, expect: Expect) {
-    let (mut next, mut last_time) = (0, None);
-    let durable_to = if durable_to == u64::MAX { bytes.len() as u64 } else { durable_to };
-    for step in scan(bytes, durable_to, expect) {
+fn assert_scan_invariants(bytes: &[u8], durable_position: u64, expect: Expect) {
+    let (mut next, mut last_timestamp) = (0, None);
+    let durable_position = if durable_position == u64::MAX { bytes.len() as u64 } else { durable_position };
+    for step in scan(bytes, durable_position, expect) {
         match step {
-            Step::Batch { at, batch, findings } => {
+            Step::Batch { at, arbitrary_batch: batch, findings } => {
                 assert_eq!(at, next, "batches stand back to back");
-                assert_eq!(batch.bytes(), &bytes[at as usize..][..batch.bytes().len()]);
-                next += batch.header().batch_length;
-                let time = batch.header().base_timestamp;
-                if last_time.is_some_and(|last| time <= last) {
+                assert_eq!(arbitrary_batch.bytes(), &bytes[at as usize..][..arbitrary_batch.bytes().len()]);
+                next += arbitrary_batch.header().batch_length;
+                let time = arbitrary_batch.header().base_timestamp;
+                if last_timestamp.is_some_and(|last| time <= last) {
                     assert!(expect.time_may_go_back && findings.time_went_back);
                 }
-                last_time = Some(time);
+                last_timestamp = Some(time);
             }
             Step::End { at } => {
                 assert_eq!(at, next);
-                assert!(at >= durable_to, "the end stands below what was durable");
+                assert!(at >= durable_position, "the end stands below what was durable");
                 assert!(bytes[at as usize..].iter().all(|byte| *byte == 0));
             }
-            Step::Torn { at, .. } => assert!(at == next && at >= durable_to),
-            Step::Corrupt { at, .. } => assert!(at == next && at < durable_to),
+            Step::Torn { at, .. } => assert!(at == next && at >= durable_position),
+            Step::Corrupt { at, .. } => assert!(at == next && at < durable_position),
             Step::NeedBytes { .. } => panic!("the whole file was given"),
         }
     }
@@ -103,16 +103,16 @@ fn arbitrary_segment(input: &mut Unstructured<'_>) -> Result<Vec<u8>> {
     while !input.is_empty() && bytes.len() < 32 * 1024 {
         match input.int_in_range(0..=9)? {
             0..=4 => {
-                let batch = batch(input, 1, offset, time)?;
-                offset += u64::from(batch[48]);
+                let arbitrary_batch = arbitrary_batch(input, 1, offset, time)?;
+                offset += u64::from(arbitrary_batch[48]);
                 time += 10;
-                bytes.extend(batch);
+                bytes.extend(arbitrary_batch);
             }
             5 => bytes.extend(vec![0; input.int_in_range(0..=1500)?]),
             6 => bytes.extend_from_slice(input.bytes(input.len().min(40))?),
             7 => {
                 let (partition, skew) = (input.int_in_range(0..=2)?, input.int_in_range(0..=2)?);
-                bytes.extend(batch(input, partition, offset + skew, time - skew.min(time))?);
+                bytes.extend(arbitrary_batch(input, partition, offset + skew, time - skew.min(time))?);
             }
             8 => bytes.truncate(bytes.len().saturating_sub(input.int_in_range(0..=400)?)),
             _ if bytes.is_empty() => {}
@@ -126,7 +126,7 @@ fn arbitrary_segment(input: &mut Unstructured<'_>) -> Result<Vec<u8>> {
 }
 
 /// Generates a stamped batch of one to three messages.
-fn batch(input: &mut Unstructured<'_>, partition: u64, offset: u64, time: u64) -> Result<Vec<u8>> {
+fn arbitrary_batch(input: &mut Unstructured<'_>, partition: u64, offset: u64, time: u64) -> Result<Vec<u8>> {
     let mut builder = BatchBuilder::new();
     for id in 0..input.int_in_range(1..=3)? {
         let length = input.int_in_range(0..=20)?;

@@ -11,39 +11,39 @@ const FRAME_HEADER_LEN: usize = 48;
 
 /// Selects the parts of a batch to repair. All other bytes are left unchanged.
 #[derive(Debug, Clone, Copy)]
-pub struct Repair {
+pub struct RepairOptions {
     /// Repair the reserved bytes, the lengths and the count, so that the frames cover the bytes
     /// exactly.
-    pub layout: bool,
+    pub fix_layout: bool,
     /// Make the offset deltas consecutive, starting from this value.
-    pub deltas_from: Option<u32>,
+    pub first_offset_delta: Option<u32>,
     /// Remove the user headers, which would otherwise be random bytes.
-    pub no_user_headers: bool,
+    pub remove_user_headers: bool,
     /// Recompute the frame checksums.
-    pub frame_checksums: bool,
+    pub fix_frame_checksums: bool,
     /// Recompute the batch checksum.
-    pub batch_checksum: bool,
+    pub fix_batch_checksum: bool,
 }
 
-impl From<[u8; 2]> for Repair {
+impl From<[u8; 2]> for RepairOptions {
     fn from([flags, delta]: [u8; 2]) -> Self {
         let set = |bit: u32| flags & (1 << bit) == 0;
-        Repair {
-            layout: set(0),
-            deltas_from: set(1).then_some(if set(2) { 0 } else { u32::from(delta) }),
-            no_user_headers: set(3),
-            frame_checksums: set(4),
-            batch_checksum: set(5),
+        RepairOptions {
+            fix_layout: set(0),
+            first_offset_delta: set(1).then_some(if set(2) { 0 } else { u32::from(delta) }),
+            remove_user_headers: set(3),
+            fix_frame_checksums: set(4),
+            fix_batch_checksum: set(5),
         }
     }
 }
 
 /// Applies the selected repairs to `bytes`, unless they are too short to be a batch.
-pub fn repair(bytes: &mut [u8], repairs: Repair) {
+pub fn repair_batch(bytes: &mut [u8], repairs: RepairOptions) {
     if bytes.len() < BATCH_HEADER_LEN + FRAME_HEADER_LEN {
         return;
     }
-    if repairs.layout {
+    if repairs.fix_layout {
         bytes[52..BATCH_HEADER_LEN].fill(0);
         let length = bytes.len() as u64;
         bytes[32..40].copy_from_slice(&length.to_le_bytes());
@@ -55,26 +55,26 @@ pub fn repair(bytes: &mut [u8], repairs: Repair) {
         sums.extend_from_slice(&bytes[at..at + 8]);
         (at, count) = (at + end, count + 1);
     }
-    if repairs.layout {
+    if repairs.fix_layout {
         bytes[48..52].copy_from_slice(&count.to_le_bytes());
     }
-    if repairs.batch_checksum {
+    if repairs.fix_batch_checksum {
         let covered = [&bytes[..40], &bytes[48..52], &sums].concat();
         bytes[40..48].copy_from_slice(&xxh3(&covered).to_le_bytes());
     }
 }
 
 /// Repairs the frame at the start of `rest`, and returns its length.
-fn repair_frame(rest: &mut [u8], index: u32, repairs: Repair) -> usize {
+fn repair_frame(rest: &mut [u8], index: u32, repairs: RepairOptions) -> usize {
     let body = rest.len() - FRAME_HEADER_LEN;
     let length = |rest: &[u8], at: usize| {
         u32::from_le_bytes([rest[at], rest[at + 1], rest[at + 2], rest[at + 3]]) as usize
     };
     let (mut headers, mut payload) = (length(rest, 32), length(rest, 36));
-    if repairs.no_user_headers {
+    if repairs.remove_user_headers {
         headers = 0;
     }
-    if repairs.layout {
+    if repairs.fix_layout {
         rest[40..48].fill(0);
         headers %= body + 1;
         payload %= body - headers + 1;
@@ -85,11 +85,11 @@ fn repair_frame(rest: &mut [u8], index: u32, repairs: Repair) -> usize {
     }
     rest[32..36].copy_from_slice(&(headers as u32).to_le_bytes());
     rest[36..40].copy_from_slice(&(payload as u32).to_le_bytes());
-    if let Some(from) = repairs.deltas_from {
+    if let Some(from) = repairs.first_offset_delta {
         rest[24..28].copy_from_slice(&from.wrapping_add(index).to_le_bytes());
     }
     let end = FRAME_HEADER_LEN + (headers + payload).min(body);
-    if repairs.frame_checksums {
+    if repairs.fix_frame_checksums {
         let sum = xxh3(&rest[8..end]);
         rest[..8].copy_from_slice(&sum.to_le_bytes());
     }

@@ -8,7 +8,7 @@ use crate::layout::{batch_header, frame_header};
 use crate::{FormatError, FormatErrorKind, checksum};
 
 use super::header::CHECKSUMMED_HEADER_LEN;
-use super::frame_iteration::walk;
+use super::frame_iteration::for_each_frame;
 use super::{BATCH_HEADER_LEN, BatchBuilder, BatchHeader, BuildError, Message, UnverifiedBatch};
 
 const CHECKSUM_LEN: usize = frame_header::CHECKSUM.size;
@@ -48,7 +48,7 @@ pub fn admit(bytes: &[u8]) -> Result<Admitted, FormatError> {
 /// # Errors
 /// The errors of [`admit`]. On an error, `scratch` is dropped.
 pub fn admit_with(bytes: &[u8], scratch: Vec<u8>) -> Result<Admitted, FormatError> {
-    validate::<true>(bytes, scratch)
+    validate_batch::<true>(bytes, scratch)
 }
 
 /// Encodes `messages` as one batch and admits it, hashing each message only once. `scratch` returns
@@ -64,7 +64,7 @@ pub fn build_admitted<'a>(
     let scratch = if Admitted::needs_scratch(&bytes) { scratch() } else { Vec::new() };
     // The frames need not be hashed again: the builder has just computed their checksums, and no
     // other code has had access to the bytes.
-    match validate::<false>(&bytes, scratch) {
+    match validate_batch::<false>(&bytes, scratch) {
         Ok(admitted) => Ok((bytes, admitted)),
         Err(error) => unreachable!("the builder wrote this batch: {error}"),
     }
@@ -72,7 +72,7 @@ pub fn build_admitted<'a>(
 
 /// Performs the checks of [`admit`]. If `HASH_FRAMES` is false, the frame checksums are assumed to
 /// be correct.
-fn validate<const HASH_FRAMES: bool>(
+fn validate_batch<const HASH_FRAMES: bool>(
     bytes: &[u8],
     scratch: Vec<u8>,
 ) -> Result<Admitted, FormatError> {
@@ -85,12 +85,12 @@ fn validate<const HASH_FRAMES: bool>(
             .reserve_exact(CHECKSUMMED_HEADER_LEN + CHECKSUM_LEN * header.message_count as usize);
         checksum_input.resize(CHECKSUMMED_HEADER_LEN, 0);
     }
-    walk(bytes, header.message_count, |located| {
+    for_each_frame(bytes, header.message_count, |located| {
         if HASH_FRAMES {
-            located.frame.check_checksum(located.at)?;
+            located.frame.check_checksum(located.position)?;
         }
-        located.frame.check_offset_delta(located.at, u64::from(located.index))?;
-        located.frame.check_user_headers(located.at)?;
+        located.frame.check_offset_delta(located.position, u64::from(located.index))?;
+        located.frame.check_user_headers(located.position)?;
         match is_single {
             true => single_frame_checksum.copy_from_slice(located.frame.checksum_bytes()),
             false => checksum_input.extend_from_slice(located.frame.checksum_bytes()),
@@ -98,7 +98,7 @@ fn validate<const HASH_FRAMES: bool>(
         Ok(())
     })?;
     let mut admitted = Admitted { header, checksum_input, single_frame_checksum };
-    check_batch_checksum(&header, admitted.checksum())?;
+    check_batch_checksum(&header, admitted.compute_batch_checksum())?;
     Ok(admitted)
 }
 
@@ -143,12 +143,12 @@ impl Admitted {
         self.header.partition_id = partition_id;
         self.header.base_offset = base_offset;
         self.header.base_timestamp = base_timestamp;
-        self.header.batch_checksum = self.checksum();
+        self.header.batch_checksum = self.compute_batch_checksum();
         self.header.encode()
     }
 
     /// The batch checksum for the current header.
-    fn checksum(&mut self) -> u64 {
+    fn compute_batch_checksum(&mut self) -> u64 {
         let mut single = [0; CHECKSUMMED_HEADER_LEN + CHECKSUM_LEN];
         single[CHECKSUMMED_HEADER_LEN..].copy_from_slice(&self.single_frame_checksum);
         let sums =

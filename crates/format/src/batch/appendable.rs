@@ -22,7 +22,7 @@ impl Batch<'_> {
             let end = start + frame.bytes().len();
             let mut sum = frame.checksum();
             if frame.offset_delta() != index && frame.check_checksum(start).is_ok() {
-                sum = renumber_frame(&mut bytes[start..end], index);
+                sum = set_offset_delta_and_rehash(&mut bytes[start..end], index);
             }
             sums.push(&sum.to_le_bytes());
             start = end;
@@ -34,7 +34,7 @@ impl Batch<'_> {
 }
 
 /// Sets the `offset_delta` of a whole frame, and returns its new checksum.
-fn renumber_frame(frame: &mut [u8], delta: u32) -> u64 {
+fn set_offset_delta_and_rehash(frame: &mut [u8], delta: u32) -> u64 {
     let header = frame.first_chunk_mut::<FRAME_HEADER_LEN>().expect("the layout is verified");
     at::OFFSET_DELTA.put_u32(header, delta);
     let sum = xxh3(&frame[at::CHECKSUM.end()..]);

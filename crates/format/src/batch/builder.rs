@@ -36,10 +36,10 @@ pub struct BatchBuilder {
     bytes: Vec<u8>,
     message_count: u32,
     /// The earliest and the latest origin timestamp. Valid only if the batch has messages.
-    earliest: u64,
-    latest: u64,
+    earliest_origin_timestamp: u64,
+    latest_origin_timestamp: u64,
     /// The length of the batch that [`BatchBuilder::finish`] has just returned, or 0.
-    previous_len: usize,
+    previous_batch_len: usize,
 }
 
 impl BatchBuilder {
@@ -93,7 +93,7 @@ impl BatchBuilder {
     /// `BatchFull` or `SpanTooLong` if the message needs a new batch, and `MessageTooLong` or
     /// `UserHeaders` if it is invalid: see [`BuildError`]. The builder is then unchanged.
     pub fn push(&mut self, message: Message<'_>) -> Result<(), BuildError> {
-        let (earliest, latest) = self.timestamp_range_with(message.origin_timestamp)?;
+        let (earliest, latest) = self.timestamp_range_including(message.origin_timestamp)?;
         // Check the size before copying anything. This does not count user headers that are not
         // encoded yet, so `put_frame` checks again after encoding them.
         self.check_frame_fits(message.payload.len().saturating_add(message.encoded_headers_len()))?;
@@ -103,7 +103,7 @@ impl BatchBuilder {
             return Err(error);
         }
         self.message_count += 1;
-        (self.earliest, self.latest) = (earliest, latest);
+        (self.earliest_origin_timestamp, self.latest_origin_timestamp) = (earliest, latest);
         Ok(())
     }
 
@@ -114,7 +114,7 @@ impl BatchBuilder {
         if self.message_count == 0 {
             // This batch is probably as long as the previous batch, so reserving that length
             // usually avoids reallocations.
-            let expected = std::mem::take(&mut self.previous_len);
+            let expected = std::mem::take(&mut self.previous_batch_len);
             self.bytes.reserve(expected.max(BATCH_HEADER_LEN + frame_len));
             self.bytes.resize(BATCH_HEADER_LEN, 0);
         }
@@ -152,11 +152,11 @@ impl BatchBuilder {
 
     /// Returns the earliest and latest origin timestamp after adding a message with timestamp
     /// `origin`.
-    fn timestamp_range_with(&self, origin: u64) -> Result<(u64, u64), BuildError> {
+    fn timestamp_range_including(&self, origin: u64) -> Result<(u64, u64), BuildError> {
         if self.message_count == 0 {
             return Ok((origin, origin));
         }
-        let (earliest, latest) = (self.earliest.min(origin), self.latest.max(origin));
+        let (earliest, latest) = (self.earliest_origin_timestamp.min(origin), self.latest_origin_timestamp.max(origin));
         let (span_us, max_us) = (latest - earliest, u64::from(u32::MAX));
         if span_us > max_us {
             return Err(BuildError::SpanTooLong { span_us, max_us });
@@ -172,7 +172,7 @@ impl BatchBuilder {
     pub fn finish(&mut self) -> Result<Vec<u8>, BuildError> {
         let mut out = Vec::new();
         self.finish_into(&mut out)?;
-        self.previous_len = out.len();
+        self.previous_batch_len = out.len();
         Ok(out)
     }
 
@@ -189,12 +189,12 @@ impl BatchBuilder {
             partition_id: 0,
             base_offset: 0,
             base_timestamp: 0,
-            origin_timestamp: self.earliest,
+            origin_timestamp: self.earliest_origin_timestamp,
             batch_length: self.bytes.len() as u64,
             batch_checksum: 0,
             message_count: self.message_count,
         };
-        header.batch_checksum = self.finish_frames(&header);
+        header.batch_checksum = self.fill_frame_timestamps_and_checksums(&header);
         self.bytes[..BATCH_HEADER_LEN].copy_from_slice(&header.encode());
         std::mem::swap(&mut self.bytes, out);
         self.clear();
@@ -202,7 +202,7 @@ impl BatchBuilder {
     }
 
     /// Writes each frame's time delta and checksum; returns the batch checksum.
-    fn finish_frames(&mut self, header: &BatchHeader) -> u64 {
+    fn fill_frame_timestamps_and_checksums(&mut self, header: &BatchHeader) -> u64 {
         let mut sums = BufferedXxh3::new();
         sums.push(&header.checksummed_bytes());
         let mut rest = &mut self.bytes[BATCH_HEADER_LEN..];
@@ -212,7 +212,7 @@ impl BatchBuilder {
                 Err(error) => unreachable!("the builder wrote these frames: {error}"),
             };
             let (frame, after) = rest.split_at_mut(len);
-            sums.push(&finish_frame(frame, self.earliest));
+            sums.push(&fill_timestamp_and_checksum(frame, self.earliest_origin_timestamp));
             rest = after;
         }
         sums.finish()
@@ -241,9 +241,9 @@ fn check_batch_size_limit(start: usize, end: usize) -> Result<(), BuildError> {
 
 /// Converts the origin timestamp in the frame's checksum field into `timestamp_delta`, then writes
 /// and returns the real checksum.
-fn finish_frame(frame: &mut [u8], earliest: u64) -> [u8; 8] {
+fn fill_timestamp_and_checksum(frame: &mut [u8], earliest: u64) -> [u8; 8] {
     if let Some(header) = frame.first_chunk_mut::<FRAME_HEADER_LEN>() {
-        let delta = at::CHECKSUM.u64(header) - earliest;
+        let delta = at::CHECKSUM.get_u64(header) - earliest;
         // `push` has rejected any message whose delta would not fit in a u32.
         at::TIMESTAMP_DELTA.put_u32(header, delta as u32);
     }

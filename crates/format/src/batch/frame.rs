@@ -4,7 +4,7 @@ use crate::layout::frame_header as at;
 use crate::{FormatError, FormatErrorKind, UserHeaders, checksum, tlv};
 
 /// The distance in bytes by which prefetching runs ahead of the frame that is being hashed.
-const PREFETCH_BYTES: usize = 4096;
+const PREFETCH_DISTANCE_BYTES: usize = 4096;
 
 /// The size of a frame header in bytes.
 pub const FRAME_HEADER_LEN: usize = at::LEN;
@@ -29,8 +29,8 @@ impl<'a> Frame<'a> {
         let Some(header) = rest.first_chunk::<FRAME_HEADER_LEN>() else {
             return Err(truncated_header_error(rest.len(), base));
         };
-        let payload_length = at::PAYLOAD_LENGTH.u32(header);
-        let user_headers_length = at::USER_HEADERS_LENGTH.u32(header);
+        let payload_length = at::PAYLOAD_LENGTH.get_u32(header);
+        let user_headers_length = at::USER_HEADERS_LENGTH.get_u32(header);
         // The sum of two u32 values and 48 cannot overflow a u64, and usize has 64 bits on all
         // supported platforms.
         let payload_end = FRAME_HEADER_LEN as u64 + u64::from(payload_length);
@@ -38,7 +38,7 @@ impl<'a> Frame<'a> {
         if end > rest.len() as u64 {
             return Err(length_overrun_error(header, rest.len(), base));
         }
-        if at::RESERVED.u64(header) != 0 {
+        if at::RESERVED.get_u64(header) != 0 {
             return Err(reserved_not_zero_error(header, base));
         }
         let (bytes, rest) = rest.split_at(end as usize);
@@ -60,8 +60,8 @@ impl<'a> Frame<'a> {
         // explicitly. Skip this for a batch's first frame, so that a batch with a single message
         // prefetches nothing.
         if base > super::BATCH_HEADER_LEN {
-            for line in (0..self.bytes.len().min(PREFETCH_BYTES)).step_by(64) {
-                let ahead = self.bytes.as_ptr().wrapping_add(PREFETCH_BYTES + line);
+            for line in (0..self.bytes.len().min(PREFETCH_DISTANCE_BYTES)).step_by(64) {
+                let ahead = self.bytes.as_ptr().wrapping_add(PREFETCH_DISTANCE_BYTES + line);
                 branches::prefetch_read_data::<_, 0>(ahead);
             }
         }
@@ -129,33 +129,33 @@ impl<'a> Frame<'a> {
     /// zero. Nothing else is checked.
     pub fn stated(bytes: &[u8]) -> Option<(u32, u64)> {
         let header = bytes.first_chunk::<FRAME_HEADER_LEN>()?;
-        let lengths = u64::from(at::PAYLOAD_LENGTH.u32(header))
-            + u64::from(at::USER_HEADERS_LENGTH.u32(header));
-        let is_reserved_zero = at::RESERVED.u64(header) == 0;
-        is_reserved_zero.then(|| (at::OFFSET_DELTA.u32(header), FRAME_HEADER_LEN as u64 + lengths))
+        let lengths = u64::from(at::PAYLOAD_LENGTH.get_u32(header))
+            + u64::from(at::USER_HEADERS_LENGTH.get_u32(header));
+        let is_reserved_zero = at::RESERVED.get_u64(header) == 0;
+        is_reserved_zero.then(|| (at::OFFSET_DELTA.get_u32(header), FRAME_HEADER_LEN as u64 + lengths))
     }
 
     /// The stored checksum: XXH3-64 of the rest of the frame.
     #[inline]
     pub fn checksum(&self) -> u64 {
-        at::CHECKSUM.u64(self.header())
+        at::CHECKSUM.get_u64(self.header())
     }
 
     /// The message id that the producer chose. It may be 0.
     pub fn id(&self) -> u128 {
-        at::ID.u128(self.header())
+        at::ID.get_u128(self.header())
     }
 
     /// The message's offset, relative to the batch's `base_offset`.
     #[inline]
     pub fn offset_delta(&self) -> u32 {
-        at::OFFSET_DELTA.u32(self.header())
+        at::OFFSET_DELTA.get_u32(self.header())
     }
 
     /// The message's producer timestamp in microseconds, relative to the batch's
     /// `origin_timestamp`.
     pub fn timestamp_delta(&self) -> u32 {
-        at::TIMESTAMP_DELTA.u32(self.header())
+        at::TIMESTAMP_DELTA.get_u32(self.header())
     }
 
     /// The payload.
@@ -202,11 +202,11 @@ fn truncated_header_error(have: usize, base: usize) -> FormatError {
 #[cold]
 fn length_overrun_error(header: &[u8; FRAME_HEADER_LEN], have: usize, base: usize) -> FormatError {
     let left = (have - FRAME_HEADER_LEN) as u64;
-    let payload = u64::from(at::PAYLOAD_LENGTH.u32(header));
+    let payload = u64::from(at::PAYLOAD_LENGTH.get_u32(header));
     let (field, found, max) = if payload > left {
         (at::PAYLOAD_LENGTH, payload, left)
     } else {
-        let found = u64::from(at::USER_HEADERS_LENGTH.u32(header));
+        let found = u64::from(at::USER_HEADERS_LENGTH.get_u32(header));
         (at::USER_HEADERS_LENGTH, found, left - payload)
     };
     let kind = FormatErrorKind::OutOfRange { found, min: 0, max };

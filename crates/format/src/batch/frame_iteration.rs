@@ -9,7 +9,7 @@ pub(super) struct LocatedFrame<'a> {
     /// The frame's index in the batch, from 0.
     pub(super) index: u32,
     /// The frame's byte position in the batch.
-    pub(super) at: usize,
+    pub(super) position: usize,
     pub(super) frame: Frame<'a>,
 }
 
@@ -17,7 +17,7 @@ pub(super) struct LocatedFrame<'a> {
 /// Each frame's lengths are checked against the remaining bytes, so an untrusted `count` only
 /// determines when to stop.
 #[inline(always)]
-pub(super) fn walk<'a>(
+pub(super) fn for_each_frame<'a>(
     bytes: &'a [u8],
     count: u32,
     mut each: impl FnMut(&LocatedFrame<'a>) -> Result<(), FormatError>,
@@ -26,7 +26,7 @@ pub(super) fn walk<'a>(
     for index in 0..count {
         let at = bytes.len() - rest.len();
         let (frame, after) = Frame::split_first(rest, at)?;
-        each(&LocatedFrame { index, at, frame })?;
+        each(&LocatedFrame { index, position: at, frame })?;
         rest = after;
     }
     if !rest.is_empty() {

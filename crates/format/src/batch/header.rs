@@ -57,21 +57,21 @@ impl BatchHeader {
             return Err(FormatError::new(0, "batch_header", kind));
         };
         check_reserved(record)?;
-        let header = Self::read(record);
+        let header = Self::decode_unvalidated(record);
         header.check_sizes()?;
         Ok(header)
     }
 
     /// Decodes the fields without validating them.
-    fn read(record: &[u8; BATCH_HEADER_LEN]) -> Self {
+    fn decode_unvalidated(record: &[u8; BATCH_HEADER_LEN]) -> Self {
         BatchHeader {
-            partition_id: at::PARTITION_ID.u64(record),
-            base_offset: at::BASE_OFFSET.u64(record),
-            base_timestamp: at::BASE_TIMESTAMP.u64(record),
-            origin_timestamp: at::ORIGIN_TIMESTAMP.u64(record),
-            batch_length: at::BATCH_LENGTH.u64(record),
-            batch_checksum: at::BATCH_CHECKSUM.u64(record),
-            message_count: at::MESSAGE_COUNT.u32(record),
+            partition_id: at::PARTITION_ID.get_u64(record),
+            base_offset: at::BASE_OFFSET.get_u64(record),
+            base_timestamp: at::BASE_TIMESTAMP.get_u64(record),
+            origin_timestamp: at::ORIGIN_TIMESTAMP.get_u64(record),
+            batch_length: at::BATCH_LENGTH.get_u64(record),
+            batch_checksum: at::BATCH_CHECKSUM.get_u64(record),
+            message_count: at::MESSAGE_COUNT.get_u32(record),
         }
     }
 
@@ -151,7 +151,7 @@ fn field_error(field: &crate::layout::Field, kind: FormatErrorKind) -> FormatErr
 mod tests {
     use super::*;
 
-    fn header() -> BatchHeader {
+    fn sample_header() -> BatchHeader {
         BatchHeader {
             partition_id: 3,
             base_offset: 42,
@@ -165,12 +165,12 @@ mod tests {
 
     #[test]
     fn a_header_round_trips_through_encode_and_parse() {
-        assert_eq!(BatchHeader::parse(&header().encode()), Ok(header()));
+        assert_eq!(BatchHeader::parse(&sample_header().encode()), Ok(sample_header()));
     }
 
     #[test]
     fn input_shorter_than_a_header_is_reported_as_truncated() {
-        let bytes = header().encode();
+        let bytes = sample_header().encode();
         for len in 0..BATCH_HEADER_LEN {
             let error = BatchHeader::parse(&bytes[..len]).unwrap_err();
             let kind = FormatErrorKind::Truncated { needed: 256, have: len as u64 };
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn every_reserved_byte_must_be_zero() {
         for position in 52..BATCH_HEADER_LEN {
-            let mut bytes = header().encode();
+            let mut bytes = sample_header().encode();
             bytes[position] = 1;
             let name = if position == 52 { "idempotent_producer" } else { "reserved" };
             let expected =
@@ -208,19 +208,19 @@ mod tests {
             (BATCH_BYTES_MAX, u32::MAX, "message_count"),
         ];
         for &(batch_length, message_count, field) in cases {
-            let header = BatchHeader { batch_length, message_count, ..header() };
+            let header = BatchHeader { batch_length, message_count, ..sample_header() };
             let error = BatchHeader::parse(&header.encode()).unwrap_err();
             assert_eq!(error.field, field, "{batch_length} {message_count}");
         }
         for (batch_length, message_count) in [(304, 1), (352, 2), (BATCH_BYTES_MAX, 1)] {
-            let header = BatchHeader { batch_length, message_count, ..header() };
+            let header = BatchHeader { batch_length, message_count, ..sample_header() };
             assert_eq!(BatchHeader::parse(&header.encode()), Ok(header));
         }
     }
 
     #[test]
     fn end_offset_returns_none_on_overflow() {
-        let near = BatchHeader { base_offset: u64::MAX - 2, ..header() };
+        let near = BatchHeader { base_offset: u64::MAX - 2, ..sample_header() };
         assert_eq!(near.end_offset(), Some(u64::MAX));
         assert_eq!(BatchHeader { base_offset: u64::MAX - 1, ..near }.end_offset(), None);
     }

@@ -94,7 +94,7 @@ impl<'a> Message<'a> {
                 let start = out.len();
                 for (key, value) in headers {
                     user_headers::put_pair(out, start + bytes_max, key, value)
-                        .map_err(|error| relative_to_block(error, start))?;
+                        .map_err(|error| error_relative_to_user_headers(error, start))?;
                 }
             }
         }
@@ -104,7 +104,7 @@ impl<'a> Message<'a> {
 
 /// Makes an error from `put_pair` relative to the header block, which begins at byte `start` of the
 /// output buffer.
-fn relative_to_block(mut error: FormatError, start: usize) -> FormatError {
+fn error_relative_to_user_headers(mut error: FormatError, start: usize) -> FormatError {
     error.at = error.at.saturating_sub(start as u64);
     if let FormatErrorKind::OutOfRange { found, max, .. } = &mut error.kind
         && error.field == "block length"

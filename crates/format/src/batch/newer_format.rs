@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use super::frame_iteration::walk;
+use super::frame_iteration::for_each_frame;
 use super::{BATCH_HEADER_LEN, BatchHeader};
 use crate::checksum::BufferedXxh3;
 use crate::{FormatError, FormatErrorKind};
@@ -37,9 +37,9 @@ pub(crate) fn detect_newer_format(header: &BatchHeader, batch: &[u8]) -> Option<
     let mut sums = BufferedXxh3::new();
     sums.push(&header.checksummed_bytes());
     PRODUCER_FIELDS.into_iter().flatten().for_each(|at| sums.push(&[batch[at]]));
-    let frames = walk(batch, header.message_count, |located| {
+    let frames = for_each_frame(batch, header.message_count, |located| {
         sums.push(located.frame.checksum_bytes());
-        located.frame.check_checksum(located.at)
+        located.frame.check_checksum(located.position)
     });
     let kind =
         FormatErrorKind::NewerFormat { len: header.batch_length, end_offset: header.end_offset()? };

@@ -49,7 +49,7 @@ impl Slice {
             let frame = frame_at(at);
             let lengths = [frame_header::PAYLOAD_LENGTH, frame_header::USER_HEADERS_LENGTH];
             at + FRAME_HEADER_LEN
-                + lengths.iter().map(|field| field.u32(&frame) as usize).sum::<usize>()
+                + lengths.iter().map(|field| field.get_u32(&frame) as usize).sum::<usize>()
         };
         let message_count = frames.end - frames.start;
         let start = (0..frames.start).fold(from, |at, _| after(at));
@@ -59,7 +59,7 @@ impl Slice {
         let (mut sums, mut at) = (BufferedXxh3::new(), start);
         sums.push(&header.checksummed_bytes());
         while at < end {
-            sums.push(&frame_header::CHECKSUM.u64(&frame_at(at)).to_le_bytes());
+            sums.push(&frame_header::CHECKSUM.get_u64(&frame_at(at)).to_le_bytes());
             at = after(at);
         }
         header.batch_checksum = sums.finish();

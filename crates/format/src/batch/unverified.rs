@@ -5,7 +5,7 @@ use crate::layout::batch_header;
 use crate::{FormatError, FormatErrorKind};
 
 use super::admit::check_batch_checksum;
-use super::frame_iteration::{LocatedFrame, walk};
+use super::frame_iteration::{LocatedFrame, for_each_frame};
 use super::{BATCH_HEADER_LEN, Batch, BatchHeader};
 
 /// A batch with a well-formed header and all of its bytes. Its frames and checksums have not been
@@ -65,10 +65,10 @@ impl<'a> UnverifiedBatch<'a> {
             if located.index == 0 {
                 first_delta = delta;
             }
-            located.frame.check_checksum(located.at)?;
-            located.frame.check_offset_delta(located.at, first_delta + u64::from(located.index))?;
-            located.frame.check_user_headers(located.at)?;
-            conformance.deltas_are_index &= delta == u64::from(located.index);
+            located.frame.check_checksum(located.position)?;
+            located.frame.check_offset_delta(located.position, first_delta + u64::from(located.index))?;
+            located.frame.check_user_headers(located.position)?;
+            conformance.offset_deltas_match_indices &= delta == u64::from(located.index);
             sums.push(located.frame.checksum_bytes());
             Ok(())
         })
@@ -82,7 +82,7 @@ impl<'a> UnverifiedBatch<'a> {
     /// The first violation, with its byte position in the batch.
     pub fn verify_stored(self) -> Result<Batch<'a>, FormatError> {
         self.verify_with(BatchConformance::default(), |located, conformance, sums| {
-            located.frame.check_checksum(located.at)?;
+            located.frame.check_checksum(located.position)?;
             conformance.record_frame(located);
             sums.push(located.frame.checksum_bytes());
             Ok(())
@@ -96,7 +96,7 @@ impl<'a> UnverifiedBatch<'a> {
     /// The first violation, with its byte position in the batch.
     pub fn verify_layout(self) -> Result<Batch<'a>, FormatError> {
         let mut conformance = BatchConformance::default();
-        walk(self.bytes, self.header.message_count, |located| {
+        for_each_frame(self.bytes, self.header.message_count, |located| {
             conformance.record_frame(located);
             Ok(())
         })?;
@@ -130,7 +130,7 @@ impl<'a> UnverifiedBatch<'a> {
     ) -> Result<Batch<'a>, FormatError> {
         let mut sums = BufferedXxh3::new();
         sums.push(&self.header.checksummed_bytes());
-        walk(self.bytes, self.header.message_count, |located| {
+        for_each_frame(self.bytes, self.header.message_count, |located| {
             each(located, &mut conformance, &mut sums)
         })?;
         check_batch_checksum(&self.header, sums.finish())?;
@@ -145,21 +145,21 @@ impl<'a> UnverifiedBatch<'a> {
 /// Records whether a batch has irregularities that do not count as damage.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BatchConformance {
-    pub(super) deltas_are_index: bool,
+    pub(super) offset_deltas_match_indices: bool,
     pub(super) user_headers_well_formed: bool,
 }
 
 impl Default for BatchConformance {
     fn default() -> Self {
-        BatchConformance { deltas_are_index: true, user_headers_well_formed: true }
+        BatchConformance { offset_deltas_match_indices: true, user_headers_well_formed: true }
     }
 }
 
 impl BatchConformance {
     #[inline(always)]
     fn record_frame(&mut self, located: &LocatedFrame<'_>) {
-        self.deltas_are_index &= located.frame.offset_delta() == located.index;
-        self.user_headers_well_formed &= located.frame.check_user_headers(located.at).is_ok();
+        self.offset_deltas_match_indices &= located.frame.offset_delta() == located.index;
+        self.user_headers_well_formed &= located.frame.check_user_headers(located.position).is_ok();
     }
 }
 

@@ -31,13 +31,13 @@ impl<'a> Batch<'a> {
     /// The frames in order.
     pub fn frames(&self) -> Frames<'a> {
         let rest = &self.bytes[BATCH_HEADER_LEN..];
-        Frames { rest, remaining: self.header.message_count }
+        Frames { remaining_bytes: rest, remaining_frames: self.header.message_count }
     }
 
     /// Whether the `offset_delta`s are 0, 1, 2, ..., as producers must send them. This can be false
     /// for a slice, or for a batch that the Iggy server stored.
     pub fn deltas_are_index(&self) -> bool {
-        self.conformance.deltas_are_index
+        self.conformance.offset_deltas_match_indices
     }
 
     /// True if all user headers are well-formed. It can be false only for a batch that an Iggy
@@ -57,8 +57,8 @@ impl<'a> Batch<'a> {
 /// The frames of a verified batch, in order.
 #[derive(Debug, Clone)]
 pub struct Frames<'a> {
-    rest: &'a [u8],
-    remaining: u32,
+    remaining_bytes: &'a [u8],
+    remaining_frames: u32,
 }
 
 impl<'a> Iterator for Frames<'a> {
@@ -66,10 +66,10 @@ impl<'a> Iterator for Frames<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Frame<'a>> {
-        self.remaining = self.remaining.checked_sub(1)?;
-        match Frame::split_first(self.rest, 0) {
+        self.remaining_frames = self.remaining_frames.checked_sub(1)?;
+        match Frame::split_first(self.remaining_bytes, 0) {
             Ok((frame, rest)) => {
-                self.rest = rest;
+                self.remaining_bytes = rest;
                 Some(frame)
             }
             Err(error) => unreachable!("verification walked these frames already: {error}"),
@@ -77,7 +77,7 @@ impl<'a> Iterator for Frames<'a> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.remaining as usize, Some(self.remaining as usize))
+        (self.remaining_frames as usize, Some(self.remaining_frames as usize))
     }
 }
 

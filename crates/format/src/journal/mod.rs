@@ -26,10 +26,10 @@ pub const JOURNAL_BYTES_MAX: u64 = 4 << 30;
 pub const JOURNAL_BATCH_BYTES: usize = 64 << 10;
 /// The space in bytes that is enough for a group (the records of one journal write) that holds one
 /// record of the maximum size.
-pub const JOURNAL_GROUP_ROOM: u64 = JOURNAL_BATCH_BYTES as u64 + BLOCK;
+pub const JOURNAL_GROUP_ROOM: u64 = JOURNAL_BATCH_BYTES as u64 + BLOCK_BYTES;
 
 /// Each group of records in the ring starts at a multiple of this size.
-const BLOCK: u64 = 4096;
+const BLOCK_BYTES: u64 = 4096;
 
 /// The file name of a shard's journal.
 pub fn journal_file_name(shard: u32) -> String {
@@ -73,14 +73,14 @@ impl JournalHead {
     /// # Errors
     /// The errors of `Manifest::pick`.
     pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(JournalHead, Slot)>, SlotError> {
-        slots::pick(slot_a, slot_b)
+        slots::decode_newer_slot(slot_a, slot_b)
     }
 
     /// Whether the values are in the ranges that an engine can write. An implausible head is
     /// treated as lost.
     pub fn is_plausible(&self) -> bool {
         (JOURNAL_BYTES_MIN..=JOURNAL_BYTES_MAX).contains(&self.size)
-            && [self.size, self.start, self.synced].iter().all(|n| n.is_multiple_of(BLOCK))
+            && [self.size, self.start, self.synced].iter().all(|n| n.is_multiple_of(BLOCK_BYTES))
             && self.synced < 1 << 62
             && self.synced.checked_sub(self.start).is_some_and(|live| live <= 2 * self.size)
             && self.shards > 0
@@ -95,7 +95,7 @@ impl JournalHead {
     /// never wraps around, so the space at the end of the ring is skipped if it is too small for
     /// the largest record.
     pub fn next_group(&self, end: u64) -> u64 {
-        let position = end.next_multiple_of(BLOCK);
+        let position = end.next_multiple_of(BLOCK_BYTES);
         let left = self.size - position % self.size;
         if left < JOURNAL_GROUP_ROOM { position + left } else { position }
     }
@@ -140,7 +140,7 @@ impl JournalHead {
 impl SlotRecord for JournalHead {
     const NAME: &'static str = "journal head";
     const MAGIC: [u8; 8] = *b"CLOGJRNL";
-    const RESERVED: Field = at::RESERVED;
+    const ZERO_PADDING: Field = at::RESERVED;
 
     fn sequence(&self) -> u64 {
         self.sequence
@@ -158,12 +158,12 @@ impl SlotRecord for JournalHead {
     fn decode_fields(slot: &[u8; SLOT_LEN], sequence: u64) -> Self {
         JournalHead {
             sequence,
-            salt: at::SALT.u64(slot),
-            size: at::SIZE.u64(slot),
-            start: at::START.u64(slot),
-            synced: at::SYNCED.u64(slot),
-            shards: at::SHARDS.u32(slot),
-            is_closed: at::CLOSED.u32(slot) != 0,
+            salt: at::SALT.get_u64(slot),
+            size: at::SIZE.get_u64(slot),
+            start: at::START.get_u64(slot),
+            synced: at::SYNCED.get_u64(slot),
+            shards: at::SHARDS.get_u32(slot),
+            is_closed: at::CLOSED.get_u32(slot) != 0,
         }
     }
 }

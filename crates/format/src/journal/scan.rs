@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use super::{BLOCK, JournalHead};
+use super::{BLOCK_BYTES, JournalHead};
 use crate::layout::{journal_group as group, journal_record as record};
 use crate::{Batch, UnverifiedBatch};
 
@@ -61,17 +61,17 @@ pub fn scan_journal(head: &JournalHead, ring: &[u8], unreadable: &[u64]) -> Jour
         let at = (position % head.size) as usize;
         let bytes = ring.get(at..).unwrap_or_default();
         let found = head.parse_group(position, bytes);
-        let end = position + found.map_or(BLOCK, |(len, _)| len);
+        let end = position + found.map_or(BLOCK_BYTES, |(len, _)| len);
         // An unreadable block may have held synced data, so it counts as synced and is reported as
         // damage. Only the blocks of a group and the first block after it are checked, because no
         // data is expected elsewhere.
         if found.is_some() || position == scan.end {
             let is_unreadable = |block: &u64| {
                 let at = block % head.size;
-                at + BLOCK > ring.len() as u64 || unreadable.binary_search(&at).is_ok()
+                at + BLOCK_BYTES > ring.len() as u64 || unreadable.binary_search(&at).is_ok()
             };
-            let last = (position..end).step_by(BLOCK as usize).filter(is_unreadable).last();
-            scan.synced = scan.synced.max(last.map_or(0, |block| block + BLOCK));
+            let last = (position..end).step_by(BLOCK_BYTES as usize).filter(is_unreadable).last();
+            scan.synced = scan.synced.max(last.map_or(0, |block| block + BLOCK_BYTES));
         }
         let Some((_, synced)) = found else {
             match scan.lost.last_mut() {
@@ -109,9 +109,9 @@ impl JournalHead {
     /// if the header is invalid.
     pub fn parse_group(&self, position: u64, bytes: &[u8]) -> Option<(u64, u64)> {
         let header = self.verified_header::<{ group::LEN }>(position, bytes)?;
-        let (len, synced) = (u64::from(group::LENGTH.u32(&header)), group::SYNCED.u64(&header));
+        let (len, synced) = (u64::from(group::LENGTH.get_u32(&header)), group::SYNCED.get_u64(&header));
         let fits = (group::LEN as u64..=self.size - position % self.size).contains(&len);
-        (fits && synced <= position && group::POSITION.u64(&header) == position)
+        (fits && synced <= position && group::POSITION.get_u64(&header) == position)
             .then_some((len, synced))
     }
 
@@ -151,14 +151,14 @@ impl JournalHead {
         let start = at + record::LEN;
         let len_max = group_len.checked_sub(start as u64)?;
         let header = self.verified_header::<{ record::LEN }>(position, group.get(at..)?)?;
-        let len = record::LENGTH.u32(&header);
+        let len = record::LENGTH.get_u32(&header);
         let (base_offset, message_count) =
-            (record::BASE_OFFSET.u64(&header), record::MESSAGE_COUNT.u32(&header));
+            (record::BASE_OFFSET.get_u64(&header), record::MESSAGE_COUNT.get_u32(&header));
         if u64::from(len) > len_max || base_offset.checked_add(message_count.into()).is_none() {
             return None;
         }
         let range = start..start + len as usize;
-        let incarnation = record::INCARNATION.u64(&header);
+        let incarnation = record::INCARNATION.get_u64(&header);
         // A valid batch of the same length may remain here from before a wrap-around, so compare it
         // with the record header.
         let matches_header = |batch: &UnverifiedBatch<'_>| {
@@ -170,7 +170,7 @@ impl JournalHead {
             position,
             incarnation,
             base_offset,
-            base_timestamp: record::BASE_TIMESTAMP.u64(&header),
+            base_timestamp: record::BASE_TIMESTAMP.get_u64(&header),
             message_count,
             batch: range,
             is_intact: batch.is_some(),

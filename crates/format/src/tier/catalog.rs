@@ -1,7 +1,7 @@
 //! The bucket's catalog, and the local record of a data directory's ownership of the bucket.
 
 use super::envelope::{
-    ObjectError, RecordWriter, bytes, check_range, checked_id, decode_record, list, numbers,
+    ObjectError, RecordWriter, read_bytes, check_range, checked_id, decode_record, read_list, read_u64s,
 };
 use crate::{FormatError, FormatErrorKind};
 
@@ -69,20 +69,20 @@ impl RemoteCatalog {
     /// It is damaged or of a newer version.
     pub fn decode(object: &[u8]) -> Result<Self, ObjectError> {
         decode_record(object, CATALOG_MAGIC, |reader| {
-            let [owner, generation, sequence] = numbers(reader, "header")?;
+            let [owner, generation, sequence] = read_u64s(reader, "header")?;
             check_range(generation.max(sequence), 0, u64::MAX / 2, "generation")?;
-            let partitions = list(reader, "partitions", |reader| {
-                let [stream, topic, partition, incarnation] = numbers(reader, "partition")?;
+            let partitions = read_list(reader, "partitions", |reader| {
+                let [stream, topic, partition, incarnation] = read_u64s(reader, "partition")?;
                 let (stream, topic) = (checked_id(stream, "stream")?, checked_id(topic, "topic")?);
                 let partition = checked_id(partition, "partition")?;
                 Ok(RemotePartition { stream, topic, partition, incarnation })
             })?;
-            let ended = list(reader, "ended", |reader| reader.u64("incarnation"))?;
-            let rows = bytes(reader, "rows")?.to_vec();
-            let files = list(reader, "files", |reader| {
-                let name = str::from_utf8(bytes(reader, "name")?)
+            let ended = read_list(reader, "ended", |reader| reader.read_u64("incarnation"))?;
+            let rows = read_bytes(reader, "rows")?.to_vec();
+            let files = read_list(reader, "files", |reader| {
+                let name = str::from_utf8(read_bytes(reader, "name")?)
                     .map_err(|_| FormatError::new(0, "name", FormatErrorKind::NotUtf8))?;
-                Ok((name.to_owned(), bytes(reader, "file")?.to_vec()))
+                Ok((name.to_owned(), read_bytes(reader, "file")?.to_vec()))
             })?;
             Ok(RemoteCatalog { owner, generation, sequence, partitions, ended, rows, files })
         })
@@ -114,7 +114,7 @@ impl Owner {
     /// It is damaged or of a newer version.
     pub fn decode(file: &[u8]) -> Result<Self, ObjectError> {
         decode_record(file, OWNER_MAGIC, |reader| {
-            let [id, sequence, flags] = numbers(reader, "owner")?;
+            let [id, sequence, flags] = read_u64s(reader, "owner")?;
             Ok(Owner { id, sequence, is_claimed: check_range(flags, 0, 1, "flags")? == 1 })
         })
     }

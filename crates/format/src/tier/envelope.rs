@@ -58,7 +58,7 @@ pub(super) fn decode_record<'a, T>(
     body: impl FnOnce(&mut Reader<'a>) -> Result<T, FormatError>,
 ) -> Result<T, ObjectError> {
     let ([found, stored, version], _) =
-        Reader::decode_prefix(bytes, |reader| numbers(reader, "header"))?;
+        Reader::decode_prefix(bytes, |reader| read_u64s(reader, "header"))?;
     let (expected, sum) = (u64::from_le_bytes(magic), checksum::xxh3(&bytes[CHECKSUMMED_FROM..]));
     if found != expected {
         return Err(
@@ -73,38 +73,38 @@ pub(super) fn decode_record<'a, T>(
         return Err(ObjectError::Newer(version));
     }
     Ok(Reader::decode_exact(bytes, "record", |reader| {
-        numbers::<3>(reader, "header")?;
+        read_u64s::<3>(reader, "header")?;
         body(reader)
     })?)
 }
 
-pub(super) fn numbers<const N: usize>(
+pub(super) fn read_u64s<const N: usize>(
     reader: &mut Reader<'_>,
     field: &'static str,
 ) -> Result<[u64; N], FormatError> {
     let mut numbers = [0; N];
     for number in &mut numbers {
-        *number = reader.u64(field)?;
+        *number = reader.read_u64(field)?;
     }
     Ok(numbers)
 }
 
-pub(super) fn bytes<'a>(
+pub(super) fn read_bytes<'a>(
     reader: &mut Reader<'a>,
     field: &'static str,
 ) -> Result<&'a [u8], FormatError> {
-    let len = reader.u64(field)?;
-    reader.bytes(len, field)
+    let len = reader.read_u64(field)?;
+    reader.read_bytes(len, field)
 }
 
 /// Reads a count, then that many items. Nothing is preallocated, so a false count cannot exhaust
 /// memory.
-pub(super) fn list<'a, T>(
+pub(super) fn read_list<'a, T>(
     reader: &mut Reader<'a>,
     field: &'static str,
     mut item: impl FnMut(&mut Reader<'a>) -> Result<T, FormatError>,
 ) -> Result<Vec<T>, FormatError> {
-    (0..reader.u64(field)?).map(|_| item(reader)).collect()
+    (0..reader.read_u64(field)?).map(|_| item(reader)).collect()
 }
 
 /// Returns `found` if it is in `min..=max`, and an `OutOfRange` error otherwise.

@@ -1,6 +1,6 @@
 //! The record of a partition's objects that are waiting to be deleted.
 
-use super::envelope::{ObjectError, RecordWriter, bytes, decode_record, list};
+use super::envelope::{ObjectError, RecordWriter, read_bytes, decode_record, read_list};
 use crate::{FormatError, FormatErrorKind};
 
 const MAGIC: [u8; 8] = *b"CLOGTGAR";
@@ -35,9 +35,9 @@ impl Garbage {
     /// It is damaged or of a newer version.
     pub fn decode(object: &[u8]) -> Result<Self, ObjectError> {
         decode_record(object, MAGIC, |reader| {
-            let since_us = reader.u64("since")?;
-            let keys = list(reader, "keys", |reader| {
-                String::from_utf8(bytes(reader, "key")?.to_vec())
+            let since_us = reader.read_u64("since")?;
+            let keys = read_list(reader, "keys", |reader| {
+                String::from_utf8(read_bytes(reader, "key")?.to_vec())
                     .map_err(|_| FormatError::new(0, "key", FormatErrorKind::NotUtf8))
             })?;
             Ok(Garbage { since_us, keys })

@@ -1,7 +1,7 @@
 //! Records of tiered storage at the top of a data directory.
 
 use super::RemoteCatalog;
-use super::envelope::{ObjectError, RecordWriter, bytes, decode_record, list, numbers};
+use super::envelope::{ObjectError, RecordWriter, read_bytes, decode_record, read_list, read_u64s};
 
 /// The name of the file in the data directory that stores the [`Origin`].
 pub const ORIGIN_FILE: &str = "tier-owner.origin";
@@ -11,7 +11,7 @@ pub const READ_ONLY_FILE: &str = "tier-owner.read-only";
 pub const SAVED_CATALOG_FILE: &str = "catalog.tier";
 
 const ORIGIN_MAGIC: [u8; 8] = *b"CLOGTORG";
-const SAVED_MAGIC: [u8; 8] = *b"CLOGTSAV";
+const SAVED_CATALOG_MAGIC: [u8; 8] = *b"CLOGTSAV";
 
 /// The file system and machine identity that distinguishes a data directory from a copy of it.
 /// Unknown values are 0.
@@ -39,7 +39,7 @@ impl Origin {
     /// It is damaged or of a newer version.
     pub fn decode(file: &[u8]) -> Result<Self, ObjectError> {
         decode_record(file, ORIGIN_MAGIC, |reader| {
-            let [inode, born_ns, machine] = numbers(reader, "origin")?;
+            let [inode, born_ns, machine] = read_u64s(reader, "origin")?;
             Ok(Origin { inode, born_ns, machine })
         })
     }
@@ -57,7 +57,7 @@ pub struct SavedCatalog {
 impl SavedCatalog {
     /// Encodes the file's contents.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = RecordWriter::new(SAVED_MAGIC);
+        let mut out = RecordWriter::new(SAVED_CATALOG_MAGIC);
         out.put_bytes(&self.catalog.encode());
         out.put_list(&self.unmade, |out, incarnation| out.put_u64s([*incarnation]));
         out.finish()
@@ -68,9 +68,9 @@ impl SavedCatalog {
     /// # Errors
     /// It is damaged or of a newer version.
     pub fn decode(file: &[u8]) -> Result<Self, ObjectError> {
-        let (catalog, unmade) = decode_record(file, SAVED_MAGIC, |reader| {
-            let catalog = bytes(reader, "catalog")?;
-            Ok((catalog, list(reader, "unmade", |reader| reader.u64("incarnation"))?))
+        let (catalog, unmade) = decode_record(file, SAVED_CATALOG_MAGIC, |reader| {
+            let catalog = read_bytes(reader, "catalog")?;
+            Ok((catalog, read_list(reader, "unmade", |reader| reader.read_u64("incarnation"))?))
         })?;
         Ok(SavedCatalog { catalog: RemoteCatalog::decode(catalog)?, unmade })
     }

@@ -1,7 +1,7 @@
 //! The list of one partition's segments in a bucket, and their keys.
 
 use super::envelope::{
-    ObjectError, RecordWriter, check_range, checked_id, decode_record, list, numbers,
+    ObjectError, RecordWriter, check_range, checked_id, decode_record, read_list, read_u64s,
 };
 use crate::{ConsumerKind, FileKind, OFFSET_ENTRIES_MAX, OffsetEntry};
 
@@ -10,10 +10,10 @@ pub const MANIFEST_COPY_FILE: &str = "tier-manifest";
 
 const MAGIC: [u8; 8] = *b"CLOGTMAN";
 const FLAG_DAMAGED: u64 = 1;
-const FLAG_TIME_GOES_BACK: u64 = 2;
+const FLAG_NON_MONOTONIC_TIMESTAMPS: u64 = 2;
 /// The upper bound on decoded offsets, sequences and generations, so that adding two of them cannot
 /// overflow.
-const NUMBER_MAX: u64 = u64::MAX / 2;
+const OFFSET_OR_COUNTER_MAX: u64 = u64::MAX / 2;
 /// A sanity limit, far above the size of any real segment.
 const SEGMENT_BYTES_MAX: u64 = 1 << 40;
 
@@ -129,7 +129,7 @@ impl RemoteManifest {
         out.put_u64s([self.start, self.last_timestamp]);
         out.put_list(&self.segments, |out, s| {
             let flags = u64::from(s.is_damaged) * FLAG_DAMAGED
-                + u64::from(s.time_goes_back) * FLAG_TIME_GOES_BACK;
+                + u64::from(s.time_goes_back) * FLAG_NON_MONOTONIC_TIMESTAMPS;
             out.put_u64s([s.base, s.end, s.generation, s.attempt, s.bytes]);
             out.put_u64s([s.checksum, s.index_checksum, s.last_timestamp, flags]);
         });
@@ -146,17 +146,17 @@ impl RemoteManifest {
     pub fn decode(object: &[u8], incarnation: u64) -> Result<Self, ObjectError> {
         decode_record(object, MAGIC, |reader| {
             let [found, generation, sequence, flags, start, last_timestamp] =
-                numbers(reader, "header")?;
+                read_u64s(reader, "header")?;
             check_range(found, incarnation, incarnation, "incarnation")?;
-            check_range(generation.max(sequence).max(start), 0, NUMBER_MAX, "header")?;
+            check_range(generation.max(sequence).max(start), 0, OFFSET_OR_COUNTER_MAX, "header")?;
             let is_ended = check_range(flags, 0, 1, "flags")? == 1;
             let mut next = 0;
-            let segments = list(reader, "segments", |reader| {
-                let [base, end, generation, attempt, bytes] = numbers(reader, "segment")?;
-                let [checksum, index_checksum, last_timestamp, flags] = numbers(reader, "segment")?;
-                check_range(base, next, NUMBER_MAX, "base")?;
-                next = check_range(end, base + 1, NUMBER_MAX, "end")?;
-                check_range(flags, 0, FLAG_DAMAGED | FLAG_TIME_GOES_BACK, "flags")?;
+            let segments = read_list(reader, "segments", |reader| {
+                let [base, end, generation, attempt, bytes] = read_u64s(reader, "segment")?;
+                let [checksum, index_checksum, last_timestamp, flags] = read_u64s(reader, "segment")?;
+                check_range(base, next, OFFSET_OR_COUNTER_MAX, "base")?;
+                next = check_range(end, base + 1, OFFSET_OR_COUNTER_MAX, "end")?;
+                check_range(flags, 0, FLAG_DAMAGED | FLAG_NON_MONOTONIC_TIMESTAMPS, "flags")?;
                 Ok(RemoteSegment {
                     base,
                     end,
@@ -167,12 +167,12 @@ impl RemoteManifest {
                     index_checksum,
                     last_timestamp,
                     is_damaged: flags & FLAG_DAMAGED != 0,
-                    time_goes_back: flags & FLAG_TIME_GOES_BACK != 0,
+                    time_goes_back: flags & FLAG_NON_MONOTONIC_TIMESTAMPS != 0,
                 })
             })?;
             let mut next = 0;
-            let offsets = list(reader, "offsets", |reader| {
-                let [kind, consumer, offset] = numbers(reader, "offset")?;
+            let offsets = read_list(reader, "offsets", |reader| {
+                let [kind, consumer, offset] = read_u64s(reader, "offset")?;
                 let (code, id) = (check_range(kind, 1, 2, "kind")?, checked_id(consumer, "id")?);
                 next = check_range(code << 32 | consumer, next, u64::MAX, "id")? + 1;
                 let kind = match code == u64::from(ConsumerKind::Consumer.code()) {

@@ -12,7 +12,7 @@ const LOST_RANGES_MAX: usize = 4096;
 
 /// Checksum, index and damage of a whole segment.
 pub struct Summary {
-    walk: Option<Walk>,
+    verifier: Option<Walk>,
     checksum: Xxh3Stream,
     /// The number of bytes that were passed to `feed`.
     pub bytes: u64,
@@ -30,15 +30,15 @@ pub struct Summary {
     /// The offset ranges of the unreadable messages, ascending. The 4,096th range is extended to
     /// cover all later ones.
     pub lost_offsets: Vec<Range<u64>>,
-    is_after_damage: bool,
-    sound_end: u64,
+    next_batch_follows_damage: bool,
+    verified_end_offset: u64,
 }
 
 impl Summary {
     /// Creates a summary of the bytes that `walk` covers.
     pub fn new(walk: Walk) -> Self {
         Summary {
-            walk: Some(walk),
+            verifier: Some(walk),
             checksum: Xxh3Stream::default(),
             bytes: 0,
             index: Vec::new(),
@@ -47,8 +47,8 @@ impl Summary {
             lost: None,
             lost_messages: 0,
             lost_offsets: Vec::new(),
-            is_after_damage: false,
-            sound_end: 0,
+            next_batch_follows_damage: false,
+            verified_end_offset: 0,
         }
     }
 
@@ -56,23 +56,23 @@ impl Summary {
     pub fn feed(&mut self, bytes: &[u8]) {
         self.checksum.update(bytes);
         self.bytes += bytes.len() as u64;
-        if let Some(mut walk) = self.walk.take() {
-            walk.feed(bytes, &mut |found| self.record_item(found));
-            self.walk = Some(walk);
+        if let Some(mut walk) = self.verifier.take() {
+            walk.feed(bytes, &mut |found| self.record_batch_or_loss(found));
+            self.verifier = Some(walk);
         }
     }
 
     /// Finishes verifying the segment, and returns the checksum of all bytes passed to `feed`.
     pub fn finish(&mut self) -> u64 {
-        if let Some(walk) = self.walk.take() {
-            walk.finish(&mut |found| self.record_item(found));
+        if let Some(walk) = self.verifier.take() {
+            walk.finish(&mut |found| self.record_batch_or_loss(found));
         }
         self.checksum.finish()
     }
 
     /// The offset after the last verified batch; 0 if there is none.
     pub fn sound_end(&self) -> u64 {
-        self.sound_end
+        self.verified_end_offset
     }
 
     /// Whether the `stored` index matches the computed index. The computed index has extra entries
@@ -87,17 +87,17 @@ impl Summary {
         self.index.iter().all(is_explained) && stored.next().is_none()
     }
 
-    fn record_item(&mut self, found: Found) {
+    fn record_batch_or_loss(&mut self, found: Found) {
         match found {
             Found::Batch(
                 BatchHeader { base_offset, base_timestamp, message_count, .. },
                 position,
             ) => {
-                self.sound_end = base_offset + u64::from(message_count);
+                self.verified_end_offset = base_offset + u64::from(message_count);
                 let is_due = |last: &IndexEntry| {
                     position / INDEX_INTERVAL_BYTES > last.position / INDEX_INTERVAL_BYTES
                 };
-                if std::mem::take(&mut self.is_after_damage) || self.index.last().is_none_or(is_due)
+                if std::mem::take(&mut self.next_batch_follows_damage) || self.index.last().is_none_or(is_due)
                 {
                     self.index.push(IndexEntry { base_offset, base_timestamp, position });
                 }
@@ -113,7 +113,7 @@ impl Summary {
                 if self.lost.is_none() || lost.why.is_newer_format() {
                     self.lost = Some(lost);
                 }
-                self.is_after_damage = true;
+                self.next_batch_follows_damage = true;
             }
         }
     }

@@ -47,30 +47,30 @@ pub struct Lost {
 #[derive(Debug)]
 pub struct Walk {
     partition_id: u64,
-    offsets: Range<u64>,
+    unreported_offsets: Range<u64>,
     /// The byte positions that have not been examined yet.
-    positions: Range<u64>,
+    unexamined_range: Range<u64>,
     index_hints: Vec<IndexEntry>,
     /// The base offset that the batch at `unexamined_range.start` should have. `None` while
     /// searching for a header after damage.
     expected_offset: Option<u64>,
     /// The damage that will be reported when the next intact batch, or the end, is reached.
-    pending_loss: Option<Lost>,
+    unreported_loss: Option<Lost>,
     /// Consecutive batches that were found by searching after damage, and the position of the first
     /// one. They are not reported yet, because they might be embedded in a message payload.
-    unconfirmed_run: Option<(u64, Vec<Found>)>,
+    unconfirmed_batch_run: Option<(u64, Vec<Found>)>,
     /// Consecutive batches that were found by searching after damage and that end at the expected
     /// end offset. They might be embedded in a payload, so they are discarded if a different batch
     /// follows. Otherwise `finish` reports them.
-    final_run: Vec<Found>,
+    candidate_final_batches: Vec<Found>,
     /// The number of bytes that were hashed for batches that failed verification. It is counted to
     /// bound the work of searching for headers after damage.
-    wasted_bytes: u64,
+    invalid_bytes_hashed: u64,
     /// The byte range that has been passed to `feed`.
-    fed_positions: Range<u64>,
+    received_range: Range<u64>,
     /// Input that is buffered because the next step needs `bytes_needed` bytes, which have not all
     /// arrived.
-    carry: Vec<u8>,
+    buffered_input: Vec<u8>,
     bytes_needed: usize,
 }
 
@@ -85,15 +85,15 @@ impl Walk {
         Walk {
             partition_id: partition_id.into(),
             expected_offset: Some(offsets.start),
-            fed_positions: positions.start..positions.start,
-            offsets,
-            positions,
+            received_range: positions.start..positions.start,
+            unreported_offsets: offsets,
+            unexamined_range: positions,
             index_hints,
-            pending_loss: None,
-            unconfirmed_run: None,
-            final_run: Vec::new(),
-            wasted_bytes: 0,
-            carry: Vec::new(),
+            unreported_loss: None,
+            unconfirmed_batch_run: None,
+            candidate_final_batches: Vec::new(),
+            invalid_bytes_hashed: 0,
+            buffered_input: Vec::new(),
             bytes_needed: 0,
         }
     }
@@ -101,7 +101,7 @@ impl Walk {
     /// Processes the next bytes. Buffers at most one batch, or twice the maximum batch size after
     /// damage.
     pub fn feed(&mut self, mut bytes: &[u8], found: &mut impl FnMut(Found)) {
-        let mut carry = std::mem::take(&mut self.carry);
+        let mut carry = std::mem::take(&mut self.buffered_input);
         while !carry.is_empty() {
             let missing = self.bytes_needed.saturating_sub(self.unexamined_len());
             let unfed = bytes;
@@ -109,9 +109,9 @@ impl Walk {
             (more, bytes) = bytes.split_at(missing.min(bytes.len()));
             carry.reserve(missing);
             carry.extend_from_slice(more);
-            self.fed_positions.end += more.len() as u64;
+            self.received_range.end += more.len() as u64;
             if more.len() < missing {
-                self.carry = carry;
+                self.buffered_input = carry;
                 return;
             }
             self.advance(&carry, found);
@@ -119,7 +119,7 @@ impl Walk {
                 // The unexamined bytes are all in the caller's slice too, so continue there without
                 // copying.
                 bytes = &unfed[more.len() - self.unexamined_len()..];
-                self.fed_positions.end -= self.unexamined_len() as u64;
+                self.received_range.end -= self.unexamined_len() as u64;
                 carry.clear();
             } else if self.unexamined_len() <= carry.len() / 2 {
                 // Compact the buffer only when half of it is consumed. Compacting after every short
@@ -127,10 +127,10 @@ impl Walk {
                 carry.drain(..carry.len() - self.unexamined_len());
             }
         }
-        self.fed_positions.end += bytes.len() as u64;
+        self.received_range.end += bytes.len() as u64;
         self.advance(bytes, found);
         carry.extend_from_slice(&bytes[bytes.len() - self.unexamined_len()..]);
-        self.carry = carry;
+        self.buffered_input = carry;
     }
 
     /// Ends the walk, and reports the remaining offsets as lost.
@@ -138,28 +138,28 @@ impl Walk {
         // The input may be shorter than expected. Shrink the byte range to what was received.
         // Otherwise a damaged length field could leave the walk waiting for more bytes, and the
         // intact batches that are already buffered would not be reported.
-        (self.positions.end, self.bytes_needed) =
-            (self.positions.end.min(self.fed_positions.end), 0);
+        (self.unexamined_range.end, self.bytes_needed) =
+            (self.unexamined_range.end.min(self.received_range.end), 0);
         self.feed(&[], found);
-        for item in std::mem::take(&mut self.final_run) {
-            self.report(item, found);
+        for item in std::mem::take(&mut self.candidate_final_batches) {
+            self.report_batch_or_defer_loss(item, found);
         }
-        if !self.offsets.is_empty() {
+        if !self.unreported_offsets.is_empty() {
             let (position, kind) =
-                (self.positions.start, FormatErrorKind::Truncated { needed: 1, have: 0 });
+                (self.unexamined_range.start, FormatErrorKind::Truncated { needed: 1, have: 0 });
             let why = FormatError::new(position, "batch_header", kind);
-            let lost = self.pending_loss.unwrap_or(Lost { offsets: 0..0, position, why });
-            found(Found::Lost(Lost { offsets: self.offsets, ..lost }));
+            let lost = self.unreported_loss.unwrap_or(Lost { offsets: 0..0, position, why });
+            found(Found::Lost(Lost { offsets: self.unreported_offsets, ..lost }));
         }
     }
 
     fn is_done(&self) -> bool {
-        self.offsets.is_empty() || self.positions.is_empty()
+        self.unreported_offsets.is_empty() || self.unexamined_range.is_empty()
     }
 
     /// The number of bytes that were fed and are still needed.
     fn unexamined_len(&self) -> usize {
-        if self.is_done() { 0 } else { (self.fed_positions.end - self.positions.start) as usize }
+        if self.is_done() { 0 } else { (self.received_range.end - self.unexamined_range.start) as usize }
     }
 
     /// Advances as far as possible through `bytes`, which are the most recently fed bytes.
@@ -181,7 +181,7 @@ impl Walk {
 
     /// Limits `len` to the number of bytes remaining in the range.
     fn clamp_to_remaining(&self, len: usize) -> usize {
-        (self.positions.end - self.positions.start).min(len as u64) as usize
+        (self.unexamined_range.end - self.unexamined_range.start).min(len as u64) as usize
     }
 
     /// Returns the bytes of the batch header at `at`, which may be incomplete at the end of the
@@ -198,47 +198,47 @@ impl Walk {
         offset: u64,
         found: &mut impl FnMut(Found),
     ) -> Result<(), NeedBytes> {
-        let position = self.positions.start;
+        let position = self.unexamined_range.start;
         let (item, (len, next)) = match self.verify_batch(window, offset)? {
             Ok(header) => (
                 Found::Batch(header, position),
                 (header.batch_length as usize, header.end_offset()),
             ),
             Err(why) => {
-                let extent = self.damaged_extent(window, offset)?;
+                let extent = self.damaged_len_and_next_offset(window, offset)?;
                 let declared_len =
                     BatchHeader::parse_any(window).map_or(0, |header| header.batch_length);
                 let frame =
                     window.get(extent.0.max(BATCH_HEADER_LEN)..).filter(|_| extent.1.is_none());
                 let hashed = frame.and_then(Frame::stated).map_or(0, |(_, len)| len);
-                self.wasted_bytes += declared_len.max(hashed).min(window.len() as u64);
+                self.invalid_bytes_hashed += declared_len.max(hashed).min(window.len() as u64);
                 (Found::Lost(Lost { offsets: offset..offset, position, why }), extent)
             }
         };
         if let Found::Batch(header, _) = &item
-            && !contains_batch(&self.final_run, header)
+            && !contains_batch(&self.candidate_final_batches, header)
         {
-            self.final_run.clear();
+            self.candidate_final_batches.clear();
         }
         let is_confirmed = |(start, _): &(u64, _)| {
             position - start > BATCH_BYTES_MAX || self.matches_index_entry(position, offset)
         };
-        if self.unconfirmed_run.as_ref().is_some_and(is_confirmed) {
-            self.confirm_run(found);
+        if self.unconfirmed_batch_run.as_ref().is_some_and(is_confirmed) {
+            self.accept_unconfirmed_batches(found);
         }
-        match &mut self.unconfirmed_run {
+        match &mut self.unconfirmed_batch_run {
             Some((_, run)) => run.push(item),
-            None => self.report(item, found),
+            None => self.report_batch_or_defer_loss(item, found),
         }
-        self.positions.start += len as u64;
-        self.expected_offset = next.filter(|next| *next < self.offsets.end);
-        if next == Some(self.offsets.end) {
-            match self.unconfirmed_run.take() {
-                Some((_, run)) if run.len() >= self.final_run.len() => self.final_run = run,
+        self.unexamined_range.start += len as u64;
+        self.expected_offset = next.filter(|next| *next < self.unreported_offsets.end);
+        if next == Some(self.unreported_offsets.end) {
+            match self.unconfirmed_batch_run.take() {
+                Some((_, run)) if run.len() >= self.candidate_final_batches.len() => self.candidate_final_batches = run,
                 // An earlier, longer run of batches also ends at the expected end offset. Keep that
                 // run and discard this one.
                 Some(_) => {}
-                None => self.positions.end = self.positions.start,
+                None => self.unexamined_range.end = self.unexamined_range.start,
             }
         }
         Ok(())
@@ -250,7 +250,7 @@ impl Walk {
         window: &[u8],
         offset: u64,
     ) -> Result<Result<BatchHeader, FormatError>, NeedBytes> {
-        let Range { start, end } = self.positions;
+        let Range { start, end } = self.unexamined_range;
         if let Err(why) = BatchHeader::parse_any(self.header_at(window, 0)?) {
             return Ok(Err(why.inside(start)));
         }
@@ -263,7 +263,7 @@ impl Walk {
         match Scan::new(start, end, u64::MAX, expect).next(window) {
             Step::Batch { batch, .. } => {
                 let (found, max) =
-                    (batch.header().end_offset().unwrap_or(u64::MAX), self.offsets.end);
+                    (batch.header().end_offset().unwrap_or(u64::MAX), self.unreported_offsets.end);
                 let kind = FormatErrorKind::OutOfRange { found, min: offset, max };
                 let beyond = FormatError::new(start, "message_count", kind);
                 Ok((found <= max).then_some(*batch.header()).ok_or(beyond))
@@ -276,7 +276,7 @@ impl Walk {
 
     /// Returns the length of the damaged batch at the start of `window`, and the offset after it.
     /// If its end is unknown, returns the number of bytes that the search can skip, and `None`.
-    fn damaged_extent(
+    fn damaged_len_and_next_offset(
         &self,
         window: &[u8],
         offset: u64,
@@ -284,7 +284,7 @@ impl Walk {
         let header = BatchHeader::parse_any(window).ok();
         if let Some(header) = header.filter(|header| header.base_offset == offset)
             && let Some(end) = header.end_offset()
-            && self.is_boundary(window, header.batch_length as usize, end)?
+            && self.is_batch_boundary(window, header.batch_length as usize, end)?
         {
             return Ok((header.batch_length as usize, Some(end)));
         }
@@ -304,20 +304,20 @@ impl Walk {
         });
         let Some((at, count)) = frames? else { return Ok((1, None)) };
         let (at, end) = (at as usize, offset.saturating_add(count));
-        Ok((at, self.is_boundary(window, at, end)?.then_some(end)))
+        Ok((at, self.is_batch_boundary(window, at, end)?.then_some(end)))
     }
 
     /// Whether byte `at` of `window` is a batch boundary for `offset`: either a header with that
     /// base offset is there, or the data ends there and `offset` is the end offset.
-    fn is_boundary(&self, window: &[u8], at: usize, offset: u64) -> Result<bool, NeedBytes> {
-        if at > self.clamp_to_remaining(at) || offset > self.offsets.end {
+    fn is_batch_boundary(&self, window: &[u8], at: usize, offset: u64) -> Result<bool, NeedBytes> {
+        if at > self.clamp_to_remaining(at) || offset > self.unreported_offsets.end {
             return Ok(false);
         }
         let bytes = self.header_at(window, at)?;
         Ok(match BatchHeader::parse_any(bytes) {
             Ok(header) => (header.partition_id, header.base_offset) == (self.partition_id, offset),
             // Preallocated space may follow the last batch.
-            Err(_) => offset == self.offsets.end && first_nonzero(bytes).is_none(),
+            Err(_) => offset == self.unreported_offsets.end && first_nonzero(bytes).is_none(),
         })
     }
 
@@ -330,29 +330,29 @@ impl Walk {
             } else {
                 window.len().saturating_sub(BATCH_HEADER_LEN - 1)
             };
-            self.positions.start += searched as u64;
+            self.unexamined_range.start += searched as u64;
             return if searched > 0 {
                 Ok(())
             } else {
                 Err(NeedBytes(self.clamp_to_remaining(16 * BATCH_HEADER_LEN)))
             };
         };
-        self.positions.start += at as u64;
-        let (position, offset) = (self.positions.start, header.base_offset);
+        self.unexamined_range.start += at as u64;
+        let (position, offset) = (self.unexamined_range.start, header.base_offset);
         let skipped =
-            position - self.pending_loss.as_ref().expect("a search follows damage").position;
+            position - self.unreported_loss.as_ref().expect("a search follows damage").position;
         let is_within_budget =
-            self.wasted_bytes / 4 <= position - self.fed_positions.start + BATCH_BYTES_MAX;
+            self.invalid_bytes_hashed / 4 <= position - self.received_range.start + BATCH_BYTES_MAX;
         let is_plausible =
-            is_within_budget && (skipped == 0 || may_follow(self.offsets.start, skipped, offset));
+            is_within_budget && (skipped == 0 || may_follow(self.unreported_offsets.start, skipped, offset));
         if header.partition_id == self.partition_id
-            && (self.offsets.start + 1..self.offsets.end).contains(&offset)
+            && (self.unreported_offsets.start + 1..self.unreported_offsets.end).contains(&offset)
             && (is_plausible || self.matches_index_entry(position, offset))
         {
-            (self.expected_offset, self.unconfirmed_run) =
+            (self.expected_offset, self.unconfirmed_batch_run) =
                 (Some(offset), Some((position, Vec::new())));
         } else {
-            self.positions.start += 1;
+            self.unexamined_range.start += 1;
         }
         Ok(())
     }
@@ -363,31 +363,31 @@ impl Walk {
     }
 
     /// Accepts the unconfirmed run of batches and reports its items.
-    fn confirm_run(&mut self, found: &mut impl FnMut(Found)) {
-        self.final_run.clear();
-        for item in self.unconfirmed_run.take().into_iter().flat_map(|(_, run)| run) {
-            self.report(item, found);
+    fn accept_unconfirmed_batches(&mut self, found: &mut impl FnMut(Found)) {
+        self.candidate_final_batches.clear();
+        for item in self.unconfirmed_batch_run.take().into_iter().flat_map(|(_, run)| run) {
+            self.report_batch_or_defer_loss(item, found);
         }
     }
 
     /// Reports a batch, preceded by any pending damage. A `Lost` item is only added to the pending
     /// damage.
-    fn report(&mut self, item: Found, found: &mut impl FnMut(Found)) {
+    fn report_batch_or_defer_loss(&mut self, item: Found, found: &mut impl FnMut(Found)) {
         match item {
             Found::Lost(new) => {
-                let lost = self.pending_loss.get_or_insert(new.clone());
+                let lost = self.unreported_loss.get_or_insert(new.clone());
                 // When merging damaged ranges, keep a newer-format error, because such data must
                 // not be repaired.
                 lost.why = if new.why.is_newer_format() { new.why } else { lost.why };
             }
             Found::Batch(header, _) => {
-                if let Some(lost) = self.pending_loss.take() {
+                if let Some(lost) = self.unreported_loss.take() {
                     found(Found::Lost(Lost {
-                        offsets: self.offsets.start..header.base_offset,
+                        offsets: self.unreported_offsets.start..header.base_offset,
                         ..lost
                     }));
                 }
-                self.offsets.start = header.base_offset + u64::from(header.message_count);
+                self.unreported_offsets.start = header.base_offset + u64::from(header.message_count);
                 found(item);
             }
         }

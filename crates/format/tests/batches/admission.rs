@@ -12,16 +12,16 @@ use super::fixtures::{
 /// A modification of the small test batch, and the error that it must cause.
 struct RejectionCase {
     description: &'static str,
-    change: fn(&mut Vec<u8>),
-    error: FormatError,
+    corrupt_batch: fn(&mut Vec<u8>),
+    expected_error: FormatError,
 }
 
-fn case(
+fn rejection_case(
     description: &'static str,
     change: fn(&mut Vec<u8>),
     error: (u64, &'static str, Kind),
 ) -> RejectionCase {
-    RejectionCase { description, change, error: FormatError::new(error.0, error.1, error.2) }
+    RejectionCase { description, corrupt_batch: change, expected_error: FormatError::new(error.0, error.1, error.2) }
 }
 
 fn rejection_cases() -> Vec<RejectionCase> {
@@ -31,34 +31,34 @@ fn rejection_cases() -> Vec<RejectionCase> {
 fn header_rejection_cases() -> Vec<RejectionCase> {
     let range = |found, min, max| Kind::OutOfRange { found, min, max };
     vec![
-        case("reserved header byte", |b| b[100] = 1, (100, "reserved", Kind::NotZero { found: 1 })),
-        case(
+        rejection_case("reserved header byte", |b| b[100] = 1, (100, "reserved", Kind::NotZero { found: 1 })),
+        rejection_case(
             "newer producer",
             |b| b[52..60].fill(3),
             (52, "idempotent_producer", Kind::NotZero { found: 3 }),
         ),
-        case("no messages", |b| put_u32(b, 48, 0), (48, "message_count", range(0, 1, 3))),
-        case(
+        rejection_case("no messages", |b| put_u32(b, 48, 0), (48, "message_count", range(0, 1, 3))),
+        rejection_case(
             "too many for the bytes",
             |b| put_u32(b, 48, 4),
             (48, "message_count", range(4, 1, 3)),
         ),
-        case(
+        rejection_case(
             "one frame fewer",
             |b| put_u32(b, 48, 1),
             (FRAME_1 as u64, "message_count", Kind::Trailing { extra: 54 }),
         ),
-        case(
+        rejection_case(
             "one frame more",
             |b| put_u32(b, 48, 3),
             (403, "frame_header", Kind::Truncated { needed: 48, have: 0 }),
         ),
-        case(
+        rejection_case(
             "shorter than it says",
             |b| put_u64(b, 32, 404),
             (32, "batch_length", Kind::Truncated { needed: 404, have: 403 }),
         ),
-        case(
+        rejection_case(
             "longer than it says",
             |b| put_u64(b, 32, 402),
             (402, "batch_length", Kind::Trailing { extra: 1 }),
@@ -70,38 +70,38 @@ fn frame_rejection_cases() -> Vec<RejectionCase> {
     let range = |found, min, max| Kind::OutOfRange { found, min, max };
     let delta = |expected, found| Kind::Mismatch { expected, found };
     vec![
-        case(
+        rejection_case(
             "payload leaves the batch",
             |b| put_u32(b, FRAME_1 + 36, 7),
             (FRAME_1 as u64 + 36, "payload_length", range(7, 0, 6)),
         ),
-        case(
+        rejection_case(
             "payload of 4 GiB",
             |b| put_u32(b, 256 + 36, u32::MAX),
             (256 + 36, "payload_length", range(u64::from(u32::MAX), 0, 99)),
         ),
-        case(
+        rejection_case(
             "headers leave the batch",
             |b| put_u32(b, FRAME_1 + 32, 1),
             (FRAME_1 as u64 + 32, "user_headers_length", range(1, 0, 0)),
         ),
-        case(
+        rejection_case(
             "reserved frame byte",
             |b| b[256 + 47] = 9,
             (256 + 47, "reserved", Kind::NotZero { found: 9 }),
         ),
-        case("first delta", |b| put_u32(b, 256 + 24, 1), (256 + 24, "offset_delta", delta(0, 1))),
-        case(
+        rejection_case("first delta", |b| put_u32(b, 256 + 24, 1), (256 + 24, "offset_delta", delta(0, 1))),
+        rejection_case(
             "second delta",
             |b| put_u32(b, FRAME_1 + 24, 7),
             (FRAME_1 as u64 + 24, "offset_delta", delta(1, 7)),
         ),
-        case(
+        rejection_case(
             "header kind 0",
             |b| b[256 + 48 + 17] = 0,
             (256 + 48 + 17, "key kind", Kind::UnknownCode { found: 0 }),
         ),
-        case(
+        rejection_case(
             "payload counted as headers",
             |b| (put_u32(b, FRAME_1 + 32, 6), put_u32(b, FRAME_1 + 36, 0)).0,
             (FRAME_1 as u64 + 48 + 1, "key length", range(0x646c_726f, 1, 255)),
@@ -110,7 +110,7 @@ fn frame_rejection_cases() -> Vec<RejectionCase> {
 }
 
 #[test]
-fn the_small_batch_has_the_layout_that_the_cases_assume() {
+fn the_small_batch_fixture_is_valid_and_has_the_expected_length_and_frame_positions() {
     let small = fixtures::small_batch();
     assert_eq!(small.len(), 403);
     assert_eq!(frame_starts(&small), [256, FRAME_1]);
@@ -119,7 +119,7 @@ fn the_small_batch_has_the_layout_that_the_cases_assume() {
 
 #[test]
 fn each_invalid_batch_is_rejected_with_its_field_and_position() {
-    for RejectionCase { description, change, error } in rejection_cases() {
+    for RejectionCase { description, corrupt_batch: change, expected_error: error } in rejection_cases() {
         let mut batch = fixtures::small_batch();
         change(&mut batch);
         // Recompute the checksums, so that only the rule under test can reject the batch.

@@ -25,7 +25,7 @@ fn verify_stored(bytes: &[u8]) -> Result<(), FormatError> {
 
 #[test]
 fn verification_detects_every_flipped_bit() {
-    let stored = fixtures::stamped(fixtures::small_batch(), 3, 42, 1_700_000_000_000_500);
+    let stored = fixtures::stamp_batch(fixtures::small_batch(), 3, 42, 1_700_000_000_000_500);
     verify(&stored).expect("unchanged");
     verify_stored(&stored).expect("unchanged");
     for_each_bit_flip(&stored, |bytes, bit| {
@@ -43,7 +43,7 @@ fn admission_detects_every_flipped_bit() {
 
 #[test]
 fn a_scan_detects_every_flipped_bit() {
-    let stored = fixtures::stamped(fixtures::small_batch(), 3, 42, 1_700_000_000_000_500);
+    let stored = fixtures::stamp_batch(fixtures::small_batch(), 3, 42, 1_700_000_000_000_500);
     for_each_bit_flip(&stored, |bytes, bit| {
         let steps: Vec<_> = scan(bytes, 0, Expect::default()).collect();
         assert!(matches!(steps[..], [Step::Torn { at: 0, .. }]), "bit {bit}: {steps:?}");

@@ -82,7 +82,7 @@ fn an_empty_batch_is_refused() {
 }
 
 #[test]
-fn a_batch_of_exactly_the_limit_is_built_and_admitted() {
+fn a_batch_of_exactly_the_maximum_size_is_built_and_passes_validation() {
     let limit = BATCH_BYTES_MAX as usize;
     let payload = vec![7; limit - 256 - 48 + 1];
     let mut builder = BatchBuilder::new();

@@ -9,10 +9,10 @@ use super::fixtures::{self, put_u32, put_u64, recompute_checksums};
 
 /// Returns a segment of `count` batches, and the positions of its batch boundaries, including the
 /// end of the last batch.
-pub(crate) fn segment(random: &mut Rng, count: u64, messages_max: u64) -> (Vec<u8>, Vec<usize>) {
+pub(crate) fn random_segment_and_boundaries(random: &mut Rng, count: u64, messages_max: u64) -> (Vec<u8>, Vec<usize>) {
     let (mut file, mut starts, mut offset) = (Vec::new(), vec![0], 100);
     for index in 0..count {
-        let batch = fixtures::stamped(
+        let batch = fixtures::stamp_batch(
             fixtures::random_batch(random, messages_max),
             3,
             offset,
@@ -31,7 +31,7 @@ pub(crate) fn segment_start_expectations() -> Expect {
 
 /// Scans `file` and asserts the general invariants: batches are contiguous from byte 0, and exactly
 /// one final step follows. Returns the number of batches and the final step.
-fn scan_and_check(file: &[u8], durable_to: u64) -> (usize, Step<'_>) {
+fn scan_batch_count_and_final_step(file: &[u8], durable_to: u64) -> (usize, Step<'_>) {
     let steps: Vec<Step<'_>> = scan(file, durable_to, segment_start_expectations()).collect();
     let (last, batches) = steps.split_last().expect("a last word");
     let mut end = 0;
@@ -53,7 +53,7 @@ fn scan_and_check(file: &[u8], durable_to: u64) -> (usize, Step<'_>) {
 #[test]
 fn any_missing_pages_of_the_last_batch_are_a_torn_tail() {
     let mut random = Rng::new(5);
-    let (head, starts) = segment(&mut random, 2, 8);
+    let (head, starts) = random_segment_and_boundaries(&mut random, 2, 8);
     let mut builder = corelog_format::BatchBuilder::new();
     for _ in 0..10 {
         let payload: Vec<u8> = random.bytes(1800).into_iter().map(|byte| byte | 1).collect();
@@ -62,10 +62,10 @@ fn any_missing_pages_of_the_last_batch_are_a_torn_tail() {
     let offset = 100
         + u64::from(fixtures::u32_at(&head, 48))
         + u64::from(fixtures::u32_at(&head[starts[1]..], 48));
-    let last = fixtures::stamped(builder.finish().expect("ten messages"), 3, offset, 2000);
+    let last = fixtures::stamp_batch(builder.finish().expect("ten messages"), 3, offset, 2000);
     let start = head.len();
     let whole = [&head[..], &last[..]].concat();
-    assert_eq!(scan_and_check(&whole, 0).0, 3);
+    assert_eq!(scan_batch_count_and_final_step(&whole, 0).0, 3);
 
     for page in [4096, 512] {
         let pages = start / page..whole.len().div_ceil(page);
@@ -85,7 +85,7 @@ fn any_missing_pages_of_the_last_batch_are_a_torn_tail() {
             let intact = file == whole;
             for zeros in [0, 3 * 4096 - whole.len() % 4096] {
                 file.resize(whole.len() + zeros, 0);
-                let (batches, last) = scan_and_check(&file, start as u64);
+                let (batches, last) = scan_batch_count_and_final_step(&file, start as u64);
                 if intact {
                     assert_eq!(batches, 3, "nothing was lost");
                 } else if file[start..].iter().all(|&byte| byte == 0) {
@@ -110,8 +110,8 @@ fn clean_end_position(step: Step<'_>) -> Option<u64> {
 /// The lengths include values with the top bit set. Each is tested with the original and with a
 /// recomputed batch checksum. See REC-8 and REC-14 in `known-failures.md`.
 #[test]
-fn garbage_lengths_are_a_torn_tail() {
-    let (head, starts) = segment(&mut Rng::new(8), 2, 6);
+fn a_garbage_length_in_the_last_batch_is_reported_as_a_torn_tail() {
+    let (head, starts) = random_segment_and_boundaries(&mut Rng::new(8), 2, 6);
     let start = starts[1];
     let real_length = (head.len() - start) as u64;
     let lengths = [
@@ -142,7 +142,7 @@ fn garbage_lengths_are_a_torn_tail() {
             if right_checksum {
                 recompute_checksums(&mut file[start..]);
             }
-            let (batches, last) = scan_and_check(&file, start as u64);
+            let (batches, last) = scan_batch_count_and_final_step(&file, start as u64);
             assert_eq!(batches, 1, "{length}");
             assert!(matches!(last, Step::Torn { .. }), "{length}: {last:?}");
         }
@@ -152,15 +152,15 @@ fn garbage_lengths_are_a_torn_tail() {
 /// The message count must be checked against the batch length before it is used. See REC-8 in
 /// `known-failures.md`.
 #[test]
-fn garbage_counts_are_a_torn_tail() {
-    let (head, starts) = segment(&mut Rng::new(9), 2, 6);
+fn a_garbage_message_count_in_the_last_batch_is_reported_as_a_torn_tail() {
+    let (head, starts) = random_segment_and_boundaries(&mut Rng::new(9), 2, 6);
     let start = starts[1];
     let count = fixtures::u32_at(&head, start + 48);
     for found in [0, count - 1, count + 1, 0x7fff_ffff, 1 << 31, u32::MAX] {
         let mut file = head.clone();
         put_u32(&mut file, start + 48, found);
         recompute_checksums(&mut file[start..]);
-        let (batches, last) = scan_and_check(&file, start as u64);
+        let (batches, last) = scan_batch_count_and_final_step(&file, start as u64);
         assert_eq!(batches, 1, "{found}");
         assert!(matches!(last, Step::Torn { .. }), "{found}: {last:?}");
     }
@@ -172,9 +172,9 @@ fn garbage_counts_are_a_torn_tail() {
 fn a_batch_without_messages_is_invalid_but_an_empty_message_is_valid() {
     let mut builder = corelog_format::BatchBuilder::new();
     builder.push(corelog_format::Message::new(b"")).expect("it fits");
-    let smallest = fixtures::stamped(builder.finish().expect("one message"), 3, 100, 1);
+    let smallest = fixtures::stamp_batch(builder.finish().expect("one message"), 3, 100, 1);
     assert_eq!(smallest.len(), 256 + 48);
-    assert_eq!(scan_and_check(&smallest, 0).0, 1);
+    assert_eq!(scan_batch_count_and_final_step(&smallest, 0).0, 1);
 
     let mut empty = smallest[..256].to_vec();
     put_u64(&mut empty, 32, 256);
@@ -190,7 +190,7 @@ fn a_batch_without_messages_is_invalid_but_an_empty_message_is_valid() {
         ([&smallest[..], &empty, &next].concat(), 1),
         ([&smallest[..], &next].concat(), 2),
     ] {
-        let (found, last) = scan_and_check(&file, 0);
+        let (found, last) = scan_batch_count_and_final_step(&file, 0);
         assert_eq!(found, batches);
         assert_eq!(matches!(last, Step::Torn { .. }), file.len() > batches * smallest.len());
     }
@@ -200,10 +200,10 @@ fn a_batch_without_messages_is_invalid_but_an_empty_message_is_valid() {
 /// REC-35 in `known-failures.md`.
 #[test]
 fn a_file_truncated_at_any_byte_keeps_its_complete_batches() {
-    let (file, starts) = segment(&mut Rng::new(35), 3, 3);
+    let (file, starts) = random_segment_and_boundaries(&mut Rng::new(35), 3, 3);
     for truncated_at in 0..=file.len() {
         let whole = starts.iter().filter(|&&start| start <= truncated_at).count() - 1;
-        let (batches, last) = scan_and_check(&file[..truncated_at], 0);
+        let (batches, last) = scan_batch_count_and_final_step(&file[..truncated_at], 0);
         assert_eq!(batches, whole, "cut at {truncated_at}");
         assert_eq!(
             clean_end_position(last).is_some(),
@@ -214,7 +214,7 @@ fn a_file_truncated_at_any_byte_keeps_its_complete_batches() {
         let mut padded = file[..truncated_at].to_vec();
         padded.resize(truncated_at + 700, 0);
         let rest_is_zero = file[starts[whole]..truncated_at].iter().all(|&byte| byte == 0);
-        let (batches, last) = scan_and_check(&padded, 0);
+        let (batches, last) = scan_batch_count_and_final_step(&padded, 0);
         // If only zeros were truncated from a batch, the zero padding makes it complete again.
         let batches_expected = starts.iter().filter(|&&start| {
             start <= truncated_at || file[truncated_at..start].iter().all(|&byte| byte == 0)
@@ -233,13 +233,13 @@ fn a_file_truncated_at_any_byte_keeps_its_complete_batches() {
 /// Data after zeros means that the log did not end cleanly. The torn tail begins at the first zero.
 #[test]
 fn zeros_followed_by_data_are_a_torn_tail() {
-    let (file, _) = segment(&mut Rng::new(4), 2, 3);
+    let (file, _) = random_segment_and_boundaries(&mut Rng::new(4), 2, 3);
     for zeros in [1, 255, 256, 257, 4096, 300_000] {
         for trailing_data in [&[1][..], &file] {
             let mut bytes = file.clone();
             bytes.resize(file.len() + zeros, 0);
             bytes.extend_from_slice(trailing_data);
-            let (batches, last) = scan_and_check(&bytes, 0);
+            let (batches, last) = scan_batch_count_and_final_step(&bytes, 0);
             let Step::Torn { at, why } = last else { panic!("{zeros}: {last:?}") };
             assert_eq!((batches, at), (2, file.len() as u64));
             if zeros >= 256 {
@@ -249,7 +249,7 @@ fn zeros_followed_by_data_are_a_torn_tail() {
                 assert_eq!(why.at, (file.len() + zeros + first) as u64);
             }
             bytes.truncate(file.len() + zeros);
-            assert_eq!(clean_end_position(scan_and_check(&bytes, 0).1), Some(file.len() as u64));
+            assert_eq!(clean_end_position(scan_batch_count_and_final_step(&bytes, 0).1), Some(file.len() as u64));
         }
     }
 }
@@ -257,7 +257,7 @@ fn zeros_followed_by_data_are_a_torn_tail() {
 /// Damage below the durable position is corruption. At or above it, the damage is a torn tail.
 #[test]
 fn the_durable_position_distinguishes_corrupt_from_torn() {
-    let (file, starts) = segment(&mut Rng::new(6), 4, 5);
+    let (file, starts) = random_segment_and_boundaries(&mut Rng::new(6), 4, 5);
     let damaged = starts[2];
     let mut broken = file.clone();
     broken[damaged + 256 + 8] ^= 1;
@@ -268,7 +268,7 @@ fn the_durable_position_distinguishes_corrupt_from_torn() {
         (file.len() as u64, true),
         (u64::MAX, true),
     ] {
-        let (batches, last) = scan_and_check(&broken, durable_to);
+        let (batches, last) = scan_batch_count_and_final_step(&broken, durable_to);
         assert_eq!(batches, 2);
         let (Step::Torn { why, .. } | Step::Corrupt { why, .. }) = last else { panic!("{last:?}") };
         assert_eq!(matches!(last, Step::Corrupt { .. }), corrupt, "durable to {durable_to}");
@@ -280,7 +280,7 @@ fn the_durable_position_distinguishes_corrupt_from_torn() {
 /// A log that ends below the durable position is corrupt, whether its tail was truncated or zeroed.
 #[test]
 fn missing_durable_data_is_reported_as_corrupt() {
-    let (file, starts) = segment(&mut Rng::new(6), 4, 5);
+    let (file, starts) = random_segment_and_boundaries(&mut Rng::new(6), 4, 5);
     let truncated_at = starts[2];
     let mut zeroed = file[..truncated_at].to_vec();
     zeroed.resize(file.len(), 0);
@@ -297,7 +297,7 @@ fn missing_durable_data_is_reported_as_corrupt() {
         (&file[..0], 0, false),
         (&file[..0], 1, true),
     ] {
-        let (_, last) = scan_and_check(bytes, durable_to);
+        let (_, last) = scan_batch_count_and_final_step(bytes, durable_to);
         assert_eq!(matches!(last, Step::Corrupt { .. }), corrupt, "{durable_to}: {last:?}");
         assert_eq!(clean_end_position(last).is_some(), !corrupt, "{durable_to}: {last:?}");
     }
@@ -310,7 +310,7 @@ fn random_damage_never_loses_earlier_batches() {
     let mut random = Rng::new(22);
     let mut torn = 0;
     for round in 0..10_000 {
-        let (mut file, starts) = segment(&mut random, 1 + round % 4, 3);
+        let (mut file, starts) = random_segment_and_boundaries(&mut random, 1 + round % 4, 3);
         let from = file.len() - random.below(file.len().min(8192) as u64 + 1) as usize;
         let length = 1 + random.below(512) as usize;
         let to = (from + length).min(file.len());
@@ -321,7 +321,7 @@ fn random_damage_never_loses_earlier_batches() {
             file[from..to].iter_mut().for_each(|byte| *byte ^= 1 << (length % 8));
         }
         let untouched = starts.iter().filter(|&&start| start <= from).count() - 1;
-        let (batches, last) = scan_and_check(&file, 0);
+        let (batches, last) = scan_batch_count_and_final_step(&file, 0);
         assert!(batches >= untouched, "round {round}: {batches} of {untouched}");
         torn += u64::from(matches!(last, Step::Torn { .. }));
     }

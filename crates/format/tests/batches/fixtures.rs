@@ -45,7 +45,7 @@ pub(crate) fn random_batch(random: &mut Rng, messages_max: u64) -> Vec<u8> {
 }
 
 /// Stamps `batch` with a partition, offset and time, as the engine does on append.
-pub(crate) fn stamped(mut batch: Vec<u8>, partition: u64, offset: u64, time: u64) -> Vec<u8> {
+pub(crate) fn stamp_batch(mut batch: Vec<u8>, partition: u64, offset: u64, time: u64) -> Vec<u8> {
     let header = admit(&batch).expect("a good batch").stamp(partition, offset, time);
     batch[..256].copy_from_slice(&header);
     batch

@@ -165,7 +165,7 @@ fn corelog_and_iggy_agree_on_mutated_batches() {
     let (mut accepted, mut refused, mut accepted_only_by_iggy) = (0, 0, 0);
     for round in 0..40_000_u64 {
         let sent = fixtures::random_batch(&mut random, 4);
-        let mut batch = fixtures::stamped(sent, random.below(9), random.below(1 << 40), round);
+        let mut batch = fixtures::stamp_batch(sent, random.below(9), random.below(1 << 40), round);
         for _ in 0..=random.below(3) {
             mutate(&mut batch, &mut random);
         }
@@ -218,7 +218,7 @@ fn assert_layout_checks_agree(batch: &[u8], round: u64) {
 fn corelog_and_iggy_decode_slices_identically() {
     let mut random = Rng::new(21);
     for _ in 0..200 {
-        let stored = fixtures::stamped(fixtures::random_batch(&mut random, 20), 1, 500, 9);
+        let stored = fixtures::stamp_batch(fixtures::random_batch(&mut random, 20), 1, 500, 9);
         let batch = verify_with_corelog(&stored).expect("a good batch");
         let count = u64::from(batch.header().message_count);
         let start = random.below(count);

@@ -3,13 +3,13 @@
 use corelog_format::{BATCH_BYTES_MAX, Findings, FormatError, FormatErrorKind, Scan, Step, scan};
 use corelog_io::sim::Rng;
 
-use super::damage::{segment, segment_start_expectations};
+use super::damage::{random_segment_and_boundaries, segment_start_expectations};
 use super::fixtures::put_u64;
 
 /// An owned copy of a `Step`.
 #[derive(Debug, PartialEq)]
 enum OwnedStep {
-    Batch { at: u64, bytes: Vec<u8>, findings: Findings },
+    Batch { position: u64, bytes: Vec<u8>, irregularities: Findings },
     Torn(u64, FormatError),
     Corrupt(u64, FormatError),
     End(u64),
@@ -18,7 +18,7 @@ enum OwnedStep {
 fn to_owned_step(step: Step<'_>) -> Option<OwnedStep> {
     Some(match step {
         Step::Batch { at, batch, findings } => {
-            OwnedStep::Batch { at, bytes: batch.bytes().to_vec(), findings }
+            OwnedStep::Batch { position: at, bytes: batch.bytes().to_vec(), irregularities: findings }
         }
         Step::Torn { at, why } => OwnedStep::Torn(at, why),
         Step::Corrupt { at, why } => OwnedStep::Corrupt(at, why),
@@ -66,7 +66,7 @@ fn scan_in_windows(
 /// followed by garbage.
 fn random_crashed_segment(random: &mut Rng) -> Vec<u8> {
     let count = random.below(5);
-    let (mut file, starts) = segment(random, count, 6);
+    let (mut file, starts) = random_segment_and_boundaries(random, count, 6);
     match random.below(7) {
         0 => {}
         1 => file.truncate(random.below(file.len() as u64 + 1) as usize),
@@ -93,7 +93,7 @@ fn random_crashed_segment(random: &mut Rng) -> Vec<u8> {
 }
 
 #[test]
-fn random_windows_give_the_same_steps_as_the_whole_file() {
+fn scanning_in_random_window_sizes_gives_the_same_results_as_scanning_the_whole_file() {
     let mut random = Rng::new(0x77);
     let mut ends = [0; 3];
     for round in 0..1_500 {
@@ -134,7 +134,7 @@ fn random_windows_give_the_same_steps_as_the_whole_file() {
 /// The scan requests the header first, and trusts its length only if the batch fits in the file.
 #[test]
 fn requested_windows_never_exceed_the_file_length() {
-    let (mut file, _) = segment(&mut Rng::new(2), 1, 4);
+    let (mut file, _) = random_segment_and_boundaries(&mut Rng::new(2), 1, 4);
     let length = file.len() as u64;
     let mut scan = Scan::new(0, length, 0, segment_start_expectations());
     assert!(matches!(scan.next(&[]), Step::NeedBytes { len: 256 }));
@@ -155,7 +155,7 @@ fn requested_windows_never_exceed_the_file_length() {
 /// relative to the file.
 #[test]
 fn a_scan_may_begin_at_any_batch() {
-    let (file, starts) = segment(&mut Rng::new(12), 4, 4);
+    let (file, starts) = random_segment_and_boundaries(&mut Rng::new(12), 4, 4);
     for (index, &start) in starts.iter().enumerate() {
         let mut scan = Scan::new(start as u64, file.len() as u64, 0, Default::default());
         for &expected in &starts[index..starts.len() - 1] {
@@ -171,7 +171,7 @@ fn a_scan_may_begin_at_any_batch() {
 /// once.
 #[test]
 fn window_bytes_beyond_the_file_length_are_ignored() {
-    let (file, starts) = segment(&mut Rng::new(13), 2, 4);
+    let (file, starts) = random_segment_and_boundaries(&mut Rng::new(13), 2, 4);
     let mut scan = Scan::new(0, starts[1] as u64, 0, segment_start_expectations());
     assert!(matches!(scan.next(&file), Step::Batch { .. }));
     let rest = &file[starts[1]..];

@@ -5,7 +5,7 @@ use corelog_io::sim::Rng;
 
 use super::fixtures::{self, SECOND_FRAME_START, put_u32, recompute_checksums};
 
-fn verified(bytes: &[u8]) -> Batch<'_> {
+fn verified_batch(bytes: &[u8]) -> Batch<'_> {
     UnverifiedBatch::new(bytes).and_then(UnverifiedBatch::verify).expect("a good batch")
 }
 
@@ -13,15 +13,15 @@ fn verified(bytes: &[u8]) -> Batch<'_> {
 fn every_frame_range_slices_into_a_valid_batch() {
     let mut random = Rng::new(3);
     for _ in 0..6 {
-        let stored = fixtures::stamped(fixtures::random_batch(&mut random, 12), 5, 1000, 77);
-        let batch = verified(&stored);
+        let stored = fixtures::stamp_batch(fixtures::random_batch(&mut random, 12), 5, 1000, 77);
+        let batch = verified_batch(&stored);
         let frames: Vec<_> = batch.frames().collect();
         let count = batch.header().message_count;
         for start in 0..count {
             for end in start + 1..=count {
                 let slice = batch.slice(start..end).expect("a good range");
                 let together = [&slice.header[..], &stored[slice.frames.clone()]].concat();
-                let view = verified(&together);
+                let view = verified_batch(&together);
                 assert_eq!(view.header().message_count, end - start);
                 assert_eq!(slice.message_count, end - start);
                 assert_eq!(view.first_offset(), 1000 + u64::from(start));
@@ -45,13 +45,13 @@ fn every_frame_range_slices_into_a_valid_batch() {
 
 #[test]
 fn slicing_a_slice_equals_slicing_the_original_batch() {
-    let stored = fixtures::stamped(fixtures::random_batch(&mut Rng::new(11), 40), 5, 1000, 77);
-    let count = verified(&stored).header().message_count;
+    let stored = fixtures::stamp_batch(fixtures::random_batch(&mut Rng::new(11), 40), 5, 1000, 77);
+    let count = verified_batch(&stored).header().message_count;
     assert!(count > 6, "the seed gives a batch that is long enough");
-    let outer = verified(&stored).slice(2..count).expect("a good range");
+    let outer = verified_batch(&stored).slice(2..count).expect("a good range");
     let view = [&outer.header[..], &stored[outer.frames.clone()]].concat();
-    let inner = verified(&view).slice(1..3).expect("a good range");
-    let direct = verified(&stored).slice(3..5).expect("a good range");
+    let inner = verified_batch(&view).slice(1..3).expect("a good range");
+    let direct = verified_batch(&stored).slice(3..5).expect("a good range");
     assert_eq!(inner.header, direct.header);
     assert_eq!(view[inner.frames], stored[direct.frames]);
 }
@@ -60,7 +60,7 @@ fn slicing_a_slice_equals_slicing_the_original_batch() {
 #[expect(clippy::reversed_empty_ranges, reason = "that is what is refused")]
 fn empty_and_out_of_bounds_ranges_return_none() {
     let small = fixtures::small_batch();
-    let batch = verified(&small);
+    let batch = verified_batch(&small);
     for range in [0..0, 1..1, 2..2, 1..0, 0..3, 2..3, u32::MAX..u32::MAX, 0..u32::MAX] {
         assert_eq!(batch.slice(range.clone()), None, "{range:?}");
     }
@@ -75,10 +75,10 @@ fn a_slice_header_matches_the_test_vector() {
     builder.push(Message::new(b"hello").id(1).origin_timestamp(origin)).expect("it fits");
     builder.push(Message::new(b"world!").id(2).origin_timestamp(origin + 250)).expect("it fits");
     let sent = builder.finish().expect("two messages");
-    let stored = fixtures::stamped(sent, 3, 42, 1_700_000_000_000_500);
-    let slice = verified(&stored).slice(1..2).expect("a good range");
+    let stored = fixtures::stamp_batch(sent, 3, 42, 1_700_000_000_000_500);
+    let slice = verified_batch(&stored).slice(1..2).expect("a good range");
     let together = [&slice.header[..], &stored[slice.frames]].concat();
-    let header = *verified(&together).header();
+    let header = *verified_batch(&together).header();
     assert_eq!((header.batch_length, header.message_count, header.base_offset), (310, 1, 42));
     assert_eq!(header.batch_checksum, 0x991f_bfe0_53e0_2a07);
 }

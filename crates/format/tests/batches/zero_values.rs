@@ -70,7 +70,7 @@ fn a_batch_with_zero_ids_offsets_and_timestamps_is_valid() {
     for _ in 0..3 {
         builder.push(Message::new(b"").id(0).origin_timestamp(0)).expect("it fits");
     }
-    let stored = fixtures::stamped(builder.finish().expect("three messages"), 0, 0, 0);
+    let stored = fixtures::stamp_batch(builder.finish().expect("three messages"), 0, 0, 0);
     assert_eq!(stored[..32], [0; 32]);
     let mut file = stored.clone();
     file.resize(stored.len() + 4096, 0);

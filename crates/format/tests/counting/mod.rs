@@ -20,7 +20,7 @@ thread_local! {
 /// An allocator that counts per thread, because the test harness has threads of its own.
 struct CountingAllocator;
 
-fn count(bytes: usize) {
+fn record_allocation(bytes: usize) {
     let stats = ALLOCATIONS.get();
     ALLOCATIONS.set(AllocationStats { count: stats.count + 1, bytes: stats.bytes + bytes as u64 });
 }
@@ -29,7 +29,7 @@ fn count(bytes: usize) {
 // or lazy initialisation, so accessing it cannot allocate, and it is never destroyed.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(layout.size());
+        record_allocation(layout.size());
         // SAFETY: the caller upholds the contract of `alloc`, which is the same for `System`.
         unsafe { System.alloc(layout) }
     }

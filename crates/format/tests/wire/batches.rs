@@ -5,22 +5,22 @@ use corelog_format::{
     Batch, BatchBuilder, FormatError, FormatErrorKind as Kind, Message, UnverifiedBatch, admit,
 };
 
-use super::vector_file::VectorRow;
+use super::vector_file::TestVector;
 use super::{json, vector_file};
 
-fn batch_rows(valid: bool) -> impl Iterator<Item = VectorRow> {
-    vector_file::all().into_iter().filter(move |row| row.kind == "batch" && row.value.is_some() == valid)
+fn batch_test_vectors(valid: bool) -> impl Iterator<Item = TestVector> {
+    vector_file::load_all().into_iter().filter(move |row| row.type_name == "batch" && row.expected_value.is_some() == valid)
 }
 
 #[test]
 fn valid_batch_vectors_decode_to_their_expected_json() {
     let mut seen = 0;
-    for row in batch_rows(true) {
+    for row in batch_test_vectors(true) {
         let batch = UnverifiedBatch::new(&row.bytes)
             .and_then(UnverifiedBatch::verify)
-            .unwrap_or_else(|error| panic!("line {}: {error}", row.line));
-        assert_eq!(Some(json::batch(&batch)), row.value, "line {}", row.line);
-        assert!(batch.deltas_are_index(), "line {}", row.line);
+            .unwrap_or_else(|error| panic!("line {}: {error}", row.line_number));
+        assert_eq!(Some(json::batch(&batch)), row.expected_value, "line {}", row.line_number);
+        assert!(batch.deltas_are_index(), "line {}", row.line_number);
         assert_eq!(batch.first_offset(), batch.header().base_offset);
         seen += 1;
     }
@@ -29,14 +29,14 @@ fn valid_batch_vectors_decode_to_their_expected_json() {
 
 #[test]
 fn restamping_a_batch_with_its_original_values_restores_its_header() {
-    for row in batch_rows(true) {
+    for row in batch_test_vectors(true) {
         let mut admitted =
-            admit(&row.bytes).unwrap_or_else(|error| panic!("{}: {error}", row.line));
+            admit(&row.bytes).unwrap_or_else(|error| panic!("{}: {error}", row.line_number));
         let sent = *admitted.header();
         let other = admitted.stamp(7, 7, 7);
-        assert_ne!(other, row.bytes[..256], "line {}", row.line);
+        assert_ne!(other, row.bytes[..256], "line {}", row.line_number);
         let stamped = admitted.stamp(sent.partition_id, sent.base_offset, sent.base_timestamp);
-        assert_eq!(stamped, row.bytes[..256], "line {}", row.line);
+        assert_eq!(stamped, row.bytes[..256], "line {}", row.line_number);
     }
 }
 
@@ -45,7 +45,7 @@ fn restamping_a_batch_with_its_original_values_restores_its_header() {
 /// the batch checksum.
 #[test]
 fn valid_batch_vectors_can_be_rebuilt_from_their_messages() {
-    for row in batch_rows(true) {
+    for row in batch_test_vectors(true) {
         let batch = UnverifiedBatch::new(&row.bytes).and_then(UnverifiedBatch::verify);
         let batch = batch.expect("a good row");
         let sent = batch.header();
@@ -57,7 +57,7 @@ fn valid_batch_vectors_can_be_rebuilt_from_their_messages() {
             builder.push(message.user_headers(frame.user_headers())).expect("a good message");
         }
         let mut built = builder.finish().expect("a batch of at least one message");
-        let mut admitted = admit(&built).unwrap_or_else(|error| panic!("{}: {error}", row.line));
+        let mut admitted = admit(&built).unwrap_or_else(|error| panic!("{}: {error}", row.line_number));
         built[..256].copy_from_slice(&admitted.stamp(
             sent.partition_id,
             sent.base_offset,
@@ -66,35 +66,35 @@ fn valid_batch_vectors_can_be_rebuilt_from_their_messages() {
 
         let again = UnverifiedBatch::new(&built).and_then(UnverifiedBatch::verify);
         let again = again.expect("a stamped batch verifies");
-        let mut expected = row.value.expect("a good row");
+        let mut expected = row.expected_value.expect("a good row");
         let earliest = sent.origin_timestamp
             + batch.frames().map(|frame| u64::from(frame.timestamp_delta())).min().unwrap_or(0);
         expected["origin_timestamp"] = earliest.into();
         expected["batch_checksum"] = again.header().batch_checksum.to_string().into();
-        assert_eq!(json::batch(&again), expected, "line {}", row.line);
+        assert_eq!(json::batch(&again), expected, "line {}", row.line_number);
         let payloads =
             |of: &Batch<'_>| of.frames().map(|f| f.payload().to_vec()).collect::<Vec<_>>();
-        assert_eq!(payloads(&again), payloads(&batch), "line {}", row.line);
+        assert_eq!(payloads(&again), payloads(&batch), "line {}", row.line_number);
     }
 }
 
 #[test]
 fn invalid_batch_vectors_fail_with_the_expected_error() {
     let mut seen = 0;
-    for row in batch_rows(false) {
-        let (line, note) = (row.line, &row.note);
+    for row in batch_test_vectors(false) {
+        let (line, note) = (row.line_number, &row.defect_description);
         let error = UnverifiedBatch::new(&row.bytes)
             .and_then(UnverifiedBatch::verify)
             .expect_err(&format!("line {line}: {note}"));
         assert!(error.at <= row.bytes.len() as u64, "line {line}: {error}");
-        assert!(error_matches_note(note, &error, row.bytes.len()), "line {line}, {note}: {error}");
+        assert!(error_matches_described_defect(note, &error, row.bytes.len()), "line {line}, {note}: {error}");
         assert_eq!(admit(&row.bytes).err(), Some(error), "line {line}");
         seen += 1;
     }
     assert_eq!(seen, 91, "rows of the file");
 }
 
-fn error_matches_note(note: &str, error: &FormatError, length: usize) -> bool {
+fn error_matches_described_defect(note: &str, error: &FormatError, length: usize) -> bool {
     match (note, error.kind) {
         ("truncated", Kind::Truncated { have, .. }) => have == length as u64,
         ("trailing byte", Kind::Trailing { extra: 1 }) => error.at == length as u64 - 1,

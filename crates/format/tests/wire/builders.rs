@@ -35,7 +35,7 @@ fn values_of_every_kind() -> Vec<(HeaderValue<'static>, u8, Vec<u8>)> {
     ]
 }
 
-fn out_of_range(at: usize, field: &'static str, found: usize, min: u64, max: u64) -> FormatError {
+fn out_of_range_error(at: usize, field: &'static str, found: usize, min: u64, max: u64) -> FormatError {
     FormatError::new(at as u64, field, Kind::OutOfRange { found: found as u64, min, max })
 }
 
@@ -96,23 +96,23 @@ fn the_builder_rejects_invalid_keys_and_values() {
     let value_at = at + 6;
 
     let refused = [
-        (builder.push("", HeaderValue::Uint8(1)), out_of_range(at, "key length", 0, 1, 255)),
-        (builder.push(&long, HeaderValue::Uint8(1)), out_of_range(at, "key length", 256, 1, 255)),
+        (builder.push("", HeaderValue::Uint8(1)), out_of_range_error(at, "key length", 0, 1, 255)),
+        (builder.push(&long, HeaderValue::Uint8(1)), out_of_range_error(at, "key length", 256, 1, 255)),
         (
             builder.push("k", HeaderValue::Raw(&[])),
-            out_of_range(value_at, "value length", 0, 1, 255),
+            out_of_range_error(value_at, "value length", 0, 1, 255),
         ),
         (
             builder.push("k", HeaderValue::String(&long)),
-            out_of_range(value_at, "value length", 256, 1, 255),
+            out_of_range_error(value_at, "value length", 256, 1, 255),
         ),
         (
             builder.push("k", HeaderValue::Unknown { code: 15, bytes: &[1] }),
-            out_of_range(value_at, "value kind", 15, 16, 255),
+            out_of_range_error(value_at, "value kind", 15, 16, 255),
         ),
         (
             builder.push("k", HeaderValue::Unknown { code: 0, bytes: &[1] }),
-            out_of_range(value_at, "value kind", 0, 16, 255),
+            out_of_range_error(value_at, "value kind", 0, 16, 255),
         ),
     ];
     for (result, error) in refused {
@@ -132,7 +132,7 @@ fn the_user_headers_builder_enforces_its_size_limit() {
         builder.push(&key, HeaderValue::Uint8(1)).expect("within the limit");
     }
     assert_eq!(builder.headers().bytes().len(), USER_HEADERS_BYTES_MAX);
-    let error = out_of_range(100_000, "block length", 100_012, 0, 100_000);
+    let error = out_of_range_error(100_000, "block length", 100_012, 0, 100_000);
     assert_eq!(builder.push("k", HeaderValue::Uint8(1)), Err(error));
     assert_eq!(builder.headers().bytes().len(), USER_HEADERS_BYTES_MAX);
     assert!(UserHeaders::decode(builder.headers().bytes()).is_ok());
@@ -145,7 +145,7 @@ fn options_enforce_entry_and_size_limits_and_unique_keys() {
         builder.push(&format!("{index:04}"), HeaderValue::Uint8(1)).expect("within the limit");
     }
     let length = builder.block().bytes().len();
-    let full = out_of_range(length, "options entries", 1025, 0, 1024);
+    let full = out_of_range_error(length, "options entries", 1025, 0, 1024);
     assert_eq!(builder.push("one more", HeaderValue::Uint8(1)), Err(full));
     assert_eq!(OptionsBlock::decode(builder.block().bytes()), Ok(builder.block()));
     assert_eq!(builder.block().get("0007"), Some(HeaderValue::Uint8(1)));
@@ -165,7 +165,7 @@ fn options_enforce_entry_and_size_limits_and_unique_keys() {
     }
     assert_eq!(builder.block().bytes().len(), OPTIONS_BYTES_MAX);
     assert_eq!(OptionsBlock::decode(builder.block().bytes()), Ok(builder.block()));
-    let full = out_of_range(100_000, "block length", 100_012, 0, 100_000);
+    let full = out_of_range_error(100_000, "block length", 100_012, 0, 100_000);
     assert_eq!(builder.push("k", HeaderValue::Uint8(1)), Err(full));
 
     // One more byte in the first key exceeds the limit.
@@ -173,7 +173,7 @@ fn options_enforce_entry_and_size_limits_and_unique_keys() {
     longer[1] += 1;
     longer.insert(5, b'x');
     assert!(UserHeaders::decode(&longer).is_ok());
-    let error = out_of_range(0, "options length", 100_001, 0, 100_000);
+    let error = out_of_range_error(0, "options length", 100_001, 0, 100_000);
     assert_eq!(OptionsBlock::decode(&longer), Err(error));
 }
 
@@ -188,7 +188,7 @@ fn the_error_points_at_the_first_duplicate_key() {
 }
 
 #[test]
-fn a_non_string_key_passes_decode_structure_but_fails_decode() {
+fn a_non_string_header_key_passes_the_structural_check_but_fails_full_decoding() {
     let mut block = Vec::new();
     HeaderValue::Uint16(7).encode(&mut block).expect("a good value");
     HeaderValue::Bool(true).encode(&mut block).expect("a good value");
@@ -213,10 +213,10 @@ fn a_non_string_key_passes_decode_structure_but_fails_decode() {
 fn names_and_routing_keys_must_have_1_to_255_bytes() {
     let text = "\u{142}".repeat(128);
     assert!(Name::new("a").is_ok() && Name::new(&text[..254]).is_ok());
-    assert_eq!(Name::new(""), Err(out_of_range(0, "name length", 0, 1, 255)));
-    assert_eq!(Name::new(&text), Err(out_of_range(0, "name length", 256, 1, 255)));
+    assert_eq!(Name::new(""), Err(out_of_range_error(0, "name length", 0, 1, 255)));
+    assert_eq!(Name::new(&text), Err(out_of_range_error(0, "name length", 256, 1, 255)));
     assert!(MessagesKey::new(&[0; 255]).is_ok());
-    assert_eq!(MessagesKey::new(&[]), Err(out_of_range(0, "messages key length", 0, 1, 255)));
-    let error = out_of_range(0, "messages key length", 256, 1, 255);
+    assert_eq!(MessagesKey::new(&[]), Err(out_of_range_error(0, "messages key length", 0, 1, 255)));
+    let error = out_of_range_error(0, "messages key length", 256, 1, 255);
     assert_eq!(MessagesKey::new(&[0; 256]), Err(error));
 }

@@ -13,79 +13,79 @@ type Decode<T> = fn(&[u8]) -> Result<T, FormatError>;
 
 /// The test functions for one encoding.
 pub(crate) struct Codec {
-    pub(crate) kind: &'static str,
+    pub(crate) type_name: &'static str,
     /// Decodes the whole input, and converts the value to the JSON format of the test vectors.
-    pub(crate) decode: Decode<Value>,
+    pub(crate) decode_to_json: Decode<Value>,
     /// Decodes the input, then encodes the decoded value again.
     pub(crate) reencode: Decode<Vec<u8>>,
     /// Returns the number of bytes that `decode_prefix` consumes. `None` for user headers and
     /// options, which always extend to the end of the input.
-    pub(crate) prefix_len: Option<Decode<usize>>,
+    pub(crate) count_consumed_bytes: Option<Decode<usize>>,
 }
 
 /// Returns the codec for the `type` of a test vector.
 pub(crate) fn for_type(kind: &str) -> &'static Codec {
-    CODECS.iter().find(|codec| codec.kind == kind).expect("a type of the vectors' table")
+    CODECS.iter().find(|codec| codec.type_name == kind).expect("a type of the vectors' table")
 }
 
 pub(crate) const CODECS: [Codec; 8] = [
     Codec {
-        kind: "name",
-        decode: |bytes| Name::decode(bytes).map(|name| json!({"name": name.as_str()})),
-        reencode: |bytes| Name::decode(bytes).map(|name| encoded(|out| name.encode(out))),
-        prefix_len: Some(|bytes| Name::decode_prefix(bytes).map(|(_, used)| used)),
+        type_name: "name",
+        decode_to_json: |bytes| Name::decode(bytes).map(|name| json!({"name": name.as_str()})),
+        reencode: |bytes| Name::decode(bytes).map(|name| encode_to_vec(|out| name.encode(out))),
+        count_consumed_bytes: Some(|bytes| Name::decode_prefix(bytes).map(|(_, used)| used)),
     },
     Codec {
-        kind: "identifier",
-        decode: |bytes| Identifier::decode(bytes).map(|id| json::identifier(&id)),
-        reencode: |bytes| Identifier::decode(bytes).map(|id| encoded(|out| id.encode(out))),
-        prefix_len: Some(|bytes| Identifier::decode_prefix(bytes).map(|(_, used)| used)),
+        type_name: "identifier",
+        decode_to_json: |bytes| Identifier::decode(bytes).map(|id| json::identifier(&id)),
+        reencode: |bytes| Identifier::decode(bytes).map(|id| encode_to_vec(|out| id.encode(out))),
+        count_consumed_bytes: Some(|bytes| Identifier::decode_prefix(bytes).map(|(_, used)| used)),
     },
     Codec {
-        kind: "consumer",
-        decode: |bytes| Consumer::decode(bytes).map(|consumer| json::consumer(&consumer)),
+        type_name: "consumer",
+        decode_to_json: |bytes| Consumer::decode(bytes).map(|consumer| json::consumer(&consumer)),
         reencode: |bytes| {
-            Consumer::decode(bytes).map(|consumer| encoded(|out| consumer.encode(out)))
+            Consumer::decode(bytes).map(|consumer| encode_to_vec(|out| consumer.encode(out)))
         },
-        prefix_len: Some(|bytes| Consumer::decode_prefix(bytes).map(|(_, used)| used)),
+        count_consumed_bytes: Some(|bytes| Consumer::decode_prefix(bytes).map(|(_, used)| used)),
     },
     Codec {
-        kind: "optional_partition",
-        decode: |bytes| {
+        type_name: "optional_partition",
+        decode_to_json: |bytes| {
             OptionalPartition::decode(bytes).map(|partition| json!({"partition_id": partition.0}))
         },
-        reencode: |bytes| OptionalPartition::decode(bytes).map(|id| encoded(|out| id.encode(out))),
-        prefix_len: Some(|bytes| OptionalPartition::decode_prefix(bytes).map(|(_, used)| used)),
+        reencode: |bytes| OptionalPartition::decode(bytes).map(|id| encode_to_vec(|out| id.encode(out))),
+        count_consumed_bytes: Some(|bytes| OptionalPartition::decode_prefix(bytes).map(|(_, used)| used)),
     },
     Codec {
-        kind: "partitioning",
-        decode: |bytes| Partitioning::decode(bytes).map(|by| json::partitioning(&by)),
-        reencode: |bytes| Partitioning::decode(bytes).map(|by| encoded(|out| by.encode(out))),
-        prefix_len: Some(|bytes| Partitioning::decode_prefix(bytes).map(|(_, used)| used)),
+        type_name: "partitioning",
+        decode_to_json: |bytes| Partitioning::decode(bytes).map(|by| json::partitioning(&by)),
+        reencode: |bytes| Partitioning::decode(bytes).map(|by| encode_to_vec(|out| by.encode(out))),
+        count_consumed_bytes: Some(|bytes| Partitioning::decode_prefix(bytes).map(|(_, used)| used)),
     },
     Codec {
-        kind: "polling_strategy",
-        decode: |bytes| PollingStrategy::decode(bytes).map(|start| json::polling_strategy(&start)),
+        type_name: "polling_strategy",
+        decode_to_json: |bytes| PollingStrategy::decode(bytes).map(|start| json::polling_strategy(&start)),
         reencode: |bytes| {
-            PollingStrategy::decode(bytes).map(|start| encoded(|out| start.encode(out)))
+            PollingStrategy::decode(bytes).map(|start| encode_to_vec(|out| start.encode(out)))
         },
-        prefix_len: Some(|bytes| PollingStrategy::decode_prefix(bytes).map(|(_, used)| used)),
+        count_consumed_bytes: Some(|bytes| PollingStrategy::decode_prefix(bytes).map(|(_, used)| used)),
     },
     Codec {
-        kind: "user_headers",
-        decode: decode_headers,
+        type_name: "user_headers",
+        decode_to_json: decode_headers,
         reencode: reencode_headers,
-        prefix_len: None,
+        count_consumed_bytes: None,
     },
     Codec {
-        kind: "options_block",
-        decode: decode_options,
+        type_name: "options_block",
+        decode_to_json: decode_options,
         reencode: reencode_options,
-        prefix_len: None,
+        count_consumed_bytes: None,
     },
 ];
 
-fn encoded(encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+fn encode_to_vec(encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut out = Vec::new();
     encode(&mut out);
     out
@@ -105,7 +105,7 @@ fn reencode_headers(bytes: &[u8]) -> Result<Vec<u8>, FormatError> {
         let (key, value) = header.expect("decode checked every key");
         builder.push(key, value).expect("what was decoded encodes");
     }
-    Ok(encoded(|out| builder.headers().encode(out)))
+    Ok(encode_to_vec(|out| builder.headers().encode(out)))
 }
 
 fn decode_options(bytes: &[u8]) -> Result<Value, FormatError> {
@@ -120,5 +120,5 @@ fn reencode_options(bytes: &[u8]) -> Result<Vec<u8>, FormatError> {
         builder.push(key, value).expect("what was decoded encodes");
     }
     assert_eq!(builder.block(), block);
-    Ok(encoded(|out| builder.block().encode(out)))
+    Ok(encode_to_vec(|out| builder.block().encode(out)))
 }

@@ -9,28 +9,28 @@ use super::vector_file;
 
 /// Decodes `bytes`. Asserts that an error's position is within the input, and that accepted input
 /// encodes to the same bytes.
-fn decode_and_check(codec: &Codec, bytes: &[u8]) -> Result<(), FormatError> {
+fn decode_and_assert_round_trip(codec: &Codec, bytes: &[u8]) -> Result<(), FormatError> {
     match (codec.reencode)(bytes) {
-        Ok(again) => assert_eq!(again, bytes, "{}", codec.kind),
-        Err(error) => assert!(error.at <= bytes.len() as u64, "{}: {error}", codec.kind),
+        Ok(again) => assert_eq!(again, bytes, "{}", codec.type_name),
+        Err(error) => assert!(error.at <= bytes.len() as u64, "{}: {error}", codec.type_name),
     }
-    (codec.decode)(bytes).map(drop)
+    (codec.decode_to_json)(bytes).map(drop)
 }
 
 #[test]
-fn truncated_input_is_rejected_unless_it_is_a_complete_shorter_block() {
-    for row in vector_file::valid_rows().filter(|row| row.bytes.len() < 4096) {
-        let codec = codecs::for_type(&row.kind);
+fn truncated_input_is_rejected_unless_it_ends_between_key_value_pairs() {
+    for row in vector_file::valid_non_batch_vectors().filter(|row| row.bytes.len() < 4096) {
+        let codec = codecs::for_type(&row.type_name);
         for length in 0..row.bytes.len() {
-            let result = decode_and_check(codec, &row.bytes[..length]);
-            let whole_pairs = codec.prefix_len.is_none() && is_pair_end(&row.bytes, length);
-            assert_eq!(result.is_ok(), whole_pairs, "line {}, {length} bytes", row.line);
+            let result = decode_and_assert_round_trip(codec, &row.bytes[..length]);
+            let whole_pairs = codec.count_consumed_bytes.is_none() && is_key_value_pair_boundary(&row.bytes, length);
+            assert_eq!(result.is_ok(), whole_pairs, "line {}, {length} bytes", row.line_number);
         }
     }
 }
 
 /// Whether `length` is a boundary between key-value pairs of a valid block.
-fn is_pair_end(block: &[u8], length: usize) -> bool {
+fn is_key_value_pair_boundary(block: &[u8], length: usize) -> bool {
     let (mut at, mut fields) = (0, 0);
     while at < length {
         at += 5 + usize::from(block[at + 1]);
@@ -40,33 +40,33 @@ fn is_pair_end(block: &[u8], length: usize) -> bool {
 }
 
 #[test]
-fn decode_prefix_consumes_only_its_own_encoding() {
-    for row in vector_file::valid_rows() {
-        let Some(prefix) = codecs::for_type(&row.kind).prefix_len else { continue };
+fn decoding_a_value_from_the_start_of_a_longer_input_leaves_the_trailing_bytes() {
+    for row in vector_file::valid_non_batch_vectors() {
+        let Some(prefix) = codecs::for_type(&row.type_name).count_consumed_bytes else { continue };
         let longer = [&row.bytes[..], &[0xff, 0, 1]].concat();
-        assert_eq!(prefix(&longer), Ok(row.bytes.len()), "line {}", row.line);
+        assert_eq!(prefix(&longer), Ok(row.bytes.len()), "line {}", row.line_number);
         assert!(
-            decode_and_check(codecs::for_type(&row.kind), &longer).is_err(),
+            decode_and_assert_round_trip(codecs::for_type(&row.type_name), &longer).is_err(),
             "line {}",
-            row.line
+            row.line_number
         );
     }
 }
 
 #[test]
 fn a_flipped_bit_is_rejected_or_decodes_to_a_different_value() {
-    for row in vector_file::valid_rows().filter(|row| row.bytes.len() < 1024) {
-        let codec = codecs::for_type(&row.kind);
-        let original = (codec.decode)(&row.bytes).expect("a good row").to_string();
+    for row in vector_file::valid_non_batch_vectors().filter(|row| row.bytes.len() < 1024) {
+        let codec = codecs::for_type(&row.type_name);
+        let original = (codec.decode_to_json)(&row.bytes).expect("a good row").to_string();
         let mut bytes = row.bytes.clone();
         for index in 0..bytes.len() {
             for flip in [1, 2, 4, 8, 16, 32, 64, 128, 255] {
                 bytes[index] ^= flip;
                 // Different inputs must decode to different values. Compare them as text, which
                 // distinguishes -0.0 from 0.0.
-                if decode_and_check(codec, &bytes).is_ok() {
-                    let value = (codec.decode)(&bytes).expect("probed").to_string();
-                    assert_ne!(value, original, "line {}, byte {index}", row.line);
+                if decode_and_assert_round_trip(codec, &bytes).is_ok() {
+                    let value = (codec.decode_to_json)(&bytes).expect("probed").to_string();
+                    assert_ne!(value, original, "line {}, byte {index}", row.line_number);
                 }
                 bytes[index] ^= flip;
             }
@@ -86,7 +86,7 @@ fn every_decoder_handles_random_bytes_without_panicking() {
             *byte %= 6;
         }
         for (codec, count) in CODECS.iter().zip(&mut accepted) {
-            *count += u32::from(decode_and_check(codec, &bytes).is_ok());
+            *count += u32::from(decode_and_assert_round_trip(codec, &bytes).is_ok());
         }
     }
     assert!(
@@ -96,7 +96,7 @@ fn every_decoder_handles_random_bytes_without_panicking() {
 }
 
 /// A simple, unoptimised implementation of the specification's rules for user headers.
-fn is_valid_block(mut bytes: &[u8], typed: bool) -> bool {
+fn is_valid_user_headers_block(mut bytes: &[u8], require_string_keys: bool) -> bool {
     let mut fields: Vec<(u8, &[u8])> = Vec::new();
     while !bytes.is_empty() {
         if bytes.len() < 5 {
@@ -111,11 +111,11 @@ fn is_valid_block(mut bytes: &[u8], typed: bool) -> bool {
     }
     let string =
         |(kind, data): &(u8, &[u8])| *kind == 2 && String::from_utf8(data.to_vec()).is_ok();
-    fields.len().is_multiple_of(2) && (!typed || fields.iter().step_by(2).all(string))
+    fields.len().is_multiple_of(2) && (!require_string_keys || fields.iter().step_by(2).all(string))
 }
 
 /// Generates a block of mostly valid fields, with occasional small errors.
-fn mostly_valid_block(random: &mut Rng) -> Vec<u8> {
+fn mostly_valid_user_headers_block(random: &mut Rng) -> Vec<u8> {
     let mut bytes = Vec::new();
     for index in 0..random.below(7) {
         let length = random.below(20) as u32 + u32::from(random.below(12) != 0);
@@ -135,15 +135,15 @@ fn mostly_valid_block(random: &mut Rng) -> Vec<u8> {
 }
 
 #[test]
-fn block_decoders_agree_with_a_reference_implementation() {
+fn user_header_decoders_agree_with_a_reference_implementation() {
     let mut random = Rng::new(0xb10c);
     let (mut structures, mut typed) = (0, 0);
     for _ in 0..50_000 {
-        let bytes = mostly_valid_block(&mut random);
+        let bytes = mostly_valid_user_headers_block(&mut random);
         let structure = UserHeaders::decode_structure(&bytes).is_ok();
         let headers = UserHeaders::decode(&bytes).is_ok();
-        assert_eq!(structure, is_valid_block(&bytes, false), "{bytes:?}");
-        assert_eq!(headers, is_valid_block(&bytes, true), "{bytes:?}");
+        assert_eq!(structure, is_valid_user_headers_block(&bytes, false), "{bytes:?}");
+        assert_eq!(headers, is_valid_user_headers_block(&bytes, true), "{bytes:?}");
         if let Ok(block) = OptionsBlock::decode(&bytes) {
             let keys: std::collections::HashSet<_> = block.iter().map(|(key, _)| key).collect();
             assert!(headers && keys.len() == block.len(), "{bytes:?}");

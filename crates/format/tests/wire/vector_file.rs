@@ -3,38 +3,38 @@
 use serde_json::Value;
 
 /// One test vector, which is one line of `wire.jsonl`.
-pub(crate) struct VectorRow {
-    pub(crate) line: usize,
-    pub(crate) kind: String,
+pub(crate) struct TestVector {
+    pub(crate) line_number: usize,
+    pub(crate) type_name: String,
     pub(crate) bytes: Vec<u8>,
     /// The expected decoded value. `None` for an invalid input.
-    pub(crate) value: Option<Value>,
+    pub(crate) expected_value: Option<Value>,
     /// For an invalid input, a description of its defect.
-    pub(crate) note: String,
+    pub(crate) defect_description: String,
 }
 
 /// All rows, in order.
-pub(crate) fn all() -> Vec<VectorRow> {
+pub(crate) fn load_all() -> Vec<TestVector> {
     let text = include_str!("../vectors/wire.jsonl");
     text.lines().enumerate().map(|(index, line)| parse(index + 1, line)).collect()
 }
 
 /// Returns the valid rows, except for batches, which have their own tests.
-pub(crate) fn valid_rows() -> impl Iterator<Item = VectorRow> {
-    all().into_iter().filter(|row| row.value.is_some() && row.kind != "batch")
+pub(crate) fn valid_non_batch_vectors() -> impl Iterator<Item = TestVector> {
+    load_all().into_iter().filter(|row| row.expected_value.is_some() && row.type_name != "batch")
 }
 
-fn parse(line: usize, text: &str) -> VectorRow {
+fn parse(line: usize, text: &str) -> TestVector {
     let row: Value = serde_json::from_str(text).expect("a JSON object");
     let ok = row["ok"].as_bool().expect("ok is a bool");
     let note = row["note"].as_str().unwrap_or("").to_owned();
     assert_eq!(ok, row.get("value").is_some(), "line {line}");
-    VectorRow {
-        line,
-        kind: row["type"].as_str().expect("type is a string").to_owned(),
+    TestVector {
+        line_number: line,
+        type_name: row["type"].as_str().expect("type is a string").to_owned(),
         bytes: unhex(row["hex"].as_str().expect("hex is a string")),
-        value: row.get("value").cloned(),
-        note,
+        expected_value: row.get("value").cloned(),
+        defect_description: note,
     }
 }
 

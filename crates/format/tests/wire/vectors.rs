@@ -8,15 +8,15 @@ use super::{codecs, vector_file};
 #[test]
 fn valid_vectors_decode_to_their_value_and_round_trip() {
     let mut seen = 0;
-    for row in vector_file::valid_rows() {
-        let codec = codecs::for_type(&row.kind);
-        let value = (codec.decode)(&row.bytes);
-        assert_eq!(value.ok(), row.value, "line {}, {}", row.line, row.kind);
+    for row in vector_file::valid_non_batch_vectors() {
+        let codec = codecs::for_type(&row.type_name);
+        let value = (codec.decode_to_json)(&row.bytes);
+        assert_eq!(value.ok(), row.expected_value, "line {}, {}", row.line_number, row.type_name);
         assert_eq!(
             (codec.reencode)(&row.bytes).ok().as_ref(),
             Some(&row.bytes),
             "line {}",
-            row.line
+            row.line_number
         );
         seen += 1;
     }
@@ -26,21 +26,21 @@ fn valid_vectors_decode_to_their_value_and_round_trip() {
 #[test]
 fn invalid_vectors_fail_with_the_expected_error() {
     let mut seen = 0;
-    for row in vector_file::all() {
-        if row.value.is_some() || row.kind == "batch" {
+    for row in vector_file::load_all() {
+        if row.expected_value.is_some() || row.type_name == "batch" {
             continue;
         }
-        let error = (codecs::for_type(&row.kind).decode)(&row.bytes)
-            .expect_err(&format!("line {}, {}: {}", row.line, row.kind, row.note));
-        assert!(error.at <= row.bytes.len() as u64, "line {}: {error}", row.line);
-        assert!(error_matches_note(&row.note, &error), "line {}, {}: {error}", row.line, row.note);
+        let error = (codecs::for_type(&row.type_name).decode_to_json)(&row.bytes)
+            .expect_err(&format!("line {}, {}: {}", row.line_number, row.type_name, row.defect_description));
+        assert!(error.at <= row.bytes.len() as u64, "line {}: {error}", row.line_number);
+        assert!(error_matches_described_defect(&row.defect_description, &error), "line {}, {}: {error}", row.line_number, row.defect_description);
         seen += 1;
     }
     assert_eq!(seen, 186, "rows of the file");
 }
 
 /// Whether the error matches the defect described in the vector's note.
-fn error_matches_note(note: &str, error: &FormatError) -> bool {
+fn error_matches_described_defect(note: &str, error: &FormatError) -> bool {
     let field = error.field;
     match (note, error.kind) {
         ("truncated" | "no length" | "truncated key", Kind::Truncated { .. }) => true,

@@ -6,7 +6,7 @@ use std::pin::pin;
 use super::*;
 use crate::IoOp;
 
-pub(super) async fn a_new_file_is_empty<P: Platform>(case: Case<P>) {
+pub(super) async fn a_new_file_is_empty<P: Platform>(case: TestContext<P>) {
     let file = case.create("a").await;
     assert_eq!(file.len().await.expect("length"), 0);
     assert!(file.read_at(0, BLOCK).await.expect("read").as_ref().is_empty());
@@ -16,7 +16,7 @@ pub(super) async fn a_new_file_is_empty<P: Platform>(case: Case<P>) {
     file.close().await.expect("close");
 }
 
-pub(super) async fn reads_stop_at_the_end_of_the_file<P: Platform>(case: Case<P>) {
+pub(super) async fn reads_stop_at_the_end_of_the_file<P: Platform>(case: TestContext<P>) {
     let file = case.create_filled("a", 2, 7).await;
     let block = BLOCK as u64;
     assert_eq!(file.read_at(0, 2 * BLOCK).await.expect("read").as_ref(), [7; 2 * BLOCK]);
@@ -27,7 +27,7 @@ pub(super) async fn reads_stop_at_the_end_of_the_file<P: Platform>(case: Case<P>
     file.close().await.expect("close");
 }
 
-pub(super) async fn reads_stop_exactly_at_an_unaligned_end<P: Platform>(case: Case<P>) {
+pub(super) async fn reads_stop_exactly_at_an_unaligned_end<P: Platform>(case: TestContext<P>) {
     let file = case.create_filled("a", 3, 7).await;
     file.set_len(5000).await.expect("cut");
     assert_eq!(file.len().await.expect("length"), 5000);
@@ -42,7 +42,7 @@ pub(super) async fn reads_stop_exactly_at_an_unaligned_end<P: Platform>(case: Ca
     file.close().await.expect("close");
 }
 
-pub(super) async fn reads_return_the_written_data<P: Platform>(case: Case<P>) {
+pub(super) async fn reads_return_the_written_data<P: Platform>(case: TestContext<P>) {
     let file = case.create_filled("a", 4, 1).await;
     file.write_at(case.filled_bytes(2, 2), BLOCK as u64).await.expect("overwrite");
     let mut expected = vec![1; 4 * BLOCK];
@@ -59,7 +59,7 @@ pub(super) async fn reads_return_the_written_data<P: Platform>(case: Case<P>) {
     assert_eq!(read.as_ref(), expected, "bytes outlive the handle they were read through");
 }
 
-pub(super) async fn a_write_past_the_end_leaves_zeros<P: Platform>(case: Case<P>) {
+pub(super) async fn a_write_past_the_end_leaves_zeros<P: Platform>(case: TestContext<P>) {
     let file = case.create_filled("a", 1, 1).await;
     file.write_at(case.filled_bytes(1, 2), 3 * BLOCK as u64).await.expect("write past the end");
     assert_eq!(file.len().await.expect("length"), 4 * BLOCK as u64);
@@ -70,7 +70,7 @@ pub(super) async fn a_write_past_the_end_leaves_zeros<P: Platform>(case: Case<P>
     file.close().await.expect("close");
 }
 
-pub(super) async fn a_read_during_a_write_sees_old_or_new_bytes<P: Platform>(case: Case<P>) {
+pub(super) async fn a_read_during_a_write_sees_old_or_new_bytes<P: Platform>(case: TestContext<P>) {
     let file = Rc::new(case.create_filled("a", 16, 1).await);
     let written = Rc::new(Cell::new(0u64));
     let (writer, done) = (Rc::clone(&file), Rc::clone(&written));
@@ -96,7 +96,7 @@ pub(super) async fn a_read_during_a_write_sees_old_or_new_bytes<P: Platform>(cas
     assert_eq!(read.as_ref(), [1; 16 * BLOCK], "what the last write left");
 }
 
-pub(super) async fn concurrent_writes_and_reads_all_succeed<P: Platform>(case: Case<P>) {
+pub(super) async fn concurrent_writes_and_reads_all_succeed<P: Platform>(case: TestContext<P>) {
     const WRITES: usize = 64;
     let file = Rc::new(case.create("a").await);
     file.allocate((WRITES * 2 * BLOCK) as u64).await.expect("allocate");
@@ -117,7 +117,7 @@ pub(super) async fn concurrent_writes_and_reads_all_succeed<P: Platform>(case: C
     }
 }
 
-pub(super) async fn large_transfers_are_complete<P: Platform>(case: Case<P>) {
+pub(super) async fn large_transfers_are_complete<P: Platform>(case: TestContext<P>) {
     const BLOCKS: usize = 256;
     let mut buf = case.buffer(BLOCKS);
     for (i, word) in buf.as_mut().chunks_exact_mut(8).enumerate() {
@@ -131,7 +131,7 @@ pub(super) async fn large_transfers_are_complete<P: Platform>(case: Case<P>) {
     file.close().await.expect("close");
 }
 
-pub(super) async fn allocate_reserves_and_reads_as_zeros<P: Platform>(case: Case<P>) {
+pub(super) async fn allocate_reserves_and_reads_as_zeros<P: Platform>(case: TestContext<P>) {
     let file = case.create_filled("a", 1, 1).await;
     file.allocate(8 * BLOCK as u64).await.expect("allocate");
     assert_eq!(file.len().await.expect("length"), 8 * BLOCK as u64);
@@ -146,7 +146,7 @@ pub(super) async fn allocate_reserves_and_reads_as_zeros<P: Platform>(case: Case
     file.close().await.expect("close");
 }
 
-pub(super) async fn set_len_truncates_and_extends_with_zeros<P: Platform>(case: Case<P>) {
+pub(super) async fn set_len_truncates_and_extends_with_zeros<P: Platform>(case: TestContext<P>) {
     let file = case.create_filled("a", 3, 1).await;
     file.set_len(5000).await.expect("cut");
     file.set_len(3 * BLOCK as u64).await.expect("grow");
@@ -161,7 +161,7 @@ pub(super) async fn set_len_truncates_and_extends_with_zeros<P: Platform>(case: 
     file.close().await.expect("close");
 }
 
-pub(super) async fn dsync_writes_are_visible_to_other_handles<P: Platform>(case: Case<P>) {
+pub(super) async fn dsync_writes_are_visible_to_other_handles<P: Platform>(case: TestContext<P>) {
     let plain = case.create_filled("a", 4, 1).await;
     let dsync = case.open("a", Open { dsync: true, ..WRITE }).await;
     dsync.write_at(case.filled_bytes(1, 2), BLOCK as u64).await.expect("write inside");
@@ -179,7 +179,7 @@ pub(super) async fn dsync_writes_are_visible_to_other_handles<P: Platform>(case:
     file.close().await.expect("close");
 }
 
-pub(super) async fn sync_succeeds_with_and_without_changes<P: Platform>(case: Case<P>) {
+pub(super) async fn sync_succeeds_with_and_without_changes<P: Platform>(case: TestContext<P>) {
     let file = case.create("a").await;
     file.sync().await.expect("sync nothing");
     file.write_at(case.filled_bytes(1, 1), 0).await.expect("write");
@@ -189,7 +189,7 @@ pub(super) async fn sync_succeeds_with_and_without_changes<P: Platform>(case: Ca
     file.close().await.expect("close");
 }
 
-const LOCKED: Open = Open { lock: true, ..WRITE };
+const WRITE_WITH_LOCK: Open = Open { lock: true, ..WRITE };
 
 #[track_caller]
 fn assert_locked<T>(result: Result<T, IoError>) {
@@ -197,25 +197,25 @@ fn assert_locked<T>(result: Result<T, IoError>) {
     assert_eq!((error.op, error.source.kind()), (IoOp::Lock, io::ErrorKind::WouldBlock), "{error}");
 }
 
-pub(super) async fn a_lock_is_exclusive_until_its_handle_is_closed<P: Platform>(case: Case<P>) {
+pub(super) async fn a_lock_is_exclusive_until_its_handle_is_closed<P: Platform>(case: TestContext<P>) {
     let first = case.open("a", Open { lock: true, ..CREATE }).await;
-    assert_locked(case.disk().open(&case.path("a"), LOCKED).await);
+    assert_locked(case.disk().open(&case.path("a"), WRITE_WITH_LOCK).await);
     // The lock is advisory, so an open without it succeeds. It also does not affect other files.
     case.open("a", WRITE).await.close().await.expect("close");
     let other = case.open("b", Open { lock: true, ..CREATE }).await;
-    assert_locked(case.disk().open(&case.path("a"), LOCKED).await);
+    assert_locked(case.disk().open(&case.path("a"), WRITE_WITH_LOCK).await);
     first.close().await.expect("close");
-    let second = case.open("a", LOCKED).await;
-    assert_locked(case.disk().open(&case.path("a"), LOCKED).await);
+    let second = case.open("a", WRITE_WITH_LOCK).await;
+    assert_locked(case.disk().open(&case.path("a"), WRITE_WITH_LOCK).await);
     second.close().await.expect("close");
     other.close().await.expect("close");
 }
 
 /// Opens the file with the lock, retrying until a dropped handle has released it.
-async fn open_when_unlocked<P: Platform>(case: &Case<P>, name: &str) -> FileOf<P> {
+async fn open_when_unlocked<P: Platform>(case: &TestContext<P>, name: &str) -> FileOf<P> {
     let path = case.path(name);
     for _ in 0..TIMEOUT.as_millis() {
-        match case.disk().open(&path, LOCKED).await {
+        match case.disk().open(&path, WRITE_WITH_LOCK).await {
             Ok(file) => return file,
             Err(error) => assert_eq!(error.op, IoOp::Lock, "{error}"),
         }
@@ -224,9 +224,9 @@ async fn open_when_unlocked<P: Platform>(case: &Case<P>, name: &str) -> FileOf<P
     panic!("the lock of a dropped handle did not come back");
 }
 
-pub(super) async fn a_dropped_handle_releases_its_lock<P: Platform>(case: Case<P>) {
+pub(super) async fn a_dropped_handle_releases_its_lock<P: Platform>(case: TestContext<P>) {
     drop(case.create_filled("a", 1, 1).await);
-    let first = case.open("a", LOCKED).await;
+    let first = case.open("a", WRITE_WITH_LOCK).await;
     first.write_at(case.filled_bytes(1, 2), 0).await.expect("write");
     drop(first);
     let second = open_when_unlocked(&case, "a").await;
@@ -234,11 +234,11 @@ pub(super) async fn a_dropped_handle_releases_its_lock<P: Platform>(case: Case<P
     second.close().await.expect("close");
 }
 
-pub(super) async fn operations_complete_before_the_lock_is_released<P: Platform>(case: Case<P>) {
+pub(super) async fn operations_complete_before_the_lock_is_released<P: Platform>(case: TestContext<P>) {
     for round in 0..10 {
         let name = format!("a{round}");
         drop(case.create_filled(&name, 16, 1).await);
-        let file = case.open(&name, LOCKED).await;
+        let file = case.open(&name, WRITE_WITH_LOCK).await;
         {
             let mut write = pin!(file.write_at(case.filled_bytes(16, 2), 0));
             let mut read = pin!(file.read_at(0, 16 * BLOCK));

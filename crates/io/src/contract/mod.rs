@@ -77,7 +77,7 @@ pub async fn suite_with_links<P: Platform>(platform: &P, root: &Path, make_link:
             sleep_lasts_at_least_the_requested_time, the_timestamp_bound_never_decreases, spawned_tasks_run_detached,
             a_panic_ends_only_its_own_task, yielding_lets_tasks_and_io_run;
     }
-    let links = async |case: Case<P>| names::links_are_not_followed(case, make_link).await;
+    let links = async |case: TestContext<P>| names::links_are_not_followed(case, make_link).await;
     run_case(platform, root, "names-links_are_not_followed", links).await;
 }
 
@@ -85,24 +85,24 @@ async fn run_case<P: Platform>(
     platform: &P,
     root: &Path,
     name: &'static str,
-    body: impl AsyncFnOnce(Case<P>),
+    body: impl AsyncFnOnce(TestContext<P>),
 ) {
-    let case = Case { platform: platform.clone(), dir: root.join(name) };
+    let case = TestContext { platform: platform.clone(), dir: root.join(name) };
     case.disk().create_dir(&case.dir).await.expect("the directory of a case");
-    NamedCase { name, case: Box::pin(body(case)) }.await;
+    NamedTestFuture { name, future: Box::pin(body(case)) }.await;
 }
 
 /// A future that prefixes any panic message with the name of the case.
-struct NamedCase<F> {
+struct NamedTestFuture<F> {
     name: &'static str,
-    case: Pin<Box<F>>,
+    future: Pin<Box<F>>,
 }
 
-impl<F: Future<Output = ()>> Future for NamedCase<F> {
+impl<F: Future<Output = ()>> Future for NamedTestFuture<F> {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        match catch_unwind(AssertUnwindSafe(|| self.case.as_mut().poll(cx))) {
+        match catch_unwind(AssertUnwindSafe(|| self.future.as_mut().poll(cx))) {
             Ok(polled) => polled,
             Err(payload) => {
                 let message = payload
@@ -117,12 +117,12 @@ impl<F: Future<Output = ()>> Future for NamedCase<F> {
 }
 
 /// The platform and directory of one test case, with common helpers.
-struct Case<P> {
+struct TestContext<P> {
     platform: P,
     dir: PathBuf,
 }
 
-impl<P: Platform> Case<P> {
+impl<P: Platform> TestContext<P> {
     fn disk(&self) -> &P::Disk {
         self.platform.disk()
     }

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use super::*;
 use std::io::ErrorKind::{AlreadyExists, NotFound};
 
-pub(super) async fn open_reports_not_found_and_already_exists<P: Platform>(case: Case<P>) {
+pub(super) async fn open_reports_not_found_and_already_exists<P: Platform>(case: TestContext<P>) {
     let (here, gone) = (case.path("a"), case.path("gone"));
     case.create_filled("a", 1, 1).await.close().await.expect("close");
     assert_error(case.disk().open(&gone, READ).await, &gone, NotFound);
@@ -20,7 +20,7 @@ pub(super) async fn open_reports_not_found_and_already_exists<P: Platform>(case:
     assert!(missing.is_not_found() && !missing.is_full());
 }
 
-pub(super) async fn create_dir_is_idempotent_and_not_recursive<P: Platform>(case: Case<P>) {
+pub(super) async fn create_dir_is_idempotent_and_not_recursive<P: Platform>(case: TestContext<P>) {
     let dir = case.path("d");
     case.disk().create_dir(&dir).await.expect("create");
     case.create_filled("d/a", 1, 1).await.close().await.expect("close");
@@ -32,7 +32,7 @@ pub(super) async fn create_dir_is_idempotent_and_not_recursive<P: Platform>(case
     assert!(case.disk().create_dir(&file).await.is_err(), "a file is in the way");
 }
 
-pub(super) async fn only_empty_directories_are_removed<P: Platform>(case: Case<P>) {
+pub(super) async fn only_empty_directories_are_removed<P: Platform>(case: TestContext<P>) {
     let dir = case.path("d");
     assert_error(case.disk().remove_dir(&dir).await, &dir, NotFound);
     case.disk().create_dir(&dir).await.expect("create");
@@ -47,7 +47,7 @@ pub(super) async fn only_empty_directories_are_removed<P: Platform>(case: Case<P
     case.disk().create_dir(&dir).await.expect("create it again");
 }
 
-pub(super) async fn list_returns_names_and_file_types<P: Platform>(case: Case<P>) {
+pub(super) async fn list_returns_names_and_file_types<P: Platform>(case: TestContext<P>) {
     let dir = case.path("d");
     assert_error(case.disk().list(&dir).await, &dir, NotFound);
     case.disk().create_dir(&dir).await.expect("create");
@@ -69,7 +69,7 @@ pub(super) async fn list_returns_names_and_file_types<P: Platform>(case: Case<P>
     assert!(case.disk().list(&file).await.is_err(), "a file has no list");
 }
 
-pub(super) async fn rename_replaces_a_file<P: Platform>(case: Case<P>) {
+pub(super) async fn rename_replaces_a_file<P: Platform>(case: TestContext<P>) {
     let (from, to) = (case.path("new"), case.path("old"));
     let old = case.create_filled("old", 1, 1).await;
     case.create_filled("new", 2, 2).await.close().await.expect("close");
@@ -84,7 +84,7 @@ pub(super) async fn rename_replaces_a_file<P: Platform>(case: Case<P>) {
     assert_error(case.disk().rename(&from, &to).await, &from, NotFound);
 }
 
-pub(super) async fn rename_moves_a_directory<P: Platform>(case: Case<P>) {
+pub(super) async fn rename_moves_a_directory<P: Platform>(case: TestContext<P>) {
     for dir in ["d", "trash"] {
         case.disk().create_dir(&case.path(dir)).await.expect("create");
     }
@@ -102,7 +102,7 @@ pub(super) async fn rename_moves_a_directory<P: Platform>(case: Case<P>) {
     open.close().await.expect("close");
 }
 
-pub(super) async fn a_removed_file_stays_readable<P: Platform>(case: Case<P>) {
+pub(super) async fn a_removed_file_stays_readable<P: Platform>(case: TestContext<P>) {
     let path = case.path("a");
     let old = case.create_filled("a", 1, 1).await;
     case.disk().remove(&path).await.expect("remove");
@@ -120,7 +120,7 @@ pub(super) async fn a_removed_file_stays_readable<P: Platform>(case: Case<P>) {
     assert!(case.disk().remove(&dir).await.is_err(), "remove is for files");
 }
 
-pub(super) async fn sync_dir_requires_an_existing_directory<P: Platform>(case: Case<P>) {
+pub(super) async fn sync_dir_requires_an_existing_directory<P: Platform>(case: TestContext<P>) {
     case.disk().sync_dir(&case.dir).await.expect("an empty directory");
     case.create("a").await.close().await.expect("close");
     case.disk().sync_dir(&case.dir).await.expect("after a creation");
@@ -130,7 +130,7 @@ pub(super) async fn sync_dir_requires_an_existing_directory<P: Platform>(case: C
     assert_error(case.disk().sync_dir(&gone).await, &gone, NotFound);
 }
 
-pub(super) async fn links_are_not_followed<P: Platform>(case: Case<P>, make_link: MakeLink<'_>) {
+pub(super) async fn links_are_not_followed<P: Platform>(case: TestContext<P>, make_link: MakeLink<'_>) {
     case.create_filled("a", 1, 1).await.close().await.expect("close");
     let link = case.path("link");
     make_link(&case.path("a"), &link).expect("make a symbolic link");

@@ -5,7 +5,7 @@ use std::pin::pin;
 
 use super::*;
 
-pub(super) async fn buffers_are_aligned_and_do_not_overlap<P: Platform>(case: Case<P>) {
+pub(super) async fn buffers_are_aligned_and_do_not_overlap<P: Platform>(case: TestContext<P>) {
     let mut held = Vec::new();
     for blocks in [1, 2, 3, 16, 64, 1, 5] {
         let buf = case.buffer(blocks);
@@ -26,7 +26,7 @@ pub(super) async fn buffers_are_aligned_and_do_not_overlap<P: Platform>(case: Ca
     file.close().await.expect("close");
 }
 
-pub(super) async fn freeze_keeps_exactly_the_requested_length<P: Platform>(case: Case<P>) {
+pub(super) async fn freeze_keeps_exactly_the_requested_length<P: Platform>(case: TestContext<P>) {
     for kept in [0, 1, 3, 4] {
         let mut buf = case.buffer(4);
         for (i, block) in buf.as_mut().chunks_exact_mut(BLOCK).enumerate() {
@@ -54,7 +54,7 @@ pub(super) async fn freeze_keeps_exactly_the_requested_length<P: Platform>(case:
     file.close().await.expect("close");
 }
 
-pub(super) async fn sleep_lasts_at_least_the_requested_time<P: Platform>(case: Case<P>) {
+pub(super) async fn sleep_lasts_at_least_the_requested_time<P: Platform>(case: TestContext<P>) {
     let clock = case.platform.clock();
     // A time between 2020 and 2100 shows that the clock counts microseconds since the Unix epoch.
     assert!(clock.now_us() > 1_577_836_800_000_000, "{} us", clock.now_us());
@@ -77,7 +77,7 @@ pub(super) async fn sleep_lasts_at_least_the_requested_time<P: Platform>(case: C
     assert!(clock.now_us() - began < TIMEOUT.as_micros() as u64);
 }
 
-pub(super) async fn the_timestamp_bound_never_decreases<P: Platform>(case: Case<P>) {
+pub(super) async fn the_timestamp_bound_never_decreases<P: Platform>(case: TestContext<P>) {
     let clock = case.platform.clock();
     let mut last = clock.ceiling_us();
     for _ in 0..20 {
@@ -88,7 +88,7 @@ pub(super) async fn the_timestamp_bound_never_decreases<P: Platform>(case: Case<
     }
 }
 
-pub(super) async fn spawned_tasks_run_detached<P: Platform>(case: Case<P>) {
+pub(super) async fn spawned_tasks_run_detached<P: Platform>(case: TestContext<P>) {
     let ran = Rc::new(Cell::new(0));
     let (outer, spawn) = (Rc::clone(&ran), case.platform.spawn().clone());
     case.platform.spawn().spawn(async move {
@@ -101,7 +101,7 @@ pub(super) async fn spawned_tasks_run_detached<P: Platform>(case: Case<P>) {
     case.wait_until("what a task holds goes with it", || Rc::strong_count(&ran) == 1).await;
 }
 
-pub(super) async fn a_panic_ends_only_its_own_task<P: Platform>(case: Case<P>) {
+pub(super) async fn a_panic_ends_only_its_own_task<P: Platform>(case: TestContext<P>) {
     let held = Rc::new(());
     let in_task = Rc::clone(&held);
     let clock = case.platform.clock().clone();
@@ -119,7 +119,7 @@ pub(super) async fn a_panic_ends_only_its_own_task<P: Platform>(case: Case<P>) {
     assert_eq!(outputs, [7]);
 }
 
-pub(super) async fn yielding_lets_tasks_and_io_run<P: Platform>(case: Case<P>) {
+pub(super) async fn yielding_lets_tasks_and_io_run<P: Platform>(case: TestContext<P>) {
     let file = case.create("a").await;
     let bytes = case.filled_bytes(1, 1);
     let done = Rc::new(Cell::new(None));

@@ -12,7 +12,7 @@ pub(super) type Block = Rc<[u8]>;
 /// A sequence number in the total order of all submissions and completions.
 pub(super) type SeqNo = u64;
 
-pub(super) fn zeros() -> Block {
+pub(super) fn zeroed_block() -> Block {
     Rc::from([0; BLOCK].as_slice())
 }
 
@@ -27,7 +27,7 @@ enum BlockChange {
     Data(Block),
     /// A truncation. The fields are the position from which it zeroed the rest of the block, and
     /// its sequence number.
-    ZeroFrom(usize, SeqNo),
+    TruncatedAt(usize, SeqNo),
 }
 
 #[derive(Clone)]
@@ -41,11 +41,11 @@ struct BlockVersion {
 
 /// The changes of one block that are not durable, oldest first.
 #[derive(Clone, Default)]
-pub(super) struct PendingVersions {
+pub(super) struct UnsyncedBlockVersions {
     list: Vec<BlockVersion>,
 }
 
-impl PendingVersions {
+impl UnsyncedBlockVersions {
     pub(super) fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
@@ -60,44 +60,44 @@ impl PendingVersions {
 
     /// Records a truncation of the file at `from` bytes into the block.
     pub(super) fn push_truncation(&mut self, from: usize, applied_at: SeqNo) {
-        let change = BlockChange::ZeroFrom(from, applied_at);
+        let change = BlockChange::TruncatedAt(from, applied_at);
         self.list.push(BlockVersion { change, applied_at, sync_failed: false });
     }
 
     /// Makes durable the writes that completed before `sync_started_at`, and the truncations up to
     /// the sequence number `truncations_up_to`.
-    pub(super) fn commit_before(
+    pub(super) fn persist_changes_before(
         &mut self,
         base: Option<Block>,
-        begun: SeqNo,
+        sync_started_at: SeqNo,
         truncations_up_to: SeqNo,
     ) -> Option<Block> {
-        self.commit(base, |version| match version.change {
-            BlockChange::Data(_) => version.applied_at < begun && !version.sync_failed,
-            BlockChange::ZeroFrom(_, truncated_at) => truncated_at <= truncations_up_to,
+        self.persist_selected(base, |version| match version.change {
+            BlockChange::Data(_) => version.applied_at < sync_started_at && !version.sync_failed,
+            BlockChange::TruncatedAt(_, truncated_at) => truncated_at <= truncations_up_to,
         })
     }
 
     /// Makes only truncations durable, up to the sequence number `truncations_up_to`.
-    pub(super) fn commit_truncations(
+    pub(super) fn persist_truncations(
         &mut self,
         base: Option<Block>,
         truncations_up_to: SeqNo,
     ) -> Option<Block> {
-        self.commit(
+        self.persist_selected(
             base,
-            |v| matches!(v.change, BlockChange::ZeroFrom(_, truncated_at) if truncated_at <= truncations_up_to),
+            |v| matches!(v.change, BlockChange::TruncatedAt(_, truncated_at) if truncated_at <= truncations_up_to),
         )
     }
 
     /// Makes the newest change durable.
-    pub(super) fn commit_newest(&mut self, base: Option<Block>) -> Option<Block> {
+    pub(super) fn persist_newest(&mut self, base: Option<Block>) -> Option<Block> {
         let newest = self.list.last().map(|v| v.applied_at);
-        self.commit(base, |v| Some(v.applied_at) == newest)
+        self.persist_selected(base, |v| Some(v.applied_at) == newest)
     }
 
     /// Moves the changes that `covered` selects into the durable content.
-    fn commit(
+    fn persist_selected(
         &mut self,
         mut base: Option<Block>,
         covered: impl Fn(&BlockVersion) -> bool,
@@ -109,7 +109,7 @@ impl PendingVersions {
                     base = Some(Rc::clone(data));
                     rest.clear(); // This write supersedes all older versions on the medium.
                 }
-                (true, BlockChange::ZeroFrom(from, _)) => {
+                (true, BlockChange::TruncatedAt(from, _)) => {
                     base = base.filter(|_| *from != 0).map(|b| zeroed_from(&b, *from));
                     for older in &mut rest {
                         if let BlockChange::Data(data) = &mut older.change {
@@ -126,8 +126,8 @@ impl PendingVersions {
 
     /// Marks the changes that completed before the failed sync started, so that no later sync makes
     /// them durable.
-    pub(super) fn mark_sync_failed(&mut self, begun: SeqNo) {
-        for version in self.list.iter_mut().filter(|v| v.applied_at < begun) {
+    pub(super) fn mark_sync_failed(&mut self, sync_started_at: SeqNo) {
+        for version in self.list.iter_mut().filter(|v| v.applied_at < sync_started_at) {
             version.sync_failed = true;
         }
     }
@@ -143,8 +143,8 @@ impl PendingVersions {
         rng: &mut Rng,
     ) -> Block {
         let mut block = base.to_vec();
-        policy.for_each_tear_unit(rng, |unit, rng| {
-            let chosen = policy.surviving_version(rng, self.list.len());
+        policy.for_each_atomic_write_unit(rng, |unit, rng| {
+            let chosen = policy.pick_surviving_sector_version(rng, self.list.len());
             let mut since = 0;
             for (i, version) in self.list[..chosen].iter().enumerate() {
                 if let BlockChange::Data(data) = &version.change {
@@ -153,7 +153,7 @@ impl PendingVersions {
                 }
             }
             for version in &self.list[since..] {
-                if let BlockChange::ZeroFrom(from, truncated_at) = version.change
+                if let BlockChange::TruncatedAt(from, truncated_at) = version.change
                     && truncated_at <= truncations_up_to
                 {
                     block[unit.start.max(from).min(unit.end)..unit.end].fill(0);
@@ -164,7 +164,7 @@ impl PendingVersions {
     }
 
     /// Applies `change` to the data of every pending write.
-    pub(super) fn damage(&mut self, change: impl Fn(&Block) -> Block) {
+    pub(super) fn corrupt_all_versions(&mut self, change: impl Fn(&Block) -> Block) {
         for version in &mut self.list {
             if let BlockChange::Data(data) = &mut version.change {
                 *data = change(data);

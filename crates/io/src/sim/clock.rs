@@ -8,17 +8,17 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::executor::{EventKey, Executor};
+use super::executor::{ScheduledEventKey, Executor};
 use crate::{Clock, Spawn};
 
 /// The initial wall time, 2023-11-14, so that timestamps look realistic.
-const EPOCH_US: i64 = 1_700_000_000_000_000;
+const INITIAL_WALL_TIME_US: i64 = 1_700_000_000_000_000;
 
 /// How far ahead of the clock the timestamp upper bound is set. It is raised again when the clock
 /// comes within `TIMESTAMP_BOUND_RENEWAL_MARGIN_US` of it. This mimics the engine, which persists a
 /// new bound about once a second.
-const CEILING_AHEAD_US: u64 = 2_000_000;
-const CEILING_RENEWAL_MARGIN_US: u64 = 1_000_000;
+const TIMESTAMP_BOUND_LEAD_US: u64 = 2_000_000;
+const TIMESTAMP_BOUND_RENEWAL_MARGIN_US: u64 = 1_000_000;
 
 /// The simulated wall clock. Clones share the same state.
 #[derive(Clone)]
@@ -29,20 +29,20 @@ pub struct SimClock {
 
 struct WallClock {
     /// The offset from virtual time to wall time. Tests can change it.
-    offset_us: Cell<i64>,
+    offset_from_virtual_time_us: Cell<i64>,
     /// The lowest time that the clock returns: the timestamp upper bound at the last crash.
-    floor_us: Cell<u64>,
-    ceiling_us: Cell<u64>,
-    ceiling_frozen: Cell<bool>,
+    min_time_us: Cell<u64>,
+    timestamp_upper_bound_us: Cell<u64>,
+    is_upper_bound_frozen: Cell<bool>,
 }
 
 impl SimClock {
     pub(super) fn new(executor: Rc<Executor>) -> Self {
         let wall = WallClock {
-            offset_us: Cell::new(EPOCH_US),
-            floor_us: Cell::new(0),
-            ceiling_us: Cell::new(0),
-            ceiling_frozen: Cell::new(false),
+            offset_from_virtual_time_us: Cell::new(INITIAL_WALL_TIME_US),
+            min_time_us: Cell::new(0),
+            timestamp_upper_bound_us: Cell::new(0),
+            is_upper_bound_frozen: Cell::new(false),
         };
         SimClock { executor, wall: Rc::new(wall) }
     }
@@ -50,14 +50,14 @@ impl SimClock {
     /// Moves wall time forwards or backwards by `by_us` microseconds. Timers and sleeps are not
     /// affected.
     pub fn step(&self, by_us: i64) {
-        self.wall.offset_us.set(self.wall.offset_us.get().saturating_add(by_us));
+        self.wall.offset_from_virtual_time_us.set(self.wall.offset_from_virtual_time_us.get().saturating_add(by_us));
     }
 
     /// While `held` is true, the timestamp upper bound does not advance, as if the clock record
     /// could not be written.
     pub fn hold_ceiling(&self, held: bool) {
         self.ceiling_us();
-        self.wall.ceiling_frozen.set(held);
+        self.wall.is_upper_bound_frozen.set(held);
     }
 
     /// The virtual time since the simulation began. It never decreases.
@@ -66,22 +66,22 @@ impl SimClock {
     }
 
     /// Simulates a restart: the clock resumes at or above the current timestamp upper bound.
-    pub(super) fn restart(&self) {
-        let ceiling = self.wall.ceiling_us.get();
-        self.wall.floor_us.set(self.wall.floor_us.get().max(ceiling));
-        let behind = self.wall.floor_us.get().saturating_sub(self.wall_us());
+    pub(super) fn resume_after_crash(&self) {
+        let ceiling = self.wall.timestamp_upper_bound_us.get();
+        self.wall.min_time_us.set(self.wall.min_time_us.get().max(ceiling));
+        let behind = self.wall.min_time_us.get().saturating_sub(self.wall_us());
         self.step(i64::try_from(behind).unwrap_or(i64::MAX));
-        self.wall.ceiling_frozen.set(false);
+        self.wall.is_upper_bound_frozen.set(false);
     }
 
     fn wall_us(&self) -> u64 {
-        self.executor.now_us().saturating_add_signed(self.wall.offset_us.get())
+        self.executor.now_us().saturating_add_signed(self.wall.offset_from_virtual_time_us.get())
     }
 }
 
 impl Clock for SimClock {
     fn now_us(&self) -> u64 {
-        self.wall_us().max(self.wall.floor_us.get())
+        self.wall_us().max(self.wall.min_time_us.get())
     }
 
     fn monotonic_us(&self) -> u64 {
@@ -90,28 +90,28 @@ impl Clock for SimClock {
 
     fn ceiling_us(&self) -> u64 {
         let now = self.now_us();
-        if !self.wall.ceiling_frozen.get()
-            && self.wall.ceiling_us.get() < now + CEILING_RENEWAL_MARGIN_US
+        if !self.wall.is_upper_bound_frozen.get()
+            && self.wall.timestamp_upper_bound_us.get() < now + TIMESTAMP_BOUND_RENEWAL_MARGIN_US
         {
-            self.wall.ceiling_us.set(now + CEILING_AHEAD_US);
+            self.wall.timestamp_upper_bound_us.set(now + TIMESTAMP_BOUND_LEAD_US);
         }
-        self.wall.ceiling_us.get()
+        self.wall.timestamp_upper_bound_us.get()
     }
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
         let micros = u64::try_from(duration.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX);
-        Sleep { executor: Rc::clone(&self.executor), micros, timer: None }
+        Sleep { executor: Rc::clone(&self.executor), duration_us: micros, timer: None }
     }
 }
 
 /// A timer that starts when it is first polled and is cancelled when it is dropped.
 struct Sleep {
     executor: Rc<Executor>,
-    micros: u64,
-    timer: Option<(EventKey, Rc<Alarm>)>,
+    duration_us: u64,
+    timer: Option<(ScheduledEventKey, Rc<TimerState>)>,
 }
 
-struct Alarm {
+struct TimerState {
     fired: Cell<bool>,
     waker: Cell<Option<Waker>>,
 }
@@ -128,10 +128,10 @@ impl Future for Sleep {
             return Poll::Pending;
         }
         let alarm =
-            Rc::new(Alarm { fired: Cell::new(false), waker: Cell::new(Some(cx.waker().clone())) });
+            Rc::new(TimerState { fired: Cell::new(false), waker: Cell::new(Some(cx.waker().clone())) });
         let scheduled_alarm = Rc::clone(&alarm);
         let key = self.executor.schedule_after(
-            self.micros,
+            self.duration_us,
             Box::new(move || {
                 scheduled_alarm.fired.set(true);
                 if let Some(waker) = scheduled_alarm.waker.take() {
@@ -158,29 +158,29 @@ impl Drop for Sleep {
 #[derive(Clone)]
 pub struct SimSpawn {
     executor: Rc<Executor>,
-    harness: bool,
+    tasks_survive_crashes: bool,
 }
 
 impl SimSpawn {
     pub(super) fn new(executor: Rc<Executor>) -> Self {
-        SimSpawn { executor, harness: false }
+        SimSpawn { executor, tasks_survive_crashes: false }
     }
 
     /// Returns a spawner whose tasks survive power cuts and kills, for the test's own tasks.
     pub fn harness(&self) -> SimSpawn {
-        SimSpawn { executor: Rc::clone(&self.executor), harness: true }
+        SimSpawn { executor: Rc::clone(&self.executor), tasks_survive_crashes: true }
     }
 }
 
 impl Spawn for SimSpawn {
     #[track_caller]
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        self.executor.spawn(Box::pin(task), self.harness, Location::caller());
+        self.executor.spawn(Box::pin(task), self.tasks_survive_crashes, Location::caller());
     }
 
     /// Each poll of a task counts as one event-loop iteration.
     fn turns(&self) -> u64 {
-        self.executor.steps()
+        self.executor.poll_count()
     }
 
     fn yield_now(&self) -> impl Future<Output = ()> + 'static {

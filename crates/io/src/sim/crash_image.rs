@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::disk::SimDisk;
 use super::fault::errno;
-use super::tree::{Node, Tree};
+use super::tree::{Node, DirTree};
 use super::{Rng, Sim};
 
 /// The files and directories that a power cut left.
@@ -23,7 +23,7 @@ use super::{Rng, Sim};
 /// ```
 #[derive(Clone)]
 pub struct Image {
-    tree: Tree,
+    tree: DirTree,
 }
 
 impl Image {
@@ -36,7 +36,7 @@ impl Image {
     pub fn contents(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
         let ino = self.tree.find(path.as_ref())?;
         match self.tree.node(ino) {
-            Some(Node::File(content)) => Ok(content.bytes()),
+            Some(Node::File(content)) => Ok(content.visible_bytes()),
             _ => Err(io::Error::from_raw_os_error(errno::EISDIR)),
         }
     }

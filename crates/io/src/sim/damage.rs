@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use super::file_content::Content;
+use super::file_content::FileContent;
 use super::disk::SimDisk;
 use super::fault::errno;
 use super::tree::Node;
@@ -13,7 +13,7 @@ use super::tree::Node;
 impl SimDisk {
     /// All bytes of a file as readers see them.
     pub fn contents(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
-        self.with_file(path.as_ref(), |content| content.bytes())
+        self.with_file(path.as_ref(), |content| content.visible_bytes())
     }
 
     /// The durable bytes of a file. They survive any power cut, provided that its name is durable
@@ -43,7 +43,7 @@ impl SimDisk {
             return Ok(());
         }
         let mut state = self.inner.state.borrow_mut();
-        let mut content = Content::default();
+        let mut content = FileContent::default();
         content.replace(bytes);
         let space = content.allocated_bytes();
         state.tree.insert_durably(path, Node::File(content))?;
@@ -53,7 +53,7 @@ impl SimDisk {
 
     /// Creates a symbolic link. It is never followed, so it needs no target.
     pub fn put_symlink(&self, path: impl AsRef<Path>) -> io::Result<()> {
-        self.inner.state.borrow_mut().tree.insert_durably(path.as_ref(), Node::Link).map(|_| ())
+        self.inner.state.borrow_mut().tree.insert_durably(path.as_ref(), Node::Symlink).map(|_| ())
     }
 
     /// Removes a directory entry.
@@ -85,7 +85,7 @@ impl SimDisk {
     /// Truncates a file or extends it with zeros. Its unsynced changes become durable.
     pub fn truncate(&self, path: impl AsRef<Path>, len: u64) -> io::Result<()> {
         self.with_file(path.as_ref(), |content| {
-            let mut bytes = content.bytes();
+            let mut bytes = content.visible_bytes();
             bytes.resize(usize::try_from(len).expect("a simulated file fits in memory"), 0);
             content.replace(&bytes);
         })?;
@@ -100,7 +100,7 @@ impl SimDisk {
     pub fn hard_link(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let mut state = self.inner.state.borrow_mut();
         let ino = state.tree.find(path.as_ref())?;
-        state.hard_links.insert(ino);
+        state.hard_linked_inodes.insert(ino);
         Ok(())
     }
 
@@ -120,7 +120,7 @@ impl SimDisk {
             let mut from = range.start;
             while from < range.end {
                 let end = range.end.min(crate::align_up(from + 1));
-                content.damage(from..end, &to);
+                content.corrupt_range(from..end, &to);
                 from = end;
             }
         })?;
@@ -130,7 +130,7 @@ impl SimDisk {
         Ok(())
     }
 
-    fn with_file<T>(&self, path: &Path, access: impl FnOnce(&mut Content) -> T) -> io::Result<T> {
+    fn with_file<T>(&self, path: &Path, access: impl FnOnce(&mut FileContent) -> T) -> io::Result<T> {
         let mut state = self.inner.state.borrow_mut();
         let ino = state.tree.find(path)?;
         match state.tree.node(ino) {

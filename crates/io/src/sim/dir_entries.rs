@@ -39,7 +39,7 @@ impl EntryUpdate {
 
 /// An atomic change: a creation or removal (one entry update), or a rename (two).
 #[derive(Clone)]
-struct EntryChange {
+struct AtomicDirChange {
     updates: Vec<EntryUpdate>,
     applied_at: SeqNo,
     /// A sync of its directory failed, so no later sync makes it durable.
@@ -48,23 +48,23 @@ struct EntryChange {
 
 /// The changes that are not durable yet, oldest first.
 #[derive(Clone, Default)]
-pub(super) struct PendingEntryChanges {
-    list: Vec<EntryChange>,
+pub(super) struct UnsyncedDirChanges {
+    list: Vec<AtomicDirChange>,
 }
 
-impl PendingEntryChanges {
+impl UnsyncedDirChanges {
     pub(super) fn push(&mut self, updates: Vec<EntryUpdate>, applied_at: SeqNo) {
-        self.list.push(EntryChange { updates, applied_at, sync_failed: false });
+        self.list.push(AtomicDirChange { updates, applied_at, sync_failed: false });
     }
 
     /// The inodes that pending changes refer to.
-    pub(super) fn targets(&self) -> impl Iterator<Item = Ino> {
+    pub(super) fn referenced_inodes(&self) -> impl Iterator<Item = Ino> {
         self.list.iter().flat_map(|c| &c.updates).filter_map(|e| e.target)
     }
 
     /// Handles a successful sync of `dir`. Returns the updates that become durable, in order.
-    pub(super) fn take_synced(&mut self, dir: Ino, begun: SeqNo) -> Vec<EntryUpdate> {
-        for change in self.list.iter_mut().filter(|c| c.applied_at < begun && !c.sync_failed) {
+    pub(super) fn take_synced(&mut self, dir: Ino, sync_started_at: SeqNo) -> Vec<EntryUpdate> {
+        for change in self.list.iter_mut().filter(|c| c.applied_at < sync_started_at && !c.sync_failed) {
             for update in change.updates.iter_mut().filter(|e| e.dir == dir) {
                 update.synced = true;
             }
@@ -74,8 +74,8 @@ impl PendingEntryChanges {
 
     /// Handles a failed sync of `dir`: marks the earlier changes of `dir`, so that no later sync
     /// makes them durable.
-    pub(super) fn mark_sync_failed(&mut self, dir: Ino, begun: SeqNo) {
-        for change in self.list.iter_mut().filter(|c| c.applied_at < begun) {
+    pub(super) fn mark_sync_failed(&mut self, dir: Ino, sync_started_at: SeqNo) {
+        for change in self.list.iter_mut().filter(|c| c.applied_at < sync_started_at) {
             change.sync_failed |= change.updates.iter().any(|e| e.dir == dir);
         }
     }

@@ -8,19 +8,19 @@ use std::rc::Rc;
 
 use super::Rng;
 use super::clock::SimClock;
-use super::file_content::Content;
+use super::file_content::FileContent;
 use super::executor::Executor;
 use super::fault::errno;
 use super::file::SimFile;
-use super::state::{Completion, DiskState, Handle, OpOutcome, stale_handle_error};
-use super::submit::{Request, atomic};
+use super::state::{Completion, DiskState, FileHandle, OpOutcome, stale_handle_error};
+use super::submit::{DiskRequest, all_or_nothing_effect};
 use super::tree::Node;
 use crate::aligned::{AlignedBuf, AlignedBytes, BufPool};
 use crate::{BLOCK, Disk, IoError, IoOp, Open};
 
 /// The fill byte of a new buffer. It is not zero, so that tests catch code that fails to zero its
 /// padding.
-const GARBAGE: u8 = 0xa5;
+const NEW_BUFFER_FILL_BYTE: u8 = 0xa5;
 
 /// An in-memory disk. The [module documentation](super) describes its durability model. Clones
 /// share the same disk.
@@ -33,7 +33,7 @@ pub(super) struct SimDiskInner {
     pub(super) executor: Rc<Executor>,
     pub(super) clock: SimClock,
     pub(super) state: RefCell<DiskState>,
-    pub(super) buffers: BufPool,
+    pub(super) write_buffers: BufPool,
     pub(super) read_buffers: BufPool,
 }
 
@@ -48,7 +48,7 @@ impl SimDisk {
                 executor,
                 clock,
                 state: RefCell::new(DiskState::new(rng)),
-                buffers: BufPool::new(usize::MAX),
+                write_buffers: BufPool::new(usize::MAX),
                 read_buffers: BufPool::new(usize::MAX),
             }),
         }
@@ -56,9 +56,9 @@ impl SimDisk {
 
     /// Records a contract violation by the caller, and panics. The code under test may catch the
     /// panic, so [`Sim`](super::Sim) also reports the recorded violation at the end of the run.
-    pub(super) fn violation(&self, what: String) -> ! {
+    pub(super) fn panic_on_contract_violation(&self, what: String) -> ! {
         if let Ok(mut state) = self.inner.state.try_borrow_mut() {
-            state.violations.push(what.clone());
+            state.contract_violations.push(what.clone());
         }
         panic!("the caller broke the contract of the disk: {what}");
     }
@@ -71,9 +71,9 @@ impl Disk for SimDisk {
 
     fn alloc(&self, len: usize) -> Option<AlignedBuf> {
         if len == 0 || !len.is_multiple_of(BLOCK) {
-            self.violation(format!("alloc({len}): not a non-zero multiple of {BLOCK}"));
+            self.panic_on_contract_violation(format!("alloc({len}): not a non-zero multiple of {BLOCK}"));
         }
-        self.inner.buffers.alloc_filled(len, GARBAGE)
+        self.inner.write_buffers.alloc_filled(len, NEW_BUFFER_FILL_BYTE)
     }
 
     async fn open(&self, path: &Path, how: Open) -> Result<SimFile, IoError> {
@@ -84,10 +84,10 @@ impl Disk for SimDisk {
         let awaited = Rc::new(());
         let waiter = Rc::downgrade(&awaited);
         let effect = move |state: &mut DiskState, completion| {
-            let handle = open(state, completion, &owned, how, waiter.strong_count() != 0)?;
+            let handle = complete_open(state, completion, &owned, how, waiter.strong_count() != 0)?;
             Ok(handle.map(|handle| SimFile::new(disk, handle, owned)))
         };
-        let result = self.submit(&Request::on_path(IoOp::Open, path), atomic(effect)).await;
+        let result = self.submit(&DiskRequest::on_path(IoOp::Open, path), all_or_nothing_effect(effect)).await;
         drop(awaited);
         match result {
             Ok(Ok(file)) => Ok(file),
@@ -98,7 +98,7 @@ impl Disk for SimDisk {
 
     async fn list(&self, dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
         let path = dir.to_path_buf();
-        self.submit_atomic(Request::on_path(IoOp::List, dir), move |state, _| {
+        self.submit_atomic(DiskRequest::on_path(IoOp::List, dir), move |state, _| {
             let dir = state.tree.find_dir(&path)?;
             let mut names = state.tree.list(dir)?;
             // Shuffle the names, so that callers cannot rely on an order.
@@ -112,7 +112,7 @@ impl Disk for SimDisk {
 
     async fn create_dir(&self, dir: &Path) -> Result<(), IoError> {
         let path = dir.to_path_buf();
-        self.submit_atomic(Request::on_path(IoOp::CreateDir, dir), move |state, _| {
+        self.submit_atomic(DiskRequest::on_path(IoOp::CreateDir, dir), move |state, _| {
             if let Ok(ino) = state.tree.find(&path) {
                 return match state.tree.node(ino) {
                     Some(Node::Dir { .. }) => Ok(()),
@@ -131,7 +131,7 @@ impl Disk for SimDisk {
         let path = dir.to_path_buf();
         let is_full = {
             let state = self.inner.state.borrow();
-            state.handles.len() >= state.limits.open_files
+            state.handles.len() >= state.limits.open_files_max
         };
         if is_full {
             // A directory has to be opened to be synced.
@@ -141,7 +141,7 @@ impl Disk for SimDisk {
         // Resolve the path at submission, so that a concurrent rename does not change which
         // directory is synced.
         let found = self.inner.state.borrow().tree.find_dir(dir);
-        let request = Request::on_path(IoOp::SyncDir, dir);
+        let request = DiskRequest::on_path(IoOp::SyncDir, dir);
         self.submit(&request, move |state, completion| match found {
             Ok(dir) => state.complete_sync_dir(dir, completion),
             Err(error) => Err(error),
@@ -152,7 +152,7 @@ impl Disk for SimDisk {
 
     async fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         let (old, new): (PathBuf, PathBuf) = (from.into(), to.into());
-        let request = Request { to: Some(to), ..Request::on_path(IoOp::Rename, from) };
+        let request = DiskRequest { rename_target: Some(to), ..DiskRequest::on_path(IoOp::Rename, from) };
         self.submit_atomic(request, move |state, _| {
             let now = state.next_seq();
             if let Some(replaced) = state.tree.rename(&old, &new, now)? {
@@ -165,7 +165,7 @@ impl Disk for SimDisk {
 
     async fn remove(&self, path: &Path) -> Result<(), IoError> {
         let removed_path = path.to_path_buf();
-        self.submit_atomic(Request::on_path(IoOp::Remove, path), move |state, _| {
+        self.submit_atomic(DiskRequest::on_path(IoOp::Remove, path), move |state, _| {
             let ino = state.tree.find(&removed_path)?;
             if matches!(state.tree.node(ino), Some(Node::Dir { .. })) {
                 return os_error(errno::EISDIR);
@@ -182,7 +182,7 @@ impl Disk for SimDisk {
 
     async fn remove_dir(&self, dir: &Path) -> Result<(), IoError> {
         let removed_path = dir.to_path_buf();
-        self.submit_atomic(Request::on_path(IoOp::Remove, dir), move |state, _| {
+        self.submit_atomic(DiskRequest::on_path(IoOp::Remove, dir), move |state, _| {
             let ino = state.tree.find(&removed_path)?;
             match state.tree.node(ino) {
                 Some(Node::Dir { .. }) if state.tree.list(ino)?.is_empty() => {}
@@ -199,14 +199,14 @@ impl Disk for SimDisk {
 }
 
 /// Applies an open operation. Returns the handle's id, or `Ok(Err(_))` if the file is locked.
-fn open(
+fn complete_open(
     state: &mut DiskState,
     completion: Completion,
     path: &Path,
     how: Open,
-    awaited: bool,
+    is_caller_waiting: bool,
 ) -> io::Result<Result<u64, io::Error>> {
-    if state.handles.len() >= state.limits.open_files {
+    if state.handles.len() >= state.limits.open_files_max {
         return os_error(errno::EMFILE);
     }
     let (dir, name) = state.tree.parent(path)?;
@@ -216,26 +216,26 @@ fn open(
         (Some(ino), false) => match state.tree.node(ino) {
             Some(Node::File(_)) => ino,
             Some(Node::Dir { .. }) => return os_error(errno::EISDIR),
-            Some(Node::Link) | None => return os_error(errno::ELOOP),
+            Some(Node::Symlink) | None => return os_error(errno::ELOOP),
         },
         (None, true) => {
             let now = state.next_seq();
-            state.tree.create(dir, name, Node::File(Content::default()), now)
+            state.tree.create(dir, name, Node::File(FileContent::default()), now)
         }
     };
-    if !awaited || matches!(completion.outcome, OpOutcome::Crashed { .. }) {
+    if !is_caller_waiting || matches!(completion.outcome, OpOutcome::Crashed { .. }) {
         return Err(stale_handle_error()); // The file may have been created, but no caller is left to receive the handle.
     }
-    if how.lock && state.locks.contains_key(&ino) {
+    if how.lock && state.lock_holder_by_inode.contains_key(&ino) {
         return Ok(Err(io::Error::from_raw_os_error(errno::EAGAIN)));
     }
-    let id = state.new_id();
+    let id = state.next_op_or_handle_id();
     if how.lock {
-        state.locks.insert(ino, id);
+        state.lock_holder_by_inode.insert(ino, id);
     }
     let is_writable = how.write || how.create_new;
     state
         .handles
-        .insert(id, Handle { ino, is_writable, dsync: how.dsync, in_flight: 0, closed: false });
+        .insert(id, FileHandle { ino, is_writable, dsync: how.dsync, in_flight_op_count: 0, closed: false });
     Ok(Ok(id))
 }

@@ -32,8 +32,8 @@ impl SimDisk {
         for key in events {
             self.inner.executor.cancel(key);
         }
-        self.inner.clock.restart();
-        self.inner.executor.kill_program_tasks();
+        self.inner.clock.resume_after_crash();
+        self.inner.executor.kill_tasks_under_test();
         wakers.into_iter().for_each(Waker::wake);
     }
 
@@ -44,25 +44,25 @@ impl SimDisk {
 
     /// Deactivates a fault and resumes the operations that it stalled.
     pub fn lift(&self, fault: FaultId) {
-        self.inner.state.borrow_mut().faults.lift(fault);
+        self.inner.state.borrow_mut().faults.deactivate(fault);
         self.resume_stalled(|by| by == fault);
     }
 
     /// Deactivates all faults.
     pub fn lift_all(&self) {
-        self.inner.state.borrow_mut().faults.lift_all();
+        self.inner.state.borrow_mut().faults.deactivate_all();
         self.resume_stalled(|_| true);
     }
 
     /// The number of operations that a fault has affected.
     pub fn hits(&self, fault: FaultId) -> u64 {
-        self.inner.state.borrow().faults.hits(fault)
+        self.inner.state.borrow().faults.trigger_count(fault)
     }
 
     /// Limits the space that files may use. Operations beyond it fail with ENOSPC. `u64::MAX` means
     /// no limit.
     pub fn set_capacity(&self, bytes: u64) {
-        self.inner.state.borrow_mut().limits.capacity = bytes;
+        self.inner.state.borrow_mut().limits.capacity_bytes = bytes;
     }
 
     /// The bytes that files use, including preallocated space.
@@ -73,12 +73,12 @@ impl SimDisk {
     /// The bytes used by files that have a name. Unlike [`SimDisk::used`], this excludes unlinked
     /// files that are still open.
     pub fn named_bytes(&self) -> u64 {
-        self.inner.state.borrow().named_bytes()
+        self.inner.state.borrow().bytes_used_by_linked_files()
     }
 
     /// Limits the number of open files. Opening more fails with EMFILE.
     pub fn set_open_files_max(&self, files: usize) {
-        self.inner.state.borrow_mut().limits.open_files = files;
+        self.inner.state.borrow_mut().limits.open_files_max = files;
     }
 
     /// The number of open files, including dropped handles that still have operations in flight.
@@ -89,7 +89,7 @@ impl SimDisk {
     /// Sets the range of an operation's latency, in virtual microseconds (10 to 400 by default).
     /// One operation in 16 takes eight times as long.
     pub fn set_delay_us(&self, delay: RangeInclusive<u64>) {
-        self.inner.state.borrow_mut().limits.delay_us = delay.into_inner();
+        self.inner.state.borrow_mut().limits.latency_range_us = delay.into_inner();
     }
 
     /// Limits the combined rate of reads, writes and syncs. They queue in order, and then incur
@@ -99,19 +99,19 @@ impl SimDisk {
     /// If a limit is 0.
     pub fn set_throughput(&self, operations_per_second: u64, bytes_per_second: u64) {
         assert!(operations_per_second > 0 && bytes_per_second > 0, "the disk would never respond");
-        self.inner.state.borrow_mut().limits.throttles.0[0].rates =
+        self.inner.state.borrow_mut().limits.throttles.0[0].ops_and_bytes_per_second =
             Some((operations_per_second, bytes_per_second));
     }
 
     /// Adds a write cache: a sync waits until earlier writes are drained at this rate. 0 removes it.
     pub fn set_flush_rate(&self, bytes_per_second: u64) {
-        self.inner.state.borrow_mut().limits.throttles.0[0].flush_rate =
+        self.inner.state.borrow_mut().limits.throttles.0[0].flush_bytes_per_second =
             (bytes_per_second > 0).then_some(bytes_per_second);
     }
 
     /// Makes all requests wait while the write cache is flushed, as on some virtual disks.
     pub fn block_during_flushes(&self) {
-        self.inner.state.borrow_mut().limits.throttles.0[0].flushes_block_requests = true;
+        self.inner.state.borrow_mut().limits.throttles.0[0].requests_wait_for_flush = true;
     }
 
     /// Puts the files below `dir` on another device, with limits as for [`SimDisk::set_throughput`].
@@ -127,13 +127,13 @@ impl SimDisk {
             .borrow_mut()
             .limits
             .throttles
-            .mount(dir.into(), (operations_per_second, bytes_per_second));
+            .add_device(dir.into(), (operations_per_second, bytes_per_second));
     }
 
     /// The pool behind [`Disk::alloc`](crate::Disk::alloc). Set its limit to make `alloc` return
     /// `None`.
     pub fn buffers(&self) -> &BufPool {
-        &self.inner.buffers
+        &self.inner.write_buffers
     }
 
     /// The bytes of read results that callers still hold. Read buffers have no limit.
@@ -153,7 +153,7 @@ impl SimDisk {
 
     /// The total bytes requested by operations of this kind.
     pub fn bytes(&self, op: IoOp) -> u64 {
-        self.inner.state.borrow().trace.bytes(op)
+        self.inner.state.borrow().trace.requested_bytes(op)
     }
 
     /// The operations since the trace was last cleared (the last 65,536 of them), oldest first.
@@ -175,10 +175,10 @@ impl SimDisk {
 
     /// Returns and clears the recorded contract violations, for tests that provoke one.
     pub fn take_violations(&self) -> Vec<String> {
-        std::mem::take(&mut self.inner.state.borrow_mut().violations)
+        std::mem::take(&mut self.inner.state.borrow_mut().contract_violations)
     }
 
-    pub(super) fn describe(&self) -> String {
-        self.inner.state.borrow().describe()
+    pub(super) fn describe_in_flight_ops(&self) -> String {
+        self.inner.state.borrow().describe_in_flight_ops()
     }
 }

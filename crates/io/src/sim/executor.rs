@@ -19,20 +19,20 @@ use super::Rng;
 use super::task::{Task, TaskPanic, TaskWaker, WokenTasks, panic_message};
 
 /// The task id of the future passed to `run`. Spawned tasks have ids from 1.
-const MAIN_TASK: u64 = 0;
+const MAIN_TASK_ID: u64 = 0;
 
 /// The sort key of an event: its time, a seeded tie-breaker within that microsecond, and a unique
 /// id.
-pub(super) type EventKey = (u64, u64, u64);
+pub(super) type ScheduledEventKey = (u64, u64, u64);
 
-struct State {
+struct ExecutorState {
     now_us: u64,
     rng: Rng,
     /// Tasks that are not being polled right now.
     tasks: BTreeMap<u64, Task>,
     wakers: BTreeMap<u64, Arc<TaskWaker>>,
-    ready: Vec<u64>,
-    events: BTreeMap<EventKey, Box<dyn FnOnce()>>,
+    ready_task_ids: Vec<u64>,
+    scheduled_events: BTreeMap<ScheduledEventKey, Box<dyn FnOnce()>>,
     next_id: u64,
     crash_count: u64,
     panics: Vec<TaskPanic>,
@@ -40,42 +40,42 @@ struct State {
 
 /// The executor; shared by the clock, the spawner and the disk of one simulation.
 pub(super) struct Executor {
-    state: RefCell<State>,
+    state: RefCell<ExecutorState>,
     woken: WokenTasks,
     running: Cell<bool>,
-    halted: Cell<bool>,
-    steps: Cell<u64>,
-    steps_max: Cell<u64>,
+    halt_requested: Cell<bool>,
+    poll_count: Cell<u64>,
+    poll_limit: Cell<u64>,
 }
 
 /// The reason why a run stopped before its future completed.
 pub(super) enum StopReason {
     /// A halt fault was triggered.
-    Halted,
+    HaltedByFault,
     /// Nothing can ever run again.
     Deadlock,
     PollLimit,
 }
 
 impl Executor {
-    pub(super) fn new(rng: Rng, steps_max: u64) -> Rc<Self> {
+    pub(super) fn new(rng: Rng, poll_limit: u64) -> Rc<Self> {
         Rc::new(Executor {
-            state: RefCell::new(State {
+            state: RefCell::new(ExecutorState {
                 now_us: 0,
                 rng,
                 tasks: BTreeMap::new(),
                 wakers: BTreeMap::new(),
-                ready: Vec::new(),
-                events: BTreeMap::new(),
-                next_id: MAIN_TASK + 1,
+                ready_task_ids: Vec::new(),
+                scheduled_events: BTreeMap::new(),
+                next_id: MAIN_TASK_ID + 1,
                 crash_count: 0,
                 panics: Vec::new(),
             }),
             woken: Arc::default(),
             running: Cell::new(false),
-            halted: Cell::new(false),
-            steps: Cell::new(0),
-            steps_max: Cell::new(steps_max),
+            halt_requested: Cell::new(false),
+            poll_count: Cell::new(0),
+            poll_limit: Cell::new(poll_limit),
         })
     }
 
@@ -84,17 +84,17 @@ impl Executor {
         self.state.borrow().now_us
     }
 
-    pub(super) fn steps(&self) -> u64 {
-        self.steps.get()
+    pub(super) fn poll_count(&self) -> u64 {
+        self.poll_count.get()
     }
 
-    pub(super) fn set_steps_max(&self, steps: u64) {
-        self.steps_max.set(steps);
+    pub(super) fn set_poll_limit(&self, steps: u64) {
+        self.poll_limit.set(steps);
     }
 
     /// Ends the run before the next poll.
     pub(super) fn halt(&self) {
-        self.halted.set(true);
+        self.halt_requested.set(true);
     }
 
     pub(super) fn take_panics(&self) -> Vec<TaskPanic> {
@@ -103,17 +103,17 @@ impl Executor {
 
     /// Schedules `event` to run after `delay_us`, between two polls. Returns a key for cancelling
     /// it.
-    pub(super) fn schedule_after(&self, delay_us: u64, event: Box<dyn FnOnce()>) -> EventKey {
+    pub(super) fn schedule_after(&self, delay_us: u64, event: Box<dyn FnOnce()>) -> ScheduledEventKey {
         let mut state = self.state.borrow_mut();
         let id = state.next_id;
         state.next_id += 1;
         let key = (state.now_us.saturating_add(delay_us), state.rng.next_u64(), id);
-        state.events.insert(key, event);
+        state.scheduled_events.insert(key, event);
         key
     }
 
-    pub(super) fn cancel(&self, key: EventKey) {
-        let event = self.state.borrow_mut().events.remove(&key);
+    pub(super) fn cancel(&self, key: ScheduledEventKey) {
+        let event = self.state.borrow_mut().scheduled_events.remove(&key);
         // Dropped after the borrow ends, because its destructor may call back into the executor.
         drop(event);
     }
@@ -121,13 +121,13 @@ impl Executor {
     pub(super) fn spawn(
         &self,
         future: Pin<Box<dyn Future<Output = ()>>>,
-        is_harness: bool,
+        survives_crashes: bool,
         spawned_at: &'static Location<'static>,
     ) {
         let mut state = self.state.borrow_mut();
         let id = state.next_id;
         state.next_id += 1;
-        let task_waker = TaskWaker::queued(id, &self.woken);
+        let task_waker = TaskWaker::for_queued_task(id, &self.woken);
         let waker = Waker::from(Arc::clone(&task_waker));
         let crash_count = state.crash_count;
         state.wakers.insert(id, task_waker);
@@ -136,23 +136,23 @@ impl Executor {
             Task {
                 future,
                 waker,
-                is_harness,
+                survives_crashes,
                 crash_count_at_spawn: crash_count,
                 spawned_at,
-                polls: 0,
+                poll_count: 0,
             },
         );
-        state.ready.push(id);
+        state.ready_task_ids.push(id);
     }
 
     /// Drops every task of the program under test, as the death of a process does. A task that
     /// calls this is dropped when its poll returns.
-    pub(super) fn kill_program_tasks(&self) {
+    pub(super) fn kill_tasks_under_test(&self) {
         let dead: Vec<Task> = {
             let mut state = self.state.borrow_mut();
             state.crash_count += 1;
             let ids: Vec<u64> =
-                state.tasks.iter().filter(|(_, t)| !t.is_harness).map(|(id, _)| *id).collect();
+                state.tasks.iter().filter(|(_, t)| !t.survives_crashes).map(|(id, _)| *id).collect();
             state.wakers.retain(|id, _| !ids.contains(id));
             ids.iter().filter_map(|id| state.tasks.remove(id)).collect()
         };
@@ -161,10 +161,10 @@ impl Executor {
 
     /// Drops all tasks and events. This breaks the reference cycle from tasks through the disk to
     /// the executor.
-    pub(super) fn clear(&self) {
+    pub(super) fn drop_tasks_and_events(&self) {
         let mut state = self.state.borrow_mut();
         let tasks = std::mem::take(&mut state.tasks);
-        let events = std::mem::take(&mut state.events);
+        let events = std::mem::take(&mut state.scheduled_events);
         drop(state);
         drop((tasks, events));
     }
@@ -173,26 +173,26 @@ impl Executor {
     pub(super) fn run<T>(&self, future: impl Future<Output = T>) -> Result<T, StopReason> {
         assert!(!self.running.replace(true), "this simulation is running already: await instead");
         let _running = RunningGuard(&self.running);
-        self.halted.set(false);
+        self.halt_requested.set(false);
         let mut future = pin!(future);
-        let task_waker = TaskWaker::queued(MAIN_TASK, &self.woken);
+        let task_waker = TaskWaker::for_queued_task(MAIN_TASK_ID, &self.woken);
         let waker = Waker::from(Arc::clone(&task_waker));
         {
             let mut state = self.state.borrow_mut();
-            state.wakers.insert(MAIN_TASK, task_waker);
-            state.ready.retain(|id| *id != MAIN_TASK);
-            state.ready.push(MAIN_TASK);
+            state.wakers.insert(MAIN_TASK_ID, task_waker);
+            state.ready_task_ids.retain(|id| *id != MAIN_TASK_ID);
+            state.ready_task_ids.push(MAIN_TASK_ID);
         }
         loop {
-            if self.halted.replace(false) {
-                return Err(StopReason::Halted);
+            if self.halt_requested.replace(false) {
+                return Err(StopReason::HaltedByFault);
             }
-            let Some(id) = self.next_ready() else { return Err(StopReason::Deadlock) };
-            if self.steps.get() >= self.steps_max.get() {
+            let Some(id) = self.next_ready_task() else { return Err(StopReason::Deadlock) };
+            if self.poll_count.get() >= self.poll_limit.get() {
                 return Err(StopReason::PollLimit);
             }
-            self.steps.set(self.steps.get() + 1);
-            if id == MAIN_TASK {
+            self.poll_count.set(self.poll_count.get() + 1);
+            if id == MAIN_TASK_ID {
                 let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
                 self.state.borrow_mut().now_us += 1;
                 if let Poll::Ready(value) = polled {
@@ -207,22 +207,22 @@ impl Executor {
 
     /// Fires all due events, then picks a random ready task. Returns `None` if no task can ever run
     /// again.
-    fn next_ready(&self) -> Option<u64> {
+    fn next_ready_task(&self) -> Option<u64> {
         loop {
             self.fire_due_events();
             let mut state = self.state.borrow_mut();
             let state = &mut *state;
-            state.ready.append(&mut self.woken.lock().unwrap_or_else(PoisonError::into_inner));
-            if !state.ready.is_empty() {
-                let at = state.rng.index(state.ready.len());
-                let id = state.ready.swap_remove(at);
+            state.ready_task_ids.append(&mut self.woken.lock().unwrap_or_else(PoisonError::into_inner));
+            if !state.ready_task_ids.is_empty() {
+                let at = state.rng.index(state.ready_task_ids.len());
+                let id = state.ready_task_ids.swap_remove(at);
                 let Some(task_waker) = state.wakers.get(&id) else { continue };
                 // Clear the waker's `is_queued` flag before the poll, so that a wake during the
                 // poll queues the task again.
-                task_waker.rearm();
+                task_waker.clear_queued_flag();
                 return Some(id);
             }
-            let ((time, ..), _) = state.events.first_key_value()?;
+            let ((time, ..), _) = state.scheduled_events.first_key_value()?;
             state.now_us = state.now_us.max(*time);
         }
     }
@@ -232,7 +232,7 @@ impl Executor {
             let event = {
                 let mut state = self.state.borrow_mut();
                 let now_us = state.now_us;
-                match state.events.first_entry() {
+                match state.scheduled_events.first_entry() {
                     Some(first) if first.key().0 <= now_us => first.remove(),
                     _ => return,
                 }
@@ -243,7 +243,7 @@ impl Executor {
 
     fn poll_task(&self, id: u64) {
         let Some(mut task) = self.state.borrow_mut().tasks.remove(&id) else { return };
-        task.polls += 1;
+        task.poll_count += 1;
         let waker = task.waker.clone();
         let polled = catch_unwind(AssertUnwindSafe(|| {
             task.future.as_mut().poll(&mut Context::from_waker(&waker))
@@ -257,7 +257,7 @@ impl Executor {
         if let Some(message) = panicked {
             state.panics.push(TaskPanic { spawned_at: task.spawned_at, message });
         }
-        if done || (task.crash_count_at_spawn != state.crash_count && !task.is_harness) {
+        if done || (task.crash_count_at_spawn != state.crash_count && !task.survives_crashes) {
             state.wakers.remove(&id);
             drop(state);
             // Destructors may spawn, close files or panic, so run them outside the borrow and catch
@@ -269,20 +269,20 @@ impl Executor {
     }
 
     /// Lists the waiting tasks, one per line, for the panic message of a stuck run.
-    pub(super) fn describe(&self) -> String {
+    pub(super) fn describe_waiting_tasks(&self) -> String {
         let state = self.state.borrow();
         let mut out = format!(
             "virtual time {} us, {} polls, {} timers and I/O completions to come\n  the future \
              given to run: waiting\n",
             state.now_us,
-            self.steps.get(),
-            state.events.len()
+            self.poll_count.get(),
+            state.scheduled_events.len()
         );
         for (id, task) in &state.tasks {
             let _ = writeln!(
                 out,
                 "  task {id}, spawned at {}: waiting, polled {} times",
-                task.spawned_at, task.polls
+                task.spawned_at, task.poll_count
             );
         }
         out

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::submit::Request;
+use super::submit::DiskRequest;
 use crate::IoOp;
 
 /// The Linux error numbers that tests use, as returned by [`std::io::Error::raw_os_error`].
@@ -43,14 +43,14 @@ pub mod errno {
 /// What a fault does to the operations that it matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FaultEffect {
-    Fail(i32),
+    FailWithErrno(i32),
     Delay(Duration),
     Stall,
-    Halt,
+    HaltSimulation,
     Panic,
     LoseWrite,
     MisdirectWrite(i64),
-    FlipRead,
+    FlipBitOnRead,
 }
 
 /// A fault to inject. Create it with a constructor, then restrict which operations it matches:
@@ -69,22 +69,22 @@ pub(super) enum FaultEffect {
 pub struct Fault {
     effect: FaultEffect,
     op: Option<IoOp>,
-    path: Option<String>,
-    bytes: Option<Range<u64>>,
-    skip: u64,
-    times: u64,
+    path_substring: Option<String>,
+    byte_range: Option<Range<u64>>,
+    matches_to_skip: u64,
+    max_triggers: u64,
 }
 
 impl Fault {
     fn new(effect: FaultEffect) -> Self {
-        Fault { effect, op: None, path: None, bytes: None, skip: 0, times: 1 }
+        Fault { effect, op: None, path_substring: None, byte_range: None, matches_to_skip: 0, max_triggers: 1 }
     }
 
     /// The operation fails with this error number. A failed write applies a random subset of its
     /// sectors. After a failed sync, no later sync makes the affected data durable (see the [module
     /// documentation](super)). Other failed operations change nothing.
     pub fn fail(errno: i32) -> Self {
-        Fault::new(FaultEffect::Fail(errno))
+        Fault::new(FaultEffect::FailWithErrno(errno))
     }
 
     /// The operation takes this much longer.
@@ -101,7 +101,7 @@ impl Fault {
     /// ([`Sim::run_until_halt`](super::Sim::run_until_halt)), so that a test can crash at exactly
     /// this point.
     pub fn halt() -> Self {
-        Fault::new(FaultEffect::Halt)
+        Fault::new(FaultEffect::HaltSimulation)
     }
 
     /// The operation completes normally, but the task that awaits it then panics, as if an
@@ -124,7 +124,7 @@ impl Fault {
     /// A read returns its data with one random bit flipped. The file is unchanged. Matches only
     /// reads.
     pub fn flip_read() -> Self {
-        Fault::new(FaultEffect::FlipRead).of(IoOp::Read)
+        Fault::new(FaultEffect::FlipBitOnRead).of(IoOp::Read)
     }
 
     /// Matches only operations of this kind.
@@ -137,28 +137,28 @@ impl Fault {
     /// Matches only operations on paths that contain this text (for a rename, either path).
     #[must_use]
     pub fn on(mut self, path_part: impl Into<String>) -> Self {
-        self.path = Some(path_part.into());
+        self.path_substring = Some(path_part.into());
         self
     }
 
     /// Matches only reads and writes that overlap these bytes of a file, like a bad sector.
     #[must_use]
     pub fn over(mut self, bytes: Range<u64>) -> Self {
-        self.bytes = Some(bytes);
+        self.byte_range = Some(bytes);
         self
     }
 
     /// Skips the first `nth - 1` matching operations, so 1 means the next operation.
     #[must_use]
     pub fn from_nth(mut self, nth: u64) -> Self {
-        self.skip = nth.saturating_sub(1);
+        self.matches_to_skip = nth.saturating_sub(1);
         self
     }
 
     /// Affects this many operations (1 by default).
     #[must_use]
     pub fn times(mut self, times: u64) -> Self {
-        self.times = times;
+        self.max_triggers = times;
         self
     }
 
@@ -168,18 +168,18 @@ impl Fault {
         self.times(u64::MAX)
     }
 
-    fn matches(&self, request: &Request<'_>) -> bool {
-        let (op, path, other) = (request.op, request.path, request.to);
+    fn matches(&self, request: &DiskRequest<'_>) -> bool {
+        let (op, path, other) = (request.op, request.path, request.rename_target);
         let contains = |part: &str| {
             [Some(path), other].into_iter().flatten().any(|p| p.to_string_lossy().contains(part))
         };
         let touches = |bytes: &Range<u64>| {
-            let at = request.at.unwrap_or(u64::MAX);
+            let at = request.position.unwrap_or(u64::MAX);
             at < bytes.end && bytes.start < at.saturating_add(request.len as u64)
         };
         self.op.is_none_or(|wanted| wanted == op)
-            && self.path.as_deref().is_none_or(contains)
-            && self.bytes.as_ref().is_none_or(touches)
+            && self.path_substring.as_deref().is_none_or(contains)
+            && self.byte_range.as_ref().is_none_or(touches)
     }
 }
 
@@ -190,8 +190,8 @@ pub struct FaultId(u64);
 struct InjectedFault {
     id: FaultId,
     fault: Fault,
-    lifted: bool,
-    hits: u64,
+    is_deactivated: bool,
+    trigger_count: u64,
 }
 
 /// The injected faults. Several may affect the same operation.
@@ -203,38 +203,38 @@ pub(super) struct Faults {
 impl Faults {
     pub(super) fn inject(&mut self, fault: Fault) -> FaultId {
         let id = FaultId(self.list.len() as u64);
-        self.list.push(InjectedFault { id, fault, lifted: false, hits: 0 });
+        self.list.push(InjectedFault { id, fault, is_deactivated: false, trigger_count: 0 });
         id
     }
 
-    pub(super) fn lift(&mut self, id: FaultId) {
+    pub(super) fn deactivate(&mut self, id: FaultId) {
         for injected in self.list.iter_mut().filter(|f| f.id == id) {
-            injected.lifted = true;
+            injected.is_deactivated = true;
         }
     }
 
-    pub(super) fn lift_all(&mut self) {
+    pub(super) fn deactivate_all(&mut self) {
         for injected in &mut self.list {
-            injected.lifted = true;
+            injected.is_deactivated = true;
         }
     }
 
     /// The number of operations that the fault has affected.
-    pub(super) fn hits(&self, id: FaultId) -> u64 {
-        self.list.iter().find(|f| f.id == id).map_or(0, |f| f.hits)
+    pub(super) fn trigger_count(&self, id: FaultId) -> u64 {
+        self.list.iter().find(|f| f.id == id).map_or(0, |f| f.trigger_count)
     }
 
     /// Returns the faults that affect this request, and updates their skip and hit counters.
-    pub(super) fn trigger(&mut self, request: &Request<'_>) -> Vec<(FaultId, FaultEffect)> {
+    pub(super) fn trigger(&mut self, request: &DiskRequest<'_>) -> Vec<(FaultId, FaultEffect)> {
         let mut triggered = Vec::new();
-        for injected in self.list.iter_mut().filter(|f| !f.lifted) {
+        for injected in self.list.iter_mut().filter(|f| !f.is_deactivated) {
             if !injected.fault.matches(request) {
                 continue;
             }
-            if injected.fault.skip > 0 {
-                injected.fault.skip -= 1;
-            } else if injected.hits < injected.fault.times {
-                injected.hits += 1;
+            if injected.fault.matches_to_skip > 0 {
+                injected.fault.matches_to_skip -= 1;
+            } else if injected.trigger_count < injected.fault.max_triggers {
+                injected.trigger_count += 1;
                 triggered.push((injected.id, injected.fault.effect.clone()));
             }
         }

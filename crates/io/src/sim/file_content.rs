@@ -14,8 +14,8 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use super::Rng;
-use super::power_cut::{SECTOR, SurvivalPolicy};
-use super::block_versions::{Block, PendingVersions, SeqNo, zeroed_from, zeros};
+use super::power_cut::{SECTOR_BYTES, SurvivalPolicy};
+use super::block_versions::{Block, UnsyncedBlockVersions, SeqNo, zeroed_from, zeroed_block};
 use crate::BLOCK;
 
 #[derive(Clone)]
@@ -29,42 +29,42 @@ struct LenChange {
 #[derive(Clone)]
 pub(super) struct InFlightWrite {
     pub(super) op_id: u64,
-    pub(super) at: u64,
+    pub(super) position: u64,
     pub(super) bytes: Rc<[u8]>,
 }
 
 /// The visible and durable contents of one file.
 #[derive(Clone, Default)]
-pub(super) struct Content {
+pub(super) struct FileContent {
     len: u64,
     visible_blocks: BTreeMap<u64, Block>,
     durable_len: u64,
     durable_blocks: BTreeMap<u64, Block>,
-    pending_blocks: BTreeMap<u64, PendingVersions>,
-    len_changes: Vec<LenChange>,
+    unsynced_blocks: BTreeMap<u64, UnsyncedBlockVersions>,
+    unsynced_len_changes: Vec<LenChange>,
     /// The number of blocks at the start of the file that are allocated, whether written or not.
-    reserved_blocks: u64,
+    preallocated_blocks: u64,
     pub(super) in_flight: Vec<InFlightWrite>,
 }
 
-fn block_of(at: u64) -> u64 {
+fn block_index_of(at: u64) -> u64 {
     at / BLOCK as u64
 }
 
-impl Content {
+impl FileContent {
     pub(super) fn len(&self) -> u64 {
         self.len
     }
 
     /// The disk space that the file uses, in bytes.
     pub(super) fn allocated_bytes(&self) -> u64 {
-        let beyond = self.visible_blocks.range(self.reserved_blocks..).count() as u64;
-        (self.reserved_blocks + beyond) * BLOCK as u64
+        let beyond = self.visible_blocks.range(self.preallocated_blocks..).count() as u64;
+        (self.preallocated_blocks + beyond) * BLOCK as u64
     }
 
     /// Whether writing `block` requires new disk space.
-    pub(super) fn needs_space(&self, block: u64) -> bool {
-        block >= self.reserved_blocks && !self.visible_blocks.contains_key(&block)
+    pub(super) fn is_block_unallocated(&self, block: u64) -> bool {
+        block >= self.preallocated_blocks && !self.visible_blocks.contains_key(&block)
     }
 
     /// Reads up to `len` bytes at `at` and returns the count. For each sector that a write in
@@ -76,20 +76,20 @@ impl Content {
         }
         let count = (end - at) as usize;
         for (i, piece) in out[..count].chunks_mut(BLOCK).enumerate() {
-            let number = block_of(at) + i as u64;
+            let number = block_index_of(at) + i as u64;
             match self.visible_blocks.get(&number) {
                 Some(block) => piece.copy_from_slice(&block[..piece.len()]),
                 None => piece.fill(0),
             }
             for write in &self.in_flight {
-                let first = block_of(write.at);
+                let first = block_index_of(write.position);
                 let Some(new) = number
                     .checked_sub(first)
                     .and_then(|i| write.bytes.chunks(BLOCK).nth(i as usize))
                 else {
                     continue;
                 };
-                for (old, new) in piece.chunks_mut(SECTOR).zip(new.chunks(SECTOR)) {
+                for (old, new) in piece.chunks_mut(SECTOR_BYTES).zip(new.chunks(SECTOR_BYTES)) {
                     if rng.chance(1, 2) {
                         old.copy_from_slice(&new[..old.len()]);
                     }
@@ -102,12 +102,12 @@ impl Content {
     /// Returns a write in flight that overlaps `len` bytes at `at`, if there is one.
     pub(super) fn overlapping_write(&self, at: u64, len: usize) -> Option<&InFlightWrite> {
         let end = at + len as u64;
-        self.in_flight.iter().find(|w| w.at < end && at < w.at + w.bytes.len() as u64)
+        self.in_flight.iter().find(|w| w.position < end && at < w.position + w.bytes.len() as u64)
     }
 
     /// Returns a write in flight that extends beyond `len`, if there is one.
     pub(super) fn write_extending_beyond(&self, len: u64) -> Option<&InFlightWrite> {
-        self.in_flight.iter().find(|w| w.at + w.bytes.len() as u64 > len)
+        self.in_flight.iter().find(|w| w.position + w.bytes.len() as u64 > len)
     }
 
     /// Removes and returns the write in flight with the given operation id.
@@ -119,7 +119,7 @@ impl Content {
     /// Applies a whole write. It becomes visible, but is not durable yet.
     pub(super) fn apply_write(&mut self, at: u64, bytes: &[u8], now: SeqNo) {
         for (i, data) in bytes.chunks_exact(BLOCK).enumerate() {
-            self.apply_block(block_of(at) + i as u64, Rc::from(data), now);
+            self.apply_block_write(block_index_of(at) + i as u64, Rc::from(data), now);
         }
         self.grow(at + bytes.len() as u64, now);
     }
@@ -127,7 +127,7 @@ impl Content {
     /// Applies every write in flight, ordered after all completed operations.
     pub(super) fn apply_in_flight_writes(&mut self) {
         for write in std::mem::take(&mut self.in_flight) {
-            self.apply_write(write.at, &write.bytes, SeqNo::MAX);
+            self.apply_write(write.position, &write.bytes, SeqNo::MAX);
         }
     }
 
@@ -136,18 +136,18 @@ impl Content {
         let policy = SurvivalPolicy::random(rng);
         let mut end = 0;
         for (i, data) in bytes.chunks_exact(BLOCK).enumerate() {
-            let number = block_of(at) + i as u64;
-            let old = self.visible_blocks.get(&number).cloned().unwrap_or_else(zeros);
+            let number = block_index_of(at) + i as u64;
+            let old = self.visible_blocks.get(&number).cloned().unwrap_or_else(zeroed_block);
             let mut mixed = old.to_vec();
             let mut any = false;
-            policy.for_each_tear_unit(rng, |unit, rng| {
-                if policy.keeps(rng) {
+            policy.for_each_atomic_write_unit(rng, |unit, rng| {
+                if policy.should_keep_change(rng) {
                     mixed[unit.clone()].copy_from_slice(&data[unit]);
                     any = true;
                 }
             });
             if any {
-                self.apply_block(number, Rc::from(mixed), now);
+                self.apply_block_write(number, Rc::from(mixed), now);
                 end = (number + 1) * BLOCK as u64;
             }
         }
@@ -156,31 +156,31 @@ impl Content {
         }
     }
 
-    fn apply_block(&mut self, number: u64, data: Block, now: SeqNo) {
+    fn apply_block_write(&mut self, number: u64, data: Block, now: SeqNo) {
         self.visible_blocks.insert(number, Rc::clone(&data));
-        self.pending_blocks.entry(number).or_default().push_data(data, now);
+        self.unsynced_blocks.entry(number).or_default().push_data(data, now);
     }
 
     fn grow(&mut self, len: u64, now: SeqNo) {
         if len > self.len {
             self.len = len;
-            self.len_changes.push(LenChange { len, applied_at: now, sync_failed: false });
+            self.unsynced_len_changes.push(LenChange { len, applied_at: now, sync_failed: false });
         }
     }
 
     /// Reserves `len` bytes; the length is at least that afterwards.
     pub(super) fn allocate(&mut self, len: u64, now: SeqNo) {
-        self.reserved_blocks = self.reserved_blocks.max(len.div_ceil(BLOCK as u64));
+        self.preallocated_blocks = self.preallocated_blocks.max(len.div_ceil(BLOCK as u64));
         self.grow(len, now);
     }
 
-    /// The additional bytes of disk space that [`Content::allocate`] needs for `len`.
+    /// The additional bytes of disk space that [`FileContent::allocate`] needs for `len`.
     pub(super) fn space_needed_for(&self, len: u64) -> u64 {
         let blocks = len.div_ceil(BLOCK as u64);
-        let new = blocks.saturating_sub(self.reserved_blocks);
+        let new = blocks.saturating_sub(self.preallocated_blocks);
         let written = match new {
             0 => 0,
-            _ => self.visible_blocks.range(self.reserved_blocks..blocks).count() as u64,
+            _ => self.visible_blocks.range(self.preallocated_blocks..blocks).count() as u64,
         };
         (new - written) * BLOCK as u64
     }
@@ -192,10 +192,10 @@ impl Content {
             return;
         }
         let partial = (len % BLOCK as u64) as usize;
-        let first = block_of(len);
+        let first = block_index_of(len);
         // Find every affected block that has visible, pending or durable data.
         let mut touched: Vec<u64> = self.visible_blocks.range(first..).map(|(n, _)| *n).collect();
-        touched.extend(self.pending_blocks.range(first..).map(|(n, _)| *n));
+        touched.extend(self.unsynced_blocks.range(first..).map(|(n, _)| *n));
         touched.extend(self.durable_blocks.range(first..).map(|(n, _)| *n));
         touched.sort_unstable();
         touched.dedup();
@@ -206,74 +206,74 @@ impl Content {
             } else if let Some(block) = self.visible_blocks.get_mut(&number) {
                 *block = zeroed_from(block, from);
             }
-            self.pending_blocks.entry(number).or_default().push_truncation(from, now);
+            self.unsynced_blocks.entry(number).or_default().push_truncation(from, now);
         }
-        self.reserved_blocks = self.reserved_blocks.min(len.div_ceil(BLOCK as u64));
+        self.preallocated_blocks = self.preallocated_blocks.min(len.div_ceil(BLOCK as u64));
         self.len = len;
-        self.len_changes.push(LenChange { len, applied_at: now, sync_failed: false });
+        self.unsynced_len_changes.push(LenChange { len, applied_at: now, sync_failed: false });
     }
 
     /// Handles a successful sync: the changes that completed before it started become durable.
-    pub(super) fn commit_before(&mut self, begun: SeqNo) {
-        let covered = self.len_changes.iter().rposition(|l| l.applied_at < begun && !l.sync_failed);
-        let truncations_up_to = self.commit_len_changes(covered);
-        for number in self.pending_blocks.keys().copied().collect::<Vec<u64>>() {
-            self.commit_block(number, |versions, base| {
-                versions.commit_before(base, begun, truncations_up_to)
+    pub(super) fn persist_changes_before(&mut self, sync_started_at: SeqNo) {
+        let covered = self.unsynced_len_changes.iter().rposition(|l| l.applied_at < sync_started_at && !l.sync_failed);
+        let truncations_up_to = self.persist_len_changes(covered);
+        for number in self.unsynced_blocks.keys().copied().collect::<Vec<u64>>() {
+            self.persist_block_with(number, |versions, base| {
+                versions.persist_changes_before(base, sync_started_at, truncations_up_to)
             });
         }
     }
 
     /// Handles a completed O_DSYNC write: only its own blocks, and the file length up to them,
     /// become durable.
-    pub(super) fn commit_write(&mut self, at: u64, len: usize) {
+    pub(super) fn persist_dsync_write(&mut self, at: u64, len: usize) {
         let end = at + len as u64;
-        let reached = self.durable_len >= end && self.len_changes.iter().all(|l| l.len >= end);
+        let reached = self.durable_len >= end && self.unsynced_len_changes.iter().all(|l| l.len >= end);
         if !reached {
-            let truncations_up_to = self.commit_len_changes(self.len_changes.len().checked_sub(1));
-            for number in self.pending_blocks.keys().copied().collect::<Vec<u64>>() {
-                self.commit_block(number, |versions, base| {
-                    versions.commit_truncations(base, truncations_up_to)
+            let truncations_up_to = self.persist_len_changes(self.unsynced_len_changes.len().checked_sub(1));
+            for number in self.unsynced_blocks.keys().copied().collect::<Vec<u64>>() {
+                self.persist_block_with(number, |versions, base| {
+                    versions.persist_truncations(base, truncations_up_to)
                 });
             }
         }
-        for number in block_of(at)..block_of(end) {
-            self.commit_block(number, |versions, base| versions.commit_newest(base));
+        for number in block_index_of(at)..block_index_of(end) {
+            self.persist_block_with(number, |versions, base| versions.persist_newest(base));
         }
     }
 
     /// Makes the length changes up to index `last` durable, and returns the sequence number of the
     /// newest.
-    fn commit_len_changes(&mut self, last: Option<usize>) -> SeqNo {
+    fn persist_len_changes(&mut self, last: Option<usize>) -> SeqNo {
         let Some(last) = last else { return 0 };
-        let newest = self.len_changes[last].applied_at;
-        self.durable_len = self.len_changes[last].len;
-        self.len_changes.drain(..=last);
+        let newest = self.unsynced_len_changes[last].applied_at;
+        self.durable_len = self.unsynced_len_changes[last].len;
+        self.unsynced_len_changes.drain(..=last);
         newest
     }
 
     /// Calls `commit` to move a block's pending changes into its durable content.
-    fn commit_block(
+    fn persist_block_with(
         &mut self,
         number: u64,
-        commit: impl FnOnce(&mut PendingVersions, Option<Block>) -> Option<Block>,
+        commit: impl FnOnce(&mut UnsyncedBlockVersions, Option<Block>) -> Option<Block>,
     ) {
-        let Some(mut versions) = self.pending_blocks.remove(&number) else { return };
+        let Some(mut versions) = self.unsynced_blocks.remove(&number) else { return };
         if let Some(base) = commit(&mut versions, self.durable_blocks.remove(&number)) {
             self.durable_blocks.insert(number, base);
         }
         if !versions.is_empty() {
-            self.pending_blocks.insert(number, versions);
+            self.unsynced_blocks.insert(number, versions);
         }
     }
 
     /// Handles a failed sync. The changes that completed before it started may be lost in a power
     /// cut, even after a later successful sync, unless they are written again.
-    pub(super) fn mark_sync_failed(&mut self, begun: SeqNo) {
-        for versions in self.pending_blocks.values_mut() {
-            versions.mark_sync_failed(begun);
+    pub(super) fn mark_sync_failed(&mut self, sync_started_at: SeqNo) {
+        for versions in self.unsynced_blocks.values_mut() {
+            versions.mark_sync_failed(sync_started_at);
         }
-        for change in self.len_changes.iter_mut().filter(|l| l.applied_at < begun) {
+        for change in self.unsynced_len_changes.iter_mut().filter(|l| l.applied_at < sync_started_at) {
             change.sync_failed = true;
         }
     }
@@ -282,14 +282,14 @@ impl Content {
     pub(super) fn power_cut(&mut self, rng: &mut Rng) {
         assert!(self.in_flight.is_empty(), "writes in flight outlive a power cut");
         let policy = SurvivalPolicy::random(rng);
-        let kept = policy.surviving_prefix_len(rng, self.len_changes.len());
-        let truncations_up_to = self.commit_len_changes(kept.checked_sub(1));
-        for (number, versions) in std::mem::take(&mut self.pending_blocks) {
-            let base = self.durable_blocks.remove(&number).unwrap_or_else(zeros);
+        let kept = policy.surviving_prefix_len(rng, self.unsynced_len_changes.len());
+        let truncations_up_to = self.persist_len_changes(kept.checked_sub(1));
+        for (number, versions) in std::mem::take(&mut self.unsynced_blocks) {
+            let base = self.durable_blocks.remove(&number).unwrap_or_else(zeroed_block);
             self.durable_blocks
                 .insert(number, versions.after_power_cut(&base, truncations_up_to, policy, rng));
         }
-        self.len_changes.clear();
+        self.unsynced_len_changes.clear();
         self.discard_beyond_durable_len();
         self.revert_to_durable();
     }
@@ -301,7 +301,7 @@ impl Content {
         self.durable_blocks.retain(|number, _| *number < first_out);
         let partial = (self.durable_len % BLOCK as u64) as usize;
         if partial != 0
-            && let Some(block) = self.durable_blocks.get_mut(&block_of(self.durable_len))
+            && let Some(block) = self.durable_blocks.get_mut(&block_index_of(self.durable_len))
         {
             *block = zeroed_from(block, partial);
         }
@@ -310,24 +310,24 @@ impl Content {
     fn revert_to_durable(&mut self) {
         self.len = self.durable_len;
         self.visible_blocks.clone_from(&self.durable_blocks);
-        self.reserved_blocks = self.reserved_blocks.min(self.len.div_ceil(BLOCK as u64));
+        self.preallocated_blocks = self.preallocated_blocks.min(self.len.div_ceil(BLOCK as u64));
     }
 
     /// All bytes as readers see them.
-    pub(super) fn bytes(&self) -> Vec<u8> {
-        flatten(&self.visible_blocks, self.len)
+    pub(super) fn visible_bytes(&self) -> Vec<u8> {
+        concat_blocks(&self.visible_blocks, self.len)
     }
 
     /// The durable bytes, which survive any power cut.
     pub(super) fn durable_bytes(&self) -> Vec<u8> {
-        flatten(&self.durable_blocks, self.durable_len)
+        concat_blocks(&self.durable_blocks, self.durable_len)
     }
 
     /// Replaces the whole contents durably. Tests use this to create, replace and truncate files
     /// directly.
     pub(super) fn replace(&mut self, bytes: &[u8]) {
-        self.pending_blocks.clear();
-        self.len_changes.clear();
+        self.unsynced_blocks.clear();
+        self.unsynced_len_changes.clear();
         self.durable_blocks.clear();
         for (number, data) in bytes.chunks(BLOCK).enumerate() {
             let mut block = data.to_vec();
@@ -340,8 +340,8 @@ impl Content {
 
     /// Changes a range within one block, in every version of the block, so that the damage survives
     /// a power cut.
-    pub(super) fn damage(&mut self, range: Range<u64>, change: impl Fn(u64, u8) -> u8) {
-        let number = block_of(range.start);
+    pub(super) fn corrupt_range(&mut self, range: Range<u64>, change: impl Fn(u64, u8) -> u8) {
+        let number = block_index_of(range.start);
         let change = |block: &Block| -> Block {
             let mut bytes = block.to_vec();
             for at in range.clone() {
@@ -350,17 +350,17 @@ impl Content {
             }
             Rc::from(bytes)
         };
-        let visible = self.visible_blocks.get(&number).cloned().unwrap_or_else(zeros);
+        let visible = self.visible_blocks.get(&number).cloned().unwrap_or_else(zeroed_block);
         self.visible_blocks.insert(number, change(&visible));
-        let durable = self.durable_blocks.get(&number).cloned().unwrap_or_else(zeros);
+        let durable = self.durable_blocks.get(&number).cloned().unwrap_or_else(zeroed_block);
         self.durable_blocks.insert(number, change(&durable));
-        if let Some(versions) = self.pending_blocks.get_mut(&number) {
-            versions.damage(change);
+        if let Some(versions) = self.unsynced_blocks.get_mut(&number) {
+            versions.corrupt_all_versions(change);
         }
     }
 }
 
-fn flatten(blocks: &BTreeMap<u64, Block>, len: u64) -> Vec<u8> {
+fn concat_blocks(blocks: &BTreeMap<u64, Block>, len: u64) -> Vec<u8> {
     let len = usize::try_from(len).expect("a simulated file fits in memory");
     let mut out = vec![0; len];
     for (number, block) in blocks {

@@ -102,7 +102,7 @@ use crate::Platform;
 use executor::{Executor, StopReason};
 
 /// The default number of polls after which a run is assumed to be endless.
-const STEPS_MAX: u64 = 50_000_000;
+const DEFAULT_POLL_LIMIT: u64 = 50_000_000;
 
 /// The disk, clock and task spawner that a simulation provides to the code under test.
 #[derive(Clone)]
@@ -142,7 +142,7 @@ impl Sim {
     /// latency of each operation, and the result of a read that overlaps a write in flight.
     pub fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
-        let executor = Executor::new(rng.fork(), STEPS_MAX);
+        let executor = Executor::new(rng.fork(), DEFAULT_POLL_LIMIT);
         let clock = SimClock::new(Rc::clone(&executor));
         let disk = SimDisk::new(Rc::clone(&executor), clock.clone(), rng.fork());
         let spawn = SimSpawn::new(Rc::clone(&executor));
@@ -175,7 +175,7 @@ impl Sim {
                 self.assert_no_failures();
                 value
             }
-            Err(StopReason::Halted) => {
+            Err(StopReason::HaltedByFault) => {
                 panic!("seed {}: the simulation halted; use run_until_halt", self.seed)
             }
             Err(reason) => self.panic_with_diagnostics(&reason),
@@ -189,15 +189,15 @@ impl Sim {
     /// # Panics
     /// As [`Sim::run`].
     pub fn run_until_halt<T>(&self, steps: u64, future: impl Future<Output = T>) -> Option<T> {
-        self.executor.set_steps_max(self.executor.steps().saturating_add(steps));
+        self.executor.set_poll_limit(self.executor.poll_count().saturating_add(steps));
         let ended = self.executor.run(future);
-        self.executor.set_steps_max(self.executor.steps().saturating_add(STEPS_MAX));
+        self.executor.set_poll_limit(self.executor.poll_count().saturating_add(DEFAULT_POLL_LIMIT));
         match ended {
             Ok(value) => {
                 self.assert_no_failures();
                 Some(value)
             }
-            Err(StopReason::Halted | StopReason::PollLimit) => {
+            Err(StopReason::HaltedByFault | StopReason::PollLimit) => {
                 self.assert_no_failures();
                 None
             }
@@ -207,7 +207,7 @@ impl Sim {
 
     /// The number of task polls so far, which is the unit of [`Sim::run_until_halt`].
     pub fn steps(&self) -> u64 {
-        self.executor.steps()
+        self.executor.poll_count()
     }
 
     /// Returns and clears the recorded panics of spawned tasks, for tests that provoke a panic.
@@ -218,15 +218,15 @@ impl Sim {
     fn panic_with_diagnostics(&self, reason: &StopReason) -> ! {
         let why = match reason {
             StopReason::Deadlock => "deadlock: nothing can run, and no timer or I/O will end",
-            StopReason::PollLimit | StopReason::Halted => {
+            StopReason::PollLimit | StopReason::HaltedByFault => {
                 "no end in sight: the poll limit was exceeded"
             }
         };
         panic!(
             "seed {}: {why}\n{}{}{}",
             self.seed,
-            self.executor.describe(),
-            self.disk().describe(),
+            self.executor.describe_waiting_tasks(),
+            self.disk().describe_in_flight_ops(),
             self.take_failure_report().unwrap_or_default(),
         );
     }
@@ -255,7 +255,7 @@ impl Sim {
 impl Drop for Sim {
     fn drop(&mut self) {
         // Break the reference cycle: tasks hold the platform, which holds the executor.
-        self.executor.clear();
+        self.executor.drop_tasks_and_events();
     }
 }
 

@@ -6,7 +6,7 @@ use super::Rng;
 use crate::BLOCK;
 
 /// The smallest unit at which a power cut tears writes.
-pub(super) const SECTOR: usize = 512;
+pub(super) const SECTOR_BYTES: usize = 512;
 
 /// Decides which unsynced changes of one file, or of the directory tree, survive a power cut.
 ///
@@ -15,9 +15,9 @@ pub(super) const SECTOR: usize = 512;
 /// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SurvivalPolicy {
-    keep: KeptChanges,
+    kept_changes: KeptChanges,
     /// The unit in which a write is kept or lost: 512 or 4,096 bytes.
-    tear_size: usize,
+    atomic_write_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ enum KeptChanges {
     Nothing,
     Everything,
     /// Each change is kept independently, with this probability in eighths.
-    Fraction(u64),
+    ProbabilityInEighths(u64),
 }
 
 impl SurvivalPolicy {
@@ -33,38 +33,38 @@ impl SurvivalPolicy {
         let keep = match rng.below(8) {
             0 => KeptChanges::Nothing,
             1 => KeptChanges::Everything,
-            _ => KeptChanges::Fraction(rng.between(1, 7)),
+            _ => KeptChanges::ProbabilityInEighths(rng.between(1, 7)),
         };
-        SurvivalPolicy { keep, tear_size: if rng.chance(1, 2) { SECTOR } else { BLOCK } }
+        SurvivalPolicy { kept_changes: keep, atomic_write_bytes: if rng.chance(1, 2) { SECTOR_BYTES } else { BLOCK } }
     }
 
     /// Whether one change is kept.
-    pub(super) fn keeps(self, rng: &mut Rng) -> bool {
-        match self.keep {
+    pub(super) fn should_keep_change(self, rng: &mut Rng) -> bool {
+        match self.kept_changes {
             KeptChanges::Nothing => false,
             KeptChanges::Everything => true,
-            KeptChanges::Fraction(eighths) => rng.chance(eighths, 8),
+            KeptChanges::ProbabilityInEighths(eighths) => rng.chance(eighths, 8),
         }
     }
 
     /// Picks the length of the surviving prefix of `count` ordered changes.
     pub(super) fn surviving_prefix_len(self, rng: &mut Rng, count: usize) -> usize {
-        match self.keep {
+        match self.kept_changes {
             KeptChanges::Nothing => 0,
             KeptChanges::Everything => count,
-            KeptChanges::Fraction(_) => rng.index(count + 1),
+            KeptChanges::ProbabilityInEighths(_) => rng.index(count + 1),
         }
     }
 
     /// Picks which version of a sector survives: 0 is the durable one, `count` the newest. These
     /// two are picked most often. An intermediate version is less likely, because it requires the
     /// device to persist one unsynced write to the sector and lose a later one.
-    pub(super) fn surviving_version(self, rng: &mut Rng, count: usize) -> usize {
-        match self.keep {
+    pub(super) fn pick_surviving_sector_version(self, rng: &mut Rng, count: usize) -> usize {
+        match self.kept_changes {
             KeptChanges::Nothing => 0,
             KeptChanges::Everything => count,
-            KeptChanges::Fraction(_) if rng.chance(1, 4) => rng.index(count + 1),
-            KeptChanges::Fraction(eighths) => {
+            KeptChanges::ProbabilityInEighths(_) if rng.chance(1, 4) => rng.index(count + 1),
+            KeptChanges::ProbabilityInEighths(eighths) => {
                 if rng.chance(eighths, 8) {
                     count
                 } else {
@@ -75,13 +75,13 @@ impl SurvivalPolicy {
     }
 
     /// Calls `each` with the byte range of every atomically written unit of a block.
-    pub(super) fn for_each_tear_unit(
+    pub(super) fn for_each_atomic_write_unit(
         self,
         rng: &mut Rng,
         mut each: impl FnMut(Range<usize>, &mut Rng),
     ) {
-        for start in (0..BLOCK).step_by(self.tear_size) {
-            each(start..start + self.tear_size, rng);
+        for start in (0..BLOCK).step_by(self.atomic_write_bytes) {
+            each(start..start + self.atomic_write_bytes, rng);
         }
     }
 }

@@ -113,7 +113,7 @@ mod tests {
     use super::Rng;
 
     #[test]
-    fn a_seed_fixes_the_sequence() {
+    fn seed_zero_gives_the_published_splitmix64_sequence() {
         // The published first outputs of SplitMix64 for seed 0.
         let mut rng = Rng::new(0);
         assert_eq!(rng.next_u64(), 0xe220_a839_7b1d_cdaf);
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_is_not_a_multiple_of_eight_is_filled_to_its_end() {
+    fn random_bytes_fill_a_whole_buffer_whose_length_is_not_a_multiple_of_eight() {
         assert_eq!(Rng::new(7).bytes(24)[..21], Rng::new(7).bytes(21));
     }
 

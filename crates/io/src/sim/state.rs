@@ -6,10 +6,10 @@ use std::task::Waker;
 
 use super::Rng;
 use super::dir_entries::Ino;
-use super::executor::EventKey;
+use super::executor::ScheduledEventKey;
 use super::fault::{FaultId, Faults, errno};
 use super::trace::{EventIndex, Trace};
-use super::tree::{Node, Tree};
+use super::tree::{Node, DirTree};
 use super::block_versions::SeqNo;
 use crate::{BLOCK, IoOp};
 
@@ -17,22 +17,22 @@ use crate::{BLOCK, IoOp};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OpOutcome {
     Normal,
-    Fail(i32),
+    FailWithErrno(i32),
     LoseWrite,
     MisdirectWrite(i64),
-    FlipRead,
+    FlipBitOnRead,
     /// A power cut or process kill interrupted the operation, so the caller never gets its result.
     /// `took_effect` applies only to atomic operations, such as a rename.
     Crashed {
         is_power_cut: bool,
-        applied: bool,
+        took_effect: bool,
     },
 }
 
 /// The context that is passed to an operation when it completes.
 #[derive(Clone, Copy)]
 pub(super) struct Completion {
-    pub(super) id: u64,
+    pub(super) op_id: u64,
     /// The sequence number of its submission.
     pub(super) submitted_at: SeqNo,
     pub(super) outcome: OpOutcome,
@@ -48,8 +48,8 @@ pub(super) struct InFlightOp {
     pub(super) kind: IoOp,
     pub(super) submitted_at: SeqNo,
     pub(super) outcome: OpOutcome,
-    pub(super) handle: Option<u64>,
-    pub(super) completion_event: Option<EventKey>,
+    pub(super) handle_id: Option<u64>,
+    pub(super) completion_event: Option<ScheduledEventKey>,
     /// The faults that keep the operation from completing.
     pub(super) stalled_by: Vec<FaultId>,
     pub(super) trace_index: EventIndex,
@@ -58,21 +58,21 @@ pub(super) struct InFlightOp {
 }
 
 /// An open file description.
-pub(super) struct Handle {
+pub(super) struct FileHandle {
     pub(super) ino: Ino,
     pub(super) is_writable: bool,
     pub(super) dsync: bool,
-    pub(super) in_flight: usize,
+    pub(super) in_flight_op_count: usize,
     pub(super) closed: bool,
 }
 
 /// Limits of the disk that tests set.
-pub(super) struct Limits {
-    pub(super) capacity: u64,
-    pub(super) open_files: usize,
+pub(super) struct DiskLimits {
+    pub(super) capacity_bytes: u64,
+    pub(super) open_files_max: usize,
     /// The minimum and maximum latency of an operation, in virtual time.
-    pub(super) delay_us: (u64, u64),
-    pub(super) throttles: super::throttle::Throttles,
+    pub(super) latency_range_us: (u64, u64),
+    pub(super) throttles: super::throttle::DeviceThrottles,
 }
 
 /// A byte range that a silent write fault damaged. Either a write to it was lost or misdirected, or
@@ -88,50 +88,50 @@ pub struct Harm {
 }
 
 pub(super) struct DiskState {
-    pub(super) tree: Tree,
-    pub(super) handles: BTreeMap<u64, Handle>,
-    pub(super) locks: BTreeMap<Ino, u64>,
+    pub(super) tree: DirTree,
+    pub(super) handles: BTreeMap<u64, FileHandle>,
+    pub(super) lock_holder_by_inode: BTreeMap<Ino, u64>,
     pub(super) in_flight_ops: BTreeMap<u64, InFlightOp>,
     /// Unlinked inodes that are still open, or that a power cut could restore.
-    orphans: BTreeSet<Ino>,
+    unlinked_inodes: BTreeSet<Ino>,
     /// The files for which `File::is_linked` returns true. The simulation creates no second
     /// directory entry for them.
-    pub(super) hard_links: BTreeSet<Ino>,
+    pub(super) hard_linked_inodes: BTreeSet<Ino>,
     pub(super) faults: Faults,
     pub(super) trace: Trace,
     pub(super) rng: Rng,
-    pub(super) limits: Limits,
+    pub(super) limits: DiskLimits,
     /// The bytes of the capacity that are in use.
     pub(super) used_bytes: u64,
-    pub(super) violations: Vec<String>,
+    pub(super) contract_violations: Vec<String>,
     pub(super) damaged_ranges: Vec<Harm>,
     last_seq: SeqNo,
-    next_id: u64,
+    last_op_or_handle_id: u64,
 }
 
 impl DiskState {
     pub(super) fn new(rng: Rng) -> Self {
         DiskState {
-            tree: Tree::new(),
+            tree: DirTree::new(),
             handles: BTreeMap::new(),
-            locks: BTreeMap::new(),
+            lock_holder_by_inode: BTreeMap::new(),
             in_flight_ops: BTreeMap::new(),
-            orphans: BTreeSet::new(),
-            hard_links: BTreeSet::new(),
+            unlinked_inodes: BTreeSet::new(),
+            hard_linked_inodes: BTreeSet::new(),
             faults: Faults::default(),
             trace: Trace::default(),
             rng,
-            limits: Limits {
-                capacity: u64::MAX,
-                open_files: usize::MAX,
-                delay_us: (10, 400),
-                throttles: super::throttle::Throttles::new(),
+            limits: DiskLimits {
+                capacity_bytes: u64::MAX,
+                open_files_max: usize::MAX,
+                latency_range_us: (10, 400),
+                throttles: super::throttle::DeviceThrottles::new(),
             },
             used_bytes: 0,
-            violations: Vec::new(),
+            contract_violations: Vec::new(),
             damaged_ranges: Vec::new(),
             last_seq: 0,
-            next_id: 1,
+            last_op_or_handle_id: 1,
         }
     }
 
@@ -141,9 +141,9 @@ impl DiskState {
         self.last_seq
     }
 
-    pub(super) fn new_id(&mut self) -> u64 {
-        self.next_id += 1;
-        self.next_id
+    pub(super) fn next_op_or_handle_id(&mut self) -> u64 {
+        self.last_op_or_handle_id += 1;
+        self.last_op_or_handle_id
     }
 
     /// Records the byte ranges that a lost or misdirected write damages.
@@ -162,50 +162,50 @@ impl DiskState {
     /// Picks the next operation's latency. It is occasionally much longer, so that completions are
     /// reordered.
     pub(super) fn random_delay_us(&mut self) -> u64 {
-        let (least, most) = self.limits.delay_us;
+        let (least, most) = self.limits.latency_range_us;
         let delay = self.rng.between(least, most);
         if self.rng.chance(1, 16) { delay * 8 } else { delay }
     }
 
     /// Completes an operation: applies its effect, records it in the trace, and releases its handle
     /// if that is closed.
-    pub(super) fn complete(&mut self, id: u64, outcome: Option<OpOutcome>) -> Option<Waker> {
+    pub(super) fn complete_op(&mut self, id: u64, outcome: Option<OpOutcome>) -> Option<Waker> {
         let op = self.in_flight_ops.remove(&id)?;
         let outcome = outcome.unwrap_or(op.outcome);
         let (waker, errno) =
-            (op.on_completion)(self, Completion { id, submitted_at: op.submitted_at, outcome });
+            (op.on_completion)(self, Completion { op_id: id, submitted_at: op.submitted_at, outcome });
         let ended = self.next_seq();
-        self.trace.end(op.kind, op.trace_index, ended, errno);
-        if let Some(handle) = op.handle {
+        self.trace.record_completion(op.kind, op.trace_index, ended, errno);
+        if let Some(handle) = op.handle_id {
             if let Some(handle) = self.handles.get_mut(&handle) {
-                handle.in_flight -= 1;
+                handle.in_flight_op_count -= 1;
             }
-            self.release_if_done(handle);
+            self.release_handle_if_closed_and_idle(handle);
         }
         waker
     }
 
     /// Releases a closed handle, its lock and the space of its unlinked file, once no operation is
     /// in flight on it.
-    pub(super) fn release_if_done(&mut self, id: u64) {
-        if !self.handles.get(&id).is_some_and(|h| h.closed && h.in_flight == 0) {
+    pub(super) fn release_handle_if_closed_and_idle(&mut self, id: u64) {
+        if !self.handles.get(&id).is_some_and(|h| h.closed && h.in_flight_op_count == 0) {
             return;
         }
         let Some(handle) = self.handles.remove(&id) else { return };
-        if self.locks.get(&handle.ino) == Some(&id) {
-            self.locks.remove(&handle.ino);
+        if self.lock_holder_by_inode.get(&handle.ino) == Some(&id) {
+            self.lock_holder_by_inode.remove(&handle.ino);
         }
-        self.free_if_unused(handle.ino);
+        self.free_space_if_unlinked_and_closed(handle.ino);
     }
 
     /// Records that `ino` was unlinked, and frees its space unless it is open.
     pub(super) fn on_unlinked(&mut self, ino: Ino) {
-        self.orphans.insert(ino);
-        self.free_if_unused(ino);
+        self.unlinked_inodes.insert(ino);
+        self.free_space_if_unlinked_and_closed(ino);
     }
 
-    fn free_if_unused(&mut self, ino: Ino) {
-        if self.orphans.contains(&ino)
+    fn free_space_if_unlinked_and_closed(&mut self, ino: Ino) {
+        if self.unlinked_inodes.contains(&ino)
             && !self.handles.values().any(|h| h.ino == ino)
             && let Some(Node::File(content)) = self.tree.node(ino)
         {
@@ -214,18 +214,18 @@ impl DiskState {
     }
 
     /// Drops unlinked files that are not open and that no power cut can restore.
-    pub(super) fn drop_unreachable_orphans(&mut self) {
-        if self.orphans.is_empty() {
+    pub(super) fn drop_unreachable_inodes(&mut self) {
+        if self.unlinked_inodes.is_empty() {
             return;
         }
         let open: BTreeSet<Ino> = self.handles.values().map(|h| h.ino).collect();
         self.tree.forget_unreachable(&open);
         let tree = &self.tree;
-        self.orphans.retain(|ino| tree.node(*ino).is_some());
+        self.unlinked_inodes.retain(|ino| tree.node(*ino).is_some());
     }
 
     /// The bytes used by files that have a name.
-    pub(super) fn named_bytes(&self) -> u64 {
+    pub(super) fn bytes_used_by_linked_files(&self) -> u64 {
         self.allocated_bytes_of(&self.tree.linked_inodes())
     }
 
@@ -240,7 +240,7 @@ impl DiskState {
     /// Recomputes the used space, after names may have been restored or removed.
     pub(super) fn recompute_used_space(&mut self) {
         let mut counted = self.tree.linked_inodes();
-        self.orphans.retain(|ino| !counted.contains(ino));
+        self.unlinked_inodes.retain(|ino| !counted.contains(ino));
         counted.extend(self.handles.values().map(|h| h.ino));
         self.used_bytes = self.allocated_bytes_of(&counted);
     }
@@ -252,7 +252,7 @@ impl DiskState {
         &mut self,
         is_power_cut: bool,
         rng: &mut Rng,
-    ) -> (Vec<Waker>, Vec<EventKey>) {
+    ) -> (Vec<Waker>, Vec<ScheduledEventKey>) {
         let mut wakers = Vec::new();
         let mut events = Vec::new();
         let mut in_flight: Vec<u64> = self.in_flight_ops.keys().copied().collect();
@@ -262,24 +262,24 @@ impl DiskState {
             // Use the crash's seed, not the disk's, to pick which parts of an interrupted write are
             // applied.
             let disk_rng = std::mem::replace(&mut self.rng, rng.fork());
-            wakers.extend(self.complete(
+            wakers.extend(self.complete_op(
                 id,
-                Some(OpOutcome::Crashed { is_power_cut, applied: rng.chance(1, 2) }),
+                Some(OpOutcome::Crashed { is_power_cut, took_effect: rng.chance(1, 2) }),
             ));
             self.rng = disk_rng;
         }
         self.handles.clear();
-        self.locks.clear();
+        self.lock_holder_by_inode.clear();
         if is_power_cut {
             self.tree.power_cut(rng);
         }
-        self.drop_unreachable_orphans();
+        self.drop_unreachable_inodes();
         self.recompute_used_space();
         (wakers, events)
     }
 
     /// Lists the operations in flight, one per line, for the panic message of a stuck run.
-    pub(super) fn describe(&self) -> String {
+    pub(super) fn describe_in_flight_ops(&self) -> String {
         self.in_flight_ops
             .values()
             .map(|op| {

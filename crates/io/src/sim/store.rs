@@ -56,7 +56,7 @@ pub enum StoreFault {
 
 type Objects = BTreeMap<String, Bytes>;
 type FaultRule = Box<dyn FnMut(StoreOp, &str) -> Option<StoreFault>>;
-type Watcher = Box<dyn FnMut(&Objects)>;
+type ChangeCallback = Box<dyn FnMut(&Objects)>;
 
 /// The store. Clones share its objects.
 #[derive(Clone)]
@@ -66,8 +66,8 @@ struct Inner {
     platform: SimPlatform,
     rng: RefCell<Rng>,
     objects: RefCell<Objects>,
-    rule: RefCell<FaultRule>,
-    watcher: RefCell<Watcher>,
+    fault_rule: RefCell<FaultRule>,
+    on_change: RefCell<ChangeCallback>,
 }
 
 impl SimStore {
@@ -77,8 +77,8 @@ impl SimStore {
             platform: platform.clone(),
             rng: RefCell::new(Rng::new(seed)),
             objects: RefCell::default(),
-            rule: RefCell::new(Box::new(|_, _| None)),
-            watcher: RefCell::new(Box::new(|_| {})),
+            fault_rule: RefCell::new(Box::new(|_, _| None)),
+            on_change: RefCell::new(Box::new(|_| {})),
         }))
     }
 
@@ -90,12 +90,12 @@ impl SimStore {
 
     /// Sets the function that picks the fault, if any, for each request from now on.
     pub fn set_rule(&self, rule: impl FnMut(StoreOp, &str) -> Option<StoreFault> + 'static) {
-        *self.0.rule.borrow_mut() = Box::new(rule);
+        *self.0.fault_rule.borrow_mut() = Box::new(rule);
     }
 
     /// Calls `watcher` with the objects after each request that may have changed them.
     pub fn watch(&self, watcher: impl FnMut(&BTreeMap<String, Bytes>) + 'static) {
-        *self.0.watcher.borrow_mut() = Box::new(watcher);
+        *self.0.on_change.borrow_mut() = Box::new(watcher);
     }
 
     /// Reads or changes the objects without a request.
@@ -103,7 +103,7 @@ impl SimStore {
         access(&mut self.0.objects.borrow_mut())
     }
 
-    fn request<T: 'static>(
+    fn submit_request<T: 'static>(
         &self,
         op: StoreOp,
         key: &str,
@@ -111,7 +111,7 @@ impl SimStore {
         + 'static,
     ) -> Request<T> {
         let (inner, key) = (Rc::clone(&self.0), key.to_owned());
-        let fault = (inner.rule.borrow_mut())(op, &key);
+        let fault = (inner.fault_rule.borrow_mut())(op, &key);
         let [request_latency, reply_latency] =
             [(); 2].map(|()| Duration::from_micros(inner.rng.borrow_mut().between(50, 5_000)));
         let slot = Rc::new((Cell::new(None), Cell::new(None::<Waker>)));
@@ -138,7 +138,7 @@ impl SimStore {
             }
             let result = effect(&mut inner.objects.borrow_mut(), &key, fault);
             if matches!(op, StoreOp::Put | StoreOp::PutIf | StoreOp::Delete) {
-                (inner.watcher.borrow_mut())(&inner.objects.borrow());
+                (inner.on_change.borrow_mut())(&inner.objects.borrow());
             }
             clock.sleep(reply_latency).await;
             match fault {
@@ -155,7 +155,7 @@ impl SimStore {
 }
 
 /// As with S3, equal bytes have equal versions.
-fn version(bytes: &Bytes) -> Version {
+fn version_from_content(bytes: &Bytes) -> Version {
     let mut hasher = DefaultHasher::new();
     bytes.hash(&mut hasher);
     Version(hasher.finish().to_string())
@@ -167,10 +167,10 @@ impl ObjectStore for SimStore {
     }
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
-        self.request(StoreOp::Get, key, |objects, key, _| {
+        self.submit_request(StoreOp::Get, key, |objects, key, _| {
             objects
                 .get(key)
-                .map(|bytes| (bytes.clone(), version(bytes)))
+                .map(|bytes| (bytes.clone(), version_from_content(bytes)))
                 .ok_or(StoreErrorKind::NotFound)
         })
     }
@@ -178,7 +178,7 @@ impl ObjectStore for SimStore {
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
         assert!(!range.is_empty(), "an empty range of {key}");
         let flip_position = self.0.rng.borrow_mut().next_u64() as usize;
-        self.request(StoreOp::GetRange, key, move |objects, key, fault| {
+        self.submit_request(StoreOp::GetRange, key, move |objects, key, fault| {
             let object = objects.get(key).ok_or(StoreErrorKind::NotFound)?;
             let [from, to] = [range.start, range.end].map(|at| (at as usize).min(object.len()));
             let mut bytes = object[from..to].to_vec();
@@ -190,7 +190,7 @@ impl ObjectStore for SimStore {
     }
 
     fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
-        self.request(StoreOp::Put, key, |objects, key, _| {
+        self.submit_request(StoreOp::Put, key, |objects, key, _| {
             objects.insert(key.to_owned(), bytes);
             Ok(())
         })
@@ -198,31 +198,31 @@ impl ObjectStore for SimStore {
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
         let expected = expected.cloned();
-        self.request(StoreOp::PutIf, key, move |objects, key, fault| {
-            if objects.get(key).map(version) != expected
+        self.submit_request(StoreOp::PutIf, key, move |objects, key, fault| {
+            if objects.get(key).map(version_from_content) != expected
                 && fault != Some(StoreFault::IgnoreCondition)
             {
                 return Err(StoreErrorKind::Conflict);
             }
             objects.insert(key.to_owned(), bytes.clone());
-            Ok(version(&bytes))
+            Ok(version_from_content(&bytes))
         })
     }
 
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
         let parts = MultipartUpload { store: self.clone(), key: key.to_owned(), parts: Vec::new() };
-        self.request(StoreOp::Part, key, |_, _, _| Ok(Box::new(parts) as Box<dyn Upload>))
+        self.submit_request(StoreOp::Part, key, |_, _, _| Ok(Box::new(parts) as Box<dyn Upload>))
     }
 
     fn delete(&self, key: &str) -> Request<()> {
-        self.request(StoreOp::Delete, key, |objects, key, _| {
+        self.submit_request(StoreOp::Delete, key, |objects, key, _| {
             objects.remove(key);
             Ok(())
         })
     }
 
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
-        self.request(StoreOp::List, &format!("{directory}/"), |objects, prefix, _| {
+        self.submit_request(StoreOp::List, &format!("{directory}/"), |objects, prefix, _| {
             let inside = objects.iter().filter(|(key, _)| key.starts_with(prefix));
             Ok(inside.map(|(key, bytes)| (key.clone(), bytes.len() as u64)).collect())
         })
@@ -240,7 +240,7 @@ impl Upload for MultipartUpload {
     fn part(&mut self, bytes: Bytes) -> Request<()> {
         let part = Rc::<Cell<Bytes>>::default();
         self.parts.push(Rc::clone(&part));
-        self.store.request(StoreOp::Part, &self.key, move |_, _, _| {
+        self.store.submit_request(StoreOp::Part, &self.key, move |_, _, _| {
             part.set(bytes);
             Ok(())
         })

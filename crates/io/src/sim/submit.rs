@@ -9,25 +9,25 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use super::disk::SimDisk;
-use super::executor::EventKey;
+use super::executor::ScheduledEventKey;
 use super::fault::{FaultEffect, FaultId};
 use super::state::{Completion, DiskState, InFlightOp, OpOutcome, stale_handle_error};
 use crate::{IoError, IoOp};
 
 /// A request to the simulated disk.
-pub(super) struct Request<'a> {
+pub(super) struct DiskRequest<'a> {
     pub(super) op: IoOp,
     pub(super) path: &'a Path,
     /// The destination path of a rename.
-    pub(super) to: Option<&'a Path>,
-    pub(super) at: Option<u64>,
+    pub(super) rename_target: Option<&'a Path>,
+    pub(super) position: Option<u64>,
     pub(super) len: usize,
-    pub(super) handle: Option<u64>,
+    pub(super) handle_id: Option<u64>,
 }
 
-impl<'a> Request<'a> {
+impl<'a> DiskRequest<'a> {
     pub(super) fn on_path(op: IoOp, path: &'a Path) -> Self {
-        Request { op, path, to: None, at: None, len: 0, handle: None }
+        DiskRequest { op, path, rename_target: None, position: None, len: 0, handle_id: None }
     }
 }
 
@@ -71,7 +71,7 @@ impl<T> Future for OpFuture<T> {
 }
 
 /// The combined effect of the active faults on one operation.
-struct FaultPlan {
+struct CombinedFaultEffects {
     outcome: OpOutcome,
     stalled_by: Vec<FaultId>,
     delay_us: u64,
@@ -82,7 +82,7 @@ impl SimDisk {
     /// Submits an operation. `effect` runs when it completes.
     pub(super) fn submit<T: 'static>(
         &self,
-        request: &Request<'_>,
+        request: &DiskRequest<'_>,
         effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T> + 'static,
     ) -> OpFuture<T> {
         self.submit_with(request, |_, _| (), effect)
@@ -91,7 +91,7 @@ impl SimDisk {
     /// Like `submit`, but first calls `prepare` with the operation's id.
     pub(super) fn submit_with<T: 'static>(
         &self,
-        request: &Request<'_>,
+        request: &DiskRequest<'_>,
         prepare: impl FnOnce(&mut DiskState, u64),
         effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T> + 'static,
     ) -> OpFuture<T> {
@@ -99,20 +99,20 @@ impl SimDisk {
         let future = OpFuture { slot: Rc::clone(&slot) };
         let mut state = self.inner.state.borrow_mut();
         let state = &mut *state;
-        if let Some(handle) = request.handle {
+        if let Some(handle) = request.handle_id {
             let Some(handle) = state.handles.get_mut(&handle) else {
                 slot.result.set(Some(Err(stale_handle_error())));
                 return future;
             };
-            handle.in_flight += 1;
+            handle.in_flight_op_count += 1;
         }
-        let id = state.new_id();
+        let id = state.next_op_or_handle_id();
         let submitted_at = state.next_seq();
-        let dsync = request.handle.is_some_and(|h| state.handles[&h].dsync);
-        let extent = (request.at, request.len);
+        let dsync = request.handle_id.is_some_and(|h| state.handles[&h].dsync);
+        let extent = (request.position, request.len);
         let trace_index =
-            state.trace.begin(request.op, request.path, request.to, extent, dsync, submitted_at);
-        let FaultPlan { outcome, stalled_by, delay_us, injects_panic } =
+            state.trace.record_submission(request.op, request.path, request.rename_target, extent, dsync, submitted_at);
+        let CombinedFaultEffects { outcome, stalled_by, delay_us, injects_panic } =
             self.apply_faults(state, request);
         slot.injects_panic.set(injects_panic);
         prepare(state, id);
@@ -122,17 +122,17 @@ impl SimDisk {
             slot.result.set(Some(result));
             (slot.waker.take(), errno)
         };
-        let completion_event = stalled_by.is_empty().then(|| self.schedule(id, delay_us));
-        let description = match request.at {
+        let completion_event = stalled_by.is_empty().then(|| self.schedule_completion(id, delay_us));
+        let description = match request.position {
             Some(at) => format!("{:?} of {} at {at}", request.op, request.path.display()),
             None => format!("{:?} of {}", request.op, request.path.display()),
         };
-        let (kind, handle, on_completion) = (request.op, request.handle, Box::new(on_completion));
+        let (kind, handle, on_completion) = (request.op, request.handle_id, Box::new(on_completion));
         let op = InFlightOp {
             kind,
             submitted_at,
             outcome,
-            handle,
+            handle_id: handle,
             completion_event,
             stalled_by,
             trace_index,
@@ -143,36 +143,36 @@ impl SimDisk {
         future
     }
 
-    fn apply_faults(&self, state: &mut DiskState, request: &Request<'_>) -> FaultPlan {
+    fn apply_faults(&self, state: &mut DiskState, request: &DiskRequest<'_>) -> CombinedFaultEffects {
         let (bytes, now_us) = (request.len as u64, self.inner.executor.now_us());
         let delay_us = state.random_delay_us()
-            + state.limits.throttles.delay_us(request.op, request.path, bytes, now_us);
+            + state.limits.throttles.enqueue_and_get_delay_us(request.op, request.path, bytes, now_us);
         let (outcome, stalled_by) = (OpOutcome::Normal, Vec::new());
-        let mut plan = FaultPlan { outcome, stalled_by, delay_us, injects_panic: false };
+        let mut plan = CombinedFaultEffects { outcome, stalled_by, delay_us, injects_panic: false };
         for (fault, effect) in state.faults.trigger(request) {
             match effect {
-                FaultEffect::Fail(errno) => plan.outcome = OpOutcome::Fail(errno),
+                FaultEffect::FailWithErrno(errno) => plan.outcome = OpOutcome::FailWithErrno(errno),
                 FaultEffect::LoseWrite => plan.outcome = OpOutcome::LoseWrite,
                 FaultEffect::MisdirectWrite(by) => plan.outcome = OpOutcome::MisdirectWrite(by),
-                FaultEffect::FlipRead => plan.outcome = OpOutcome::FlipRead,
+                FaultEffect::FlipBitOnRead => plan.outcome = OpOutcome::FlipBitOnRead,
                 FaultEffect::Delay(by) => {
                     let by = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
                     plan.delay_us = plan.delay_us.saturating_add(by);
                 }
                 FaultEffect::Stall => plan.stalled_by.push(fault),
-                FaultEffect::Halt => self.inner.executor.halt(),
+                FaultEffect::HaltSimulation => self.inner.executor.halt(),
                 FaultEffect::Panic => plan.injects_panic = true,
             }
         }
         plan
     }
 
-    fn schedule(&self, id: u64, delay_us: u64) -> EventKey {
+    fn schedule_completion(&self, id: u64, delay_us: u64) -> ScheduledEventKey {
         let disk = self.clone();
         self.inner.executor.schedule_after(
             delay_us,
             Box::new(move || {
-                let waker = disk.inner.state.borrow_mut().complete(id, None);
+                let waker = disk.inner.state.borrow_mut().complete_op(id, None);
                 // Wake outside the borrow, because a waker can run arbitrary code.
                 if let Some(waker) = waker {
                     waker.wake();
@@ -184,19 +184,19 @@ impl SimDisk {
     /// Submits an atomic operation and awaits it.
     pub(super) async fn submit_atomic<T: 'static>(
         &self,
-        request: Request<'_>,
+        request: DiskRequest<'_>,
         effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T> + 'static,
     ) -> Result<T, IoError> {
         let (op, path) = (request.op, request.path.to_path_buf());
-        self.submit(&request, atomic(effect)).await.map_err(|e| IoError::new(op, path, e))
+        self.submit(&request, all_or_nothing_effect(effect)).await.map_err(|e| IoError::new(op, path, e))
     }
 
-    pub(super) fn resume_stalled(&self, lifted: impl Fn(FaultId) -> bool) {
+    pub(super) fn resume_stalled(&self, is_deactivated: impl Fn(FaultId) -> bool) {
         let mut state = self.inner.state.borrow_mut();
         for (id, op) in &mut state.in_flight_ops {
-            op.stalled_by.retain(|by| !lifted(*by));
+            op.stalled_by.retain(|by| !is_deactivated(*by));
             if op.stalled_by.is_empty() && op.completion_event.is_none() {
-                op.completion_event = Some(self.schedule(*id, 1));
+                op.completion_event = Some(self.schedule_completion(*id, 1));
             }
         }
     }
@@ -204,12 +204,12 @@ impl SimDisk {
 
 /// Wraps `effect` as an atomic operation. An injected failure skips it, and a crash applies it
 /// fully or not at all.
-pub(super) fn atomic<T>(
+pub(super) fn all_or_nothing_effect<T>(
     effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T>,
 ) -> impl FnOnce(&mut DiskState, Completion) -> io::Result<T> {
     move |state, completion| match completion.outcome {
-        OpOutcome::Fail(errno) => Err(io::Error::from_raw_os_error(errno)),
-        OpOutcome::Crashed { applied, .. } => {
+        OpOutcome::FailWithErrno(errno) => Err(io::Error::from_raw_os_error(errno)),
+        OpOutcome::Crashed { took_effect: applied, .. } => {
             if applied {
                 // The caller has crashed, so the result is discarded.
                 let _ = effect(state, completion);

@@ -22,10 +22,10 @@ pub(super) struct Task {
     pub(super) future: Pin<Box<dyn Future<Output = ()>>>,
     pub(super) waker: Waker,
     /// Whether the task belongs to the test harness, and so survives power cuts and kills.
-    pub(super) is_harness: bool,
+    pub(super) survives_crashes: bool,
     pub(super) crash_count_at_spawn: u64,
     pub(super) spawned_at: &'static Location<'static>,
-    pub(super) polls: u64,
+    pub(super) poll_count: u64,
 }
 
 /// The ids of tasks woken since the executor last checked. This is the only executor state that a
@@ -34,20 +34,20 @@ pub(super) type WokenTasks = Arc<Mutex<Vec<u64>>>;
 
 /// Adds a task to the list of woken tasks, at most once between two polls.
 pub(super) struct TaskWaker {
-    task: u64,
-    queued: AtomicBool,
+    task_id: u64,
+    is_queued: AtomicBool,
     woken: WokenTasks,
 }
 
 impl TaskWaker {
     /// Creates the waker of a task that is already in the executor's ready list.
-    pub(super) fn queued(task: u64, woken: &WokenTasks) -> Arc<Self> {
-        Arc::new(TaskWaker { task, queued: AtomicBool::new(true), woken: Arc::clone(woken) })
+    pub(super) fn for_queued_task(task: u64, woken: &WokenTasks) -> Arc<Self> {
+        Arc::new(TaskWaker { task_id: task, is_queued: AtomicBool::new(true), woken: Arc::clone(woken) })
     }
 
     /// Lets the next wake queue the task again. Called just before the task is polled.
-    pub(super) fn rearm(&self) {
-        self.queued.store(false, Ordering::Release);
+    pub(super) fn clear_queued_flag(&self) {
+        self.is_queued.store(false, Ordering::Release);
     }
 }
 
@@ -57,8 +57,8 @@ impl Wake for TaskWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if !self.queued.swap(true, Ordering::AcqRel) {
-            self.woken.lock().unwrap_or_else(PoisonError::into_inner).push(self.task);
+        if !self.is_queued.swap(true, Ordering::AcqRel) {
+            self.woken.lock().unwrap_or_else(PoisonError::into_inner).push(self.task_id);
         }
     }
 }

@@ -40,24 +40,24 @@ pub struct Event {
 pub(super) struct Trace {
     events: VecDeque<Event>,
     dropped_events: u64,
-    counts: [OpCounters; OP_KINDS],
+    counts: [OpCounters; OP_KIND_COUNT],
 }
 
 #[derive(Default, Clone, Copy)]
 struct OpCounters {
     submitted: u64,
     failed: u64,
-    bytes: u64,
+    requested_bytes: u64,
 }
 
-const OP_KINDS: usize = IoOp::Remove as usize + 1;
+const OP_KIND_COUNT: usize = IoOp::Remove as usize + 1;
 
 /// The absolute index of an event. It stays valid when older events are dropped.
 #[derive(Clone, Copy)]
 pub(super) struct EventIndex(u64);
 
 impl Trace {
-    pub(super) fn begin(
+    pub(super) fn record_submission(
         &mut self,
         op: IoOp,
         path: &Path,
@@ -69,7 +69,7 @@ impl Trace {
         let (at, len) = extent;
         let count = &mut self.counts[op as usize];
         count.submitted += 1;
-        count.bytes += len as u64;
+        count.requested_bytes += len as u64;
         if self.events.len() == EVENTS_MAX {
             self.events.pop_front();
             self.dropped_events += 1;
@@ -88,7 +88,7 @@ impl Trace {
         EventIndex(self.dropped_events + self.events.len() as u64 - 1)
     }
 
-    pub(super) fn end(&mut self, op: IoOp, at: EventIndex, ended: SeqNo, errno: Option<i32>) {
+    pub(super) fn record_completion(&mut self, op: IoOp, at: EventIndex, ended: SeqNo, errno: Option<i32>) {
         if errno.is_some() {
             self.counts[op as usize].failed += 1;
         }
@@ -123,8 +123,8 @@ impl Trace {
         self.counters(op).failed
     }
 
-    pub(super) fn bytes(&self, op: IoOp) -> u64 {
-        self.counters(op).bytes
+    pub(super) fn requested_bytes(&self, op: IoOp) -> u64 {
+        self.counters(op).requested_bytes
     }
 }
 
@@ -133,8 +133,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_counts_zero_object_store_fetches() {
+    fn disk_counters_return_zero_for_the_non_disk_fetch_operation() {
         let (trace, op) = (Trace::default(), IoOp::Fetch);
-        assert_eq!((trace.submitted_count(op), trace.failed_count(op), trace.bytes(op)), (0, 0, 0));
+        assert_eq!((trace.submitted_count(op), trace.failed_count(op), trace.requested_bytes(op)), (0, 0, 0));
     }
 }

@@ -11,8 +11,8 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use super::Rng;
-use super::file_content::Content;
-use super::dir_entries::{Entries, EntryUpdate, Ino, PendingEntryChanges};
+use super::file_content::FileContent;
+use super::dir_entries::{Entries, EntryUpdate, Ino, UnsyncedDirChanges};
 use super::fault::errno;
 use super::power_cut::SurvivalPolicy;
 use super::block_versions::SeqNo;
@@ -21,13 +21,13 @@ pub(super) const ROOT: Ino = 1;
 
 #[derive(Clone)]
 pub(super) enum Node {
-    File(Content),
+    File(FileContent),
     Dir {
         visible: Entries,
         durable: Entries,
     },
     /// A symbolic link. It is never followed, and exists to test that links are rejected.
-    Link,
+    Symlink,
 }
 
 impl Node {
@@ -38,9 +38,9 @@ impl Node {
 
 /// All inodes of a disk, and the pending changes of its directories.
 #[derive(Clone)]
-pub(super) struct Tree {
+pub(super) struct DirTree {
     nodes: BTreeMap<Ino, Node>,
-    pending: PendingEntryChanges,
+    unsynced_changes: UnsyncedDirChanges,
     next_ino: Ino,
 }
 
@@ -48,10 +48,10 @@ fn os_error(errno: i32) -> io::Error {
     io::Error::from_raw_os_error(errno)
 }
 
-impl Tree {
+impl DirTree {
     pub(super) fn new() -> Self {
         let nodes = BTreeMap::from([(ROOT, Node::empty_dir())]);
-        Tree { nodes, pending: PendingEntryChanges::default(), next_ino: ROOT + 1 }
+        DirTree { nodes, unsynced_changes: UnsyncedDirChanges::default(), next_ino: ROOT + 1 }
     }
 
     pub(super) fn node(&self, ino: Ino) -> Option<&Node> {
@@ -59,14 +59,14 @@ impl Tree {
     }
 
     /// The content of `ino`, which must be a regular file.
-    pub(super) fn content(&self, ino: Ino) -> &Content {
+    pub(super) fn content(&self, ino: Ino) -> &FileContent {
         match self.nodes.get(&ino) {
             Some(Node::File(content)) => content,
             _ => unreachable!("node {ino} is an open file"),
         }
     }
 
-    pub(super) fn content_mut(&mut self, ino: Ino) -> &mut Content {
+    pub(super) fn content_mut(&mut self, ino: Ino) -> &mut FileContent {
         match self.nodes.get_mut(&ino) {
             Some(Node::File(content)) => content,
             _ => unreachable!("node {ino} is an open file"),
@@ -113,7 +113,7 @@ impl Tree {
 
     pub(super) fn list(&self, dir: Ino) -> io::Result<Vec<(OsString, bool)>> {
         let is_dir_or_link =
-            |ino: &Ino| matches!(self.nodes.get(ino), Some(Node::Dir { .. } | Node::Link));
+            |ino: &Ino| matches!(self.nodes.get(ino), Some(Node::Dir { .. } | Node::Symlink));
         Ok(self
             .entries(dir)?
             .iter()
@@ -142,7 +142,7 @@ impl Tree {
         &mut self,
         from: &Path,
         to: &Path,
-        visible: SeqNo,
+        now: SeqNo,
     ) -> io::Result<Option<Ino>> {
         let (from_dir, from_name) = self.parent(from)?;
         let (to_dir, to_name) = self.parent(to)?;
@@ -168,7 +168,7 @@ impl Tree {
                 EntryUpdate::new(from_dir, from_name, None),
                 EntryUpdate::new(to_dir, to_name, Some(moved)),
             ],
-            visible,
+            now,
         );
         Ok(replaced)
     }
@@ -192,19 +192,19 @@ impl Tree {
                 update.apply(visible);
             }
         }
-        self.pending.push(updates, applied_at);
+        self.unsynced_changes.push(updates, applied_at);
     }
 
     /// Handles a successful sync of `dir`, which covers the changes that were applied before it
     /// started.
-    pub(super) fn commit_before(&mut self, dir: Ino, begun: SeqNo) {
-        let done = self.pending.take_synced(dir, begun);
+    pub(super) fn persist_changes_before(&mut self, dir: Ino, sync_started_at: SeqNo) {
+        let done = self.unsynced_changes.take_synced(dir, sync_started_at);
         self.make_durable(&done);
     }
 
     /// Handles a failed sync of `dir`. No later sync makes the affected changes durable.
-    pub(super) fn mark_sync_failed(&mut self, dir: Ino, begun: SeqNo) {
-        self.pending.mark_sync_failed(dir, begun);
+    pub(super) fn mark_sync_failed(&mut self, dir: Ino, sync_started_at: SeqNo) {
+        self.unsynced_changes.mark_sync_failed(dir, sync_started_at);
     }
 
     fn make_durable(&mut self, updates: &[EntryUpdate]) {
@@ -227,14 +227,14 @@ impl Tree {
     /// Simulates a power cut on all directories and files.
     pub(super) fn power_cut(&mut self, rng: &mut Rng) {
         let policy = SurvivalPolicy::random(rng);
-        let kept = self.pending.take_selected(|_| policy.keeps(rng));
+        let kept = self.unsynced_changes.take_selected(|_| policy.should_keep_change(rng));
         self.make_durable(&kept);
-        self.pending = PendingEntryChanges::default();
+        self.unsynced_changes = UnsyncedDirChanges::default();
         for node in self.nodes.values_mut() {
             match node {
                 Node::File(content) => content.power_cut(rng),
                 Node::Dir { visible, durable } => visible.clone_from(durable),
-                Node::Link => {}
+                Node::Symlink => {}
             }
         }
         self.forget_unreachable(&BTreeSet::new());
@@ -244,7 +244,7 @@ impl Tree {
     pub(super) fn forget_unreachable(&mut self, open: &BTreeSet<Ino>) {
         let mut reached = open.clone();
         let mut todo = vec![ROOT];
-        todo.extend(self.pending.targets());
+        todo.extend(self.unsynced_changes.referenced_inodes());
         while let Some(ino) = todo.pop() {
             if !reached.insert(ino) {
                 continue;
@@ -280,7 +280,7 @@ impl Tree {
                 Some(Node::Dir { visible, .. }) => {
                     todo.extend(visible.iter().map(|(name, ino)| (path.join(name), *ino)));
                 }
-                Some(Node::Link) | None => {}
+                Some(Node::Symlink) | None => {}
             }
         }
         found.sort();
@@ -307,7 +307,7 @@ impl Tree {
         let ino = self.next_ino;
         self.next_ino += 1;
         self.nodes.insert(ino, node);
-        self.set_durably(dir, name, Some(ino));
+        self.set_entry_durably(dir, name, Some(ino));
         ino
     }
 
@@ -315,14 +315,14 @@ impl Tree {
     pub(super) fn remove_durably(&mut self, path: &Path) -> io::Result<Ino> {
         let ino = self.find(path)?;
         let (dir, name) = self.parent(path)?;
-        self.set_durably(dir, name, None);
+        self.set_entry_durably(dir, name, None);
         Ok(ino)
     }
 
-    fn set_durably(&mut self, dir: Ino, name: &OsStr, target: Option<Ino>) {
+    fn set_entry_durably(&mut self, dir: Ino, name: &OsStr, target: Option<Ino>) {
         // Make older changes of this name durable first, so that a power cut cannot reorder them.
         let settled =
-            self.pending.take_selected(|updates| updates.iter().any(|e| e.is_for_entry(dir, name)));
+            self.unsynced_changes.take_selected(|updates| updates.iter().any(|e| e.is_for_entry(dir, name)));
         self.make_durable(&settled);
         let update = EntryUpdate::new(dir, name, target);
         if let Some(Node::Dir { visible, durable }) = self.nodes.get_mut(&dir) {

@@ -17,13 +17,13 @@ impl DiskState {
         completion: Completion,
     ) -> io::Result<()> {
         let now = self.next_seq();
-        let Some(write) = self.tree.content_mut(ino).take_in_flight(completion.id) else {
+        let Some(write) = self.tree.content_mut(ino).take_in_flight(completion.op_id) else {
             return Ok(()); // An empty write is never recorded as in flight.
         };
-        let mut at = write.at;
+        let mut at = write.position;
         match completion.outcome {
             OpOutcome::LoseWrite => return Ok(()),
-            OpOutcome::Fail(errno) => {
+            OpOutcome::FailWithErrno(errno) => {
                 self.apply_partial_write(ino, at, &write.bytes, now);
                 return Err(io::Error::from_raw_os_error(errno));
             }
@@ -34,15 +34,15 @@ impl DiskState {
             // Apply the whole write as unsynced data. The power cut is simulated afterwards, and
             // picks old or new data for each sector.
             OpOutcome::Crashed { is_power_cut: true, .. } => {
-                self.apply_blocks_that_fit(ino, at, &write.bytes, now);
+                self.write_blocks_until_disk_full(ino, at, &write.bytes, now);
                 return Err(stale_handle_error());
             }
             OpOutcome::MisdirectWrite(by) => {
                 at = at.saturating_add_signed(by.saturating_mul(BLOCK as i64));
             }
-            OpOutcome::Normal | OpOutcome::FlipRead => {}
+            OpOutcome::Normal | OpOutcome::FlipBitOnRead => {}
         }
-        let applied = self.apply_blocks_that_fit(ino, at, &write.bytes, now);
+        let applied = self.write_blocks_until_disk_full(ino, at, &write.bytes, now);
         // A misdirected write is a device fault, and a device never reports ENOSPC. The write
         // succeeds, and any part without space is lost.
         let is_misdirected = matches!(completion.outcome, OpOutcome::MisdirectWrite(_));
@@ -50,20 +50,20 @@ impl DiskState {
             return Err(io::Error::from_raw_os_error(errno::ENOSPC));
         }
         if dsync && applied != 0 {
-            self.tree.content_mut(ino).commit_write(at, applied);
+            self.tree.content_mut(ino).persist_dsync_write(at, applied);
         }
         Ok(())
     }
 
     /// Applies as many leading blocks as there is space for, and returns the number of bytes
     /// applied.
-    fn apply_blocks_that_fit(&mut self, ino: Ino, at: u64, bytes: &[u8], now: SeqNo) -> usize {
+    fn write_blocks_until_disk_full(&mut self, ino: Ino, at: u64, bytes: &[u8], now: SeqNo) -> usize {
         let first = at / BLOCK as u64;
         let mut fits = 0;
         while fits < bytes.len() {
             let block = first + (fits / BLOCK) as u64;
-            if self.tree.content(ino).needs_space(block) {
-                if self.used_bytes + BLOCK as u64 > self.limits.capacity {
+            if self.tree.content(ino).is_block_unallocated(block) {
+                if self.used_bytes + BLOCK as u64 > self.limits.capacity_bytes {
                     break;
                 }
                 self.used_bytes += BLOCK as u64;
@@ -87,18 +87,18 @@ impl DiskState {
     pub(super) fn complete_sync(&mut self, ino: Ino, completion: Completion) -> io::Result<()> {
         let content = self.tree.content_mut(ino);
         match completion.outcome {
-            OpOutcome::Fail(errno) => {
+            OpOutcome::FailWithErrno(errno) => {
                 content.mark_sync_failed(completion.submitted_at);
                 Err(io::Error::from_raw_os_error(errno))
             }
-            OpOutcome::Crashed { applied, .. } => {
+            OpOutcome::Crashed { took_effect: applied, .. } => {
                 if applied {
-                    content.commit_before(completion.submitted_at);
+                    content.persist_changes_before(completion.submitted_at);
                 }
                 Err(stale_handle_error())
             }
             _ => {
-                content.commit_before(completion.submitted_at);
+                content.persist_changes_before(completion.submitted_at);
                 Ok(())
             }
         }
@@ -106,19 +106,19 @@ impl DiskState {
 
     pub(super) fn complete_sync_dir(&mut self, dir: Ino, completion: Completion) -> io::Result<()> {
         match completion.outcome {
-            OpOutcome::Fail(errno) => {
+            OpOutcome::FailWithErrno(errno) => {
                 self.tree.mark_sync_failed(dir, completion.submitted_at);
                 Err(io::Error::from_raw_os_error(errno))
             }
-            OpOutcome::Crashed { applied, .. } => {
+            OpOutcome::Crashed { took_effect: applied, .. } => {
                 if applied {
-                    self.tree.commit_before(dir, completion.submitted_at);
+                    self.tree.persist_changes_before(dir, completion.submitted_at);
                 }
                 Err(stale_handle_error())
             }
             _ => {
-                self.tree.commit_before(dir, completion.submitted_at);
-                self.drop_unreachable_orphans();
+                self.tree.persist_changes_before(dir, completion.submitted_at);
+                self.drop_unreachable_inodes();
                 Ok(())
             }
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{BLOCK, Disk, File, IoOp};
 
-use super::{contents_after_power_cuts, create, durable_file, filled, poll_once};
+use super::{contents_after_power_cuts, create, create_durable_file, filled_buffer, poll_once};
 
 /// The distinct sets of paths that remain after `body` and a power cut, over 200 seeds.
 fn paths_after_power_cuts(body: impl AsyncFn(&Sim)) -> BTreeSet<Vec<String>> {
@@ -22,7 +22,7 @@ fn paths_after_power_cuts(body: impl AsyncFn(&Sim)) -> BTreeSet<Vec<String>> {
         .collect()
 }
 
-fn outcomes<const N: usize>(expected: [&[&str]; N]) -> BTreeSet<Vec<String>> {
+fn set_of_path_lists<const N: usize>(expected: [&[&str]; N]) -> BTreeSet<Vec<String>> {
     expected.iter().map(|paths| paths.iter().map(|p| (*p).to_owned()).collect()).collect()
 }
 
@@ -31,7 +31,7 @@ fn outcomes<const N: usize>(expected: [&[&str]; N]) -> BTreeSet<Vec<String>> {
 fn a_synced_file_in_a_directory_that_was_not_synced_can_vanish() {
     let left = contents_after_power_cuts("/a", async |sim| {
         let file = create(sim.disk(), "/a").await;
-        file.write_at(filled(sim.disk(), 1, 1), 0).await.expect("write");
+        file.write_at(filled_buffer(sim.disk(), 1, 1), 0).await.expect("write");
         file.sync().await.expect("sync");
     });
     assert!(left.iter().any(Option::is_none), "no seed showed the missing sync_dir");
@@ -44,32 +44,32 @@ fn unsynced_creations_survive_a_power_cut_independently() {
         create(sim.disk(), "/a").await;
         create(sim.disk(), "/b").await;
     });
-    assert_eq!(seen, outcomes([&[], &["/a"], &["/b"], &["/a", "/b"]]));
+    assert_eq!(seen, set_of_path_lists([&[], &["/a"], &["/b"], &["/a", "/b"]]));
 }
 
 #[test]
-fn a_new_directory_needs_its_parent_synced_too() {
+fn a_new_directory_can_vanish_in_a_power_cut_if_its_parent_was_not_synced() {
     let seen = paths_after_power_cuts(async |sim| {
         sim.disk().create_dir(Path::new("/d")).await.expect("create directory");
         create(sim.disk(), "/d/a").await;
         sim.disk().sync_dir(Path::new("/d")).await.expect("sync directory");
     });
-    assert_eq!(seen, outcomes([&[], &["/d/a"]]));
+    assert_eq!(seen, set_of_path_lists([&[], &["/d/a"]]));
 }
 
 #[test]
 fn a_removal_that_was_not_synced_may_be_undone() {
     let seen = paths_after_power_cuts(async |sim| {
-        durable_file(sim.disk(), "/a", 1, 1).await;
+        create_durable_file(sim.disk(), "/a", 1, 1).await;
         sim.disk().remove(Path::new("/a")).await.expect("remove");
     });
-    assert_eq!(seen, outcomes([&[], &["/a"]]));
+    assert_eq!(seen, set_of_path_lists([&[], &["/a"]]));
     let seen = paths_after_power_cuts(async |sim| {
-        durable_file(sim.disk(), "/a", 1, 1).await;
+        create_durable_file(sim.disk(), "/a", 1, 1).await;
         sim.disk().remove(Path::new("/a")).await.expect("remove");
         sim.disk().sync_dir(Path::new("/")).await.expect("sync directory");
     });
-    assert_eq!(seen, outcomes([&[]]));
+    assert_eq!(seen, set_of_path_lists([&[]]));
 }
 
 #[test]
@@ -79,26 +79,26 @@ fn a_rename_is_atomic_and_needs_both_directories_synced() {
             sim.disk().create_dir(Path::new(dir)).await.expect("create directory");
         }
         sim.disk().sync_dir(Path::new("/")).await.expect("sync directory");
-        durable_file(sim.disk(), "/from/a", 1, 1).await;
+        create_durable_file(sim.disk(), "/from/a", 1, 1).await;
         sim.disk().rename(Path::new("/from/a"), Path::new("/to/b")).await.expect("rename");
         for dir in synced {
             sim.disk().sync_dir(Path::new(dir)).await.expect("sync directory");
         }
     };
-    let either = outcomes([&["/from/a"], &["/to/b"]]);
+    let either = set_of_path_lists([&["/from/a"], &["/to/b"]]);
     assert_eq!(paths_after_power_cuts(async |sim| moved(sim, &[]).await), either);
     assert_eq!(paths_after_power_cuts(async |sim| moved(sim, &["/to"]).await), either);
     assert_eq!(paths_after_power_cuts(async |sim| moved(sim, &["/from"]).await), either);
     let both = paths_after_power_cuts(async |sim| moved(sim, &["/to", "/from"]).await);
-    assert_eq!(both, outcomes([&["/to/b"]]));
+    assert_eq!(both, set_of_path_lists([&["/to/b"]]));
 }
 
 #[test]
 fn replacing_by_rename_leaves_the_old_or_the_new_file_never_neither() {
     let left = contents_after_power_cuts("/a", async |sim| {
-        durable_file(sim.disk(), "/a", 1, 1).await;
+        create_durable_file(sim.disk(), "/a", 1, 1).await;
         let new = create(sim.disk(), "/a.tmp").await;
-        new.write_at(filled(sim.disk(), 2, 2), 0).await.expect("write");
+        new.write_at(filled_buffer(sim.disk(), 2, 2), 0).await.expect("write");
         new.sync().await.expect("sync");
         sim.disk().rename(Path::new("/a.tmp"), Path::new("/a")).await.expect("rename");
     });
@@ -107,18 +107,18 @@ fn replacing_by_rename_leaves_the_old_or_the_new_file_never_neither() {
 }
 
 #[test]
-fn changes_of_one_name_keep_their_order() {
+fn a_power_cut_never_reorders_a_rename_and_a_creation_of_the_same_path() {
     let seen = paths_after_power_cuts(async |sim| {
-        durable_file(sim.disk(), "/a", 1, 1).await;
+        create_durable_file(sim.disk(), "/a", 1, 1).await;
         sim.disk().rename(Path::new("/a"), Path::new("/old")).await.expect("rename");
         create(sim.disk(), "/a").await;
     });
-    assert_eq!(seen, outcomes([&["/a"], &["/old"], &["/a", "/old"]]));
+    assert_eq!(seen, set_of_path_lists([&["/a"], &["/old"], &["/a", "/old"]]));
     // The new, empty /a never survives without the rename that freed its name.
     for seed in 0..200 {
         let sim = Sim::new(seed);
         sim.run(async {
-            durable_file(sim.disk(), "/a", 1, 1).await;
+            create_durable_file(sim.disk(), "/a", 1, 1).await;
             sim.disk().rename(Path::new("/a"), Path::new("/old")).await.expect("rename");
             create(sim.disk(), "/a").await;
         });
@@ -128,7 +128,7 @@ fn changes_of_one_name_keep_their_order() {
     }
     let sim = Sim::new(1);
     sim.run(async {
-        durable_file(sim.disk(), "/a", 1, 1).await;
+        create_durable_file(sim.disk(), "/a", 1, 1).await;
         sim.disk().rename(Path::new("/a"), Path::new("/old")).await.expect("rename");
         create(sim.disk(), "/a").await;
         sim.disk().sync_dir(Path::new("/")).await.expect("sync directory");
@@ -138,7 +138,7 @@ fn changes_of_one_name_keep_their_order() {
 }
 
 #[test]
-fn a_later_directory_sync_does_not_make_up_for_a_failed_one() {
+fn a_file_whose_directory_sync_failed_can_vanish_despite_a_later_sync() {
     let seen = paths_after_power_cuts(async |sim| {
         create(sim.disk(), "/a").await;
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));
@@ -146,7 +146,7 @@ fn a_later_directory_sync_does_not_make_up_for_a_failed_one() {
         create(sim.disk(), "/b").await;
         sim.disk().sync_dir(Path::new("/")).await.expect("as if nothing had happened");
     });
-    assert_eq!(seen, outcomes([&["/b"], &["/a", "/b"]]));
+    assert_eq!(seen, set_of_path_lists([&["/b"], &["/a", "/b"]]));
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn a_directory_sync_covers_only_changes_completed_before_it_began() {
         assert!(poll_once(sync.as_mut()).await.is_none(), "the sync is the slower one");
         sync.await.expect("sync directory");
     });
-    assert_eq!(seen, outcomes([&["/a"], &["/a", "/b"]]));
+    assert_eq!(seen, set_of_path_lists([&["/a"], &["/a", "/b"]]));
 }
 
 #[test]

@@ -8,14 +8,14 @@ use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{BLOCK, Disk, File, IoOp};
 
 use super::{
-    DSYNC, WRITE, contents_after_power_cuts, create, distinct_outcomes, durable_file, filled, open,
+    DSYNC, WRITE, contents_after_power_cuts, create, distinct_lengths_and_sample_bytes, create_durable_file, filled_buffer, open,
     poll_once,
 };
 
 #[test]
 fn synced_data_survives_a_power_cut() {
     let left = contents_after_power_cuts("/a", async |sim| {
-        durable_file(sim.disk(), "/a", 3, 1).await;
+        create_durable_file(sim.disk(), "/a", 3, 1).await;
     });
     assert!(left.iter().all(|bytes| bytes.as_deref() == Some(&[1; 3 * BLOCK])));
 }
@@ -23,8 +23,8 @@ fn synced_data_survives_a_power_cut() {
 #[test]
 fn unsynced_data_is_kept_or_lost_sector_by_sector() {
     let left = contents_after_power_cuts("/a", async |sim| {
-        let file = durable_file(sim.disk(), "/a", 2, 1).await;
-        file.write_at(filled(sim.disk(), 2, 2), 0).await.expect("write");
+        let file = create_durable_file(sim.disk(), "/a", 2, 1).await;
+        file.write_at(filled_buffer(sim.disk(), 2, 2), 0).await.expect("write");
     });
     let mut seen = BTreeSet::new();
     for bytes in left.into_iter().map(|bytes| bytes.expect("the name is durable")) {
@@ -43,8 +43,8 @@ fn unsynced_data_is_kept_or_lost_sector_by_sector() {
 fn the_seed_determines_the_result_of_a_power_cut() {
     let run = || {
         contents_after_power_cuts("/a", async |sim| {
-            let file = durable_file(sim.disk(), "/a", 4, 1).await;
-            file.write_at(filled(sim.disk(), 4, 2), 0).await.expect("write");
+            let file = create_durable_file(sim.disk(), "/a", 4, 1).await;
+            file.write_at(filled_buffer(sim.disk(), 4, 2), 0).await.expect("write");
             file.set_len(5000).await.expect("cut");
         })
     };
@@ -56,9 +56,9 @@ fn the_seed_determines_the_result_of_a_power_cut() {
 #[test]
 fn after_two_unsynced_writes_any_version_of_a_sector_may_survive() {
     let left = contents_after_power_cuts("/a", async |sim| {
-        let file = durable_file(sim.disk(), "/a", 1, 1).await;
-        file.write_at(filled(sim.disk(), 1, 2), 0).await.expect("write");
-        file.write_at(filled(sim.disk(), 1, 3), 0).await.expect("write");
+        let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
+        file.write_at(filled_buffer(sim.disk(), 1, 2), 0).await.expect("write");
+        file.write_at(filled_buffer(sim.disk(), 1, 3), 0).await.expect("write");
     });
     let seen: BTreeSet<u8> = left.into_iter().flatten().flatten().collect();
     assert_eq!(seen, BTreeSet::from([1, 2, 3]));
@@ -67,10 +67,10 @@ fn after_two_unsynced_writes_any_version_of_a_sector_may_survive() {
 #[test]
 fn a_dsync_write_makes_only_itself_durable() {
     let left = contents_after_power_cuts("/a", async |sim| {
-        let plain = durable_file(sim.disk(), "/a", 3, 1).await;
+        let plain = create_durable_file(sim.disk(), "/a", 3, 1).await;
         let dsync = open(sim.disk(), "/a", DSYNC).await;
-        plain.write_at(filled(sim.disk(), 1, 2), 0).await.expect("write A");
-        dsync.write_at(filled(sim.disk(), 1, 3), BLOCK as u64).await.expect("write B");
+        plain.write_at(filled_buffer(sim.disk(), 1, 2), 0).await.expect("write A");
+        dsync.write_at(filled_buffer(sim.disk(), 1, 3), BLOCK as u64).await.expect("write B");
     });
     let left: Vec<Vec<u8>> = left.into_iter().flatten().collect();
     assert!(left.iter().all(|b| b[BLOCK..2 * BLOCK] == [3; BLOCK]), "B was durable");
@@ -81,10 +81,10 @@ fn a_dsync_write_makes_only_itself_durable() {
 #[test]
 fn a_dsync_write_supersedes_an_unsynced_write_of_the_same_block() {
     let left = contents_after_power_cuts("/a", async |sim| {
-        let plain = durable_file(sim.disk(), "/a", 1, 1).await;
+        let plain = create_durable_file(sim.disk(), "/a", 1, 1).await;
         let dsync = open(sim.disk(), "/a", DSYNC).await;
-        plain.write_at(filled(sim.disk(), 1, 2), 0).await.expect("write");
-        dsync.write_at(filled(sim.disk(), 1, 3), 0).await.expect("write");
+        plain.write_at(filled_buffer(sim.disk(), 1, 2), 0).await.expect("write");
+        dsync.write_at(filled_buffer(sim.disk(), 1, 3), 0).await.expect("write");
     });
     assert!(left.iter().flatten().all(|b| b[..] == [3; BLOCK]));
 }
@@ -92,11 +92,11 @@ fn a_dsync_write_supersedes_an_unsynced_write_of_the_same_block() {
 #[test]
 fn a_dsync_write_makes_the_file_length_up_to_it_durable() {
     let left = contents_after_power_cuts("/a", async |sim| {
-        let plain = durable_file(sim.disk(), "/a", 1, 1).await;
+        let plain = create_durable_file(sim.disk(), "/a", 1, 1).await;
         let dsync = open(sim.disk(), "/a", DSYNC).await;
         plain.allocate(16 * BLOCK as u64).await.expect("allocate");
-        dsync.write_at(filled(sim.disk(), 1, 3), 2 * BLOCK as u64).await.expect("inside");
-        dsync.write_at(filled(sim.disk(), 1, 4), 16 * BLOCK as u64).await.expect("past the end");
+        dsync.write_at(filled_buffer(sim.disk(), 1, 3), 2 * BLOCK as u64).await.expect("inside");
+        dsync.write_at(filled_buffer(sim.disk(), 1, 4), 16 * BLOCK as u64).await.expect("past the end");
     });
     for bytes in left.iter().flatten() {
         assert_eq!(bytes.len(), 17 * BLOCK);
@@ -108,11 +108,11 @@ fn a_dsync_write_makes_the_file_length_up_to_it_durable() {
 #[test]
 fn a_sync_covers_only_writes_completed_before_it_began() {
     let left = contents_after_power_cuts("/a", async |sim| {
-        let file = durable_file(sim.disk(), "/a", 2, 1).await;
-        file.write_at(filled(sim.disk(), 1, 2), 0).await.expect("write before");
+        let file = create_durable_file(sim.disk(), "/a", 2, 1).await;
+        file.write_at(filled_buffer(sim.disk(), 1, 2), 0).await.expect("write before");
         // The second write is in flight when the sync begins, and completes before the sync does.
         sim.disk().inject(Fault::delay(std::time::Duration::from_millis(50)).of(IoOp::Sync));
-        let late = file.write_at(filled(sim.disk(), 1, 3), BLOCK as u64);
+        let late = file.write_at(filled_buffer(sim.disk(), 1, 3), BLOCK as u64);
         let mut late = pin!(late);
         assert!(poll_once(late.as_mut()).await.is_none(), "in flight");
         let mut sync = pin!(file.sync());
@@ -129,13 +129,13 @@ fn a_sync_covers_only_writes_completed_before_it_began() {
 #[test]
 fn after_a_failed_sync_only_rewritten_data_becomes_durable() {
     let left = contents_after_power_cuts("/a", async |sim| {
-        let file = durable_file(sim.disk(), "/a", 2, 1).await;
-        file.write_at(filled(sim.disk(), 2, 2), 0).await.expect("write");
+        let file = create_durable_file(sim.disk(), "/a", 2, 1).await;
+        file.write_at(filled_buffer(sim.disk(), 2, 2), 0).await.expect("write");
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync));
         let failed = file.sync().await.expect_err("the fault");
         assert_eq!(failed.source.raw_os_error(), Some(errno::EIO));
         assert_eq!(sim.disk().hits(fault), 1);
-        file.write_at(filled(sim.disk(), 1, 3), BLOCK as u64).await.expect("write again");
+        file.write_at(filled_buffer(sim.disk(), 1, 3), BLOCK as u64).await.expect("write again");
         file.sync().await.expect("as if nothing had happened");
         // Readers still see the bytes that failed to sync.
         assert_eq!(file.read_at(0, BLOCK).await.expect("read").as_ref(), [2; BLOCK]);
@@ -148,14 +148,14 @@ fn after_a_failed_sync_only_rewritten_data_becomes_durable() {
 #[test]
 fn a_power_cut_can_undo_only_an_unsynced_truncation() {
     let cut = async |sim: &Sim, synced: bool| {
-        let file = durable_file(sim.disk(), "/a", 3, 1).await;
+        let file = create_durable_file(sim.disk(), "/a", 3, 1).await;
         file.set_len(5000).await.expect("cut");
         if synced {
             file.sync().await.expect("sync");
         }
         file.set_len(2 * BLOCK as u64).await.expect("grow");
     };
-    let shapes = |left: Vec<Option<Vec<u8>>>| distinct_outcomes(&left);
+    let shapes = |left: Vec<Option<Vec<u8>>>| distinct_lengths_and_sample_bytes(&left);
     let unsynced = shapes(contents_after_power_cuts("/a", async |sim| cut(sim, false).await));
     let synced = shapes(contents_after_power_cuts("/a", async |sim| cut(sim, true).await));
     // Each outcome is the file's length and a byte beyond the truncation point.
@@ -169,20 +169,20 @@ fn a_power_cut_can_undo_only_an_unsynced_truncation() {
 #[test]
 fn a_truncation_does_not_zero_a_later_synced_write() {
     let left = contents_after_power_cuts("/a", async |sim| {
-        let file = durable_file(sim.disk(), "/a", 2, 1).await;
+        let file = create_durable_file(sim.disk(), "/a", 2, 1).await;
         file.set_len(100).await.expect("cut");
-        file.write_at(filled(sim.disk(), 2, 2), 0).await.expect("write");
+        file.write_at(filled_buffer(sim.disk(), 2, 2), 0).await.expect("write");
         file.sync().await.expect("sync");
     });
     assert!(left.iter().all(|bytes| bytes.as_deref() == Some(&[2; 2 * BLOCK])));
 }
 
 #[test]
-fn a_surviving_truncation_zeroes_only_older_data() {
+fn a_truncation_that_survives_a_power_cut_zeroes_only_data_written_before_it() {
     let left = contents_after_power_cuts("/a", async |sim| {
-        let file = durable_file(sim.disk(), "/a", 1, 1).await;
+        let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
         file.set_len(1024).await.expect("cut");
-        file.write_at(filled(sim.disk(), 1, 2), 0).await.expect("write");
+        file.write_at(filled_buffer(sim.disk(), 1, 2), 0).await.expect("write");
     });
     let left: BTreeSet<Vec<u8>> = left.into_iter().flatten().collect();
     assert!(left.contains(&vec![2; BLOCK]), "both kept");
@@ -198,7 +198,7 @@ fn a_surviving_truncation_zeroes_only_older_data() {
 #[test]
 fn a_length_change_stays_unsynced_after_a_failed_sync() {
     let left = contents_after_power_cuts("/a", async |sim| {
-        let file = durable_file(sim.disk(), "/a", 1, 1).await;
+        let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
         file.allocate(4 * BLOCK as u64).await.expect("allocate");
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync));
         file.sync().await.expect_err("the fault");
@@ -209,15 +209,15 @@ fn a_length_change_stays_unsynced_after_a_failed_sync() {
 }
 
 #[test]
-fn data_beyond_a_lost_length_does_not_reappear_when_the_file_grows() {
+fn data_past_the_file_end_after_a_power_cut_does_not_reappear_when_the_file_grows() {
     let mut shorter = 0;
     for seed in 0..100 {
         let sim = Sim::new(seed);
         sim.run(async {
-            let file = durable_file(sim.disk(), "/a", 2, 1).await;
+            let file = create_durable_file(sim.disk(), "/a", 2, 1).await;
             file.set_len(5000).await.expect("cut");
             file.sync().await.expect("sync");
-            file.write_at(filled(sim.disk(), 3, 2), BLOCK as u64).await.expect("write");
+            file.write_at(filled_buffer(sim.disk(), 3, 2), BLOCK as u64).await.expect("write");
         });
         sim.disk().power_cut(seed);
         if sim.disk().contents("/a").expect("there").len() != 5000 {
@@ -240,8 +240,8 @@ fn a_kill_keeps_completed_writes_without_making_them_durable() {
     for seed in 0..50 {
         let sim = Sim::new(seed);
         sim.run(async {
-            let file = durable_file(sim.disk(), "/a", 1, 1).await;
-            file.write_at(filled(sim.disk(), 1, 2), 0).await.expect("write");
+            let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
+            file.write_at(filled_buffer(sim.disk(), 1, 2), 0).await.expect("write");
             create(sim.disk(), "/b").await;
         });
         sim.disk().process_kill(seed);
@@ -259,9 +259,9 @@ fn a_sync_after_a_kill_makes_the_visible_data_durable() {
     for seed in 0..100 {
         let sim = Sim::new(seed);
         let halted = sim.run_until_halt(u64::MAX, async {
-            let file = durable_file(sim.disk(), "/a", 4, 1).await;
+            let file = create_durable_file(sim.disk(), "/a", 4, 1).await;
             sim.disk().inject(Fault::halt().of(IoOp::Write));
-            file.write_at(filled(sim.disk(), 4, 2), 0).await
+            file.write_at(filled_buffer(sim.disk(), 4, 2), 0).await
         });
         assert!(halted.is_none(), "the write was under way");
         sim.disk().process_kill(seed);
@@ -283,9 +283,9 @@ fn a_kill_or_power_cut_applies_writes_in_flight_partially() {
         for seed in 0..100 {
             let sim = Sim::new(seed);
             let halted = sim.run_until_halt(u64::MAX, async {
-                let file = durable_file(sim.disk(), "/a", 4, 1).await;
+                let file = create_durable_file(sim.disk(), "/a", 4, 1).await;
                 sim.disk().inject(Fault::halt().of(IoOp::Write));
-                file.write_at(filled(sim.disk(), 4, 2), 0).await
+                file.write_at(filled_buffer(sim.disk(), 4, 2), 0).await
             });
             assert!(halted.is_none());
             match power {
@@ -304,9 +304,9 @@ fn a_kill_or_power_cut_applies_writes_in_flight_partially() {
 fn a_read_during_a_write_sees_each_sector_old_or_new() {
     let sim = Sim::new(5);
     let seen: BTreeSet<u8> = sim.run(async {
-        let file = durable_file(sim.disk(), "/a", 2, 1).await;
+        let file = create_durable_file(sim.disk(), "/a", 2, 1).await;
         sim.disk().inject(Fault::delay(std::time::Duration::from_secs(1)).of(IoOp::Write));
-        let mut write = pin!(file.write_at(filled(sim.disk(), 1, 2), 0));
+        let mut write = pin!(file.write_at(filled_buffer(sim.disk(), 1, 2), 0));
         assert!(poll_once(write.as_mut()).await.is_none());
         let read = file.read_at(0, 2 * BLOCK).await.expect("read");
         let read = read.as_ref();
@@ -322,8 +322,8 @@ fn a_read_during_a_write_sees_each_sector_old_or_new() {
 fn a_power_cut_makes_handles_stale_but_leaves_the_disk_usable() {
     let sim = Sim::new(3);
     sim.run(async {
-        let file = durable_file(sim.disk(), "/a", 1, 1).await;
-        let mut write = pin!(file.write_at(filled(sim.disk(), 1, 2), 0));
+        let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
+        let mut write = pin!(file.write_at(filled_buffer(sim.disk(), 1, 2), 0));
         assert!(poll_once(write.as_mut()).await.is_none());
         sim.disk().power_cut(1);
         let stale = |e: corelog_io::IoError| e.source.raw_os_error() == Some(errno::ESTALE);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{BLOCK, Buf, Clock, Disk, File, IoError, IoOp, Open};
 
-use super::{DSYNC, WRITE, create, durable_file, filled, open, poll_once};
+use super::{DSYNC, WRITE, create, create_durable_file, filled_buffer, open, poll_once};
 
 fn errno_of<T>(result: Result<T, IoError>) -> Option<i32> {
     result.err().and_then(|e| e.source.raw_os_error())
@@ -18,8 +18,8 @@ fn a_fault_affects_the_nth_operation_of_a_kind_on_a_path() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
-        let a = durable_file(disk, "/a.log", 1, 1).await;
-        let b = durable_file(disk, "/b.log", 1, 1).await;
+        let a = create_durable_file(disk, "/a.log", 1, 1).await;
+        let b = create_durable_file(disk, "/b.log", 1, 1).await;
         let fault = disk.inject(Fault::fail(errno::EIO).of(IoOp::Read).on("a.log").from_nth(2));
         assert!(b.read_at(0, BLOCK).await.is_ok(), "another path");
         assert!(a.len().await.is_ok(), "another operation");
@@ -37,7 +37,7 @@ fn a_bad_sector_fails_only_reads_that_overlap_it() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
-        let a = durable_file(disk, "/a.log", 1, 3).await;
+        let a = create_durable_file(disk, "/a.log", 1, 3).await;
         let bad = BLOCK as u64 + 7..BLOCK as u64 + 8;
         disk.inject(Fault::fail(errno::EIO).of(IoOp::Read).over(bad).for_ever());
         assert!(a.read_at(0, BLOCK).await.is_ok(), "before it");
@@ -85,9 +85,9 @@ fn a_failed_write_leaves_each_sector_old_or_new() {
     for seed in 0..100 {
         let sim = Sim::new(seed);
         sim.run(async {
-            let file = durable_file(sim.disk(), "/a", 2, 1).await;
+            let file = create_durable_file(sim.disk(), "/a", 2, 1).await;
             sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write));
-            let failed = file.write_at(filled(sim.disk(), 2, 2), 0).await;
+            let failed = file.write_at(filled_buffer(sim.disk(), 2, 2), 0).await;
             assert_eq!(errno_of(failed), Some(errno::EIO));
         });
         let left = sim.disk().contents("/a").expect("there");
@@ -102,7 +102,7 @@ fn a_stalled_operation_resumes_when_the_fault_is_lifted() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
-        let file = durable_file(disk, "/a", 1, 1).await;
+        let file = create_durable_file(disk, "/a", 1, 1).await;
         let stall = disk.inject(Fault::stall().of(IoOp::Sync));
         let mut sync = pin!(file.sync());
         assert!(poll_once(sync.as_mut()).await.is_none());
@@ -118,12 +118,12 @@ fn lost_writes_misdirected_writes_and_bit_flips_report_success() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
-        let file = durable_file(disk, "/a", 4, 1).await;
+        let file = create_durable_file(disk, "/a", 4, 1).await;
         disk.inject(Fault::lose_write());
-        file.write_at(filled(disk, 1, 2), 0).await.expect("so it says");
+        file.write_at(filled_buffer(disk, 1, 2), 0).await.expect("so it says");
         assert_eq!(disk.contents("/a").expect("there"), [1; 4 * BLOCK]);
         disk.inject(Fault::misdirect_write(2));
-        file.write_at(filled(disk, 1, 3), 0).await.expect("so it says");
+        file.write_at(filled_buffer(disk, 1, 3), 0).await.expect("so it says");
         let bytes = disk.contents("/a").expect("there");
         assert!(bytes[..2 * BLOCK] == [1; 2 * BLOCK] && bytes[2 * BLOCK..3 * BLOCK] == [3; BLOCK]);
         disk.inject(Fault::flip_read());
@@ -140,15 +140,15 @@ fn a_misdirected_write_succeeds_on_a_full_disk() {
         let sim = Sim::new(1);
         sim.run(async {
             let disk = sim.disk();
-            drop(durable_file(disk, "/a", 2, 1).await);
+            drop(create_durable_file(disk, "/a", 2, 1).await);
             let file = open(disk, "/a", Open { dsync, ..WRITE }).await;
             disk.set_capacity(disk.used());
             disk.inject(Fault::misdirect_write(1));
-            file.write_at(filled(disk, 2, 2), 0).await.expect("so it says");
+            file.write_at(filled_buffer(disk, 2, 2), 0).await.expect("so it says");
             let bytes = disk.contents("/a").expect("there");
             assert_eq!(bytes.len(), 2 * BLOCK, "nothing beyond the space that there is");
             assert!(bytes[..BLOCK] == [1; BLOCK] && bytes[BLOCK..] == [2; BLOCK]);
-            let beyond = file.write_at(filled(disk, 1, 3), 2 * BLOCK as u64).await;
+            let beyond = file.write_at(filled_buffer(disk, 1, 3), 2 * BLOCK as u64).await;
             assert!(beyond.expect_err("in its place it is the file system's matter").is_full());
         });
     }
@@ -164,15 +164,15 @@ fn a_full_disk_fails_writes_part_way_and_reuses_freed_space() {
         assert!(file.allocate(5 * BLOCK as u64).await.expect_err("five blocks of four").is_full());
         assert_eq!(file.len().await.expect("length"), 0, "a refused allocation changes nothing");
         file.allocate(3 * BLOCK as u64).await.expect("three blocks of four");
-        file.write_at(filled(disk, 3, 1), 0).await.expect("reserved space is there");
+        file.write_at(filled_buffer(disk, 3, 1), 0).await.expect("reserved space is there");
         assert_eq!(disk.used(), 3 * BLOCK as u64);
-        let short = file.write_at(filled(disk, 2, 2), 3 * BLOCK as u64).await;
+        let short = file.write_at(filled_buffer(disk, 2, 2), 3 * BLOCK as u64).await;
         assert!(short.expect_err("one block of two fits").is_full());
         assert_eq!(file.len().await.expect("length"), 4 * BLOCK as u64, "a short write landed");
         file.set_len(BLOCK as u64).await.expect("cut");
         assert_eq!(disk.used(), BLOCK as u64);
         let other = create(disk, "/b").await;
-        other.write_at(filled(disk, 3, 3), 0).await.expect("three blocks of four are free");
+        other.write_at(filled_buffer(disk, 3, 3), 0).await.expect("three blocks of four are free");
         disk.remove(Path::new("/b")).await.expect("remove");
         assert_eq!(disk.used(), 4 * BLOCK as u64, "an open file keeps its space");
         other.close().await.expect("close");
@@ -203,7 +203,7 @@ fn buffer_and_open_file_limits_are_enforced() {
         // A write's buffer stays in use until the write completes, even if its future is dropped.
         let file = create(disk, "/w").await;
         {
-            let mut write = pin!(file.write_at(filled(disk, 2, 1), 0));
+            let mut write = pin!(file.write_at(filled_buffer(disk, 2, 1), 0));
             assert!(poll_once(write.as_mut()).await.is_none());
         }
         assert!(disk.alloc(BLOCK).is_none());
@@ -226,7 +226,7 @@ fn a_cancelled_open_leaves_no_handle_or_lock() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
-        durable_file(disk, "/a", 1, 1).await;
+        create_durable_file(disk, "/a", 1, 1).await;
         let locked = Open { lock: true, ..WRITE };
         {
             let mut dropped_in_flight = pin!(disk.open(Path::new("/a"), locked));
@@ -250,11 +250,11 @@ fn a_lock_outlives_its_handle_while_a_write_is_in_flight() {
     sim.run(async {
         let disk = sim.disk();
         let locked = Open { lock: true, ..WRITE };
-        drop(durable_file(disk, "/a", 1, 1).await);
+        drop(create_durable_file(disk, "/a", 1, 1).await);
         let file = open(disk, "/a", locked).await;
         disk.inject(Fault::delay(Duration::from_secs(1)).of(IoOp::Write));
         {
-            let mut write = pin!(file.write_at(filled(disk, 1, 2), 0));
+            let mut write = pin!(file.write_at(filled_buffer(disk, 1, 2), 0));
             assert!(poll_once(write.as_mut()).await.is_none());
         }
         drop(file);
@@ -283,7 +283,7 @@ fn flipping_a_bit_in_a_sparse_hole_allocates_a_block() {
 }
 
 #[test]
-fn direct_file_creation_damage_and_deletion_are_durable() {
+fn files_created_damaged_or_deleted_by_test_helpers_stay_so_after_a_power_cut() {
     let sim = Sim::new(1);
     let disk = sim.disk();
     disk.put("/deep/down/a", &[1; 5000]).expect("plant");
@@ -314,10 +314,10 @@ fn the_trace_records_submissions_and_completions_in_order() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
-        let file = durable_file(disk, "/a", 1, 1).await;
+        let file = create_durable_file(disk, "/a", 1, 1).await;
         disk.rename(Path::new("/a"), Path::new("/b")).await.expect("rename");
         let dsync = open(disk, "/b", DSYNC).await;
-        dsync.write_at(filled(disk, 1, 1), 0).await.expect("write");
+        dsync.write_at(filled_buffer(disk, 1, 1), 0).await.expect("write");
         let trace = disk.trace();
         let ops: Vec<IoOp> = trace.iter().map(|e| e.op).collect();
         use IoOp::{Open, Rename, Sync, SyncDir, Write};
@@ -351,45 +351,45 @@ fn violation_message(body: impl AsyncFn(&Sim)) -> String {
 #[test]
 fn contract_violations_panic_with_a_description() {
     let message = violation_message(async |sim| {
-        let file = durable_file(sim.disk(), "/a", 1, 1).await;
+        let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
         let _ = file.read_at(100, BLOCK).await;
     });
     assert!(message.contains("/a: read of 4096 bytes at 100: both must be multiples"), "{message}");
     let message = violation_message(async |sim| {
-        let file = durable_file(sim.disk(), "/a", 1, 1).await;
+        let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
         let _ = file.read_at(0, 0).await;
     });
     assert!(message.contains("read of 0 bytes"), "{message}");
     let message = violation_message(async |sim| {
-        let file = durable_file(sim.disk(), "/a", 1, 1).await;
+        let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
         let other = open(sim.disk(), "/a", DSYNC).await;
-        let mut first = pin!(file.write_at(filled(sim.disk(), 2, 2), 0));
+        let mut first = pin!(file.write_at(filled_buffer(sim.disk(), 2, 2), 0));
         assert!(poll_once(first.as_mut()).await.is_none());
         // An adjacent write is allowed, but an overlapping write is not, even through another
         // handle.
-        let mut beside = pin!(other.write_at(filled(sim.disk(), 1, 2), 2 * BLOCK as u64));
+        let mut beside = pin!(other.write_at(filled_buffer(sim.disk(), 1, 2), 2 * BLOCK as u64));
         assert!(poll_once(beside.as_mut()).await.is_none());
-        let _ = other.write_at(filled(sim.disk(), 1, 2), BLOCK as u64).await;
+        let _ = other.write_at(filled_buffer(sim.disk(), 1, 2), BLOCK as u64).await;
     });
     assert!(message.contains("while one of 8192 bytes at 0 is in flight"), "{message}");
     let message = violation_message(async |sim| {
-        drop(durable_file(sim.disk(), "/a", 1, 1).await);
+        drop(create_durable_file(sim.disk(), "/a", 1, 1).await);
         let file = open(sim.disk(), "/a", Open::default()).await;
-        let _ = file.write_at(filled(sim.disk(), 1, 2), 0).await;
+        let _ = file.write_at(filled_buffer(sim.disk(), 1, 2), 0).await;
     });
     assert!(message.contains("opened for reading"), "{message}");
     let message = violation_message(async |sim| {
-        let file = durable_file(sim.disk(), "/a", 1, 1).await;
+        let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
         {
-            let mut write = pin!(file.write_at(filled(sim.disk(), 1, 2), 0));
+            let mut write = pin!(file.write_at(filled_buffer(sim.disk(), 1, 2), 0));
             assert!(poll_once(write.as_mut()).await.is_none());
         }
         let _ = file.close().await;
     });
     assert!(message.contains("closed with 1 operations in flight"), "{message}");
     let message = violation_message(async |sim| {
-        let file = durable_file(sim.disk(), "/a", 1, 1).await;
-        let mut write = pin!(file.write_at(filled(sim.disk(), 2, 2), 0));
+        let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
+        let mut write = pin!(file.write_at(filled_buffer(sim.disk(), 2, 2), 0));
         assert!(poll_once(write.as_mut()).await.is_none());
         let _ = file.set_len(0).await;
     });

@@ -6,16 +6,16 @@ use std::pin::pin;
 use corelog_io::sim::{Fault, Sim};
 use corelog_io::{BLOCK, Disk, File, IoOp};
 
-use super::{create, durable_file, filled, open, poll_once};
+use super::{create, create_durable_file, filled_buffer, open, poll_once};
 
 #[test]
-fn images_sample_power_cuts_without_disturbing_the_run() {
+fn disk_images_show_each_power_cut_outcome_without_affecting_the_running_simulation() {
     let sim = Sim::new(1);
     let seen = sim.run(async {
-        let file = durable_file(sim.disk(), "/a", 1, 1).await;
+        let file = create_durable_file(sim.disk(), "/a", 1, 1).await;
         create(sim.disk(), "/b").await;
         sim.disk().inject(Fault::delay(std::time::Duration::from_secs(1)).of(IoOp::Write));
-        let mut write = pin!(file.write_at(filled(sim.disk(), 1, 2), 0));
+        let mut write = pin!(file.write_at(filled_buffer(sim.disk(), 1, 2), 0));
         assert!(poll_once(write.as_mut()).await.is_none());
         let mut seen = BTreeSet::new();
         for seed in 0..200 {
@@ -37,13 +37,13 @@ fn images_sample_power_cuts_without_disturbing_the_run() {
 #[test]
 fn a_simulation_from_an_image_is_an_independent_copy() {
     let sim = Sim::new(1);
-    sim.run(async { drop(durable_file(sim.disk(), "/a", 2, 1).await) });
+    sim.run(async { drop(create_durable_file(sim.disk(), "/a", 2, 1).await) });
     let image = sim.disk().image_of_power_cut(1);
     let next = Sim::from_image(2, &image);
     assert_eq!(next.disk().used(), 2 * BLOCK as u64);
     next.run(async {
         let file = open(next.disk(), "/a", super::WRITE).await;
-        file.write_at(filled(next.disk(), 1, 9), 0).await.expect("write");
+        file.write_at(filled_buffer(next.disk(), 1, 9), 0).await.expect("write");
         next.disk().remove("/a".as_ref()).await.expect("remove");
     });
     assert_eq!(sim.disk().contents("/a").expect("there"), [1; 2 * BLOCK]);

@@ -17,7 +17,7 @@ use corelog_io::sim::{Sim, SimDisk, SimFile};
 use corelog_io::{AlignedBytes, BLOCK, Buf, Disk, File, Open};
 
 /// Returns a buffer of `blocks` blocks filled with `fill`.
-fn filled(disk: &SimDisk, blocks: usize, fill: u8) -> AlignedBytes {
+fn filled_buffer(disk: &SimDisk, blocks: usize, fill: u8) -> AlignedBytes {
     let mut buf = disk.alloc(blocks * BLOCK).expect("no limit is set");
     buf.as_mut().fill(fill);
     buf.freeze(blocks * BLOCK)
@@ -33,9 +33,9 @@ async fn open(disk: &SimDisk, path: &str, how: Open) -> SimFile {
 }
 
 /// Creates a file of `blocks` blocks filled with `fill`, and syncs its data and its name.
-async fn durable_file(disk: &SimDisk, path: &str, blocks: usize, fill: u8) -> SimFile {
+async fn create_durable_file(disk: &SimDisk, path: &str, blocks: usize, fill: u8) -> SimFile {
     let file = create(disk, path).await;
-    file.write_at(filled(disk, blocks, fill), 0).await.expect("write");
+    file.write_at(filled_buffer(disk, blocks, fill), 0).await.expect("write");
     file.sync().await.expect("sync");
     let dir = Path::new(path).parent().expect("a file has a directory");
     disk.sync_dir(dir).await.expect("sync directory");
@@ -69,6 +69,6 @@ fn contents_after_power_cuts(path: &str, body: impl AsyncFn(&Sim)) -> Vec<Option
 }
 
 /// The distinct outcomes, each as the file's length and the byte at position 6,000, if it exists.
-fn distinct_outcomes(contents: &[Option<Vec<u8>>]) -> BTreeSet<(usize, Option<u8>)> {
+fn distinct_lengths_and_sample_bytes(contents: &[Option<Vec<u8>>]) -> BTreeSet<(usize, Option<u8>)> {
     contents.iter().flatten().map(|bytes| (bytes.len(), bytes.get(6000).copied())).collect()
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use corelog_io::sim::{self, Fault, Sim, errno};
 use corelog_io::{BLOCK, Clock, Disk, File, IoOp, Platform, Spawn};
 
-use super::{create, durable_file, filled, poll_once};
+use super::{create, create_durable_file, filled_buffer, poll_once};
 
 /// Runs `body`, which must panic, and returns the panic message.
 fn panic_message(body: impl FnOnce()) -> String {
@@ -42,7 +42,7 @@ fn the_seed_determines_the_order_of_write_completions() {
                     (Rc::clone(&seen), Rc::clone(&file), platform.disk().clone());
                 platform.spawn().spawn(async move {
                     let at_byte = u64::from(at) * BLOCK as u64;
-                    file.write_at(filled(&disk, 1, at), at_byte).await.expect("write");
+                    file.write_at(filled_buffer(&disk, 1, at), at_byte).await.expect("write");
                     seen.borrow_mut().push(at);
                 });
             }
@@ -218,9 +218,9 @@ fn a_halt_stops_at_the_selected_write_and_earlier_writes_survive() {
         sim.disk().inject(Fault::halt().of(IoOp::Write).from_nth(nth));
         let path = format!("/{nth}");
         let ended = sim.run_until_halt(u64::MAX, async {
-            let file = durable_file(sim.disk(), &path, 1, 1).await;
+            let file = create_durable_file(sim.disk(), &path, 1, 1).await;
             for at in 1..5 {
-                file.write_at(filled(sim.disk(), 1, 1), at * BLOCK as u64).await.expect("write");
+                file.write_at(filled_buffer(sim.disk(), 1, 1), at * BLOCK as u64).await.expect("write");
                 file.sync().await.expect("sync");
             }
         });
@@ -232,7 +232,7 @@ fn a_halt_stops_at_the_selected_write_and_earlier_writes_survive() {
 }
 
 #[test]
-fn the_clock_can_be_stepped_and_restarts_at_the_timestamp_bound() {
+fn the_clock_can_jump_but_after_a_power_cut_never_reads_below_its_earlier_upper_bound() {
     let sim = Sim::new(1);
     let clock = sim.clock();
     let before = clock.now_us();
@@ -262,7 +262,7 @@ fn runs_with_the_same_seed_are_identical() {
             for at in 0..10u64 {
                 let (file, disk) = (Rc::clone(&file), sim.disk().clone());
                 sim.platform().spawn().spawn(async move {
-                    let _ = file.write_at(filled(&disk, 2, 1), at * 2 * BLOCK as u64).await;
+                    let _ = file.write_at(filled_buffer(&disk, 2, 1), at * 2 * BLOCK as u64).await;
                     let _ = file.sync().await;
                 });
             }

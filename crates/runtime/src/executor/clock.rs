@@ -15,19 +15,19 @@ use crate::runtime_selection::Runtime;
 /// since boot.
 const JUMP_THRESHOLD_US: u64 = 1_000_000;
 /// Retention ignores a forward jump of the wall clock until the jump has lasted this long.
-const JUMP_SETTLE_US: u64 = 30_000_000;
+const FORWARD_JUMP_TRUST_DELAY_US: u64 = 30_000_000;
 /// Retention deletes nothing for this long after a boot, because time synchronisation may not have
 /// set the clock yet.
-const BOOT_GRACE_US: u64 = 60_000_000;
+const RETENTION_DELAY_AFTER_BOOT_US: u64 = 60_000_000;
 /// If the wall time at startup is more than this after the previous run's, the gap is treated as a
 /// clock jump.
-const DOWNTIME_MAX_US: u64 = 600_000_000;
+const PLAUSIBLE_DOWNTIME_MAX_US: u64 = 600_000_000;
 
 /// The clock of a shard.
 #[derive(Clone)]
 pub struct RealClock {
     runtime: Runtime,
-    floor_us: u64,
+    min_wall_time_us: u64,
     last_reading: Rc<Cell<ClockReading>>,
     on_jump: Arc<dyn Fn(i64) + Send + Sync>,
 }
@@ -35,46 +35,46 @@ pub struct RealClock {
 /// One comparison of the wall clock with the time since boot, in microseconds.
 #[derive(Debug, Clone, Copy)]
 struct ClockReading {
-    wall: u64,
-    boot: u64,
+    wall_us: u64,
+    uptime_us: u64,
     /// The wall time, ignoring recent forward jumps.
-    settled: u64,
+    trusted_wall_us: u64,
     /// After a jump, the wall clock is not trusted until the time since boot reaches this value.
-    trusted_from: u64,
+    trust_wall_at_uptime_us: u64,
 }
 
 impl ClockReading {
-    fn first(wall: u64, boot: u64) -> ClockReading {
-        ClockReading { wall, boot, settled: wall, trusted_from: boot }
+    fn initial(wall: u64, boot: u64) -> ClockReading {
+        ClockReading { wall_us: wall, uptime_us: boot, trusted_wall_us: wall, trust_wall_at_uptime_us: boot }
     }
 
     /// Adjusts the first reading, given a wall time from the previous run. A long gap is treated as
     /// a forward jump.
-    fn with_previous_run(self, previous: Option<u64>) -> ClockReading {
-        match previous.filter(|previous| self.wall.saturating_sub(*previous) > DOWNTIME_MAX_US) {
+    fn treat_long_downtime_as_jump(self, previous: Option<u64>) -> ClockReading {
+        match previous.filter(|previous| self.wall_us.saturating_sub(*previous) > PLAUSIBLE_DOWNTIME_MAX_US) {
             Some(settled) => {
-                ClockReading { settled, trusted_from: self.boot + JUMP_SETTLE_US, ..self }
+                ClockReading { trusted_wall_us: settled, trust_wall_at_uptime_us: self.uptime_us + FORWARD_JUMP_TRUST_DELAY_US, ..self }
             }
             None => self,
         }
     }
 
-    fn retention_time_us(self) -> u64 {
-        if self.boot < BOOT_GRACE_US { 0 } else { self.settled }
+    fn now_for_retention_us(self) -> u64 {
+        if self.uptime_us < RETENTION_DELAY_AFTER_BOOT_US { 0 } else { self.trusted_wall_us }
     }
 
     /// Returns the next reading, and the size of the clock jump since this one, if there was a
     /// jump.
-    fn next(self, wall: u64, boot: u64) -> (ClockReading, Option<i64>) {
-        let elapsed = boot.saturating_sub(self.boot);
-        let drift = wall.wrapping_sub(self.wall).wrapping_sub(elapsed).cast_signed();
+    fn advance_and_detect_jump(self, wall: u64, boot: u64) -> (ClockReading, Option<i64>) {
+        let elapsed = boot.saturating_sub(self.uptime_us);
+        let drift = wall.wrapping_sub(self.wall_us).wrapping_sub(elapsed).cast_signed();
         let jump = (drift.unsigned_abs() > JUMP_THRESHOLD_US).then_some(drift);
-        let trusted_from = jump.map_or(self.trusted_from, |_| boot + JUMP_SETTLE_US);
+        let trusted_from = jump.map_or(self.trust_wall_at_uptime_us, |_| boot + FORWARD_JUMP_TRUST_DELAY_US);
         let settled = match boot >= trusted_from {
             true => wall,
-            false => wall.min(self.settled.saturating_add(elapsed)),
+            false => wall.min(self.trusted_wall_us.saturating_add(elapsed)),
         };
-        (ClockReading { wall, boot, settled, trusted_from }, jump)
+        (ClockReading { wall_us: wall, uptime_us: boot, trusted_wall_us: settled, trust_wall_at_uptime_us: trusted_from }, jump)
     }
 }
 
@@ -88,13 +88,13 @@ impl RealClock {
         on_jump: Arc<dyn Fn(i64) + Send + Sync>,
     ) -> Self {
         let last_reading = Rc::new(Cell::new(
-            ClockReading::first(wall_us(), boot_us()).with_previous_run(previous_run_us),
+            ClockReading::initial(wall_us(), time_since_boot_us()).treat_long_downtime_as_jump(previous_run_us),
         ));
-        RealClock { runtime, floor_us, last_reading, on_jump }
+        RealClock { runtime, min_wall_time_us: floor_us, last_reading, on_jump }
     }
 
     fn update_reading(&self, wall: u64) -> ClockReading {
-        let (reading, jump) = self.last_reading.get().next(wall, boot_us());
+        let (reading, jump) = self.last_reading.get().advance_and_detect_jump(wall, time_since_boot_us());
         self.last_reading.set(reading);
         if let Some(by_us) = jump {
             (self.on_jump)(by_us / 1000);
@@ -106,10 +106,10 @@ impl RealClock {
 impl Clock for RealClock {
     fn now_us(&self) -> u64 {
         let wall = wall_us();
-        if wall.abs_diff(self.last_reading.get().wall) > JUMP_THRESHOLD_US {
+        if wall.abs_diff(self.last_reading.get().wall_us) > JUMP_THRESHOLD_US {
             self.update_reading(wall);
         }
-        wall.max(self.floor_us)
+        wall.max(self.min_wall_time_us)
     }
 
     fn monotonic_us(&self) -> u64 {
@@ -117,7 +117,7 @@ impl Clock for RealClock {
     }
 
     fn settled_us(&self) -> u64 {
-        self.update_reading(wall_us()).retention_time_us()
+        self.update_reading(wall_us()).now_for_retention_us()
     }
 
     /// This clock sets no upper bound on timestamps. None is needed to keep them from decreasing,
@@ -135,8 +135,8 @@ impl Clock for RealClock {
 /// mean "not timed". A call takes about 25 ns, and needs no system call if the kernel's clock
 /// source is the CPU's cycle counter.
 pub fn ticks() -> u64 {
-    static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    u64::try_from(BEGIN.elapsed().as_nanos()).unwrap_or(u64::MAX).saturating_add(1)
+    static FIRST_CALL_TIME: LazyLock<Instant> = LazyLock::new(Instant::now);
+    u64::try_from(FIRST_CALL_TIME.elapsed().as_nanos()).unwrap_or(u64::MAX).saturating_add(1)
 }
 
 fn wall_us() -> u64 {
@@ -148,7 +148,7 @@ fn wall_us() -> u64 {
 
 /// Returns the time since boot. It includes time spent suspended, so that a suspend does not look
 /// like a clock jump.
-fn boot_us() -> u64 {
+fn time_since_boot_us() -> u64 {
     let time = clock_gettime(ClockId::Boottime);
     (time.tv_sec * 1_000_000 + time.tv_nsec / 1000).cast_unsigned()
 }
@@ -160,15 +160,15 @@ mod tests {
     #[test]
     fn nothing_expires_right_after_a_boot() {
         let (now, year) = (1 << 50, 1 << 45);
-        let wrong = ClockReading::first(now + year, 5_000_000);
-        assert_eq!(wrong.retention_time_us(), 0);
-        assert_eq!(wrong.next(now, BOOT_GRACE_US).0.retention_time_us(), now);
+        let wrong = ClockReading::initial(now + year, 5_000_000);
+        assert_eq!(wrong.now_for_retention_us(), 0);
+        assert_eq!(wrong.advance_and_detect_jump(now, RETENTION_DELAY_AFTER_BOOT_US).0.now_for_retention_us(), now);
     }
 
     #[test]
-    fn a_forward_jump_counts_for_retention_only_once_it_has_lasted() {
-        const S: u64 = 1_000_000;
-        let mut reading = ClockReading::first(1000 * S, 0);
+    fn retention_ignores_a_forward_clock_jump_until_it_has_lasted_30_seconds() {
+        const SECOND_US: u64 = 1_000_000;
+        let mut reading = ClockReading::initial(1000 * SECOND_US, 0);
         // Each row, in seconds: the time since boot, the wall time, the expected wall time without
         // recent forward jumps, and the expected size of the detected jump.
         for (boot, wall, settled, jump) in [
@@ -181,8 +181,8 @@ mod tests {
             (130, 9130, 9130, None),
             (131, 500, 500, Some(-8631)),
         ] {
-            let (next, seen) = reading.next(wall * S, boot * S);
-            assert_eq!((next.settled / S, seen.map(|us| us / 1_000_000)), (settled, jump));
+            let (next, seen) = reading.advance_and_detect_jump(wall * SECOND_US, boot * SECOND_US);
+            assert_eq!((next.trusted_wall_us / SECOND_US, seen.map(|us| us / 1_000_000)), (settled, jump));
             reading = next;
         }
     }

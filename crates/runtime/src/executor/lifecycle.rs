@@ -20,7 +20,7 @@ use crate::runtime_selection::Runtime;
 use crate::fs::disk::{RealDisk, ShardIo, ShardPhase};
 use crate::fs::fast_open::FastOpenDir;
 use crate::fs::file_system::FileSystem;
-use crate::fs::file_threads::FileOps;
+use crate::fs::file_threads::FileThreadsHandle;
 use crate::fs::fileops::panic_text;
 use crate::fs::handle::HandleFactory;
 use crate::fs::volume::Volumes;
@@ -38,10 +38,10 @@ pub(crate) struct ShardSetup {
     pub(crate) placement: CpuPlacement,
     pub(crate) allowed_cpus: Vec<usize>,
     pub(crate) options: RuntimeOptions,
-    pub(crate) file_ops: FileOps,
+    pub(crate) file_ops: FileThreadsHandle,
     /// The heartbeat that the watchdog monitors. Only glommio executors use it.
     pub(crate) heartbeat: Arc<Heartbeat>,
-    pub(crate) is_direct: bool,
+    pub(crate) uses_direct_io: bool,
     /// The file system of the data directory.
     pub(crate) data_file_system: FileSystem,
     /// A weak reference, because a thread that hangs during startup is abandoned and may never
@@ -49,7 +49,7 @@ pub(crate) struct ShardSetup {
     pub(crate) fast_open_dir: Weak<FastOpenDir>,
     /// A `/proc/self/fd` path to the temporary file with which direct I/O support was probed. The
     /// thread that starts the shards keeps that descriptor open.
-    pub(crate) template_path: PathBuf,
+    pub(crate) probe_file_path: PathBuf,
 }
 
 /// The executor of one runtime, owned by a shard's thread.
@@ -59,7 +59,7 @@ pub(crate) trait Executor: Sized {
     fn create(setup: &mut ShardSetup) -> Result<Self, StartError>;
 
     /// Returns the type of memory pages that back the executor's buffer pool.
-    fn pages(&self) -> PoolPages;
+    fn buffer_pool_page_kind(&self) -> PoolPages;
 
     /// Returns the factory for this executor's file handles. Must be called only once.
     fn take_handle_factory(&mut self) -> HandleFactory;
@@ -94,18 +94,18 @@ pub(crate) fn run_shard(
     main: &ShardMain,
 ) -> ShardExit {
     match setup.options.runtime {
-        Runtime::Glommio => run_on::<GlommioExecutor>(setup, ready, start, main),
-        Runtime::Ring | Runtime::Epoll => run_on::<RingExecutor>(setup, ready, start, main),
+        Runtime::Glommio => run_shard_on_executor::<GlommioExecutor>(setup, ready, start, main),
+        Runtime::Ring | Runtime::Epoll => run_shard_on_executor::<RingExecutor>(setup, ready, start, main),
     }
 }
 
-fn run_on<E: Executor>(
+fn run_shard_on_executor<E: Executor>(
     setup: ShardSetup,
     ready: &mpsc::Sender<StartupResult>,
     start: &mpsc::Receiver<()>,
     main: &ShardMain,
 ) -> ShardExit {
-    let prepared = catch_unwind(AssertUnwindSafe(|| prepare::<E>(setup)));
+    let prepared = catch_unwind(AssertUnwindSafe(|| prepare_shard::<E>(setup)));
     let mut shard = match prepared {
         Ok(Ok(shard)) => shard,
         Ok(Err(error)) => return report_start_failure(ready, error),
@@ -114,8 +114,8 @@ fn run_on<E: Executor>(
             return report_start_failure(ready, StartError::Executor(io::Error::other(text)));
         }
     };
-    let facts = ShardProperties { placement: shard.setup.placement, pages: shard.executor.pages() };
-    let _ = ready.send(Ok(facts));
+    let properties = ShardProperties { placement: shard.setup.placement, pages: shard.executor.buffer_pool_page_kind() };
+    let _ = ready.send(Ok(properties));
     if start.recv().is_err() {
         let handle_factory = shard.executor.take_handle_factory();
         shard.executor.shut_down(Some(handle_factory), None);
@@ -123,7 +123,7 @@ fn run_on<E: Executor>(
     }
     let (number, on_exit) =
         (shard.setup.shard_index, Arc::clone(&shard.setup.options.on_shard_exit));
-    let exit = run_until_drained(shard, main);
+    let exit = run_and_shut_down(shard, main);
     on_exit(number);
     exit
 }
@@ -136,7 +136,7 @@ fn report_start_failure(ready: &mpsc::Sender<StartupResult>, error: StartError) 
 
 /// Configures the io-wq workers and then creates the executor, whose ring inherits their limit and
 /// affinity.
-fn prepare<E: Executor>(mut setup: ShardSetup) -> Result<PreparedShard<E>, StartError> {
+fn prepare_shard<E: Executor>(mut setup: ShardSetup) -> Result<PreparedShard<E>, StartError> {
     if setup.options.cpus.is_some() {
         // Restrict unpinned shards to the selected CPUs too. This fails only if none of those CPUs
         // is available any more.
@@ -144,7 +144,7 @@ fn prepare<E: Executor>(mut setup: ShardSetup) -> Result<PreparedShard<E>, Start
     }
     // A seccomp filter may kill the process on any use of io_uring, so epoll must skip this.
     if setup.options.runtime != Runtime::Epoll {
-        let workers = placement::worker_cpus(setup.placement, &setup.allowed_cpus);
+        let workers = placement::io_worker_cpus(setup.placement, &setup.allowed_cpus);
         // Ignore a failure: kernels before 5.14 cannot set the affinity of io_uring's workers. The
         // default affinity costs only performance.
         let _ = affinity::configure_iowq_workers(&workers);
@@ -156,17 +156,17 @@ fn prepare<E: Executor>(mut setup: ShardSetup) -> Result<PreparedShard<E>, Start
 /// Runs `main` to completion, then shuts down in the only safe order: wait for all I/O to complete,
 /// files to close and leases to return; run the event loop once more for closes that were not
 /// awaited; and only then drop the executor.
-fn run_until_drained<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> ShardExit {
+fn run_and_shut_down<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> ShardExit {
     let PreparedShard { setup, mut executor } = shard;
     let (runtime, handle_factory) = (setup.options.runtime, executor.take_handle_factory());
     let (options, number, main) = (&setup.options, setup.shard_index, Arc::clone(main));
     let observer = (options.io_observer)(number);
-    let open_mode = (setup.is_direct, setup.fast_open_dir.upgrade());
+    let open_mode = (setup.uses_direct_io, setup.fast_open_dir.upgrade());
     let cpus = affinity::cpu_set_of(&setup.allowed_cpus);
     let writes = WriteOptions::new(
         runtime,
         options.sync_method,
-        setup.is_direct,
+        setup.uses_direct_io,
         setup.data_file_system.kind,
         cpus,
     );
@@ -222,7 +222,7 @@ fn run_until_drained<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> 
             return ShardExit::ExecutorLost(panic_text("executor", &*panic));
         }
     };
-    let leases_outstanding = io.leases.outstanding();
+    let leases_outstanding = io.leases.outstanding_count();
     let (handle_factory, _) = (io.handle_factory.take(), io.fast_open_dir.take());
     drop(io);
     executor.shut_down(handle_factory, Some(&spawn));
@@ -235,9 +235,9 @@ fn run_until_drained<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> 
 
 async fn wait_for_leases(io: &ShardIo, timeout: Duration) {
     let until = Instant::now() + timeout;
-    io.leases.reclaim();
-    while io.leases.outstanding() > 0 && Instant::now() < until {
+    io.leases.reclaim_returned();
+    while io.leases.outstanding_count() > 0 && Instant::now() < until {
         io.runtime.sleep(Duration::from_millis(1)).await;
-        io.leases.reclaim();
+        io.leases.reclaim_returned();
     }
 }

@@ -60,7 +60,7 @@ pub(crate) fn assign_cpus(
 /// Returns the CPUs for a shard's io-wq workers, which perform its syncs: all allowed CPUs except
 /// the shard's own. A worker on the shard's CPU would have to wait until the shard parks. An empty
 /// list leaves the choice to the kernel.
-pub(crate) fn worker_cpus(placement: CpuPlacement, allowed: &[usize]) -> Vec<usize> {
+pub(crate) fn io_worker_cpus(placement: CpuPlacement, allowed: &[usize]) -> Vec<usize> {
     match placement {
         CpuPlacement::Unpinned => Vec::new(),
         CpuPlacement::Pinned(own) => allowed.iter().copied().filter(|cpu| *cpu != own).collect(),
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn io_workers_do_not_use_the_cpu_of_a_pinned_shard() {
-        assert_eq!(worker_cpus(Pinned(5), &[2, 5, 7]), [2, 7]);
-        assert!(worker_cpus(Unpinned, &[2, 5]).is_empty());
+        assert_eq!(io_worker_cpus(Pinned(5), &[2, 5, 7]), [2, 7]);
+        assert!(io_worker_cpus(Unpinned, &[2, 5]).is_empty());
     }
 }

@@ -29,7 +29,7 @@ impl Executor for RingExecutor {
         }
         let options = ring::Options {
             pool_bytes: setup.options.pool_bytes,
-            lockable_bytes: memlock::lockable_per_shard(
+            lockable_bytes: memlock::lockable_bytes_per_shard(
                 setup.options.pool_bytes,
                 setup.options.shards,
             ),
@@ -44,10 +44,10 @@ impl Executor for RingExecutor {
         Ok(RingExecutor { executor })
     }
 
-    fn pages(&self) -> PoolPages {
-        match self.executor.registration_error() {
+    fn buffer_pool_page_kind(&self) -> PoolPages {
+        match self.executor.pool_registration_error() {
             Some(_) => PoolPages::Small(SmallBecause::NotRegistered),
-            None => self.executor.pages(),
+            None => self.executor.pool_pages(),
         }
     }
 

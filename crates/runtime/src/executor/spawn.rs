@@ -28,14 +28,14 @@ pub struct RealSpawn {
     runtime: Runtime,
     shard: usize,
     hook: PanicHook,
-    before_poll: fn(),
+    before_task_poll: fn(),
     is_shut_down: Rc<Cell<bool>>,
 }
 
 impl RealSpawn {
     /// Creates the spawner for shard number `shard`. Panics in its tasks are reported to `hook`.
     pub(crate) fn new(runtime: Runtime, shard: usize, hook: PanicHook, before_poll: fn()) -> Self {
-        RealSpawn { runtime, shard, hook, before_poll, is_shut_down: Rc::default() }
+        RealSpawn { runtime, shard, hook, before_task_poll: before_poll, is_shut_down: Rc::default() }
     }
 
     /// From now on, a task that is woken is dropped instead of being polled.
@@ -54,7 +54,7 @@ impl RealSpawn {
 
 impl Spawn for RealSpawn {
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        let task = catch_panic(PollMailboxFirst { task, before_poll: self.before_poll });
+        let task = catch_panic(PollMailboxFirst { task, before_poll: self.before_task_poll });
         self.runtime.queue_task(SupervisedTask { task, spawner: self.clone() });
     }
 
@@ -63,11 +63,11 @@ impl Spawn for RealSpawn {
     }
 
     fn turn_to_io(&self) -> impl Future<Output = ()> + 'static {
-        self.runtime.turn_to_io()
+        self.runtime.yield_to_io()
     }
 
     fn turns(&self) -> u64 {
-        self.runtime.turns()
+        self.runtime.event_loop_iterations()
     }
 }
 
@@ -115,7 +115,7 @@ impl<F: Future> Future for PollMailboxFirst<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        crate::ring::with_remote_priority(self.before_poll);
+        crate::ring::with_cross_thread_wake_priority(self.before_poll);
         self.project().task.poll(cx)
     }
 }

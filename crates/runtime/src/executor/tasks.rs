@@ -39,8 +39,8 @@ impl Runtime {
         fd: BorrowedFd<'_>,
     ) -> io::Result<impl Future<Output = ()> + 'static> {
         Ok(match self {
-            Runtime::Glommio => RuntimeFuture::Glommio { future: glommio::readable::readable(fd)? },
-            Runtime::Ring | Runtime::Epoll => RuntimeFuture::Ring { future: ring::readable(fd)? },
+            Runtime::Glommio => RuntimeFuture::Glommio { future: glommio::readable::wait_until_readable(fd)? },
+            Runtime::Ring | Runtime::Epoll => RuntimeFuture::Ring { future: ring::wait_until_readable(fd)? },
         })
     }
 
@@ -53,25 +53,25 @@ impl Runtime {
     }
 
     /// See [`corelog_io::Spawn::turn_to_io`].
-    pub(crate) fn turn_to_io(self) -> impl Future<Output = ()> + 'static {
+    pub(crate) fn yield_to_io(self) -> impl Future<Output = ()> + 'static {
         match self {
-            Runtime::Glommio => RuntimeFuture::Glommio { future: glommio::tasks::turn_to_io() },
-            Runtime::Ring | Runtime::Epoll => RuntimeFuture::Ring { future: ring::turn_to_io() },
+            Runtime::Glommio => RuntimeFuture::Glommio { future: glommio::tasks::yield_until_io_polled() },
+            Runtime::Ring | Runtime::Epoll => RuntimeFuture::Ring { future: ring::yield_until_io_polled() },
         }
     }
 
     /// See [`corelog_io::Spawn::turns`].
-    pub(crate) fn turns(self) -> u64 {
+    pub(crate) fn event_loop_iterations(self) -> u64 {
         match self {
-            Runtime::Glommio => glommio::executor_stats::counts().iterations,
-            Runtime::Ring | Runtime::Epoll => ring::turns(),
+            Runtime::Glommio => glommio::executor_stats::executor_counts().loop_iterations,
+            Runtime::Ring | Runtime::Epoll => ring::loop_iterations(),
         }
     }
 
     /// Runs `task` to completion even if the returned future is dropped, and returns its panic as
     /// an error. The task starts without being queued, either in this call or at the first poll.
     /// Use this only for tasks that no other thread wakes; see
-    /// [`Runtime::run_detached_cross_thread`].
+    /// [`Runtime::run_detached_with_remote_wakes`].
     pub(crate) fn run_detached<T: 'static>(
         self,
         task: impl Future<Output = io::Result<T>> + 'static,
@@ -80,7 +80,7 @@ impl Runtime {
             Runtime::Glommio => {
                 RuntimeFuture::Glommio { future: glommio::tasks::run_detached(task) }
             }
-            Runtime::Ring | Runtime::Epoll => RuntimeFuture::Ring { future: run_inline(task) },
+            Runtime::Ring | Runtime::Epoll => RuntimeFuture::Ring { future: run_inline_or_spawn_on_drop(task) },
         }
     }
 
@@ -95,17 +95,17 @@ impl Runtime {
     /// The race is easy to hit: the other thread queues the wake-up, writes to an eventfd and only
     /// then drops the waker, while the task runs and completes. Without a handle, only the
     /// reference count matters, and only the thread that drops the last reference frees the task.
-    pub(crate) fn run_detached_cross_thread<T: 'static>(
+    pub(crate) fn run_detached_with_remote_wakes<T: 'static>(
         self,
         task: impl Future<Output = io::Result<T>> + 'static,
     ) -> impl Future<Output = io::Result<T>> {
         match self {
             Runtime::Glommio => RuntimeFuture::Glommio { future: self.spawn_with_result(task) },
-            Runtime::Ring | Runtime::Epoll => RuntimeFuture::Ring { future: run_inline(task) },
+            Runtime::Ring | Runtime::Epoll => RuntimeFuture::Ring { future: run_inline_or_spawn_on_drop(task) },
         }
     }
 
-    /// Like [`Runtime::run_detached_cross_thread`], but always queues `task` as a separate task of
+    /// Like [`Runtime::run_detached_with_remote_wakes`], but always queues `task` as a separate task of
     /// the executor.
     pub(crate) fn spawn_with_result<T: 'static>(
         self,
@@ -128,7 +128,7 @@ impl Runtime {
 /// Polls `task` inside the awaiting task, which avoids scheduling it separately, and returns its
 /// panic as an error. If the future is dropped early, `task` continues as a task of the ring
 /// executor: its result is lost, but the operation completes.
-fn run_inline<T: 'static>(
+fn run_inline_or_spawn_on_drop<T: 'static>(
     task: impl Future<Output = io::Result<T>> + 'static,
 ) -> impl Future<Output = io::Result<T>> {
     let mut inline_task = SpawnOnDrop { task: Some(Box::pin(catch_panic(task))) };

@@ -116,7 +116,7 @@ pub struct ShardThreads {
     /// Monitors the glommio executors until they have ended. `None` on other runtimes.
     watchdog: Option<Watchdog>,
     file_threads: FileThreads,
-    facts: RuntimeProperties,
+    properties: RuntimeProperties,
     /// Keeps the data directory's descriptor open until the shards have ended.
     _fast_open_dir: Option<Arc<FastOpenDir>>,
 }
@@ -142,13 +142,13 @@ pub struct ShardProperties {
 impl ShardThreads {
     /// Starts the shards and the file threads. `main` runs only if all of them could start.
     pub fn start(options: RuntimeOptions, main: ShardMain) -> Result<ShardThreads, StartError> {
-        uring::check(options.runtime)?;
+        uring::check_io_uring_support(options.runtime)?;
         let probed = direct_io_probe::probe(&options.data_dir, options.direct_io, options.probe_fallback)?;
-        Self::start_with(options, main, probed)
+        Self::start_with_probe_result(options, main, probed)
     }
 
     /// Like [`ShardThreads::start`], with the result of an earlier O_DIRECT probe.
-    pub(crate) fn start_with(
+    pub(crate) fn start_with_probe_result(
         options: RuntimeOptions,
         main: ShardMain,
         probed: DirectIoProbe,
@@ -166,7 +166,7 @@ impl ShardThreads {
             placement::assign_cpus(options.shards, options.pinning, &process_cpus, chosen);
         let template = PathBuf::from(format!("/proc/self/fd/{}", probed.file.as_raw_fd()));
         let fast_open_dir =
-            probed.direct.then(|| FastOpenDir::try_new(&options.data_dir)).flatten().map(Arc::new);
+            probed.accepts_o_direct.then(|| FastOpenDir::try_new(&options.data_dir)).flatten().map(Arc::new);
 
         let setup = |(shard_index, placement)| ShardSetup {
             shard_index,
@@ -175,10 +175,10 @@ impl ShardThreads {
             options: options.clone(),
             file_ops: ops.clone(),
             heartbeat: Arc::default(),
-            is_direct: probed.direct,
+            uses_direct_io: probed.accepts_o_direct,
             data_file_system: probed.file_system,
             fast_open_dir: fast_open_dir.as_ref().map(Arc::downgrade).unwrap_or_default(),
-            template_path: template.clone(),
+            probe_file_path: template.clone(),
         };
         let setups: Vec<_> = placements.into_iter().enumerate().map(setup).collect();
         // Create a new heartbeat for each launch, so that a replacement thread does not share one
@@ -193,18 +193,18 @@ impl ShardThreads {
         for (shard, setup) in launched.into_iter().zip(&setups) {
             ready.push(shard.wait_ready_or_replace(timeout, || launch(setup))?);
         }
-        let (mut shards, mut shard_facts) = (Vec::new(), Vec::new());
+        let (mut shards, mut shard_properties) = (Vec::new(), Vec::new());
         for (shard, facts) in ready {
-            shard_facts.push(facts);
+            shard_properties.push(facts);
             shards.push(shard.signal_start()?);
         }
-        let facts = RuntimeProperties { direct: probed.bypasses_cache, shards: shard_facts };
-        Ok(ShardThreads { shards, watchdog, file_threads, facts, _fast_open_dir: fast_open_dir })
+        let facts = RuntimeProperties { direct: probed.bypasses_cache, shards: shard_properties };
+        Ok(ShardThreads { shards, watchdog, file_threads, properties: facts, _fast_open_dir: fast_open_dir })
     }
 
     /// Returns the properties detected at startup.
     pub fn facts(&self) -> &RuntimeProperties {
-        &self.facts
+        &self.properties
     }
 
     /// Waits until every shard's main future has ended and the shard has drained. Never call it on
@@ -312,7 +312,7 @@ mod tests {
         }
     }
 
-    fn no_replacement() -> Result<StartingShard, StartError> {
+    fn panic_if_thread_is_replaced() -> Result<StartingShard, StartError> {
         panic!("it is not replaced")
     }
 
@@ -320,7 +320,7 @@ mod tests {
     fn a_thread_that_exits_during_startup_is_reported_with_the_cause() {
         let panics = starting_shard(|_ready_sender| panic!("for want of luck"));
         let error =
-            panics.wait_ready_or_replace(Duration::MAX, no_replacement).map(drop).unwrap_err();
+            panics.wait_ready_or_replace(Duration::MAX, panic_if_thread_is_replaced).map(drop).unwrap_err();
         let text = error.to_string();
         assert!(text.contains("shard 7") && text.contains("for want of luck"), "{text}");
         let exits = starting_shard(|_ready_sender| ShardExit::ExecutorLost("no memory".to_owned()));

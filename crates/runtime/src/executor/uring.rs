@@ -59,7 +59,7 @@ const EPOLL_HINT: &str = "or select the epoll runtime (--runtime epoll), which n
 #[non_exhaustive]
 pub enum UringError {
     /// The kernel refused to create a ring.
-    #[error("io_uring cannot be used ({source}): {}; {EPOLL_HINT}", remedy(.source, .facts))]
+    #[error("io_uring cannot be used ({source}): {}; {EPOLL_HINT}", advice_for_setup_error(.source, .facts))]
     Refused {
         /// The operating system's error.
         source: io::Error,
@@ -97,7 +97,7 @@ impl UringError {
                 source.raw_os_error(),
                 Some(libc::EPERM | libc::EACCES | libc::ENOSYS | libc::EINVAL | libc::EOPNOTSUPP)
             )
-            .then(|| remedy(source, facts)),
+            .then(|| advice_for_setup_error(source, facts)),
             UringError::Missing { runtime, .. } => Some(format!(
                 "the kernel is too old: use Linux {} or newer",
                 min_linux_version(*runtime)
@@ -121,7 +121,7 @@ pub struct Facts {
 }
 
 impl Facts {
-    fn gather() -> Facts {
+    fn read_system_settings() -> Facts {
         let knob = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok();
         Facts {
             disabled: knob.and_then(|text| text.trim().parse().ok()),
@@ -132,13 +132,13 @@ impl Facts {
 }
 
 /// Checks that a ring can be created, and that it supports everything `runtime` needs.
-pub(crate) fn check(runtime: Runtime) -> Result<(), UringError> {
+pub(crate) fn check_io_uring_support(runtime: Runtime) -> Result<(), UringError> {
     let required: &[_] = match runtime {
         Runtime::Glommio => &URING_OPERATIONS,
         Runtime::Ring => &RING_RUNTIME_OPERATIONS,
         Runtime::Epoll => return Ok(()),
     };
-    let facts = Facts::gather();
+    let facts = Facts::read_system_settings();
     let is_too_low = |limit: &u64| runtime == Runtime::Glommio && *limit < MEMLOCK_MIN;
     if let Some(limit) = facts.memlock.filter(is_too_low) {
         return Err(UringError::Memlock { limit });
@@ -165,7 +165,7 @@ fn min_linux_version(runtime: Runtime) -> &'static str {
     if runtime == Runtime::Glommio { "5.8" } else { "5.13" }
 }
 
-fn remedy(source: &io::Error, facts: &Facts) -> String {
+fn advice_for_setup_error(source: &io::Error, facts: &Facts) -> String {
     match (source.raw_os_error(), facts.disabled) {
         (Some(libc::EPERM), Some(value @ 1..)) => format!(
             "the sysctl kernel.io_uring_disabled is {value}: set it to 0 (or 1 and add this user \
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_names_the_limit_its_value_and_the_remedy() {
+    fn an_io_uring_setup_error_names_the_system_limit_its_value_and_how_to_fix_it() {
         let facts = Facts { disabled: Some(2), memlock: Some(65_536), files: Some(64) };
         let cases: [(i32, &[&str]); 5] = [
             (libc::EPERM, &["kernel.io_uring_disabled is 2", "set it to 0"]),
@@ -246,7 +246,7 @@ mod tests {
     #[test]
     fn the_io_uring_probe_passes_on_the_test_machine() {
         for runtime in Runtime::ALL {
-            check(runtime).expect("the tests need io_uring");
+            check_io_uring_support(runtime).expect("the tests need io_uring");
         }
     }
 }

@@ -27,7 +27,7 @@ pub enum DirectIo {
 #[derive(Debug)]
 pub(crate) struct DirectIoProbe {
     /// Whether files can be opened with O_DIRECT.
-    pub(crate) direct: bool,
+    pub(crate) accepts_o_direct: bool,
     /// Whether writes really bypass the page cache.
     pub(crate) bypasses_cache: bool,
     /// The file system of the data directory.
@@ -81,7 +81,7 @@ pub(crate) fn probe(
     match try_probe(dir, true, fallback) {
         Err((step, source)) if source.raw_os_error() == Some(libc::EINVAL) => match policy {
             DirectIo::Required => {
-                let file_system = FileSystemKind::at(dir).name();
+                let file_system = FileSystemKind::of_path(dir).name();
                 Err(DirectIoError::Refused { dir: dir.to_owned(), file_system, step, source })
             }
             DirectIo::Preferred => probe_buffered(dir, fallback),
@@ -116,7 +116,7 @@ fn try_probe(
     fallback: ProbeFallback,
 ) -> Result<DirectIoProbe, (&'static str, io::Error)> {
     let flag = if direct { OFlags::DIRECT } else { OFlags::empty() };
-    let (file, is_direct_probe) = match round_trip(dir, flag) {
+    let (file, is_direct_probe) = match write_and_read_back_block(dir, flag) {
         Err((step, error)) => {
             let name = fallback(dir, &error).ok_or((step, error))?;
             let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | flag;
@@ -125,19 +125,19 @@ fn try_probe(
         }
         Ok(file) => (file, direct),
     };
-    let file_system = FileSystem::of(&file);
+    let file_system = FileSystem::of_file(&file);
     // This check overwrites the probe file. Without a probe file, assume that the page cache is
     // bypassed if O_DIRECT was accepted.
     let is_buffered = || is_direct_probe && is_direct_write_buffered(&file).unwrap_or(false);
     let bypasses_cache = direct && !(file_system.kind.may_buffer_direct_writes() && is_buffered());
     let file =
-        if is_direct_probe { file } else { memory_file().map_err(|error| ("open", error))? };
-    Ok(DirectIoProbe { direct, bypasses_cache, file_system, file })
+        if is_direct_probe { file } else { create_memfd().map_err(|error| ("open", error))? };
+    Ok(DirectIoProbe { accepts_o_direct: direct, bypasses_cache, file_system, file })
 }
 
 /// Writes one block to a temporary file and reads it back. The file is unlinked as soon as it is
 /// open.
-fn round_trip(dir: &Path, direct: OFlags) -> Result<OwnedFd, (&'static str, io::Error)> {
+fn write_and_read_back_block(dir: &Path, direct: OFlags) -> Result<OwnedFd, (&'static str, io::Error)> {
     let path = dir.join(format!(".probe-{}", std::process::id()));
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     let opened = rustix::fs::open(&path, flags | direct, Mode::from_raw_mode(0o600));
@@ -163,7 +163,7 @@ fn round_trip(dir: &Path, direct: OFlags) -> Result<OwnedFd, (&'static str, io::
 
 /// Creates an in-memory file. glommio opens it without O_DIRECT, whatever the data directory's file
 /// system supports.
-fn memory_file() -> io::Result<OwnedFd> {
+fn create_memfd() -> io::Result<OwnedFd> {
     let file = rustix::fs::memfd_create("corelog-probe", MemfdFlags::CLOEXEC)?;
     rustix::io::pwrite(file.as_fd(), &[0; BLOCK], 0)?;
     Ok(file)

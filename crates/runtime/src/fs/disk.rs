@@ -28,7 +28,7 @@ use crate::observer::{IoMonitor, IoObserver, ObservedOperation};
 
 /// How often a shard that is waiting for buffers checks for returned leases. It has to poll,
 /// because a thread that returns a lease does not wake the shard.
-const RECLAIM_INTERVAL: Duration = Duration::from_micros(500);
+const LEASE_RECLAIM_INTERVAL: Duration = Duration::from_micros(500);
 
 /// The disk as one shard sees it. Cheap to clone.
 #[derive(Clone)]
@@ -47,9 +47,9 @@ pub(crate) struct ShardIo {
     pub(crate) buffer_cache: BufferCache,
     read_budget: Budget,
     /// Whether a task is periodically reclaiming returned leases.
-    is_reclaiming: Cell<bool>,
+    is_lease_reclaim_task_running: Cell<bool>,
     /// Whether files are opened with O_DIRECT.
-    direct: bool,
+    uses_direct_io: bool,
     /// Set to `None` at shutdown, so that the directory's descriptor is closed even if something
     /// keeps this struct alive.
     pub(crate) fast_open_dir: RefCell<Option<Arc<FastOpenDir>>>,
@@ -58,7 +58,7 @@ pub(crate) struct ShardIo {
     pub(crate) handle_factory: RefCell<Option<HandleFactory>>,
     pub(crate) monitor: Rc<IoMonitor>,
     /// The number of reads that had to wait for a buffer.
-    read_waits: Cell<u64>,
+    read_buffer_wait_count: Cell<u64>,
 }
 
 /// How far the shard's shutdown has progressed.
@@ -127,12 +127,12 @@ impl ShardIo {
             write_budget: Budget::new(limits.write_bytes),
             buffer_cache: BufferCache::new(runtime),
             read_budget: Budget::new(limits.read_bytes),
-            is_reclaiming: Cell::new(false),
-            direct,
+            is_lease_reclaim_task_running: Cell::new(false),
+            uses_direct_io: direct,
             fast_open_dir: RefCell::new(fast_open_dir),
             handle_factory: RefCell::new(Some(handle_factory)),
             monitor: IoMonitor::new(observer),
-            read_waits: Cell::new(0),
+            read_buffer_wait_count: Cell::new(0),
         }
     }
 
@@ -151,8 +151,8 @@ impl ShardIo {
         if let Some(charge) = self.read_budget.try_take(len) {
             return Ok(charge);
         }
-        self.read_waits.set(self.read_waits.get() + 1);
-        self.leases.reclaim();
+        self.read_buffer_wait_count.set(self.read_buffer_wait_count.get() + 1);
+        self.leases.reclaim_returned();
         let mut taken = pin!(self.read_budget.take(len));
         let taken = poll_fn(|cx| {
             let taken = taken.as_mut().poll(cx);
@@ -160,7 +160,7 @@ impl ShardIo {
             // That task exits if it finds no waiters, and its first check can happen immediately if
             // the thread is preempted for longer than its timer.
             if taken.is_pending() {
-                self.reclaim_while_waiting();
+                self.start_lease_reclaim_task();
             }
             taken
         });
@@ -175,24 +175,24 @@ impl ShardIo {
         path: &Rc<Path>,
         position: Option<u64>,
     ) -> ObservedOperation {
-        self.monitor.begin(self.runtime, op, path, position)
+        self.monitor.begin_operation(self.runtime, op, path, position)
     }
 
-    fn reclaim_while_waiting(self: &Rc<Self>) {
-        if self.is_reclaiming.replace(true) {
+    fn start_lease_reclaim_task(self: &Rc<Self>) {
+        if self.is_lease_reclaim_task_running.replace(true) {
             return;
         }
         let this = Rc::clone(self);
         let guard = this.in_flight.begin();
         self.runtime.queue_task(async move {
             loop {
-                this.runtime.sleep(RECLAIM_INTERVAL).await;
-                this.leases.reclaim();
+                this.runtime.sleep(LEASE_RECLAIM_INTERVAL).await;
+                this.leases.reclaim_returned();
                 if !this.read_budget.has_waiters() {
                     break;
                 }
             }
-            this.is_reclaiming.set(false);
+            this.is_lease_reclaim_task_running.set(false);
             drop(guard);
         });
     }
@@ -217,7 +217,7 @@ impl RealDisk {
     ) -> Result<T, IoError> {
         let operation = self.io.start_timing(op, &path.into(), None);
         let result = work.await;
-        operation.end(is_io_failure(&result));
+        operation.end(is_unexpected_io_error(&result));
         result
     }
 
@@ -231,34 +231,34 @@ impl RealDisk {
     /// is used instead.
     #[cfg(test)]
     pub fn is_direct(&self) -> bool {
-        self.io.direct
+        self.io.uses_direct_io
     }
 
     /// Reclaims the leases that other threads have dropped, and returns their number.
     #[cfg(test)]
     pub fn reclaim(&self) -> usize {
-        self.io.leases.reclaim()
+        self.io.leases.reclaim_returned()
     }
 
     /// Returns the bytes in use by write buffers and by read buffers.
     #[cfg(test)]
     pub fn bytes_held(&self) -> (usize, usize) {
-        (self.io.write_budget.used(), self.io.read_budget.used())
+        (self.io.write_budget.used_bytes(), self.io.read_budget.used_bytes())
     }
 
     /// Returns the shard's current buffer usage, after reclaiming returned leases.
     pub fn memory(&self) -> MemoryUse {
         let leases = &self.io.leases;
-        leases.reclaim();
+        leases.reclaim_returned();
         MemoryUse {
-            write_bytes: self.io.write_budget.used(),
-            write_bytes_max: self.io.write_budget.limit(),
-            read_bytes: self.io.read_budget.used(),
-            read_bytes_max: self.io.read_budget.limit(),
-            read_waits: self.io.read_waits.get(),
-            leases: leases.outstanding(),
+            write_bytes: self.io.write_budget.used_bytes(),
+            write_bytes_max: self.io.write_budget.limit_bytes(),
+            read_bytes: self.io.read_budget.used_bytes(),
+            read_bytes_max: self.io.read_budget.limit_bytes(),
+            read_waits: self.io.read_buffer_wait_count.get(),
+            leases: leases.outstanding_count(),
             lease_bytes: leases.outstanding_bytes(),
-            copied: leases.copy_count(),
+            copied: leases.fallback_copy_count(),
         }
     }
 }
@@ -271,39 +271,39 @@ impl Disk for RealDisk {
     fn alloc(&self, len: usize) -> Option<RealBuf> {
         let io = &self.io;
         RealBuf::alloc(&io.write_budget, &io.buffer_cache, len).or_else(|| {
-            io.leases.reclaim();
+            io.leases.reclaim_returned();
             RealBuf::alloc(&io.write_budget, &io.buffer_cache, len)
         })
     }
 
     async fn open(&self, path: &Path, open_options: Open) -> Result<RealFile, IoError> {
-        let (direct, volumes) = (self.io.direct, &self.io.volumes);
+        let (direct, volumes) = (self.io.uses_direct_io, &self.io.volumes);
         let flags = Open { dsync: volumes.options.opens_with_dsync(open_options), ..open_options };
         let opening = async {
             let fast_open_dir = self.io.fast_open_dir.borrow().clone();
             if let Some(opened) =
-                fast_open_dir.and_then(|fast_open_dir| fast_open_dir.open(path, flags))
+                fast_open_dir.and_then(|fast_open_dir| fast_open_dir.open_if_path_is_cached(path, flags))
             {
                 return opened
                     .map(|opened| (file_identity::file_id(&opened.0, open_options), opened, None));
             }
-            let (primary_device, ops) = (volumes.primary_device, volumes.primary.file_ops.clone());
+            let (primary_device, ops) = (volumes.data_dir_device, volumes.data_dir_volume.file_ops.clone());
             let open = move |path: &Path| {
                 let opened = fileops::open(path, flags, direct)?;
                 let device =
                     rustix::fs::fstat(&opened.0).map_or(primary_device, |stat| stat.st_dev);
                 let other = (device != primary_device)
-                    .then(|| (FileSystem::of(&opened.0), ops.for_device(device)));
+                    .then(|| (FileSystem::of_file(&opened.0), ops.for_device(device)));
                 Ok((file_identity::file_id(&opened.0, open_options), opened, other))
             };
-            volumes.file_ops_for(path).run_or_refuse(IoOp::Open, path, open).await
+            volumes.file_ops_for(path).run_unless_all_threads_hang(IoOp::Open, path, open).await
         };
         let (id, (fd, len), other) = self.timed(IoOp::Open, path, opening).await?;
-        let volume = volumes.record_open(path, other);
+        let volume = volumes.register_opened_file(path, other);
         let failed = |source| IoError::new(IoOp::Open, path, source);
         let _opening = self.io.begin_operation().map_err(failed)?;
         let handle = match &*self.io.handle_factory.borrow() {
-            Some(handle_factory) => handle_factory.adopt(fd, volume.device),
+            Some(handle_factory) => handle_factory.handle_from_fd(fd, volume.device),
             None => Err(io::Error::other("the shard has ended")),
         };
         let handle = handle.map_err(failed)?;
@@ -324,7 +324,7 @@ impl Disk for RealDisk {
     async fn look_up(&self, paths: Vec<PathBuf>) -> Vec<Lookup> {
         let Some(first) = paths.first() else { return Vec::new() };
         let (ops, count) = (self.io.volumes.file_ops_for(first), paths.len());
-        let found = ops.run(move || paths.iter().map(|path| file_identity::look_up(path)).collect());
+        let found = ops.run(move || paths.iter().map(|path| file_identity::look_up_file_id(path)).collect());
         found.await.unwrap_or_else(|_| vec![Lookup::Unknown; count])
     }
 
@@ -361,7 +361,7 @@ impl Disk for RealDisk {
 
 /// Whether `result` counts as an I/O failure. "Not found" and "already exists" do not, because
 /// callers open files to find out whether they exist.
-pub(crate) fn is_io_failure<T>(result: &Result<T, IoError>) -> bool {
+pub(crate) fn is_unexpected_io_error<T>(result: &Result<T, IoError>) -> bool {
     let is_expected = |error: &IoError| {
         error.is_not_found() || error.source.kind() == io::ErrorKind::AlreadyExists
     };

@@ -39,7 +39,7 @@ impl FastOpenDir {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let dir = rustix::fs::openat(CWD, path, flags, Mode::empty()).ok()?;
         let device = rustix::fs::fstat(&dir).ok()?.st_dev;
-        FileSystemKind::of(&dir).is_ext().then(|| FastOpenDir {
+        FileSystemKind::of_file(&dir).is_ext().then(|| FastOpenDir {
             path: path.to_path_buf(),
             dir,
             device,
@@ -48,7 +48,7 @@ impl FastOpenDir {
 
     /// Like [`fileops::open`] with O_DIRECT, if the kernel can open the file without blocking.
     /// Otherwise returns `None`, without side effects.
-    pub(crate) fn open(
+    pub(crate) fn open_if_path_is_cached(
         &self,
         path: &Path,
         open_options: Open,
@@ -65,7 +65,7 @@ impl FastOpenDir {
 
     /// Whether the last reference to `fd`'s file may be dropped on this thread. That requires a
     /// file on this file system that is still linked, so that closing frees no blocks.
-    pub(crate) fn can_close(&self, fd: BorrowedFd<'_>) -> bool {
+    pub(crate) fn can_close_without_blocking(&self, fd: BorrowedFd<'_>) -> bool {
         let stat = rustix::fs::fstat(fd);
         stat.is_ok_and(|stat| stat.st_dev == self.device && stat.st_nlink > 0)
     }

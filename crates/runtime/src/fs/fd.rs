@@ -12,7 +12,7 @@ use crate::ring::{IoThreads, Request};
 
 /// Runs `job` on a file thread with the file's descriptor. Dropping the future does not stop the
 /// job, and the file stays open until the job has finished.
-pub(crate) async fn with_fd<T: Send + 'static>(
+pub(crate) async fn run_on_file_thread_with_fd<T: Send + 'static>(
     op_guard: FileOpGuard,
     job: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -30,7 +30,7 @@ pub(crate) async fn with_fd<T: Send + 'static>(
         drop(op_guard);
         result
     };
-    runtime.run_detached_cross_thread(task).await?
+    runtime.run_detached_with_remote_wakes(task).await?
 }
 
 /// Like [`Handle::write`](super::handle::Handle::write), but makes a blocking call on `thread`,
@@ -42,7 +42,7 @@ pub(super) async fn write_on_thread(
     at: u64,
     with_dsync: bool,
 ) -> (IoThreads, io::Result<usize>) {
-    let mut kept = ManuallyDrop::new((thread, bytes.clone(), file.keep_open()));
+    let mut kept = ManuallyDrop::new((thread, bytes.clone(), file.keep_open_guard()));
     let (thread, bytes, _) = &mut *kept;
     let request = Request::write(
         file.handle().as_fd(),
@@ -53,7 +53,7 @@ pub(super) async fn write_on_thread(
     // SAFETY: `kept` holds the immutable bytes and the open file until the completion has been
     // taken. If this future is dropped before then, `ManuallyDrop` leaks them, so they stay valid.
     unsafe { thread.push(request, 0) };
-    let result = poll_fn(|cx| thread.poll_take(cx)).await;
+    let result = poll_fn(|cx| thread.poll_next_result(cx)).await;
     let written = usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result));
     (ManuallyDrop::into_inner(kept).0, written)
 }

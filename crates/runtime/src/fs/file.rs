@@ -16,7 +16,7 @@ use super::fd;
 use super::fileops::{self, retry_on_eintr};
 use super::handle::Handle;
 use super::inflight::{InFlightCounter, InFlightGuard};
-use super::sync_coalescer::SharedSync;
+use super::sync_coalescer::SyncCoalescer;
 use super::sync_method::SyncMethod;
 use super::synced_blocks::SyncedBlocks;
 use super::short_io::{CompleteRead, read_all};
@@ -50,11 +50,11 @@ struct OpenFile {
     len_at_open: Cell<Option<u64>>,
     /// The file's length when it was opened, if no other handle appends to it. Cleared by the first
     /// operation that is not a read.
-    known_len: Cell<Option<u64>>,
+    len_if_unmodified: Cell<Option<u64>>,
     shard: Rc<ShardIo>,
     volume: Rc<Volume>,
     in_flight: InFlightCounter,
-    shared_sync: SharedSync,
+    sync_coalescer: SyncCoalescer,
     synced_blocks: SyncedBlocks,
 }
 
@@ -83,11 +83,11 @@ impl RealFile {
             path: path.into(),
             open_options,
             len_at_open,
-            known_len,
+            len_if_unmodified: known_len,
             shard,
             volume,
             in_flight,
-            shared_sync: SharedSync::default(),
+            sync_coalescer: SyncCoalescer::default(),
             synced_blocks: SyncedBlocks::default(),
         };
         RealFile { file: Rc::new(file), id: None }
@@ -98,7 +98,7 @@ impl RealFile {
     }
 
     fn begin_operation(&self) -> io::Result<FileOpGuard> {
-        self.file.known_len.set(None);
+        self.file.len_if_unmodified.set(None);
         self.begin_read()
     }
 
@@ -121,7 +121,7 @@ impl RealFile {
         let failed = |source| self.error(op, source);
         let op_guard = self.begin_operation().map_err(failed)?;
         let operation = op_guard.start_timing(op, None);
-        let done = fd::with_fd(op_guard, job).await;
+        let done = fd::run_on_file_thread_with_fd(op_guard, job).await;
         operation.end(done.is_err());
         done.map_err(failed)
     }
@@ -170,7 +170,7 @@ async fn close_idle_file(
         return handle.close().await;
     }
     let fast_open_dir = shard.fast_open_dir.borrow().clone().filter(|_| volume.device == 0);
-    if fast_open_dir.is_some_and(|fast_open_dir| fast_open_dir.can_close(handle.as_fd())) {
+    if fast_open_dir.is_some_and(|fast_open_dir| fast_open_dir.can_close_without_blocking(handle.as_fd())) {
         if open_options.lock {
             unlock(handle.as_fd());
         }
@@ -230,7 +230,7 @@ impl File for RealFile {
             written
         };
         let written = match method {
-            SyncMethod::Thread => self.file.shard.runtime.run_detached_cross_thread(write).await,
+            SyncMethod::Thread => self.file.shard.runtime.run_detached_with_remote_wakes(write).await,
             _ => self.file.shard.runtime.run_detached(write).await,
         };
         written.map_err(failed)
@@ -273,12 +273,12 @@ impl File for RealFile {
         // Never retried, not even after EINTR, because the kernel reports a lost write only once.
         let operation = op_guard.start_timing(IoOp::Sync, None);
         let sync = async move {
-            let _permit = op_guard.volume().acquire_permit().await;
+            let _permit = op_guard.volume().acquire_write_permit().await;
             let sync = async || op_guard.handle().fdatasync().await;
             let synced = match op_guard.file.open_options.dsync {
                 // The kernel reports a write-back error to only one sync. Go through the coalescer,
                 // so that concurrent durable writes also see an error that this sync receives.
-                true => op_guard.shared_sync().write_then_sync(async { Ok(()) }, sync).await,
+                true => op_guard.sync_coalescer().write_then_sync(async { Ok(()) }, sync).await,
                 false => sync().await,
             };
             operation.end(synced.is_err());
@@ -353,7 +353,7 @@ impl File for RealFile {
             drop(guard);
             closed
         };
-        runtime.run_detached_cross_thread(closing).await.map_err(failed)
+        runtime.run_detached_with_remote_wakes(closing).await.map_err(failed)
     }
 }
 
@@ -390,9 +390,9 @@ impl FileOpGuard {
 
     async fn read(&self, at: u64, len: usize, charge: Charge) -> io::Result<RealBytes> {
         let once = async |at, len| self.handle().read(at, len).await;
-        Ok(match read_all(at, len, self.file.known_len.get(), once).await? {
-            CompleteRead::Single(piece) => self.shard().buffer_cache.wrap_read(piece, charge),
-            CompleteRead::Joined(bytes) => self.shard().buffer_cache.copy_of(&bytes, charge),
+        Ok(match read_all(at, len, self.file.len_if_unmodified.get(), once).await? {
+            CompleteRead::FromOneCall(piece) => self.shard().buffer_cache.wrap_read(piece, charge),
+            CompleteRead::Concatenated(bytes) => self.shard().buffer_cache.copy_of(&bytes, charge),
         })
     }
 
@@ -400,8 +400,8 @@ impl FileOpGuard {
         &self.file.volume
     }
 
-    pub(super) fn shared_sync(&self) -> &SharedSync {
-        &self.file.shared_sync
+    pub(super) fn sync_coalescer(&self) -> &SyncCoalescer {
+        &self.file.sync_coalescer
     }
 
     pub(super) fn synced_blocks(&self) -> &SyncedBlocks {
@@ -409,7 +409,7 @@ impl FileOpGuard {
     }
 
     /// Keeps the descriptor open until the result is dropped.
-    pub(super) fn keep_open(&self) -> impl Sized + use<> {
+    pub(super) fn keep_open_guard(&self) -> impl Sized + use<> {
         Rc::clone(&self.file)
     }
 
@@ -420,7 +420,7 @@ impl FileOpGuard {
     }
 
     async fn write(&self, plan: WritePlan, bytes: RealBytes, at: u64) -> io::Result<()> {
-        let _permit = self.volume().acquire_permit().await;
+        let _permit = self.volume().acquire_write_permit().await;
         self.volume().writer.write(plan, self, &bytes, at).await
     }
 }

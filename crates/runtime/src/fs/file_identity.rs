@@ -11,12 +11,12 @@ use super::fileops::retry_on_eintr;
 
 /// See [`corelog_io::File::id`].
 pub(super) fn file_id(fd: impl AsFd, open_options: Open) -> Option<FileId> {
-    open_options.lock.then(|| identify(fd, Path::new("")).ok()?)?
+    open_options.lock.then(|| stat_file_id(fd, Path::new("")).ok()?)?
 }
 
 /// See [`corelog_io::Disk::look_up`].
-pub(super) fn look_up(path: &Path) -> Lookup {
-    match identify(CWD, path).map_err(|error| error.kind()) {
+pub(super) fn look_up_file_id(path: &Path) -> Lookup {
+    match stat_file_id(CWD, path).map_err(|error| error.kind()) {
         Ok(id) => Lookup::Found(id),
         Err(ErrorKind::NotFound | ErrorKind::NotADirectory) => Lookup::Missing,
         Err(_) => Lookup::Unknown,
@@ -25,7 +25,7 @@ pub(super) fn look_up(path: &Path) -> Lookup {
 
 /// Returns `None` if the file system reports no creation time. An inode number alone proves
 /// nothing: ext4 reuses it at once, and FUSE may change it while the file is closed.
-fn identify(at: impl AsFd, path: &Path) -> io::Result<Option<FileId>> {
+fn stat_file_id(at: impl AsFd, path: &Path) -> io::Result<Option<FileId>> {
     let fields = StatxFlags::INO | StatxFlags::BTIME;
     let stat = retry_on_eintr(|| statx(&at, path, AtFlags::EMPTY_PATH, fields))?;
     let (seconds, nanoseconds) = (stat.stx_btime.tv_sec, stat.stx_btime.tv_nsec);

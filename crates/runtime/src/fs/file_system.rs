@@ -14,12 +14,12 @@ pub(crate) struct FileSystemKind(Option<u32>);
 
 impl FileSystemKind {
     /// Returns the kind of the file system at `path`. This may block.
-    pub(super) fn at(path: &Path) -> FileSystemKind {
+    pub(super) fn of_path(path: &Path) -> FileSystemKind {
         FileSystemKind(rustix::fs::statfs(path).ok().map(|stat| stat.f_type as u32))
     }
 
     /// Returns the kind of the file system of `file`. This may block.
-    pub(super) fn of(file: impl AsFd) -> FileSystemKind {
+    pub(super) fn of_file(file: impl AsFd) -> FileSystemKind {
         FileSystemKind(rustix::fs::fstatfs(file).ok().map(|stat| stat.f_type as u32))
     }
 
@@ -38,7 +38,7 @@ impl FileSystemKind {
     /// Whether a blocking write may be made on a separate thread. On FUSE such a write holds the
     /// file's lock until it completes, and io_uring waits for that lock on the shard's thread, so
     /// one hung write would stop the shard.
-    pub(super) fn allows_blocking_writes(self) -> bool {
+    pub(super) fn allows_writes_on_helper_thread(self) -> bool {
         self.0.is_some_and(|magic| magic != FUSE_MAGIC)
     }
 
@@ -70,7 +70,7 @@ impl FileSystemKind {
 
 /// The name of the file system at `path`, such as `xfs`. This may block. For Corelog's own crates; not a stable API.
 pub fn file_system_name(path: &Path) -> String {
-    FileSystemKind::at(path).name()
+    FileSystemKind::of_path(path).name()
 }
 
 /// One mounted file system.
@@ -83,8 +83,8 @@ pub(crate) struct FileSystem {
 
 impl FileSystem {
     /// The file system of `file`. This may block.
-    pub(super) fn of(file: impl AsFd) -> FileSystem {
+    pub(super) fn of_file(file: impl AsFd) -> FileSystem {
         let device = rustix::fs::fstat(&file).map_or(0, |stat| stat.st_dev);
-        FileSystem { device, kind: FileSystemKind::of(file) }
+        FileSystem { device, kind: FileSystemKind::of_file(file) }
     }
 }

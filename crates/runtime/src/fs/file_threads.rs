@@ -26,14 +26,14 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 pub const THREADS_MAX: usize = 64;
 /// The maximum number of file systems, besides the data directory's, that get their own thread
 /// pool.
-const DEVICES_MAX: usize = 32;
-const DEVICE_THREADS: usize = 4;
+const DEVICE_POOLS_MAX: usize = 32;
+const WORKERS_PER_DEVICE_POOL_MAX: usize = 4;
 
 type Job = Box<dyn FnOnce() + Send>;
 
 /// A handle for submitting jobs to the file threads. Cheap to clone, and usable from any thread.
 #[derive(Clone)]
-pub(crate) struct FileOps {
+pub(crate) struct FileThreadsHandle {
     pool: Arc<ThreadPool>,
 }
 
@@ -48,7 +48,7 @@ struct ThreadPool {
     queue: Mutex<JobQueue>,
     /// Wakes an idle worker.
     wake_worker: Condvar,
-    wake_monitor: Condvar,
+    wake_stall_monitor: Condvar,
     /// Signalled when a thread exits.
     thread_exited: Condvar,
     /// The pools of other file systems, by `st_dev`.
@@ -62,30 +62,30 @@ struct JobQueue {
     /// The number of workers that are waiting for jobs.
     idle_workers: usize,
     /// The number of live threads, including the monitor.
-    threads: usize,
+    thread_count: usize,
     /// Whether a thread is watching for the queue to stall because all workers hang.
-    has_monitor: bool,
+    has_stall_monitor: bool,
     /// Whether the stall monitor has seen the queued jobs, and is waiting for [`STALL_TIMEOUT`].
-    is_monitor_armed: bool,
+    is_stall_timer_running: bool,
     is_shutting_down: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ThreadRole {
     Worker,
-    Monitor,
+    StallMonitor,
 }
 
 impl FileThreads {
     /// Starts `worker_count` workers and the monitor.
-    pub(crate) fn start(worker_count: usize) -> io::Result<(FileThreads, FileOps)> {
+    pub(crate) fn start(worker_count: usize) -> io::Result<(FileThreads, FileThreadsHandle)> {
         let queue = JobQueue {
             jobs: VecDeque::new(),
             last_progress: Instant::now(),
             idle_workers: 0,
-            threads: 0,
-            has_monitor: true,
-            is_monitor_armed: false,
+            thread_count: 0,
+            has_stall_monitor: true,
+            is_stall_timer_running: false,
             is_shutting_down: false,
         };
         let [wake_worker, wake_monitor, thread_exited] = [(); 3].map(|()| Condvar::new());
@@ -93,7 +93,7 @@ impl FileThreads {
             worker_count,
             queue: Mutex::new(queue),
             wake_worker,
-            wake_monitor,
+            wake_stall_monitor: wake_monitor,
             thread_exited,
             device_pools: Mutex::default(),
         });
@@ -101,15 +101,15 @@ impl FileThreads {
         for _ in 0..worker_count {
             pool.spawn_thread(ThreadRole::Worker)?;
         }
-        pool.spawn_thread(ThreadRole::Monitor)?;
-        Ok((threads, FileOps { pool }))
+        pool.spawn_thread(ThreadRole::StallMonitor)?;
+        Ok((threads, FileThreadsHandle { pool }))
     }
 
     /// Finishes the jobs that were submitted so far, and joins the threads. Later submissions fail.
     pub(crate) fn join(self) {
         self.pool.shut_down();
         let mut queue = self.pool.queue();
-        while queue.threads > 0 {
+        while queue.thread_count > 0 {
             queue = self.pool.thread_exited.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
         drop(queue);
@@ -136,22 +136,22 @@ impl ThreadPool {
     fn shut_down(&self) {
         self.queue().is_shutting_down = true;
         self.wake_worker.notify_all();
-        self.wake_monitor.notify_all();
+        self.wake_stall_monitor.notify_all();
     }
 
     fn spawn_thread(self: &Arc<Self>, role: ThreadRole) -> io::Result<()> {
         let number = {
             let mut queue = self.queue();
-            queue.threads += 1;
-            queue.threads
+            queue.thread_count += 1;
+            queue.thread_count
         };
         let pool = Arc::clone(self);
         let thread = thread::Builder::new().name(format!("corelog-file-{number}"));
         let begun = thread.spawn(move || pool.run_thread(role)).map(drop);
         if begun.is_err() {
             let mut queue = self.queue();
-            queue.threads -= 1;
-            queue.has_monitor &= role != ThreadRole::Monitor;
+            queue.thread_count -= 1;
+            queue.has_stall_monitor &= role != ThreadRole::StallMonitor;
         }
         begun
     }
@@ -160,13 +160,13 @@ impl ThreadPool {
         loop {
             let job = match role {
                 ThreadRole::Worker => self.next_job(),
-                ThreadRole::Monitor => self.wait_for_stall(),
+                ThreadRole::StallMonitor => self.take_job_after_stall(),
             };
             let Some(job) = job else { break };
             job();
             role = self.role_after_job();
         }
-        self.queue().threads -= 1;
+        self.queue().thread_count -= 1;
         self.thread_exited.notify_all();
     }
 
@@ -176,11 +176,11 @@ impl ThreadPool {
         let mut queue = self.queue();
         // Queued jobs take priority. If there are none and no monitor exists, this thread becomes
         // the monitor.
-        if queue.has_monitor || !queue.jobs.is_empty() {
+        if queue.has_stall_monitor || !queue.jobs.is_empty() {
             return ThreadRole::Worker;
         }
-        (queue.has_monitor, queue.is_monitor_armed) = (true, false);
-        ThreadRole::Monitor
+        (queue.has_stall_monitor, queue.is_stall_timer_running) = (true, false);
+        ThreadRole::StallMonitor
     }
 
     /// Waits for the next job. Returns `None` if this thread is no longer needed.
@@ -188,10 +188,10 @@ impl ThreadPool {
         let mut queue = self.queue();
         loop {
             if let Some(job) = queue.take() {
-                self.arm_monitor(&queue);
+                self.start_stall_timer(&queue);
                 return Some(job);
             }
-            if queue.is_shutting_down || queue.threads > self.worker_count + 1 {
+            if queue.is_shutting_down || queue.thread_count > self.worker_count + 1 {
                 return None;
             }
             queue.idle_workers += 1;
@@ -202,39 +202,39 @@ impl ThreadPool {
 
     /// Waits until the queue stalls, then takes its first job and starts a replacement monitor.
     /// Returns `None` at shutdown.
-    fn wait_for_stall(self: &Arc<Self>) -> Option<Job> {
+    fn take_job_after_stall(self: &Arc<Self>) -> Option<Job> {
         let mut queue = self.queue();
         loop {
-            queue.is_monitor_armed = !queue.jobs.is_empty();
-            if !queue.is_monitor_armed {
+            queue.is_stall_timer_running = !queue.jobs.is_empty();
+            if !queue.is_stall_timer_running {
                 if queue.is_shutting_down {
                     return None;
                 }
-                queue = self.wake_monitor.wait(queue).unwrap_or_else(PoisonError::into_inner);
+                queue = self.wake_stall_monitor.wait(queue).unwrap_or_else(PoisonError::into_inner);
                 continue;
             }
             let left = STALL_TIMEOUT.saturating_sub(queue.last_progress.elapsed());
             if left.is_zero() {
                 break;
             }
-            let waited = self.wake_monitor.wait_timeout(queue, left);
+            let waited = self.wake_stall_monitor.wait_timeout(queue, left);
             queue = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         let job = queue.take();
-        queue.is_monitor_armed = false;
-        queue.has_monitor = queue.threads < THREADS_MAX;
-        if queue.has_monitor {
+        queue.is_stall_timer_running = false;
+        queue.has_stall_monitor = queue.thread_count < THREADS_MAX;
+        if queue.has_stall_monitor {
             drop(queue);
             // If no thread can be started, the existing threads carry on without a monitor.
-            let _ = self.spawn_thread(ThreadRole::Monitor);
+            let _ = self.spawn_thread(ThreadRole::StallMonitor);
         }
         job
     }
 
     /// Wakes the stall monitor if jobs are queued and it has not started its timeout yet.
-    fn arm_monitor(&self, queue: &JobQueue) {
-        if !queue.jobs.is_empty() && !queue.is_monitor_armed {
-            self.wake_monitor.notify_one();
+    fn start_stall_timer(&self, queue: &JobQueue) {
+        if !queue.jobs.is_empty() && !queue.is_stall_timer_running {
+            self.wake_stall_monitor.notify_one();
         }
     }
 }
@@ -247,23 +247,23 @@ impl JobQueue {
     }
 
     /// Whether the queue has stalled and no further thread can be started.
-    fn is_stuck(&self) -> bool {
-        !self.has_monitor && !self.jobs.is_empty() && self.last_progress.elapsed() >= STALL_TIMEOUT
+    fn are_all_threads_hung(&self) -> bool {
+        !self.has_stall_monitor && !self.jobs.is_empty() && self.last_progress.elapsed() >= STALL_TIMEOUT
     }
 }
 
-impl FileOps {
+impl FileThreadsHandle {
     /// Returns the pool for another file system, or this pool if no more can be started. Call it on
     /// a file thread, because new threads inherit the caller's CPU affinity.
-    pub(super) fn for_device(&self, device: u64) -> FileOps {
+    pub(super) fn for_device(&self, device: u64) -> FileThreadsHandle {
         let mut others = self.pool.device_pools();
         if !others.contains_key(&device)
-            && others.len() < DEVICES_MAX
-            && let Ok((threads, _)) = FileThreads::start(self.pool.worker_count.min(DEVICE_THREADS))
+            && others.len() < DEVICE_POOLS_MAX
+            && let Ok((threads, _)) = FileThreads::start(self.pool.worker_count.min(WORKERS_PER_DEVICE_POOL_MAX))
         {
             others.insert(device, threads);
         }
-        FileOps {
+        FileThreadsHandle {
             pool: Arc::clone(others.get(&device).map_or(&self.pool, |threads| &threads.pool)),
         }
     }
@@ -302,7 +302,7 @@ impl FileOps {
         if queue.idle_workers > 0 {
             pool.wake_worker.notify_one();
         } else {
-            pool.arm_monitor(&queue);
+            pool.start_stall_timer(&queue);
         }
         Ok(())
     }
@@ -321,15 +321,15 @@ impl FileOps {
         }
     }
 
-    /// Like [`FileOps::run_io`], but fails with `WouldBlock` if all threads hang. Use it only for
+    /// Like [`FileThreadsHandle::run_io`], but fails with `WouldBlock` if all threads hang. Use it only for
     /// operations that can be skipped without side effects.
-    pub(crate) async fn run_or_refuse<T: Send + 'static>(
+    pub(crate) async fn run_unless_all_threads_hang<T: Send + 'static>(
         &self,
         op: IoOp,
         path: &Path,
         job: impl FnOnce(&Path) -> Result<T, IoError> + Send + 'static,
     ) -> Result<T, IoError> {
-        if self.pool.queue().is_stuck() {
+        if self.pool.queue().are_all_threads_hung() {
             let text =
                 format!("{THREADS_MAX} file operations are hanging; retry when the disk responds");
             let busy = io::Error::new(io::ErrorKind::WouldBlock, text);

@@ -100,16 +100,16 @@ pub(crate) fn allocate(fd: BorrowedFd<'_>, from: u64, len: u64) -> io::Result<()
 }
 
 fn write_zeros(fd: BorrowedFd<'_>, len: u64) -> io::Result<()> {
-    const CHUNK: usize = 1 << 20;
-    let memory = vec![0_u8; CHUNK + BLOCK];
+    const CHUNK_BYTES: usize = 1 << 20;
+    let memory = vec![0_u8; CHUNK_BYTES + BLOCK];
     let start = memory.as_ptr().align_offset(BLOCK);
-    let zeros = &memory[start..start + CHUNK];
+    let zeros = &memory[start..start + CHUNK_BYTES];
     let size = rustix::fs::fstat(fd)?.st_size.cast_unsigned();
     // Start at the first block boundary at or after the end of the file. The gap before it reads as
     // zeros once the file has grown.
     let mut at = align_up(size);
     while at < align_down(len) {
-        let part = usize::try_from(align_down(len) - at).unwrap_or(CHUNK).min(CHUNK);
+        let part = usize::try_from(align_down(len) - at).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
         let count = retry_on_eintr(|| rustix::io::pwrite(fd, &zeros[..part], at))?;
         // Advance by whole blocks only, so that the next write stays aligned for O_DIRECT.
         match align_down(count as u64) {

@@ -21,17 +21,17 @@ pub(crate) enum Handle {
 /// Turns descriptors into file handles of the shard's runtime.
 pub(crate) enum HandleFactory {
     /// Holds an open `DmaFile`. A new handle is made by duplicating it and replacing the
-    /// duplicate's descriptor. See [`fd::adopt`].
+    /// duplicate's descriptor. See [`fd::dma_file_from_fd`].
     Glommio(DmaFile),
     Ring,
 }
 
 impl HandleFactory {
     /// Returns a handle whose I/O goes through the open file description of `fd`.
-    pub(crate) fn adopt(&self, fd: OwnedFd, device: u64) -> io::Result<Handle> {
+    pub(crate) fn handle_from_fd(&self, fd: OwnedFd, device: u64) -> io::Result<Handle> {
         match self {
-            HandleFactory::Glommio(template) => fd::adopt(template, fd).map(Handle::Glommio),
-            HandleFactory::Ring => ring::File::on_device(fd, device).map(Handle::Ring),
+            HandleFactory::Glommio(template) => fd::dma_file_from_fd(template, fd).map(Handle::Glommio),
+            HandleFactory::Ring => ring::File::from_fd(fd, device).map(Handle::Ring),
         }
     }
 }
@@ -67,7 +67,7 @@ impl Handle {
                 file.write(shared.data(), done, to, with_dsync).await
             }
             (Handle::Ring(file), _) => {
-                file.write(&copy_remainder(bytes, done), 0, to, with_dsync).await
+                file.write(&copy_unwritten_bytes(bytes, done), 0, to, with_dsync).await
             }
             (Handle::Glommio(_), _) if with_dsync => unreachable!("glommio syncs by descriptor"),
             (Handle::Glommio(file), Some(RuntimeBuffer::Glommio(shared))) if done == 0 => {
@@ -76,7 +76,7 @@ impl Handle {
             // glommio can write only a whole `DmaBuffer`. The remainder of a short write must
             // therefore be copied into a new one, as must bytes that are held in a read buffer.
             (Handle::Glommio(file), _) => file
-                .write_rc_at(copy_remainder::<DmaBuffer>(bytes, done), to)
+                .write_rc_at(copy_unwritten_bytes::<DmaBuffer>(bytes, done), to)
                 .await
                 .map_err(os_error),
         }
@@ -110,7 +110,7 @@ impl AsFd for Handle {
 /// Copies `bytes[done..]` into a new buffer. The copy is not charged to the shard's memory budget.
 /// Waiting for budget could deadlock, because this write releases its own buffer only when it
 /// completes.
-fn copy_remainder<M: NativeBuffer>(bytes: &RealBytes, done: usize) -> Rc<M> {
+fn copy_unwritten_bytes<M: NativeBuffer>(bytes: &RealBytes, done: usize) -> Rc<M> {
     let rest = &bytes.as_ref()[done..];
     let mut data = M::alloc(rest.len());
     data.bytes_mut().copy_from_slice(rest);

@@ -6,15 +6,15 @@ use corelog_io::BLOCK;
 
 /// The maximum number of calls for one write, and of consecutive interruptions of a read. The
 /// transfer fails when it reaches this limit.
-const CALLS_MAX: usize = 1024;
+const IO_ATTEMPTS_MAX: usize = 1024;
 
 /// The bytes of a complete read.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum CompleteRead<R> {
     /// A single call returned all the bytes. This is the usual case.
-    Single(R),
+    FromOneCall(R),
     /// The bytes of several calls, concatenated.
-    Joined(Vec<u8>),
+    Concatenated(Vec<u8>),
 }
 
 /// Reads `[at, at + len)`, or up to the end of the file, by calling `once(at, len)` repeatedly.
@@ -49,7 +49,7 @@ pub(crate) async fn read_all<R: AsRef<[u8]>>(
         }
         joined.extend_from_slice(new);
     }
-    Ok(if joined.is_empty() { CompleteRead::Single(first) } else { CompleteRead::Joined(joined) })
+    Ok(if joined.is_empty() { CompleteRead::FromOneCall(first) } else { CompleteRead::Concatenated(joined) })
 }
 
 async fn read_with_retries<R>(
@@ -57,7 +57,7 @@ async fn read_with_retries<R>(
     at: u64,
     len: usize,
 ) -> io::Result<R> {
-    for _ in 1..CALLS_MAX {
+    for _ in 1..IO_ATTEMPTS_MAX {
         match once(at, len).await {
             Err(e) if is_interruption(&e) => {}
             other => return other,
@@ -73,7 +73,7 @@ pub(crate) async fn write_all(
     once: impl AsyncFn(usize) -> io::Result<usize>,
 ) -> io::Result<()> {
     let (mut done, mut last) = (0, None);
-    for _ in 0..CALLS_MAX {
+    for _ in 0..IO_ATTEMPTS_MAX {
         match once(done).await {
             // Count whole blocks only. A partly written block is written again.
             Ok(count) => match count / BLOCK * BLOCK {
@@ -108,7 +108,7 @@ mod tests {
 
     use super::*;
 
-    const B: usize = BLOCK;
+    const BLOCK_LEN: usize = BLOCK;
 
     fn poll_to_ready<T>(future: impl Future<Output = T>) -> T {
         match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
@@ -122,12 +122,12 @@ mod tests {
     }
 
     fn file_contents(len: usize) -> Vec<u8> {
-        (0..len).map(|at| (at / B) as u8).collect()
+        (0..len).map(|at| (at / BLOCK_LEN) as u8).collect()
     }
 
     /// Reads `[0, len)` of a file of `size` bytes. Each call returns at most the next entry of
     /// `limits`, where 0 means an interruption. Returns the number of calls and the bytes.
-    fn read(
+    fn read_with_scripted_limits(
         size: usize,
         len: usize,
         limits: &[usize],
@@ -150,62 +150,62 @@ mod tests {
 
     #[test]
     fn read_all_completes_short_and_interrupted_reads() {
-        let f = file_contents(9 * B);
-        type Case = (usize, usize, &'static [usize], usize, CompleteRead<Vec<u8>>);
-        let cases: [Case; 10] = [
+        let f = file_contents(9 * BLOCK_LEN);
+        type ShortReadCase = (usize, usize, &'static [usize], usize, CompleteRead<Vec<u8>>);
+        let cases: [ShortReadCase; 10] = [
             // One call returns everything.
-            (9 * B, 4 * B, &[], 1, CompleteRead::Single(f[..4 * B].to_vec())),
+            (9 * BLOCK_LEN, 4 * BLOCK_LEN, &[], 1, CompleteRead::FromOneCall(f[..4 * BLOCK_LEN].to_vec())),
             // A second call confirms the end of the file, wherever it is.
-            (2 * B + 7, 4 * B, &[], 2, CompleteRead::Single(f[..2 * B + 7].to_vec())),
-            (2 * B, 4 * B, &[], 2, CompleteRead::Single(f[..2 * B].to_vec())),
-            (0, 4 * B, &[], 2, CompleteRead::Single(vec![])),
+            (2 * BLOCK_LEN + 7, 4 * BLOCK_LEN, &[], 2, CompleteRead::FromOneCall(f[..2 * BLOCK_LEN + 7].to_vec())),
+            (2 * BLOCK_LEN, 4 * BLOCK_LEN, &[], 2, CompleteRead::FromOneCall(f[..2 * BLOCK_LEN].to_vec())),
+            (0, 4 * BLOCK_LEN, &[], 2, CompleteRead::FromOneCall(vec![])),
             // One short read, then two short reads, at block boundaries.
-            (9 * B, 4 * B, &[B], 2, CompleteRead::Joined(f[..4 * B].to_vec())),
-            (9 * B, 8 * B, &[B, 3 * B], 3, CompleteRead::Joined(f[..8 * B].to_vec())),
+            (9 * BLOCK_LEN, 4 * BLOCK_LEN, &[BLOCK_LEN], 2, CompleteRead::Concatenated(f[..4 * BLOCK_LEN].to_vec())),
+            (9 * BLOCK_LEN, 8 * BLOCK_LEN, &[BLOCK_LEN, 3 * BLOCK_LEN], 3, CompleteRead::Concatenated(f[..8 * BLOCK_LEN].to_vec())),
             // Short reads inside a block, which look like the end of the file, and short reads near
             // the real end.
-            (9 * B, 4 * B, &[B + 512], 2, CompleteRead::Joined(f[..4 * B].to_vec())),
+            (9 * BLOCK_LEN, 4 * BLOCK_LEN, &[BLOCK_LEN + 512], 2, CompleteRead::Concatenated(f[..4 * BLOCK_LEN].to_vec())),
             (
-                4 * B + 9,
-                8 * B,
-                &[7, B + 7, B - 1],
+                4 * BLOCK_LEN + 9,
+                8 * BLOCK_LEN,
+                &[7, BLOCK_LEN + 7, BLOCK_LEN - 1],
                 5,
-                CompleteRead::Joined(f[..4 * B + 9].to_vec()),
+                CompleteRead::Concatenated(f[..4 * BLOCK_LEN + 9].to_vec()),
             ),
-            (4 * B + 9, 8 * B, &[B], 3, CompleteRead::Joined(f[..4 * B + 9].to_vec())),
+            (4 * BLOCK_LEN + 9, 8 * BLOCK_LEN, &[BLOCK_LEN], 3, CompleteRead::Concatenated(f[..4 * BLOCK_LEN + 9].to_vec())),
             // Interrupted before the first read and between reads.
-            (9 * B, 4 * B, &[0, B, 0], 4, CompleteRead::Joined(f[..4 * B].to_vec())),
+            (9 * BLOCK_LEN, 4 * BLOCK_LEN, &[0, BLOCK_LEN, 0], 4, CompleteRead::Concatenated(f[..4 * BLOCK_LEN].to_vec())),
         ];
         for (size, len, limits, calls, want) in cases {
-            assert_eq!(read(size, len, limits, None), (calls, want), "{size} {len} {limits:?}");
+            assert_eq!(read_with_scripted_limits(size, len, limits, None), (calls, want), "{size} {len} {limits:?}");
         }
     }
 
     #[test]
     fn many_short_reads_are_not_mistaken_for_the_end_of_the_file() {
-        let blocks = CALLS_MAX + 2;
-        let (calls, bytes) = read(blocks * B, blocks * B, &vec![B; blocks], None);
+        let blocks = IO_ATTEMPTS_MAX + 2;
+        let (calls, bytes) = read_with_scripted_limits(blocks * BLOCK_LEN, blocks * BLOCK_LEN, &vec![BLOCK_LEN; blocks], None);
         assert_eq!(calls, blocks);
-        assert!(bytes == CompleteRead::Joined(file_contents(blocks * B)));
+        assert!(bytes == CompleteRead::Concatenated(file_contents(blocks * BLOCK_LEN)));
     }
 
     #[test]
     fn a_known_file_length_saves_the_read_that_confirms_eof() {
-        let (size, known) = (2 * B + 7, Some(2 * B as u64 + 7));
-        assert_eq!(read(size, 4 * B, &[], known), (1, CompleteRead::Single(file_contents(size))));
+        let (size, known) = (2 * BLOCK_LEN + 7, Some(2 * BLOCK_LEN as u64 + 7));
+        assert_eq!(read_with_scripted_limits(size, 4 * BLOCK_LEN, &[], known), (1, CompleteRead::FromOneCall(file_contents(size))));
         assert_eq!(
-            read(size, 4 * B, &[B + 7], known),
-            (2, CompleteRead::Joined(file_contents(size)))
+            read_with_scripted_limits(size, 4 * BLOCK_LEN, &[BLOCK_LEN + 7], known),
+            (2, CompleteRead::Concatenated(file_contents(size)))
         );
         assert_eq!(
-            read(3 * B, 4 * B, &[size + 1], known),
-            (3, CompleteRead::Joined(file_contents(3 * B)))
+            read_with_scripted_limits(3 * BLOCK_LEN, 4 * BLOCK_LEN, &[size + 1], known),
+            (3, CompleteRead::Concatenated(file_contents(3 * BLOCK_LEN)))
         );
     }
 
     /// Writes `len` bytes. Each call returns the next entry of `responses`; after those, a call
     /// writes all remaining bytes. Returns the start offset of each call, and the result.
-    fn write(len: usize, responses: &[Result<usize, i32>]) -> (Vec<usize>, io::Result<()>) {
+    fn write_with_scripted_results(len: usize, responses: &[Result<usize, i32>]) -> (Vec<usize>, io::Result<()>) {
         let calls = RefCell::new(Vec::new());
         let once = async |done: usize| {
             let response = responses.get(calls.borrow().len()).copied();
@@ -218,16 +218,16 @@ mod tests {
 
     #[test]
     fn write_all_completes_short_and_interrupted_writes() {
-        type Case = (&'static [Result<usize, i32>], &'static [usize]);
-        let cases: [Case; 4] = [
+        type ShortWriteCase = (&'static [Result<usize, i32>], &'static [usize]);
+        let cases: [ShortWriteCase; 4] = [
             (&[], &[0]),
-            (&[Ok(B)], &[0, B]),
+            (&[Ok(BLOCK_LEN)], &[0, BLOCK_LEN]),
             // A partly written block is written again from its start.
-            (&[Ok(2 * B + 512), Ok(B)], &[0, 2 * B, 3 * B]),
-            (&[Err(libc::EINTR), Ok(B), Err(libc::EAGAIN)], &[0, 0, B, B]),
+            (&[Ok(2 * BLOCK_LEN + 512), Ok(BLOCK_LEN)], &[0, 2 * BLOCK_LEN, 3 * BLOCK_LEN]),
+            (&[Err(libc::EINTR), Ok(BLOCK_LEN), Err(libc::EAGAIN)], &[0, 0, BLOCK_LEN, BLOCK_LEN]),
         ];
         for (responses, calls) in cases {
-            let (from, result) = write(4 * B, responses);
+            let (from, result) = write_with_scripted_results(4 * BLOCK_LEN, responses);
             assert_eq!(from, calls, "{responses:?}");
             result.expect("it writes");
         }
@@ -236,23 +236,23 @@ mod tests {
     #[test]
     fn a_transfer_fails_on_errors_or_lack_of_progress() {
         // After a short write, the next call reports the cause.
-        let (from, result) = write(4 * B, &[Ok(2 * B), Err(libc::ENOSPC)]);
-        assert_eq!(from, [0, 2 * B]);
+        let (from, result) = write_with_scripted_results(4 * BLOCK_LEN, &[Ok(2 * BLOCK_LEN), Err(libc::ENOSPC)]);
+        assert_eq!(from, [0, 2 * BLOCK_LEN]);
         assert_eq!(result.expect_err("no space").raw_os_error(), Some(libc::ENOSPC));
-        let (_, result) = write(4 * B, &[Ok(B), Ok(B - 1)]);
+        let (_, result) = write_with_scripted_results(4 * BLOCK_LEN, &[Ok(BLOCK_LEN), Ok(BLOCK_LEN - 1)]);
         assert_eq!(result.expect_err("no block").kind(), io::ErrorKind::WriteZero);
         // Retries are bounded. Both reads and writes then return the error of the last call.
-        let (from, result) = write(B, &[Err(libc::EINTR); CALLS_MAX]);
-        assert_eq!(from.len(), CALLS_MAX);
+        let (from, result) = write_with_scripted_results(BLOCK_LEN, &[Err(libc::EINTR); IO_ATTEMPTS_MAX]);
+        assert_eq!(from.len(), IO_ATTEMPTS_MAX);
         assert_eq!(result.expect_err("interrupted").raw_os_error(), Some(libc::EINTR));
-        let (from, result) = write((CALLS_MAX + 1) * B, &[Ok(B); CALLS_MAX]);
-        assert_eq!(from.len(), CALLS_MAX);
+        let (from, result) = write_with_scripted_results((IO_ATTEMPTS_MAX + 1) * BLOCK_LEN, &[Ok(BLOCK_LEN); IO_ATTEMPTS_MAX]);
+        assert_eq!(from.len(), IO_ATTEMPTS_MAX);
         assert_eq!(result.expect_err("too slow").kind(), io::ErrorKind::WriteZero);
         let once = async |_, _| Err::<Vec<u8>, _>(errno(libc::EIO));
-        let error = poll_to_ready(read_all(0, B, None, once)).expect_err("an error ends it");
+        let error = poll_to_ready(read_all(0, BLOCK_LEN, None, once)).expect_err("an error ends it");
         assert_eq!(error.raw_os_error(), Some(libc::EIO));
         let once = async |_, _| Err::<Vec<u8>, _>(errno(libc::EINTR));
-        let error = poll_to_ready(read_all(0, B, None, once)).expect_err("interrupted");
+        let error = poll_to_ready(read_all(0, BLOCK_LEN, None, once)).expect_err("interrupted");
         assert_eq!(error.raw_os_error(), Some(libc::EINTR));
     }
 }

@@ -10,16 +10,16 @@ use std::io;
 use super::inflight::InFlightCounter;
 
 #[derive(Default)]
-pub(super) struct SharedSync {
+pub(super) struct SyncCoalescer {
     in_flight: InFlightCounter,
     /// The number of the last sync that began. Syncs are numbered from 1.
-    last_begun: Cell<u64>,
-    last_completed: Cell<u64>,
+    last_started_sync_number: Cell<u64>,
+    last_completed_sync_number: Cell<u64>,
     /// The number of the last sync that failed, and its `errno`.
-    last_failure: Cell<(u64, i32)>,
+    last_failed_sync_and_errno: Cell<(u64, i32)>,
 }
 
-impl SharedSync {
+impl SyncCoalescer {
     /// Performs `write`, then waits for a sync that began after the write completed. Calls `sync`
     /// unless another write has begun such a sync.
     pub(super) async fn write_then_sync(
@@ -27,20 +27,20 @@ impl SharedSync {
         write: impl Future<Output = io::Result<()>>,
         sync: impl AsyncFn() -> io::Result<()>,
     ) -> io::Result<()> {
-        let completed_before = self.last_completed.get();
+        let completed_before = self.last_completed_sync_number.get();
         write.await?;
-        let begun_before = self.last_begun.get();
-        let is_synced = || self.last_completed.get() > begun_before;
+        let begun_before = self.last_started_sync_number.get();
+        let is_synced = || self.last_completed_sync_number.get() > begun_before;
         self.in_flight.wait_until(|| is_synced() || self.in_flight.count() == 0).await;
         if !is_synced() {
-            let (_guard, number) = (self.in_flight.begin(), self.last_begun.get() + 1);
-            self.last_begun.set(number);
+            let (_guard, number) = (self.in_flight.begin(), self.last_started_sync_number.get() + 1);
+            self.last_started_sync_number.set(number);
             if let Err(error) = sync().await {
-                self.last_failure.set((number, error.raw_os_error().unwrap_or(libc::EIO)));
+                self.last_failed_sync_and_errno.set((number, error.raw_os_error().unwrap_or(libc::EIO)));
             }
-            self.last_completed.set(number);
+            self.last_completed_sync_number.set(number);
         }
-        match self.last_failure.get() {
+        match self.last_failed_sync_and_errno.get() {
             (number, errno) if number > completed_before => {
                 Err(io::Error::from_raw_os_error(errno))
             }
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn writes_share_a_sync_whose_failure_fails_all_writes_in_flight() {
         for errno in [None, Some(libc::ENOSPC)] {
-            let (shared, syncs, outcome) = (SharedSync::default(), Cell::new(0), Cell::new(None));
+            let (shared, syncs, outcome) = (SyncCoalescer::default(), Cell::new(0), Cell::new(None));
             let sync = async || {
                 syncs.set(syncs.get() + 1);
                 poll_fn(|_| outcome.take().map_or(Poll::Pending, Poll::Ready)).await

@@ -31,7 +31,7 @@ impl SyncMethod {
     /// The methods that are known to make an overwrite of synced blocks durable on the file system of `path`, which
     /// must exist. These are all methods on ext4 and XFS, and only [`WriteThenSync`](Self::WriteThenSync) elsewhere.
     pub fn safe_at(path: &Path) -> &'static [SyncMethod] {
-        if FileSystemKind::at(path).honours_dsync() {
+        if FileSystemKind::of_path(path).honours_dsync() {
             Self::ALL
         } else {
             &[SyncMethod::WriteThenSync]
@@ -49,12 +49,12 @@ impl SyncMethod {
 }
 
 /// The number of writes in one measurement window.
-const WINDOW_WRITES: u64 = 6;
+const WRITES_PER_LATENCY_WINDOW: u64 = 6;
 /// The minimum and maximum number of latency windows between two comparisons of all sync methods.
 /// The interval grows fourfold each time a comparison selects the same method again.
-const TRIAL_INTERVAL: [u32; 2] = [32, 1024];
+const COMPARISON_INTERVAL_WINDOWS_MIN_MAX: [u32; 2] = [32, 1024];
 /// The sync methods are compared again early if writes have become this many times slower.
-const SLOWDOWN_FACTOR: u64 = 3;
+const SLOWDOWN_FACTOR_TO_REMEASURE: u64 = 3;
 
 #[derive(Clone, Copy, Default)]
 struct LatencyWindow {
@@ -65,8 +65,8 @@ struct LatencyWindow {
 
 impl LatencyWindow {
     /// The mean latency without the slowest write, once the window is full.
-    fn latency_us(self) -> Option<u64> {
-        (self.writes >= WINDOW_WRITES).then(|| (self.sum_us - self.slowest_us) / (self.writes - 1))
+    fn trimmed_mean_us(self) -> Option<u64> {
+        (self.writes >= WRITES_PER_LATENCY_WINDOW).then(|| (self.sum_us - self.slowest_us) / (self.writes - 1))
     }
 }
 
@@ -77,44 +77,44 @@ pub(super) struct SyncMethodChooser {
     /// more than 20 % lower.
     methods: &'static [SyncMethod],
     /// No other method is tried while `methods[0]` is in use and its latency is below this.
-    fast_enough_us: u64,
-    chosen: SyncMethod,
+    acceptable_latency_us: u64,
+    chosen_method: SyncMethod,
     /// The chosen method's latency when the methods were last compared. Slowdowns are measured
     /// against it.
-    chosen_us: u64,
+    baseline_latency_us: u64,
     windows: [LatencyWindow; SyncMethod::ALL.len()],
-    is_in_trial: bool,
-    windows_since_trial: u32,
-    interval: u32,
+    is_comparing_methods: bool,
+    windows_since_comparison: u32,
+    windows_between_comparisons: u32,
 }
 
 impl SyncMethodChooser {
     pub(super) fn new(methods: &'static [SyncMethod], fast_enough_us: u64) -> Self {
         SyncMethodChooser {
             methods,
-            fast_enough_us,
-            chosen: methods[0],
-            chosen_us: 0,
+            acceptable_latency_us: fast_enough_us,
+            chosen_method: methods[0],
+            baseline_latency_us: 0,
             windows: Default::default(),
-            is_in_trial: false,
-            windows_since_trial: 0,
-            interval: TRIAL_INTERVAL[0],
+            is_comparing_methods: false,
+            windows_since_comparison: 0,
+            windows_between_comparisons: COMPARISON_INTERVAL_WINDOWS_MIN_MAX[0],
         }
     }
 
     fn latency_us(&self, method: SyncMethod) -> Option<u64> {
-        self.windows[method as usize].latency_us()
+        self.windows[method as usize].trimmed_mean_us()
     }
 
     fn next_untried_method(&self) -> Option<SyncMethod> {
         self.methods
             .iter()
             .copied()
-            .find(|method| self.is_in_trial && self.latency_us(*method).is_none())
+            .find(|method| self.is_comparing_methods && self.latency_us(*method).is_none())
     }
 
-    pub(super) fn next(&self) -> SyncMethod {
-        self.next_untried_method().unwrap_or(self.chosen)
+    pub(super) fn method_for_next_write(&self) -> SyncMethod {
+        self.next_untried_method().unwrap_or(self.chosen_method)
     }
 
     pub(super) fn record(&mut self, method: SyncMethod, took_us: u64) {
@@ -122,43 +122,43 @@ impl SyncMethodChooser {
         window.writes += 1;
         window.sum_us += took_us;
         window.slowest_us = window.slowest_us.max(took_us);
-        let (None, Some(latency_us)) = (self.next_untried_method(), self.latency_us(self.chosen))
+        let (None, Some(latency_us)) = (self.next_untried_method(), self.latency_us(self.chosen_method))
         else {
             return;
         };
-        match self.is_in_trial {
-            true => self.end_trial(),
-            false => self.consider_trial(latency_us),
+        match self.is_comparing_methods {
+            true => self.choose_fastest_method(),
+            false => self.start_comparison_if_due(latency_us),
         }
         self.windows = Default::default();
     }
 
-    fn consider_trial(&mut self, latency_us: u64) {
-        if self.chosen == self.methods[0] && latency_us < self.fast_enough_us {
+    fn start_comparison_if_due(&mut self, latency_us: u64) {
+        if self.chosen_method == self.methods[0] && latency_us < self.acceptable_latency_us {
             // Lower the baseline, so that a later slowdown from this latency triggers a comparison
             // of the methods.
-            self.chosen_us = self.chosen_us.min(latency_us);
+            self.baseline_latency_us = self.baseline_latency_us.min(latency_us);
             return;
         }
-        self.windows_since_trial += 1;
-        if self.windows_since_trial > 1 && latency_us > SLOWDOWN_FACTOR * self.chosen_us {
-            (self.is_in_trial, self.interval) = (true, TRIAL_INTERVAL[0]);
-        } else if self.windows_since_trial >= self.interval {
-            (self.is_in_trial, self.interval) = (true, TRIAL_INTERVAL[1].min(4 * self.interval));
+        self.windows_since_comparison += 1;
+        if self.windows_since_comparison > 1 && latency_us > SLOWDOWN_FACTOR_TO_REMEASURE * self.baseline_latency_us {
+            (self.is_comparing_methods, self.windows_between_comparisons) = (true, COMPARISON_INTERVAL_WINDOWS_MIN_MAX[0]);
+        } else if self.windows_since_comparison >= self.windows_between_comparisons {
+            (self.is_comparing_methods, self.windows_between_comparisons) = (true, COMPARISON_INTERVAL_WINDOWS_MIN_MAX[1].min(4 * self.windows_between_comparisons));
         }
     }
 
-    fn end_trial(&mut self) {
+    fn choose_fastest_method(&mut self) {
         let measured =
             self.methods.iter().filter_map(|method| Some((*method, self.latency_us(*method)?)));
         let best =
             measured.min_by_key(|(method, us)| us * if *method == self.methods[0] { 4 } else { 5 });
         let (method, latency_us) = best.expect("a trial ends when every method is measured");
-        if method != self.chosen {
-            self.interval = TRIAL_INTERVAL[0];
+        if method != self.chosen_method {
+            self.windows_between_comparisons = COMPARISON_INTERVAL_WINDOWS_MIN_MAX[0];
         }
-        (self.chosen, self.chosen_us) = (method, latency_us);
-        (self.is_in_trial, self.windows_since_trial) = (false, 0);
+        (self.chosen_method, self.baseline_latency_us) = (method, latency_us);
+        (self.is_comparing_methods, self.windows_since_comparison) = (false, 0);
     }
 }
 
@@ -175,7 +175,7 @@ mod tests {
     ) -> [u32; 3] {
         let mut uses = [0; 3];
         for _ in 0..writes {
-            let method = chooser.next();
+            let method = chooser.method_for_next_write();
             uses[method as usize] += 1;
             chooser.record(method, latencies_us[method as usize]);
         }
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chooser_adapts_to_changing_latencies_with_few_trials() {
+    fn the_chooser_follows_the_fastest_sync_method_and_rarely_tries_the_others() {
         let mut chooser = SyncMethodChooser::new(SyncMethod::ALL, 0);
         // Each row has the latency of each method, the number of writes within which the chooser
         // must adapt, and the index of the expected method. The rows model an idle machine, a busy
@@ -195,14 +195,14 @@ mod tests {
             ([4_000, 1_700, 4_100], 40, 1),
         ] {
             simulate_writes(&mut chooser, latencies_us, settles_in);
-            assert_eq!(chooser.chosen as usize, best, "{latencies_us:?}");
+            assert_eq!(chooser.chosen_method as usize, best, "{latencies_us:?}");
             let uses = simulate_writes(&mut chooser, latencies_us, 20_000);
             assert!(uses[best] >= 19_900, "{latencies_us:?}: {uses:?}");
         }
     }
 
     #[test]
-    fn writes_that_are_fast_enough_cause_no_trials() {
+    fn no_other_sync_method_is_tried_while_write_latency_is_acceptable() {
         let mut chooser = SyncMethodChooser::new(&[SyncMethod::Dsync, SyncMethod::Thread], 1_000);
         assert_eq!(simulate_writes(&mut chooser, [100, 0, 50], 10_000), [10_000, 0, 0]);
         assert!(simulate_writes(&mut chooser, [4_000, 0, 150], 100)[2] >= 75);

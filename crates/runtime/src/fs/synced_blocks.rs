@@ -13,7 +13,7 @@ const RANGES_MAX: usize = 16;
 pub(super) struct SyncedBlocks {
     /// Byte ranges that neither overlap nor touch, least recently extended first.
     ranges: RefCell<Vec<Range<u64>>>,
-    clear_count: Cell<u64>,
+    truncation_count: Cell<u64>,
 }
 
 impl SyncedBlocks {
@@ -24,15 +24,15 @@ impl SyncedBlocks {
     /// Forgets all blocks, including those of the writes in flight.
     pub(super) fn clear(&self) {
         self.ranges.borrow_mut().clear();
-        self.clear_count.update(|count| count + 1);
+        self.truncation_count.update(|count| count + 1);
     }
 
     /// Call this before writing `bytes`. Call the returned closure once the `fdatasync` after the
     /// write has succeeded.
-    pub(super) fn begin_write(&self, mut bytes: Range<u64>) -> impl FnOnce() {
-        let clears = self.clear_count.get();
+    pub(super) fn prepare_to_mark_synced(&self, mut bytes: Range<u64>) -> impl FnOnce() {
+        let clears = self.truncation_count.get();
         move || {
-            if clears != self.clear_count.get() {
+            if clears != self.truncation_count.get() {
                 return;
             }
             let mut ranges = self.ranges.borrow_mut();
@@ -56,21 +56,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_synced_writes_since_the_last_truncation_are_covered() {
+    fn a_range_counts_as_synced_only_if_written_and_synced_since_the_last_truncation() {
         let blocks = SyncedBlocks::default();
-        blocks.begin_write(0..10)();
-        blocks.begin_write(20..30)();
-        let synced = blocks.begin_write(10..20);
+        blocks.prepare_to_mark_synced(0..10)();
+        blocks.prepare_to_mark_synced(20..30)();
+        let synced = blocks.prepare_to_mark_synced(10..20);
         assert!(blocks.covers(&(0..10)) && !blocks.covers(&(5..25)));
         synced();
         assert!(blocks.covers(&(0..30)) && !blocks.covers(&(29..31)));
 
-        let synced = blocks.begin_write(30..40);
+        let synced = blocks.prepare_to_mark_synced(30..40);
         blocks.clear();
         synced();
         assert!(!blocks.covers(&(0..1)) && !blocks.covers(&(30..31)));
 
-        (0..100).for_each(|index| blocks.begin_write(2 * index..2 * index + 1)());
+        (0..100).for_each(|index| blocks.prepare_to_mark_synced(2 * index..2 * index + 1)());
         assert_eq!(blocks.ranges.borrow().len(), RANGES_MAX);
     }
 }

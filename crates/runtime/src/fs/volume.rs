@@ -9,7 +9,7 @@ use std::rc::Rc;
 use corelog_io::BLOCK;
 
 use super::file_system::FileSystem;
-use super::file_threads::FileOps;
+use super::file_threads::FileThreadsHandle;
 use super::writer::{WriteOptions, Writer};
 use crate::memory::budget::{Budget, Charge};
 
@@ -21,72 +21,72 @@ const IN_FLIGHT_WRITES_MAX: usize = 24;
 pub(super) struct Volume {
     /// See [`corelog_io::File::device`].
     pub(super) device: u64,
-    pub(super) file_ops: FileOps,
+    pub(super) file_ops: FileThreadsHandle,
     pub(super) writer: Writer,
     /// A semaphore for writes and syncs, built on a byte budget: each permit is `BLOCK` bytes.
     /// `None` means no limit.
-    permits: Option<Budget>,
+    write_permits: Option<Budget>,
 }
 
 impl Volume {
-    fn new(device: u64, file_ops: FileOps, options: WriteOptions) -> Rc<Volume> {
+    fn new(device: u64, file_ops: FileThreadsHandle, options: WriteOptions) -> Rc<Volume> {
         let permits = (device != 0).then(|| Budget::new(IN_FLIGHT_WRITES_MAX * BLOCK));
-        Rc::new(Volume { device, file_ops, writer: Writer::new(options), permits })
+        Rc::new(Volume { device, file_ops, writer: Writer::new(options), write_permits: permits })
     }
 
     /// Waits until a write or sync may start. The operation counts against the limit until the
     /// result is dropped.
-    pub(super) async fn acquire_permit(&self) -> Option<Charge> {
-        self.permits.as_ref()?.take(BLOCK).await.ok()
+    pub(super) async fn acquire_write_permit(&self) -> Option<Charge> {
+        self.write_permits.as_ref()?.take(BLOCK).await.ok()
     }
 }
 
 pub(crate) struct Volumes {
     pub(super) options: WriteOptions,
-    /// The volume of the data directory. Its `device` is 0, and `primary_device` is its real
+    /// The volume of the data directory. Its `device` is 0, and `data_dir_device` is its real
     /// `st_dev`.
-    pub(super) primary: Rc<Volume>,
-    pub(super) primary_device: u64,
-    others: RefCell<HashMap<u64, Rc<Volume>>>,
+    pub(super) data_dir_volume: Rc<Volume>,
+    pub(super) data_dir_device: u64,
+    other_volumes_by_device: RefCell<HashMap<u64, Rc<Volume>>>,
     /// The directories that are known to be on another file system than the data directory, because
     /// a file was opened in them.
-    directories: RefCell<HashMap<PathBuf, Rc<Volume>>>,
+    volumes_by_directory: RefCell<HashMap<PathBuf, Rc<Volume>>>,
 }
 
 impl Volumes {
-    pub(crate) fn new(primary_device: u64, ops: FileOps, options: WriteOptions) -> Volumes {
+    pub(crate) fn new(primary_device: u64, ops: FileThreadsHandle, options: WriteOptions) -> Volumes {
         let (others, directories) = Default::default();
         Volumes {
             options,
-            primary: Volume::new(0, ops, options),
-            primary_device,
-            others,
-            directories,
+            data_dir_volume: Volume::new(0, ops, options),
+            data_dir_device: primary_device,
+            other_volumes_by_device: others,
+            volumes_by_directory: directories,
         }
     }
 
     /// Returns the file threads to use for an operation on `path`.
-    pub(super) fn file_ops_for(&self, path: &Path) -> FileOps {
-        let directories = self.directories.borrow();
+    pub(super) fn file_ops_for(&self, path: &Path) -> FileThreadsHandle {
+        let directories = self.volumes_by_directory.borrow();
         let known = path.ancestors().take(2).find_map(|dir| directories.get(dir));
-        known.unwrap_or(&self.primary).file_ops.clone()
+        known.unwrap_or(&self.data_dir_volume).file_ops.clone()
     }
 
     /// Records that a file was opened at `path`, and returns its volume. `other` is its file system
     /// and file threads, or `None` if it is on the data directory's file system.
-    pub(super) fn record_open(
+    pub(super) fn register_opened_file(
         &self,
         path: &Path,
-        other: Option<(FileSystem, FileOps)>,
+        other: Option<(FileSystem, FileThreadsHandle)>,
     ) -> Rc<Volume> {
-        let (dir, mut directories) = (path.parent().unwrap_or(path), self.directories.borrow_mut());
+        let (dir, mut directories) = (path.parent().unwrap_or(path), self.volumes_by_directory.borrow_mut());
         let Some((FileSystem { device, kind }, ops)) = other else {
             if !directories.is_empty() {
                 directories.remove(dir);
             }
-            return Rc::clone(&self.primary);
+            return Rc::clone(&self.data_dir_volume);
         };
-        let mut others = self.others.borrow_mut();
+        let mut others = self.other_volumes_by_device.borrow_mut();
         let options = self.options.for_other_file_system(kind);
         let volume = others.entry(device).or_insert_with(|| Volume::new(device, ops, options));
         directories.insert(dir.to_owned(), Rc::clone(volume));

@@ -28,13 +28,13 @@ use crate::ticks;
 
 /// The boundary between the two size classes of writes, small and large. Latencies are measured,
 /// and a sync method is chosen, separately for each class.
-const SMALL_WRITE_BYTES: usize = 64 << 10;
+const SMALL_WRITE_BYTES_MAX: usize = 64 << 10;
 /// With at least this many writes in flight, a write uses the method that needs the least CPU. The
 /// entries are for small and large writes.
-const BUSY_QUEUE_DEPTH: [usize; 2] = [16, 4];
+const BUSY_QUEUE_DEPTH_BY_SIZE_CLASS: [usize; 2] = [16, 4];
 /// Writes that need no sync are tried on a helper thread only if their latency reaches this,
 /// because faster ones would gain nothing. The entries are for small and large writes.
-const FAST_ENOUGH_US: [u64; 2] = [1_000, 2_500];
+const ACCEPTABLE_LATENCY_US_BY_SIZE_CLASS: [u64; 2] = [1_000, 2_500];
 
 /// How a write is made durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,9 +43,9 @@ enum SyncMode {
     /// An `fdatasync` follows the write, whatever the method.
     Fdatasync,
     /// The descriptor has `O_DSYNC`.
-    ByDescriptor,
+    DsyncOpenFlag,
     /// The write has `RWF_DSYNC`, unless the method is [`WriteThenSync`].
-    PerWrite,
+    DsyncWriteFlag,
 }
 
 #[derive(Clone, Copy)]
@@ -56,10 +56,10 @@ pub(crate) struct WriteOptions {
     /// Whether files have `O_DIRECT` and their file system [honours the dsync
     /// flags](FileSystemKind::honours_dsync).
     trusts_dsync: bool,
-    /// See [`FileSystemKind::allows_blocking_writes`].
-    may_use_thread: bool,
+    /// See [`FileSystemKind::allows_writes_on_helper_thread`].
+    may_write_on_helper_thread: bool,
     /// The CPUs that write threads may run on.
-    cpus: CpuSet,
+    helper_thread_cpus: CpuSet,
 }
 
 impl WriteOptions {
@@ -72,15 +72,15 @@ impl WriteOptions {
         cpus: CpuSet,
     ) -> WriteOptions {
         let trusts_dsync = is_direct && kind.honours_dsync();
-        let may_use_thread = kind.allows_blocking_writes();
-        WriteOptions { runtime, method, trusts_dsync, may_use_thread, cpus }
+        let may_use_thread = kind.allows_writes_on_helper_thread();
+        WriteOptions { runtime, method, trusts_dsync, may_write_on_helper_thread: may_use_thread, helper_thread_cpus: cpus }
     }
 
     /// Returns the options for another file system. A file's open flags are chosen with `self`,
     /// before its file system is known. The result therefore trusts `O_DSYNC` only if `self` does.
     pub(super) fn for_other_file_system(self, kind: FileSystemKind) -> WriteOptions {
         let trusts_dsync = self.trusts_dsync && kind.honours_dsync();
-        WriteOptions { trusts_dsync, may_use_thread: kind.allows_blocking_writes(), ..self }
+        WriteOptions { trusts_dsync, may_write_on_helper_thread: kind.allows_writes_on_helper_thread(), ..self }
     }
 
     fn sync_mode(&self, open_options: Open, overwrites_synced_blocks: bool) -> SyncMode {
@@ -92,26 +92,26 @@ impl WriteOptions {
             _ if open_options.short => SyncMode::Fdatasync,
             (Some(WriteThenSync), _) => SyncMode::Fdatasync,
             // glommio cannot set a write's flags.
-            (_, Runtime::Glommio) => SyncMode::ByDescriptor,
-            _ => SyncMode::PerWrite,
+            (_, Runtime::Glommio) => SyncMode::DsyncOpenFlag,
+            _ => SyncMode::DsyncWriteFlag,
         }
     }
 
     /// Whether some writes to the file need `O_DSYNC` on its descriptor.
     pub(super) fn opens_with_dsync(&self, open_options: Open) -> bool {
-        self.sync_mode(open_options, true) == SyncMode::ByDescriptor
+        self.sync_mode(open_options, true) == SyncMode::DsyncOpenFlag
     }
 
     fn candidate_methods(&self, sync_mode: SyncMode) -> &'static [SyncMethod] {
         // On epoll, every write already runs on a thread.
-        let tries_thread = self.may_use_thread && self.runtime != Runtime::Epoll;
+        let tries_thread = self.may_write_on_helper_thread && self.runtime != Runtime::Epoll;
         match (self.method, tries_thread, sync_mode) {
-            (Some(Thread), ..) if self.may_use_thread || sync_mode == SyncMode::Never => &[Thread],
+            (Some(Thread), ..) if self.may_write_on_helper_thread || sync_mode == SyncMode::Never => &[Thread],
             (None, true, SyncMode::Fdatasync) => &[WriteThenSync, Thread],
             (.., SyncMode::Fdatasync) => &[WriteThenSync],
-            (None, false, SyncMode::PerWrite) => &[Dsync, WriteThenSync],
+            (None, false, SyncMode::DsyncWriteFlag) => &[Dsync, WriteThenSync],
             (Some(_), ..) | (None, false, _) => &[Dsync],
-            (None, _, SyncMode::PerWrite) => SyncMethod::ALL,
+            (None, _, SyncMode::DsyncWriteFlag) => SyncMethod::ALL,
             (None, ..) => &[Dsync, Thread],
         }
     }
@@ -120,7 +120,7 @@ impl WriteOptions {
 pub(super) struct Writer {
     options: WriteOptions,
     /// Indexed by [`SyncMode`], and then by size class (small or large).
-    choosers: [[RefCell<SyncMethodChooser>; 2]; 4],
+    choosers_by_mode_and_size: [[RefCell<SyncMethodChooser>; 2]; 4],
     writes_in_flight: InFlightCounter,
     /// Each thread serves one write at a time. The most recently used one is reused first, so that
     /// the others time out and exit.
@@ -132,23 +132,23 @@ pub(super) struct WritePlan {
     pub(super) method: SyncMethod,
     sync_mode: SyncMode,
     /// The write's size class, if its latency is to be measured.
-    measured_size_class: Option<usize>,
+    latency_sample_size_class: Option<usize>,
     _in_flight: InFlightGuard,
 }
 
 impl Writer {
     pub(super) fn new(options: WriteOptions) -> Writer {
         let all =
-            [SyncMode::Never, SyncMode::Fdatasync, SyncMode::ByDescriptor, SyncMode::PerWrite];
+            [SyncMode::Never, SyncMode::Fdatasync, SyncMode::DsyncOpenFlag, SyncMode::DsyncWriteFlag];
         let choosers = all.map(|sync_mode| {
-            let fast_enough_us = if sync_mode == SyncMode::Never { FAST_ENOUGH_US } else { [0; 2] };
+            let fast_enough_us = if sync_mode == SyncMode::Never { ACCEPTABLE_LATENCY_US_BY_SIZE_CLASS } else { [0; 2] };
             fast_enough_us.map(|us| {
                 RefCell::new(SyncMethodChooser::new(options.candidate_methods(sync_mode), us))
             })
         });
         Writer {
             options,
-            choosers,
+            choosers_by_mode_and_size: choosers,
             writes_in_flight: InFlightCounter::default(),
             idle_threads: RefCell::default(),
         }
@@ -161,18 +161,18 @@ impl Writer {
         overwrites_synced_blocks: bool,
     ) -> WritePlan {
         let sync_mode = self.options.sync_mode(open_options, overwrites_synced_blocks);
-        let size = usize::from(len > SMALL_WRITE_BYTES);
+        let size = usize::from(len > SMALL_WRITE_BYTES_MAX);
         let measured_size_class =
-            (self.writes_in_flight.count() < BUSY_QUEUE_DEPTH[size]).then_some(size);
+            (self.writes_in_flight.count() < BUSY_QUEUE_DEPTH_BY_SIZE_CLASS[size]).then_some(size);
         let method = match (measured_size_class, self.options.candidate_methods(sync_mode)[0]) {
-            (Some(size), _) => self.choosers[sync_mode as usize][size].borrow().next(),
+            (Some(size), _) => self.choosers_by_mode_and_size[sync_mode as usize][size].borrow().method_for_next_write(),
             (None, Thread) => Dsync,
             (None, first) => first,
         };
         WritePlan {
             method,
             sync_mode,
-            measured_size_class,
+            latency_sample_size_class: measured_size_class,
             _in_flight: self.writes_in_flight.begin(),
         }
     }
@@ -187,7 +187,7 @@ impl Writer {
     ) -> io::Result<()> {
         let began_ns = ticks();
         let needs_fdatasync = plan.sync_mode == SyncMode::Fdatasync || plan.method == WriteThenSync;
-        let with_dsync = plan.sync_mode == SyncMode::PerWrite && !needs_fdatasync;
+        let with_dsync = plan.sync_mode == SyncMode::DsyncWriteFlag && !needs_fdatasync;
         let once = async |done| {
             // Bytes in a read buffer may not be aligned for O_DIRECT. They always go through
             // `Handle::write`, which copies them into an aligned buffer, as the helper thread does
@@ -196,7 +196,7 @@ impl Writer {
                 return file.handle().write(bytes, done, at, with_dsync).await;
             }
             let idle = self.idle_threads.borrow_mut().pop();
-            let thread = idle.unwrap_or_else(|| IoThreads::new("corelog-sync", self.options.cpus));
+            let thread = idle.unwrap_or_else(|| IoThreads::new("corelog-sync", self.options.helper_thread_cpus));
             let (thread, written) =
                 fd::write_on_thread(thread, file, (bytes, done), at, with_dsync).await;
             self.idle_threads.borrow_mut().push(thread);
@@ -204,16 +204,16 @@ impl Writer {
         };
         let write = write_all(bytes.as_ref().len(), once);
         if needs_fdatasync {
-            let synced = file.synced_blocks().begin_write(at..at + bytes.as_ref().len() as u64);
+            let synced = file.synced_blocks().prepare_to_mark_synced(at..at + bytes.as_ref().len() as u64);
             let sync = async || file.handle().fdatasync().await;
-            file.shared_sync().write_then_sync(write, sync).await?;
+            file.sync_coalescer().write_then_sync(write, sync).await?;
             synced();
         } else {
             write.await?;
         }
-        if let Some(size) = plan.measured_size_class {
+        if let Some(size) = plan.latency_sample_size_class {
             let took_us = ticks().saturating_sub(began_ns) / 1_000;
-            self.choosers[plan.sync_mode as usize][size].borrow_mut().record(plan.method, took_us);
+            self.choosers_by_mode_and_size[plan.sync_mode as usize][size].borrow_mut().record(plan.method, took_us);
         }
         Ok(())
     }
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn a_write_relies_on_dsync_only_where_that_is_known_to_be_safe() {
         let methods = || SyncMethod::ALL.iter().copied().map(Some).chain([None]);
-        let unknown = FileSystemKind::at("/proc".as_ref());
+        let unknown = FileSystemKind::of_path("/proc".as_ref());
         for runtime in [Runtime::Glommio, Runtime::Ring, Runtime::Epoll] {
             for (method, is_direct) in methods().flat_map(|it| [(it, true), (it, false)]) {
                 let untrusting =

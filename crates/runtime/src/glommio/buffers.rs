@@ -16,15 +16,15 @@ thread_local! {
 }
 
 /// Keeps the pool's location available to [`allocate`]. Drop it before the executor.
-pub(super) struct PoolGuard {
+pub(super) struct BufferPoolGuard {
     /// Buffers that occupy the end of the pool, whose exact length is unknown. glommio would
     /// otherwise prefer that part for small buffers.
-    _reserved_tail: Vec<DmaBuffer>,
+    _buffers_reserving_pool_end: Vec<DmaBuffer>,
 }
 
 /// Finds the address of the executor's pool of `len` bytes, so that each of its blocks is zeroed
 /// only once, and requests huge pages if `huge` is set. The pool must not have been used yet.
-pub(super) fn locate_pool(len: usize, huge: bool, prefault: bool) -> (PoolGuard, PoolPages) {
+pub(super) fn prepare_buffer_pool(len: usize, huge: bool, prefault: bool) -> (BufferPoolGuard, PoolPages) {
     // Allocate a half, a quarter and so on of the pool, down to 1/128. glommio's buddy allocator
     // keeps its own tables in the pool, and the remaining 1/128 leaves enough space for them.
     let sizes = (1..8).map(|shift| len >> shift).filter(|size| *size >= BLOCK);
@@ -43,10 +43,10 @@ pub(super) fn locate_pool(len: usize, huge: bool, prefault: bool) -> (PoolGuard,
     if prefault {
         drop(sizes.map(allocate).collect::<Vec<_>>());
     }
-    (PoolGuard { _reserved_tail }, pages)
+    (BufferPoolGuard { _buffers_reserving_pool_end: _reserved_tail }, pages)
 }
 
-impl Drop for PoolGuard {
+impl Drop for BufferPoolGuard {
     fn drop(&mut self) {
         POOL.take();
     }
@@ -76,12 +76,12 @@ mod tests {
 
     #[test]
     fn buffers_inside_and_outside_the_pool_are_initialised() {
-        const POOL: usize = 256 << 10;
-        let executor = glommio::LocalExecutorBuilder::default().io_memory(POOL).make().unwrap();
+        const POOL_BYTES: usize = 256 << 10;
+        let executor = glommio::LocalExecutorBuilder::default().io_memory(POOL_BYTES).make().unwrap();
         executor.run(async {
             let forty = || -> Vec<_> { (0..40).map(|_| allocate(16 << 10)).collect() };
             forty().iter_mut().for_each(|buffer| buffer.as_bytes_mut().fill(0xEE));
-            let _pool = locate_pool(POOL, false, false);
+            let _pool = prepare_buffer_pool(POOL_BYTES, false, false);
             for buffer in forty() {
                 assert!(!buffer.as_bytes().windows(8).any(|bytes| bytes == [0xEE; 8]));
             }
@@ -89,11 +89,11 @@ mod tests {
     }
 
     #[test]
-    fn pools_of_all_sizes_are_located_and_zeroed_only_once() {
+    fn reused_pool_memory_is_not_zeroed_again_for_any_pool_size() {
         for len in (16..=26).map(|shift| 1 << shift) {
             let executor = glommio::LocalExecutorBuilder::default().io_memory(len).make().unwrap();
             executor.run(async {
-                let _pool = locate_pool(len, true, false);
+                let _pool = prepare_buffer_pool(len, true, false);
                 allocate(len / 2).as_bytes_mut()[BLOCK] = 7;
                 assert_eq!(allocate(len / 2).as_bytes()[BLOCK], 7, "{len}");
             });

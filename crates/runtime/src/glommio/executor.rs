@@ -11,7 +11,7 @@ use corelog_io::Spawn;
 use glommio::io::{DmaFile, OpenOptions};
 use glommio::{CpuSet, LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 
-use super::buffers::{self, PoolGuard};
+use super::buffers::{self, BufferPoolGuard};
 use super::error::os_error;
 use super::interrupt;
 use super::timers::Timers;
@@ -30,11 +30,11 @@ const PREEMPT_INTERVAL: Duration = Duration::from_micros(200);
 /// A shard's glommio executor. The fields must be dropped in this order.
 pub(crate) struct GlommioExecutor {
     /// The file that all handles are duplicated from. `None` once the handle factory has taken it.
-    template: Option<DmaFile>,
-    pool: PoolGuard,
+    file_handle_template: Option<DmaFile>,
+    pool: BufferPoolGuard,
     executor: LocalExecutor,
     timers: Rc<Timers>,
-    pages: PoolPages,
+    pool_pages: PoolPages,
     heartbeat: Arc<Heartbeat>,
 }
 
@@ -43,7 +43,7 @@ impl Executor for GlommioExecutor {
     /// from which all file handles are duplicated. That open makes glommio probe the device.
     fn create(setup: &mut ShardSetup) -> Result<GlommioExecutor, StartError> {
         let executor =
-            placement(setup).and_then(|placement| build_executor(setup, placement)).or_else(|_| {
+            cpu_placement(setup).and_then(|placement| build_executor(setup, placement)).or_else(|_| {
                 // The CPU topology files may be missing in a container. The shard then runs
                 // unpinned.
                 setup.placement = CpuPlacement::Unpinned;
@@ -54,25 +54,25 @@ impl Executor for GlommioExecutor {
         heartbeat.set_waker(&interrupt::waker_for_this_thread());
         let opened = executor.run(async {
             let (pool, pages) =
-                buffers::locate_pool(options.pool_bytes, options.huge_pages, options.prefault);
+                buffers::prepare_buffer_pool(options.pool_bytes, options.huge_pages, options.prefault);
             let timers = Timers::start(Arc::clone(&heartbeat))?;
             let template =
-                OpenOptions::new().read(true).write(true).dma_open(&setup.template_path).await;
+                OpenOptions::new().read(true).write(true).dma_open(&setup.probe_file_path).await;
             Ok((template.map_err(os_error::<()>)?, pool, timers, pages))
         });
         let (template, pool, timers, pages) = opened.map_err(|error| {
             heartbeat.clear_waker();
             StartError::Executor(error)
         })?;
-        Ok(GlommioExecutor { template: Some(template), pool, executor, timers, pages, heartbeat })
+        Ok(GlommioExecutor { file_handle_template: Some(template), pool, executor, timers, pool_pages: pages, heartbeat })
     }
 
-    fn pages(&self) -> PoolPages {
-        self.pages
+    fn buffer_pool_page_kind(&self) -> PoolPages {
+        self.pool_pages
     }
 
     fn take_handle_factory(&mut self) -> HandleFactory {
-        HandleFactory::Glommio(self.template.take().expect("asked for once"))
+        HandleFactory::Glommio(self.file_handle_template.take().expect("asked for once"))
     }
 
     fn run<T>(&self, main: impl Future<Output = T>) -> T {
@@ -92,7 +92,7 @@ impl Executor for GlommioExecutor {
                 timers.wake_all();
                 tasks.yield_now().await;
             }
-            close_template(handle_factory).await;
+            close_file_handle_template(handle_factory).await;
             timers.stop().await;
         });
         heartbeat.clear_waker();
@@ -106,7 +106,7 @@ impl Executor for GlommioExecutor {
     }
 }
 
-fn placement(setup: &ShardSetup) -> io::Result<Placement> {
+fn cpu_placement(setup: &ShardSetup) -> io::Result<Placement> {
     Ok(match setup.placement {
         CpuPlacement::Pinned(cpu) => Placement::Fixed(cpu),
         // glommio never spins on an unbound executor, so bind it to the whole set of allowed CPUs.
@@ -132,7 +132,7 @@ fn build_executor(setup: &ShardSetup, placement: Placement) -> io::Result<LocalE
 /// Closes the template file explicitly. Dropping it would leave the close to the executor, which
 /// may exit first. The file would then stay open until the process ends, and its file system could
 /// not be unmounted.
-async fn close_template(handle_factory: Option<HandleFactory>) {
+async fn close_file_handle_template(handle_factory: Option<HandleFactory>) {
     if let Some(HandleFactory::Glommio(template)) = handle_factory {
         // The file is unlinked and holds no data, so an error does not matter.
         let _ = template.close().await;

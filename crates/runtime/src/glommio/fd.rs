@@ -21,7 +21,7 @@ use super::error::os_error;
 /// atomically points the duplicate's descriptor number at our description. Everything else that
 /// glommio stores for a file (its alignment, and whether it can be polled) is a property of the
 /// device.
-pub(crate) fn adopt(template: &DmaFile, fd: OwnedFd) -> io::Result<DmaFile> {
+pub(crate) fn dma_file_from_fd(template: &DmaFile, fd: OwnedFd) -> io::Result<DmaFile> {
     let file = template.dup().map_err(os_error)?;
     // SAFETY: the descriptor is open: `file` has just created it and has no I/O on it, and no other
     // code knows its number. `ManuallyDrop` keeps `slot` from closing it, so `file` remains its

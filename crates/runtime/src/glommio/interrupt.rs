@@ -30,7 +30,7 @@ pub(super) fn waker_for_this_thread() -> Waker {
 
 impl RingInterrupter {
     /// The ring on which the thread is blocked, if any.
-    fn blocking_ring(&self) -> Option<RawFd> {
+    fn ring_thread_is_blocked_on(&self) -> Option<RawFd> {
         let mut line = [0; 256];
         let len = self.0.read_at(&mut line, 0).ok()?;
         let mut words = str::from_utf8(&line[..len]).ok()?.split(' ');
@@ -41,14 +41,14 @@ impl RingInterrupter {
 
 impl Wake for RingInterrupter {
     fn wake(self: Arc<Self>) {
-        if let Some(ring) = self.blocking_ring() {
-            all_rings().into_iter().flatten().find(|polled| cancel(ring, *polled));
+        if let Some(ring) = self.ring_thread_is_blocked_on() {
+            process_io_uring_fds().into_iter().flatten().find(|polled| cancel_request_on_fd(ring, *polled));
         }
     }
 }
 
 /// Returns the descriptors of all io_uring instances in this process.
-fn all_rings() -> Option<Vec<RawFd>> {
+fn process_io_uring_fds() -> Option<Vec<RawFd>> {
     let ring = |entry: fs::DirEntry| {
         fs::read_link(entry.path()).ok().filter(|to| to.as_os_str() == "anon_inode:[io_uring]")?;
         entry.file_name().to_str()?.parse().ok()
@@ -57,9 +57,9 @@ fn all_rings() -> Option<Vec<RawFd>> {
 }
 
 /// Cancels a request that `ring` has pending on the descriptor `fd`. Returns whether there was one.
-fn cancel(ring: RawFd, fd: RawFd) -> bool {
+fn cancel_request_on_fd(ring: RawFd, fd: RawFd) -> bool {
     const REGISTER_SYNC_CANCEL: u32 = 24;
-    const BY_DESCRIPTOR: u32 = 2;
+    const IORING_ASYNC_CANCEL_FD: u32 = 2;
     /// The kernel's `io_uring_sync_cancel_reg`.
     #[repr(C)]
     #[derive(Default)]
@@ -70,7 +70,7 @@ fn cancel(ring: RawFd, fd: RawFd) -> bool {
         timeout: [i64; 2],
         reserved: [u64; 4],
     }
-    let cancel = SyncCancelArgs { fd, flags: BY_DESCRIPTOR, ..SyncCancelArgs::default() };
+    let cancel = SyncCancelArgs { fd, flags: IORING_ASYNC_CANCEL_FD, ..SyncCancelArgs::default() };
     // SAFETY: the kernel only copies `cancel`, which contains no pointers to other memory.
     unsafe {
         libc::syscall(libc::SYS_io_uring_register, ring, REGISTER_SYNC_CANCEL, &raw const cancel, 1)

@@ -8,7 +8,7 @@
 //! | `timers` | sleeps, and a heartbeat that keeps glommio from parking while tasks are ready |
 //! | `watchdog` | a thread that wakes executors whose heartbeat has stopped anyway |
 //! | `interrupt` | wakes an executor that has not run any task yet |
-//! | `counts` | running totals of the executor's statistics |
+//! | `executor_stats` | running totals of the executor's statistics |
 //! | `fd` | raw descriptors |
 //! | `buffers` | allocates initialised buffers |
 //! | `readable` | waits for descriptors of the embedding application |

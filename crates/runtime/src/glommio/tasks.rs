@@ -28,7 +28,7 @@ pub(crate) async fn yield_now() {
 }
 
 /// Completes after the executor has submitted and reaped I/O once.
-pub(crate) async fn turn_to_io() {
+pub(crate) async fn yield_until_io_polled() {
     // glommio submits I/O only when no task is ready or its preempt timer has fired, and it checks
     // its timers in the same iteration. So waiting for a short timer waits for the submission. A
     // timer that is already due at its first poll completes without an iteration, so a delayed
@@ -55,7 +55,7 @@ pub(crate) async fn turn_to_io() {
 }
 
 /// Starts `task` at once, and runs it to completion even if the returned future is dropped. Use
-/// this only for tasks that no other thread wakes; see `Runtime::run_detached_cross_thread`.
+/// this only for tasks that no other thread wakes; see `Runtime::run_detached_with_remote_wakes`.
 pub(crate) fn run_detached<T: 'static>(
     task: impl Future<Output = io::Result<T>> + 'static,
 ) -> impl Future<Output = io::Result<T>> {

@@ -4,7 +4,7 @@
 //! it after each wake-up. That is two system calls per cycle, and the second delays the task that
 //! the I/O has woken. A pending read of a timerfd costs nothing until it completes.
 //!
-//! There are two timerfds. `alarm` is set to the earliest deadline of a sleep. `heartbeat_fd` ticks
+//! There are two timerfds. `alarm_fd` is set to the earliest deadline of a sleep. `heartbeat_fd` ticks
 //! for ever, because glommio can park while tasks are ready to run. It arms its preempt timer, and
 //! checks whether that has fired *before* it runs the first task. If the thread was descheduled in
 //! between for longer than the timer (200 us; a busy neighbour is enough), glommio runs nothing,
@@ -34,20 +34,20 @@ use rustix::time::{
     timerfd_settime,
 };
 
-use super::executor_stats::counts;
+use super::executor_stats::executor_counts;
 use super::fd;
 use super::watchdog::Heartbeat;
 
 /// The number of reads that wait for the next heartbeat tick.
-const HEARTBEAT_READS: usize = 8;
+const HEARTBEAT_READER_TASKS: usize = 8;
 
 /// The heartbeat period while the shard is busy. It bounds the length of a stall.
-const BUSY_PERIOD: Duration = Duration::from_millis(1);
+const BUSY_HEARTBEAT_PERIOD: Duration = Duration::from_millis(1);
 
 /// The heartbeat period of an idle shard, which bounds the stall of its next request. It costs 250
 /// wake-ups per second. With a period of 32 ms, one durable append in a thousand stalled for that
 /// long.
-const IDLE_PERIOD: Duration = Duration::from_millis(4);
+const IDLE_HEARTBEAT_PERIOD: Duration = Duration::from_millis(4);
 
 /// How long shutdown waits for the pending timerfd reads to complete.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -59,19 +59,19 @@ thread_local! {
 /// The timers of this thread's executor. They must outlive the executor, because its rings read
 /// from the descriptors.
 pub(crate) struct Timers {
-    alarm: OwnedFd,
+    alarm_fd: OwnedFd,
     heartbeat_fd: OwnedFd,
     /// The wakers of sleeping tasks, by deadline and a sequence number that breaks ties.
     sleepers: RefCell<BTreeMap<(Instant, u64), Waker>>,
-    next_sequence: Cell<u64>,
-    /// The deadline that `alarm` is set to.
+    next_sleeper_id: Cell<u64>,
+    /// The deadline that `alarm_fd` is set to.
     alarm_deadline: Cell<Option<Instant>>,
-    period: Cell<Duration>,
+    heartbeat_period: Cell<Duration>,
     /// The executor's count of task polls at the last tick.
-    last_task_polls: Cell<u64>,
+    task_polls_at_last_tick: Cell<u64>,
     /// The number of tasks that read a timerfd. Once `is_stopping` is set, each exits at its next
     /// tick.
-    reader_count: Cell<usize>,
+    timerfd_reader_count: Cell<usize>,
     is_stopping: Cell<bool>,
     heartbeat: Arc<Heartbeat>,
 }
@@ -81,14 +81,14 @@ impl Timers {
     /// [`Timers::stop`].
     pub(crate) fn start(heartbeat: Arc<Heartbeat>) -> io::Result<Rc<Timers>> {
         let timers = Rc::new(Timers {
-            alarm: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
+            alarm_fd: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
             heartbeat_fd: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
             sleepers: RefCell::default(),
-            next_sequence: Cell::new(0),
+            next_sleeper_id: Cell::new(0),
             alarm_deadline: Cell::new(None),
-            period: Cell::new(BUSY_PERIOD),
-            last_task_polls: Cell::new(0),
-            reader_count: Cell::new(0),
+            heartbeat_period: Cell::new(BUSY_HEARTBEAT_PERIOD),
+            task_polls_at_last_tick: Cell::new(0),
+            timerfd_reader_count: Cell::new(0),
             is_stopping: Cell::new(false),
             heartbeat: Arc::clone(&heartbeat),
         });
@@ -100,14 +100,14 @@ impl Timers {
         });
         let queued = glommio::spawn_local_into(asleep, TaskQueueHandle::default());
         queued.expect("the default queue is always there").detach();
-        set_timerfd(&timers.heartbeat_fd, BUSY_PERIOD, BUSY_PERIOD)?;
+        set_timerfd(&timers.heartbeat_fd, BUSY_HEARTBEAT_PERIOD, BUSY_HEARTBEAT_PERIOD)?;
         CURRENT.replace(Rc::downgrade(&timers));
-        for _ in 0..HEARTBEAT_READS {
+        for _ in 0..HEARTBEAT_READER_TASKS {
             spawn_tick_reader(&timers, &timers.heartbeat_fd, |timers| {
-                timers.on_heartbeat(counts().task_polls)
+                timers.on_heartbeat(executor_counts().task_polls)
             });
         }
-        spawn_tick_reader(&timers, &timers.alarm, |timers| timers.on_alarm(Instant::now()));
+        spawn_tick_reader(&timers, &timers.alarm_fd, |timers| timers.on_alarm(Instant::now()));
         Ok(timers)
     }
 
@@ -122,29 +122,29 @@ impl Timers {
     /// glommio's own timers provide the heartbeat from here until the executor is dropped. Their
     /// tasks are leaked too, but they hold nothing.
     pub(crate) async fn stop(&self) {
-        for beat in 1..=HEARTBEAT_READS as u32 {
-            glommio::spawn_local(fallback_heartbeat(BUSY_PERIOD * beat)).detach();
+        for beat in 1..=HEARTBEAT_READER_TASKS as u32 {
+            glommio::spawn_local(run_fallback_heartbeat(BUSY_HEARTBEAT_PERIOD * beat)).detach();
         }
         self.is_stopping.set(true);
         let (soon, until) = (Duration::from_micros(20), Instant::now() + STOP_TIMEOUT);
         // A tick completes only one pending read, so make both timerfds tick rapidly.
         let ticking = set_timerfd(&self.heartbeat_fd, soon, soon)
-            .and_then(|()| set_timerfd(&self.alarm, soon, soon));
-        while ticking.is_ok() && self.reader_count.get() > 0 && Instant::now() < until {
+            .and_then(|()| set_timerfd(&self.alarm_fd, soon, soon));
+        while ticking.is_ok() && self.timerfd_reader_count.get() > 0 && Instant::now() < until {
             // This module's `sleep` cannot be used, because it depends on the alarm.
             glommio::timer::sleep(Duration::from_micros(100)).await;
         }
     }
 
-    /// Handles a heartbeat tick. The period is reset to `BUSY_PERIOD` if the shard has run other
-    /// tasks since the last tick, and is otherwise doubled up to `IDLE_PERIOD`.
+    /// Handles a heartbeat tick. The period is reset to `BUSY_HEARTBEAT_PERIOD` if the shard has run other
+    /// tasks since the last tick, and is otherwise doubled up to `IDLE_HEARTBEAT_PERIOD`.
     fn on_heartbeat(&self, task_polls: u64) {
         self.heartbeat.beat();
         // The task that handled the previous tick accounts for one poll, so only an increase of
         // more than one shows that other tasks have run.
-        let worked = task_polls.saturating_sub(self.last_task_polls.replace(task_polls)) > 1;
-        let period = if worked { BUSY_PERIOD } else { (self.period.get() * 2).min(IDLE_PERIOD) };
-        if self.period.replace(period) != period {
+        let worked = task_polls.saturating_sub(self.task_polls_at_last_tick.replace(task_polls)) > 1;
+        let period = if worked { BUSY_HEARTBEAT_PERIOD } else { (self.heartbeat_period.get() * 2).min(IDLE_HEARTBEAT_PERIOD) };
+        if self.heartbeat_period.replace(period) != period {
             // This cannot fail with a valid descriptor and time. If it did, the old period would
             // remain.
             let _ = set_timerfd(&self.heartbeat_fd, period, period);
@@ -160,7 +160,7 @@ impl Timers {
             let at = first.key().0;
             if at > now {
                 drop(sleepers);
-                return self.arm(at, now);
+                return self.arm_alarm(at, now);
             }
             let waker = first.remove();
             drop(sleepers);
@@ -169,13 +169,13 @@ impl Timers {
     }
 
     /// Sets the alarm to `at`, unless it is already set to fire by then.
-    fn arm(&self, at: Instant, now: Instant) {
+    fn arm_alarm(&self, at: Instant, now: Instant) {
         if self.alarm_deadline.get().is_some_and(|armed| armed <= at) {
             return;
         }
         // This cannot fail with a valid descriptor and time. If it did, the sleep would last until
         // the alarm next fires.
-        let _ = set_timerfd(&self.alarm, at.saturating_duration_since(now), Duration::ZERO);
+        let _ = set_timerfd(&self.alarm_fd, at.saturating_duration_since(now), Duration::ZERO);
         self.alarm_deadline.set(Some(at));
     }
 }
@@ -188,31 +188,31 @@ impl Drop for Timers {
     }
 }
 
-/// Spawns a task that calls `then` each time the timerfd `fd` ticks.
-fn spawn_tick_reader(timers: &Rc<Timers>, fd: &OwnedFd, then: fn(&Timers)) {
+/// Spawns a task that calls `on_tick` each time the timerfd `fd` ticks.
+fn spawn_tick_reader(timers: &Rc<Timers>, fd: &OwnedFd, on_tick: fn(&Timers)) {
     let file = fd::timerfd_reader(fd.as_fd());
-    timers.reader_count.set(timers.reader_count.get() + 1);
+    timers.timerfd_reader_count.set(timers.timerfd_reader_count.get() + 1);
     let timers = Rc::downgrade(timers);
     glommio::spawn_local(async move {
         loop {
             let ticked = file.read_at(0, size_of::<u64>()).await;
             let Some(timers) = timers.upgrade() else { return };
             if timers.is_stopping.get() {
-                timers.reader_count.set(timers.reader_count.get() - 1);
+                timers.timerfd_reader_count.set(timers.timerfd_reader_count.get() - 1);
                 return;
             }
-            then(&timers);
+            on_tick(&timers);
             if ticked.is_err() {
                 // The kernel is refusing the read for now. Back off instead of retrying in a busy
                 // loop.
-                glommio::timer::sleep(BUSY_PERIOD).await;
+                glommio::timer::sleep(BUSY_HEARTBEAT_PERIOD).await;
             }
         }
     })
     .detach();
 }
 
-async fn fallback_heartbeat(period: Duration) {
+async fn run_fallback_heartbeat(period: Duration) {
     loop {
         glommio::timer::sleep(period).await;
     }
@@ -240,12 +240,12 @@ fn timespec(duration: Duration) -> Timespec {
 ///
 /// If it is polled on a thread without timers.
 pub(crate) fn sleep(duration: Duration) -> impl Future<Output = ()> + 'static {
-    Sleep { duration, key: None, timers: Weak::new() }
+    Sleep { duration, deadline_and_id: None, timers: Weak::new() }
 }
 
 struct Sleep {
     duration: Duration,
-    key: Option<(Instant, u64)>,
+    deadline_and_id: Option<(Instant, u64)>,
     timers: Weak<Timers>,
 }
 
@@ -254,21 +254,21 @@ impl Future for Sleep {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let now = Instant::now();
-        if self.key.is_none() {
+        if self.deadline_and_id.is_none() {
             self.timers = CURRENT.with_borrow(Weak::clone);
         }
         let timers = self.timers.upgrade().expect("a shard's thread has timers");
-        let key = match self.key {
+        let key = match self.deadline_and_id {
             Some(key) if key.0 <= now => {
                 timers.sleepers.borrow_mut().remove(&key);
                 return Poll::Ready(());
             }
             Some(key) => key,
             None => {
-                let number = timers.next_sequence.replace(timers.next_sequence.get() + 1);
+                let number = timers.next_sleeper_id.replace(timers.next_sleeper_id.get() + 1);
                 let key = (now + self.duration, number);
-                timers.arm(key.0, now);
-                self.key = Some(key);
+                timers.arm_alarm(key.0, now);
+                self.deadline_and_id = Some(key);
                 key
             }
         };
@@ -279,7 +279,7 @@ impl Future for Sleep {
 
 impl Drop for Sleep {
     fn drop(&mut self) {
-        if let (Some(key), Some(timers)) = (self.key, self.timers.upgrade()) {
+        if let (Some(key), Some(timers)) = (self.deadline_and_id, self.timers.upgrade()) {
             timers.sleepers.borrow_mut().remove(&key);
         }
     }
@@ -289,17 +289,17 @@ impl Drop for Sleep {
 mod tests {
     use super::*;
 
-    fn timers() -> Timers {
+    fn unstarted_timers() -> Timers {
         let fd = || timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC).expect("fd");
         Timers {
-            alarm: fd(),
+            alarm_fd: fd(),
             heartbeat_fd: fd(),
             sleepers: RefCell::default(),
-            next_sequence: Cell::new(0),
+            next_sleeper_id: Cell::new(0),
             alarm_deadline: Cell::new(None),
-            period: Cell::new(BUSY_PERIOD),
-            last_task_polls: Cell::new(0),
-            reader_count: Cell::new(0),
+            heartbeat_period: Cell::new(BUSY_HEARTBEAT_PERIOD),
+            task_polls_at_last_tick: Cell::new(0),
+            timerfd_reader_count: Cell::new(0),
             is_stopping: Cell::new(false),
             heartbeat: Arc::default(),
         }
@@ -307,25 +307,25 @@ mod tests {
 
     #[test]
     fn the_heartbeat_slows_when_idle_and_speeds_up_when_busy() {
-        let timers = timers();
+        let timers = unstarted_timers();
         for tasks in 1..20 {
             timers.on_heartbeat(tasks);
         }
-        assert_eq!(timers.period.get(), IDLE_PERIOD);
+        assert_eq!(timers.heartbeat_period.get(), IDLE_HEARTBEAT_PERIOD);
         timers.on_heartbeat(40);
-        assert_eq!(timers.period.get(), BUSY_PERIOD);
+        assert_eq!(timers.heartbeat_period.get(), BUSY_HEARTBEAT_PERIOD);
         timers.on_heartbeat(41);
-        assert_eq!(timers.period.get(), 2 * BUSY_PERIOD);
+        assert_eq!(timers.heartbeat_period.get(), 2 * BUSY_HEARTBEAT_PERIOD);
     }
 
     #[test]
     fn the_alarm_is_set_to_the_earliest_deadline() {
-        let timers = timers();
+        let timers = unstarted_timers();
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         for (number, ms) in [(0, 30), (1, 10), (2, 20)] {
             timers.sleepers.borrow_mut().insert((at(ms), number), Waker::noop().clone());
-            timers.arm(at(ms), start);
+            timers.arm_alarm(at(ms), start);
         }
         assert_eq!(timers.alarm_deadline.get(), Some(at(10)));
         timers.on_alarm(at(20));

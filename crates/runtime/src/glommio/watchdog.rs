@@ -20,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of checks between two wake-ups of an unresponsive executor. Wake-ups back off
 /// because an executor that is stuck in a task does not process them, and each pending one uses one
 /// of the task's 32,767 references.
-const BACKOFF_CHECKS_MAX: u32 = 128;
+const CHECKS_BETWEEN_WAKES_MAX: u32 = 128;
 
 /// The state that an executor shares with the watchdog.
 #[derive(Default)]
@@ -86,9 +86,9 @@ struct WatchdogState {
 
 struct WatchedExecutor {
     heartbeat: Arc<Heartbeat>,
-    last_beats: u64,
+    beats_at_last_check: u64,
     /// The number of checks since the heartbeat last advanced.
-    stalled_checks: u32,
+    checks_since_last_beat: u32,
 }
 
 impl Watchdog {
@@ -109,7 +109,7 @@ impl Watchdog {
     pub(crate) fn add_heartbeat(&self) -> Arc<Heartbeat> {
         let heartbeat = Arc::new(Heartbeat::default());
         let watched =
-            WatchedExecutor { heartbeat: Arc::clone(&heartbeat), last_beats: 0, stalled_checks: 0 };
+            WatchedExecutor { heartbeat: Arc::clone(&heartbeat), beats_at_last_check: 0, checks_since_last_beat: 0 };
         self.shared.lock().executors.push(watched);
         heartbeat
     }
@@ -128,7 +128,7 @@ impl WatchdogShared {
     fn run(&self) {
         let mut state = self.lock();
         while !state.is_stopped {
-            state.executors.iter_mut().for_each(WatchedExecutor::check);
+            state.executors.iter_mut().for_each(WatchedExecutor::wake_if_stalled);
             let waited = self.stop_signal.wait_timeout(state, CHECK_INTERVAL);
             state = waited.map_or_else(|poisoned| poisoned.into_inner().0, |(state, _)| state);
         }
@@ -140,15 +140,15 @@ impl WatchdogShared {
 }
 
 impl WatchedExecutor {
-    fn check(&mut self) {
+    fn wake_if_stalled(&mut self) {
         let beats = self.heartbeat.beats.load(Ordering::Relaxed);
-        self.stalled_checks =
-            if beats == self.last_beats { self.stalled_checks.saturating_add(1) } else { 0 };
-        self.last_beats = beats;
+        self.checks_since_last_beat =
+            if beats == self.beats_at_last_check { self.checks_since_last_beat.saturating_add(1) } else { 0 };
+        self.beats_at_last_check = beats;
         // Wake at once, and then with exponential backoff.
-        let is_due = self.stalled_checks.is_power_of_two()
-            || self.stalled_checks.is_multiple_of(BACKOFF_CHECKS_MAX);
-        if self.stalled_checks > 0 && is_due {
+        let is_due = self.checks_since_last_beat.is_power_of_two()
+            || self.checks_since_last_beat.is_multiple_of(CHECKS_BETWEEN_WAKES_MAX);
+        if self.checks_since_last_beat > 0 && is_due {
             self.heartbeat.wake();
         }
     }
@@ -172,45 +172,45 @@ mod tests {
         }
     }
 
-    fn watched() -> (WatchedExecutor, Arc<WakeCounter>) {
+    fn executor_with_wake_counter() -> (WatchedExecutor, Arc<WakeCounter>) {
         let (heartbeat, woken) = (Arc::new(Heartbeat::default()), Arc::new(WakeCounter::default()));
         heartbeat.set_waker(&Waker::from(Arc::clone(&woken)));
-        (WatchedExecutor { heartbeat, last_beats: 0, stalled_checks: 0 }, woken)
+        (WatchedExecutor { heartbeat, beats_at_last_check: 0, checks_since_last_beat: 0 }, woken)
     }
 
     #[test]
     fn an_executor_with_a_live_heartbeat_is_not_woken() {
-        let (mut watched, woken) = watched();
+        let (mut watched, woken) = executor_with_wake_counter();
         for _ in 0..100 {
             watched.heartbeat.beat();
-            watched.check();
+            watched.wake_if_stalled();
         }
         assert_eq!(woken.0.load(Ordering::Relaxed), 0);
     }
 
     #[test]
     fn a_stalled_executor_is_woken_with_exponential_backoff() {
-        let (mut watched, woken) = watched();
+        let (mut watched, woken) = executor_with_wake_counter();
         let mut at = Vec::new();
         for check in 1..=400_u32 {
             let before = woken.0.load(Ordering::Relaxed);
-            watched.check();
+            watched.wake_if_stalled();
             if woken.0.load(Ordering::Relaxed) > before {
                 at.push(check);
             }
         }
         assert_eq!(at, [1, 2, 4, 8, 16, 32, 64, 128, 256, 384]);
         watched.heartbeat.beat();
-        watched.check();
-        watched.check();
+        watched.wake_if_stalled();
+        watched.wake_if_stalled();
         assert_eq!(woken.0.load(Ordering::Relaxed), 11, "at once, when it stops again");
     }
 
     #[test]
     fn an_executor_that_cleared_its_waker_is_not_woken() {
-        let (mut watched, woken) = watched();
+        let (mut watched, woken) = executor_with_wake_counter();
         watched.heartbeat.clear_waker();
-        watched.check();
+        watched.wake_if_stalled();
         assert_eq!(woken.0.load(Ordering::Relaxed), 0);
         assert_eq!(Arc::strong_count(&woken), 1);
     }

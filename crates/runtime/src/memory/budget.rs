@@ -17,15 +17,15 @@ pub(crate) struct Budget {
 }
 
 struct BudgetState {
-    limit: usize,
-    used: Cell<usize>,
+    limit_bytes: usize,
+    used_bytes: Cell<usize>,
     waiters: RefCell<VecDeque<Rc<Waiter>>>,
 }
 
 /// A queued request. The code that releases bytes grants them directly, so the first waiter cannot
 /// be overtaken between its wake-up and its next poll.
 struct Waiter {
-    bytes: usize,
+    requested_bytes: usize,
     granted: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
@@ -48,14 +48,14 @@ pub(crate) struct OverLimit {
 
 /// Returns the bytes that a buffer of `len` bytes occupies. The pool is a buddy allocator that
 /// rounds up to powers of two, so a buffer of 1 MiB + 4 KiB takes 2 MiB and is charged for that.
-pub(crate) fn footprint(len: usize) -> usize {
+pub(crate) fn allocated_bytes_for(len: usize) -> usize {
     len.max(BLOCK).checked_next_power_of_two().unwrap_or(usize::MAX)
 }
 
 impl Budget {
     pub(crate) fn new(limit: usize) -> Self {
         let waiters = RefCell::new(VecDeque::new());
-        Budget { state: Rc::new(BudgetState { limit, used: Cell::new(0), waiters }) }
+        Budget { state: Rc::new(BudgetState { limit_bytes: limit, used_bytes: Cell::new(0), waiters }) }
     }
 
     /// Reserves budget for a buffer of `len` bytes, or returns `None` if not enough is free.
@@ -64,21 +64,21 @@ impl Budget {
         if self.has_waiters() {
             return None;
         }
-        self.state.take(footprint(len))
+        self.state.take(allocated_bytes_for(len))
     }
 
     /// Reserves budget for a buffer of `len` bytes, waiting in FIFO order. Cancel-safe: dropping
     /// the future leaves the queue, or releases bytes that were already granted.
     pub(crate) async fn take(&self, len: usize) -> Result<Charge, OverLimit> {
-        let bytes = footprint(len);
-        if bytes > self.state.limit {
-            return Err(OverLimit { bytes, limit: self.state.limit });
+        let bytes = allocated_bytes_for(len);
+        if bytes > self.state.limit_bytes {
+            return Err(OverLimit { bytes, limit: self.state.limit_bytes });
         }
         if let Some(charge) = self.try_take(len) {
             return Ok(charge);
         }
         let waiter =
-            Rc::new(Waiter { bytes, granted: Cell::new(false), waker: RefCell::new(None) });
+            Rc::new(Waiter { requested_bytes: bytes, granted: Cell::new(false), waker: RefCell::new(None) });
         self.state.waiters.borrow_mut().push_back(Rc::clone(&waiter));
         let mut guard = WaiterGuard { state: Rc::clone(&self.state), waiter: Some(waiter) };
         poll_fn(|cx| {
@@ -99,13 +99,13 @@ impl Budget {
     }
 
     /// Returns the size of the budget in bytes.
-    pub(crate) fn limit(&self) -> usize {
-        self.state.limit
+    pub(crate) fn limit_bytes(&self) -> usize {
+        self.state.limit_bytes
     }
 
     /// Returns the bytes that are currently reserved.
-    pub(crate) fn used(&self) -> usize {
-        self.state.used.get()
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.state.used_bytes.get()
     }
 
     /// Whether any task is waiting in [`Budget::take`].
@@ -116,13 +116,13 @@ impl Budget {
 
 impl BudgetState {
     fn take(self: &Rc<Self>, bytes: usize) -> Option<Charge> {
-        let used = self.used.get().checked_add(bytes).filter(|used| *used <= self.limit)?;
-        self.used.set(used);
+        let used = self.used_bytes.get().checked_add(bytes).filter(|used| *used <= self.limit_bytes)?;
+        self.used_bytes.set(used);
         Some(Charge { state: Rc::clone(self), bytes })
     }
 
     fn release(&self, bytes: usize) {
-        self.used.set(self.used.get() - bytes);
+        self.used_bytes.set(self.used_bytes.get() - bytes);
         self.grant_waiters();
     }
 
@@ -132,11 +132,11 @@ impl BudgetState {
             let waker = {
                 let mut waiting = self.waiters.borrow_mut();
                 let Some(first) = waiting.front() else { return };
-                let used = self.used.get() + first.bytes;
-                if used > self.limit {
+                let used = self.used_bytes.get() + first.requested_bytes;
+                if used > self.limit_bytes {
                     return;
                 }
-                self.used.set(used);
+                self.used_bytes.set(used);
                 first.granted.set(true);
                 let first = waiting.pop_front().expect("it was at the front");
                 first.waker.borrow_mut().take()
@@ -172,7 +172,7 @@ impl Drop for WaiterGuard {
     fn drop(&mut self) {
         let Some(waiter) = self.waiter.take() else { return };
         if waiter.granted.get() {
-            self.state.release(waiter.bytes);
+            self.state.release(waiter.requested_bytes);
         } else {
             self.state.waiters.borrow_mut().retain(|other| !Rc::ptr_eq(other, &waiter));
             // Smaller requests that were queued after this one may fit now.
@@ -189,7 +189,7 @@ mod tests {
 
     use super::*;
 
-    fn poll<T>(future: std::pin::Pin<&mut impl Future<Output = T>>) -> Poll<T> {
+    fn poll_once<T>(future: std::pin::Pin<&mut impl Future<Output = T>>) -> Poll<T> {
         future.poll(&mut Context::from_waker(Waker::noop()))
     }
 
@@ -200,24 +200,24 @@ mod tests {
         let two = budget.try_take(2 * BLOCK).expect("room for two more");
         assert!(budget.try_take(BLOCK).is_none(), "over the limit");
         drop(one);
-        assert_eq!(budget.used(), 2 * BLOCK);
+        assert_eq!(budget.used_bytes(), 2 * BLOCK);
         assert!(budget.try_take(BLOCK).is_some());
         drop(two);
-        assert_eq!(budget.used(), 0);
+        assert_eq!(budget.used_bytes(), 0);
     }
 
     #[test]
-    fn the_footprint_is_rounded_up_to_a_power_of_two() {
-        assert_eq!(footprint(1), BLOCK);
-        assert_eq!(footprint(3 * BLOCK), 4 * BLOCK);
-        assert_eq!(footprint((1 << 20) + BLOCK), 2 << 20);
-        assert_eq!(footprint(usize::MAX), usize::MAX);
+    fn the_allocated_size_of_a_buffer_is_rounded_up_to_a_power_of_two() {
+        assert_eq!(allocated_bytes_for(1), BLOCK);
+        assert_eq!(allocated_bytes_for(3 * BLOCK), 4 * BLOCK);
+        assert_eq!(allocated_bytes_for((1 << 20) + BLOCK), 2 << 20);
+        assert_eq!(allocated_bytes_for(usize::MAX), usize::MAX);
     }
 
     #[test]
     fn a_request_larger_than_the_budget_is_refused_not_queued() {
         let budget = Budget::new(4 * BLOCK);
-        let refused = poll(pin!(budget.take(5 * BLOCK)));
+        let refused = poll_once(pin!(budget.take(5 * BLOCK)));
         let want = OverLimit { bytes: 8 * BLOCK, limit: 4 * BLOCK };
         assert!(matches!(refused, Poll::Ready(Err(got)) if got == want));
         assert!(!budget.has_waiters());
@@ -229,14 +229,14 @@ mod tests {
         let held = budget.try_take(2 * BLOCK).expect("room");
         let mut large = Box::pin(budget.take(4 * BLOCK));
         let mut small = Box::pin(budget.take(BLOCK));
-        assert!(poll(large.as_mut()).is_pending());
-        assert!(poll(small.as_mut()).is_pending(), "it must not pass the large one");
+        assert!(poll_once(large.as_mut()).is_pending());
+        assert!(poll_once(small.as_mut()).is_pending(), "it must not pass the large one");
         assert!(budget.try_take(BLOCK).is_none(), "nor may a third");
         drop(held);
-        let Poll::Ready(Ok(got)) = poll(large.as_mut()) else { panic!("the large one's turn") };
-        assert!(poll(small.as_mut()).is_pending());
+        let Poll::Ready(Ok(got)) = poll_once(large.as_mut()) else { panic!("the large one's turn") };
+        assert!(poll_once(small.as_mut()).is_pending());
         drop(got);
-        assert!(matches!(poll(small.as_mut()), Poll::Ready(Ok(_))));
+        assert!(matches!(poll_once(small.as_mut()), Poll::Ready(Ok(_))));
     }
 
     #[test]
@@ -245,10 +245,10 @@ mod tests {
         let _held = budget.try_take(2 * BLOCK).expect("room");
         let mut large = Box::pin(budget.take(4 * BLOCK));
         let mut small = Box::pin(budget.take(BLOCK));
-        assert!(poll(large.as_mut()).is_pending());
-        assert!(poll(small.as_mut()).is_pending());
+        assert!(poll_once(large.as_mut()).is_pending());
+        assert!(poll_once(small.as_mut()).is_pending());
         drop(large);
-        assert!(matches!(poll(small.as_mut()), Poll::Ready(Ok(_))));
+        assert!(matches!(poll_once(small.as_mut()), Poll::Ready(Ok(_))));
     }
 
     #[test]
@@ -256,10 +256,10 @@ mod tests {
         let budget = Budget::new(BLOCK);
         let held = budget.try_take(BLOCK).expect("room");
         let mut waiting = Box::pin(budget.take(BLOCK));
-        assert!(poll(waiting.as_mut()).is_pending());
+        assert!(poll_once(waiting.as_mut()).is_pending());
         drop(held);
-        assert_eq!(budget.used(), BLOCK, "granted at once");
+        assert_eq!(budget.used_bytes(), BLOCK, "granted at once");
         drop(waiting);
-        assert_eq!(budget.used(), 0);
+        assert_eq!(budget.used_bytes(), 0);
     }
 }

@@ -15,7 +15,7 @@ use crate::ring;
 
 /// A writable buffer from the executor's registered pool.
 pub struct RealBuf {
-    shared: RuntimeBuffer,
+    buffer: RuntimeBuffer,
 }
 
 /// Immutable bytes: a frozen [`RealBuf`] or the result of a read. Clones share the memory, which
@@ -139,19 +139,19 @@ impl RealBuf {
             "a buffer of {len} bytes is not a whole number of blocks"
         );
         let charge = budget.try_take(len)?;
-        Some(RealBuf { shared: buffer_cache.allocate(len, charge) })
+        Some(RealBuf { buffer: buffer_cache.allocate(len, charge) })
     }
 }
 
 impl AsRef<[u8]> for RealBuf {
     fn as_ref(&self) -> &[u8] {
-        self.shared.bytes()
+        self.buffer.bytes()
     }
 }
 
 impl AsMut<[u8]> for RealBuf {
     fn as_mut(&mut self) -> &mut [u8] {
-        self.shared.unique_bytes_mut()
+        self.buffer.unique_bytes_mut()
     }
 }
 
@@ -160,11 +160,11 @@ impl Buf for RealBuf {
 
     fn freeze(mut self, len: usize) -> RealBytes {
         assert!(len.is_multiple_of(BLOCK), "{len} bytes are not whole blocks");
-        match &mut self.shared {
+        match &mut self.buffer {
             RuntimeBuffer::Glommio(shared) => shared.unique_mut().truncate(len),
             RuntimeBuffer::Ring(shared) => shared.unique_mut().truncate(len),
         }
-        RealBytes::from_buffer(self.shared, len)
+        RealBytes::from_buffer(self.buffer, len)
     }
 }
 

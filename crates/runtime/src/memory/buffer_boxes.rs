@@ -10,7 +10,7 @@ use super::budget::Charge;
 
 /// The maximum number of spare boxes, and also of placeholder buffers. Together they take up to 512
 /// KiB outside the budget.
-const SPARES_MAX: usize = 64;
+const SPARE_BOXES_MAX: usize = 64;
 
 /// A runtime's native buffer type: whole blocks of memory with a single owner.
 pub(crate) trait NativeBuffer: 'static {
@@ -29,12 +29,12 @@ pub(crate) trait NativeBuffer: 'static {
 }
 
 /// A shard's unused boxes. A box cannot be empty, so a spare box holds a buffer of one block. When
-/// a box is returned with a larger buffer, that buffer is replaced with one from `placeholders`.
+/// a box is returned with a larger buffer, that buffer is replaced with one from `placeholder_buffers`.
 /// The placeholder goes back there when the box is next filled. Returning a box thus never
 /// allocates from the runtime, which matters because it may happen outside the executor.
 pub(crate) struct SpareBoxes<M> {
     boxes: RefCell<Vec<Rc<BufferBox<M>>>>,
-    placeholders: RefCell<Vec<M>>,
+    placeholder_buffers: RefCell<Vec<M>>,
 }
 
 /// A buffer and its budget accounting.
@@ -42,14 +42,14 @@ struct BufferBox<M> {
     /// The buffer has its own `Rc`, because the runtimes' write calls take an `Rc` of a buffer.
     data: Rc<M>,
     /// `None` while the box is a spare.
-    checkout: Option<Checkout<M>>,
+    in_use: Option<InUseState<M>>,
 }
 
-struct Checkout<M> {
+struct InUseState<M> {
     /// The buffer's length before it was truncated.
     capacity: usize,
     charge: Charge,
-    spares: Rc<SpareBoxes<M>>,
+    return_to: Rc<SpareBoxes<M>>,
 }
 
 /// A box in use. Dropping the last clone releases the memory and recycles the box.
@@ -63,7 +63,7 @@ impl<M: NativeBuffer> Clone for SharedBuffer<M> {
 
 impl<M: NativeBuffer> SpareBoxes<M> {
     pub(crate) fn new() -> Rc<SpareBoxes<M>> {
-        Rc::new(SpareBoxes { boxes: RefCell::default(), placeholders: RefCell::default() })
+        Rc::new(SpareBoxes { boxes: RefCell::default(), placeholder_buffers: RefCell::default() })
     }
 
     /// Returns a box with a buffer of `len` bytes, charged to `charge`. If the pool has no free
@@ -73,48 +73,48 @@ impl<M: NativeBuffer> SpareBoxes<M> {
         let spare = self.boxes.borrow_mut().pop();
         let boxed = match spare {
             Some(spare) if len == BLOCK => spare,
-            Some(spare) => self.refill(spare, M::alloc(len)),
+            Some(spare) => self.put_buffer_in_spare(spare, M::alloc(len)),
             None => {
                 if len != BLOCK {
-                    self.store_placeholder(M::alloc(BLOCK));
+                    self.store_placeholder_buffer(M::alloc(BLOCK));
                 }
-                Rc::new(BufferBox { data: Rc::new(M::alloc(len)), checkout: None })
+                Rc::new(BufferBox { data: Rc::new(M::alloc(len)), in_use: None })
             }
         };
-        self.check_out(boxed, len, charge)
+        self.mark_in_use(boxed, len, charge)
     }
 
     /// Puts `data` into a box, charged to `charge`.
     pub(crate) fn wrap(self: &Rc<Self>, data: M, charge: Charge) -> SharedBuffer<M> {
         let (len, spare) = (data.bytes().len(), self.boxes.borrow_mut().pop());
         let boxed = match spare {
-            Some(spare) => self.refill(spare, data),
-            None => Rc::new(BufferBox { data: Rc::new(data), checkout: None }),
+            Some(spare) => self.put_buffer_in_spare(spare, data),
+            None => Rc::new(BufferBox { data: Rc::new(data), in_use: None }),
         };
-        self.check_out(boxed, len, charge)
+        self.mark_in_use(boxed, len, charge)
     }
 
-    fn refill(&self, mut spare: Rc<BufferBox<M>>, data: M) -> Rc<BufferBox<M>> {
+    fn put_buffer_in_spare(&self, mut spare: Rc<BufferBox<M>>, data: M) -> Rc<BufferBox<M>> {
         let boxed = Rc::get_mut(&mut spare).expect("nobody shares a spare");
         let placeholder = Rc::get_mut(&mut boxed.data).expect("nobody shares a spare's buffer");
-        self.store_placeholder(std::mem::replace(placeholder, data));
+        self.store_placeholder_buffer(std::mem::replace(placeholder, data));
         spare
     }
 
-    fn check_out(
+    fn mark_in_use(
         self: &Rc<Self>,
         mut boxed: Rc<BufferBox<M>>,
         len: usize,
         charge: Charge,
     ) -> SharedBuffer<M> {
-        let checkout = Checkout { capacity: len, charge, spares: Rc::clone(self) };
-        Rc::get_mut(&mut boxed).expect("nobody shares a spare").checkout = Some(checkout);
+        let checkout = InUseState { capacity: len, charge, return_to: Rc::clone(self) };
+        Rc::get_mut(&mut boxed).expect("nobody shares a spare").in_use = Some(checkout);
         SharedBuffer(boxed)
     }
 
-    fn store_placeholder(&self, placeholder: M) {
-        let mut placeholders = self.placeholders.borrow_mut();
-        if placeholders.len() < SPARES_MAX {
+    fn store_placeholder_buffer(&self, placeholder: M) {
+        let mut placeholders = self.placeholder_buffers.borrow_mut();
+        if placeholders.len() < SPARE_BOXES_MAX {
             placeholders.push(placeholder);
         }
     }
@@ -122,13 +122,13 @@ impl<M: NativeBuffer> SpareBoxes<M> {
     /// Prepares a returned box for reuse by making `data` one block long. Returns false if the box
     /// cannot be kept as a spare.
     fn prepare_for_reuse(&self, data: &mut M, capacity: usize) -> bool {
-        if self.boxes.borrow().len() >= SPARES_MAX {
+        if self.boxes.borrow().len() >= SPARE_BOXES_MAX {
             return false;
         }
         if capacity == BLOCK && data.bytes().len() == BLOCK {
             return true;
         }
-        let Some(placeholder) = self.placeholders.borrow_mut().pop() else { return false };
+        let Some(placeholder) = self.placeholder_buffers.borrow_mut().pop() else { return false };
         *data = placeholder;
         true
     }
@@ -154,14 +154,14 @@ impl<M: NativeBuffer> SharedBuffer<M> {
 
     /// Returns the bytes of budget that the buffer occupies.
     pub(crate) fn charged_bytes(&self) -> usize {
-        self.0.checkout.as_ref().map_or(0, |checkout| checkout.charge.bytes())
+        self.0.in_use.as_ref().map_or(0, |checkout| checkout.charge.bytes())
     }
 }
 
 impl<M: NativeBuffer> Drop for SharedBuffer<M> {
     fn drop(&mut self) {
         let Some(boxed) = Rc::get_mut(&mut self.0) else { return };
-        let Some(Checkout { capacity, charge, spares }) = boxed.checkout.take() else { return };
+        let Some(InUseState { capacity, charge, return_to: spares }) = boxed.in_use.take() else { return };
         // The runtime may still hold the buffer for a write whose future was dropped. Such a box is
         // not recycled.
         if let Some(data) = Rc::get_mut(&mut boxed.data)

@@ -46,24 +46,24 @@ unsafe impl Lendable for super::buffer::RealBytes {
 }
 
 /// The null link, which marks the bottom of the stack of returned slots.
-const NONE: u32 = u32::MAX;
+const NO_SLOT: u32 = u32::MAX;
 
 /// The leases of one shard, local to its thread.
 pub(crate) struct Leases<T: Lendable> {
-    returned: Arc<ReturnStack>,
+    returned_slots: Arc<ReturnedSlotStack>,
     /// The buffer that each slot keeps alive.
     slot_values: RefCell<Vec<Option<T>>>,
     free_slots: RefCell<Vec<u32>>,
     /// The number of outstanding leases on each buffer, by the buffer's address. A buffer that is
     /// lent to a hundred readers counts against the budget only once.
-    leases_per_buffer: RefCell<HashMap<usize, usize>>,
-    bytes: Cell<usize>,
-    bytes_max: usize,
-    copy_count: Cell<u64>,
+    lease_counts_by_address: RefCell<HashMap<usize, usize>>,
+    pinned_bytes: Cell<usize>,
+    pinned_bytes_max: usize,
+    fallback_copy_count: Cell<u64>,
 }
 
 /// A lock-free stack of returned slots, linked by slot index.
-struct ReturnStack {
+struct ReturnedSlotStack {
     head: AtomicU32,
     next: Box<[AtomicU32]>,
 }
@@ -73,7 +73,7 @@ struct LeaseView {
     start: NonNull<u8>,
     len: usize,
     slot: u32,
-    returned: Arc<ReturnStack>,
+    returned_slots: Arc<ReturnedSlotStack>,
 }
 
 // SAFETY: a view only reads memory that, by the contract of `Lendable`, any thread may read as long
@@ -92,11 +92,11 @@ impl AsRef<[u8]> for LeaseView {
 
 impl Drop for LeaseView {
     fn drop(&mut self) {
-        self.returned.push(self.slot);
+        self.returned_slots.push(self.slot);
     }
 }
 
-impl ReturnStack {
+impl ReturnedSlotStack {
     fn push(&self, slot: u32) {
         let mut head = self.head.load(Ordering::Relaxed);
         loop {
@@ -114,11 +114,11 @@ impl ReturnStack {
     /// Empties the stack and returns its head. Slots are never popped individually, so there is no
     /// ABA problem: a slot is on the stack at most once, and is pushed again only after it was lent
     /// again.
-    fn take(&self) -> u32 {
-        if self.head.load(Ordering::Relaxed) == NONE {
-            return NONE;
+    fn take_all(&self) -> u32 {
+        if self.head.load(Ordering::Relaxed) == NO_SLOT {
+            return NO_SLOT;
         }
-        self.head.swap(NONE, Ordering::Acquire)
+        self.head.swap(NO_SLOT, Ordering::Acquire)
     }
 }
 
@@ -126,18 +126,18 @@ impl<T: Lendable> Leases<T> {
     /// Creates a table for `slots` leases, which together may pin at most `bytes_max` bytes of
     /// distinct buffers.
     pub(crate) fn new(slots: usize, bytes_max: usize) -> Self {
-        let slots = u32::try_from(slots).unwrap_or(NONE).min(NONE - 1);
+        let slots = u32::try_from(slots).unwrap_or(NO_SLOT).min(NO_SLOT - 1);
         Leases {
-            returned: Arc::new(ReturnStack {
-                head: AtomicU32::new(NONE),
-                next: (0..slots).map(|_| AtomicU32::new(NONE)).collect(),
+            returned_slots: Arc::new(ReturnedSlotStack {
+                head: AtomicU32::new(NO_SLOT),
+                next: (0..slots).map(|_| AtomicU32::new(NO_SLOT)).collect(),
             }),
             slot_values: RefCell::new((0..slots).map(|_| None).collect()),
             free_slots: RefCell::new((0..slots).rev().collect()),
-            leases_per_buffer: RefCell::new(HashMap::with_capacity(slots as usize)),
-            bytes: Cell::new(0),
-            bytes_max,
-            copy_count: Cell::new(0),
+            lease_counts_by_address: RefCell::new(HashMap::with_capacity(slots as usize)),
+            pinned_bytes: Cell::new(0),
+            pinned_bytes_max: bytes_max,
+            fallback_copy_count: Cell::new(0),
         }
     }
 
@@ -149,16 +149,16 @@ impl<T: Lendable> Leases<T> {
         if part.is_empty() {
             return Bytes::new();
         }
-        self.reclaim();
+        self.reclaim_returned();
         let Some(slot) = self.occupy_slot(from) else {
-            self.copy_count.set(self.copy_count.get() + 1);
+            self.fallback_copy_count.set(self.fallback_copy_count.get() + 1);
             return Bytes::copy_from_slice(part);
         };
         let view = LeaseView {
             start: NonNull::from(part).cast(),
             len: part.len(),
             slot,
-            returned: Arc::clone(&self.returned),
+            returned_slots: Arc::clone(&self.returned_slots),
         };
         Bytes::from_owner(view)
     }
@@ -167,25 +167,25 @@ impl<T: Lendable> Leases<T> {
     /// exhausted.
     fn occupy_slot(&self, from: &T) -> Option<u32> {
         let (buffer, len) = address_and_pinned_bytes(from);
-        let mut buffers = self.leases_per_buffer.borrow_mut();
+        let mut buffers = self.lease_counts_by_address.borrow_mut();
         let lent = buffers.contains_key(&buffer);
-        let bytes = self.bytes.get() + if lent { 0 } else { len };
-        if bytes > self.bytes_max {
+        let bytes = self.pinned_bytes.get() + if lent { 0 } else { len };
+        if bytes > self.pinned_bytes_max {
             return None;
         }
         let slot = self.free_slots.borrow_mut().pop()?;
         *buffers.entry(buffer).or_insert(0) += 1;
-        self.bytes.set(bytes);
+        self.pinned_bytes.set(bytes);
         self.slot_values.borrow_mut()[slot as usize] = Some(from.clone());
         Some(slot)
     }
 
     /// Reclaims every lease that was dropped, and returns their number.
-    pub(crate) fn reclaim(&self) -> usize {
-        let mut slot = self.returned.take();
+    pub(crate) fn reclaim_returned(&self) -> usize {
+        let mut slot = self.returned_slots.take_all();
         let mut count = 0;
-        while slot != NONE {
-            let next = self.returned.next[slot as usize].load(Ordering::Relaxed);
+        while slot != NO_SLOT {
+            let next = self.returned_slots.next[slot as usize].load(Ordering::Relaxed);
             self.vacate_slot(slot);
             slot = next;
             count += 1;
@@ -197,12 +197,12 @@ impl<T: Lendable> Leases<T> {
         let value =
             self.slot_values.borrow_mut()[slot as usize].take().expect("a lease returns once");
         let (buffer, len) = address_and_pinned_bytes(&value);
-        let mut buffers = self.leases_per_buffer.borrow_mut();
+        let mut buffers = self.lease_counts_by_address.borrow_mut();
         let count = buffers.get_mut(&buffer).expect("a lent buffer is counted");
         *count -= 1;
         if *count == 0 {
             buffers.remove(&buffer);
-            self.bytes.set(self.bytes.get() - len);
+            self.pinned_bytes.set(self.pinned_bytes.get() - len);
         }
         self.free_slots.borrow_mut().push(slot);
         // Drop the value last and outside the borrows, because releasing memory may wake a task
@@ -212,19 +212,19 @@ impl<T: Lendable> Leases<T> {
     }
 
     /// Returns the number of leases that have not been reclaimed. It is exact right after
-    /// [`Leases::reclaim`].
-    pub(crate) fn outstanding(&self) -> usize {
-        self.returned.next.len() - self.free_slots.borrow().len()
+    /// [`Leases::reclaim_returned`].
+    pub(crate) fn outstanding_count(&self) -> usize {
+        self.returned_slots.next.len() - self.free_slots.borrow().len()
     }
 
     /// Bytes of distinct buffers that leases pin.
     pub(crate) fn outstanding_bytes(&self) -> usize {
-        self.bytes.get()
+        self.pinned_bytes.get()
     }
 
     /// Returns how often bytes were copied because the lease limits were reached.
-    pub(crate) fn copy_count(&self) -> u64 {
-        self.copy_count.get()
+    pub(crate) fn fallback_copy_count(&self) -> u64 {
+        self.fallback_copy_count.get()
     }
 }
 
@@ -235,7 +235,7 @@ fn address_and_pinned_bytes<T: Lendable>(value: &T) -> (usize, usize) {
 
 impl<T: Lendable> Drop for Leases<T> {
     fn drop(&mut self) {
-        self.reclaim();
+        self.reclaim_returned();
         // Outstanding leases may still be read, so their memory is leaked.
         for value in self.slot_values.get_mut().drain(..).flatten() {
             std::mem::forget(value);

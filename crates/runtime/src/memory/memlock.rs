@@ -9,16 +9,16 @@ use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
 
 /// The bytes that each of `shards` shards with a pool of `pool` bytes may register.
-pub(crate) fn lockable_per_shard(pool: usize, shards: usize) -> usize {
+pub(crate) fn lockable_bytes_per_shard(pool: usize, shards: usize) -> usize {
     match getrlimit(Resource::Memlock).current.and_then(|limit| usize::try_from(limit).ok()) {
-        Some(limit) if !is_exempt_from_limit() => divide_limit(limit, pool, shards),
+        Some(limit) if !is_exempt_from_limit() => divide_limit_among_shards(limit, pool, shards),
         _ => usize::MAX,
     }
 }
 
 /// Divides `limit` among the shards, keeping an eighth for the rings themselves. A limit that
 /// cannot hold one pool is left entirely to the rings.
-fn divide_limit(limit: usize, pool: usize, shards: usize) -> usize {
+fn divide_limit_among_shards(limit: usize, pool: usize, shards: usize) -> usize {
     if limit <= pool { 0 } else { (limit - limit / 8) / shards.max(1) }
 }
 
@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn pools_leave_part_of_the_memlock_limit_for_rings() {
-        assert_eq!(divide_limit(8 << 20, 64 << 20, 1), 0);
-        assert_eq!(divide_limit(128 << 20, 64 << 20, 4), 28 << 20);
+        assert_eq!(divide_limit_among_shards(8 << 20, 64 << 20, 1), 0);
+        assert_eq!(divide_limit_among_shards(128 << 20, 64 << 20, 4), 28 << 20);
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `buffer`, `boxes` | aligned buffers from the registered pool, and their reuse |
+//! | `buffer`, `buffer_boxes` | aligned buffers from the registered pool, and their reuse |
 //! | `budget` | per-shard memory limits |
 //! | `memlock` | how much of a pool may be registered with io_uring |
 //! | `lease` | lends buffers to other threads without copying |
-//! | `huge_alloc`, `pages` | places the pool on 2 MiB pages |
-//! | `heap` | returns free heap memory to the kernel |
+//! | `huge_alloc`, `huge_pages` | places the pool on 2 MiB pages |
+//! | `heap_trim` | returns free heap memory to the kernel |
 
 pub(super) mod buffer_boxes;
 pub(super) mod budget;

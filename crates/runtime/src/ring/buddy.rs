@@ -5,20 +5,20 @@
 /// can register.
 pub(super) const ORDER_MAX: u8 = 18;
 
-const NONE: u32 = u32::MAX;
+const NO_BLOCK: u32 = u32::MAX;
 
 /// Keeps one free list per order. A range of order `n` is `2^n` blocks long and starts at a
 /// multiple of `2^n`.
 pub(super) struct BuddyAllocator {
     /// Indexed by block: the order of the free range that starts there, if any.
-    free_orders: Vec<Option<u8>>,
+    free_range_order_by_block: Vec<Option<u8>>,
     /// Indexed by the first block of a free range: its neighbours in the free list of its order.
-    links: Vec<Links>,
-    heads: [u32; ORDER_MAX as usize + 1],
+    free_list_links: Vec<FreeListLinks>,
+    free_list_heads: [u32; ORDER_MAX as usize + 1],
 }
 
 #[derive(Clone, Copy)]
-struct Links {
+struct FreeListLinks {
     prev: u32,
     next: u32,
 }
@@ -27,16 +27,16 @@ impl BuddyAllocator {
     /// Creates an allocator with `blocks` free blocks.
     pub(super) fn new(blocks: u32) -> BuddyAllocator {
         let mut buddy = BuddyAllocator {
-            free_orders: vec![None; blocks as usize],
-            links: vec![Links { prev: NONE, next: NONE }; blocks as usize],
-            heads: [NONE; ORDER_MAX as usize + 1],
+            free_range_order_by_block: vec![None; blocks as usize],
+            free_list_links: vec![FreeListLinks { prev: NO_BLOCK, next: NO_BLOCK }; blocks as usize],
+            free_list_heads: [NO_BLOCK; ORDER_MAX as usize + 1],
         };
         let mut at = 0;
         while at < blocks {
             let fits = (blocks - at).ilog2() as u8;
             let aligned = if at == 0 { ORDER_MAX } else { at.trailing_zeros() as u8 };
             let order = fits.min(aligned).min(ORDER_MAX);
-            buddy.link(at, order);
+            buddy.add_to_free_list(at, order);
             at += 1 << order;
         }
         buddy
@@ -45,11 +45,11 @@ impl BuddyAllocator {
     /// Allocates a range of `order` by splitting the smallest free range that fits. Returns its
     /// first block.
     pub(super) fn allocate(&mut self, order: u8) -> Option<u32> {
-        let found = (order..=ORDER_MAX).find(|order| self.heads[*order as usize] != NONE)?;
-        let at = self.heads[found as usize];
-        self.unlink(at, found);
+        let found = (order..=ORDER_MAX).find(|order| self.free_list_heads[*order as usize] != NO_BLOCK)?;
+        let at = self.free_list_heads[found as usize];
+        self.remove_from_free_list(at, found);
         for half in (order..found).rev() {
-            self.link(at + (1 << half), half);
+            self.add_to_free_list(at + (1 << half), half);
         }
         Some(at)
     }
@@ -59,35 +59,35 @@ impl BuddyAllocator {
     pub(super) fn release(&mut self, mut at: u32, mut order: u8) {
         while order < ORDER_MAX {
             let other = at ^ (1 << order);
-            if self.free_orders.get(other as usize).copied().flatten() != Some(order) {
+            if self.free_range_order_by_block.get(other as usize).copied().flatten() != Some(order) {
                 break;
             }
-            self.unlink(other, order);
+            self.remove_from_free_list(other, order);
             at &= !(1 << order);
             order += 1;
         }
-        self.link(at, order);
+        self.add_to_free_list(at, order);
     }
 
-    fn link(&mut self, at: u32, order: u8) {
-        let head = std::mem::replace(&mut self.heads[order as usize], at);
-        self.links[at as usize] = Links { prev: NONE, next: head };
-        if head != NONE {
-            self.links[head as usize].prev = at;
+    fn add_to_free_list(&mut self, at: u32, order: u8) {
+        let head = std::mem::replace(&mut self.free_list_heads[order as usize], at);
+        self.free_list_links[at as usize] = FreeListLinks { prev: NO_BLOCK, next: head };
+        if head != NO_BLOCK {
+            self.free_list_links[head as usize].prev = at;
         }
-        self.free_orders[at as usize] = Some(order);
+        self.free_range_order_by_block[at as usize] = Some(order);
     }
 
-    fn unlink(&mut self, at: u32, order: u8) {
-        let Links { prev, next } = self.links[at as usize];
+    fn remove_from_free_list(&mut self, at: u32, order: u8) {
+        let FreeListLinks { prev, next } = self.free_list_links[at as usize];
         match prev {
-            NONE => self.heads[order as usize] = next,
-            prev => self.links[prev as usize].next = next,
+            NO_BLOCK => self.free_list_heads[order as usize] = next,
+            prev => self.free_list_links[prev as usize].next = next,
         }
-        if next != NONE {
-            self.links[next as usize].prev = prev;
+        if next != NO_BLOCK {
+            self.free_list_links[next as usize].prev = prev;
         }
-        self.free_orders[at as usize] = None;
+        self.free_range_order_by_block[at as usize] = None;
     }
 }
 

@@ -24,7 +24,7 @@ impl Buffer {
             && let Some(ring) = local.io_queues.borrow_mut().as_mut().and_then(IoQueues::uring)
         {
             // The buffer also works unregistered.
-            let _ = local.pool.register(ring, index);
+            let _ = local.pool.register_chunk(ring, index);
         }
         Buffer { memory, len }
     }

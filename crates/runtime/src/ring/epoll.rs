@@ -17,8 +17,8 @@ use rustix::io::Errno;
 use rustix::thread::CpuSet;
 
 use super::io_threads::IoThreads;
-use super::remote_wake::RemoteQueue;
-use super::request::{Action, Completion, Request, Wait};
+use super::remote_wake::RemoteWakeQueue;
+use super::request::{FileOperation, Completion, Request, WaitLimit};
 
 /// Up to this many readiness waits are passed to `ppoll` instead of being added to the epoll set.
 /// The embedding application typically waits for one epoll set of its own. Nesting that set in ours
@@ -26,15 +26,15 @@ use super::request::{Action, Completion, Request, Wait};
 const PPOLL_WAITS_MAX: usize = 4;
 
 /// The key of the eventfd through which other threads wake the loop.
-const WAKE_KEY: u64 = u64::MAX;
+const WAKE_EVENTFD_KEY: u64 = u64::MAX;
 
 pub(super) struct Epoll {
-    set: OwnedFd,
+    epoll_fd: OwnedFd,
     /// One pool per device and direction (true for reads), so that slow syncs do not delay reads
     /// and one disk does not delay another.
-    pools: BTreeMap<(u64, bool), IoThreads>,
-    remote: Arc<RemoteQueue>,
-    cpus: CpuSet,
+    pools_by_device_and_is_read: BTreeMap<(u64, bool), IoThreads>,
+    remote_wakes: Arc<RemoteWakeQueue>,
+    io_thread_cpus: CpuSet,
     ppoll_waits: [Option<(u64, BorrowedFd<'static>)>; PPOLL_WAITS_MAX],
     epoll_waits: HashMap<u64, BorrowedFd<'static>>,
     /// Completed readiness waits that the event loop has not taken yet.
@@ -43,23 +43,23 @@ pub(super) struct Epoll {
 
 impl Epoll {
     /// Creates the epoll backend. Its I/O threads run on `cpus`.
-    pub(super) fn new(remote: &Arc<RemoteQueue>, cpus: CpuSet) -> io::Result<Epoll> {
+    pub(super) fn new(remote: &Arc<RemoteWakeQueue>, cpus: CpuSet) -> io::Result<Epoll> {
         let set = epoll::create(CreateFlags::CLOEXEC)?;
         // Edge-triggered: each write is an event, and the counter is never read.
         epoll::add(
             &set,
             remote.eventfd(),
-            EventData::new_u64(WAKE_KEY),
+            EventData::new_u64(WAKE_EVENTFD_KEY),
             EventFlags::IN | EventFlags::ET,
         )?;
         // The default timer slack of 50 microseconds is as long as the shortest timers, so reduce
         // it.
         let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1_000));
         Ok(Epoll {
-            set,
-            pools: BTreeMap::new(),
-            remote: Arc::clone(remote),
-            cpus,
+            epoll_fd: set,
+            pools_by_device_and_is_read: BTreeMap::new(),
+            remote_wakes: Arc::clone(remote),
+            io_thread_cpus: cpus,
             ppoll_waits: [None; PPOLL_WAITS_MAX],
             epoll_waits: HashMap::new(),
             completed_waits: VecDeque::new(),
@@ -72,10 +72,10 @@ impl Epoll {
     ///
     /// The same contract as for [`IoThreads::push`].
     pub(super) unsafe fn push(&mut self, request: Request, key: u64) {
-        let is_read = matches!(request.action, Action::Read(_));
+        let is_read = matches!(request.operation, FileOperation::Read(_));
         let name = if is_read { "corelog-read" } else { "corelog-write" };
-        let new = || IoThreads::for_event_loop(name, Some(Arc::clone(&self.remote)), self.cpus);
-        let threads = self.pools.entry((request.device, is_read)).or_insert_with(new);
+        let new = || IoThreads::for_event_loop(name, Some(Arc::clone(&self.remote_wakes)), self.io_thread_cpus);
+        let threads = self.pools_by_device_and_is_read.entry((request.device, is_read)).or_insert_with(new);
         // SAFETY: the caller upholds the contract of `IoThreads::push`.
         unsafe { threads.push(request, key) };
     }
@@ -84,18 +84,18 @@ impl Epoll {
     ///
     /// # Safety
     ///
-    /// `fd` must stay open until [`Epoll::take`] has returned `key`.
-    pub(super) unsafe fn push_wait(&mut self, fd: RawFd, key: u64) {
-        // SAFETY: the caller keeps `fd` open until `take` has returned `key`, and `complete_wait`
-        // discards this borrow before `take` can return it.
+    /// `fd` must stay open until [`Epoll::take_completions`] has returned `key`.
+    pub(super) unsafe fn push_readiness_wait(&mut self, fd: RawFd, key: u64) {
+        // SAFETY: the caller keeps `fd` open until `take_completions` has returned `key`, and `complete_wait`
+        // discards this borrow before `take_completions` can return it.
         let fd = unsafe { BorrowedFd::borrow_raw(fd) };
         if let Some(free) = self.ppoll_waits.iter_mut().find(|slot| slot.is_none()) {
             *free = Some((key, fd));
         } else if let Err(error) =
-            epoll::add(&self.set, fd, EventData::new_u64(key), EventFlags::IN)
+            epoll::add(&self.epoll_fd, fd, EventData::new_u64(key), EventFlags::IN)
         {
             // epoll rejects some descriptors, such as regular files, which are always readable.
-            self.completed_waits.push_back(Completion { key, result: -error.raw_os_error() });
+            self.completed_waits.push_back(Completion { op_key: key, result: -error.raw_os_error() });
         } else {
             self.epoll_waits.insert(key, fd);
         }
@@ -110,46 +110,46 @@ impl Epoll {
         } else if let Some(fd) = self.epoll_waits.remove(&key) {
             // Remove it explicitly: closing a duplicated descriptor does not remove it from the
             // epoll set.
-            let _ = epoll::delete(&self.set, fd);
+            let _ = epoll::delete(&self.epoll_fd, fd);
         } else {
             return;
         }
-        self.completed_waits.push_back(Completion { key, result });
+        self.completed_waits.push_back(Completion { op_key: key, result });
     }
 
-    fn wait_count(&self) -> usize {
+    fn pending_wait_count(&self) -> usize {
         self.ppoll_waits.iter().flatten().count() + self.epoll_waits.len()
     }
 
     pub(super) fn outstanding_ops(&self) -> usize {
-        self.outstanding_file_ops() + self.wait_count() + self.completed_waits.len()
+        self.outstanding_file_ops() + self.pending_wait_count() + self.completed_waits.len()
     }
 
     pub(super) fn outstanding_file_ops(&self) -> usize {
-        self.pools.values().map(IoThreads::in_flight).sum()
+        self.pools_by_device_and_is_read.values().map(IoThreads::in_flight).sum()
     }
 
     fn has_completions(&self) -> bool {
-        !self.completed_waits.is_empty() || self.pools.values().any(IoThreads::has_completions)
+        !self.completed_waits.is_empty() || self.pools_by_device_and_is_read.values().any(IoThreads::has_completions)
     }
 
     pub(super) fn has_events(&mut self) -> bool {
         // An error counts as an event, so that the loop's next call to `wait_for_events` reports
         // it.
         self.has_completions()
-            || self.enter(Wait::NonBlocking).is_err()
+            || self.wait_for_events(WaitLimit::NonBlocking).is_err()
             || !self.completed_waits.is_empty()
     }
 
     /// Polls for readiness, sleeping as `wait` allows, and completes the waits that are ready. A
-    /// completed file operation ends the sleep only if [`RemoteQueue::prepare_to_sleep`] was called
+    /// completed file operation ends the sleep only if [`RemoteWakeQueue::prepare_to_sleep`] was called
     /// first.
-    pub(super) fn enter(&mut self, wait: Wait) -> io::Result<()> {
-        let timeout = match if self.has_completions() { Wait::NonBlocking } else { wait } {
-            Wait::NonBlocking if self.wait_count() == 0 => return Ok(()),
-            Wait::NonBlocking => Some(Timespec::default()),
-            Wait::AtMost(time) => Timespec::try_from(time).ok(),
-            Wait::Forever => None,
+    pub(super) fn wait_for_events(&mut self, wait: WaitLimit) -> io::Result<()> {
+        let timeout = match if self.has_completions() { WaitLimit::NonBlocking } else { wait } {
+            WaitLimit::NonBlocking if self.pending_wait_count() == 0 => return Ok(()),
+            WaitLimit::NonBlocking => Some(Timespec::default()),
+            WaitLimit::AtMost(time) => Timespec::try_from(time).ok(),
+            WaitLimit::Forever => None,
         };
         match self.poll(timeout.as_ref()) {
             Ok(()) | Err(Errno::INTR | Errno::NOMEM) => Ok(()),
@@ -159,7 +159,7 @@ impl Epoll {
 
     fn poll(&mut self, timeout: Option<&Timespec>) -> Result<(), Errno> {
         let ppoll_waits = self.ppoll_waits;
-        let mut fds = [self.set.as_fd(); PPOLL_WAITS_MAX + 1];
+        let mut fds = [self.epoll_fd.as_fd(); PPOLL_WAITS_MAX + 1];
         let mut len = 1;
         for (_, fd) in ppoll_waits.iter().flatten() {
             fds[len] = *fd;
@@ -175,19 +175,19 @@ impl Epoll {
         }
         if is_set_ready {
             let mut events = [MaybeUninit::uninit(); 64];
-            for event in epoll::wait(&self.set, &mut events, Some(&Timespec::default()))?.0 {
+            for event in epoll::wait(&self.epoll_fd, &mut events, Some(&Timespec::default()))?.0 {
                 self.complete_wait({ event.data }.u64(), 0);
             }
         }
         Ok(())
     }
 
-    pub(super) fn take(&mut self, into: &mut [Completion]) -> usize {
+    pub(super) fn take_completions(&mut self, into: &mut [Completion]) -> usize {
         let count = self.completed_waits.len().min(into.len());
         into.iter_mut()
             .zip(self.completed_waits.drain(..count))
             .for_each(|(slot, completion)| *slot = completion);
-        self.pools.values_mut().fold(count, |count, pool| count + pool.take(&mut into[count..]))
+        self.pools_by_device_and_is_read.values_mut().fold(count, |count, pool| count + pool.take_completions(&mut into[count..]))
     }
 
     pub(super) fn cancel_wait(&mut self, key: u64) {
@@ -198,6 +198,6 @@ impl Epoll {
         let ppoll_waits = self.ppoll_waits.iter().flatten().map(|(key, _)| key);
         let keys: Vec<u64> = ppoll_waits.chain(self.epoll_waits.keys()).copied().collect();
         keys.into_iter().for_each(|key| self.cancel_wait(key));
-        self.pools.values_mut().for_each(IoThreads::cancel_queued);
+        self.pools_by_device_and_is_read.values_mut().for_each(IoThreads::cancel_queued);
     }
 }

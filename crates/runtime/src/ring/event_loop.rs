@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use super::local_state::{self, LocalState};
 use super::queues::IoQueues;
-use super::request::{Completion, Wait};
+use super::request::{Completion, WaitLimit};
 use super::tasks::{ReadyTask, ignore_panic};
 use crate::polling::{Polling, SCHEDULER};
 
@@ -24,7 +24,7 @@ const TASKS_PER_ITERATION: usize = 32;
 const TIME_SLICE: Duration = Duration::from_micros(50);
 
 /// The number of completions that are reaped at a time.
-const REAP_BATCH: usize = 64;
+const COMPLETIONS_PER_REAP: usize = 64;
 
 /// How long to wait for abandoned operations when `run` ends. When the executor is dropped, it
 /// waits this long again before cancelling them.
@@ -46,7 +46,7 @@ impl LocalState {
     }
 
     fn collect_remote_wakes(&self) {
-        self.remote.take(|ready| self.remote_run_queue.borrow_mut().push_back(ready));
+        self.remote_wakes.take_all(|ready| self.remote_run_queue.borrow_mut().push_back(ready));
     }
 
     /// Returns the next task to run. Tasks woken by other threads alternate with local ones,
@@ -61,7 +61,7 @@ impl LocalState {
     }
 
     /// Returns the number of tasks that are ready to run.
-    fn ready_count(&self) -> usize {
+    fn ready_task_count(&self) -> usize {
         self.remote_run_queue.borrow().len() + self.run_queue.borrow().len()
     }
 
@@ -74,7 +74,7 @@ impl LocalState {
             self.task_polls.set(self.task_polls.get() + 1);
             let until = *until.get_or_insert_with(|| Instant::now() + TIME_SLICE);
             ignore_panic(|| _ = ready.run());
-            if !self.iteration_waiters.borrow().is_empty() || Instant::now() >= until {
+            if !self.iteration_end_waiters.borrow().is_empty() || Instant::now() >= until {
                 return;
             }
             self.collect_remote_wakes();
@@ -88,46 +88,46 @@ impl LocalState {
         until: Option<Instant>,
         is_woken: &dyn Fn() -> bool,
     ) {
-        let is_idle = || self.ready_count() == 0 && self.remote.is_empty() && !is_woken();
-        let waiters = mem::take(&mut *self.iteration_waiters.borrow_mut());
+        let is_idle = || self.ready_task_count() == 0 && self.remote_wakes.is_empty() && !is_woken();
+        let waiters = mem::take(&mut *self.iteration_end_waiters.borrow_mut());
         if !waiters.is_empty() || !is_idle() {
-            self.enter(Wait::NonBlocking);
-        } else if !self.poll_for_work(polling, &is_idle) {
-            self.remote.prepare_to_sleep();
-            self.enter(if is_idle() { self.sleep_limit(until) } else { Wait::NonBlocking });
-            self.remote.mark_awake();
+            self.submit_and_wait(WaitLimit::NonBlocking);
+        } else if !self.busy_poll_for_work(polling, &is_idle) {
+            self.remote_wakes.prepare_to_sleep();
+            self.submit_and_wait(if is_idle() { self.sleep_limit(until) } else { WaitLimit::NonBlocking });
+            self.remote_wakes.mark_awake();
         }
-        self.reap();
-        self.iterations.set(self.iterations.get() + 1);
+        self.reap_completions();
+        self.loop_iterations.set(self.loop_iterations.get() + 1);
         for waker in waiters {
             ignore_panic(|| waker.wake());
         }
     }
 
     /// How long the loop may sleep.
-    fn sleep_limit(&self, until: Option<Instant>) -> Wait {
+    fn sleep_limit(&self, until: Option<Instant>) -> WaitLimit {
         let next = self.timers.next_deadline().into_iter().chain(until).min();
-        next.map_or(Wait::Forever, |at| Wait::AtMost(at.saturating_duration_since(Instant::now())))
+        next.map_or(WaitLimit::Forever, |at| WaitLimit::AtMost(at.saturating_duration_since(Instant::now())))
     }
 
     /// Busy-polls as long as the policy allows. Returns whether work has arrived.
-    fn poll_for_work(&self, polling: Polling, is_idle: &dyn Fn() -> bool) -> bool {
+    fn busy_poll_for_work(&self, polling: Polling, is_idle: &dyn Fn() -> bool) -> bool {
         let in_flight = self.count_ops(IoQueues::outstanding_file_ops);
-        let has_changed = self.in_flight_at_idle.replace(Some(in_flight)) != Some(in_flight);
-        let expected = polling.expected_event(in_flight, has_changed);
+        let has_changed = self.ops_in_flight_when_last_idle.replace(Some(in_flight)) != Some(in_flight);
+        let expected = polling.event_to_busy_poll_for(in_flight, has_changed);
         let (timer, is_submitted) = (self.timers.next_deadline(), Cell::new(false));
         let has_work = || {
             // Submit pending I/O on the first check of the busy-poll, and not earlier. If there is
             // no busy-poll, the loop saves a system call by submitting and sleeping in one.
             if !is_submitted.replace(true) {
-                self.enter(Wait::NonBlocking);
+                self.submit_and_wait(WaitLimit::NonBlocking);
             }
             self.has_events() || !is_idle() || timer.is_some_and(|at| at <= Instant::now())
         };
         let found = expected.is_some_and(|expected| SCHEDULER.poll(expected, has_work));
         if found {
             // The kernel posts deferred completions only during io_uring_enter.
-            self.enter(Wait::NonBlocking);
+            self.submit_and_wait(WaitLimit::NonBlocking);
         }
         found
     }
@@ -136,9 +136,9 @@ impl LocalState {
         self.io_queues.borrow_mut().as_mut().is_some_and(IoQueues::has_events)
     }
 
-    fn enter(&self, wait: Wait) {
+    fn submit_and_wait(&self, wait: WaitLimit) {
         let entered = match &mut *self.io_queues.borrow_mut() {
-            Some(queues) => queues.enter(wait),
+            Some(queues) => queues.submit_and_wait(wait),
             None => Ok(()),
         };
         if let Err((call, error)) = entered {
@@ -147,21 +147,21 @@ impl LocalState {
     }
 
     /// Wakes the tasks whose operations have completed.
-    fn reap(&self) {
+    fn reap_completions(&self) {
         let before = self.count_ops(IoQueues::outstanding_file_ops);
-        let mut batch = [Completion { key: 0, result: 0 }; REAP_BATCH];
+        let mut batch = [Completion { op_key: 0, result: 0 }; COMPLETIONS_PER_REAP];
         loop {
             let count = match &mut *self.io_queues.borrow_mut() {
-                Some(queues) => queues.take(&mut batch),
+                Some(queues) => queues.take_completions(&mut batch),
                 None => 0,
             };
             batch[..count].iter().for_each(|completion| self.ops.complete(*completion));
-            if count < REAP_BATCH {
+            if count < COMPLETIONS_PER_REAP {
                 break;
             }
         }
         if self.count_ops(IoQueues::outstanding_file_ops) < before {
-            self.in_flight_at_idle.set(None);
+            self.ops_in_flight_when_last_idle.set(None);
         }
     }
 
@@ -171,9 +171,9 @@ impl LocalState {
 
     /// Runs the tasks that are ready, and continues until no file operation is in flight or
     /// `timeout` has passed. Readiness waits are ignored, because they may never complete.
-    pub(super) fn drain(&self, timeout: Duration) {
+    pub(super) fn run_until_io_completes(&self, timeout: Duration) {
         let until = Instant::now() + timeout;
-        let mut ready = self.ready_count() as u64;
+        let mut ready = self.ready_task_count() as u64;
         loop {
             self.begin_iteration();
             let before = self.task_polls.get();
@@ -191,7 +191,7 @@ impl LocalState {
 
     /// Drops every task. Returns false if a task could not be dropped in time, because another
     /// thread stalled while waking it.
-    pub(super) fn drop_tasks(&self) -> bool {
+    pub(super) fn try_drop_all_tasks(&self) -> bool {
         let until = Instant::now() + DRAIN_TIMEOUT;
         loop {
             // Wake every task, so that it can be taken from the run queue and dropped.
@@ -214,7 +214,7 @@ impl LocalState {
 
     /// Waits for all operations to complete, and cancels them after a timeout. Returns whether all
     /// of them completed.
-    pub(super) fn finish_io(&self) -> bool {
+    pub(super) fn finish_or_cancel_io(&self) -> bool {
         let wait_for_ops = |timeout: Duration, cancel: bool| {
             let until = Instant::now() + timeout;
             while self.count_ops(IoQueues::outstanding_ops) > 0 {
@@ -227,10 +227,10 @@ impl LocalState {
                 }
                 // This also submits operations that did not fit into the ring earlier. They can
                 // only be cancelled in the next pass of this loop.
-                self.remote.prepare_to_sleep();
-                self.enter(Wait::AtMost((until - now).min(Duration::from_millis(100))));
-                self.remote.mark_awake();
-                self.reap();
+                self.remote_wakes.prepare_to_sleep();
+                self.submit_and_wait(WaitLimit::AtMost((until - now).min(Duration::from_millis(100))));
+                self.remote_wakes.mark_awake();
+                self.reap_completions();
             }
             true
         };
@@ -252,24 +252,24 @@ pub(crate) fn yield_now() -> impl Future<Output = ()> + 'static {
 
 /// Ends the current event-loop iteration, and completes once earlier I/O is submitted and
 /// completions are reaped.
-pub(crate) fn turn_to_io() -> impl Future<Output = ()> + 'static {
-    IterationEnd { started_in: None }
+pub(crate) fn yield_until_io_polled() -> impl Future<Output = ()> + 'static {
+    IterationEndFuture { first_poll_iteration: None }
 }
 
-struct IterationEnd {
-    started_in: Option<u64>,
+struct IterationEndFuture {
+    first_poll_iteration: Option<u64>,
 }
 
-impl Future for IterationEnd {
+impl Future for IterationEndFuture {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let local = local_state::expect_current();
-        let iterations = local.iterations.get();
-        if *self.started_in.get_or_insert(iterations) != iterations {
+        let iterations = local.loop_iterations.get();
+        if *self.first_poll_iteration.get_or_insert(iterations) != iterations {
             return Poll::Ready(());
         }
-        local.iteration_waiters.borrow_mut().push(cx.waker().clone());
+        local.iteration_end_waiters.borrow_mut().push(cx.waker().clone());
         Poll::Pending
     }
 }
@@ -279,6 +279,6 @@ impl Future for IterationEnd {
 /// # Panics
 ///
 /// On a thread without an executor.
-pub(crate) fn turns() -> u64 {
-    local_state::expect_current().iterations.get()
+pub(crate) fn loop_iterations() -> u64 {
+    local_state::expect_current().loop_iterations.get()
 }

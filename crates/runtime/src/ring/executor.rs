@@ -22,7 +22,7 @@ use super::local_state::{self, LocalState};
 use super::memory::BufferPool;
 use super::ops::OpTable;
 use super::queues::IoQueues;
-use super::remote_wake::RemoteQueue;
+use super::remote_wake::RemoteWakeQueue;
 use super::tasks::{LiveTasks, ignore_panic};
 use super::timers::Timers;
 use super::uring::Uring;
@@ -36,7 +36,7 @@ pub(crate) struct Options {
     /// kernel rounds it up to a power of two. The completion queue is eight times as large (at
     /// least 64 entries) and limits the operations in flight. Further operations wait in an
     /// overflow queue.
-    pub(crate) entries: u32,
+    pub(crate) submission_queue_entries: u32,
     /// The size to which the buffer pool may grow.
     pub(crate) pool_bytes: usize,
     /// How many bytes of the pool may be registered with the ring.
@@ -53,7 +53,7 @@ pub(crate) struct Options {
 impl Default for Options {
     fn default() -> Options {
         Options {
-            entries: 256,
+            submission_queue_entries: 256,
             pool_bytes: 0,
             lockable_bytes: usize::MAX,
             huge_pages: true,
@@ -69,7 +69,7 @@ pub(crate) struct Executor {
     local: Rc<LocalState>,
     polling: Polling,
     /// The result of registering the pool's memory with the ring.
-    registration: io::Result<()>,
+    pool_registration_result: io::Result<()>,
     /// Keeps the executor on its thread.
     _not_send: PhantomData<*const ()>,
 }
@@ -81,19 +81,19 @@ impl Executor {
             return Err(io::Error::other("this thread already has a ring executor"));
         }
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        let remote = Arc::new(RemoteQueue::new(event));
+        let remote = Arc::new(RemoteWakeQueue::new(event));
         let mut queues = match options.io_thread_cpus {
             Some(cpus) => IoQueues::Epoll(Epoll::new(&remote, cpus)?),
-            None => IoQueues::Uring(Uring::new(options.entries, remote.eventfd().as_raw_fd())?),
+            None => IoQueues::Uring(Uring::new(options.submission_queue_entries, remote.eventfd().as_raw_fd())?),
         };
         let pool = BufferPool::new(options.pool_bytes, options.huge_pages)?;
         if options.prefault {
             pool.prefault();
         }
         let registration =
-            queues.uring().map_or(Ok(()), |ring| pool.attach(ring, options.lockable_bytes));
+            queues.uring().map_or(Ok(()), |ring| pool.register_with_ring(ring, options.lockable_bytes));
         let local = Rc::new(LocalState {
-            remote,
+            remote_wakes: remote,
             run_queue: RefCell::new(VecDeque::new()),
             remote_run_queue: RefCell::new(VecDeque::new()),
             live_tasks: LiveTasks::default(),
@@ -101,35 +101,35 @@ impl Executor {
             ops: OpTable::default(),
             timers: Rc::new(Timers::default()),
             pool,
-            in_flight_at_idle: Cell::new(Some(0)),
-            iterations: Cell::new(0),
+            ops_in_flight_when_last_idle: Cell::new(Some(0)),
+            loop_iterations: Cell::new(0),
             task_polls: Cell::new(0),
-            iteration_waiters: RefCell::new(Vec::new()),
+            iteration_end_waiters: RefCell::new(Vec::new()),
             is_closing: Cell::new(false),
         });
-        local_state::replace(Some(Rc::clone(&local)));
-        Ok(Executor { local, polling: options.polling, registration, _not_send: PhantomData })
+        local_state::replace_current(Some(Rc::clone(&local)));
+        Ok(Executor { local, polling: options.polling, pool_registration_result: registration, _not_send: PhantomData })
     }
 
     /// Returns the type of memory pages that back the pool.
-    pub(crate) fn pages(&self) -> PoolPages {
+    pub(crate) fn pool_pages(&self) -> PoolPages {
         self.local.pool.pages()
     }
 
     /// Returns the error that kept the pool from being registered with the ring, if any.
-    pub(crate) fn registration_error(&self) -> Option<&io::Error> {
-        self.registration.as_ref().err()
+    pub(crate) fn pool_registration_error(&self) -> Option<&io::Error> {
+        self.pool_registration_result.as_ref().err()
     }
 
     /// Returns the number of io_uring_enter calls so far.
     #[cfg(test)]
-    pub(crate) fn enter_count(&self) -> u64 {
+    pub(crate) fn io_uring_enter_count(&self) -> u64 {
         self.local
             .io_queues
             .borrow_mut()
             .as_mut()
             .and_then(IoQueues::uring)
-            .map_or(0, |ring| ring.enter_count())
+            .map_or(0, |ring| ring.io_uring_enter_count())
     }
 
     /// Runs `main` to completion, along with spawned tasks. Then runs the ready tasks once more,
@@ -143,7 +143,7 @@ impl Executor {
         let local = &self.local;
         let woken = Arc::new(MainWaker {
             is_woken: AtomicBool::new(true),
-            remote: Arc::clone(&local.remote),
+            remote_wakes: Arc::clone(&local.remote_wakes),
         });
         let waker = Waker::from(Arc::clone(&woken));
         let (mut main, mut cx) = (pin!(main), Context::from_waker(&waker));
@@ -157,7 +157,7 @@ impl Executor {
             local.run_tasks();
             local.end_iteration(self.polling, None, &|| woken.is_woken.load(Ordering::Acquire));
         };
-        local.drain(DRAIN_TIMEOUT);
+        local.run_until_io_completes(DRAIN_TIMEOUT);
         output
     }
 }
@@ -165,7 +165,7 @@ impl Executor {
 /// The waker of the future that was passed to [`Executor::run`].
 struct MainWaker {
     is_woken: AtomicBool,
-    remote: Arc<RemoteQueue>,
+    remote_wakes: Arc<RemoteWakeQueue>,
 }
 
 impl Wake for MainWaker {
@@ -177,7 +177,7 @@ impl Wake for MainWaker {
         // Use `swap`, because a plain store would end the release sequence of an earlier wake-up
         // from another thread.
         self.is_woken.swap(true, Ordering::Release);
-        self.remote.wake();
+        self.remote_wakes.wake();
     }
 }
 
@@ -185,16 +185,16 @@ impl Drop for Executor {
     fn drop(&mut self) {
         let local = &self.local;
         local.is_closing.set(true);
-        let dropped = local.drop_tasks();
+        let dropped = local.try_drop_all_tasks();
         let mut ended = false;
-        ignore_panic(|| ended = local.finish_io());
+        ignore_panic(|| ended = local.finish_or_cancel_io());
         // These wakers belong to tasks that have been dropped.
-        drop(mem::take(&mut *local.iteration_waiters.borrow_mut()));
-        local_state::replace(None);
+        drop(mem::take(&mut *local.iteration_end_waiters.borrow_mut()));
+        local_state::replace_current(None);
         if ended && dropped {
             let queues = local.io_queues.borrow_mut().take();
             drop(queues);
-            local.pool.detach();
+            local.pool.forget_registrations();
         } else {
             // Leak the state: the kernel may still write to its buffers, or another thread may
             // still deliver a woken task.

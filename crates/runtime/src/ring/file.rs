@@ -9,11 +9,11 @@ use super::buffer::Buffer;
 use super::local_state::{self, LocalState};
 use super::ops::{Op, OpResources};
 use super::queues::IoQueues;
-use super::request::{Action, Request, Transfer, Wait, capped_len};
+use super::request::{FileOperation, Request, Transfer, WaitLimit, capped_transfer_len};
 
 /// A transfer of at least this many bytes is submitted at once with its own system call, so that
 /// the device works while the shard copies or verifies the next one.
-const IMMEDIATE_SUBMIT_BYTES: usize = 256 << 10;
+const IMMEDIATE_SUBMIT_MIN_BYTES: usize = 256 << 10;
 
 /// An open file on this thread's executor. It is closed once the handle is dropped and all its
 /// operations have completed.
@@ -31,7 +31,7 @@ pub(super) struct FileInner {
 
 impl File {
     /// Wraps `fd`, which is on `device`, for I/O through this thread's executor.
-    pub(crate) fn on_device(fd: OwnedFd, device: u64) -> io::Result<File> {
+    pub(crate) fn from_fd(fd: OwnedFd, device: u64) -> io::Result<File> {
         let local = local_state::current().ok_or_else(|| io::Error::other("the shard has ended"))?;
         Ok(File { inner: Rc::new(FileInner { fd: Some(fd), device, local }) })
     }
@@ -56,12 +56,12 @@ impl File {
     ) -> (io::Result<usize>, Buffer) {
         assert!(len <= buffer.len(), "a read of {len} bytes to {buffer:?}");
         let (memory, fixed_index) = (buffer.memory().pointer(), buffer.memory().registered_index());
-        let read = Action::Read(Transfer { memory, len: capped_len(len), at, fixed_index });
+        let read = FileOperation::Read(Transfer { memory, len: capped_transfer_len(len), file_position: at, registered_buffer_index: fixed_index });
         let resources =
-            OpResources { buffer: Some(buffer), bytes: None, file: Rc::clone(&self.inner) };
+            OpResources { read_destination: Some(buffer), write_source: None, file: Rc::clone(&self.inner) };
         // SAFETY: the request refers only to the buffer and the file that `resources` holds.
-        let (result, resources) = unsafe { self.run(read, resources) }.await;
-        (result, resources.buffer.expect("a read keeps its buffer"))
+        let (result, resources) = unsafe { self.submit_and_wait(read, resources) }.await;
+        (result, resources.read_destination.expect("a read keeps its buffer"))
     }
 
     /// Writes `bytes[from..]` at `at`, and returns the number of bytes written. The write may be
@@ -80,18 +80,18 @@ impl File {
         assert!(from < bytes.len(), "a write from {from} of {bytes:?}");
         let memory = bytes.memory().pointer().wrapping_add(from);
         let (len, fixed_index) =
-            (capped_len(bytes.len() - from), bytes.memory().registered_index());
-        let write = Action::Write(Transfer { memory, len, at, fixed_index }, with_dsync);
+            (capped_transfer_len(bytes.len() - from), bytes.memory().registered_index());
+        let write = FileOperation::Write(Transfer { memory, len, file_position: at, registered_buffer_index: fixed_index }, with_dsync);
         let (bytes, file) = (Some(Rc::clone(bytes)), Rc::clone(&self.inner));
         // SAFETY: the request refers only to the bytes and the file that the `OpResources` hold.
-        unsafe { self.run(write, OpResources { buffer: None, bytes, file }) }.await.0
+        unsafe { self.submit_and_wait(write, OpResources { read_destination: None, write_source: bytes, file }) }.await.0
     }
 
     /// Syncs the file's data and length. On success, all earlier completed writes are durable.
     pub(crate) async fn fdatasync(&self) -> io::Result<()> {
-        let resources = OpResources { buffer: None, bytes: None, file: Rc::clone(&self.inner) };
+        let resources = OpResources { read_destination: None, write_source: None, file: Rc::clone(&self.inner) };
         // SAFETY: the request refers only to the file that `resources` holds, and to no memory.
-        unsafe { self.run(Action::Fdatasync, resources) }.await.0.map(|_| ())
+        unsafe { self.submit_and_wait(FileOperation::Fdatasync, resources) }.await.0.map(|_| ())
     }
 
     /// Closes the file and returns any error. If operations are in flight, the last of them closes
@@ -105,17 +105,17 @@ impl File {
     /// # Safety
     ///
     /// The same contract as for [`Op::start`].
-    async unsafe fn run(
+    async unsafe fn submit_and_wait(
         &self,
-        action: Action,
+        action: FileOperation,
         resources: OpResources,
     ) -> (io::Result<usize>, OpResources) {
-        let request = Request { fd: self.as_fd().as_raw_fd(), device: self.inner.device, action };
+        let request = Request { fd: self.as_fd().as_raw_fd(), device: self.inner.device, operation: action };
         let is_large = resources
-            .bytes
+            .write_source
             .as_deref()
-            .or(resources.buffer.as_ref())
-            .is_some_and(|it| it.len() >= IMMEDIATE_SUBMIT_BYTES);
+            .or(resources.read_destination.as_ref())
+            .is_some_and(|it| it.len() >= IMMEDIATE_SUBMIT_MIN_BYTES);
         // SAFETY: the caller upholds the contract of `Op::start`.
         let op = match unsafe { Op::start(&self.inner.local, request, resources) } {
             Ok(op) => op,
@@ -124,8 +124,8 @@ impl File {
         if is_large
             && let Some(IoQueues::Uring(ring)) = &mut *self.inner.local.io_queues.borrow_mut()
         {
-            // The event loop's next call to `enter` reports any failure.
-            let _ = ring.enter(Wait::NonBlocking);
+            // The event loop's next call to `submit_and_wait` reports any failure.
+            let _ = ring.submit_and_wait(WaitLimit::NonBlocking);
         }
         let (result, resources) = op.await;
         let count = usize::try_from(result);

@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::CpuSet;
 
-use super::remote_wake::RemoteQueue;
+use super::remote_wake::RemoteWakeQueue;
 use super::request::{Completion, Request};
 
 /// The maximum number of threads in a pool, which is also its queue depth at the device. Threads
 /// start on demand.
 pub(super) const THREADS_MAX: usize = 16;
 /// A thread exits once it has not been needed for one to two of these periods.
-const IDLE_PERIOD: Duration = Duration::from_secs(2);
+const IDLE_THREAD_TIMEOUT: Duration = Duration::from_secs(2);
 const SPAWN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const STACK_BYTES: usize = 256 << 10;
 
@@ -35,9 +35,9 @@ pub(crate) struct IoThreads {
 }
 
 struct PoolShared {
-    name: &'static str,
+    thread_name: &'static str,
     cpus: CpuSet,
-    remote: Option<Arc<RemoteQueue>>,
+    remote_wakes: Option<Arc<RemoteWakeQueue>>,
     state: Mutex<PoolState>,
     wake_worker: Condvar,
     /// Written only while `state` is locked. Relaxed ordering is enough: the fences in
@@ -48,14 +48,14 @@ struct PoolShared {
 
 #[derive(Default)]
 struct PoolState {
-    requests: VecDeque<(Request, u64)>,
+    queued_requests_with_keys: VecDeque<(Request, u64)>,
     completions: VecDeque<Completion>,
     waker: Option<Waker>,
-    threads: usize,
+    thread_count: usize,
     idle_threads: usize,
     /// The most threads that were needed at once, in this period and the previous one.
-    peak_demand: [usize; 2],
-    period_start: Option<Instant>,
+    peak_threads_by_period: [usize; 2],
+    peak_period_start: Option<Instant>,
     is_closed: bool,
 }
 
@@ -63,16 +63,16 @@ impl IoThreads {
     /// Creates a pool whose completions wake the event loop of `remote`, if one is given.
     pub(super) fn for_event_loop(
         name: &'static str,
-        remote: Option<Arc<RemoteQueue>>,
+        remote: Option<Arc<RemoteWakeQueue>>,
         cpus: CpuSet,
     ) -> IoThreads {
         let (state, wake_worker, has_completions) = Default::default();
         let shared =
-            Arc::new(PoolShared { name, cpus, remote, state, wake_worker, has_completions });
+            Arc::new(PoolShared { thread_name: name, cpus, remote_wakes: remote, state, wake_worker, has_completions });
         IoThreads { shared, threads: Vec::new(), last_spawn_failure: None, in_flight: 0 }
     }
 
-    /// Creates a pool whose completions are taken with [`IoThreads::poll_take`].
+    /// Creates a pool whose completions are taken with [`IoThreads::poll_next_result`].
     pub(crate) fn new(name: &'static str, cpus: CpuSet) -> IoThreads {
         IoThreads::for_event_loop(name, None, cpus)
     }
@@ -82,32 +82,32 @@ impl IoThreads {
     ///
     /// # Safety
     ///
-    /// The contract of [`Request::perform`] must hold until the completion with `key` has been
+    /// The contract of [`Request::perform_blocking`] must hold until the completion with `key` has been
     /// taken.
     pub(crate) unsafe fn push(&mut self, request: Request, key: u64) {
         self.in_flight += 1;
         let mut state = self.shared.state();
         let needed = (self.in_flight - state.completions.len()).min(THREADS_MAX);
-        state.peak_demand[0] = state.peak_demand[0].max(needed);
-        if state.threads < needed
+        state.peak_threads_by_period[0] = state.peak_threads_by_period[0].max(needed);
+        if state.thread_count < needed
             && self.last_spawn_failure.is_none_or(|at| at.elapsed() >= SPAWN_RETRY_DELAY)
         {
             self.threads.retain(|thread| !thread.is_finished());
             match self.shared.spawn() {
                 Ok(thread) => {
                     self.threads.push(thread);
-                    state.threads += 1;
+                    state.thread_count += 1;
                 }
                 Err(_) => self.last_spawn_failure = Some(Instant::now()),
             }
         }
-        if state.threads == 0 {
-            // SAFETY: the caller upholds the contract of `perform` until the completion has been
+        if state.thread_count == 0 {
+            // SAFETY: the caller upholds the contract of `perform_blocking` until the completion has been
             // taken.
-            let result = unsafe { request.perform() };
-            return self.shared.complete(&mut state, Completion { key, result });
+            let result = unsafe { request.perform_blocking() };
+            return self.shared.complete(&mut state, Completion { op_key: key, result });
         }
-        state.requests.push_back((request, key));
+        state.queued_requests_with_keys.push_back((request, key));
         let has_idle = state.idle_threads > 0;
         drop(state);
         if has_idle {
@@ -116,7 +116,7 @@ impl IoThreads {
     }
 
     /// Takes the [`Completion::result`] of the next completion.
-    pub(crate) fn poll_take(&mut self, cx: &Context<'_>) -> Poll<i32> {
+    pub(crate) fn poll_next_result(&mut self, cx: &Context<'_>) -> Poll<i32> {
         let mut state = self.shared.state();
         let Some(completion) = state.completions.pop_front() else {
             state.waker = Some(cx.waker().clone());
@@ -135,7 +135,7 @@ impl IoThreads {
     }
 
     /// Moves completions to `into`, and returns their number.
-    pub(super) fn take(&mut self, into: &mut [Completion]) -> usize {
+    pub(super) fn take_completions(&mut self, into: &mut [Completion]) -> usize {
         if !self.has_completions() {
             return 0;
         }
@@ -152,8 +152,8 @@ impl IoThreads {
     /// Completes the requests that no thread has started with ECANCELED.
     pub(super) fn cancel_queued(&mut self) {
         let mut state = self.shared.state();
-        while let Some((_, key)) = state.requests.pop_front() {
-            self.shared.complete(&mut state, Completion { key, result: -libc::ECANCELED });
+        while let Some((_, key)) = state.queued_requests_with_keys.pop_front() {
+            self.shared.complete(&mut state, Completion { op_key: key, result: -libc::ECANCELED });
         }
     }
 }
@@ -177,7 +177,7 @@ impl PoolShared {
 
     fn spawn(self: &Arc<Self>) -> io::Result<JoinHandle<()>> {
         let shared = Arc::clone(self);
-        let builder = thread::Builder::new().name(self.name.to_owned()).stack_size(STACK_BYTES);
+        let builder = thread::Builder::new().name(self.thread_name.to_owned()).stack_size(STACK_BYTES);
         builder.spawn(move || shared.run_worker())
     }
 
@@ -185,39 +185,39 @@ impl PoolShared {
         // On failure the thread shares the shard's CPU, which is slower but correct.
         let _ = rustix::thread::sched_setaffinity(None, &self.cpus);
         while let Some((request, key)) = self.next_request() {
-            // SAFETY: the caller of `push` upholds the contract of `perform` until the completion
+            // SAFETY: the caller of `push` upholds the contract of `perform_blocking` until the completion
             // has been taken, and the completion is published only after this call returns.
-            let result = unsafe { request.perform() };
+            let result = unsafe { request.perform_blocking() };
             let mut state = self.state();
-            self.complete(&mut state, Completion { key, result });
+            self.complete(&mut state, Completion { op_key: key, result });
             let waker = state.waker.take();
             drop(state);
             waker.into_iter().for_each(Waker::wake);
-            self.remote.iter().for_each(|remote| remote.wake());
+            self.remote_wakes.iter().for_each(|remote| remote.wake());
         }
     }
 
     /// Waits for the next request. Returns `None` if this thread should exit.
     fn next_request(&self) -> Option<(Request, u64)> {
         let mut state = self.state();
-        while state.requests.is_empty() {
-            if state.period_start.is_none_or(|began| began.elapsed() >= IDLE_PERIOD) {
-                (state.period_start, state.peak_demand) =
-                    (Some(Instant::now()), [0, state.peak_demand[0]]);
+        while state.queued_requests_with_keys.is_empty() {
+            if state.peak_period_start.is_none_or(|began| began.elapsed() >= IDLE_THREAD_TIMEOUT) {
+                (state.peak_period_start, state.peak_threads_by_period) =
+                    (Some(Instant::now()), [0, state.peak_threads_by_period[0]]);
             }
-            if state.is_closed || state.threads > state.peak_demand[0].max(state.peak_demand[1]) {
-                state.threads -= 1;
+            if state.is_closed || state.thread_count > state.peak_threads_by_period[0].max(state.peak_threads_by_period[1]) {
+                state.thread_count -= 1;
                 return None;
             }
             state.idle_threads += 1;
             state = self
                 .wake_worker
-                .wait_timeout(state, IDLE_PERIOD)
+                .wait_timeout(state, IDLE_THREAD_TIMEOUT)
                 .unwrap_or_else(PoisonError::into_inner)
                 .0;
             state.idle_threads -= 1;
         }
-        state.requests.pop_front()
+        state.queued_requests_with_keys.pop_front()
     }
 
     fn complete(&self, state: &mut PoolState, completion: Completion) {

@@ -9,7 +9,7 @@ use std::task::Waker;
 use super::memory::BufferPool;
 use super::ops::OpTable;
 use super::queues::IoQueues;
-use super::remote_wake::RemoteQueue;
+use super::remote_wake::RemoteWakeQueue;
 use super::tasks::{LiveTasks, ReadyTask};
 use super::timers::Timers;
 
@@ -19,7 +19,7 @@ thread_local! {
 
 /// One executor's thread-local state. Files hold a reference to it, so it may outlive the executor.
 pub(super) struct LocalState {
-    pub(super) remote: Arc<RemoteQueue>,
+    pub(super) remote_wakes: Arc<RemoteWakeQueue>,
     /// The ready tasks, in FIFO order.
     pub(super) run_queue: RefCell<VecDeque<ReadyTask>>,
     /// The ready tasks that other threads have woken, in FIFO order.
@@ -32,12 +32,12 @@ pub(super) struct LocalState {
     pub(super) pool: Rc<BufferPool>,
     /// The number of file operations in flight when the loop was last idle. `None` if a file
     /// operation has completed since.
-    pub(super) in_flight_at_idle: Cell<Option<usize>>,
-    pub(super) iterations: Cell<u64>,
+    pub(super) ops_in_flight_when_last_idle: Cell<Option<usize>>,
+    pub(super) loop_iterations: Cell<u64>,
     /// The number of task polls so far.
     pub(super) task_polls: Cell<u64>,
     /// The tasks that are waiting for the end of the current or the next event-loop iteration.
-    pub(super) iteration_waiters: RefCell<Vec<Waker>>,
+    pub(super) iteration_end_waiters: RefCell<Vec<Waker>>,
     /// Whether the executor is being dropped, along with its tasks.
     pub(super) is_closing: Cell<bool>,
 }
@@ -58,6 +58,6 @@ pub(super) fn expect_current() -> Rc<LocalState> {
 }
 
 /// Sets or clears this thread's executor state, and returns the previous one.
-pub(super) fn replace(local: Option<Rc<LocalState>>) -> Option<Rc<LocalState>> {
+pub(super) fn replace_current(local: Option<Rc<LocalState>>) -> Option<Rc<LocalState>> {
     CURRENT.replace(local)
 }

@@ -20,30 +20,30 @@ use crate::memory::huge_pages::{self, PoolPages};
 
 /// The smallest unit of registration. It is large enough for the buffers of ordinary reads and
 /// writes.
-const CHUNK_MIN: usize = 2 << 20;
+const CHUNK_BYTES_MIN: usize = 2 << 20;
 /// The size limit of a ring's buffer table on Linux 5.13.
 const CHUNKS_MAX: usize = 1024;
 
 /// Whether a chunk is registered with the ring.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ChunkState {
+enum ChunkRegistration {
     Unused,
     Registered,
-    Refused,
+    RefusedByKernel,
 }
 
 /// One memory mapping, allocated in ranges whose size is a power of two of blocks. Each allocation
 /// keeps the pool alive.
 pub(super) struct BufferPool {
-    map: *mut u8,
-    map_len: usize,
-    start: *mut u8,
+    mapping_start: *mut u8,
+    mapping_len: usize,
+    aligned_start: *mut u8,
     len: usize,
     allocator: RefCell<BuddyAllocator>,
     /// The base-2 logarithm of the chunk size in bytes.
-    chunk_shift: u32,
+    chunk_bytes_log2: u32,
     /// The state of each chunk that may be registered, by its index in the ring's buffer table.
-    chunks: RefCell<Vec<ChunkState>>,
+    chunks: RefCell<Vec<ChunkRegistration>>,
     pages: PoolPages,
 }
 
@@ -66,9 +66,9 @@ impl BufferPool {
         let allocator = RefCell::new(BuddyAllocator::new(blocks));
         // SAFETY: the range is within our own mapping, and no part of it has been allocated yet.
         let pages = unsafe { huge_pages::request_huge_pages(start, len, huge) };
-        let chunk_shift = len.div_ceil(CHUNKS_MAX).max(CHUNK_MIN).next_power_of_two().ilog2();
+        let chunk_shift = len.div_ceil(CHUNKS_MAX).max(CHUNK_BYTES_MIN).next_power_of_two().ilog2();
         let chunks = RefCell::default();
-        Ok(Rc::new(BufferPool { map, map_len, start, len, allocator, chunk_shift, chunks, pages }))
+        Ok(Rc::new(BufferPool { mapping_start: map, mapping_len: map_len, aligned_start: start, len, allocator, chunk_bytes_log2: chunk_shift, chunks, pages }))
     }
 
     /// Makes all free memory resident.
@@ -84,38 +84,38 @@ impl BufferPool {
 
     /// Allows the first `lockable` bytes to be registered with `ring`, and registers the first
     /// chunk.
-    pub(super) fn attach(&self, ring: &Uring, lockable: usize) -> io::Result<()> {
+    pub(super) fn register_with_ring(&self, ring: &Uring, lockable: usize) -> io::Result<()> {
         if self.len == 0 {
             return Ok(());
         }
         let count = match self.len <= lockable {
-            true => self.len.div_ceil(1 << self.chunk_shift),
-            false => lockable >> self.chunk_shift,
+            true => self.len.div_ceil(1 << self.chunk_bytes_log2),
+            false => lockable >> self.chunk_bytes_log2,
         };
         if count == 0 {
             return Err(io::Error::other("RLIMIT_MEMLOCK is too low"));
         }
         ring.create_buffer_table(count)?;
-        self.chunks.replace(vec![ChunkState::Unused; count]);
-        self.register(ring, 0)
+        self.chunks.replace(vec![ChunkRegistration::Unused; count]);
+        self.register_chunk(ring, 0)
     }
 
     /// Forgets all registrations. Call it after the ring has been dropped.
-    pub(super) fn detach(&self) {
+    pub(super) fn forget_registrations(&self) {
         self.chunks.take();
     }
 
     /// Registers a chunk. If the kernel refuses, the chunk is used unregistered, and each I/O has
     /// to pin its pages.
-    pub(super) fn register(&self, ring: &Uring, index: u16) -> io::Result<()> {
-        let at = usize::from(index) << self.chunk_shift;
+    pub(super) fn register_chunk(&self, ring: &Uring, index: u16) -> io::Result<()> {
+        let at = usize::from(index) << self.chunk_bytes_log2;
         let chunk = libc::iovec {
-            iov_base: self.start.wrapping_add(at).cast(),
-            iov_len: (self.len - at).min(1 << self.chunk_shift),
+            iov_base: self.aligned_start.wrapping_add(at).cast(),
+            iov_len: (self.len - at).min(1 << self.chunk_bytes_log2),
         };
         let result = ring.register_memory(index, chunk);
         self.chunks.borrow_mut()[usize::from(index)] =
-            if result.is_ok() { ChunkState::Registered } else { ChunkState::Refused };
+            if result.is_ok() { ChunkRegistration::Registered } else { ChunkRegistration::RefusedByKernel };
         result
     }
 }
@@ -125,7 +125,7 @@ impl Drop for BufferPool {
         // SAFETY: we have owned the mapping since `new`. Every allocation holds a reference to the
         // pool, so none is outstanding. An error could only mean a wrong range, and leaves the
         // memory mapped.
-        let _ = unsafe { munmap(self.map.cast(), self.map_len) };
+        let _ = unsafe { munmap(self.mapping_start.cast(), self.mapping_len) };
     }
 }
 
@@ -139,8 +139,8 @@ pub(super) struct Memory {
 enum MemoryOrigin {
     Pool {
         pool: Rc<BufferPool>,
-        at: u32,
-        order: u8,
+        first_block: u32,
+        buddy_order: u8,
     },
     /// The global allocator.
     Heap(Layout),
@@ -165,8 +165,8 @@ impl Memory {
         let at = pool.allocator.borrow_mut().allocate(order)?;
         // SAFETY: the allocated range is within the pool's mapping, so the pointer is in bounds and
         // not null.
-        let start = unsafe { NonNull::new_unchecked(pool.start.add(at as usize * BLOCK)) };
-        Some(Memory { start, len, origin: MemoryOrigin::Pool { pool: Rc::clone(pool), at, order } })
+        let start = unsafe { NonNull::new_unchecked(pool.aligned_start.add(at as usize * BLOCK)) };
+        Some(Memory { start, len, origin: MemoryOrigin::Pool { pool: Rc::clone(pool), first_block: at, buddy_order: order } })
     }
 
     fn from_heap(len: usize) -> Memory {
@@ -180,21 +180,21 @@ impl Memory {
 
     /// Returns the memory's index in the ring's buffer table, if it is registered.
     pub(super) fn registered_index(&self) -> Option<u16> {
-        self.chunk_in_state(ChunkState::Registered)
+        self.chunk_in_state(ChunkRegistration::Registered)
     }
 
     /// Returns the index of the memory's chunk, if that chunk has yet to be registered.
     pub(super) fn chunk_to_register(&self) -> Option<u16> {
-        self.chunk_in_state(ChunkState::Unused)
+        self.chunk_in_state(ChunkRegistration::Unused)
     }
 
     /// Returns the index of the chunk that contains all of this memory, if there is one and it is
     /// in `state`.
-    fn chunk_in_state(&self, state: ChunkState) -> Option<u16> {
-        let MemoryOrigin::Pool { pool, at, .. } = &self.origin else { return None };
+    fn chunk_in_state(&self, state: ChunkRegistration) -> Option<u16> {
+        let MemoryOrigin::Pool { pool, first_block: at, .. } = &self.origin else { return None };
         // A range is aligned to its size, so a range that fits into a chunk never spans two.
-        let index = (*at as usize * BLOCK) >> pool.chunk_shift;
-        let fits = self.len <= 1 << pool.chunk_shift;
+        let index = (*at as usize * BLOCK) >> pool.chunk_bytes_log2;
+        let fits = self.len <= 1 << pool.chunk_bytes_log2;
         (fits && pool.chunks.borrow().get(index) == Some(&state)).then_some(index as u16)
     }
 
@@ -221,7 +221,7 @@ impl Memory {
 impl Drop for Memory {
     fn drop(&mut self) {
         match &self.origin {
-            MemoryOrigin::Pool { pool, at, order } => {
+            MemoryOrigin::Pool { pool, first_block: at, buddy_order: order } => {
                 pool.allocator.borrow_mut().release(*at, *order)
             }
             // SAFETY: the memory was allocated with this layout, and is freed only once.

@@ -6,14 +6,14 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `executor`, `event_loop` | the executor and its event loop |
-//! | `tasks`, `remote` | tasks, and their wake-ups from other threads |
+//! | `tasks`, `remote_wake` | tasks, and their wake-ups from other threads |
 //! | `request`, `ops` | I/O requests, and the resources that they hold until completion |
 //! | `queues` | dispatches to `uring`, or to `epoll` with `io_threads` |
 //! | `file`, `buffer` | the file and buffer types that tasks use |
 //! | `readable` | waits for descriptors of the embedding application |
 //! | `memory`, `buddy` | the buffer pool and its allocator |
 //! | `timers` | sleeps |
-//! | `local` | the executor's thread-local state |
+//! | `local_state` | the executor's thread-local state |
 
 mod buddy;
 mod buffer;
@@ -37,11 +37,11 @@ mod uring;
 mod tests;
 
 pub(super) use buffer::Buffer;
-pub(super) use event_loop::{turn_to_io, turns, yield_now};
+pub(super) use event_loop::{yield_until_io_polled, loop_iterations, yield_now};
 pub(super) use executor::{Executor, Options};
 pub(super) use file::File;
 pub(super) use io_threads::IoThreads;
-pub(super) use readable::readable;
+pub(super) use readable::wait_until_readable;
 pub(super) use request::Request;
-pub(super) use tasks::{spawn, with_remote_priority};
+pub(super) use tasks::{spawn, with_cross_thread_wake_priority};
 pub(super) use timers::sleep;

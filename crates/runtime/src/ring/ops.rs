@@ -21,9 +21,9 @@ use super::tasks::ignore_panic;
 /// The resources that an operation keeps alive, because the kernel may use them until it completes.
 pub(super) struct OpResources {
     /// The destination of a read.
-    pub(super) buffer: Option<Buffer>,
+    pub(super) read_destination: Option<Buffer>,
     /// The source of a write.
-    pub(super) bytes: Option<Rc<Buffer>>,
+    pub(super) write_source: Option<Rc<Buffer>>,
     #[expect(dead_code, reason = "kept, not used")]
     pub(super) file: Rc<FileInner>,
 }
@@ -36,8 +36,8 @@ pub(super) struct OpTable {
 
 #[derive(Default)]
 struct Slots {
-    all: Vec<Slot>,
-    free: Vec<usize>,
+    by_key: Vec<Slot>,
+    free_keys: Vec<usize>,
 }
 
 enum Slot {
@@ -64,11 +64,11 @@ enum Waiter {
 impl Slots {
     /// Frees the slot of a completed operation, and returns its result and resources.
     fn remove_completed(&mut self, key: usize) -> (i32, OpResources) {
-        let Slot::Completed { resources, result } = mem::replace(&mut self.all[key], Slot::Free)
+        let Slot::Completed { resources, result } = mem::replace(&mut self.by_key[key], Slot::Free)
         else {
             unreachable!("an operation keeps its slot")
         };
-        self.free.push(key);
+        self.free_keys.push(key);
         (result, resources)
     }
 }
@@ -77,14 +77,14 @@ impl OpTable {
     fn insert(&self, resources: OpResources) -> usize {
         let slots = &mut *self.slots.borrow_mut();
         let slot = Slot::InFlight { resources, waiter: Waiter::NotPolled };
-        match slots.free.pop() {
+        match slots.free_keys.pop() {
             Some(key) => {
-                slots.all[key] = slot;
+                slots.by_key[key] = slot;
                 key
             }
             None => {
-                slots.all.push(slot);
-                slots.all.len() - 1
+                slots.by_key.push(slot);
+                slots.by_key.len() - 1
             }
         }
     }
@@ -92,14 +92,14 @@ impl OpTable {
     /// Records an operation's result, and wakes the task that is waiting for it.
     pub(super) fn complete(&self, completion: Completion) {
         let mut slots = self.slots.borrow_mut();
-        let key = usize::try_from(completion.key).expect("a number that we gave");
-        let slot = slots.all.get_mut(key).expect("a number that we gave");
+        let key = usize::try_from(completion.op_key).expect("a number that we gave");
+        let slot = slots.by_key.get_mut(key).expect("a number that we gave");
         let Slot::InFlight { resources, waiter } = mem::replace(slot, Slot::Free) else {
             unreachable!("the kernel answers once")
         };
         let mut deferred = (None, None);
         if matches!(waiter, Waiter::Dropped) {
-            slots.free.push(key);
+            slots.free_keys.push(key);
             deferred.1 = Some(resources);
         } else {
             *slot = Slot::Completed { resources, result: completion.result };
@@ -122,7 +122,7 @@ impl OpTable {
 pub(super) struct Op {
     local: Rc<LocalState>,
     /// `None` once the result has been returned.
-    key: Option<usize>,
+    slot_key: Option<usize>,
 }
 
 impl Op {
@@ -156,7 +156,7 @@ impl Op {
         };
         let key = local.ops.insert(resources);
         push(queues, key as u64);
-        Ok(Op { local: Rc::clone(local), key: Some(key) })
+        Ok(Op { local: Rc::clone(local), slot_key: Some(key) })
     }
 }
 
@@ -164,11 +164,11 @@ impl Future for Op {
     type Output = (i32, OpResources);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<(i32, OpResources)> {
-        let key = self.key.expect("polled after it was ready");
+        let key = self.slot_key.expect("polled after it was ready");
         // Clone the waker first, so that no foreign code runs while the slots are borrowed.
         let new = cx.waker().clone();
         let mut slots = self.local.ops.slots.borrow_mut();
-        if let Slot::InFlight { waiter, .. } = &mut slots.all[key] {
+        if let Slot::InFlight { waiter, .. } = &mut slots.by_key[key] {
             let old = mem::replace(waiter, Waiter::Waiting(new));
             drop(slots);
             drop(old);
@@ -176,7 +176,7 @@ impl Future for Op {
         }
         let (result, resources) = slots.remove_completed(key);
         drop(slots);
-        self.key = None;
+        self.slot_key = None;
         Poll::Ready((result, resources))
     }
 }
@@ -201,7 +201,7 @@ impl ReadinessWait {
         // SAFETY: `start_with` holds `resources`, which keep the descriptor open until the wait
         // completes.
         let op =
-            Op::start_with(local, resources, |queues, key| unsafe { queues.push_wait(fd, key) })?;
+            Op::start_with(local, resources, |queues, key| unsafe { queues.push_readiness_wait(fd, key) })?;
         Ok(ReadinessWait { op })
     }
 }
@@ -216,9 +216,9 @@ impl Future for ReadinessWait {
 
 impl Drop for ReadinessWait {
     fn drop(&mut self) {
-        let Some(key) = self.op.key else { return };
+        let Some(key) = self.op.slot_key else { return };
         let local = &self.op.local;
-        if matches!(local.ops.slots.borrow().all[key], Slot::InFlight { .. })
+        if matches!(local.ops.slots.borrow().by_key[key], Slot::InFlight { .. })
             && let Some(queues) = &mut *local.io_queues.borrow_mut()
         {
             queues.cancel_wait(key as u64);
@@ -228,9 +228,9 @@ impl Drop for ReadinessWait {
 
 impl Drop for Op {
     fn drop(&mut self) {
-        let Some(key) = self.key else { return };
+        let Some(key) = self.slot_key else { return };
         let mut slots = self.local.ops.slots.borrow_mut();
-        let deferred = match &mut slots.all[key] {
+        let deferred = match &mut slots.by_key[key] {
             Slot::InFlight { waiter, .. } => (mem::replace(waiter, Waiter::Dropped), None),
             _ => (Waiter::Dropped, Some(slots.remove_completed(key))),
         };

@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::RawFd;
 
 use super::epoll::Epoll;
-use super::request::{Completion, Request, Wait};
+use super::request::{Completion, Request, WaitLimit};
 use super::uring::Uring;
 
 /// The I/O backend of an executor. See [`Uring`] for the documentation of the methods.
@@ -41,7 +41,7 @@ impl IoQueues {
         // taken, as both backends require.
         unsafe {
             match self {
-                IoQueues::Uring(ring) => ring.push(request.entry(), key),
+                IoQueues::Uring(ring) => ring.push(request.to_submission_entry(), key),
                 IoQueues::Epoll(epoll) => epoll.push(request, key),
             }
         }
@@ -50,10 +50,10 @@ impl IoQueues {
     /// # Safety
     ///
     /// The same contract as for [`Uring::push`].
-    pub(super) unsafe fn push_wait(&mut self, fd: RawFd, key: u64) {
+    pub(super) unsafe fn push_readiness_wait(&mut self, fd: RawFd, key: u64) {
         // SAFETY: the caller keeps `fd` open until its completion is taken, as both backends
         // require.
-        unsafe { either!(self, it => it.push_wait(fd, key)) }
+        unsafe { either!(self, it => it.push_readiness_wait(fd, key)) }
     }
 
     pub(super) fn outstanding_ops(&self) -> usize {
@@ -68,16 +68,16 @@ impl IoQueues {
         either!(self, it => it.has_events())
     }
 
-    /// See [`Uring::enter`]. An error is returned with the name of the system call that failed.
-    pub(super) fn enter(&mut self, wait: Wait) -> Result<(), (&'static str, io::Error)> {
+    /// See [`Uring::submit_and_wait`]. An error is returned with the name of the system call that failed.
+    pub(super) fn submit_and_wait(&mut self, wait: WaitLimit) -> Result<(), (&'static str, io::Error)> {
         match self {
-            IoQueues::Uring(ring) => ring.enter(wait).map_err(|error| ("io_uring_enter", error)),
-            IoQueues::Epoll(epoll) => epoll.enter(wait).map_err(|error| ("epoll_wait", error)),
+            IoQueues::Uring(ring) => ring.submit_and_wait(wait).map_err(|error| ("io_uring_enter", error)),
+            IoQueues::Epoll(epoll) => epoll.wait_for_events(wait).map_err(|error| ("epoll_wait", error)),
         }
     }
 
-    pub(super) fn take(&mut self, into: &mut [Completion]) -> usize {
-        either!(self, it => it.take(into))
+    pub(super) fn take_completions(&mut self, into: &mut [Completion]) -> usize {
+        either!(self, it => it.take_completions(into))
     }
 
     pub(super) fn cancel_wait(&mut self, key: u64) {

@@ -1,9 +1,9 @@
 //! The part of an executor that other threads use: a queue for the tasks that they wake, and a way
 //! to wake the event loop.
 //!
-//! The protocol is the same as the mailbox's. The loop sets `sleeping`, fences, checks for work
+//! The protocol is the same as the mailbox's. The loop sets `is_loop_sleeping`, fences, checks for work
 //! once more, and only then waits. A waking thread pushes its task, fences, and writes to the
-//! eventfd only if `sleeping` is set. It clears the flag, so one system call serves all pushes
+//! eventfd only if `is_loop_sleeping` is set. It clears the flag, so one system call serves all pushes
 //! until the loop is awake.
 #![allow(unsafe_code, reason = "a task goes through the list as a raw pointer: docs/unsafe.md")]
 
@@ -15,23 +15,23 @@ use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering, fence};
 use super::tasks::ReadyTask;
 
 /// Shared by an executor and the wakers of all its tasks.
-pub(super) struct RemoteQueue {
+pub(super) struct RemoteWakeQueue {
     /// The tasks that other threads have woken, as an intrusive stack. A task is on it at most
     /// once, and only the event loop removes tasks, all at once, so there is no ABA problem.
     head: AtomicPtr<()>,
     /// True while the event loop waits in the kernel and no thread has begun to wake it.
-    sleeping: AtomicBool,
+    is_loop_sleeping: AtomicBool,
     /// The eventfd that wakes the loop.
     eventfd: OwnedFd,
 }
 
 /// A task's link to the next task in the stack.
 #[derive(Default)]
-pub(super) struct StackLink(AtomicPtr<()>);
+pub(super) struct NextTaskLink(AtomicPtr<()>);
 
-impl RemoteQueue {
-    pub(super) fn new(eventfd: OwnedFd) -> RemoteQueue {
-        RemoteQueue { head: AtomicPtr::default(), sleeping: AtomicBool::new(false), eventfd }
+impl RemoteWakeQueue {
+    pub(super) fn new(eventfd: OwnedFd) -> RemoteWakeQueue {
+        RemoteWakeQueue { head: AtomicPtr::default(), is_loop_sleeping: AtomicBool::new(false), eventfd }
     }
 
     pub(super) fn eventfd(&self) -> BorrowedFd<'_> {
@@ -62,8 +62,8 @@ impl RemoteQueue {
     /// the loop should find.
     pub(super) fn wake(&self) {
         fence(Ordering::SeqCst);
-        let sleeps = self.sleeping.load(Ordering::Relaxed);
-        if sleeps && self.sleeping.swap(false, Ordering::Relaxed) {
+        let sleeps = self.is_loop_sleeping.load(Ordering::Relaxed);
+        if sleeps && self.is_loop_sleeping.swap(false, Ordering::Relaxed) {
             // The write fails only if the counter is full, in which case a wake-up is already
             // pending.
             let _ = rustix::io::write(&self.eventfd, &1_u64.to_le_bytes());
@@ -75,7 +75,7 @@ impl RemoteQueue {
     }
 
     /// Removes all tasks that other threads have woken, and passes them to `each` in FIFO order.
-    pub(super) fn take(&self, mut each: impl FnMut(ReadyTask)) {
+    pub(super) fn take_all(&self, mut each: impl FnMut(ReadyTask)) {
         if self.is_empty() {
             return;
         }
@@ -100,12 +100,12 @@ impl RemoteQueue {
     /// Announces that the event loop is about to wait. The caller must check for work once more
     /// before it waits.
     pub(super) fn prepare_to_sleep(&self) {
-        self.sleeping.store(true, Ordering::Relaxed);
+        self.is_loop_sleeping.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
     /// Announces that the event loop is no longer waiting.
     pub(super) fn mark_awake(&self) {
-        self.sleeping.store(false, Ordering::Relaxed);
+        self.is_loop_sleeping.store(false, Ordering::Relaxed);
     }
 }

@@ -12,11 +12,11 @@ pub(crate) struct Request {
     pub(super) fd: RawFd,
     /// Selects the pool of I/O threads on the epoll runtime.
     pub(super) device: u64,
-    pub(super) action: Action,
+    pub(super) operation: FileOperation,
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Action {
+pub(super) enum FileOperation {
     Read(Transfer),
     /// A write, with `RWF_DSYNC` if the flag is true.
     Write(Transfer, bool),
@@ -27,18 +27,18 @@ pub(super) enum Action {
 pub(super) struct Transfer {
     pub(super) memory: *mut u8,
     pub(super) len: u32,
-    pub(super) at: u64,
+    pub(super) file_position: u64,
     /// The memory's index in the ring's table, if it is registered.
-    pub(super) fixed_index: Option<u16>,
+    pub(super) registered_buffer_index: Option<u16>,
 }
 
-// SAFETY: on another thread the pointer is dereferenced only by `perform`, whose caller guarantees
+// SAFETY: on another thread the pointer is dereferenced only by `perform_blocking`, whose caller guarantees
 // access to the memory.
 unsafe impl Send for Request {}
 
 /// Caps the length of one read or write, because the kernel transfers less than 2 GiB at a time.
 /// The caller sees a short transfer, and issues another request for the rest.
-pub(super) fn capped_len(len: usize) -> u32 {
+pub(super) fn capped_transfer_len(len: usize) -> u32 {
     len.min(1 << 30) as u32
 }
 
@@ -47,22 +47,22 @@ impl Request {
     pub(crate) fn write(fd: BorrowedFd<'_>, bytes: &[u8], at: u64, with_dsync: bool) -> Request {
         let transfer = Transfer {
             memory: bytes.as_ptr().cast_mut(),
-            len: capped_len(bytes.len()),
-            at,
-            fixed_index: None,
+            len: capped_transfer_len(bytes.len()),
+            file_position: at,
+            registered_buffer_index: None,
         };
-        Request { fd: fd.as_raw_fd(), device: 0, action: Action::Write(transfer, with_dsync) }
+        Request { fd: fd.as_raw_fd(), device: 0, operation: FileOperation::Write(transfer, with_dsync) }
     }
 
     #[inline]
-    pub(super) fn entry(&self) -> squeue::Entry {
+    pub(super) fn to_submission_entry(&self) -> squeue::Entry {
         let fd = Fd(self.fd);
-        match self.action {
-            Action::Read(Transfer { memory, len, at, fixed_index }) => match fixed_index {
+        match self.operation {
+            FileOperation::Read(Transfer { memory, len, file_position: at, registered_buffer_index: fixed_index }) => match fixed_index {
                 Some(index) => opcode::ReadFixed::new(fd, memory, len, index).offset(at).build(),
                 None => opcode::Read::new(fd, memory, len).offset(at).build(),
             },
-            Action::Write(Transfer { memory, len, at, fixed_index }, with_dsync) => {
+            FileOperation::Write(Transfer { memory, len, file_position: at, registered_buffer_index: fixed_index }, with_dsync) => {
                 let sync = if with_dsync { libc::RWF_DSYNC } else { 0 };
                 match fixed_index {
                     Some(index) => opcode::WriteFixed::new(fd, memory, len, index)
@@ -72,7 +72,7 @@ impl Request {
                     None => opcode::Write::new(fd, memory, len).offset(at).rw_flags(sync).build(),
                 }
             }
-            Action::Fdatasync => opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build(),
+            FileOperation::Fdatasync => opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build(),
         }
     }
 
@@ -82,15 +82,15 @@ impl Request {
     ///
     /// The descriptor must be open and the memory must be valid. Nothing else may modify the memory
     /// during the call. If the request is a read, nothing else may read the memory either.
-    pub(super) unsafe fn perform(&self) -> i32 {
+    pub(super) unsafe fn perform_blocking(&self) -> i32 {
         // SAFETY: the caller guarantees that the descriptor is open, and that the memory is valid
         // and free of conflicting accesses.
         let result = unsafe {
-            match self.action {
-                Action::Read(Transfer { memory, len, at, .. }) => {
+            match self.operation {
+                FileOperation::Read(Transfer { memory, len, file_position: at, .. }) => {
                     libc::pread(self.fd, memory.cast(), len as usize, at.cast_signed())
                 }
-                Action::Write(Transfer { memory, len, at, .. }, true) => {
+                FileOperation::Write(Transfer { memory, len, file_position: at, .. }, true) => {
                     let piece = libc::iovec { iov_base: memory.cast(), iov_len: len as usize };
                     match libc::pwritev2(self.fd, &piece, 1, at.cast_signed(), libc::RWF_DSYNC) {
                         // Some emulators and sandboxes lack `pwritev2`.
@@ -106,10 +106,10 @@ impl Request {
                         count => count,
                     }
                 }
-                Action::Write(Transfer { memory, len, at, .. }, false) => {
+                FileOperation::Write(Transfer { memory, len, file_position: at, .. }, false) => {
                     libc::pwrite(self.fd, memory.cast(), len as usize, at.cast_signed())
                 }
-                Action::Fdatasync => libc::fdatasync(self.fd) as isize,
+                FileOperation::Fdatasync => libc::fdatasync(self.fd) as isize,
             }
         };
         match result {
@@ -126,14 +126,14 @@ fn errno() -> i32 {
 /// The outcome of a completed operation.
 #[derive(Clone, Copy)]
 pub(super) struct Completion {
-    pub(super) key: u64,
+    pub(super) op_key: u64,
     /// A byte count or a negated errno, as io_uring reports it.
     pub(super) result: i32,
 }
 
 /// How long to wait for a completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wait {
+pub(super) enum WaitLimit {
     NonBlocking,
     AtMost(Duration),
     Forever,

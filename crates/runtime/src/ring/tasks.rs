@@ -2,7 +2,7 @@
 //!
 //! The `async-task` crate keeps a task's state and reference count in one allocation. A woken task
 //! is scheduled as a [`ReadyTask`]: directly into the run queue on its own thread, and through
-//! [`RemoteQueue`] from other threads. If another thread drops the last waker, the task is sent
+//! [`RemoteWakeQueue`] from other threads. If another thread drops the last waker, the task is sent
 //! back in the same way, to be dropped on its own thread.
 
 #![allow(unsafe_code, reason = "a pinned task that is dropped by hand: docs/unsafe.md")]
@@ -19,40 +19,40 @@ use std::task::{Context, Poll, Waker};
 use async_task::{Builder, Runnable};
 
 use super::local_state::{self, LocalState};
-use super::remote_wake::{RemoteQueue, StackLink};
+use super::remote_wake::{RemoteWakeQueue, NextTaskLink};
 
 /// A task that is ready to run.
-pub(super) type ReadyTask = Runnable<StackLink>;
+pub(super) type ReadyTask = Runnable<NextTaskLink>;
 
 /// The wakers of all unfinished tasks. The executor uses them to find and drop its tasks at
 /// shutdown.
 #[derive(Default)]
 pub(super) struct LiveTasks {
     wakers: RefCell<Vec<Option<Waker>>>,
-    free: RefCell<Vec<usize>>,
+    free_slots: RefCell<Vec<usize>>,
 }
 
 impl LiveTasks {
     fn reserve_slot(&self) -> usize {
-        self.free.borrow_mut().pop().unwrap_or_else(|| {
+        self.free_slots.borrow_mut().pop().unwrap_or_else(|| {
             let mut wakers = self.wakers.borrow_mut();
             wakers.push(None);
             wakers.len() - 1
         })
     }
 
-    fn set(&self, slot: usize, waker: Waker) {
+    fn set_waker(&self, slot: usize, waker: Waker) {
         self.wakers.borrow_mut()[slot] = Some(waker);
     }
 
     fn release_slot(&self, slot: usize) {
         let waker = self.wakers.borrow_mut()[slot].take();
-        self.free.borrow_mut().push(slot);
+        self.free_slots.borrow_mut().push(slot);
         drop(waker);
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.wakers.borrow().len() == self.free.borrow().len()
+        self.wakers.borrow().len() == self.free_slots.borrow().len()
     }
 
     /// Returns a waker for each unfinished task.
@@ -116,12 +116,12 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) {
         LiveTaskGuard { slot: local.live_tasks.reserve_slot(), local: Rc::clone(&local) };
     let number = live_guard.slot;
     let caught = PanicSafeTask { task: ManuallyDrop::new(task), _live_guard: live_guard };
-    let remote = Arc::clone(&local.remote);
+    let remote = Arc::clone(&local.remote_wakes);
     let schedule = move |ready: ReadyTask| schedule(&remote, ready);
-    let builder = Builder::new().propagate_panic(false).metadata(StackLink::default());
+    let builder = Builder::new().propagate_panic(false).metadata(NextTaskLink::default());
     let (ready, handle) = builder.spawn_local(move |_| caught, schedule);
     handle.detach();
-    local.live_tasks.set(number, ready.waker());
+    local.live_tasks.set_waker(number, ready.waker());
     local.run_queue.borrow_mut().push_back(ready);
 }
 
@@ -131,22 +131,22 @@ thread_local! {
 
 /// Calls `wakes`, and schedules the tasks that it wakes with the same priority as tasks woken by
 /// other threads. On a thread without a ring executor, scheduling is unaffected.
-pub(crate) fn with_remote_priority(wakes: impl FnOnce()) {
-    struct Restore(bool);
-    impl Drop for Restore {
+pub(crate) fn with_cross_thread_wake_priority(wakes: impl FnOnce()) {
+    struct RestorePriorityOnDrop(bool);
+    impl Drop for RestorePriorityOnDrop {
         fn drop(&mut self) {
             HAS_REMOTE_PRIORITY.set(self.0);
         }
     }
-    let _restore = Restore(HAS_REMOTE_PRIORITY.replace(true));
+    let _restore = RestorePriorityOnDrop(HAS_REMOTE_PRIORITY.replace(true));
     wakes();
 }
 
 /// Puts a woken task into a run queue if this is its executor's thread, and sends it to that thread
 /// otherwise.
-fn schedule(remote: &Arc<RemoteQueue>, ready: ReadyTask) {
+fn schedule(remote: &Arc<RemoteWakeQueue>, ready: ReadyTask) {
     let elsewhere = match local_state::current() {
-        Some(local) if Arc::ptr_eq(&local.remote, remote) => {
+        Some(local) if Arc::ptr_eq(&local.remote_wakes, remote) => {
             let queue =
                 if HAS_REMOTE_PRIORITY.get() { &local.remote_run_queue } else { &local.run_queue };
             queue.borrow_mut().push_back(ready);

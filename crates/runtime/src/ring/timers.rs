@@ -16,7 +16,7 @@ use super::local_state;
 pub(super) struct Timers {
     /// The wakers of sleeping tasks, by deadline and a sequence number that breaks ties.
     sleepers: RefCell<BTreeMap<(Instant, u64), Waker>>,
-    next_sequence: Cell<u64>,
+    next_sleeper_id: Cell<u64>,
 }
 
 impl Timers {
@@ -55,7 +55,7 @@ struct Sleep {
 
 struct TimerEntry {
     /// `None` if the deadline overflows `Instant`, so that the sleep never ends.
-    key: Option<(Instant, u64)>,
+    deadline_and_id: Option<(Instant, u64)>,
     timers: Rc<Timers>,
 }
 
@@ -67,10 +67,10 @@ impl Future for Sleep {
         let duration = self.duration;
         let entry = self.entry.get_or_insert_with(|| {
             let timers = Rc::clone(&local_state::expect_current().timers);
-            let number = timers.next_sequence.replace(timers.next_sequence.get() + 1);
-            TimerEntry { key: now.checked_add(duration).map(|at| (at, number)), timers }
+            let number = timers.next_sleeper_id.replace(timers.next_sleeper_id.get() + 1);
+            TimerEntry { deadline_and_id: now.checked_add(duration).map(|at| (at, number)), timers }
         });
-        let Some(key) = entry.key else { return Poll::Pending };
+        let Some(key) = entry.deadline_and_id else { return Poll::Pending };
         let old = if key.0 <= now {
             entry.timers.sleepers.borrow_mut().remove(&key)
         } else {
@@ -84,7 +84,7 @@ impl Future for Sleep {
 
 impl Drop for Sleep {
     fn drop(&mut self) {
-        if let Some(TimerEntry { key: Some(key), timers }) = &self.entry {
+        if let Some(TimerEntry { deadline_and_id: Some(key), timers }) = &self.entry {
             let old = timers.sleepers.borrow_mut().remove(key);
             drop(old);
         }

@@ -9,11 +9,11 @@ use std::ptr;
 use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 
-use super::request::{Completion, Wait};
+use super::request::{Completion, WaitLimit};
 
 /// The bit in `user_data` that marks a readiness wait. Such a wait may never complete, so it does
 /// not count against the in-flight limit.
-const WAIT_FLAG: u64 = 1 << 62;
+const READINESS_WAIT_KEY_BIT: u64 = 1 << 62;
 
 /// The `user_data` values of internal entries. The keys of operations count up from 0.
 const EVENTFD_KEY: u64 = u64::MAX;
@@ -21,7 +21,7 @@ const CANCEL_ALL_KEY: u64 = u64::MAX - 1;
 const CANCEL_WAIT_KEY: u64 = u64::MAX - 2;
 
 /// The completion queue slots that are reserved for internal entries.
-const RESERVED_COMPLETIONS: usize = 8;
+const RESERVED_COMPLETION_SLOTS: usize = 8;
 
 /// An io_uring, with an overflow queue for entries that do not fit into it.
 pub(super) struct Uring {
@@ -29,7 +29,7 @@ pub(super) struct Uring {
     /// Entries that are waiting for capacity. The kernel is never given more operations than its
     /// completion queue holds, apart from readiness waits. If many of those complete at once, the
     /// kernel keeps them in its overflow list.
-    backlog: VecDeque<squeue::Entry>,
+    overflow_queue: VecDeque<squeue::Entry>,
     /// The number of operations that are in the submission queue or submitted.
     in_flight: usize,
     /// How many of `in_flight` are readiness waits or their cancellations.
@@ -41,7 +41,7 @@ pub(super) struct Uring {
     /// Whether a multishot poll is armed on the eventfd.
     is_eventfd_armed: bool,
     /// The number of io_uring_enter calls so far.
-    enter_count: u64,
+    io_uring_enter_count: u64,
 }
 
 impl Uring {
@@ -54,16 +54,16 @@ impl Uring {
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
         let in_flight_max =
-            (ring.params().cq_entries() as usize).saturating_sub(RESERVED_COMPLETIONS).max(1);
+            (ring.params().cq_entries() as usize).saturating_sub(RESERVED_COMPLETION_SLOTS).max(1);
         Ok(Uring {
             ring,
-            backlog: VecDeque::new(),
+            overflow_queue: VecDeque::new(),
             in_flight: 0,
             readiness_waits: 0,
             in_flight_max,
             eventfd,
             is_eventfd_armed: false,
-            enter_count: 0,
+            io_uring_enter_count: 0,
         })
     }
 
@@ -87,10 +87,10 @@ impl Uring {
     /// # Safety
     ///
     /// The memory and the file that the entry refers to must stay valid and unchanged until
-    /// [`Uring::take`] has returned the completion with `key`. If that never happens, they must
+    /// [`Uring::take_completions`] has returned the completion with `key`. If that never happens, they must
     /// stay so for ever.
     pub(super) unsafe fn push(&mut self, entry: squeue::Entry, key: u64) {
-        self.queue(entry.user_data(key));
+        self.enqueue(entry.user_data(key));
     }
 
     /// Queues a wait for `fd` to become readable. Such waits may never complete, so they do not
@@ -99,22 +99,22 @@ impl Uring {
     /// # Safety
     ///
     /// The same contract as for [`Uring::push`].
-    pub(super) unsafe fn push_wait(&mut self, fd: RawFd, key: u64) {
+    pub(super) unsafe fn push_readiness_wait(&mut self, fd: RawFd, key: u64) {
         let entry = opcode::PollAdd::new(Fd(fd), libc::POLLIN as u32).build();
-        self.queue(entry.user_data(key | WAIT_FLAG));
+        self.enqueue(entry.user_data(key | READINESS_WAIT_KEY_BIT));
     }
 
-    fn queue(&mut self, entry: squeue::Entry) {
-        if self.backlog.is_empty() && self.has_capacity(&entry) {
-            self.push_now(&entry);
+    fn enqueue(&mut self, entry: squeue::Entry) {
+        if self.overflow_queue.is_empty() && self.has_capacity(&entry) {
+            self.push_to_submission_queue(&entry);
         } else {
-            self.backlog.push_back(entry);
+            self.overflow_queue.push_back(entry);
         }
     }
 
     fn has_capacity(&mut self, entry: &squeue::Entry) -> bool {
         let is_within_limit =
-            is_wait(entry.get_user_data()) || self.file_ops_in_flight() < self.in_flight_max;
+            is_readiness_wait(entry.get_user_data()) || self.file_ops_in_flight() < self.in_flight_max;
         is_within_limit && !self.ring.submission().is_full()
     }
 
@@ -124,33 +124,33 @@ impl Uring {
     }
 
     /// Pushes an entry onto the submission queue. The caller has checked that there is capacity.
-    fn push_now(&mut self, entry: &squeue::Entry) {
+    fn push_to_submission_queue(&mut self, entry: &squeue::Entry) {
         // SAFETY: by the contract of `push`, the entry's memory and file stay valid until its
         // completion has been taken.
         if unsafe { self.ring.submission().push(entry) }.is_ok() {
             self.in_flight += 1;
-            self.readiness_waits += usize::from(is_wait(entry.get_user_data()));
+            self.readiness_waits += usize::from(is_readiness_wait(entry.get_user_data()));
         } else {
-            self.backlog.push_front(entry.clone());
+            self.overflow_queue.push_front(entry.clone());
         }
     }
 
     /// Moves entries from the overflow queue to the submission queue while there is capacity.
     /// Returns true if it stopped because the submission queue is full, so that the caller should
     /// submit and call this again.
-    fn flush_backlog(&mut self) -> bool {
+    fn flush_overflow_queue(&mut self) -> bool {
         if !self.is_eventfd_armed && !self.ring.submission().is_full() {
             let watch = opcode::PollAdd::new(Fd(self.eventfd), libc::POLLIN as u32).multi(true);
             let watch = watch.build().user_data(EVENTFD_KEY);
             // SAFETY: the entry refers to no memory, and the eventfd outlives the ring.
             self.is_eventfd_armed = unsafe { self.ring.submission().push(&watch) }.is_ok();
         }
-        while let Some(entry) = self.backlog.pop_front() {
+        while let Some(entry) = self.overflow_queue.pop_front() {
             if !self.has_capacity(&entry) {
-                self.backlog.push_front(entry);
+                self.overflow_queue.push_front(entry);
                 return self.ring.submission().is_full();
             }
-            self.push_now(&entry);
+            self.push_to_submission_queue(&entry);
         }
         !self.is_eventfd_armed
     }
@@ -158,13 +158,13 @@ impl Uring {
     /// Returns the number of operations that have not completed, including those in the overflow
     /// queue.
     pub(super) fn outstanding_ops(&self) -> usize {
-        self.in_flight + self.backlog.len()
+        self.in_flight + self.overflow_queue.len()
     }
 
     /// Returns the number of file operations in flight, plus all entries in the overflow queue,
     /// even those that are readiness waits.
     pub(super) fn outstanding_file_ops(&self) -> usize {
-        self.file_ops_in_flight() + self.backlog.len()
+        self.file_ops_in_flight() + self.overflow_queue.len()
     }
 
     /// Whether a completion is available, or the kernel has deferred work that will produce one.
@@ -178,12 +178,12 @@ impl Uring {
 
     /// Submits the queued entries, runs the kernel's deferred work, and waits for a completion as
     /// `wait` allows. Makes no system call if there is nothing to do and no wait.
-    pub(super) fn enter(&mut self, wait: Wait) -> io::Result<()> {
+    pub(super) fn submit_and_wait(&mut self, wait: WaitLimit) -> io::Result<()> {
         // Before sleeping, submit as much of the overflow queue as possible. The operations
         // submitted so far may never complete, and then nothing would wake the loop to submit the
         // rest.
-        while self.flush_backlog() {
-            self.enter_once(Wait::NonBlocking)?;
+        while self.flush_overflow_queue() {
+            self.enter_once(WaitLimit::NonBlocking)?;
             if self.ring.submission().is_full() {
                 // The kernel is short of resources and accepted nothing. The next iteration
                 // retries.
@@ -193,25 +193,25 @@ impl Uring {
         self.enter_once(wait)
     }
 
-    fn enter_once(&mut self, wait: Wait) -> io::Result<()> {
+    fn enter_once(&mut self, wait: WaitLimit) -> io::Result<()> {
         let (queued, needs_enter) = {
             let entries = self.ring.submission();
             (entries.len(), entries.taskrun() || entries.cq_overflow())
         };
-        if wait == Wait::NonBlocking && queued == 0 && !needs_enter {
+        if wait == WaitLimit::NonBlocking && queued == 0 && !needs_enter {
             return Ok(());
         }
-        self.enter_count += 1;
+        self.io_uring_enter_count += 1;
         let submitter = self.ring.submitter();
         let entered = match wait {
-            Wait::NonBlocking => {
+            WaitLimit::NonBlocking => {
                 let flags = if needs_enter { EnterFlags::GETEVENTS } else { EnterFlags::empty() };
                 // SAFETY: no argument pointer is passed, and the queued entries are valid by the
                 // contract of `push`.
                 unsafe { submitter.enter::<libc::sigset_t>(queued as u32, 0, flags.bits(), None) }
             }
-            Wait::Forever => submitter.submit_and_wait(1),
-            Wait::AtMost(time) => {
+            WaitLimit::Forever => submitter.submit_and_wait(1),
+            WaitLimit::AtMost(time) => {
                 let time = Timespec::from(time);
                 submitter.submit_with_args(1, &SubmitArgs::new().timespec(&time))
             }
@@ -233,7 +233,7 @@ impl Uring {
 
     /// Fills `into` with completions, and returns their number. It is less than `into.len()` only
     /// if no more are available.
-    pub(super) fn take(&mut self, into: &mut [Completion]) -> usize {
+    pub(super) fn take_completions(&mut self, into: &mut [Completion]) -> usize {
         let mut count = 0;
         let mut completions = self.ring.completion();
         while count < into.len() {
@@ -246,9 +246,9 @@ impl Uring {
                     self.readiness_waits -= 1;
                 }
                 number => {
-                    self.readiness_waits -= usize::from(is_wait(number));
+                    self.readiness_waits -= usize::from(is_readiness_wait(number));
                     into[count] =
-                        Completion { key: number & !WAIT_FLAG, result: completion.result() };
+                        Completion { op_key: number & !READINESS_WAIT_KEY_BIT, result: completion.result() };
                     count += 1;
                 }
             }
@@ -261,7 +261,7 @@ impl Uring {
     /// cancellation is queued after the wait and before any operation that reuses the key, so it
     /// cannot hit the wrong one. Like the wait, it does not count against the in-flight limit.
     pub(super) fn cancel_wait(&mut self, key: u64) {
-        self.queue(opcode::AsyncCancel::new(key | WAIT_FLAG).build().user_data(CANCEL_WAIT_KEY));
+        self.enqueue(opcode::AsyncCancel::new(key | READINESS_WAIT_KEY_BIT).build().user_data(CANCEL_WAIT_KEY));
     }
 
     /// Requests the cancellation of all operations in flight that can be cancelled.
@@ -275,8 +275,8 @@ impl Uring {
 
     /// Returns the number of io_uring_enter calls so far.
     #[cfg(test)]
-    pub(super) fn enter_count(&self) -> u64 {
-        self.enter_count
+    pub(super) fn io_uring_enter_count(&self) -> u64 {
+        self.io_uring_enter_count
     }
 }
 
@@ -289,8 +289,8 @@ impl Drop for Uring {
 }
 
 /// Whether the `user_data` value belongs to a readiness wait or its cancellation.
-fn is_wait(number: u64) -> bool {
-    number & WAIT_FLAG != 0
+fn is_readiness_wait(user_data: u64) -> bool {
+    user_data & READINESS_WAIT_KEY_BIT != 0
 }
 
 /// Builds a single-issuer ring with deferred task work, so that completions are processed only when

@@ -20,7 +20,7 @@ fn start_and_drop<T>(future: impl Future<Output = T>) {
 
 #[test]
 fn a_write_completes_after_its_future_is_dropped() {
-    on_shard("dropped_write", |platform, dir| async move {
+    run_on_shard("dropped_write", |platform, dir| async move {
         let disk = platform.disk();
         let path = dir.join("file");
         let file = disk.open(&path, CREATE).await.expect("create");
@@ -44,7 +44,7 @@ fn a_write_completes_after_its_future_is_dropped() {
 #[test]
 fn abandoned_reads_complete_before_the_executor_is_dropped() {
     for round in 0..5 {
-        on_shard(&format!("dropped_reads_{round}"), |platform, dir| async move {
+        run_on_shard(&format!("dropped_reads_{round}"), |platform, dir| async move {
             let disk = platform.disk();
             let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
             file.write_at(pattern_buffer(disk, MIB, 1), 0).await.expect("write");
@@ -62,18 +62,18 @@ fn abandoned_reads_complete_before_the_executor_is_dropped() {
 #[test]
 fn a_shard_exits_only_after_its_writes_complete() {
     for_each_runtime(|runtime| {
-        const BLOCKS: usize = 400;
-        let dir = on_shard_with_runtime(runtime, "last_writes", |platform, dir| async move {
+        const BLOCK_COUNT: usize = 400;
+        let dir = run_on_shard_with_runtime(runtime, "last_writes", |platform, dir| async move {
             let disk = platform.disk();
             let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
-            for block in 0..BLOCKS {
+            for block in 0..BLOCK_COUNT {
                 start_and_drop(
                     file.write_at(pattern_buffer(disk, BLOCK, block as u8), (block * BLOCK) as u64),
                 );
             }
         });
         let written = std::fs::read(dir.join("file")).expect("it is there");
-        assert_eq!(written.len(), BLOCKS * BLOCK);
+        assert_eq!(written.len(), BLOCK_COUNT * BLOCK);
         for (block, bytes) in written.chunks(BLOCK).enumerate() {
             assert!(bytes == pattern_bytes(BLOCK, block as u8), "block {block}");
         }
@@ -82,7 +82,7 @@ fn a_shard_exits_only_after_its_writes_complete() {
 
 #[test]
 fn a_dropped_read_stops_waiting_for_the_read_budget() {
-    on_shard("dropped_wait", |platform, dir| async move {
+    run_on_shard("dropped_wait", |platform, dir| async move {
         let disk = platform.disk();
         let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
         file.write_at(pattern_buffer(disk, 2 * MIB, 1), 0).await.expect("write");
@@ -107,7 +107,7 @@ fn new_operations_are_refused_during_shutdown() {
     for_each_runtime(|runtime| {
         let refused = Arc::new(Mutex::new(None));
         let last_error = Arc::clone(&refused);
-        on_shard_with_runtime(runtime, "ending", move |platform, dir| {
+        run_on_shard_with_runtime(runtime, "ending", move |platform, dir| {
             let last_error = Arc::clone(&last_error);
             async move {
                 let disk = platform.disk().clone();

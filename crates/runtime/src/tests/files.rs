@@ -11,7 +11,7 @@ const READ: Open =
 
 #[test]
 fn written_data_is_read_back_unchanged() {
-    on_shard("round_trip", |platform, dir| async move {
+    run_on_shard("round_trip", |platform, dir| async move {
         let disk = platform.disk();
         let path = dir.join("file");
         let file = disk.open(&path, CREATE).await.expect("create");
@@ -31,7 +31,7 @@ fn written_data_is_read_back_unchanged() {
 
 #[test]
 fn reads_stop_at_the_end_of_the_file() {
-    on_shard("eof", |platform, dir| async move {
+    run_on_shard("eof", |platform, dir| async move {
         let disk = platform.disk();
         let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
         file.write_at(pattern_buffer(disk, 2 * BLOCK, 3), 0).await.expect("write");
@@ -54,7 +54,7 @@ fn reads_stop_at_the_end_of_the_file() {
 
 #[test]
 fn errors_carry_the_operation_path_position_and_errno() {
-    on_shard("errors", |platform, dir| async move {
+    run_on_shard("errors", |platform, dir| async move {
         let disk = platform.disk();
         let missing = disk.open(&dir.join("none"), READ).await.err().expect("it is not there");
         assert!(missing.is_not_found() && missing.op == IoOp::Open);

@@ -15,20 +15,20 @@ use super::*;
 /// The number of tasks to run in sequence. The race between a task completing and another thread
 /// dropping its waker is only a few instructions wide. Only `scripts/foreign-wakes.sh`, which
 /// widens the window and runs more tasks, hits it reliably.
-fn task_count() -> usize {
-    corelog_testkit::campaign_size(200, 5_000)
+fn race_attempt_count() -> usize {
+    corelog_testkit::sample_or_full_size(200, 5_000)
 }
 
 /// The maximum number of spins between the task's last poll and the other thread dropping its
 /// waker.
-const DROP_DELAY_SPINS_MAX: usize = 2048;
+const SPINS_BEFORE_WAKER_DROP_MAX: usize = 2048;
 
 /// Another thread wakes each task, and drops its waker while the task completes, with slightly
 /// different timing each time. A double free aborts the test.
 #[test]
 fn a_task_can_complete_while_another_thread_drops_its_waker() {
-    let _cores = lock_two_cores();
-    on_shard("foreign_wakes", |platform, _| async move {
+    let _cores = lock_out_other_race_tests();
+    run_on_shard("foreign_wakes", |platform, _| async move {
         let (waker_sender, wakers) = mpsc::channel::<Waker>();
         // The number of the task that is being polled for the last time.
         let ending = Arc::new(AtomicUsize::new(0));
@@ -41,12 +41,12 @@ fn a_task_can_complete_while_another_thread_drops_its_waker() {
                 while seen.load(Ordering::Acquire) < at {
                     thread::yield_now();
                 }
-                (0..at * 61 % DROP_DELAY_SPINS_MAX).for_each(|turn| _ = std::hint::black_box(turn));
+                (0..at * 61 % SPINS_BEFORE_WAKER_DROP_MAX).for_each(|turn| _ = std::hint::black_box(turn));
                 drop(waker);
                 dropped.store(at, Ordering::Release);
             }
         });
-        for at in 1..=task_count() {
+        for at in 1..=race_attempt_count() {
             let (waker_sender, ending) = (waker_sender.clone(), Arc::clone(&ending));
             let mut handed = false;
             let task = poll_fn(move |cx| {
@@ -81,7 +81,7 @@ fn a_task_can_complete_while_another_thread_drops_its_waker() {
 fn file_operations_can_complete_while_their_thread_drops_the_waker() {
     const CREATE: Open =
         Open { write: true, create_new: true, dsync: false, lock: true, short: false };
-    on_shard("foreign_files", |platform, dir| async move {
+    run_on_shard("foreign_files", |platform, dir| async move {
         for number in 0..50 {
             let path = dir.join(format!("file-{number}"));
             let file = platform.disk().open(&path, CREATE).await.expect("create");

@@ -27,7 +27,7 @@ fn open_flags_of(path: &Path) -> Vec<libc::c_int> {
 /// `Open::short` (a small file). `tests/system/traced_syncs.rs` checks how files are synced.
 #[test]
 fn open_flags_are_set_on_the_descriptor_that_does_the_io() {
-    on_shard("flags", |platform, dir| async move {
+    run_on_shard("flags", |platform, dir| async move {
         let disk = platform.disk();
         let path = dir.join("file");
         let open_options =
@@ -81,7 +81,7 @@ fn opening_a_fifo_or_directory_is_refused() {
                 }
             }
         });
-        let threads = ShardThreads::start_with(options, main, probed).expect("the runtime starts");
+        let threads = ShardThreads::start_with_probe_result(options, main, probed).expect("the runtime starts");
         assert_eq!(threads.join(), [ShardExit::Clean]);
     });
 }
@@ -90,10 +90,10 @@ fn opening_a_fifo_or_directory_is_refused() {
 #[test]
 fn running_out_of_descriptors_is_an_error_like_any_other() {
     let name = "tests::handles::running_out_of_descriptors_is_an_error_like_any_other";
-    if !corelog_testkit::process::runs_alone(name) {
+    if !corelog_testkit::process::rerun_test_in_own_process(name) {
         return;
     }
-    on_shard("nofile", |platform, dir| async move {
+    run_on_shard("nofile", |platform, dir| async move {
         let old = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: Some(48), ..old }).expect("a lower limit");
         let disk = platform.disk();

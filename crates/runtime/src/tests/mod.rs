@@ -34,9 +34,9 @@ const MIB: usize = 1 << 20;
 
 /// Serialises tests in which two threads race. On two cores, running them concurrently takes twice
 /// as long as running them one after another.
-pub(super) fn lock_two_cores() -> MutexGuard<'static, ()> {
-    static CORES: Mutex<()> = Mutex::new(());
-    CORES.lock().unwrap_or_else(PoisonError::into_inner)
+pub(super) fn lock_out_other_race_tests() -> MutexGuard<'static, ()> {
+    static RACE_TEST_LOCK: Mutex<()> = Mutex::new(());
+    RACE_TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs `test` on each runtime. io_uring is denied while it runs on epoll.
@@ -59,9 +59,9 @@ fn fresh_dir(runtime: Runtime, name: &str) -> PathBuf {
 
 /// Counts the operations in flight, so that the task that checks for hangs runs as it does in an engine.
 #[derive(Default)]
-struct CountingObserver(Cell<usize>);
+struct InFlightOpCounter(Cell<usize>);
 
-impl IoObserver for CountingObserver {
+impl IoObserver for InFlightOpCounter {
     fn begin(&self, _: IoOp, _: &Rc<Path>, _: Option<u64>) -> usize {
         self.0.replace(self.0.get() + 1)
     }
@@ -104,7 +104,7 @@ fn options(runtime: Runtime, dir: &Path, shards: usize) -> RuntimeOptions {
         lease_timeout: Duration::from_secs(5),
         clock_floor_us: 0,
         previous_run_us: None,
-        io_observer: Arc::new(|_| Rc::new(CountingObserver::default())),
+        io_observer: Arc::new(|_| Rc::new(InFlightOpCounter::default())),
         on_clock_jump: Arc::new(|_| ()),
         before_poll: || (),
         on_panic: Arc::new(|shard, text| panic!("shard {shard}: {text}")),
@@ -122,19 +122,19 @@ where
 
 /// Runs `test` on one shard of each runtime, in a fresh directory, and asserts that the shard exits
 /// cleanly.
-fn on_shard<F>(name: &str, test: impl Fn(RealPlatform, PathBuf) -> F + Send + Sync + 'static)
+fn run_on_shard<F>(name: &str, test: impl Fn(RealPlatform, PathBuf) -> F + Send + Sync + 'static)
 where
     F: Future<Output = ()> + 'static,
 {
     let test = Arc::new(test);
     for_each_runtime(|runtime| {
         let test = Arc::clone(&test);
-        on_shard_with_runtime(runtime, name, move |platform, dir| test(platform, dir));
+        run_on_shard_with_runtime(runtime, name, move |platform, dir| test(platform, dir));
     });
 }
 
-/// Like `on_shard`, for one runtime. Returns the test's directory.
-fn on_shard_with_runtime<F>(
+/// Like `run_on_shard`, for one runtime. Returns the test's directory.
+fn run_on_shard_with_runtime<F>(
     runtime: Runtime,
     name: &str,
     test: impl Fn(RealPlatform, PathBuf) -> F + Send + Sync + 'static,

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn direct_io_satisfies_the_platform_contract() {
-    on_shard("contract", |platform, dir| async move {
+    run_on_shard("contract", |platform, dir| async move {
         corelog_io::contract::suite(&platform, &dir).await;
     });
 }
@@ -26,7 +26,7 @@ fn buffered_io_satisfies_the_platform_contract() {
             }
         });
         let probed = direct_io_probe::probe_buffered(&dir, |_, _| None).expect("the directory is writable");
-        let threads = ShardThreads::start_with(options(runtime, &dir, 1), main, probed)
+        let threads = ShardThreads::start_with_probe_result(options(runtime, &dir, 1), main, probed)
             .expect("the runtime starts");
         assert_eq!(threads.join(), [ShardExit::Clean]);
     });

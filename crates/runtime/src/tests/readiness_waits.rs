@@ -18,7 +18,7 @@ fn is_reader_closed(write: &OwnedFd) -> bool {
 
 #[test]
 fn a_readiness_wait_completes_only_when_the_descriptor_is_readable() {
-    on_shard("readable", |platform, _| async move {
+    run_on_shard("readable", |platform, _| async move {
         let (read, write) = pipe().unwrap();
         let mut wait = Box::pin(platform.spawn().readable(read.as_fd()).unwrap());
         for _ in 0..10 {
@@ -40,7 +40,7 @@ fn a_readiness_wait_completes_only_when_the_descriptor_is_readable() {
 
 #[test]
 fn dropped_readiness_waits_close_their_descriptors() {
-    on_shard("readable_dropped", |platform, _| async move {
+    run_on_shard("readable_dropped", |platform, _| async move {
         let (read, write) = pipe().unwrap();
         let mut waits = Vec::new();
         for number in 0..300 {

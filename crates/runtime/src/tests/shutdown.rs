@@ -72,7 +72,7 @@ fn bytes_lent_to_another_thread_stay_intact_and_are_returned() {
             assert!(bytes == pattern_bytes(4 * BLOCK, round)[BLOCK..3 * BLOCK], "{round}");
         }
     });
-    on_shard("lend", move |platform, dir| {
+    run_on_shard("lend", move |platform, dir| {
         let send = send.clone();
         async move {
             let disk = platform.disk();
@@ -101,7 +101,7 @@ fn bytes_lent_to_another_thread_stay_intact_and_are_returned() {
 /// the waiting read must still proceed.
 #[test]
 fn a_read_waits_until_a_lease_returns_its_memory() {
-    on_shard("lease_wait", |platform, dir| async move {
+    run_on_shard("lease_wait", |platform, dir| async move {
         let disk = platform.disk();
         let open_options = Open { create_new: true, ..Open::default() };
         let file = disk.open(&dir.join("file"), open_options).await.expect("create");
@@ -163,7 +163,7 @@ fn no_file_in_the_data_directory_stays_open_after_shutdown() {
 fn no_wakeup_from_a_file_thread_is_lost() {
     for_each_runtime(|runtime| {
         let trips = if runtime == Runtime::Glommio { 20_000 } else { 2_000 };
-        on_shard_with_runtime(runtime, "hops", move |platform, dir| async move {
+        run_on_shard_with_runtime(runtime, "hops", move |platform, dir| async move {
             let open_options = Open { create_new: true, ..Open::default() };
             let file = platform.disk().open(&dir.join("file"), open_options).await.expect("create");
             for _ in 0..trips {

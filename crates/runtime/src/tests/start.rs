@@ -6,12 +6,12 @@ use crate::fs::direct_io_probe::DirectIoError;
 use crate::memory::huge_pages::{PoolPages, SmallBecause};
 use crate::start_error::StartError;
 
-fn empty_main() -> ShardMain {
+fn noop_shard_main() -> ShardMain {
     shard_main_from(|_, _| async {})
 }
 
-fn start_error(options: RuntimeOptions) -> StartError {
-    match ShardThreads::start(options, empty_main()) {
+fn expect_start_error(options: RuntimeOptions) -> StartError {
+    match ShardThreads::start(options, noop_shard_main()) {
         Err(error) => error,
         Ok(threads) => panic!("it started: {:?}", threads.join()),
     }
@@ -50,7 +50,7 @@ fn a_pinned_shard_gets_a_cpu_and_requests_huge_pages() {
             pool_bytes: 4 * crate::memory::huge_alloc::huge_page_bytes(),
             ..options(runtime, &dir, 1)
         };
-        let threads = ShardThreads::start(options, empty_main()).expect("the runtime starts");
+        let threads = ShardThreads::start(options, noop_shard_main()).expect("the runtime starts");
         let facts = threads.facts().shards[0];
         let alone = std::thread::available_parallelism().expect("it is known").get() == 1;
         assert_eq!(facts.placement == CpuPlacement::Unpinned, alone, "{facts:?}");
@@ -71,7 +71,7 @@ fn a_pinned_shard_gets_a_cpu_and_requests_huge_pages() {
 fn the_error_for_a_missing_data_directory_names_it() {
     for_each_runtime(|runtime| {
         let dir = fresh_dir(runtime, "missing").join("nowhere");
-        let error = start_error(options(runtime, &dir, 1));
+        let error = expect_start_error(options(runtime, &dir, 1));
         let StartError::DirectIo(DirectIoError::Failed { dir: named, source, .. }) = &error else {
             panic!("{error:?}")
         };

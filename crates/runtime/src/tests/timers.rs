@@ -9,11 +9,11 @@ use corelog_io::{Clock, Spawn};
 use corelog_testkit::wait::until;
 
 use super::*;
-use crate::glommio::executor_stats::counts;
+use crate::glommio::executor_stats::executor_counts;
 
 #[test]
 fn sleeps_complete_in_deadline_order_and_never_early() {
-    on_shard("sleeps", |platform, _| async move {
+    run_on_shard("sleeps", |platform, _| async move {
         let ended = Rc::new(RefCell::new(Vec::new()));
         let tasks = [30, 10, 20, 10].map(Duration::from_millis).map(|time| {
             let (clock, ended, (end, task)) =
@@ -49,28 +49,28 @@ fn sleeps_complete_in_deadline_order_and_never_early() {
 
 #[test]
 fn reading_the_executor_counts_does_not_reset_them() {
-    on_shard_with_runtime(Runtime::Glommio, "counts", |platform, _| async move {
-        let before = counts();
+    run_on_shard_with_runtime(Runtime::Glommio, "counts", |platform, _| async move {
+        let before = executor_counts();
         for _ in 0..10 {
             platform.spawn().spawn(async {
-                let _ = counts();
+                let _ = executor_counts();
             });
         }
         // Yield twice: the spawned tasks run in one event-loop iteration, and glommio's statistics
         // include them only after the next.
         platform.spawn().turn_to_io().await;
         platform.spawn().turn_to_io().await;
-        let after = counts();
+        let after = executor_counts();
         assert!(after.task_polls >= before.task_polls + 10, "{before:?} to {after:?}");
-        assert!(after.iterations > before.iterations, "{before:?} to {after:?}");
+        assert!(after.loop_iterations > before.loop_iterations, "{before:?} to {after:?}");
     });
 }
 
 /// The storage layer relies on `turn_to_io` to let the event loop process I/O after a long stretch
 /// of CPU work.
 #[test]
-fn turn_to_io_always_advances_the_iteration_count() {
-    on_shard("turns", |platform, _| async move {
+fn yielding_for_io_always_advances_the_event_loop_iteration_count() {
+    run_on_shard("turns", |platform, _| async move {
         let spawn = platform.spawn();
         for _ in 0..100 {
             let before = spawn.turns();
@@ -84,9 +84,9 @@ fn turn_to_io_always_advances_the_iteration_count() {
 
 #[test]
 fn timerfds_and_rings_are_closed_with_their_executor() {
-    const ROUNDS: usize = 8;
+    const SHARD_RESTARTS: usize = 8;
     let name = "tests::timers::timerfds_and_rings_are_closed_with_their_executor";
-    if !corelog_testkit::process::runs_alone(name) {
+    if !corelog_testkit::process::rerun_test_in_own_process(name) {
         return;
     }
     let open = || {
@@ -98,8 +98,8 @@ fn timerfds_and_rings_are_closed_with_their_executor() {
         names.filter(is_ours).count()
     };
     let before = open();
-    for round in 0..ROUNDS {
-        on_shard(&format!("timers_go_{round}"), |platform, _| async move {
+    for round in 0..SHARD_RESTARTS {
+        run_on_shard(&format!("timers_go_{round}"), |platform, _| async move {
             platform.clock().sleep(Duration::from_millis(1)).await;
             // This task is still asleep when the shard ends.
             let forgotten = platform.clone();
@@ -109,5 +109,5 @@ fn timerfds_and_rings_are_closed_with_their_executor() {
             platform.spawn().yield_now().await;
         });
     }
-    until("no runtime keeps a descriptor per executor", open, |open| *open < before + ROUNDS);
+    until("no runtime keeps a descriptor per executor", open, |open| *open < before + SHARD_RESTARTS);
 }

@@ -17,13 +17,13 @@ use crate::thread::ShardThread;
 use crate::transport::client_budget::ClientBudget;
 use crate::transport::records::Records;
 use crate::transport::reply::{Call, CallAndReply};
-use crate::transport::request::{PartitionOp, Reader, Request};
+use crate::transport::request::{PartitionOp, ReaderKind, Request};
 use crate::transport::router::{MailboxRoute, Route, ShardHandle, Shards};
 
 /// For a batch of up to this many bytes, the append's future keeps a reference to the batch, so
 /// that the caller's thread frees it and not the shard. That is cheaper, because an allocation this
 /// small returns to glibc's per-thread cache.
-const CALLER_FREED_BATCH_BYTES_MAX: usize = 1024;
+const FREE_ON_CALLER_THREAD_BYTES_MAX: usize = 1024;
 
 /// The future of an append.
 pub type AppendCall = Call<Appended, AppendError>;
@@ -50,18 +50,18 @@ pub type WatermarksCall = Call<Watermarks, PollError>;
 pub struct Client {
     shards: Shards,
     pub(super) budget: Arc<ClientBudget>,
-    epoch: Option<u64>,
+    pinned_deletion_epoch: Option<u64>,
 }
 
 /// A batch that has not been queued for its shard yet. All variants except `Verified` hold bytes
 /// that still have to be verified.
 pub(crate) enum UnsentBatch {
-    Raw(Bytes),
+    Unverified(Bytes),
     /// Unverified bytes whose header already holds a partition id, offset and timestamp, which the
     /// append preserves.
-    Stamped(Bytes),
+    WithAssignedOffsets(Bytes),
     Conditional(Bytes, Position),
-    Admitted(AdmittedBatch),
+    Verified(AdmittedBatch),
 }
 
 impl UnsentBatch {
@@ -71,25 +71,25 @@ impl UnsentBatch {
 
     fn bytes(&self) -> &Bytes {
         match self {
-            UnsentBatch::Raw(bytes)
-            | UnsentBatch::Stamped(bytes)
+            UnsentBatch::Unverified(bytes)
+            | UnsentBatch::WithAssignedOffsets(bytes)
             | UnsentBatch::Conditional(bytes, _) => bytes,
-            UnsentBatch::Admitted(batch) => batch.bytes(),
+            UnsentBatch::Verified(batch) => batch.bytes(),
         }
     }
 
-    pub(super) fn admit(self, scratch: &Scratch) -> Result<AdmittedBatch, AppendError> {
+    pub(super) fn verify(self, scratch: &Scratch) -> Result<AdmittedBatch, AppendError> {
         match self {
-            UnsentBatch::Raw(bytes) => {
+            UnsentBatch::Unverified(bytes) => {
                 AdmittedBatch::admit_in(bytes, scratch).map_err(AppendError::Refused)
             }
-            UnsentBatch::Stamped(bytes) => {
-                UnsentBatch::Raw(bytes).admit(scratch).map(AdmittedBatch::already_stamped)
+            UnsentBatch::WithAssignedOffsets(bytes) => {
+                UnsentBatch::Unverified(bytes).verify(scratch).map(AdmittedBatch::already_stamped)
             }
             UnsentBatch::Conditional(bytes, position) => {
-                UnsentBatch::Raw(bytes).admit(scratch).map(|batch| batch.only_at(position))
+                UnsentBatch::Unverified(bytes).verify(scratch).map(|batch| batch.only_at(position))
             }
-            UnsentBatch::Admitted(batch) => Ok(batch),
+            UnsentBatch::Verified(batch) => Ok(batch),
         }
     }
 }
@@ -105,18 +105,18 @@ impl Client {
     fn new(shards: Shards, limits: &ClientLimits) -> Self {
         let budget =
             ClientBudget::new(limits.requests_in_flight, limits.bytes_in_flight, shards.count());
-        Client { shards, budget: Arc::new(budget), epoch: None }
+        Client { shards, budget: Arc::new(budget), pinned_deletion_epoch: None }
     }
 
     /// Returns a clone whose calls fail with `UnknownPartition` for every partition that is deleted
     /// ([retired](Shards::retire)) from now on, even after its id is reused.
     #[must_use]
     pub fn pinned(&self) -> Self {
-        Client { epoch: Some(self.epoch(&MailboxRoute)), ..self.clone() }
+        Client { pinned_deletion_epoch: Some(self.deletion_epoch(&MailboxRoute)), ..self.clone() }
     }
 
-    pub(crate) fn epoch(&self, route: &impl Route) -> u64 {
-        route.epoch().or(self.epoch).unwrap_or_else(|| self.shards.epoch())
+    pub(crate) fn deletion_epoch(&self, route: &impl Route) -> u64 {
+        route.pinned_deletion_epoch().or(self.pinned_deletion_epoch).unwrap_or_else(|| self.shards.deletion_epoch())
     }
 
     /// Appends `bytes`, which must be exactly one producer-built batch, to `partition`. The bytes
@@ -125,7 +125,7 @@ impl Client {
     /// The call completes when the batch has reached `ack`. Invalid bytes fail with `Refused`,
     /// which names the field and its position, and never reach a shard.
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
-        self.append_via_mailbox(partition, UnsentBatch::Raw(bytes), ack)
+        self.append_via_mailbox(partition, UnsentBatch::Unverified(bytes), ack)
     }
 
     /// As [`Client::append`], but encodes `messages` as the batch, which then needs no verification.
@@ -145,9 +145,9 @@ impl Client {
         batch: UnsentBatch,
         ack: Ack,
     ) -> AppendCall {
-        let kept = (batch.len() <= CALLER_FREED_BATCH_BYTES_MAX).then(|| batch.bytes().clone());
+        let kept = (batch.len() <= FREE_ON_CALLER_THREAD_BYTES_MAX).then(|| batch.bytes().clone());
         let mut call = self.append_via(&MailboxRoute, partition, batch, ack).0;
-        call.batch = kept;
+        call.batch_to_free = kept;
         call
     }
 
@@ -157,8 +157,8 @@ impl Client {
         partition: PartitionId,
         messages: impl IntoIterator<Item = Message<'a>>,
     ) -> Result<UnsentBatch, AppendError> {
-        let built = AdmittedBatch::build_in(messages, &self.shards.owner_handle(partition).scratch);
-        built.map(UnsentBatch::Admitted).map_err(AppendError::Build)
+        let built = AdmittedBatch::build_in(messages, &self.shards.owner_handle(partition).checksum_scratch);
+        built.map(UnsentBatch::Verified).map_err(AppendError::Build)
     }
 
     /// As [`Client::append`], but fails unless the batch would be stored exactly at `position`.
@@ -249,7 +249,7 @@ impl Client {
         partition: PartitionId,
         who: ConsumerKey,
     ) -> Call<Option<u64>, OffsetError> {
-        self.offset_via(&MailboxRoute, partition, who)
+        self.consumer_offset_via(&MailboxRoute, partition, who)
     }
 
     /// Deletes up to `count` of the oldest sealed segments, stopping at the first that consumers
@@ -260,10 +260,10 @@ impl Client {
         count: u32,
     ) -> Call<Trimmed, ControlError> {
         let (handle, client) = (self.shards.owner_handle(partition), Some(&self.budget));
-        handle.call(&handle.trims, client, &MailboxRoute, |reply| {
+        handle.call(&handle.trim_replies, client, &MailboxRoute, |reply| {
             Request::PartitionOp(
                 partition,
-                self.epoch(&MailboxRoute),
+                self.deletion_epoch(&MailboxRoute),
                 PartitionOp::DeleteSegments { count, reply },
             )
         })
@@ -294,34 +294,34 @@ impl Client {
         batch: UnsentBatch,
         ack: Ack,
     ) -> (AppendCall, Option<UnsentBatch>) {
-        let (handle, epoch) = (self.shards.owner_handle(partition), self.epoch(route));
+        let (handle, epoch) = (self.shards.owner_handle(partition), self.deletion_epoch(route));
         // Reserve capacity before verifying the batch, so that an overloaded engine does not verify
         // batches that it will refuse.
-        let waiting = handle.appends.budget().waiters.reserved().requests;
-        let capacity = match route.is_full(handle, waiting) && !handle.appends.is_closed() {
+        let waiting = handle.append_replies.budget().waiters.reserved_capacity().requests;
+        let capacity = match route.is_full(handle, waiting) && !handle.append_replies.is_closed() {
             true => Err(Unavailable::Busy),
-            false => handle.appends.try_permit(Some((&self.budget, handle.index)), batch.len()),
+            false => handle.append_replies.try_acquire_permit(Some((&self.budget, handle.index)), batch.len()),
         };
         let permit = match capacity {
             Ok(permit) => permit,
             Err(why) => return (Call::refused(why.into()), Some(batch)),
         };
-        let batch = match batch.admit(&handle.scratch) {
+        let batch = match batch.verify(&handle.checksum_scratch) {
             Ok(batch) => batch,
             Err(error) => return (Call::refused(error), None),
         };
-        match handle.appends.start_call(permit) {
+        match handle.append_replies.start_call(permit) {
             Ok(call_and_reply) => {
                 deliver_append(route, handle, (partition, epoch), batch, ack, call_and_reply)
             }
-            Err(why) => (Call::refused(why.into()), Some(UnsentBatch::Admitted(batch))),
+            Err(why) => (Call::refused(why.into()), Some(UnsentBatch::Verified(batch))),
         }
     }
 
     pub(crate) fn flush_via(&self, route: &impl Route, id: PartitionId, ack: Ack) -> FlushCall {
         let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
-        handle.call(&handle.flushes, client, route, |reply| {
-            Request::PartitionOp(id, self.epoch(route), PartitionOp::Flush { ack, reply })
+        handle.call(&handle.flush_replies, client, route, |reply| {
+            Request::PartitionOp(id, self.deletion_epoch(route), PartitionOp::Flush { ack, reply })
         })
     }
 
@@ -333,11 +333,11 @@ impl Client {
     ) -> PollCall {
         let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
         let (sampled_start, reader) =
-            (handle.sampled_start(), Reader::Consumer(route.batch_bytes_max()));
-        handle.call(&handle.polls, client, route, |reply| {
+            (handle.start_time_if_sampled(), ReaderKind::Consumer(route.polled_batch_bytes_max()));
+        handle.call(&handle.poll_replies, client, route, |reply| {
             Request::PartitionOp(
                 id,
-                self.epoch(route),
+                self.deletion_epoch(route),
                 PartitionOp::Poll { query, reader, sampled_start, reply },
             )
         })
@@ -352,31 +352,31 @@ impl Client {
         ack: Ack,
     ) -> Call<(), OffsetError> {
         let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
-        handle.call(&handle.offset_stores, client, route, |reply| {
+        handle.call(&handle.store_offset_replies, client, route, |reply| {
             Request::PartitionOp(
                 id,
-                self.epoch(route),
+                self.deletion_epoch(route),
                 PartitionOp::StoreOffset { consumer, offset, ack, reply },
             )
         })
     }
 
-    pub(crate) fn offset_via(
+    pub(crate) fn consumer_offset_via(
         &self,
         route: &impl Route,
         id: PartitionId,
         consumer: ConsumerKey,
     ) -> Call<Option<u64>, OffsetError> {
         let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
-        handle.call(&handle.offset_reads, client, route, |reply| {
-            Request::PartitionOp(id, self.epoch(route), PartitionOp::GetOffset { consumer, reply })
+        handle.call(&handle.get_offset_replies, client, route, |reply| {
+            Request::PartitionOp(id, self.deletion_epoch(route), PartitionOp::GetOffset { consumer, reply })
         })
     }
 
     pub(crate) fn watermarks_via(&self, route: &impl Route, id: PartitionId) -> WatermarksCall {
         let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
-        handle.call(&handle.watermarks, client, route, |reply| {
-            Request::PartitionOp(id, self.epoch(route), PartitionOp::Watermarks { reply })
+        handle.call(&handle.watermark_replies, client, route, |reply| {
+            Request::PartitionOp(id, self.deletion_epoch(route), PartitionOp::Watermarks { reply })
         })
     }
 }
@@ -390,13 +390,13 @@ pub(super) fn deliver_append(
     ack: Ack,
     (call, reply): CallAndReply<Appended, AppendError>,
 ) -> (AppendCall, Option<UnsentBatch>) {
-    let op = PartitionOp::Append { batch, ack, sampled_start: handle.sampled_start(), reply };
+    let op = PartitionOp::Append { batch, ack, sampled_start: handle.start_time_if_sampled(), reply };
     let Some((request, why)) = route.deliver(handle, Request::PartitionOp(partition, epoch, op))
     else {
         return (call, None);
     };
     drop(call);
-    (Call::refused(why.clone().into()), request.refuse(why).map(UnsentBatch::Admitted))
+    (Call::refused(why.clone().into()), request.refuse(why).map(UnsentBatch::Verified))
 }
 
 pub(super) fn ensure_may_block() -> Result<(), Unavailable> {

@@ -9,7 +9,7 @@ use corelog_io::{Platform, Spawn};
 use corelog_storage::{Ack, ConsumerKey, PollQuery, Position};
 
 use crate::api::client::{AppendCall, Client, FlushCall, PollCall, UnsentBatch, WatermarksCall};
-use crate::api::send::SendOrder;
+use crate::api::send::PartitionSendQueues;
 use crate::error::{AppendError, OffsetError, Unavailable};
 use crate::limits::ClientLimits;
 use crate::placement::PartitionId;
@@ -28,9 +28,9 @@ use crate::worker::shard::{BytesOf, Shard, ShardState};
 pub struct ShardContext<P: Platform, L: Lend<BytesOf<P>>> {
     state: Rc<ShardState<P, L>>,
     client: Rc<Client>,
-    order: Rc<SendOrder>,
-    epoch: Option<u64>,
-    batch_bytes_max: u32,
+    send_queues: Rc<PartitionSendQueues>,
+    pinned_deletion_epoch: Option<u64>,
+    polled_batch_bytes_max: u32,
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Route for ShardContext<P, L> {
@@ -42,16 +42,16 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Route for ShardContext<P, L> {
         self.state.is_full(to, reserved)
     }
 
-    fn is_direct(&self, to: &ShardHandle) -> bool {
-        self.state.is_direct(to)
+    fn bypasses_mailbox(&self, to: &ShardHandle) -> bool {
+        self.state.bypasses_mailbox(to)
     }
 
-    fn epoch(&self) -> Option<u64> {
-        self.epoch
+    fn pinned_deletion_epoch(&self) -> Option<u64> {
+        self.pinned_deletion_epoch
     }
 
-    fn batch_bytes_max(&self) -> u32 {
-        self.batch_bytes_max
+    fn polled_batch_bytes_max(&self) -> u32 {
+        self.polled_batch_bytes_max
     }
 }
 
@@ -60,7 +60,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Clone for ShardContext<P, L> {
         ShardContext {
             state: Rc::clone(&self.state),
             client: Rc::clone(&self.client),
-            order: Rc::clone(&self.order),
+            send_queues: Rc::clone(&self.send_queues),
             ..*self
         }
     }
@@ -79,23 +79,23 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         ShardContext {
             state,
             client: Rc::new(client),
-            order: Rc::default(),
-            epoch: None,
-            batch_bytes_max: u32::MAX,
+            send_queues: Rc::default(),
+            pinned_deletion_epoch: None,
+            polled_batch_bytes_max: u32::MAX,
         }
     }
 
     /// As [`Client::pinned`], but cheaper, because it writes to no memory that other threads share.
     #[must_use]
     pub fn pinned(&self) -> Self {
-        ShardContext { epoch: Some(self.client.epoch(self)), ..self.clone() }
+        ShardContext { pinned_deletion_epoch: Some(self.client.deletion_epoch(self)), ..self.clone() }
     }
 
     /// Returns a clone whose polls accept only batches of at most `bytes` bytes. See
     /// [`corelog_storage::Partition::poll_within`].
     #[must_use]
     pub fn with_batch_limit(&self, bytes: usize) -> Self {
-        ShardContext { batch_bytes_max: u32::try_from(bytes).unwrap_or(u32::MAX), ..self.clone() }
+        ShardContext { polled_batch_bytes_max: u32::try_from(bytes).unwrap_or(u32::MAX), ..self.clone() }
     }
 
     /// The shard's index.
@@ -110,7 +110,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
 
     /// As [`Client::append`].
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
-        self.client.append_via(self, partition, UnsentBatch::Raw(bytes), ack).0
+        self.client.append_via(self, partition, UnsentBatch::Unverified(bytes), ack).0
     }
 
     /// As [`Client::append_messages`].
@@ -142,7 +142,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         bytes: Bytes,
         ack: Ack,
     ) -> Result<AppendCall, AppendError> {
-        self.client.send_in_order(&self.pinned(), &self.order, partition, bytes, ack).await
+        self.client.send_in_order(&self.pinned(), &self.send_queues, partition, bytes, ack).await
     }
 
     /// As [`Client::flush`].
@@ -182,7 +182,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         partition: PartitionId,
         who: ConsumerKey,
     ) -> Call<Option<u64>, OffsetError> {
-        self.client.offset_via(self, partition, who)
+        self.client.consumer_offset_via(self, partition, who)
     }
 
     /// As [`Client::watermarks`].
@@ -210,7 +210,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
     /// `ShardLimits::run_bytes`, and returns whether there were any. A long-running task calls this
     /// so that requests from other threads need not wait until the task ends.
     pub fn look(&self) -> bool {
-        self.state.drain().requests > 0
+        self.state.drain_mailbox().requests > 0
     }
 
     /// The platform.

@@ -13,23 +13,23 @@ use crate::api::client::{AppendCall, Client, PollCall, UnsentBatch};
 use crate::error::{ControlError, OffsetError, Unavailable};
 use crate::placement::PartitionId;
 use crate::transport::reply::{Call, Reply, ReplyTable};
-use crate::transport::request::{LogChange, PartitionOp, Reader, Request};
+use crate::transport::request::{LogChange, PartitionOp, ReaderKind, Request};
 use crate::transport::router::MailboxRoute;
 
 impl Client {
     /// As [`Client::append`], but preserves the partition id, offset and timestamp in the batch's
     /// header.
     pub fn append_stamped(&self, id: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
-        self.append_via(&MailboxRoute, id, UnsentBatch::Stamped(bytes), ack).0
+        self.append_via(&MailboxRoute, id, UnsentBatch::WithAssignedOffsets(bytes), ack).0
     }
 
     /// See [`corelog_storage::Partition::read_batches`].
     pub fn read_batches(&self, id: PartitionId, query: PollQuery) -> PollCall {
         let handle = self.shards().owner_handle(id);
-        let sampled_start = handle.sampled_start();
-        self.call_partition(id, &handle.polls, |reply| PartitionOp::Poll {
+        let sampled_start = handle.start_time_if_sampled();
+        self.call_partition(id, &handle.poll_replies, |reply| PartitionOp::Poll {
             query,
-            reader: Reader::Replicator,
+            reader: ReaderKind::Replicator,
             sampled_start,
             reply,
         })
@@ -37,7 +37,7 @@ impl Client {
 
     /// See [`corelog_storage::Partition::set_start`].
     pub fn set_start(&self, id: PartitionId, start: u64) -> Call<LogBounds, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds, |reply| {
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
             PartitionOp::SetStartOffset { start, reply }
         })
     }
@@ -48,23 +48,23 @@ impl Client {
         id: PartitionId,
         deletion: Deletion,
     ) -> Call<Option<PlannedStart>, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).start_offset_plans, |reply| {
-            PartitionOp::PlanStartOffset { deletion, reply }
+        self.call_partition(id, &self.shards().owner_handle(id).planned_start_replies, |reply| {
+            PartitionOp::ComputeStartAfterDeletion { deletion, reply }
         })
     }
 
     /// Returns the consumers that have not read all of the `count` oldest sealed segments. See
     /// [`corelog_storage::Partition::holders`].
     pub fn holders(&self, id: PartitionId, count: u32) -> Call<Vec<RetentionHold>, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).retention_holds, |reply| {
-            PartitionOp::ListRetentionHolds { count, reply }
+        self.call_partition(id, &self.shards().owner_handle(id).retention_hold_replies, |reply| {
+            PartitionOp::ListConsumersBlockingDeletion { segment_count: count, reply }
         })
     }
 
     /// See [`corelog_storage::Partition::set_visible`].
     pub fn set_visible(&self, id: PartitionId, end: u64) -> Call<LogBounds, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds, |reply| {
-            PartitionOp::SetVisibleEnd { end, reply }
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
+            PartitionOp::SetVisibleEndOffset { end, reply }
         })
     }
 
@@ -72,8 +72,8 @@ impl Client {
     /// partition wait until it is done.
     pub fn cut(&self, id: PartitionId, change: Cut) -> Call<LogBounds, ControlError> {
         let change = LogChange::TruncateOrReset(change);
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds, |reply| {
-            PartitionOp::ChangeLog { change, reply }
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
+            PartitionOp::ApplyLogChange { change, reply }
         })
     }
 
@@ -85,36 +85,36 @@ impl Client {
         offsets: Range<u64>,
     ) -> Call<LogBounds, ControlError> {
         let change = LogChange::ExtendOffsetRange(offsets);
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds, |reply| {
-            PartitionOp::ChangeLog { change, reply }
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
+            PartitionOp::ApplyLogChange { change, reply }
         })
     }
 
     /// See [`corelog_storage::Partition::known_consumer_offsets`].
     pub fn offsets(&self, id: PartitionId) -> Call<Vec<(ConsumerKey, u64)>, OffsetError> {
-        self.call_partition(id, &self.shards().owner_handle(id).offset_lists, |reply| {
+        self.call_partition(id, &self.shards().owner_handle(id).list_offsets_replies, |reply| {
             PartitionOp::ListOffsets { reply }
         })
     }
 
     /// See [`corelog_storage::Partition::trim`].
     pub fn trim(&self, id: PartitionId, up_to: u64) -> Call<Trimmed, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).trims, |reply| PartitionOp::Trim {
-            up_to,
+        self.call_partition(id, &self.shards().owner_handle(id).trim_replies, |reply| PartitionOp::Trim {
+            up_to_offset: up_to,
             reply,
         })
     }
 
     /// See [`corelog_storage::Partition::snapshot`].
     pub fn snapshot(&self, id: PartitionId) -> Call<Box<Snapshot>, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).snapshots, |reply| {
+        self.call_partition(id, &self.shards().owner_handle(id).snapshot_replies, |reply| {
             PartitionOp::Snapshot { reply }
         })
     }
 
     /// See [`corelog_storage::Partition::losses`].
     pub fn losses(&self, id: PartitionId, query: LossQuery) -> Call<Vec<LostRange>, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).lost_ranges, |reply| {
+        self.call_partition(id, &self.shards().owner_handle(id).lost_range_replies, |reply| {
             PartitionOp::ListLostRanges { query, reply }
         })
     }
@@ -126,7 +126,7 @@ impl Client {
         offset: u64,
         bytes_per_second: u64,
     ) -> Call<Scrubbed, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).scrubs, |reply| {
+        self.call_partition(id, &self.shards().owner_handle(id).scrub_replies, |reply| {
             PartitionOp::Scrub { offset, bytes_per_second, reply }
         })
     }
@@ -137,7 +137,7 @@ impl Client {
         id: PartitionId,
         source: Option<Arc<dyn RepairSource>>,
     ) -> Call<LogBounds, ControlError> {
-        self.call_partition(id, &self.shards().owner_handle(id).log_bounds, |reply| {
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds_replies, |reply| {
             PartitionOp::SetRepairSource { source, reply }
         })
     }
@@ -149,7 +149,7 @@ impl Client {
         make_op: impl FnOnce(Reply<V, E>) -> PartitionOp,
     ) -> Call<V, E> {
         self.shards().owner_handle(id).call(replies, Some(&self.budget), &MailboxRoute, |reply| {
-            Request::PartitionOp(id, self.epoch(&MailboxRoute), make_op(reply))
+            Request::PartitionOp(id, self.deletion_epoch(&MailboxRoute), make_op(reply))
         })
     }
 }

@@ -60,7 +60,7 @@ impl Producer {
         batch: impl Into<Bytes>,
         ack: Ack,
     ) -> Result<AppendCall, AppendError> {
-        self.enqueue(UnsentBatch::Raw(batch.into()), ack).await
+        self.enqueue_when_capacity_allows(UnsentBatch::Unverified(batch.into()), ack).await
     }
 
     /// The blocking form of [`Producer::send`]: `producer.send_blocking(batch, ack)?.wait()?`.
@@ -87,7 +87,7 @@ impl Producer {
     ) -> impl Future<Output = Result<AppendCall, AppendError>> + Send {
         // Encode outside the future, so that the future is `Send` even if the iterator is not.
         let batch = self.client.build_batch(self.partition, messages);
-        async move { self.enqueue(batch?, ack).await }
+        async move { self.enqueue_when_capacity_allows(batch?, ack).await }
     }
 
     /// The blocking form of [`Producer::send_messages`].
@@ -103,7 +103,7 @@ impl Producer {
         block_on(pin!(self.send_messages(messages, ack)))
     }
 
-    async fn enqueue(&mut self, batch: UnsentBatch, ack: Ack) -> Result<AppendCall, AppendError> {
+    async fn enqueue_when_capacity_allows(&mut self, batch: UnsentBatch, ack: Ack) -> Result<AppendCall, AppendError> {
         if self.refused_batch.is_some() {
             return Err(AppendError::OutOfTurn);
         }
@@ -116,7 +116,7 @@ impl Producer {
     pub fn append(&mut self, bytes: Bytes, ack: Ack) -> AppendCall {
         match self.refused_batch {
             Some(_) => Call::refused(AppendError::OutOfTurn),
-            None => self.submit(UnsentBatch::Raw(bytes), ack),
+            None => self.append_or_keep_for_retry(UnsentBatch::Unverified(bytes), ack),
         }
     }
 
@@ -125,7 +125,7 @@ impl Producer {
     #[doc(hidden)]
     pub fn retry(&mut self) -> Option<AppendCall> {
         let (batch, ack) = self.refused_batch.take()?;
-        Some(self.submit(batch, ack))
+        Some(self.append_or_keep_for_retry(batch, ack))
     }
 
     /// Whether a refused batch is being kept for a retry.
@@ -140,7 +140,7 @@ impl Producer {
         self.refused_batch.take().is_some()
     }
 
-    fn submit(&mut self, batch: UnsentBatch, ack: Ack) -> AppendCall {
+    fn append_or_keep_for_retry(&mut self, batch: UnsentBatch, ack: Ack) -> AppendCall {
         let (call, unsent) = self.client.append_via(&MailboxRoute, self.partition, batch, ack);
         if matches!(call.refusal(), Some(AppendError::Busy)) {
             self.refused_batch = unsent.map(|batch| (batch, ack));

@@ -22,14 +22,14 @@ type SendResult = Result<AppendCall, AppendError>;
 /// One queue per partition, which keeps the waiting sends of a `ShardContext` in call order. These
 /// queues only establish the order: joining one reserves no capacity.
 #[derive(Default)]
-pub(super) struct SendOrder(RefCell<FxHashMap<PartitionId, Weak<WaitQueue>>>);
+pub(super) struct PartitionSendQueues(RefCell<FxHashMap<PartitionId, Weak<WaitQueue>>>);
 
-impl SendOrder {
+impl PartitionSendQueues {
     fn queue(&self, partition: PartitionId) -> Option<Arc<WaitQueue>> {
         self.0.borrow().get(&partition)?.upgrade()
     }
 
-    fn join(&self, partition: PartitionId) -> Ticket {
+    fn join_queue(&self, partition: PartitionId) -> Ticket {
         let queue = self.queue(partition).unwrap_or_default();
         let mut queues = self.0.borrow_mut();
         if queues.len() == queues.capacity() {
@@ -61,12 +61,12 @@ impl Client {
     pub(super) async fn send_in_order(
         &self,
         route: &impl Route,
-        order: &SendOrder,
+        order: &PartitionSendQueues,
         partition: PartitionId,
         bytes: Bytes,
         ack: Ack,
     ) -> SendResult {
-        let mut batch = UnsentBatch::Raw(bytes);
+        let mut batch = UnsentBatch::Unverified(bytes);
         if order.queue(partition).is_none() {
             match self.try_send(route, partition, batch, ack) {
                 Break(sent) => return sent,
@@ -76,10 +76,10 @@ impl Client {
         // Wait through the watchdog, so that a shutdown ends the wait. The watchdog drops futures
         // that are not polled in time, so give it only a clone of this `Arc`. The send then keeps
         // its queue position in any case.
-        let position = Arc::new(order.join(partition));
+        let position = Arc::new(order.join_queue(partition));
         let turn = || {
             let position = Arc::clone(&position);
-            async move { position.until(|| Some(())).await }
+            async move { position.wait_for_turn_and_acquire(|| Some(())).await }
         };
         self.shards()
             .owner_handle(partition)
@@ -98,7 +98,7 @@ impl Client {
         ack: Ack,
     ) -> ControlFlow<SendResult, UnsentBatch> {
         match self.budget.send_queue(self.shards().owner(partition)).is_empty() {
-            true => retry_if_busy(self.append_via(route, partition, batch, ack)),
+            true => continue_if_busy(self.append_via(route, partition, batch, ack)),
             false => Continue(batch),
         }
     }
@@ -111,13 +111,13 @@ impl Client {
         ack: Ack,
     ) -> SendResult {
         let (handle, len) = (self.shards().owner_handle(partition), batch.len());
-        let is_direct = route.is_direct(handle);
-        let wait = || reserve(Arc::clone(&self.budget), Arc::clone(handle), len, is_direct);
+        let is_direct = route.bypasses_mailbox(handle);
+        let wait = || reserve_append_capacity(Arc::clone(&self.budget), Arc::clone(handle), len, is_direct);
         loop {
             let (_tickets, call_and_reply) =
                 handle.watchdog.acquire(wait).await.ok_or(Unavailable::Closed)??;
-            let (admitted, epoch) = (batch.admit(&handle.scratch)?, self.epoch(route));
-            match retry_if_busy(deliver_append(
+            let (admitted, epoch) = (batch.verify(&handle.checksum_scratch)?, self.deletion_epoch(route));
+            match continue_if_busy(deliver_append(
                 route,
                 handle,
                 (partition, epoch),
@@ -136,26 +136,26 @@ impl Client {
 /// Waits for all resources that an append of `len` bytes needs. Every send acquires them in the
 /// same order, and holds each while it waits for the next. The returned tickets hold the send's
 /// queue position and its reserved mailbox space.
-async fn reserve(
+async fn reserve_append_capacity(
     client: Arc<ClientBudget>,
     handle: Arc<ShardHandle>,
     len: usize,
     is_direct: bool,
 ) -> Result<([Ticket; 2], CallAndReply<Appended, AppendError>), Unavailable> {
-    let (appends, turn) = (&handle.appends, client.send_queue(handle.index).join(0));
-    turn.until(|| Some(())).await;
+    let (appends, turn) = (&handle.append_replies, client.send_queue(handle.index).join(0));
+    turn.wait_for_turn_and_acquire(|| Some(())).await;
     let mut charge = Some(client.acquire(handle.index, len).await);
     let ticket = appends.budget().waiters.join(len);
     let permit =
-        ticket.until(|| Permit::take_ignoring_waiters(appends.budget(), &mut charge, len)).await;
+        ticket.wait_for_turn_and_acquire(|| Permit::take_ignoring_waiters(appends.budget(), &mut charge, len)).await;
     let has_capacity = || is_direct || !MailboxRoute.is_full(&handle, 0);
-    let slot = ticket.until(|| if has_capacity() { appends.take_slot() } else { None }).await;
+    let slot = ticket.wait_for_turn_and_acquire(|| if has_capacity() { appends.take_slot() } else { None }).await;
     Ok(([ticket, turn], appends.start_call_in_slot(slot, permit)?))
 }
 
 /// Returns `Continue` with the batch if the append was refused with `Busy`, otherwise `Break` with
 /// the result.
-fn retry_if_busy(
+fn continue_if_busy(
     (call, unsent): (AppendCall, Option<UnsentBatch>),
 ) -> ControlFlow<SendResult, UnsentBatch> {
     match (call.refusal().cloned(), unsent) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::client_budget::{Charge, ClientBudget};
+use super::client_budget::{ClientPermit, ClientBudget};
 use super::sync::{AtomicU64, AtomicUsize, Ordering};
 use super::wait_queue::WaitQueue;
 
@@ -11,11 +11,11 @@ use super::wait_queue::WaitQueue;
 #[derive(Debug)]
 #[repr(align(128))]
 pub(crate) struct Budget {
-    requests: AtomicUsize,
-    bytes: AtomicUsize,
+    requests_in_flight: AtomicUsize,
+    bytes_in_flight: AtomicUsize,
     requests_max: usize,
     bytes_max: usize,
-    refused: AtomicU64,
+    refused_requests: AtomicU64,
     /// The sends that wait for capacity. The first is woken when a request completes, a reply slot
     /// is freed or the mailbox is drained.
     pub(crate) waiters: Arc<WaitQueue>,
@@ -24,11 +24,11 @@ pub(crate) struct Budget {
 impl Budget {
     pub(crate) fn new(requests_max: usize, bytes_max: usize) -> Self {
         Budget {
-            requests: AtomicUsize::new(0),
-            bytes: AtomicUsize::new(0),
+            requests_in_flight: AtomicUsize::new(0),
+            bytes_in_flight: AtomicUsize::new(0),
             requests_max,
             bytes_max,
-            refused: AtomicU64::new(0),
+            refused_requests: AtomicU64::new(0),
             waiters: Arc::default(),
         }
     }
@@ -37,20 +37,20 @@ impl Budget {
     ///
     /// A request larger than the byte limit is accepted when no bytes are in flight. Otherwise it
     /// could never succeed.
-    pub(crate) fn take(&self, bytes: usize) -> bool {
-        let taken = try_update_counter(&self.requests, |n| (n < self.requests_max).then(|| n + 1))
+    pub(crate) fn try_acquire(&self, bytes: usize) -> bool {
+        let taken = try_update_counter(&self.requests_in_flight, |n| (n < self.requests_max).then(|| n + 1))
             && {
-                let fits = try_update_counter(&self.bytes, |n| {
+                let fits = try_update_counter(&self.bytes_in_flight, |n| {
                     let sum = n.checked_add(bytes)?;
                     (sum <= self.bytes_max || n == 0).then_some(sum)
                 });
                 if !fits {
-                    self.requests.fetch_sub(1, Ordering::Relaxed);
+                    self.requests_in_flight.fetch_sub(1, Ordering::Relaxed);
                 }
                 fits
             };
         if !taken {
-            self.refused.fetch_add(1, Ordering::Relaxed);
+            self.refused_requests.fetch_add(1, Ordering::Relaxed);
         }
         taken
     }
@@ -58,7 +58,7 @@ impl Budget {
     /// Whether a new request of `bytes` would exceed a limit, counting both in-flight and waiting
     /// requests.
     fn is_full_for(&self, bytes: usize) -> bool {
-        let (reserved, (requests, used)) = (self.waiters.reserved(), self.in_flight());
+        let (reserved, (requests, used)) = (self.waiters.reserved_capacity(), self.in_flight());
         let used = used.saturating_add(reserved.bytes);
         requests + reserved.requests >= self.requests_max
             || (used > 0 && used.saturating_add(bytes) > self.bytes_max)
@@ -66,18 +66,18 @@ impl Budget {
 
     /// Releases the capacity that [`Budget::take`] acquired.
     pub(crate) fn release(&self, bytes: usize) {
-        self.requests.fetch_sub(1, Ordering::SeqCst);
-        self.bytes.fetch_sub(bytes, Ordering::SeqCst);
+        self.requests_in_flight.fetch_sub(1, Ordering::SeqCst);
+        self.bytes_in_flight.fetch_sub(bytes, Ordering::SeqCst);
     }
 
     /// Requests and bytes in flight now.
     pub(crate) fn in_flight(&self) -> (usize, usize) {
-        (self.requests.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
+        (self.requests_in_flight.load(Ordering::Relaxed), self.bytes_in_flight.load(Ordering::Relaxed))
     }
 
     /// The number of requests that were refused for lack of capacity.
-    pub(crate) fn refused(&self) -> u64 {
-        self.refused.load(Ordering::Relaxed)
+    pub(crate) fn refused_requests(&self) -> u64 {
+        self.refused_requests.load(Ordering::Relaxed)
     }
 }
 
@@ -88,27 +88,27 @@ fn try_update_counter(counter: &AtomicUsize, next: impl FnMut(usize) -> Option<u
 }
 
 /// A client's budget, and the index of the shard that it calls.
-pub(crate) type ClientAndShard<'a> = (&'a ClientBudget, usize);
+pub(crate) type ClientBudgetAndShardIndex<'a> = (&'a ClientBudget, usize);
 
 /// The capacity that one request holds in the shard's and the client's budgets. It is released on
 /// drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
-    shard: Arc<Budget>,
-    client: Option<Charge>,
+    shard_budget: Arc<Budget>,
+    client_permit: Option<ClientPermit>,
     /// `None` once the capacity is returned.
-    bytes: Option<usize>,
+    unreleased_bytes: Option<usize>,
 }
 
 impl Permit {
     /// Charges a request of `bytes` bytes to the shard and, if there is one, to the client.
     pub(crate) fn take(
         shard: &Arc<Budget>,
-        client: Option<ClientAndShard<'_>>,
+        client: Option<ClientBudgetAndShardIndex<'_>>,
         bytes: usize,
     ) -> Option<Self> {
         if shard.is_full_for(bytes) {
-            shard.refused.fetch_add(1, Ordering::Relaxed);
+            shard.refused_requests.fetch_add(1, Ordering::Relaxed);
             return None;
         }
         let mut client = match client {
@@ -128,27 +128,27 @@ impl Permit {
     /// returned permit.
     pub(crate) fn take_ignoring_waiters(
         shard: &Arc<Budget>,
-        client: &mut Option<Charge>,
+        client: &mut Option<ClientPermit>,
         bytes: usize,
     ) -> Option<Self> {
-        shard.take(bytes).then(|| Permit {
-            shard: Arc::clone(shard),
-            client: client.take(),
-            bytes: Some(bytes),
+        shard.try_acquire(bytes).then(|| Permit {
+            shard_budget: Arc::clone(shard),
+            client_permit: client.take(),
+            unreleased_bytes: Some(bytes),
         })
     }
 
     /// Releases the capacity. Waiters are woken only on drop, so this may be called under a lock.
     pub(crate) fn release(&mut self) {
-        self.bytes.take().into_iter().for_each(|bytes| self.shard.release(bytes));
-        self.client.iter_mut().for_each(Charge::release);
+        self.unreleased_bytes.take().into_iter().for_each(|bytes| self.shard_budget.release(bytes));
+        self.client_permit.iter_mut().for_each(ClientPermit::release);
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         self.release();
-        self.shard.waiters.wake_first();
+        self.shard_budget.waiters.wake_first();
     }
 }
 
@@ -160,12 +160,12 @@ mod tests {
     #[test]
     fn both_limits_are_enforced_and_a_refused_request_holds_no_capacity() {
         let budget = Budget::new(2, 100);
-        assert!(budget.take(60));
-        assert!(!budget.take(41), "bytes are over");
+        assert!(budget.try_acquire(60));
+        assert!(!budget.try_acquire(41), "bytes are over");
         assert_eq!(budget.in_flight(), (1, 60));
-        assert!(budget.take(40));
-        assert!(!budget.take(0), "requests are over");
-        assert_eq!((budget.in_flight(), budget.refused()), ((2, 100), 2));
+        assert!(budget.try_acquire(40));
+        assert!(!budget.try_acquire(0), "requests are over");
+        assert_eq!((budget.in_flight(), budget.refused_requests()), ((2, 100), 2));
         budget.release(60);
         budget.release(40);
         assert_eq!(budget.in_flight(), (0, 0));
@@ -174,16 +174,16 @@ mod tests {
     #[test]
     fn an_oversized_request_is_accepted_only_when_no_bytes_are_in_flight() {
         let budget = Budget::new(10, 100);
-        assert!(budget.take(1000));
-        assert!(!budget.take(1));
+        assert!(budget.try_acquire(1000));
+        assert!(!budget.try_acquire(1));
         budget.release(1000);
-        assert!(budget.take(1));
-        assert!(!budget.take(1000), "it waits until nothing is in flight");
-        assert!(!budget.take(usize::MAX));
+        assert!(budget.try_acquire(1));
+        assert!(!budget.try_acquire(1000), "it waits until nothing is in flight");
+        assert!(!budget.try_acquire(usize::MAX));
     }
 
     #[test]
-    fn a_permit_charges_both_budgets_or_neither() {
+    fn a_permit_charges_both_the_shard_and_the_client_budget_or_neither() {
         let (shard, client) = (Arc::new(Budget::new(1, 100)), ClientBudget::new(9, 900, 1));
         let permit = Permit::take(&shard, Some((&client, 0)), 70).unwrap();
         assert_eq!((shard.in_flight(), client.in_flight()), ((1, 70), (1, 70)));
@@ -202,7 +202,7 @@ mod tests {
             for _ in 0..4 {
                 scope.spawn(|| {
                     for _ in 0..20_000 {
-                        if budget.take(10) {
+                        if budget.try_acquire(10) {
                             let (requests, bytes) = budget.in_flight();
                             assert!(requests <= 3 && bytes <= 30, "{requests} {bytes}");
                             budget.release(10);

@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, PoisonError};
 
 use super::sync::{AtomicBool, AtomicUsize, Mutex};
-use super::wait_queue::{Reserved, WaitQueue};
+use super::wait_queue::{ReservedCapacity, WaitQueue};
 
 /// The maximum number of shares into which a client's budget is divided, which bounds the memory
 /// per client. With more shards than this, several shards use the same share.
-const SHARES_MAX: usize = 64;
+const SHARD_SHARES_MAX: usize = 64;
 
 /// The budget of a client and its clones. The alignment avoids false sharing with the `Arc`'s
 /// reference count.
@@ -20,144 +20,144 @@ const SHARES_MAX: usize = 64;
 #[repr(align(128))]
 pub(crate) struct ClientBudget {
     /// The length is a power of two.
-    shares: Box<[Arc<Share>]>,
+    shard_shares: Box<[Arc<ShardShare>]>,
     requests_max: usize,
     bytes_max: usize,
     /// Held while capacity moves between shares.
-    transfer_lock: Mutex<()>,
+    rebalance_lock: Mutex<()>,
     /// Set while one share collects capacity from the others, so that new requests wait until that
     /// is done. The shares are read one by one, so a caller that alternates between shards could
     /// otherwise appear to hold capacity in several of them, and a request would be refused below
     /// the limit.
-    is_transferring: AtomicBool,
+    is_rebalancing: AtomicBool,
 }
 
 /// One shard's share of the client's unused capacity. It is aligned to avoid false sharing.
 #[derive(Debug)]
 #[repr(align(128))]
-struct Share {
-    requests: AtomicUsize,
-    bytes: AtomicUsize,
+struct ShardShare {
+    available_requests: AtomicUsize,
+    available_bytes: AtomicUsize,
     /// The number of bytes by which an oversized request in flight exceeds the client's whole
     /// limit.
-    excess: AtomicUsize,
+    bytes_over_limit: AtomicUsize,
     /// The sends to this shard that wait for capacity. Only the first in the queue tries to acquire
     /// it.
     send_queue: Arc<WaitQueue>,
     /// The sends to any shard that wait for the client's capacity. All shares point to the same
     /// queue.
-    waiters: Arc<WaitQueue>,
+    client_wide_waiters: Arc<WaitQueue>,
 }
 
 /// One request's part of a [`ClientBudget`], returned when dropped.
 #[derive(Debug)]
-pub(crate) struct Charge {
-    share: Arc<Share>,
+pub(crate) struct ClientPermit {
+    share: Arc<ShardShare>,
     bytes: usize,
-    is_oversized: bool,
+    exceeds_byte_limit: bool,
     is_released: bool,
 }
 
 impl ClientBudget {
     pub(crate) fn new(requests_max: usize, bytes_max: usize, shards: usize) -> Self {
         let bytes_max = bytes_max.max(1);
-        let count = shards.next_power_of_two().min(SHARES_MAX);
+        let count = shards.next_power_of_two().min(SHARD_SHARES_MAX);
         let waiters = Arc::default();
         let share = |index| {
             let part =
                 |all: usize| AtomicUsize::new(all / count + usize::from(index < all % count));
-            Arc::new(Share {
-                requests: part(requests_max),
-                bytes: part(bytes_max),
-                excess: 0.into(),
+            Arc::new(ShardShare {
+                available_requests: part(requests_max),
+                available_bytes: part(bytes_max),
+                bytes_over_limit: 0.into(),
                 send_queue: Arc::default(),
-                waiters: Arc::clone(&waiters),
+                client_wide_waiters: Arc::clone(&waiters),
             })
         };
         ClientBudget {
-            shares: (0..count).map(share).collect(),
+            shard_shares: (0..count).map(share).collect(),
             requests_max,
             bytes_max,
-            transfer_lock: Mutex::new(()),
-            is_transferring: AtomicBool::new(false),
+            rebalance_lock: Mutex::new(()),
+            is_rebalancing: AtomicBool::new(false),
         }
     }
 
     /// Charges a request of `len` bytes to `shard`, or returns `None` if the client is at a limit.
     /// A request larger than the limit takes all of it, so it is accepted only when no bytes are in
     /// flight.
-    pub(crate) fn take(&self, shard: usize, len: usize) -> Option<Charge> {
+    pub(crate) fn take(&self, shard: usize, len: usize) -> Option<ClientPermit> {
         // Appends (`len > 0`) may not use the capacity that waiting sends have reserved. Other
         // requests may, because a busy producer would otherwise starve the polls of the same
         // client.
-        let reserved = if len > 0 { self.waiters().reserved() } else { Reserved::default() };
-        self.take_unreserved(shard, len, reserved)
+        let reserved = if len > 0 { self.waiters().reserved_capacity() } else { ReservedCapacity::default() };
+        self.take_leaving_reserved_capacity(shard, len, reserved)
     }
 
     /// As [`ClientBudget::take`], but waits for its turn and for the capacity.
-    pub(crate) async fn acquire(&self, shard: usize, len: usize) -> Charge {
+    pub(crate) async fn acquire(&self, shard: usize, len: usize) -> ClientPermit {
         self.waiters()
             .join(len)
-            .until(|| self.take_unreserved(shard, len, Reserved::default()))
+            .wait_for_turn_and_acquire(|| self.take_leaving_reserved_capacity(shard, len, ReservedCapacity::default()))
             .await
     }
 
-    fn take_unreserved(&self, shard: usize, len: usize, reserved: Reserved) -> Option<Charge> {
-        let index = shard & (self.shares.len() - 1);
-        let (share, bytes) = (&self.shares[index], len.min(self.bytes_max));
-        if !self.withdraw(index, 1, reserved.requests, |share| &share.requests) {
+    fn take_leaving_reserved_capacity(&self, shard: usize, len: usize, reserved: ReservedCapacity) -> Option<ClientPermit> {
+        let index = shard & (self.shard_shares.len() - 1);
+        let (share, bytes) = (&self.shard_shares[index], len.min(self.bytes_max));
+        if !self.try_take_from_share(index, 1, reserved.requests, |share| &share.available_requests) {
             return None;
         }
-        if bytes > 0 && !self.withdraw(index, bytes, reserved.bytes, |share| &share.bytes) {
-            share.requests.fetch_add(1, SeqCst);
+        if bytes > 0 && !self.try_take_from_share(index, bytes, reserved.bytes, |share| &share.available_bytes) {
+            share.available_requests.fetch_add(1, SeqCst);
             return None;
         }
         let is_oversized = len > bytes;
         if is_oversized {
-            share.excess.store(len - bytes, SeqCst);
+            share.bytes_over_limit.store(len - bytes, SeqCst);
         }
-        Some(Charge { share: Arc::clone(share), bytes, is_oversized, is_released: false })
+        Some(ClientPermit { share: Arc::clone(share), bytes, exceeds_byte_limit: is_oversized, is_released: false })
     }
 
     /// The queue of appends that wait to be sent to `shard`.
     pub(crate) fn send_queue(&self, shard: usize) -> &Arc<WaitQueue> {
-        &self.shares[shard & (self.shares.len() - 1)].send_queue
+        &self.shard_shares[shard & (self.shard_shares.len() - 1)].send_queue
     }
 
     fn waiters(&self) -> &Arc<WaitQueue> {
-        &self.shares[0].waiters
+        &self.shard_shares[0].client_wide_waiters
     }
 
     /// Requests and bytes in flight.
     pub(crate) fn in_flight(&self) -> (usize, usize) {
-        let _transfer = self.transfer_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        self.shares.iter().fold((self.requests_max, self.bytes_max), |(requests, bytes), share| {
-            let bytes = bytes - share.bytes.load(SeqCst) + share.excess.load(SeqCst);
-            (requests - share.requests.load(SeqCst), bytes)
+        let _transfer = self.rebalance_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        self.shard_shares.iter().fold((self.requests_max, self.bytes_max), |(requests, bytes), share| {
+            let bytes = bytes - share.available_bytes.load(SeqCst) + share.bytes_over_limit.load(SeqCst);
+            (requests - share.available_requests.load(SeqCst), bytes)
         })
     }
 
     /// Takes `amount` from a counter of share `index`, refilling it from the other shares if
     /// necessary. Returns false if that would leave less than `reserved`.
-    fn withdraw(
+    fn try_take_from_share(
         &self,
         index: usize,
         amount: usize,
         reserved: usize,
-        counter: impl Fn(&Share) -> &AtomicUsize,
+        counter: impl Fn(&ShardShare) -> &AtomicUsize,
     ) -> bool {
-        let own = counter(&self.shares[index]);
+        let own = counter(&self.shard_shares[index]);
         if reserved == 0
-            && !self.is_transferring.load(SeqCst)
+            && !self.is_rebalancing.load(SeqCst)
             && own.fetch_update(SeqCst, SeqCst, |unused| unused.checked_sub(amount)).is_ok()
         {
             return true;
         }
-        let _transfer = self.transfer_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _transfer = self.rebalance_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut gathered, needed) = (own.swap(0, SeqCst), amount + reserved);
         if gathered < needed {
-            self.is_transferring.store(true, SeqCst);
-            for share in self.shares[index..].iter().chain(&self.shares[..index]) {
+            self.is_rebalancing.store(true, SeqCst);
+            for share in self.shard_shares[index..].iter().chain(&self.shard_shares[..index]) {
                 // Take at least half of the other share, so that transfers stay rare.
                 let part = |unused: usize| (needed - gathered).max(unused / 2).min(unused);
                 let rest = |unused| (unused > 0).then(|| unused - part(unused));
@@ -166,31 +166,31 @@ impl ClientBudget {
                     break;
                 }
             }
-            self.is_transferring.store(false, SeqCst);
+            self.is_rebalancing.store(false, SeqCst);
         }
         own.fetch_add(if gathered >= needed { gathered - amount } else { gathered }, SeqCst);
         gathered >= needed
     }
 }
 
-impl Drop for Charge {
+impl Drop for ClientPermit {
     fn drop(&mut self) {
         self.release();
-        self.share.waiters.wake_first();
+        self.share.client_wide_waiters.wake_first();
     }
 }
 
-impl Charge {
+impl ClientPermit {
     /// Releases the capacity, at most once, without waking waiters.
     pub(crate) fn release(&mut self) {
         if std::mem::replace(&mut self.is_released, true) {
             return;
         }
-        if self.is_oversized {
-            self.share.excess.store(0, SeqCst);
+        if self.exceeds_byte_limit {
+            self.share.bytes_over_limit.store(0, SeqCst);
         }
-        self.share.bytes.fetch_add(self.bytes, SeqCst);
-        self.share.requests.fetch_add(1, SeqCst);
+        self.share.available_bytes.fetch_add(self.bytes, SeqCst);
+        self.share.available_requests.fetch_add(1, SeqCst);
     }
 }
 
@@ -200,13 +200,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_writes_only_to_the_share_of_its_shard() {
+    fn a_request_is_charged_only_to_its_shards_share_of_the_client_budget() {
         let budget = ClientBudget::new(40, 400, 4);
         let _charge = budget.take(2, 30).unwrap();
-        let state = |share: &Arc<Share>| {
-            (share.requests.load(SeqCst), share.bytes.load(SeqCst), Arc::strong_count(share))
+        let state = |share: &Arc<ShardShare>| {
+            (share.available_requests.load(SeqCst), share.available_bytes.load(SeqCst), Arc::strong_count(share))
         };
-        let states: Vec<_> = budget.shares.iter().map(state).collect();
+        let states: Vec<_> = budget.shard_shares.iter().map(state).collect();
         assert_eq!(states, [(10, 100, 1), (10, 100, 1), (9, 70, 2), (10, 100, 1)]);
     }
 

@@ -47,7 +47,7 @@ pub(crate) struct CurrentShardGuard {
     wake_queue: Arc<RemoteWakeQueue>,
 }
 
-pub(crate) fn enter(
+pub(crate) fn register_current_shard(
     wake_queue: &Arc<RemoteWakeQueue>,
     shard: Rc<dyn PollMailbox>,
 ) -> CurrentShardGuard {

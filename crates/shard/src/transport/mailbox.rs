@@ -98,7 +98,7 @@ impl<T> Receiver<T> {
     /// must therefore call `SleepState::notify`, unless that code is handling a message from this
     /// mailbox, whose sender has already done so. Only one task at a time may await this, because
     /// the mailbox stores one waker.
-    pub(crate) async fn ready_or(&self, done: impl Fn() -> bool) {
+    pub(crate) async fn wait_for_message_or(&self, done: impl Fn() -> bool) {
         let Receiver { queue, sleep_state } = self;
         poll_fn(|cx| {
             let is_ready = || !queue.is_empty() || done();

@@ -36,13 +36,13 @@ impl BusyPollState {
 
     /// Whether a thread on another CPU has recently blocked on the shard. Called on the shard's
     /// thread.
-    pub(crate) fn has_remote_caller(&self) -> bool {
+    pub(crate) fn has_caller_on_other_cpu(&self) -> bool {
         let caller = self.caller_cpu.load(Relaxed);
         caller != NO_CPU && caller != self.record_cpu(&self.shard_cpu)
     }
 
     /// Clears the recorded caller, after the shard has busy-polled without success.
-    pub(crate) fn forget_caller(&self) {
+    pub(crate) fn clear_caller_cpu(&self) {
         self.caller_cpu.store(NO_CPU, Relaxed);
     }
 
@@ -89,7 +89,7 @@ mod tests {
 
     /// Runs 10,000 waits, one per millisecond, for a response that takes `response_ns`. Returns how
     /// many of them busy-polled.
-    fn count_polled_waits(waiter: WaitFn, response_ns: u64, yield_cpu: fn()) -> usize {
+    fn count_waits_that_busy_poll(waiter: WaitFn, response_ns: u64, yield_cpu: fn()) -> usize {
         let polling = with_shard_on_cpu_0(yield_cpu);
         CPU.set(1);
         let polls = |_: &u32| {
@@ -101,23 +101,23 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_busy_polls_only_while_it_saves_time() {
-        assert_eq!(count_polled_waits(WAIT_AS_SHARD, 100_000, || {}), 10_000);
-        assert!(count_polled_waits(WAIT_AS_SHARD, 900_000, || {}) < 150, "a slow device");
-        assert!(count_polled_waits(WAIT_AS_SHARD, 100_000, || {}) > 7_500, "a fast one again");
+    fn a_shard_stops_busy_polling_while_the_device_is_slow_or_the_cpu_is_contended() {
+        assert_eq!(count_waits_that_busy_poll(WAIT_AS_SHARD, 100_000, || {}), 10_000);
+        assert!(count_waits_that_busy_poll(WAIT_AS_SHARD, 900_000, || {}) < 150, "a slow device");
+        assert!(count_waits_that_busy_poll(WAIT_AS_SHARD, 100_000, || {}) > 7_500, "a fast one again");
         assert!(
-            count_polled_waits(WAIT_AS_SHARD, 100_000, || _ = advance_clock(3_000_000)) < 20,
+            count_waits_that_busy_poll(WAIT_AS_SHARD, 100_000, || _ = advance_clock(3_000_000)) < 20,
             "a busy CPU"
         );
     }
 
     #[test]
     fn a_caller_busy_polls_for_responses_from_memory_but_not_from_the_disk() {
-        assert_eq!(count_polled_waits(WAIT_AS_CALLER, 10_000, || {}), 10_000);
-        assert!(count_polled_waits(WAIT_AS_CALLER, 100_000, || {}) < 250, "a fast device");
-        assert!(count_polled_waits(WAIT_AS_CALLER, 10_000, || {}) > 7_500, "memory again");
+        assert_eq!(count_waits_that_busy_poll(WAIT_AS_CALLER, 10_000, || {}), 10_000);
+        assert!(count_waits_that_busy_poll(WAIT_AS_CALLER, 100_000, || {}) < 250, "a fast device");
+        assert!(count_waits_that_busy_poll(WAIT_AS_CALLER, 10_000, || {}) > 7_500, "memory again");
         assert!(
-            count_polled_waits(WAIT_AS_CALLER, 10_000, || _ = advance_clock(3_000_000)) < 20,
+            count_waits_that_busy_poll(WAIT_AS_CALLER, 10_000, || _ = advance_clock(3_000_000)) < 20,
             "a busy CPU"
         );
     }
@@ -141,9 +141,9 @@ mod tests {
             let before_ns = advance_clock(0);
             polling.busy_poll_for_response(|| true);
             CPU.set(0);
-            assert_eq!([advance_clock(0) > before_ns, polling.has_remote_caller()], [cpu == 1; 2]);
+            assert_eq!([advance_clock(0) > before_ns, polling.has_caller_on_other_cpu()], [cpu == 1; 2]);
         }
-        polling.forget_caller();
-        assert!(!polling.has_remote_caller());
+        polling.clear_caller_cpu();
+        assert!(!polling.has_caller_on_other_cpu());
     }
 }

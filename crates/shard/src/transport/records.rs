@@ -43,16 +43,16 @@ impl<B: AsRef<[u8]>> Lend<B> for CopyOut {
 #[must_use = "records hold on to buffers of their shard"]
 pub struct Records {
     slices: Vec<Bytes>,
-    len: usize,
-    messages: u32,
+    total_bytes: usize,
+    message_count: u32,
     first_offset: Option<u64>,
     next_offset: u64,
-    end_offset: u64,
+    partition_end_offset: u64,
 }
 
 impl Records {
     /// Converts a partition's poll result into records that may leave the shard's thread.
-    pub(crate) fn lend<B>(polled: Polled<B>, lender: &impl Lend<B>) -> Self {
+    pub(crate) fn from_poll_result<B>(polled: Polled<B>, lender: &impl Lend<B>) -> Self {
         let slices: Vec<Bytes> = polled
             .pieces
             .into_iter()
@@ -64,12 +64,12 @@ impl Records {
             .filter(|slice| !slice.is_empty())
             .collect();
         Records {
-            len: slices.iter().map(Bytes::len).sum(),
+            total_bytes: slices.iter().map(Bytes::len).sum(),
             slices,
-            messages: polled.messages,
+            message_count: polled.messages,
             first_offset: polled.first_offset,
             next_offset: polled.next_offset,
-            end_offset: polled.end_offset,
+            partition_end_offset: polled.end_offset,
         }
     }
 
@@ -80,12 +80,12 @@ impl Records {
 
     /// Length of all batches in bytes, headers included.
     pub fn len(&self) -> usize {
-        self.len
+        self.total_bytes
     }
 
     /// Messages in the batches.
     pub fn messages(&self) -> u32 {
-        self.messages
+        self.message_count
     }
 
     /// The offset of the first message, or `None` if the result is empty.
@@ -102,12 +102,12 @@ impl Records {
     /// is below [`Records::next_offset`] if the poll started beyond the end, so use
     /// [`Records::lag`] instead of subtracting.
     pub fn end_offset(&self) -> u64 {
-        self.end_offset
+        self.partition_end_offset
     }
 
     /// The number of messages that followed these when the poll completed; 0 at or beyond the end.
     pub fn lag(&self) -> u64 {
-        self.end_offset.saturating_sub(self.next_offset)
+        self.partition_end_offset.saturating_sub(self.next_offset)
     }
 
     /// The messages in offset order. They share the buffers of these records; only a message that
@@ -137,7 +137,7 @@ impl Records {
     /// Copies the records into one owned slice. The shard's buffers are released when `self` is
     /// dropped.
     pub fn to_owned(&self) -> Records {
-        let mut all = BytesMut::with_capacity(self.len);
+        let mut all = BytesMut::with_capacity(self.total_bytes);
         self.slices.iter().for_each(|slice| all.extend_from_slice(slice));
         let slices = if all.is_empty() { Vec::new() } else { vec![all.freeze()] };
         Records { slices, ..*self }
@@ -165,12 +165,12 @@ impl IntoIterator for &Records {
 impl fmt::Debug for Records {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Records")
-            .field("messages", &self.messages)
-            .field("bytes", &self.len)
+            .field("messages", &self.message_count)
+            .field("bytes", &self.total_bytes)
             .field("slices", &self.slices.len())
             .field("first_offset", &self.first_offset)
             .field("next_offset", &self.next_offset)
-            .field("end_offset", &self.end_offset)
+            .field("end_offset", &self.partition_end_offset)
             .finish()
     }
 }

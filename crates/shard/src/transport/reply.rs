@@ -24,7 +24,7 @@ use std::task::{Context, Poll};
 
 use crate::error::Unavailable;
 use crate::thread::{ShardThread, block_on};
-use crate::transport::budget::{Budget, ClientAndShard, Permit};
+use crate::transport::budget::{Budget, ClientBudgetAndShardIndex, Permit};
 use crate::transport::current::Waiter;
 use crate::transport::polling::BusyPollState;
 use crate::transport::slab::Slab;
@@ -73,7 +73,7 @@ enum SlotState<V, E> {
         /// Whether the shard is to be notified if the caller drops the call.
         notify_on_cancel: bool,
     },
-    Abandoned {
+    DroppedByCaller {
         permit: Permit,
     },
     Completed(Result<V, E>),
@@ -106,9 +106,9 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
     }
 
     /// Acquires capacity for a request of `bytes` bytes, or fails with `Busy` or `Closed`.
-    pub(crate) fn try_permit(
+    pub(crate) fn try_acquire_permit(
         &self,
-        client: Option<ClientAndShard<'_>>,
+        client: Option<ClientBudgetAndShardIndex<'_>>,
         bytes: usize,
     ) -> Result<Permit, Unavailable> {
         if self.closed.load(Ordering::Relaxed) {
@@ -147,9 +147,9 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
             *state = SlotState::Waiting { waiter: None, permit, notify_on_cancel: false };
             self.slab.get(slot).is_completed.store(false, Ordering::Relaxed);
         }
-        let caller_slot = CallerSlot { replies: Arc::clone(self), slot };
+        let caller_slot = ReplyReceiver { replies: Arc::clone(self), slot };
         let reply = Reply { replies: Arc::clone(self), slot, sent: false };
-        Ok((Call { state: CallState::Waiting(caller_slot), batch: None }, reply))
+        Ok((Call { state: CallState::Waiting(caller_slot), batch_to_free: None }, reply))
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -174,7 +174,7 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
                     drop(permit);
                     wake(waiter);
                 }
-                SlotState::Abandoned { permit } => {
+                SlotState::DroppedByCaller { permit } => {
                     drop(state);
                     drop(permit);
                 }
@@ -207,7 +207,7 @@ impl<V, E> ReplyTable<V, E> {
                 drop(permit);
                 wake(waiter);
             }
-            SlotState::Abandoned { permit } => {
+            SlotState::DroppedByCaller { permit } => {
                 drop(state);
                 drop(permit);
                 self.free_slot(slot);
@@ -272,19 +272,19 @@ pub struct Call<V, E> {
     state: CallState<V, E>,
     /// A reference to a small batch, kept so that the caller's thread frees it. Freeing it on the
     /// shard would contend for the allocator's lock.
-    pub(crate) batch: Option<bytes::Bytes>,
+    pub(crate) batch_to_free: Option<bytes::Bytes>,
 }
 
 enum CallState<V, E> {
     /// The request was rejected without being queued.
     Refused(E),
-    Waiting(CallerSlot<V, E>),
+    Waiting(ReplyReceiver<V, E>),
     Done,
 }
 
 impl<V, E> Call<V, E> {
     pub(crate) fn refused(error: E) -> Self {
-        Call { state: CallState::Refused(error), batch: None }
+        Call { state: CallState::Refused(error), batch_to_free: None }
     }
 
     /// Returns the error if the request was rejected without being queued. Awaiting the call then
@@ -307,7 +307,7 @@ impl<V, E: From<Unavailable>> Call<V, E> {
         if self.refusal().is_none() && ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
         }
-        if let CallState::Waiting(CallerSlot { replies, slot }) = &self.state
+        if let CallState::Waiting(ReplyReceiver { replies, slot }) = &self.state
             && let Some(polling) = replies.busy_poll.get()
         {
             let flag = &replies.slab.get(*slot).is_completed;
@@ -358,12 +358,12 @@ impl<V, E: fmt::Debug> fmt::Debug for Call<V, E> {
 
 /// The caller's end of a reply slot. Dropping it frees the slot. If the response is still pending,
 /// the shard frees the slot instead when it responds.
-struct CallerSlot<V, E> {
+struct ReplyReceiver<V, E> {
     replies: Arc<ReplyTable<V, E>>,
     slot: u32,
 }
 
-impl<V, E> CallerSlot<V, E> {
+impl<V, E> ReplyReceiver<V, E> {
     /// Returns the response if it has arrived. Otherwise registers the waker of `cx` and returns
     /// `Err(self)`.
     fn poll(self, cx: &Context<'_>) -> Result<Result<V, E>, Self> {
@@ -381,19 +381,19 @@ impl<V, E> CallerSlot<V, E> {
                 // The state is now `Free`. Dropping `self` returns the slot to the slab.
                 Ok(result)
             }
-            SlotState::Free | SlotState::Abandoned { .. } => {
+            SlotState::Free | SlotState::DroppedByCaller { .. } => {
                 unreachable!("the claim holds the slot")
             }
         }
     }
 }
 
-impl<V, E> Drop for CallerSlot<V, E> {
+impl<V, E> Drop for ReplyReceiver<V, E> {
     fn drop(&mut self) {
         let mut state = self.replies.lock(self.slot);
         match mem::take(&mut *state) {
             SlotState::Waiting { waiter, permit, notify_on_cancel } => {
-                *state = SlotState::Abandoned { permit };
+                *state = SlotState::DroppedByCaller { permit };
                 drop(state);
                 drop(waiter);
                 if let (true, Some(on_cancel)) = (notify_on_cancel, &self.replies.on_cancel) {
@@ -410,7 +410,7 @@ impl<V, E> Drop for CallerSlot<V, E> {
                 drop(state);
                 self.replies.free_slot(self.slot);
             }
-            SlotState::Abandoned { .. } => unreachable!("only a claim abandons its slot"),
+            SlotState::DroppedByCaller { .. } => unreachable!("only a claim abandons its slot"),
         }
     }
 }

@@ -11,7 +11,7 @@ use corelog_storage::{
 
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
 use crate::placement::PartitionId;
-use crate::timing::{RequestTimer, SampledStart, Took};
+use crate::timing::{RequestTimer, SampledStartTime, Took};
 use crate::transport::control_types::{Bell, CloseReport, Deferred, Scope, ShardStats};
 use crate::transport::records::Records;
 use crate::transport::reply::Reply;
@@ -25,7 +25,7 @@ pub(crate) enum Request {
     PartitionOp(PartitionId, u64, PartitionOp),
     /// Reports that the partition was deleted. The `u64` is the new deletion epoch (the number of
     /// deletions so far). Requests for this id that carry an earlier epoch are refused.
-    Retire(PartitionId, u64),
+    MarkPartitionDeleted(PartitionId, u64),
     Open(Box<OpenRequest>),
     Close {
         partition: PartitionId,
@@ -41,11 +41,11 @@ pub(crate) enum Request {
         include_partitions: bool,
         reply: Reply<ShardStats, ControlError>,
     },
-    Usage {
+    StorageUsage {
         scope: Scope,
         reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
     },
-    KnownUsage {
+    CachedStorageUsage {
         reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
     },
     CloseAll {
@@ -54,19 +54,19 @@ pub(crate) enum Request {
     /// The caller has dropped the poll that uses this reply slot.
     PollCancelled(u32),
     Journal(Box<JournalRequest>),
-    Defer(Box<(Vec<Deferred>, Bell)>, Reply<(), ControlError>),
-    ListRequestedPartitions(Reply<Vec<PartitionId>, ControlError>),
-    EndDeferral(PartitionId),
+    DeferOpening(Box<(Vec<Deferred>, Bell)>, Reply<(), ControlError>),
+    ListPartitionsToOpen(Reply<Vec<PartitionId>, ControlError>),
+    FinishDeferredOpen(PartitionId),
 }
 
 /// An operation on the shard's `Journal`.
 pub(crate) enum JournalRequest {
     Read(PathBuf, Reply<Recovered, ControlError>),
-    Restore(Vec<(u64, Replay)>, Reply<(), ControlError>),
+    RegisterReplays(Vec<(u64, Replay)>, Reply<(), ControlError>),
     Create(JournalConfig, Reply<(), ControlError>),
     Start(Reply<(), ControlError>),
-    MakeAutomatic(Bell, Reply<(), ControlError>),
-    Forget(u64),
+    EnableOnDemand(Bell, Reply<(), ControlError>),
+    DiscardIncarnation(u64),
 }
 
 /// A change to a partition's log that requires closing the partition and opening it again.
@@ -77,7 +77,7 @@ pub(crate) enum LogChange {
 
 /// The kind of reader that issued a poll.
 #[derive(Clone, Copy)]
-pub(crate) enum Reader {
+pub(crate) enum ReaderKind {
     /// A consumer, which accepts batches of up to this many bytes.
     Consumer(u32),
     /// Replication, which reads whole batches, including those that consumers may not see yet.
@@ -89,7 +89,7 @@ pub(crate) enum PartitionOp {
     Append {
         batch: AdmittedBatch,
         ack: Ack,
-        sampled_start: Option<SampledStart>,
+        sampled_start: Option<SampledStartTime>,
         reply: Reply<Appended, AppendError>,
     },
     Flush {
@@ -98,8 +98,8 @@ pub(crate) enum PartitionOp {
     },
     Poll {
         query: PollQuery,
-        reader: Reader,
-        sampled_start: Option<SampledStart>,
+        reader: ReaderKind,
+        sampled_start: Option<SampledStartTime>,
         reply: Reply<Records, PollError>,
     },
     Watermarks {
@@ -124,7 +124,7 @@ pub(crate) enum PartitionOp {
         reply: Reply<Trimmed, ControlError>,
     },
     Trim {
-        up_to: u64,
+        up_to_offset: u64,
         reply: Reply<Trimmed, ControlError>,
     },
     /// Raises the start offset, below which messages are hidden and then deleted.
@@ -132,19 +132,19 @@ pub(crate) enum PartitionOp {
         start: u64,
         reply: Reply<LogBounds, ControlError>,
     },
-    PlanStartOffset {
+    ComputeStartAfterDeletion {
         deletion: corelog_storage::Deletion,
         reply: Reply<Option<corelog_storage::PlannedStart>, ControlError>,
     },
-    ListRetentionHolds {
-        count: u32,
+    ListConsumersBlockingDeletion {
+        segment_count: u32,
         reply: Reply<Vec<corelog_storage::RetentionHold>, ControlError>,
     },
-    SetVisibleEnd {
+    SetVisibleEndOffset {
         end: u64,
         reply: Reply<LogBounds, ControlError>,
     },
-    ChangeLog {
+    ApplyLogChange {
         change: LogChange,
         reply: Reply<LogBounds, ControlError>,
     },
@@ -188,7 +188,7 @@ pub(crate) struct OpenRequest {
     pub(crate) location: Place,
     pub(crate) config: LogConfig,
     /// Whether the partition's directory is missing or empty.
-    pub(crate) is_lost: bool,
+    pub(crate) is_directory_lost: bool,
     pub(crate) reply: Reply<OpenReport, ControlError>,
 }
 
@@ -202,7 +202,7 @@ impl Request {
     }
 
     /// The request's start time, if it is sampled for timing.
-    pub(crate) fn sampled_start(&self) -> Option<SampledStart> {
+    pub(crate) fn sampled_start(&self) -> Option<SampledStartTime> {
         match self {
             Request::PartitionOp(
                 _,
@@ -221,21 +221,21 @@ impl Request {
             Request::Close { reply, .. } => reply.send(Err(why.into())),
             Request::Reopen { reply, .. } => reply.send(Err(why.into())),
             Request::Stats { reply, .. } => reply.send(Err(why.into())),
-            Request::Usage { reply, .. } | Request::KnownUsage { reply } => {
+            Request::StorageUsage { reply, .. } | Request::CachedStorageUsage { reply } => {
                 reply.send(Err(why.into()));
             }
             Request::CloseAll { reply } => reply.send(Err(why.into())),
             Request::Journal(request) => match *request {
                 JournalRequest::Read(_, reply) => reply.send(Err(why.into())),
-                JournalRequest::Restore(_, reply)
+                JournalRequest::RegisterReplays(_, reply)
                 | JournalRequest::Create(_, reply)
-                | JournalRequest::MakeAutomatic(_, reply)
+                | JournalRequest::EnableOnDemand(_, reply)
                 | JournalRequest::Start(reply) => reply.send(Err(why.into())),
-                JournalRequest::Forget(_) => {}
+                JournalRequest::DiscardIncarnation(_) => {}
             },
-            Request::Defer(_, reply) => reply.send(Err(why.into())),
-            Request::ListRequestedPartitions(reply) => reply.send(Err(why.into())),
-            Request::PollCancelled(_) | Request::Retire(..) | Request::EndDeferral(_) => {}
+            Request::DeferOpening(_, reply) => reply.send(Err(why.into())),
+            Request::ListPartitionsToOpen(reply) => reply.send(Err(why.into())),
+            Request::PollCancelled(_) | Request::MarkPartitionDeleted(..) | Request::FinishDeferredOpen(_) => {}
         }
         None
     }
@@ -258,11 +258,11 @@ impl PartitionOp {
             PartitionOp::DeleteSegments { reply, .. } | PartitionOp::Trim { reply, .. } => {
                 reply.send(Err(why.into()))
             }
-            PartitionOp::PlanStartOffset { reply, .. } => reply.send(Err(why.into())),
-            PartitionOp::ListRetentionHolds { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::ComputeStartAfterDeletion { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::ListConsumersBlockingDeletion { reply, .. } => reply.send(Err(why.into())),
             PartitionOp::SetStartOffset { reply, .. }
-            | PartitionOp::SetVisibleEnd { reply, .. }
-            | PartitionOp::ChangeLog { reply, .. }
+            | PartitionOp::SetVisibleEndOffset { reply, .. }
+            | PartitionOp::ApplyLogChange { reply, .. }
             | PartitionOp::SetRepairSource { reply, .. } => reply.send(Err(why.into())),
             PartitionOp::Snapshot { reply } => reply.send(Err(why.into())),
             PartitionOp::ListLostRanges { reply, .. } => reply.send(Err(why.into())),

@@ -10,7 +10,7 @@ use corelog_storage::{
 use crate::error::{AppendError, ControlError, OffsetError, PollError, Unavailable};
 use crate::limits::ShardLimits;
 use crate::placement::PartitionId;
-use crate::timing::{SampledStart, Ticks, sampled_start};
+use crate::timing::{SampledStartTime, Ticks, start_time_if_sampled};
 use crate::transport::client_budget::ClientBudget;
 use crate::transport::control_types::{CloseReport, Scope, ShardStats};
 use crate::transport::mailbox::{Receiver, SendError, Sender, mailbox};
@@ -22,10 +22,10 @@ use crate::transport::watchdog::Watchdog;
 
 /// The in-flight limit for each kind of request that has no configurable limit, such as opens and
 /// flushes.
-const CONTROL_REQUESTS_IN_FLIGHT: usize = 1024;
+const CONTROL_REQUESTS_IN_FLIGHT_MAX: usize = 1024;
 /// The in-flight limit for statistics requests. It is low, because a response is large if there are
 /// many partitions.
-const STATS_IN_FLIGHT: usize = 16;
+const STATS_REQUESTS_IN_FLIGHT_MAX: usize = 16;
 
 /// A handle to all shards of an engine. It creates clients, opens and closes partitions, and fails
 /// the pending calls of dead shards. It is `Clone + Send + Sync`, and clones refer to the same
@@ -35,7 +35,7 @@ pub struct Shards {
     handles: Arc<[Arc<ShardHandle>]>,
     /// The number of partition deletions so far. Requests carry this number, so that they cannot
     /// reach a new partition that reuses a deleted id. See `worker/deletion_epoch.rs`.
-    epoch: Arc<AtomicU64>,
+    deletion_epoch: Arc<AtomicU64>,
     pub(crate) devices: corelog_storage::Devices,
 }
 
@@ -51,41 +51,41 @@ pub struct Seat {
 /// The sending endpoint of one shard: its mailbox, and one reply table per kind of request.
 pub(crate) struct ShardHandle {
     pub(crate) index: usize,
-    pub(crate) ticks: Option<Ticks>,
+    pub(crate) clock: Option<Ticks>,
     /// Requests that found the mailbox full.
     mailbox_full_count: AtomicU64,
     mailbox: Sender<Request>,
     /// The queue through which other threads wake this shard's tasks.
     pub(crate) wake_queue: Arc<RemoteWakeQueue>,
     /// Reusable memory for the checksums of the batches that are sent to this shard.
-    pub(crate) scratch: Scratch,
-    pub(crate) appends: Arc<ReplyTable<corelog_storage::Appended, AppendError>>,
+    pub(crate) checksum_scratch: Scratch,
+    pub(crate) append_replies: Arc<ReplyTable<corelog_storage::Appended, AppendError>>,
     /// Takes reserved capacity back from waiting sends that are no longer polled.
     pub(crate) watchdog: Arc<Watchdog>,
-    pub(crate) is_watchdog_due: Arc<AtomicBool>,
-    pub(crate) polls: Arc<ReplyTable<Records, PollError>>,
+    pub(crate) should_start_watchdog: Arc<AtomicBool>,
+    pub(crate) poll_replies: Arc<ReplyTable<Records, PollError>>,
     /// Set when a caller dropped a long poll, but the mailbox was too full for the cancellation.
-    pub(crate) has_missed_cancellation: Arc<AtomicBool>,
-    pub(crate) flushes: Arc<ReplyTable<(), AppendError>>,
-    pub(crate) watermarks: Arc<ReplyTable<Watermarks, PollError>>,
-    pub(crate) offset_stores: Arc<ReplyTable<(), OffsetError>>,
-    pub(crate) offset_reads: Arc<ReplyTable<Option<u64>, OffsetError>>,
-    pub(crate) start_offset_plans:
+    pub(crate) has_undelivered_poll_cancellation: Arc<AtomicBool>,
+    pub(crate) flush_replies: Arc<ReplyTable<(), AppendError>>,
+    pub(crate) watermark_replies: Arc<ReplyTable<Watermarks, PollError>>,
+    pub(crate) store_offset_replies: Arc<ReplyTable<(), OffsetError>>,
+    pub(crate) get_offset_replies: Arc<ReplyTable<Option<u64>, OffsetError>>,
+    pub(crate) planned_start_replies:
         Arc<ReplyTable<Option<corelog_storage::PlannedStart>, ControlError>>,
-    pub(crate) retention_holds: Arc<ReplyTable<Vec<corelog_storage::RetentionHold>, ControlError>>,
-    pub(crate) lost_ranges: Arc<ReplyTable<Vec<corelog_storage::LostRange>, ControlError>>,
-    pub(crate) scrubs: Arc<ReplyTable<corelog_storage::Scrubbed, ControlError>>,
-    pub(crate) trims: Arc<ReplyTable<Trimmed, ControlError>>,
-    pub(crate) log_bounds: Arc<ReplyTable<corelog_storage::LogBounds, ControlError>>,
-    pub(crate) offset_lists: Arc<ReplyTable<Vec<(corelog_storage::ConsumerKey, u64)>, OffsetError>>,
-    pub(crate) snapshots: Arc<ReplyTable<Box<corelog_storage::Snapshot>, ControlError>>,
-    opens: Arc<ReplyTable<OpenReport, ControlError>>,
-    pub(super) control_acks: Arc<ReplyTable<(), ControlError>>,
-    pub(super) journal_reads: Arc<ReplyTable<corelog_storage::Recovered, ControlError>>,
-    pub(super) requested_partitions: Arc<ReplyTable<Vec<PartitionId>, ControlError>>,
-    stats: Arc<ReplyTable<ShardStats, ControlError>>,
-    usage: Arc<ReplyTable<Vec<(PartitionId, Figures)>, ControlError>>,
-    shutdowns: Arc<ReplyTable<CloseReport, ControlError>>,
+    pub(crate) retention_hold_replies: Arc<ReplyTable<Vec<corelog_storage::RetentionHold>, ControlError>>,
+    pub(crate) lost_range_replies: Arc<ReplyTable<Vec<corelog_storage::LostRange>, ControlError>>,
+    pub(crate) scrub_replies: Arc<ReplyTable<corelog_storage::Scrubbed, ControlError>>,
+    pub(crate) trim_replies: Arc<ReplyTable<Trimmed, ControlError>>,
+    pub(crate) log_bounds_replies: Arc<ReplyTable<corelog_storage::LogBounds, ControlError>>,
+    pub(crate) list_offsets_replies: Arc<ReplyTable<Vec<(corelog_storage::ConsumerKey, u64)>, OffsetError>>,
+    pub(crate) snapshot_replies: Arc<ReplyTable<Box<corelog_storage::Snapshot>, ControlError>>,
+    open_replies: Arc<ReplyTable<OpenReport, ControlError>>,
+    pub(super) control_replies: Arc<ReplyTable<(), ControlError>>,
+    pub(super) journal_read_replies: Arc<ReplyTable<corelog_storage::Recovered, ControlError>>,
+    pub(super) partitions_to_open_replies: Arc<ReplyTable<Vec<PartitionId>, ControlError>>,
+    stats_replies: Arc<ReplyTable<ShardStats, ControlError>>,
+    storage_usage_replies: Arc<ReplyTable<Vec<(PartitionId, Figures)>, ControlError>>,
+    shutdown_replies: Arc<ReplyTable<CloseReport, ControlError>>,
 }
 
 impl Shards {
@@ -104,7 +104,7 @@ impl Shards {
         let (handles, inboxes): (Vec<_>, Vec<_>) =
             (0..count.max(1)).map(|index| ShardHandle::new(index, limits, ticks)).unzip();
         let shards =
-            Shards { handles: handles.into(), epoch: Arc::default(), devices: Default::default() };
+            Shards { handles: handles.into(), deletion_epoch: Arc::default(), devices: Default::default() };
         let seats = inboxes
             .into_iter()
             .zip(shards.handles.iter())
@@ -149,8 +149,8 @@ impl Shards {
         is_lost: bool,
     ) -> Call<OpenReport, ControlError> {
         let handle = self.owner_handle(partition);
-        handle.call(&handle.opens, None, &MailboxRoute, |reply| {
-            Request::Open(Box::new(OpenRequest { partition, location, config, is_lost, reply }))
+        handle.call(&handle.open_replies, None, &MailboxRoute, |reply| {
+            Request::Open(Box::new(OpenRequest { partition, location, config, is_directory_lost: is_lost, reply }))
         })
     }
 
@@ -158,7 +158,7 @@ impl Shards {
     /// to their exact length. Later requests fail with `UnknownPartition`.
     pub fn close(&self, partition: PartitionId) -> Call<(), ControlError> {
         let handle = self.owner_handle(partition);
-        handle.call(&handle.control_acks, None, &MailboxRoute, |reply| Request::Close {
+        handle.call(&handle.control_replies, None, &MailboxRoute, |reply| Request::Close {
             partition,
             reply,
         })
@@ -171,7 +171,7 @@ impl Shards {
     pub fn reopen(&self, partition: PartitionId) -> Call<OpenReport, ControlError> {
         let handle = self.owner_handle(partition);
         handle
-            .call(&handle.opens, None, &MailboxRoute, |reply| Request::Reopen { partition, reply })
+            .call(&handle.open_replies, None, &MailboxRoute, |reply| Request::Reopen { partition, reply })
     }
 
     /// Sends a partition its topic's settings. If the partition is being opened, they take effect
@@ -183,7 +183,7 @@ impl Shards {
     pub fn follow(&self, partition: PartitionId, follow: Follow) -> Result<(), Unavailable> {
         self.send_without_reply(
             partition,
-            Request::PartitionOp(partition, self.epoch(), PartitionOp::SetTopicSettings(follow)),
+            Request::PartitionOp(partition, self.deletion_epoch(), PartitionOp::SetTopicSettings(follow)),
         )
     }
 
@@ -194,7 +194,7 @@ impl Shards {
     pub fn set_policy(&self, partition: PartitionId, policy: Policy) -> Result<(), Unavailable> {
         self.send_without_reply(
             partition,
-            Request::PartitionOp(partition, self.epoch(), PartitionOp::SetPolicy(policy)),
+            Request::PartitionOp(partition, self.deletion_epoch(), PartitionOp::SetPolicy(policy)),
         )
     }
 
@@ -204,12 +204,12 @@ impl Shards {
     /// # Errors
     /// `Busy` if the mailbox is full: call again.
     pub fn retire(&self, partition: PartitionId) -> Result<(), Unavailable> {
-        let epoch = self.epoch.fetch_add(1, Ordering::AcqRel) + 1;
-        self.send_without_reply(partition, Request::Retire(partition, epoch))
+        let epoch = self.deletion_epoch.fetch_add(1, Ordering::AcqRel) + 1;
+        self.send_without_reply(partition, Request::MarkPartitionDeleted(partition, epoch))
     }
 
-    pub(crate) fn epoch(&self) -> u64 {
-        self.epoch.load(Ordering::Acquire)
+    pub(crate) fn deletion_epoch(&self) -> u64 {
+        self.deletion_epoch.load(Ordering::Acquire)
     }
 
     pub(super) fn send_without_reply(
@@ -248,7 +248,7 @@ impl Shards {
     ) -> Call<ShardStats, ControlError> {
         let handle = &self.handles[index];
         let request = |reply| Request::Stats { include_partitions, reply };
-        handle.call(&handle.stats, None, &MailboxRoute, request)
+        handle.call(&handle.stats_replies, None, &MailboxRoute, request)
     }
 
     /// Returns the storage usage of each open partition in `scope` that shard `index` owns, sorted
@@ -263,7 +263,7 @@ impl Shards {
         scope: Scope,
     ) -> Call<Vec<(PartitionId, Figures)>, ControlError> {
         let handle = &self.handles[index];
-        handle.call(&handle.usage, None, &MailboxRoute, |reply| Request::Usage { scope, reply })
+        handle.call(&handle.storage_usage_replies, None, &MailboxRoute, |reply| Request::StorageUsage { scope, reply })
     }
 
     /// As [`Self::figures`] for all partitions of the shard, but in bounded time. It omits
@@ -274,7 +274,7 @@ impl Shards {
     /// When there is no such shard.
     pub fn known_figures(&self, index: usize) -> Call<Vec<(PartitionId, Figures)>, ControlError> {
         let handle = &self.handles[index];
-        handle.call(&handle.usage, None, &MailboxRoute, |reply| Request::KnownUsage { reply })
+        handle.call(&handle.storage_usage_replies, None, &MailboxRoute, |reply| Request::CachedStorageUsage { reply })
     }
 
     /// Closes shard `index`. It serves the requests that arrived before this call, refuses new
@@ -284,7 +284,7 @@ impl Shards {
     /// When there is no such shard.
     pub fn close_all(&self, index: usize) -> Call<CloseReport, ControlError> {
         let handle = &self.handles[index];
-        handle.call(&handle.shutdowns, None, &MailboxRoute, |reply| Request::CloseAll { reply })
+        handle.call(&handle.shutdown_replies, None, &MailboxRoute, |reply| Request::CloseAll { reply })
     }
 
     /// Fails all pending and future calls to shard `index` with `Closed`. The supervisor of the
@@ -315,19 +315,19 @@ pub(crate) trait Route {
     /// preparing a request that would be refused.
     fn is_full(&self, to: &ShardHandle, reserved: usize) -> bool;
 
-    fn is_direct(&self, _to: &ShardHandle) -> bool {
+    fn bypasses_mailbox(&self, _to: &ShardHandle) -> bool {
         false
     }
 
     /// The deletion epoch (the number of partition deletions) that was recorded when this route was
     /// pinned, or `None` if it is not pinned. Requests fail for partitions deleted after that
     /// point.
-    fn epoch(&self) -> Option<u64> {
+    fn pinned_deletion_epoch(&self) -> Option<u64> {
         None
     }
 
     /// The length in bytes of the longest batch that polls on this route accept.
-    fn batch_bytes_max(&self) -> u32 {
+    fn polled_batch_bytes_max(&self) -> u32 {
         u32::MAX
     }
 }
@@ -391,45 +391,45 @@ impl ShardHandle {
         let handle = ShardHandle {
             index,
             wake_queue: Arc::new(wake_queue),
-            ticks,
+            clock: ticks,
             mailbox_full_count: AtomicU64::new(0),
             mailbox: sender,
-            scratch: Scratch::default(),
-            appends: ReplyTable::new(limits.appends_in_flight, limits.append_bytes_in_flight),
+            checksum_scratch: Scratch::default(),
+            append_replies: ReplyTable::new(limits.appends_in_flight, limits.append_bytes_in_flight),
             watchdog,
-            is_watchdog_due,
-            polls: ReplyTable::with_cancel_callback(
+            should_start_watchdog: is_watchdog_due,
+            poll_replies: ReplyTable::with_cancel_callback(
                 limits.polls_in_flight,
                 usize::MAX,
                 Some(cancel_callback),
             ),
-            has_missed_cancellation,
-            flushes: control_reply_table(),
-            watermarks: control_reply_table(),
-            offset_stores: control_reply_table(),
-            offset_reads: control_reply_table(),
-            start_offset_plans: control_reply_table(),
-            retention_holds: control_reply_table(),
-            lost_ranges: control_reply_table(),
-            scrubs: control_reply_table(),
-            trims: control_reply_table(),
-            log_bounds: control_reply_table(),
-            offset_lists: control_reply_table(),
-            snapshots: control_reply_table(),
-            opens: control_reply_table(),
-            control_acks: control_reply_table(),
-            journal_reads: ReplyTable::new(STATS_IN_FLIGHT, usize::MAX),
-            requested_partitions: ReplyTable::new(STATS_IN_FLIGHT, usize::MAX),
-            stats: ReplyTable::new(STATS_IN_FLIGHT, usize::MAX),
-            usage: control_reply_table(),
-            shutdowns: control_reply_table(),
+            has_undelivered_poll_cancellation: has_missed_cancellation,
+            flush_replies: control_reply_table(),
+            watermark_replies: control_reply_table(),
+            store_offset_replies: control_reply_table(),
+            get_offset_replies: control_reply_table(),
+            planned_start_replies: control_reply_table(),
+            retention_hold_replies: control_reply_table(),
+            lost_range_replies: control_reply_table(),
+            scrub_replies: control_reply_table(),
+            trim_replies: control_reply_table(),
+            log_bounds_replies: control_reply_table(),
+            list_offsets_replies: control_reply_table(),
+            snapshot_replies: control_reply_table(),
+            open_replies: control_reply_table(),
+            control_replies: control_reply_table(),
+            journal_read_replies: ReplyTable::new(STATS_REQUESTS_IN_FLIGHT_MAX, usize::MAX),
+            partitions_to_open_replies: ReplyTable::new(STATS_REQUESTS_IN_FLIGHT_MAX, usize::MAX),
+            stats_replies: ReplyTable::new(STATS_REQUESTS_IN_FLIGHT_MAX, usize::MAX),
+            storage_usage_replies: control_reply_table(),
+            shutdown_replies: control_reply_table(),
         };
         (Arc::new(handle), inbox)
     }
 
     /// Returns the current time if the request being made is to be timed.
-    pub(crate) fn sampled_start(&self) -> Option<SampledStart> {
-        sampled_start(self.ticks)
+    pub(crate) fn start_time_if_sampled(&self) -> Option<SampledStartTime> {
+        start_time_if_sampled(self.clock)
     }
 
     pub(crate) fn mailbox_full_count(&self) -> u64 {
@@ -450,7 +450,7 @@ impl ShardHandle {
         make: impl FnOnce(Reply<V, E>) -> Request,
     ) -> Call<V, E> {
         let client = client.map(|budget| (&**budget, self.index));
-        match replies.try_permit(client, 0).and_then(|permit| replies.start_call(permit)) {
+        match replies.try_acquire_permit(client, 0).and_then(|permit| replies.start_call(permit)) {
             Ok((call, reply)) => match route.deliver(self, make(reply)) {
                 None => call,
                 Some((request, why)) => {
@@ -465,54 +465,54 @@ impl ShardHandle {
 
     /// Refuses all new calls. Calls in flight still complete.
     pub(crate) fn refuse_new_calls(&self) {
-        self.appends.close();
+        self.append_replies.close();
         self.watchdog.close();
-        self.polls.close();
-        self.flushes.close();
-        self.watermarks.close();
-        self.offset_stores.close();
-        self.offset_reads.close();
-        self.start_offset_plans.close();
-        self.retention_holds.close();
-        self.lost_ranges.close();
-        self.scrubs.close();
-        self.trims.close();
-        self.log_bounds.close();
-        self.offset_lists.close();
-        self.snapshots.close();
-        self.opens.close();
-        self.control_acks.close();
-        self.journal_reads.close();
-        self.requested_partitions.close();
-        self.stats.close();
-        self.usage.close();
-        self.shutdowns.close();
+        self.poll_replies.close();
+        self.flush_replies.close();
+        self.watermark_replies.close();
+        self.store_offset_replies.close();
+        self.get_offset_replies.close();
+        self.planned_start_replies.close();
+        self.retention_hold_replies.close();
+        self.lost_range_replies.close();
+        self.scrub_replies.close();
+        self.trim_replies.close();
+        self.log_bounds_replies.close();
+        self.list_offsets_replies.close();
+        self.snapshot_replies.close();
+        self.open_replies.close();
+        self.control_replies.close();
+        self.journal_read_replies.close();
+        self.partitions_to_open_replies.close();
+        self.stats_replies.close();
+        self.storage_usage_replies.close();
+        self.shutdown_replies.close();
     }
 
     pub(crate) fn fail_all(&self) {
         self.wake_queue.close();
-        self.appends.fail_all();
+        self.append_replies.fail_all();
         self.watchdog.close();
-        self.polls.fail_all();
-        self.flushes.fail_all();
-        self.watermarks.fail_all();
-        self.offset_stores.fail_all();
-        self.offset_reads.fail_all();
-        self.start_offset_plans.fail_all();
-        self.retention_holds.fail_all();
-        self.lost_ranges.fail_all();
-        self.scrubs.fail_all();
-        self.trims.fail_all();
-        self.log_bounds.fail_all();
-        self.offset_lists.fail_all();
-        self.snapshots.fail_all();
-        self.opens.fail_all();
-        self.control_acks.fail_all();
-        self.journal_reads.fail_all();
-        self.requested_partitions.fail_all();
-        self.stats.fail_all();
-        self.usage.fail_all();
-        self.shutdowns.fail_all();
+        self.poll_replies.fail_all();
+        self.flush_replies.fail_all();
+        self.watermark_replies.fail_all();
+        self.store_offset_replies.fail_all();
+        self.get_offset_replies.fail_all();
+        self.planned_start_replies.fail_all();
+        self.retention_hold_replies.fail_all();
+        self.lost_range_replies.fail_all();
+        self.scrub_replies.fail_all();
+        self.trim_replies.fail_all();
+        self.log_bounds_replies.fail_all();
+        self.list_offsets_replies.fail_all();
+        self.snapshot_replies.fail_all();
+        self.open_replies.fail_all();
+        self.control_replies.fail_all();
+        self.journal_read_replies.fail_all();
+        self.partitions_to_open_replies.fail_all();
+        self.stats_replies.fail_all();
+        self.storage_usage_replies.fail_all();
+        self.shutdown_replies.fail_all();
     }
 }
 
@@ -527,5 +527,5 @@ fn cancel_notifier(mailbox: Sender<Request>, missed: Arc<AtomicBool>) -> CancelC
 }
 
 fn control_reply_table<V, E: From<Unavailable>>() -> Arc<ReplyTable<V, E>> {
-    ReplyTable::new(CONTROL_REQUESTS_IN_FLIGHT, usize::MAX)
+    ReplyTable::new(CONTROL_REQUESTS_IN_FLIGHT_MAX, usize::MAX)
 }

@@ -10,18 +10,18 @@ use super::free::FreeStack;
 use super::sync::{AtomicU32, Mutex, OnceLock};
 
 /// The first chunk holds at most 2^6 slots.
-const FIRST_CHUNK_BITS: u32 = 6;
+const FIRST_CHUNK_SLOTS_MAX_LOG2: u32 = 6;
 /// The capacity is at most 2^20 slots.
-const CAPACITY_BITS: u32 = 20;
+const CAPACITY_MAX_LOG2: u32 = 20;
 /// If all slots are in use, a slab grows beyond the capacity that it was created for, by a factor
 /// of at most 2^11.
-const EXCESS_BITS: u32 = 11;
-const CHUNKS_MAX: usize = (1 + CAPACITY_BITS - FIRST_CHUNK_BITS + EXCESS_BITS) as usize;
+const GROWTH_FACTOR_MAX_LOG2: u32 = 11;
+const CHUNKS_MAX: usize = (1 + CAPACITY_MAX_LOG2 - FIRST_CHUNK_SLOTS_MAX_LOG2 + GROWTH_FACTOR_MAX_LOG2) as usize;
 
 pub(crate) struct Slab<S> {
-    /// Chunk 0 holds `1 << first_chunk_bits` slots. Each later chunk doubles the total.
+    /// Chunk 0 holds `1 << first_chunk_slots_log2` slots. Each later chunk doubles the total.
     chunks: [OnceLock<Box<[Entry<S>]>>; CHUNKS_MAX],
-    first_chunk_bits: u32,
+    first_chunk_slots_log2: u32,
     chunks_max: usize,
     free: FreeStack,
     /// The number of chunks allocated so far.
@@ -31,19 +31,19 @@ pub(crate) struct Slab<S> {
 /// Aligned to a cache line, because adjacent entries are used by different threads.
 #[repr(align(64))]
 struct Entry<S> {
-    link: AtomicU32,
+    next_free_slot: AtomicU32,
     item: S,
 }
 
 impl<S: Default> Slab<S> {
     /// Creates a slab for `capacity` slots, rounded up to a power of two, at most 2^20.
     pub(crate) fn new(capacity: usize) -> Self {
-        let capacity_bits = capacity.clamp(1, 1 << CAPACITY_BITS).next_power_of_two().ilog2();
-        let first_chunk_bits = capacity_bits.min(FIRST_CHUNK_BITS);
+        let capacity_bits = capacity.clamp(1, 1 << CAPACITY_MAX_LOG2).next_power_of_two().ilog2();
+        let first_chunk_bits = capacity_bits.min(FIRST_CHUNK_SLOTS_MAX_LOG2);
         let slab = Slab {
             chunks: std::array::from_fn(|_| OnceLock::new()),
-            first_chunk_bits,
-            chunks_max: (1 + capacity_bits - first_chunk_bits + EXCESS_BITS) as usize,
+            first_chunk_slots_log2: first_chunk_bits,
+            chunks_max: (1 + capacity_bits - first_chunk_bits + GROWTH_FACTOR_MAX_LOG2) as usize,
             free: FreeStack::new(),
             chunk_count: Mutex::new(0),
         };
@@ -56,12 +56,12 @@ impl<S: Default> Slab<S> {
     /// Allocates a slot for the caller's exclusive use. Returns `None` if all slots are in use and
     /// the slab cannot grow further.
     pub(crate) fn take(&self) -> Option<u32> {
-        self.free.pop(|slot| &self.entry(slot).link).or_else(|| self.grow())
+        self.free.pop(|slot| &self.entry(slot).next_free_slot).or_else(|| self.grow())
     }
 
     /// Releases a slot that [`Slab::take`] returned.
     pub(crate) fn release(&self, slot: u32) {
-        self.free.push(slot, |slot| &self.entry(slot).link);
+        self.free.push(slot, |slot| &self.entry(slot).next_free_slot);
     }
 
     /// Returns the item in `slot`, which must be a number that [`Slab::take`] has returned.
@@ -84,11 +84,11 @@ impl<S: Default> Slab<S> {
     }
 
     fn entry(&self, slot: u32) -> &Entry<S> {
-        let (chunk, index) = match slot >> self.first_chunk_bits {
+        let (chunk, index) = match slot >> self.first_chunk_slots_log2 {
             0 => (0, slot),
             times => {
                 let chunk = times.ilog2();
-                (chunk as usize + 1, slot - (1 << (self.first_chunk_bits + chunk)))
+                (chunk as usize + 1, slot - (1 << (self.first_chunk_slots_log2 + chunk)))
             }
         };
         let entries = self.chunks[chunk].get().expect("slot numbers come from chunks that exist");
@@ -100,16 +100,16 @@ impl<S: Default> Slab<S> {
     fn grow(&self) -> Option<u32> {
         let mut chunk_count = self.chunk_count.lock().unwrap_or_else(PoisonError::into_inner);
         // Another thread may have grown the slab while this one waited.
-        if let Some(slot) = self.free.pop(|slot| &self.entry(slot).link) {
+        if let Some(slot) = self.free.pop(|slot| &self.entry(slot).next_free_slot) {
             return Some(slot);
         }
         let first = match *chunk_count {
             0 => 0,
             chunk if chunk == self.chunks_max => return None,
-            chunk => 1_u32 << (self.first_chunk_bits + chunk as u32 - 1),
+            chunk => 1_u32 << (self.first_chunk_slots_log2 + chunk as u32 - 1),
         };
-        let len = first.max(1 << self.first_chunk_bits);
-        let entry = || Entry { link: AtomicU32::new(0), item: S::default() };
+        let len = first.max(1 << self.first_chunk_slots_log2);
+        let entry = || Entry { next_free_slot: AtomicU32::new(0), item: S::default() };
         let entries = (0..len).map(|_| entry()).collect();
         assert!(self.chunks[*chunk_count].set(entries).is_ok(), "chunks are made under the lock");
         *chunk_count += 1;
@@ -144,7 +144,7 @@ mod tests {
     fn a_slab_grows_while_slots_are_held_until_it_reaches_its_limit() {
         let slab: Slab<Mutex<u32>> = Slab::new(1);
         let mut seen = HashSet::new();
-        for n in 0..1 << EXCESS_BITS {
+        for n in 0..1 << GROWTH_FACTOR_MAX_LOG2 {
             let slot = slab.take().unwrap();
             assert!(seen.insert(slot), "slot {slot} was given twice");
             *slab.get(slot).lock().unwrap() = n;
@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(slab.take(), None);
         assert_eq!(slab.iter().count(), seen.len());
         let sum: u64 = slab.iter().map(|item| u64::from(*item.lock().unwrap())).sum();
-        assert_eq!(sum, (0..1 << EXCESS_BITS).sum::<u64>(), "two numbers share a slot");
+        assert_eq!(sum, (0..1 << GROWTH_FACTOR_MAX_LOG2).sum::<u64>(), "two numbers share a slot");
         slab.release(5);
         assert_eq!(slab.take(), Some(5));
     }
@@ -161,7 +161,7 @@ mod tests {
     fn a_large_slab_starts_small_and_still_grows_to_its_limit() {
         let slab: Slab<()> = Slab::new(128);
         assert_eq!(slab.iter().count(), 64);
-        assert_eq!(std::iter::from_fn(|| slab.take()).count(), 128 << EXCESS_BITS);
+        assert_eq!(std::iter::from_fn(|| slab.take()).count(), 128 << GROWTH_FACTOR_MAX_LOG2);
     }
 
     #[test]

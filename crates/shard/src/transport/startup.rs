@@ -18,7 +18,7 @@ impl Shards {
     /// [`corelog_storage::Journal`].
     pub fn read_journal(&self, index: usize, path: PathBuf) -> Call<Recovered, ControlError> {
         let handle = self.handle(index);
-        handle.call(&handle.journal_reads, None, &MailboxRoute, |reply| {
+        handle.call(&handle.journal_read_replies, None, &MailboxRoute, |reply| {
             Request::Journal(Box::new(JournalRequest::Read(path, reply)))
         })
     }
@@ -31,14 +31,14 @@ impl Shards {
         index: usize,
         replays: Vec<(u64, Replay)>,
     ) -> Call<(), ControlError> {
-        self.call_journal(index, |reply| JournalRequest::Restore(replays, reply))
+        self.call_journal(index, |reply| JournalRequest::RegisterReplays(replays, reply))
     }
 
     /// Puts the journal of shard `index` into automatic mode, in which batches go through the
     /// journal only when that is estimated to be cheaper than writing them to their segments. The
     /// journal calls `bell` to request that its file be created.
     pub fn automate_journal(&self, index: usize, bell: Bell) -> Call<(), ControlError> {
-        self.call_journal(index, |reply| JournalRequest::MakeAutomatic(bell, reply))
+        self.call_journal(index, |reply| JournalRequest::EnableOnDemand(bell, reply))
     }
 
     /// Creates the journal of shard `index`.
@@ -57,7 +57,7 @@ impl Shards {
     /// # Errors
     /// `Busy` if the mailbox is full: call again.
     pub fn forget_journaled(&self, id: PartitionId, incarnation: u64) -> Result<(), Unavailable> {
-        self.send_without_reply(id, Request::Journal(Box::new(JournalRequest::Forget(incarnation))))
+        self.send_without_reply(id, Request::Journal(Box::new(JournalRequest::DiscardIncarnation(incarnation))))
     }
 
     /// Registers `partitions` of shard `index` to be opened on first use. The first request to each
@@ -70,8 +70,8 @@ impl Shards {
         bell: Bell,
     ) -> Call<(), ControlError> {
         let handle = self.handle(index);
-        let request = |reply| Request::Defer(Box::new((partitions, bell)), reply);
-        handle.call(&handle.control_acks, None, &MailboxRoute, request)
+        let request = |reply| Request::DeferOpening(Box::new((partitions, bell)), reply);
+        handle.call(&handle.control_replies, None, &MailboxRoute, request)
     }
 
     /// Returns the deferred partitions of shard `index` that requests are waiting for, and that
@@ -79,10 +79,10 @@ impl Shards {
     pub fn wanted(&self, index: usize) -> Call<Vec<PartitionId>, ControlError> {
         let handle = self.handle(index);
         handle.call(
-            &handle.requested_partitions,
+            &handle.partitions_to_open_replies,
             None,
             &MailboxRoute,
-            Request::ListRequestedPartitions,
+            Request::ListPartitionsToOpen,
         )
     }
 
@@ -92,7 +92,7 @@ impl Shards {
     /// # Errors
     /// `Busy` if the mailbox is full: call again.
     pub fn admit(&self, id: PartitionId) -> Result<(), Unavailable> {
-        self.send_without_reply(id, Request::EndDeferral(id))
+        self.send_without_reply(id, Request::FinishDeferredOpen(id))
     }
 
     fn call_journal(
@@ -102,6 +102,6 @@ impl Shards {
     ) -> Call<(), ControlError> {
         let handle = self.handle(index);
         let request = |reply| Request::Journal(Box::new(make(reply)));
-        handle.call(&handle.control_acks, None, &MailboxRoute, request)
+        handle.call(&handle.control_replies, None, &MailboxRoute, request)
     }
 }

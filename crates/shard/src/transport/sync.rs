@@ -10,8 +10,8 @@ use crossbeam_channel as channel;
 
 /// A bounded multi-producer, multi-consumer queue whose operations never block.
 pub(crate) struct Queue<T> {
-    push: channel::Sender<T>,
-    pop: channel::Receiver<T>,
+    sender: channel::Sender<T>,
+    receiver: channel::Receiver<T>,
 }
 
 impl<T> Queue<T> {
@@ -19,23 +19,23 @@ impl<T> Queue<T> {
     /// front.
     pub(crate) fn new(depth: usize) -> Self {
         let (push, pop) = channel::bounded(depth.max(1));
-        Queue { push, pop }
+        Queue { sender: push, receiver: pop }
     }
 
     /// Appends `item`, or returns it if the queue is full.
     pub(crate) fn push(&self, item: T) -> Result<(), T> {
-        self.push.try_send(item).map_err(channel::TrySendError::into_inner)
+        self.sender.try_send(item).map_err(channel::TrySendError::into_inner)
     }
 
     pub(crate) fn pop(&self) -> Option<T> {
-        self.pop.try_recv().ok()
+        self.receiver.try_recv().ok()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.pop.len()
+        self.receiver.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.pop.is_empty()
+        self.receiver.is_empty()
     }
 }

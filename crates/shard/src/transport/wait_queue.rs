@@ -19,7 +19,7 @@ use super::sync::{AtomicBool, Mutex, MutexGuard, Ordering, fence};
 
 /// The capacity that a new request must leave for the waiters.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Reserved {
+pub(crate) struct ReservedCapacity {
     pub(crate) requests: usize,
     pub(crate) bytes: usize,
 }
@@ -29,14 +29,14 @@ pub(crate) struct Reserved {
 #[derive(Default)]
 #[repr(align(128))]
 pub(crate) struct WaitQueue {
-    has_tickets: AtomicBool,
-    tickets: Mutex<Tickets>,
+    has_waiters: AtomicBool,
+    state: Mutex<WaitQueueState>,
 }
 
 #[derive(Default)]
-struct Tickets {
-    waiters: BTreeMap<u64, Option<Waiter>>,
-    bytes: usize,
+struct WaitQueueState {
+    waiters_by_ticket: BTreeMap<u64, Option<Waiter>>,
+    reserved_bytes: usize,
 }
 
 /// A waiter's position in a [`WaitQueue`]. Dropping the ticket leaves the queue, and wakes the next
@@ -44,44 +44,44 @@ struct Tickets {
 pub(crate) struct Ticket {
     queue: Arc<WaitQueue>,
     number: u64,
-    bytes: usize,
+    reserved_bytes: usize,
 }
 
 impl WaitQueue {
     pub(crate) fn is_empty(&self) -> bool {
-        !self.has_tickets.load(Ordering::Acquire)
+        !self.has_waiters.load(Ordering::Acquire)
     }
 
-    pub(crate) fn reserved(&self) -> Reserved {
+    pub(crate) fn reserved_capacity(&self) -> ReservedCapacity {
         if self.is_empty() {
-            return Reserved::default();
+            return ReservedCapacity::default();
         }
         let tickets = self.lock();
-        Reserved { requests: tickets.waiters.len(), bytes: tickets.bytes }
+        ReservedCapacity { requests: tickets.waiters_by_ticket.len(), bytes: tickets.reserved_bytes }
     }
 
     /// Joins the queue, reserving one request of `bytes` bytes until the ticket is dropped.
     pub(crate) fn join(self: &Arc<Self>, bytes: usize) -> Ticket {
         let mut tickets = self.lock();
-        let number = tickets.waiters.last_key_value().map_or(0, |(last, _)| last + 1);
-        tickets.waiters.insert(number, None);
-        tickets.bytes += bytes;
-        self.has_tickets.store(true, Ordering::Release);
+        let number = tickets.waiters_by_ticket.last_key_value().map_or(0, |(last, _)| last + 1);
+        tickets.waiters_by_ticket.insert(number, None);
+        tickets.reserved_bytes += bytes;
+        self.has_waiters.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
-        Ticket { queue: Arc::clone(self), number, bytes }
+        Ticket { queue: Arc::clone(self), number, reserved_bytes: bytes }
     }
 
     pub(crate) fn wake_first(&self) {
         fence(Ordering::SeqCst);
         if !self.is_empty() {
-            let first = self.lock().waiters.values_mut().next().and_then(Option::take);
+            let first = self.lock().waiters_by_ticket.values_mut().next().and_then(Option::take);
             first.into_iter().for_each(Waiter::wake);
         }
     }
 
     /// No waker is cloned, woken or dropped under this lock.
-    fn lock(&self) -> MutexGuard<'_, Tickets> {
-        self.tickets.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, WaitQueueState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -94,12 +94,12 @@ impl fmt::Debug for WaitQueue {
 impl Ticket {
     /// Waits until this ticket is the first and `attempt` succeeds. A failed `attempt` must not
     /// call `wake_first`, or the task would keep waking itself.
-    pub(crate) async fn until<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> T {
+    pub(crate) async fn wait_for_turn_and_acquire<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> T {
         poll_fn(|cx| {
             let waiter = Waiter::new(cx.waker().clone());
             let mut tickets = self.queue.lock();
-            let _previous = tickets.waiters.insert(self.number, Some(waiter));
-            let is_first = tickets.waiters.keys().next() == Some(&self.number);
+            let _previous = tickets.waiters_by_ticket.insert(self.number, Some(waiter));
+            let is_first = tickets.waiters_by_ticket.keys().next() == Some(&self.number);
             drop(tickets);
             is_first.then(&mut attempt).flatten().map_or(Poll::Pending, Poll::Ready)
         })
@@ -110,10 +110,10 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         let mut tickets = self.queue.lock();
-        let was_first = tickets.waiters.keys().next() == Some(&self.number);
-        let _own = tickets.waiters.remove(&self.number);
-        tickets.bytes -= self.bytes;
-        self.queue.has_tickets.store(!tickets.waiters.is_empty(), Ordering::Release);
+        let was_first = tickets.waiters_by_ticket.keys().next() == Some(&self.number);
+        let _own = tickets.waiters_by_ticket.remove(&self.number);
+        tickets.reserved_bytes -= self.reserved_bytes;
+        self.queue.has_waiters.store(!tickets.waiters_by_ticket.is_empty(), Ordering::Release);
         drop(tickets);
         if was_first {
             self.queue.wake_first();

@@ -18,14 +18,14 @@ use super::sync::{Mutex, MutexGuard};
 
 /// The interval between the watchdog's checks. It is also the initial grace period: the time within
 /// which a future must be polled after it was woken.
-const TICK: Duration = Duration::from_millis(10);
+const TICK_INTERVAL: Duration = Duration::from_millis(10);
 const GRACE_TICKS_MAX: u32 = 128;
 
 /// Takes reserved capacity back from waiting futures that are no longer polled. For Corelog's own
 /// crates; not a stable API.
 pub struct Watchdog {
     state: Mutex<WatchdogState>,
-    spawn_run: Box<dyn Fn(Arc<Watchdog>) + Send + Sync>,
+    spawn_timer_task: Box<dyn Fn(Arc<Watchdog>) + Send + Sync>,
 }
 
 #[derive(Default)]
@@ -39,15 +39,15 @@ struct WatchdogState {
 struct WatchedFuture {
     /// `None` from a wake-up until the next poll.
     waiter: Option<Waiter>,
-    ticks_left: u32,
-    _held: Arc<dyn Send + Sync>,
+    grace_ticks_left: u32,
+    _revocable_resource: Arc<dyn Send + Sync>,
 }
 
 impl Watchdog {
     /// Creates a watchdog. `start` is called, on any thread, whenever [`Watchdog::run`] must be
     /// spawned.
     pub fn new(start: impl Fn(Arc<Watchdog>) + Send + Sync + 'static) -> Arc<Self> {
-        Arc::new(Watchdog { state: Mutex::default(), spawn_run: Box::new(start) })
+        Arc::new(Watchdog { state: Mutex::default(), spawn_timer_task: Box::new(start) })
     }
 
     /// Awaits the future that `wait` returns. Returns `None` if the watchdog is closed.
@@ -60,7 +60,7 @@ impl Watchdog {
     {
         let (mut output, mut grace) = (None, 1);
         while output.is_none() && !self.lock().is_closed {
-            output = self.watch(Box::pin(wait()), grace, |wait, cx| wait.as_mut().poll(cx)).await;
+            output = self.poll_unless_revoked(Box::pin(wait()), grace, |wait, cx| wait.as_mut().poll(cx)).await;
             grace = GRACE_TICKS_MAX.min(2 * grace);
         }
         output
@@ -74,7 +74,7 @@ impl Watchdog {
         work: impl Future<Output = T>,
     ) -> T {
         let mut work = pin!(work);
-        match self.watch(permit, 1, |_, cx| work.as_mut().poll(cx)).await {
+        match self.poll_unless_revoked(permit, 1, |_, cx| work.as_mut().poll(cx)).await {
             Some(output) => output,
             None => work.await,
         }
@@ -82,7 +82,7 @@ impl Watchdog {
 
     /// Calls `poll` until it is ready. Returns `None` if the watchdog has dropped `held` before
     /// then.
-    async fn watch<H: Send + 'static, T>(
+    async fn poll_unless_revoked<H: Send + 'static, T>(
         self: &Arc<Self>,
         held: H,
         grace: u32,
@@ -92,10 +92,10 @@ impl Watchdog {
         let owned = Arc::new(std::sync::Mutex::new(held));
         let held = Arc::downgrade(&owned);
         let registration =
-            self.register(WatchedFuture { waiter: None, ticks_left: grace, _held: owned })?;
+            self.register(WatchedFuture { waiter: None, grace_ticks_left: grace, _revocable_resource: owned })?;
         let waker = Waker::from(Arc::clone(&registration.0));
         poll_fn(|cx| {
-            let Some(held) = held.upgrade().filter(|_| registration.renew(cx.waker(), grace))
+            let Some(held) = held.upgrade().filter(|_| registration.reset_grace_period(cx.waker(), grace))
             else {
                 return Poll::Ready(None);
             };
@@ -120,8 +120,8 @@ impl Watchdog {
     /// or has expired.
     pub async fn run<F: Future<Output = ()>>(&self, sleep: impl Fn(Duration) -> F) {
         loop {
-            sleep(TICK).await;
-            if !self.tick() {
+            sleep(TICK_INTERVAL).await;
+            if !self.expire_unpolled_futures() {
                 return;
             }
         }
@@ -129,12 +129,12 @@ impl Watchdog {
 
     /// Drops the resources of futures whose grace period has expired. Returns whether another tick
     /// is needed.
-    fn tick(&self) -> bool {
+    fn expire_unpolled_futures(&self) -> bool {
         let (mut state, mut overdue, mut others) = (self.lock(), Vec::new(), Vec::new());
         for (id, entry) in state.entries.iter_mut().filter(|(_, entry)| entry.waiter.is_none()) {
-            match entry.ticks_left {
+            match entry.grace_ticks_left {
                 0 => overdue.push(*id),
-                _ => entry.ticks_left -= 1,
+                _ => entry.grace_ticks_left -= 1,
             }
         }
         let overdue: Vec<_> = overdue.iter().filter_map(|id| state.entries.remove(id)).collect();
@@ -183,7 +183,7 @@ impl Wake for EntryWaker {
         drop(state);
         waiter.wake();
         if !was_running {
-            (self.watchdog.spawn_run)(Arc::clone(&self.watchdog));
+            (self.watchdog.spawn_timer_task)(Arc::clone(&self.watchdog));
         }
     }
 }
@@ -194,12 +194,12 @@ struct Registration(Arc<EntryWaker>);
 impl Registration {
     /// Records that the future was polled, and resets its grace period. Returns false if its entry
     /// was removed.
-    fn renew(&self, waker: &Waker, grace: u32) -> bool {
+    fn reset_grace_period(&self, waker: &Waker, grace: u32) -> bool {
         let mut waiter = Some(Waiter::new(waker.clone()));
         let mut state = self.0.watchdog.lock();
         let Some(entry) = state.entries.get_mut(&self.0.id) else { return false };
         mem::swap(&mut entry.waiter, &mut waiter);
-        entry.ticks_left = grace;
+        entry.grace_ticks_left = grace;
         true
     }
 }

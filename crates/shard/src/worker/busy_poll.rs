@@ -15,10 +15,10 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
         let (handle, polling) =
             (&self.state.endpoint.handle, Arc::new(BusyPollState::new(scheduler)));
         for cell in [
-            &handle.appends.busy_poll,
-            &handle.flushes.busy_poll,
-            &handle.polls.busy_poll,
-            &handle.offset_stores.busy_poll,
+            &handle.append_replies.busy_poll,
+            &handle.flush_replies.busy_poll,
+            &handle.poll_replies.busy_poll,
+            &handle.store_offset_replies.busy_poll,
         ] {
             cell.get_or_init(|| Arc::clone(&polling));
         }
@@ -30,15 +30,15 @@ impl<P: Platform, L> ShardState<P, L> {
     /// I/O keep running.
     pub(super) async fn busy_poll(&self) {
         let handle = &self.endpoint.handle;
-        let Some(polling) = handle.appends.busy_poll.get() else { return };
+        let Some(polling) = handle.append_replies.busy_poll.get() else { return };
         let has_work = || {
             !self.endpoint.inbox.is_empty()
                 || !handle.wake_queue.is_empty()
                 || self.is_shutting_down()
         };
         let in_flight =
-            || handle.appends.budget().in_flight().0 + handle.flushes.budget().in_flight().0;
-        while polling.has_remote_caller() && !has_work() {
+            || handle.append_replies.budget().in_flight().0 + handle.flush_replies.budget().in_flight().0;
+        while polling.has_caller_on_other_cpu() && !has_work() {
             let in_flight_before = in_flight();
             if in_flight_before > 1 {
                 return;
@@ -49,7 +49,7 @@ impl<P: Platform, L> ShardState<P, L> {
             loop {
                 match wait.step(|| has_work() || (is_serving && in_flight() == 0)) {
                     Some(true) => break,
-                    Some(false) => return polling.forget_caller(),
+                    Some(false) => return polling.clear_caller_cpu(),
                     None => self.platform().spawn().turn_to_io().await,
                 }
             }

@@ -17,25 +17,25 @@ use crate::worker::shard::{BytesOf, ShardState};
 
 /// A request for storage usage has to open the deferred partitions that it covers. It asks for at
 /// most this many at a time.
-const OPEN_REQUESTS_AT_ONCE: usize = 64;
+const CONCURRENT_OPEN_REQUESTS_MAX: usize = 64;
 /// How often a request for storage usage checks whether the partitions that it needs are open.
 const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
-struct DeferredEntry {
+struct UnopenedPartition {
     /// The queued operations. The in-flight limits bound their number.
-    waiting: Vec<PartitionOp>,
+    queued_ops: Vec<PartitionOp>,
     is_open_requested: bool,
-    is_empty: bool,
+    is_log_empty: bool,
 }
 
 #[derive(Default)]
-pub(crate) struct DeferredPartitions {
-    entries: RefCell<BTreeMap<PartitionId, DeferredEntry>>,
-    requested: RefCell<Vec<PartitionId>>,
+pub(crate) struct LazilyOpenedPartitions {
+    entries: RefCell<BTreeMap<PartitionId, UnopenedPartition>>,
+    partitions_to_open: RefCell<Vec<PartitionId>>,
     on_open_request: RefCell<Option<Bell>>,
 }
 
-impl DeferredPartitions {
+impl LazilyOpenedPartitions {
     pub(crate) fn len(&self) -> usize {
         self.entries.borrow().len()
     }
@@ -44,14 +44,14 @@ impl DeferredPartitions {
         self.entries.borrow().contains_key(&id)
     }
 
-    pub(crate) fn defer(&self, partitions: Vec<Deferred>, bell: Bell) {
-        self.on_open_request.replace(Some(bell));
+    pub(crate) fn defer_opening(&self, partitions: Vec<Deferred>, open_callback: Bell) {
+        self.on_open_request.replace(Some(open_callback));
         let mut entries = self.entries.borrow_mut();
         for Deferred { partition, is_empty } in partitions {
-            entries.entry(partition).or_insert(DeferredEntry {
-                waiting: Vec::new(),
+            entries.entry(partition).or_insert(UnopenedPartition {
+                queued_ops: Vec::new(),
                 is_open_requested: false,
-                is_empty,
+                is_log_empty: is_empty,
             });
         }
     }
@@ -69,22 +69,22 @@ impl DeferredPartitions {
         let Some(entry) = entries.get_mut(&id).filter(|_| !is_notification) else {
             return Some(op);
         };
-        entry.waiting.push(op);
+        entry.queued_ops.push(op);
         self.request_open(id, entry);
         None
     }
 
-    fn request_open(&self, id: PartitionId, entry: &mut DeferredEntry) {
+    fn request_open(&self, id: PartitionId, entry: &mut UnopenedPartition) {
         if !std::mem::replace(&mut entry.is_open_requested, true) {
-            self.requested.borrow_mut().push(id);
+            self.partitions_to_open.borrow_mut().push(id);
             self.on_open_request.borrow().iter().for_each(|callback| callback());
         }
     }
 
     /// The deferred partitions that should be opened because a request waits for them.
-    pub(crate) fn requested(&self) -> Vec<PartitionId> {
+    pub(crate) fn partitions_to_open(&self) -> Vec<PartitionId> {
         let entries = self.entries.borrow();
-        let mut requested = self.requested.borrow_mut();
+        let mut requested = self.partitions_to_open.borrow_mut();
         requested.retain(|id| entries.get(id).is_some_and(|entry| entry.is_open_requested));
         requested.clone()
     }
@@ -92,12 +92,12 @@ impl DeferredPartitions {
     /// Stops treating the partition as deferred, and returns the operations that were queued for
     /// it.
     pub(crate) fn remove(&self, id: PartitionId) -> Option<Vec<PartitionOp>> {
-        self.entries.borrow_mut().remove(&id).map(|entry| entry.waiting)
+        self.entries.borrow_mut().remove(&id).map(|entry| entry.queued_ops)
     }
 
     /// Handles a partition that is closed before it was ever opened: removes it and refuses its
     /// queued operations. Returns false if it was not deferred.
-    pub(crate) fn close(&self, id: PartitionId) -> bool {
+    pub(crate) fn remove_and_refuse_queued_ops(&self, id: PartitionId) -> bool {
         let Some(waiting) = self.remove(id) else { return false };
         waiting.into_iter().for_each(|op| drop(op.refuse(Unavailable::UnknownPartition(id))));
         true
@@ -105,7 +105,7 @@ impl DeferredPartitions {
 
     /// Returns the deferred partitions in `scope`, sorted by id: those known to be empty if
     /// `is_empty` is true, otherwise the rest.
-    pub(crate) fn in_scope(&self, scope: Scope, is_empty: bool) -> Vec<PartitionId> {
+    pub(crate) fn ids_in_scope(&self, scope: Scope, is_empty: bool) -> Vec<PartitionId> {
         let first = match scope {
             Scope::All => PartitionId::new(0, 0, 0),
             Scope::Stream(stream) => PartitionId::new(stream, 0, 0),
@@ -114,19 +114,19 @@ impl DeferredPartitions {
         };
         let entries = self.entries.borrow();
         let selected = entries.range(first..).take_while(|(id, _)| scope.holds(**id));
-        selected.filter(|(_, entry)| entry.is_empty == is_empty).map(|(id, _)| *id).collect()
+        selected.filter(|(_, entry)| entry.is_log_empty == is_empty).map(|(id, _)| *id).collect()
     }
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
-    pub(crate) fn end_deferral(self: &Rc<Self>, id: PartitionId) {
+    pub(crate) fn finish_deferred_open(self: &Rc<Self>, id: PartitionId) {
         self.deferred.remove(id).into_iter().flatten().for_each(|op| self.dispatch(id, op));
     }
 
     /// Requests that the partitions `ids` be opened. Waits until each has been opened, has failed
     /// to open or was closed, or until the shard shuts down.
     pub(crate) async fn wait_until_opened(&self, ids: &[PartitionId]) {
-        for ids in ids.chunks(OPEN_REQUESTS_AT_ONCE) {
+        for ids in ids.chunks(CONCURRENT_OPEN_REQUESTS_MAX) {
             for id in ids {
                 if let Some(entry) = self.deferred.entries.borrow_mut().get_mut(id) {
                     self.deferred.request_open(*id, entry);

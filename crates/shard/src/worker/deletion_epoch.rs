@@ -11,19 +11,19 @@ use crate::placement::PartitionId;
 /// For each partition id of one shard, the epoch in which it was last deleted. Entries are never
 /// removed. The map stays small nevertheless, because the catalog reuses the lowest free id first.
 #[derive(Default)]
-pub(crate) struct RetiredIds {
-    epochs: HashMap<PartitionId, u64>,
-    latest: u64,
+pub(crate) struct DeletedPartitionIds {
+    deletion_epochs: HashMap<PartitionId, u64>,
+    latest_deletion_epoch: u64,
 }
 
-impl RetiredIds {
+impl DeletedPartitionIds {
     pub(crate) fn insert(&mut self, id: PartitionId, epoch: u64) {
-        self.epochs.insert(id, epoch);
-        self.latest = self.latest.max(epoch);
+        self.deletion_epochs.insert(id, epoch);
+        self.latest_deletion_epoch = self.latest_deletion_epoch.max(epoch);
     }
 
     /// True if a partition with this `id` was deleted after `epoch`.
-    pub(crate) fn is_retired_since(&self, id: PartitionId, epoch: u64) -> bool {
-        epoch < self.latest && self.epochs.get(&id).is_some_and(|retired| epoch < *retired)
+    pub(crate) fn is_deleted_since(&self, id: PartitionId, epoch: u64) -> bool {
+        epoch < self.latest_deletion_epoch && self.deletion_epochs.get(&id).is_some_and(|retired| epoch < *retired)
     }
 }

@@ -18,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of partitions that are checked per interval. Any others are checked in the
 /// following intervals.
 const PARTITIONS_PER_CHECK_MAX: usize = 1024;
-const LOOKUPS_PER_REQUEST: usize = 64;
+const PATH_LOOKUPS_PER_DISK_REQUEST: usize = 64;
 
 /// The subject of a file check. Each target has at most one check in flight, so a device that hangs
 /// delays only its own checks.
@@ -32,12 +32,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
     /// Detects files that are removed, moved or replaced while they are in use. The future never
     /// completes: run it beside [`Shard::run`], and drop it afterwards.
     pub fn watch_files(&self) -> impl Future<Output = ()> + use<P, L> {
-        Rc::clone(&self.state).watch_files()
+        Rc::clone(&self.state).watch_for_removed_files()
     }
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
-    async fn watch_files(self: Rc<Self>) {
+    async fn watch_for_removed_files(self: Rc<Self>) {
         let mut checks: BTreeMap<CheckTarget, Pin<Box<dyn Future<Output = ()> + '_>>> =
             BTreeMap::new();
         let mut unchecked = Vec::new();
@@ -58,20 +58,20 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             }
             let mut by_device = BTreeMap::<_, Vec<_>>::new();
             for id in unchecked.drain(unchecked.len().saturating_sub(PARTITIONS_PER_CHECK_MAX)..) {
-                if let Some(partition) = self.partitions.borrow().instance(id) {
+                if let Some(partition) = self.partitions.borrow().get_if_open(id) {
                     by_device.entry(CheckTarget::Device(partition.device())).or_default().push(id);
                 }
             }
             for (device, ids) in by_device {
-                checks.entry(device).or_insert_with(|| Box::pin(self.check_files(ids)));
+                checks.entry(device).or_insert_with(|| Box::pin(self.check_for_removed_files(ids)));
             }
         }
     }
 
-    async fn check_files(&self, ids: Vec<PartitionId>) {
-        for batch in ids.chunks(LOOKUPS_PER_REQUEST) {
+    async fn check_for_removed_files(&self, ids: Vec<PartitionId>) {
+        for batch in ids.chunks(PATH_LOOKUPS_PER_DISK_REQUEST) {
             let open =
-                Vec::from_iter(batch.iter().filter_map(|id| self.partitions.borrow().get(*id)));
+                Vec::from_iter(batch.iter().filter_map(|id| self.partitions.borrow().get_if_serving(*id)));
             // A partition that panics poisons itself, and must not end the checks of the others.
             let _ = catch_panic_async(Partition::check_files(&open)).await;
         }

@@ -15,7 +15,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     fn ensure_journal(&self) -> Journal<P> {
         let new = || {
             let reporter = self.reporter.clone();
-            Journal::new(self.shared.clone(), move |notice| reporter.report_journal_event(notice))
+            Journal::new(self.shared_storage.clone(), move |notice| reporter.report_journal_event(notice))
         };
         self.journal.get_or_init(new).clone()
     }
@@ -27,7 +27,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             JournalRequest::Read(path, reply) => {
                 self.spawn(async move { reply.send(journal.read(&path).await.map_err(failed)) });
             }
-            JournalRequest::Restore(replays, reply) => {
+            JournalRequest::RegisterReplays(replays, reply) => {
                 for (incarnation, replay) in replays {
                     journal.restore(incarnation, replay);
                 }
@@ -40,11 +40,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 journal.start();
                 reply.send(Ok(()));
             }
-            JournalRequest::MakeAutomatic(bell, reply) => {
+            JournalRequest::EnableOnDemand(bell, reply) => {
                 journal.automate(move || bell());
                 reply.send(Ok(()));
             }
-            JournalRequest::Forget(incarnation) => journal.forget(incarnation),
+            JournalRequest::DiscardIncarnation(incarnation) => journal.forget(incarnation),
         }
     }
 }

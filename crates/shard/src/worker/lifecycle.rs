@@ -49,7 +49,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         let state = Rc::clone(self);
         self.spawn(async move {
             let mut next = Some(request);
-            while let Some(OpenRequest { partition, location, config, is_lost, reply }) = next {
+            while let Some(OpenRequest { partition, location, config, is_directory_lost: is_lost, reply }) = next {
                 reply.send(state.open_one(partition, location, config, is_lost).await);
                 next = state.queued_opens.borrow_mut().pop_front();
             }
@@ -94,7 +94,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             (self.endpoint.limits.openings.clamp(1, items.len().max(1)), TaskCounter::default());
         let (items, work) = (Rc::new(RefCell::new(items)), Rc::new(work));
         for _ in 0..workers {
-            let (items, work, running) = (Rc::clone(&items), Rc::clone(&work), group.enter());
+            let (items, work, running) = (Rc::clone(&items), Rc::clone(&work), group.track_task());
             self.spawn(async move {
                 loop {
                     let next = items.borrow_mut().pop_front();
@@ -118,8 +118,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     ) -> Result<OpenReport, ControlError> {
         self.forget_retention(id);
         let shared = match self.reporter.partition_observer(id) {
-            Some(observer) => self.shared.observed_by(observer),
-            None => self.shared.clone(),
+            Some(observer) => self.shared_storage.observed_by(observer),
+            None => self.shared_storage.clone(),
         };
         let opened = match self.journal.get().cloned() {
             _ if is_lost => {
@@ -173,7 +173,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     }
 
     pub(crate) fn close(self: &Rc<Self>, id: PartitionId, reply: Reply<(), ControlError>) {
-        let was_deferred = self.deferred.close(id);
+        let was_deferred = self.deferred.remove_and_refuse_queued_ops(id);
         let begun = self.partitions.borrow_mut().begin_closing(id);
         if begun.is_ok() {
             self.forget_retention(id);

@@ -19,7 +19,7 @@ use crate::transport::reply::Reply;
 /// The wakers of this shard's long polls, keyed by reply slot.
 #[derive(Default)]
 pub(crate) struct LongPolls {
-    wakers: RefCell<HashMap<u32, Waker>>,
+    wakers_by_reply_slot: RefCell<HashMap<u32, Waker>>,
 }
 
 impl LongPolls {
@@ -31,12 +31,12 @@ impl LongPolls {
         work: impl Future<Output = T>,
     ) -> Option<T> {
         let (mut work, entry) =
-            (pin!(work), WakerRegistration { long_polls: self, slot: reply.slot() });
+            (pin!(work), WakerRegistration { long_polls: self, reply_slot: reply.slot() });
         let done = poll_fn(|cx| {
             if let Poll::Ready(done) = work.as_mut().poll(cx) {
                 return Poll::Ready(Some(done));
             }
-            let old = self.wakers.borrow_mut().insert(entry.slot, cx.waker().clone());
+            let old = self.wakers_by_reply_slot.borrow_mut().insert(entry.reply_slot, cx.waker().clone());
             drop(old);
             // Check only after registering the waker, so that a later cancellation cannot be
             // missed.
@@ -50,15 +50,15 @@ impl LongPolls {
     /// Wakes the poll in `slot` after a cancellation. The slot may belong to another poll by now,
     /// so the woken poll checks whether it was cancelled.
     pub(crate) fn wake_cancelled(&self, slot: u32) {
-        let waker = self.wakers.borrow_mut().remove(&slot);
+        let waker = self.wakers_by_reply_slot.borrow_mut().remove(&slot);
         waker.into_iter().for_each(Waker::wake);
     }
 
     /// If a cancellation did not fit into the mailbox, wakes all long polls so that each checks
     /// whether it was cancelled.
-    pub(crate) fn check_missed_cancellations(&self, missed: &AtomicBool) {
+    pub(crate) fn wake_all_if_cancellation_missed(&self, missed: &AtomicBool) {
         if missed.load(Ordering::Relaxed) && missed.swap(false, Ordering::Acquire) {
-            let all = self.wakers.take();
+            let all = self.wakers_by_reply_slot.take();
             all.into_values().for_each(Waker::wake);
         }
     }
@@ -67,12 +67,12 @@ impl LongPolls {
 /// A guard that removes a long poll's waker when the poll ends, for whatever reason.
 struct WakerRegistration<'a> {
     long_polls: &'a LongPolls,
-    slot: u32,
+    reply_slot: u32,
 }
 
 impl Drop for WakerRegistration<'_> {
     fn drop(&mut self) {
-        let waker = self.long_polls.wakers.borrow_mut().remove(&self.slot);
+        let waker = self.long_polls.wakers_by_reply_slot.borrow_mut().remove(&self.reply_slot);
         drop(waker);
     }
 }

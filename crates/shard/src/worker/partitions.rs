@@ -24,16 +24,16 @@ enum PartitionState<P: Platform> {
     Paused(OpenPartition<P>, Vec<PartitionOp>),
     /// The partition has had a fault, and its I/O must end before it is recovered. It serves polls
     /// until then.
-    Draining(OpenPartition<P>),
+    QuiescingForReopen(OpenPartition<P>),
     Closing,
     Failed(FailureReason),
 }
 
 impl<P: Platform> PartitionState<P> {
-    fn instance(&self) -> Option<&OpenPartition<P>> {
+    fn as_open(&self) -> Option<&OpenPartition<P>> {
         match self {
             PartitionState::Serving(it)
-            | PartitionState::Draining(it)
+            | PartitionState::QuiescingForReopen(it)
             | PartitionState::Paused(it, _) => Some(it),
             PartitionState::Opening(..) | PartitionState::Closing | PartitionState::Failed(_) => {
                 None
@@ -48,7 +48,7 @@ impl<P: Platform> PartitionState<P> {
                 earlier.as_ref().map(|reason| failure(id, reason))
             }
             PartitionState::Serving(_)
-            | PartitionState::Draining(_)
+            | PartitionState::QuiescingForReopen(_)
             | PartitionState::Paused(..)
             | PartitionState::Closing => None,
         }
@@ -78,7 +78,7 @@ impl<P: Platform> Partitions<P> {
     /// Routes `op` to its partition, queues it or refuses it, depending on the partition's state.
     pub(crate) fn route(&mut self, id: PartitionId, op: PartitionOp) -> RouteResult<P> {
         match self.entries.get_mut(&id) {
-            Some(PartitionState::Serving(partition) | PartitionState::Draining(partition)) => {
+            Some(PartitionState::Serving(partition) | PartitionState::QuiescingForReopen(partition)) => {
                 RouteResult::Ready(partition.clone(), op)
             }
             Some(PartitionState::Opening(waiting, _) | PartitionState::Paused(_, waiting)) => {
@@ -108,7 +108,7 @@ impl<P: Platform> Partitions<P> {
 
     /// Makes requests to an open partition wait, until [`Partitions::finish_open`] is called.
     pub(crate) fn pause(&mut self, id: PartitionId) -> Result<(), ControlError> {
-        let partition = self.get(id).ok_or(ControlError::InUse(id))?;
+        let partition = self.get_if_serving(id).ok_or(ControlError::InUse(id))?;
         self.entries.insert(id, PartitionState::Paused(partition, Vec::new()));
         Ok(())
     }
@@ -130,7 +130,7 @@ impl<P: Platform> Partitions<P> {
     }
 
     /// Returns the partition if it is open, and neither paused nor about to be reopened.
-    pub(crate) fn get(&self, id: PartitionId) -> Option<OpenPartition<P>> {
+    pub(crate) fn get_if_serving(&self, id: PartitionId) -> Option<OpenPartition<P>> {
         match self.entries.get(&id) {
             Some(PartitionState::Serving(partition)) => Some(partition.clone()),
             _ => None,
@@ -138,8 +138,8 @@ impl<P: Platform> Partitions<P> {
     }
 
     /// Returns the partition's instance if it is open, paused or about to be recovered.
-    pub(crate) fn instance(&self, id: PartitionId) -> Option<&OpenPartition<P>> {
-        self.entries.get(&id)?.instance()
+    pub(crate) fn get_if_open(&self, id: PartitionId) -> Option<&OpenPartition<P>> {
+        self.entries.get(&id)?.as_open()
     }
 
     /// Why the partition is not served, if it has failed.
@@ -149,7 +149,7 @@ impl<P: Platform> Partitions<P> {
 
     /// The number of partitions that are poisoned, including those that are being reopened.
     pub(crate) fn poisoned_count(&self) -> usize {
-        let open = self.entries.values().filter_map(PartitionState::instance);
+        let open = self.entries.values().filter_map(PartitionState::as_open);
         open.filter(|partition| partition.fault().is_some()).count()
     }
 
@@ -165,7 +165,7 @@ impl<P: Platform> Partitions<P> {
         let failure = failure(id, &reason);
         if let Some(
             entry @ (PartitionState::Serving(_)
-            | PartitionState::Draining(_)
+            | PartitionState::QuiescingForReopen(_)
             | PartitionState::Closing),
         ) = self.entries.get_mut(&id)
         {
@@ -194,7 +194,7 @@ impl<P: Platform> Partitions<P> {
             Some(
                 PartitionState::Opening(..)
                 | PartitionState::Paused(..)
-                | PartitionState::Draining(_)
+                | PartitionState::QuiescingForReopen(_)
                 | PartitionState::Closing,
             ) => Err(ControlError::InUse(id)),
             None => Err(Unavailable::UnknownPartition(id).into()),
@@ -203,7 +203,7 @@ impl<P: Platform> Partitions<P> {
 
     /// Marks a poisoned partition as waiting for its I/O to end, and returns it so that it can be
     /// closed and recovered.
-    pub(crate) fn begin_draining(
+    pub(crate) fn begin_quiescing(
         &mut self,
         id: PartitionId,
     ) -> Result<OpenPartition<P>, ControlError> {
@@ -214,7 +214,7 @@ impl<P: Platform> Partitions<P> {
             Some(entry @ PartitionState::Serving(_)) => {
                 match std::mem::replace(entry, PartitionState::Closing) {
                     PartitionState::Serving(partition) => {
-                        *entry = PartitionState::Draining(partition.clone());
+                        *entry = PartitionState::QuiescingForReopen(partition.clone());
                         Ok(partition)
                     }
                     _ => unreachable!("matched above"),
@@ -226,16 +226,16 @@ impl<P: Platform> Partitions<P> {
             Some(
                 PartitionState::Opening(..)
                 | PartitionState::Paused(..)
-                | PartitionState::Draining(_)
+                | PartitionState::QuiescingForReopen(_)
                 | PartitionState::Closing,
             ) => Err(ControlError::InUse(id)),
             None => Err(Unavailable::UnknownPartition(id).into()),
         }
     }
 
-    /// Undoes [`Partitions::begin_draining`] for a partition that has not been closed.
-    pub(crate) fn cancel_draining(&mut self, id: PartitionId) {
-        if let Some(PartitionState::Draining(old)) = self.entries.get(&id) {
+    /// Undoes [`Partitions::begin_quiescing`] for a partition that has not been closed.
+    pub(crate) fn cancel_quiescing(&mut self, id: PartitionId) {
+        if let Some(PartitionState::QuiescingForReopen(old)) = self.entries.get(&id) {
             self.entries.insert(id, PartitionState::Serving(old.clone()));
         }
     }
@@ -243,7 +243,7 @@ impl<P: Platform> Partitions<P> {
     /// Makes requests wait for the recovery, unless a panic has taken the partition out of service.
     pub(crate) fn begin_recovery(&mut self, id: PartitionId) -> Result<(), ControlError> {
         match self.entries.get_mut(&id) {
-            Some(PartitionState::Draining(old)) => {
+            Some(PartitionState::QuiescingForReopen(old)) => {
                 let paused = PartitionState::Paused(old.clone(), Vec::new());
                 self.entries.insert(id, paused);
                 Ok(())
@@ -266,7 +266,7 @@ impl<P: Platform> Partitions<P> {
     /// The open partitions, including those that are paused or about to be reopened, sorted by id.
     pub(crate) fn open_partitions(&self) -> Vec<(PartitionId, &OpenPartition<P>)> {
         let mut open: Vec<_> =
-            self.entries.iter().filter_map(|(id, entry)| Some((*id, entry.instance()?))).collect();
+            self.entries.iter().filter_map(|(id, entry)| Some((*id, entry.as_open()?))).collect();
         open.sort_unstable_by_key(|(id, _)| *id);
         open
     }

@@ -15,61 +15,61 @@ use crate::placement::PartitionId;
 use crate::timing::{RequestTimer, ShardNotice, Took};
 use crate::transport::records::{Lend, Records};
 use crate::transport::reply::Reply;
-use crate::transport::request::{PartitionOp, Reader};
+use crate::transport::request::{PartitionOp, ReaderKind};
 use crate::worker::partitions::OpenPartition;
 use crate::worker::shard::{BytesOf, ShardState};
 
 /// The number of bytes that consecutive polls may return inline. The next poll then runs as a task,
 /// so that a polling loop on the shard lets other tasks run.
-const INLINE_BYTES_MAX: usize = 4 << 20;
+const INLINE_POLL_BUDGET_BYTES: usize = 4 << 20;
 /// Each poll that is served inline counts as at least this many bytes towards
 /// [`INLINE_POLL_BUDGET_BYTES`], so that a loop of small polls also yields.
-const CHARGED_BYTES_MIN: usize = 64 << 10;
+const INLINE_POLL_COST_BYTES_MIN: usize = 64 << 10;
 
 /// The state that decides whether a poll may be served inline, without a task.
 #[derive(Default)]
-pub(crate) struct InlinePolls {
-    inline_bytes: Cell<usize>,
+pub(crate) struct InlinePollLimiter {
+    bytes_served_since_yield: Cell<usize>,
     /// Per partition, the number of running poll tasks that read or commit a consumer offset.
     /// Another such poll must not overtake them, because one poll may commit the offset at which
     /// the next starts.
-    offset_poll_tasks: RefCell<HashMap<PartitionId, usize>>,
+    tasks_using_consumer_offsets: RefCell<HashMap<PartitionId, usize>>,
 }
 
 fn uses_consumer_offset(query: &PollQuery) -> bool {
     query.commit.is_some() || matches!(query.from, From::Next(_))
 }
 
-impl InlinePolls {
+impl InlinePollLimiter {
     /// Resets the count of inline bytes, after other tasks have had a chance to run.
-    pub(crate) fn reset_inline_bytes(&self) {
-        self.inline_bytes.set(0);
+    pub(crate) fn reset_byte_budget(&self) {
+        self.bytes_served_since_yield.set(0);
     }
 
-    fn allows(&self, id: PartitionId, query: &PollQuery) -> bool {
+    fn may_serve_inline(&self, id: PartitionId, query: &PollQuery) -> bool {
         let would_overtake =
-            uses_consumer_offset(query) && self.offset_poll_tasks.borrow().contains_key(&id);
-        self.inline_bytes.get() < INLINE_BYTES_MAX && !would_overtake
+            uses_consumer_offset(query) && self.tasks_using_consumer_offsets.borrow().contains_key(&id);
+        self.bytes_served_since_yield.get() < INLINE_POLL_BUDGET_BYTES && !would_overtake
     }
 
     fn on_task_start(&self, id: PartitionId, query: &PollQuery) {
         if uses_consumer_offset(query) {
-            *self.offset_poll_tasks.borrow_mut().entry(id).or_default() += 1;
+            *self.tasks_using_consumer_offsets.borrow_mut().entry(id).or_default() += 1;
         }
     }
 
     fn on_task_end(&self, id: PartitionId, query: &PollQuery) {
-        let mut tasks = self.offset_poll_tasks.borrow_mut();
+        let mut tasks = self.tasks_using_consumer_offsets.borrow_mut();
         if uses_consumer_offset(query)
             && let Some(count @ 2..) = tasks.remove(&id)
         {
             tasks.insert(id, count - 1);
         }
-        self.reset_inline_bytes();
+        self.reset_byte_budget();
     }
 
     fn record_inline_poll(&self, bytes: usize) {
-        self.inline_bytes.update(|sum| sum + bytes.max(CHARGED_BYTES_MIN));
+        self.bytes_served_since_yield.update(|sum| sum + bytes.max(INLINE_POLL_COST_BYTES_MIN));
     }
 }
 
@@ -79,33 +79,33 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         id: PartitionId,
         partition: OpenPartition<P>,
         mut query: PollQuery,
-        reader: Reader,
+        reader: ReaderKind,
         mut timer: Option<RequestTimer>,
         reply: Reply<Records, PollError>,
     ) {
         query.max_bytes = query.max_bytes.min(self.endpoint.limits.poll_bytes);
-        if let Reader::Consumer(batch_max) = reader
-            && self.inline_polls.allows(id, &query)
+        if let ReaderKind::Consumer(batch_max) = reader
+            && self.inline_poll_limiter.may_serve_inline(id, &query)
         {
             let serve = || {
                 let polled = partition.poll_memory_within(query, batch_max as usize)?;
-                Some(self.report_and_lend(id, reader, Ok(polled), timer.take()))
+                Some(self.report_poll_and_build_records(id, reader, Ok(polled), timer.take()))
             };
             if let Some(polled) = catch_panic(serve).transpose() {
-                self.inline_polls
+                self.inline_poll_limiter
                     .record_inline_poll(polled.iter().flatten().map(Records::len).sum());
                 return self.reply_to_poll(id, polled, reply);
             }
         }
-        self.inline_polls.on_task_start(id, &query);
+        self.inline_poll_limiter.on_task_start(id, &query);
         let state = Rc::clone(self);
         self.spawn(async move {
             let lent = async {
                 let polled = match reader {
-                    Reader::Consumer(max) => partition.poll_within(query, max as usize).await,
-                    Reader::Replicator => Box::pin(partition.read_batches(query)).await,
+                    ReaderKind::Consumer(max) => partition.poll_within(query, max as usize).await,
+                    ReaderKind::Replicator => Box::pin(partition.read_batches(query)).await,
                 };
-                state.report_and_lend(id, reader, polled, timer)
+                state.report_poll_and_build_records(id, reader, polled, timer)
             };
             let polled = match query.max_wait.is_zero() {
                 true => Some(catch_panic_async(lent).await),
@@ -113,7 +113,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                     state.long_polls.run_unless_cancelled(&reply, catch_panic_async(lent)).await
                 }
             };
-            state.inline_polls.on_task_end(id, &query);
+            state.inline_poll_limiter.on_task_end(id, &query);
             match polled {
                 Some(Ok(Err(corelog_storage::PollError::Closed))) if partition.is_replaced() => {
                     state.dispatch(
@@ -126,16 +126,16 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             }
             // Serve any requests that have arrived meanwhile. That is cheap here, and they would
             // otherwise wait for the main loop, which runs late if the shard has many poll tasks.
-            state.drain();
+            state.drain_mailbox();
         });
     }
 
     /// Reports a poll's latency (unless it waited for messages) or the damage that it found, and
     /// converts its result to `Records`.
-    fn report_and_lend(
+    fn report_poll_and_build_records(
         &self,
         id: PartitionId,
-        reader: Reader,
+        reader: ReaderKind,
         polled: Result<Polled<BytesOf<P>>, corelog_storage::PollError>,
         timer: Option<RequestTimer>,
     ) -> Result<Records, corelog_storage::PollError> {
@@ -152,13 +152,13 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             // A replica may lack some offsets (a hole). Replication reads the log to find out which
             // offsets it has, so a hole is not reported as damage here. The repair reports any hole
             // that it cannot fill.
-            Err(error) if error.is_hole() && matches!(reader, Reader::Replicator) => {}
+            Err(error) if error.is_hole() && matches!(reader, ReaderKind::Replicator) => {}
             Err(error @ (Corrupt { .. } | Unreadable { .. })) => {
                 self.reporter.report_event(id, &ShardNotice::Damaged(error));
             }
             Err(_) => {}
         }
-        polled.map(|polled| Records::lend(polled, &self.lender))
+        polled.map(|polled| Records::from_poll_result(polled, &self.buffer_lender))
     }
 
     /// Sends the poll's result to the caller. The outer error of `polled` is a panic message.

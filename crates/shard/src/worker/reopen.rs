@@ -18,7 +18,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     /// Closes the poisoned instance and recovers the partition. Fails with `NotPoisoned` if it has
     /// had no fault.
     pub(crate) fn reopen(self: &Rc<Self>, id: PartitionId, reply: Reply<OpenReport, ControlError>) {
-        let begun = self.partitions.borrow_mut().begin_draining(id);
+        let begun = self.partitions.borrow_mut().begin_quiescing(id);
         let old = match begun {
             Ok(old) => old,
             Err(ControlError::Unavailable(Unavailable::UnknownPartition(_)))
@@ -41,7 +41,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         // path as the log, and could assign the same offsets again.
         let _ = catch_panic_async(Partition::check_files(std::slice::from_ref(&old))).await;
         if old.has_removed_files() {
-            self.partitions.borrow_mut().cancel_draining(id);
+            self.partitions.borrow_mut().cancel_quiescing(id);
             return Err(ControlError::Log(
                 AppendError::OutOfService(Condition::FilesRemoved).into(),
             ));

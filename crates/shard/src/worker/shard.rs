@@ -34,11 +34,11 @@ use crate::transport::remote_wake::wake;
 use crate::transport::reply::Reply;
 use crate::transport::request::{AppendReply, OpenRequest, PartitionOp, Request};
 use crate::transport::router::{MailboxRoute, Route, Seat, ShardHandle};
-use crate::worker::deferred_open::DeferredPartitions;
-use crate::worker::deletion_epoch::RetiredIds;
+use crate::worker::deferred_open::LazilyOpenedPartitions;
+use crate::worker::deletion_epoch::DeletedPartitionIds;
 use crate::worker::long_polls::LongPolls;
 use crate::worker::partitions::{Partitions, RouteResult};
-use crate::worker::polls::InlinePolls;
+use crate::worker::polls::InlinePollLimiter;
 use crate::worker::retention::RetentionRules;
 use crate::worker::tasks::TaskCounter;
 
@@ -54,37 +54,37 @@ pub struct Shard<P: Platform, L: Lend<BytesOf<P>>> {
 
 pub(crate) struct ShardState<P: Platform, L> {
     pub(crate) endpoint: Seat,
-    pub(crate) shared: Shared<P>,
-    pub(crate) lender: L,
+    pub(crate) shared_storage: Shared<P>,
+    pub(crate) buffer_lender: L,
     pub(crate) partitions: RefCell<Partitions<P>>,
-    retired_ids: RefCell<RetiredIds>,
-    pub(crate) deferred: DeferredPartitions,
+    deleted_partition_ids: RefCell<DeletedPartitionIds>,
+    pub(crate) deferred: LazilyOpenedPartitions,
     pub(crate) journal: OnceCell<Journal<P>>,
     pub(crate) tasks: TaskCounter,
     /// The main loop's waker, while the loop waits for its mailbox.
     idle_waker: RefCell<Option<Waker>>,
     /// Polls that wait for messages.
     pub(crate) long_polls: Rc<LongPolls>,
-    pub(crate) inline_polls: InlinePolls,
+    pub(crate) inline_poll_limiter: InlinePollLimiter,
     /// Open requests that wait because `limits.openings` opens are already running.
     pub(crate) queued_opens: RefCell<VecDeque<OpenRequest>>,
     pub(crate) running_opens: Cell<usize>,
     /// Set by the first request to close the shard.
     shutdown_reply: RefCell<Option<Reply<CloseReport, ControlError>>>,
     pub(crate) request_count: Cell<u64>,
-    pub(crate) drain_count: Cell<u64>,
+    pub(crate) mailbox_drain_count: Cell<u64>,
     pub(crate) retention_rules: RetentionRules,
     /// Whether a background task is measuring the storage usage of sealed segments.
-    pub(crate) is_measuring_segments: Cell<bool>,
+    pub(crate) is_measuring_segment_sizes: Cell<bool>,
     pub(crate) reporter: EventReporter,
 }
 
 /// The amount of work that one drain of the mailbox has done.
 #[derive(Default)]
-pub(crate) struct DrainStats {
+pub(crate) struct MailboxDrainStats {
     pub(crate) requests: usize,
     /// Bytes of appended batches.
-    pub(crate) bytes: usize,
+    pub(crate) appended_bytes: usize,
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
@@ -113,47 +113,47 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
         observer: Option<Rc<dyn Observer>>,
     ) -> Self {
         let state = ShardState {
-            reporter: EventReporter::new(endpoint.handle.ticks, observer),
-            shared: Shared::with_devices(platform, limits, endpoint.shards.devices.clone()),
+            reporter: EventReporter::new(endpoint.handle.clock, observer),
+            shared_storage: Shared::with_devices(platform, limits, endpoint.shards.devices.clone()),
             endpoint,
-            lender,
+            buffer_lender: lender,
             partitions: RefCell::new(Partitions::new()),
-            retired_ids: RefCell::default(),
-            deferred: DeferredPartitions::default(),
+            deleted_partition_ids: RefCell::default(),
+            deferred: LazilyOpenedPartitions::default(),
             journal: OnceCell::new(),
             tasks: TaskCounter::default(),
             idle_waker: RefCell::default(),
             long_polls: Rc::default(),
-            inline_polls: InlinePolls::default(),
+            inline_poll_limiter: InlinePollLimiter::default(),
             queued_opens: RefCell::default(),
             running_opens: Cell::new(0),
             shutdown_reply: RefCell::default(),
             request_count: Cell::new(0),
-            drain_count: Cell::new(0),
+            mailbox_drain_count: Cell::new(0),
             retention_rules: RetentionRules::default(),
-            is_measuring_segments: Cell::new(false),
+            is_measuring_segment_sizes: Cell::new(false),
         };
         Shard { state: Rc::new(state) }
     }
 
     /// See [`Shared::open_as_replicas`].
     pub fn open_as_replicas(&self) {
-        self.state.shared.open_as_replicas();
+        self.state.shared_storage.open_as_replicas();
     }
 
     /// See [`Shared::set_sync_interval`].
     pub fn set_sync_interval(&self, interval: Option<std::time::Duration>) {
-        self.state.shared.set_sync_interval(interval);
+        self.state.shared_storage.set_sync_interval(interval);
     }
 
     /// See [`Shared::use_coordinator`].
     pub fn use_coordinator(&self, slot: corelog_storage::CoordinatorSlot) {
-        self.state.shared.use_coordinator(slot);
+        self.state.shared_storage.use_coordinator(slot);
     }
 
     /// See [`Shared::use_ownership`].
     pub fn use_ownership(&self, ownership: Arc<Ownership>) {
-        self.state.shared.use_ownership(ownership);
+        self.state.shared_storage.use_ownership(ownership);
     }
 
     /// See [`Shared::use_tier`].
@@ -163,7 +163,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
         ownership: Arc<Ownership>,
         config: TierConfig,
     ) {
-        self.state.shared.use_tier(store, ownership, config);
+        self.state.shared_storage.use_tier(store, ownership, config);
     }
 
     /// The shard's index.
@@ -187,16 +187,16 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
     pub async fn run(self) {
         let _mark = ShardThread::enter();
         let state = &self.state;
-        let entered = current::enter(&state.endpoint.handle.wake_queue, Rc::new(Rc::clone(state)));
+        let entered = current::register_current_shard(&state.endpoint.handle.wake_queue, Rc::new(Rc::clone(state)));
         while !state.is_shutting_down() {
             state.busy_poll().await;
             state.wait_for_work().await;
-            state.start_watchdog_if_due();
-            state.inline_polls.reset_inline_bytes();
+            state.start_watchdog_if_requested();
+            state.inline_poll_limiter.reset_byte_budget();
             // Under load the mailbox is never empty, so yield to other tasks after each drain. If
             // the drain copied many bytes, the device may have become idle, so submit the pending
             // I/O as well.
-            if state.drain().bytes >= state.endpoint.limits.run_bytes {
+            if state.drain_mailbox().appended_bytes >= state.endpoint.limits.run_bytes {
                 state.platform().spawn().turn_to_io().await;
             } else {
                 state.yield_now().await;
@@ -221,17 +221,17 @@ impl<P: Platform, L> ShardState<P, L> {
     }
 
     pub(crate) fn platform(&self) -> &P {
-        self.shared.platform()
+        self.shared_storage.platform()
     }
 
     /// Waits until a request or wake-up arrives from another thread, or the shard is to shut down.
     async fn wait_for_work(&self) {
-        let ShardHandle { wake_queue, is_watchdog_due, .. } = &*self.endpoint.handle;
+        let ShardHandle { wake_queue, should_start_watchdog: is_watchdog_due, .. } = &*self.endpoint.handle;
         let has_work = || !wake_queue.is_empty() || is_watchdog_due.load(Ordering::Relaxed);
         // Also stop waiting if the shard is shutting down. Another task may have taken the shutdown
         // request from the mailbox, in which case this loop is woken but finds the mailbox empty.
         let mut ready =
-            pin!(self.endpoint.inbox.ready_or(|| self.is_shutting_down() || has_work()));
+            pin!(self.endpoint.inbox.wait_for_message_or(|| self.is_shutting_down() || has_work()));
         poll_fn(|cx| {
             let ready = ready.as_mut().poll(cx);
             let new_waker = ready.is_pending().then(|| cx.waker().clone());
@@ -242,8 +242,8 @@ impl<P: Platform, L> ShardState<P, L> {
         .await;
     }
 
-    fn start_watchdog_if_due(&self) {
-        let ShardHandle { watchdog, is_watchdog_due, .. } = &*self.endpoint.handle;
+    fn start_watchdog_if_requested(&self) {
+        let ShardHandle { watchdog, should_start_watchdog: is_watchdog_due, .. } = &*self.endpoint.handle;
         if is_watchdog_due.load(Ordering::Relaxed) {
             // Clearing the flag cannot lose a request, because it is not set again until the
             // watchdog task spawned below has ended.
@@ -260,7 +260,7 @@ impl<P: Platform, L> ShardState<P, L> {
 
     /// Spawns a task that the shard's shutdown waits for.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        let running = self.tasks.enter();
+        let running = self.tasks.track_task();
         self.platform().spawn().spawn(then(task, move |()| drop(running)));
     }
 
@@ -283,32 +283,32 @@ impl<P: Platform, L> ShardState<P, L> {
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     /// Serves requests from the mailbox, until it is empty or `ShardLimits::run_requests` or
     /// `run_bytes` is reached.
-    pub(crate) fn drain(self: &Rc<Self>) -> DrainStats {
+    pub(crate) fn drain_mailbox(self: &Rc<Self>) -> MailboxDrainStats {
         self.endpoint.handle.wake_queue.wake_queued();
-        let mut drained = DrainStats::default();
+        let mut drained = MailboxDrainStats::default();
         while let Some(request) = self.next_request(&mut drained) {
             if let Some(sampled_start) = request.sampled_start() {
                 self.reporter.report_latency(Took::Crossing, sampled_start);
             }
             self.serve(request);
         }
-        self.long_polls.check_missed_cancellations(&self.endpoint.handle.has_missed_cancellation);
+        self.long_polls.wake_all_if_cancellation_missed(&self.endpoint.handle.has_undelivered_poll_cancellation);
         if drained.requests > 0 {
-            self.drain_count.set(self.drain_count.get() + 1);
-            self.endpoint.handle.appends.budget().waiters.wake_first();
+            self.mailbox_drain_count.set(self.mailbox_drain_count.get() + 1);
+            self.endpoint.handle.append_replies.budget().waiters.wake_first();
         }
         drained
     }
 
     /// Returns the next request, unless the mailbox is empty or `drained` has reached a per-drain
     /// limit.
-    fn next_request(&self, drained: &mut DrainStats) -> Option<Request> {
+    fn next_request(&self, drained: &mut MailboxDrainStats) -> Option<Request> {
         let limits = &self.endpoint.limits;
         let is_limit_reached = drained.requests >= limits.run_requests.max(1)
-            || drained.bytes >= limits.run_bytes.max(1);
+            || drained.appended_bytes >= limits.run_bytes.max(1);
         let request = if is_limit_reached { None } else { self.endpoint.inbox.pop() }?;
         drained.requests += 1;
-        drained.bytes += request.batch_len();
+        drained.appended_bytes += request.batch_len();
         Some(request)
     }
 
@@ -317,27 +317,27 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         self.request_count.set(self.request_count.get() + 1);
         match request {
             Request::PartitionOp(id, epoch, op)
-                if self.retired_ids.borrow().is_retired_since(id, epoch) =>
+                if self.deleted_partition_ids.borrow().is_deleted_since(id, epoch) =>
             {
                 op.refuse(Unavailable::UnknownPartition(id));
             }
             Request::PartitionOp(partition, _, op) => self.dispatch(partition, op),
-            Request::Retire(id, epoch) => self.retired_ids.borrow_mut().insert(id, epoch),
+            Request::MarkPartitionDeleted(id, epoch) => self.deleted_partition_ids.borrow_mut().insert(id, epoch),
             Request::Open(opening) => self.open(*opening),
             Request::Close { partition, reply } => self.close(partition, reply),
             Request::Reopen { partition, reply } => self.reopen(partition, reply),
             Request::Stats { include_partitions, reply } => {
                 self.serve_stats(include_partitions, reply)
             }
-            Request::Usage { scope, reply } => self.serve_usage(scope, reply),
-            Request::KnownUsage { reply } => self.serve_known_usage(reply),
+            Request::StorageUsage { scope, reply } => self.serve_usage(scope, reply),
+            Request::CachedStorageUsage { reply } => self.serve_cached_usage(reply),
             Request::Journal(request) => self.serve_journal(*request),
-            Request::Defer(deferral, reply) => {
-                self.deferred.defer(deferral.0, deferral.1);
+            Request::DeferOpening(deferral, reply) => {
+                self.deferred.defer_opening(deferral.0, deferral.1);
                 reply.send(Ok(()));
             }
-            Request::ListRequestedPartitions(reply) => reply.send(Ok(self.deferred.requested())),
-            Request::EndDeferral(partition) => self.end_deferral(partition),
+            Request::ListPartitionsToOpen(reply) => reply.send(Ok(self.deferred.partitions_to_open())),
+            Request::FinishDeferredOpen(partition) => self.finish_deferred_open(partition),
             Request::PollCancelled(slot) => self.long_polls.wake_cancelled(slot),
             Request::CloseAll { reply } => {
                 self.endpoint.handle.refuse_new_calls();
@@ -400,28 +400,28 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 self.spawn_control_op(id, deleted, ControlError::Trim, reply);
                 Ok(())
             }
-            PartitionOp::Trim { up_to, reply } => catch_panic(|| partition.trim(up_to))
+            PartitionOp::Trim { up_to_offset: up_to, reply } => catch_panic(|| partition.trim(up_to))
                 .map(|trimmed| self.spawn_control_op(id, trimmed, ControlError::Trim, reply)),
             PartitionOp::SetStartOffset { start, reply } => catch_panic(|| {
                 partition.set_start(start);
                 reply.send(Ok(partition.bounds()));
             }),
-            PartitionOp::PlanStartOffset { deletion, reply } => {
+            PartitionOp::ComputeStartAfterDeletion { deletion, reply } => {
                 let rule = self.retention_rules.rule(id);
                 let planned = async move { Ok(partition.plan_start(rule, deletion).await) };
                 self.spawn_control_op(id, planned, ControlError::Trim, reply);
                 Ok(())
             }
-            PartitionOp::ListRetentionHolds { count, reply } => {
+            PartitionOp::ListConsumersBlockingDeletion { segment_count: count, reply } => {
                 let holders = async move { Ok(partition.holders(count).await) };
                 self.spawn_control_op(id, holders, ControlError::Trim, reply);
                 Ok(())
             }
-            PartitionOp::SetVisibleEnd { end, reply } => catch_panic(|| {
+            PartitionOp::SetVisibleEndOffset { end, reply } => catch_panic(|| {
                 partition.set_visible(end);
                 reply.send(Ok(partition.bounds()));
             }),
-            PartitionOp::ChangeLog { change, reply } => {
+            PartitionOp::ApplyLogChange { change, reply } => {
                 self.change_log(id, partition, change, reply);
                 Ok(())
             }
@@ -488,8 +488,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> PollMailbox for Rc<ShardState<P, L>> {
         }
         // Serve the requests immediately, because the main loop would run only after all other
         // tasks. Drain only once, and leave the rest to the loop.
-        self.inline_polls.reset_inline_bytes();
-        let reached_byte_limit = self.drain().bytes >= self.endpoint.limits.run_bytes;
+        self.inline_poll_limiter.reset_byte_budget();
+        let reached_byte_limit = self.drain_mailbox().appended_bytes >= self.endpoint.limits.run_bytes;
         if reached_byte_limit || !self.endpoint.inbox.is_empty() {
             let idle_waker = self.idle_waker.take();
             idle_waker.into_iter().for_each(wake);
@@ -501,7 +501,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> PollMailbox for Rc<ShardState<P, L>> {
 /// their shard's mailbox.
 impl<P: Platform, L: Lend<BytesOf<P>>> Route for Rc<ShardState<P, L>> {
     fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)> {
-        if self.is_direct(to) {
+        if self.bypasses_mailbox(to) {
             self.serve(request);
             return None;
         }
@@ -509,10 +509,10 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Route for Rc<ShardState<P, L>> {
     }
 
     fn is_full(&self, to: &ShardHandle, reserved: usize) -> bool {
-        !self.is_direct(to) && MailboxRoute.is_full(to, reserved)
+        !self.bypasses_mailbox(to) && MailboxRoute.is_full(to, reserved)
     }
 
-    fn is_direct(&self, to: &ShardHandle) -> bool {
+    fn bypasses_mailbox(&self, to: &ShardHandle) -> bool {
         to.index == self.index()
     }
 }

@@ -17,17 +17,17 @@ use crate::worker::shard::{BytesOf, ShardState};
 const PARTITIONS_PER_YIELD: usize = 64;
 
 /// The maximum number of consumer lags that a shard reports.
-const LAGS_MAX: usize = 1024;
+const REPORTED_CONSUMER_LAGS_MAX: usize = 1024;
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
-    /// Responds with the shard's counters and, if `partitions` is set, those of each partition.
+    /// Responds with the shard's counters and, if `include_partitions` is set, those of each partition.
     /// Partitions are processed in chunks, so that even ten thousand do not delay other requests.
     pub(crate) fn serve_stats(
         self: &Rc<Self>,
-        partitions: bool,
+        include_partitions: bool,
         reply: Reply<ShardStats, ControlError>,
     ) {
-        if !partitions {
+        if !include_partitions {
             let failed = self.partitions.borrow().failures();
             return reply.send(Ok(self.totals(failed)));
         }
@@ -44,7 +44,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                     // partition cannot be missing from both lists.
                     failed.extend(chunk.iter().filter_map(|id| partitions.failure(*id)));
                     let known =
-                        chunk.iter().filter_map(|id| Some((*id, partitions.instance(*id)?)));
+                        chunk.iter().filter_map(|id| Some((*id, partitions.get_if_open(*id)?)));
                     for (id, partition) in known {
                         all.push((id, partition.stats()));
                         let (start, end) =
@@ -58,9 +58,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                             }
                         }
                     }
-                    if consumers.len() > LAGS_MAX {
-                        consumers.select_nth_unstable_by_key(LAGS_MAX, |lag| Reverse(lag.messages));
-                        consumers.truncate(LAGS_MAX);
+                    if consumers.len() > REPORTED_CONSUMER_LAGS_MAX {
+                        consumers.select_nth_unstable_by_key(REPORTED_CONSUMER_LAGS_MAX, |lag| Reverse(lag.messages));
+                        consumers.truncate(REPORTED_CONSUMER_LAGS_MAX);
                     }
                 }
                 state.yield_now().await;
@@ -72,8 +72,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     }
 
     fn totals(&self, failed: Vec<PartitionFailure>) -> ShardStats {
-        let (handle, shared) = (&self.endpoint.handle, &self.shared);
-        let (appends_in_flight, append_bytes_in_flight) = handle.appends.budget().in_flight();
+        let (handle, shared) = (&self.endpoint.handle, &self.shared_storage);
+        let (appends_in_flight, append_bytes_in_flight) = handle.append_replies.budget().in_flight();
         ShardStats {
             shard: self.index(),
             counts: shared.counts(),
@@ -85,12 +85,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             groups: Vec::new(),
             failed,
             requests: self.request_count.get(),
-            runs: self.drain_count.get(),
+            runs: self.mailbox_drain_count.get(),
             mailbox: handle.mailbox_len(),
             appends_in_flight,
             append_bytes_in_flight,
-            polls_in_flight: handle.polls.budget().in_flight().0,
-            refused: handle.appends.budget().refused() + handle.polls.budget().refused(),
+            polls_in_flight: handle.poll_replies.budget().in_flight().0,
+            refused: handle.append_replies.budget().refused_requests() + handle.poll_replies.budget().refused_requests(),
             mailbox_full: handle.mailbox_full_count(),
             tasks: self.tasks.running(),
             write_bytes_in_flight: shared.bytes_in_flight(),

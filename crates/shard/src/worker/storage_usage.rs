@@ -19,8 +19,8 @@ const PARTITIONS_PER_YIELD: usize = 64;
 
 /// How many times a `CachedStorageUsage` request sleeps while a background task determines the
 /// sizes of sealed segments. After that, it responds with the sizes that are known so far.
-const MEASUREMENT_CHECKS_MAX: usize = 50;
-const MEASUREMENT_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+const SEGMENT_SIZE_WAIT_ATTEMPTS_MAX: usize = 50;
+const SEGMENT_SIZE_WAIT_INTERVAL: Duration = Duration::from_millis(5);
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     /// Responds with the storage usage of the open partitions in `scope`, sorted by id.
@@ -29,7 +29,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         scope: Scope,
         reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
     ) {
-        let unopened = self.deferred.in_scope(scope, false);
+        let unopened = self.deferred.ids_in_scope(scope, false);
         if unopened.is_empty() {
             return self.serve_usage_without_opening(scope, reply);
         }
@@ -50,10 +50,10 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     ) {
         let state = Rc::clone(self);
         let partitions = self.partitions.borrow();
-        let mut empty_deferred = self.deferred.in_scope(scope, true);
-        empty_deferred.retain(|id| partitions.instance(*id).is_none());
+        let mut empty_deferred = self.deferred.ids_in_scope(scope, true);
+        empty_deferred.retain(|id| partitions.get_if_open(*id).is_none());
         let selected: Vec<_> = match scope {
-            Scope::Partition(id) => partitions.get(id).map(|open| (id, open)).into_iter().collect(),
+            Scope::Partition(id) => partitions.get_if_serving(id).map(|open| (id, open)).into_iter().collect(),
             _ => {
                 let open =
                     partitions.open_partitions().into_iter().filter(|(id, _)| scope.holds(*id));
@@ -80,38 +80,38 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
 
     /// Responds with the storage usage of all partitions that are open or known to be empty. The
     /// wait for unknown segment sizes is bounded, so a slow disk delays the response only briefly.
-    pub(crate) fn serve_known_usage(
+    pub(crate) fn serve_cached_usage(
         self: &Rc<Self>,
         reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
     ) {
         let state = Rc::clone(self);
         self.spawn(async move {
-            let mut all = state.collect_known_usage().await;
+            let mut all = state.collect_cached_usage().await;
             let unmeasured = all.iter().filter(|(_, usage)| usage.unmeasured_segments > 0);
             let unmeasured: Vec<_> = unmeasured.map(|(id, _)| *id).collect();
-            if !unmeasured.is_empty() && !state.is_measuring_segments.replace(true) {
-                state.spawn(Rc::clone(&state).measure_segments(unmeasured));
+            if !unmeasured.is_empty() && !state.is_measuring_segment_sizes.replace(true) {
+                state.spawn(Rc::clone(&state).measure_segment_sizes(unmeasured));
                 for _ in
-                    (0..MEASUREMENT_CHECKS_MAX).take_while(|_| state.is_measuring_segments.get())
+                    (0..SEGMENT_SIZE_WAIT_ATTEMPTS_MAX).take_while(|_| state.is_measuring_segment_sizes.get())
                 {
-                    state.platform().clock().sleep(MEASUREMENT_CHECK_INTERVAL).await;
+                    state.platform().clock().sleep(SEGMENT_SIZE_WAIT_INTERVAL).await;
                 }
-                all = state.collect_known_usage().await;
+                all = state.collect_cached_usage().await;
             }
             reply.send(Ok(all));
         });
     }
 
-    async fn collect_known_usage(&self) -> Vec<(PartitionId, Figures)> {
+    async fn collect_cached_usage(&self) -> Vec<(PartitionId, Figures)> {
         let mut ids = self.partitions.borrow().ids();
-        let empty_deferred = self.deferred.in_scope(Scope::All, true);
+        let empty_deferred = self.deferred.ids_in_scope(Scope::All, true);
         ids.extend(&empty_deferred);
         ids.sort_unstable();
         ids.dedup();
         let mut all = Vec::with_capacity(ids.len());
         for chunk in ids.chunks(PARTITIONS_PER_YIELD) {
             all.extend(chunk.iter().filter_map(
-                |&id| match self.partitions.borrow().instance(id) {
+                |&id| match self.partitions.borrow().get_if_open(id) {
                     Some(partition) => Some((id, partition.known_figures())),
                     None => empty_deferred.binary_search(&id).is_ok().then(|| empty_usage(id)),
                 },
@@ -123,14 +123,14 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
 
     /// Measures the storage usage of the sealed segments of these partitions, one partition at a
     /// time.
-    async fn measure_segments(self: Rc<Self>, ids: Vec<PartitionId>) {
+    async fn measure_segment_sizes(self: Rc<Self>, ids: Vec<PartitionId>) {
         for id in ids.into_iter().take_while(|_| !self.is_shutting_down()) {
-            let Some(partition) = self.partitions.borrow().get(id) else { continue };
+            let Some(partition) = self.partitions.borrow().get_if_serving(id) else { continue };
             if let Err(message) = catch_panic_async(partition.figures()).await {
                 drop(self.fail_partition(id, message));
             }
         }
-        self.is_measuring_segments.set(false);
+        self.is_measuring_segment_sizes.set(false);
     }
 }
 

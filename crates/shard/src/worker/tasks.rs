@@ -7,22 +7,22 @@ use std::task::{Poll, Waker};
 
 #[derive(Clone, Default)]
 pub(crate) struct TaskCounter {
-    inner: Rc<Inner>,
+    inner: Rc<TaskCounterState>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct TaskCounterState {
     running: Cell<usize>,
     waiter: RefCell<Option<Waker>>,
 }
 
 /// A guard that counts one running task. It is dropped when the task ends, panics or is dropped by
 /// its executor.
-pub(crate) struct TaskGuard(Rc<Inner>);
+pub(crate) struct TaskGuard(Rc<TaskCounterState>);
 
 impl TaskCounter {
     /// Counts a new task until the returned guard is dropped.
-    pub(crate) fn enter(&self) -> TaskGuard {
+    pub(crate) fn track_task(&self) -> TaskGuard {
         self.inner.running.set(self.inner.running.get() + 1);
         TaskGuard(Rc::clone(&self.inner))
     }

@@ -76,10 +76,10 @@ mod io {
     }
 }
 
-fn model(run: fn()) {
-    let mut model = loom::model::Builder::new();
-    model.preemption_bound = Some(2);
-    model.check(move || {
+fn run_loom_model(run: fn()) {
+    let mut run_loom_model = loom::run_loom_model::Builder::new();
+    run_loom_model.preemption_bound = Some(2);
+    run_loom_model.check(move || {
         // Initialise these here. Lazy initialisation on another thread would add synchronisation
         // that could hide a race.
         let _ = (&*EVENT, &*LINKS, &*MEMORY);
@@ -89,7 +89,7 @@ fn model(run: fn()) {
 
 #[test]
 fn a_buffer_is_reused_only_after_all_its_leases_are_dropped() {
-    model(|| {
+    run_loom_model(|| {
         let (leases, buffer) = (lease::Leases::new(2, 2), buffer::RealBytes::default());
         let readers = [0..1, 1..2].map(|range| {
             let view = leases.lend(&buffer, range);
@@ -109,7 +109,7 @@ fn a_buffer_is_reused_only_after_all_its_leases_are_dropped() {
 
 #[test]
 fn woken_tasks_reach_an_executor_that_falls_asleep() {
-    model(|| {
+    run_loom_model(|| {
         let event = std::fs::File::open("/dev/null").unwrap().into();
         let remote = Arc::new(remote::RemoteQueue::new(event));
         let wakers = [0, 1].map(|task| {

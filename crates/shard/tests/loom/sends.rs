@@ -13,10 +13,10 @@ use crate::budget::{Budget, Permit};
 use crate::client_budget::ClientBudget;
 use crate::watchdog::Watchdog;
 
-fn check(model: fn()) {
+fn run_loom_model(model: fn()) {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(2);
-    builder.check(model);
+    builder.run_loom_model(model);
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -31,8 +31,8 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 #[test]
-fn a_send_gets_the_capacity_that_another_share_releases() {
-    check(|| {
+fn a_waiting_send_gets_client_capacity_that_is_released_on_another_shard() {
+    run_loom_model(|| {
         let client = Arc::new(ClientBudget::new(2, 10, 2));
         let (held, other) = (client.take(0, 6).unwrap(), Arc::clone(&client));
         let thread = spawn(move || {
@@ -47,7 +47,7 @@ fn a_send_gets_the_capacity_that_another_share_releases() {
 
 #[test]
 fn exactly_one_of_two_racing_requests_gets_the_last_capacity() {
-    check(|| {
+    run_loom_model(|| {
         let client = Arc::new(ClientBudget::new(2, 10, 2));
         let other = Arc::clone(&client);
         let thread = spawn(move || other.take(0, 6));
@@ -58,7 +58,7 @@ fn exactly_one_of_two_racing_requests_gets_the_last_capacity() {
 
 #[test]
 fn a_cancelled_send_does_not_block_the_next_waiter() {
-    check(|| {
+    run_loom_model(|| {
         let shard = Arc::new(Budget::new(1, 10));
         let (held, other) = (Permit::take(&shard, None, 1).unwrap(), Arc::clone(&shard));
         let threads = [spawn(move || drop(held)), spawn(move || drop(other.waiters.join(1)))];
@@ -74,7 +74,7 @@ fn a_cancelled_send_does_not_block_the_next_waiter() {
 fn a_request_that_loses_a_race_does_not_leave_a_waiting_send_unwoken() {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(4);
-    builder.check(|| {
+    builder.run_loom_model(|| {
         let shard = Arc::new(Budget::new(1, 10));
         let other = Arc::clone(&shard);
         let thread = spawn(move || drop(Permit::take(&other, None, 6)));
@@ -87,7 +87,7 @@ fn a_request_that_loses_a_race_does_not_leave_a_waiting_send_unwoken() {
 }
 
 /// Waits under the watchdog for the shard's whole budget, and returns whether it was acquired.
-async fn send(watchdog: &Arc<Watchdog>, shard: &Arc<Budget>) -> bool {
+async fn acquire_whole_budget(watchdog: &Arc<Watchdog>, shard: &Arc<Budget>) -> bool {
     let wait = || {
         let shard = Arc::clone(shard);
         async move {
@@ -103,7 +103,7 @@ async fn send(watchdog: &Arc<Watchdog>, shard: &Arc<Budget>) -> bool {
 
 #[test]
 fn an_unpolled_send_does_not_block_the_next_waiter() {
-    check(|| {
+    run_loom_model(|| {
         // The watchdog's sleeps end immediately in this model, so its timeout can also expire for
         // the send that is polled normally. That send must then rejoin the queue.
         let watchdog = Watchdog::new(|watchdog| {
@@ -111,10 +111,10 @@ fn an_unpolled_send_does_not_block_the_next_waiter() {
         });
         let shard = Arc::new(Budget::new(1, 10));
         let held = Permit::take(&shard, None, 1).unwrap();
-        let mut parked = pin!(send(&watchdog, &shard));
+        let mut parked = pin!(acquire_whole_budget(&watchdog, &shard));
         assert!(parked.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         drop(held);
-        assert!(block_on(send(&watchdog, &shard)));
+        assert!(block_on(acquire_whole_budget(&watchdog, &shard)));
         assert!(block_on(parked));
         assert_eq!((shard.in_flight(), shard.waiters.is_empty()), ((0, 0), true));
     });
@@ -122,13 +122,13 @@ fn an_unpolled_send_does_not_block_the_next_waiter() {
 
 #[test]
 fn closing_wakes_a_send_that_is_queued_after_an_unpolled_send() {
-    check(|| {
+    run_loom_model(|| {
         let (watchdog, shard) = (Watchdog::new(drop), Arc::new(Budget::new(1, 10)));
-        let (_held, closing) = (Permit::take(&shard, None, 1).unwrap(), Arc::clone(&watchdog));
-        let mut parked = pin!(send(&watchdog, &shard));
+        let (_revocable_resource, closing) = (Permit::take(&shard, None, 1).unwrap(), Arc::clone(&watchdog));
+        let mut parked = pin!(acquire_whole_budget(&watchdog, &shard));
         assert!(parked.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         let thread = spawn(move || closing.close());
-        assert!(!block_on(send(&watchdog, &shard)));
+        assert!(!block_on(acquire_whole_budget(&watchdog, &shard)));
         thread.join().unwrap();
         assert!(shard.waiters.is_empty());
     });

@@ -17,7 +17,7 @@ use crate::common::*;
 const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
 
 /// Runs `test` on a shard with the messages 0 to 9 in memory.
-fn on_shard(test: impl AsyncFnOnce(ShardContext<SimPlatform, CopyOut>)) {
+fn run_with_shard_context(test: impl AsyncFnOnce(ShardContext<SimPlatform, CopyOut>)) {
     let sim = Sim::new(1);
     sim.run(async {
         let (_shards, mut seats) = Shards::new(1, &ShardLimits::default());
@@ -29,7 +29,7 @@ fn on_shard(test: impl AsyncFnOnce(ShardContext<SimPlatform, CopyOut>)) {
     });
 }
 
-fn committing_query(from: From) -> PollQuery {
+fn auto_commit_query(from: From) -> PollQuery {
     PollQuery { commit: Some(CONSUMER), ..PollQuery::new(from, 2, usize::MAX) }
 }
 
@@ -42,18 +42,18 @@ fn now_or_never<T>(call: impl Future<Output = T>) -> Option<T> {
 
 #[test]
 fn a_poll_from_memory_completes_and_commits_its_offset_inline() {
-    on_shard(async |context| {
+    run_with_shard_context(async |context| {
         for expected in [[0, 1], [2, 3]] {
-            let result = now_or_never(context.poll(id(0), committing_query(From::Next(CONSUMER))));
+            let result = now_or_never(context.poll(id(0), auto_commit_query(From::Next(CONSUMER))));
             assert_eq!(message_numbers(&result.expect("no task is needed").unwrap()), expected);
         }
     });
 }
 
 #[test]
-fn an_inline_poll_does_not_overtake_a_waiting_poll_that_commits() {
-    on_shard(async |context| {
-        let next = committing_query(From::Next(CONSUMER));
+fn a_consumers_poll_does_not_overtake_its_earlier_long_poll_that_commits_an_offset() {
+    run_with_shard_context(async |context| {
+        let next = auto_commit_query(From::Next(CONSUMER));
         context.store_offset(id(0), CONSUMER, 9, Ack::Durable).await.unwrap();
         let waiting = context.poll(id(0), PollQuery { max_wait: Duration::from_secs(9), ..next });
         context.platform().clock().sleep(Duration::from_secs(1)).await;
@@ -74,7 +74,7 @@ fn an_inline_poll_does_not_overtake_a_waiting_poll_that_commits() {
 
 #[test]
 fn a_poll_for_part_of_a_long_batch_is_not_served_inline() {
-    on_shard(async |context| {
+    run_with_shard_context(async |context| {
         context.append(id(0), batch(10..2010), Ack::Written).await.unwrap();
         for (offset, count, is_inline) in [(10, 2000, true), (11, 1999, false), (0, 11, false)] {
             let query = PollQuery::new(From::Offset(offset), count, usize::MAX);
@@ -89,7 +89,7 @@ fn a_poll_for_part_of_a_long_batch_is_not_served_inline() {
 
 #[test]
 fn a_polling_loop_yields_to_other_tasks_and_then_continues_inline() {
-    on_shard(async |context| {
+    run_with_shard_context(async |context| {
         let has_run = Rc::new(Cell::new(false));
         let flag = Rc::clone(&has_run);
         context.spawn(async move { flag.set(true) });

@@ -10,7 +10,7 @@ use corelog_shard::{
 };
 use corelog_storage::{Ack, PollQuery};
 
-const POLLS: u32 = 1000;
+const LONG_POLL_COUNT: u32 = 1000;
 const HOUR: Duration = Duration::from_secs(3600);
 
 type PendingPoll = Call<Records, PollError>;
@@ -30,7 +30,7 @@ async fn stats(shards: &Shards) -> ShardStats {
 /// Starts one long poll per partition, each at the end offset `end`.
 async fn start_long_polls(sim: &Sim, client: &Client, end: u64) -> Vec<PendingPoll> {
     let start_poll = |partition| client.poll(id(partition), long_poll_query(end, 10 * HOUR));
-    let calls: Vec<_> = (0..POLLS).map(start_poll).collect();
+    let calls: Vec<_> = (0..LONG_POLL_COUNT).map(start_poll).collect();
     assert!(calls.iter().all(|call| call.refusal().is_none()));
     sleep(sim, Duration::from_millis(10)).await;
     calls
@@ -40,7 +40,7 @@ async fn start_long_polls(sim: &Sim, client: &Client, end: u64) -> Vec<PendingPo
 fn idle_long_polls_cost_nothing_and_an_append_wakes_only_its_partitions_poll() {
     let sim = Sim::new(1);
     sim.run(async {
-        let shards = start_with_partitions(&sim, 1, POLLS).await;
+        let shards = start_with_partitions(&sim, 1, LONG_POLL_COUNT).await;
         let client = shards.client(&ClientLimits::default());
         sleep(&sim, Duration::from_secs(5)).await;
         let before = sim.steps();
@@ -48,7 +48,7 @@ fn idle_long_polls_cost_nothing_and_an_append_wakes_only_its_partitions_poll() {
         let with_none = sim.steps() - before;
 
         let mut calls = start_long_polls(&sim, &client, 0).await;
-        assert_eq!(stats(&shards).await.polls_in_flight, POLLS as usize);
+        assert_eq!(stats(&shards).await.polls_in_flight, LONG_POLL_COUNT as usize);
         let before = sim.steps();
         sleep(&sim, HOUR).await;
         assert_eq!(sim.steps() - before, with_none, "an hour of waiting ran tasks");
@@ -66,7 +66,7 @@ fn idle_long_polls_cost_nothing_and_an_append_wakes_only_its_partitions_poll() {
         let none = steps_of_append(0).await;
         assert!(one <= none + 3, "{one} polls of tasks instead of {none}: who else was woken?");
         let polls: u64 = stats(&shards).await.partitions.iter().map(|(_, p)| p.polls).sum();
-        assert_eq!(polls, u64::from(POLLS), "each poll was begun once");
+        assert_eq!(polls, u64::from(LONG_POLL_COUNT), "each poll was begun once");
 
         for (partition, call) in (1..).zip(calls) {
             client.append(id(partition), batch([7]), Ack::Appended).await.unwrap();

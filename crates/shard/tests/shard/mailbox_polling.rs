@@ -59,7 +59,7 @@ fn assert_all_closed<const N: usize>(calls: [WatermarksCall; N]) {
 }
 
 #[test]
-fn a_mailbox_poll_drains_once_and_leaves_the_rest_to_the_main_loop() {
+fn a_mailbox_poll_serves_a_limited_number_of_requests_and_wakes_the_main_loop_for_more() {
     let sim = Sim::new(1);
     sim.run(async {
         let limits = ShardLimits { run_requests: 2, ..ShardLimits::default() };

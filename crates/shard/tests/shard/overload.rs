@@ -47,7 +47,7 @@ fn a_full_mailbox_returns_busy_immediately_and_stores_nothing() {
 /// Sends appends 0..30 through a mailbox of capacity 2 that is drained occasionally. With a
 /// producer they are stored in order, however many were refused.
 #[test]
-fn a_producer_keeps_its_order_across_busy() {
+fn a_producers_appends_stay_in_order_when_some_are_refused_as_busy() {
     let mut busy = 0;
     for seed in 0..30 {
         let sim = Sim::new(seed);

@@ -18,11 +18,11 @@ async fn setup_with_one_poisoned_partition(sim: &Sim) -> (Shards, Client) {
         client.append(id(partition), batch([0, 1]), Ack::Durable).await.unwrap();
     }
     sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("/2-0/").on(".log"));
-    poison(&client).await;
+    append_and_expect_poisoned(&client).await;
     (shards, client)
 }
 
-async fn poison(client: &Client) {
+async fn append_and_expect_poisoned(client: &Client) {
     let refused = client.append(id(0), batch([2]), Ack::Written).await;
     let Err(AppendError::Storage(corelog_storage::AppendError::Poisoned(_))) = refused else {
         panic!("{refused:?}")
@@ -56,19 +56,19 @@ fn a_reopened_partition_accepts_appends_and_does_not_delay_others() {
         let end = poll.await.unwrap().next_offset();
         assert!(end >= 2, "what was written is served");
         for (call, n) in waiting.into_iter().zip(0..) {
-            assert_eq!(call.await.unwrap().base_offset, appended_end(&client).await - 3 + n);
+            assert_eq!(call.await.unwrap().base_offset, appended_end_offset(&client).await - 3 + n);
         }
         close_shards(&shards).await;
         assert_eq!(sim.disk().open_files(), 0);
     });
 }
 
-async fn appended_end(client: &Client) -> u64 {
+async fn appended_end_offset(client: &Client) -> u64 {
     client.watermarks(id(0)).await.unwrap().appended()
 }
 
 #[test]
-fn the_poisoned_instance_serves_polls_until_its_io_has_ended() {
+fn a_poisoned_partition_serves_polls_while_its_reopen_waits_for_pending_io() {
     let sim = Sim::new(2);
     sim.run(async {
         let shards = start_with_partitions(&sim, 1, 1).await;

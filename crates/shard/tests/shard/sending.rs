@@ -36,7 +36,7 @@ fn assert_pending(send: Pin<&mut impl Future>) -> Arc<WakeCounter> {
 }
 
 #[test]
-fn small_appends_do_not_overtake_a_large_send() {
+fn small_appends_do_not_overtake_a_large_append_that_waits_for_capacity() {
     let capacity = 3 * batch([0]).len();
     for (shard_limit, client_limit) in [(capacity, 1 << 20), (1 << 20, capacity)] {
         let sim = Sim::new(1);
@@ -72,7 +72,7 @@ fn small_appends_do_not_overtake_a_large_send() {
 }
 
 #[test]
-fn a_send_waits_for_a_reply_slot_until_an_unread_call_is_dropped() {
+fn when_unread_responses_fill_all_reply_slots_a_send_waits_until_one_is_dropped() {
     let sim = Sim::new(1);
     sim.run(async {
         let shards =
@@ -177,7 +177,7 @@ fn a_large_send_on_a_slow_executor_is_not_starved() {
 }
 
 #[test]
-fn an_unpolled_context_send_blocks_only_later_sends_to_its_partition() {
+fn an_unpolled_send_future_on_a_shard_blocks_only_later_sends_to_the_same_partition() {
     let sim = Sim::new(1);
     sim.run(async {
         let (shards, mut seats) =

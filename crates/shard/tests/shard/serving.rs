@@ -44,7 +44,7 @@ fn appended_messages_are_polled_back_and_partitions_are_independent() {
 }
 
 #[test]
-fn bad_bytes_are_refused_at_the_call_with_field_and_position() {
+fn an_invalid_batch_is_refused_immediately_with_the_byte_position_of_the_error() {
     let sim = Sim::new(2);
     sim.run(async {
         let shards = start_with_partitions(&sim, 1, 1).await;
@@ -136,7 +136,7 @@ fn a_partition_that_fails_to_open_does_not_affect_others() {
 }
 
 #[test]
-fn a_closed_partition_is_unknown_and_opens_again_with_its_data() {
+fn a_closed_partition_refuses_appends_and_keeps_its_data_when_opened_again() {
     let sim = Sim::new(5);
     sim.run(async {
         let shards = start_with_partitions(&sim, 1, 2).await;

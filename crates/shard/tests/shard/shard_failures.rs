@@ -26,7 +26,7 @@ fn poll_once<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
 
 /// Sets up a shard with requests at every stage (in the mailbox, in a partition, on the disk),
 /// terminates it with `terminate`, and asserts that every call fails with `Closed`.
-fn assert_all_calls_fail_closed(
+fn assert_all_calls_fail_with_closed(
     terminate: impl FnOnce(&Shards, std::pin::Pin<Box<dyn Future<Output = ()>>>),
 ) {
     let sim = Sim::new(1);
@@ -64,12 +64,12 @@ fn assert_all_calls_fail_closed(
 
 #[test]
 fn dropping_a_shard_fails_all_pending_calls() {
-    assert_all_calls_fail_closed(|_, run| drop(run));
+    assert_all_calls_fail_with_closed(|_, run| drop(run));
 }
 
 #[test]
-fn fail_all_fails_the_pending_calls_of_a_leaked_shard() {
-    assert_all_calls_fail_closed(|shards, run| {
+fn the_pending_calls_of_a_leaked_shard_can_be_failed_from_outside() {
+    assert_all_calls_fail_with_closed(|shards, run| {
         std::mem::forget(run);
         shards.fail_all(0);
         shards.fail_all(0);
@@ -77,7 +77,7 @@ fn fail_all_fails_the_pending_calls_of_a_leaked_shard() {
 }
 
 #[test]
-fn dropping_an_unused_endpoint_closes_only_its_shard() {
+fn dropping_a_shard_before_it_starts_fails_only_the_calls_to_that_shard() {
     let (shards, mut seats) = Shards::new(2, &ShardLimits::default());
     let client = shards.client(&ClientLimits::default());
     let owned_by = |shard| (0..).map(id).find(|id| shards.owner(*id) == shard).unwrap();
@@ -128,12 +128,12 @@ struct PanickingPlatform {
 #[derive(Clone)]
 struct PanickingClock {
     sim: SimClock,
-    is_armed: Rc<Cell<bool>>,
+    panics_on_next_read: Rc<Cell<bool>>,
 }
 
 impl Clock for PanickingClock {
     fn now_us(&self) -> u64 {
-        assert!(!self.is_armed.take(), "the fuse");
+        assert!(!self.panics_on_next_read.take(), "the fuse");
         self.sim.now_us()
     }
 
@@ -182,7 +182,7 @@ fn a_panic_takes_one_partition_out_of_service() {
     sim.run(async {
         let (clock_armed, lender_armed) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(false)));
         let (shards, seats) = Shards::new(1, &ShardLimits::default());
-        let clock = PanickingClock { sim: sim.clock().clone(), is_armed: Rc::clone(&clock_armed) };
+        let clock = PanickingClock { sim: sim.clock().clone(), panics_on_next_read: Rc::clone(&clock_armed) };
         let shard = Shard::new(
             seats.into_iter().next().unwrap(),
             PanickingPlatform { sim: sim.platform().clone(), clock },

@@ -162,14 +162,14 @@ fn requests_refused_by_a_full_mailbox_are_counted() {
 /// An observer that records the latency samples and events that it receives.
 #[derive(Default)]
 struct RecordingObserver {
-    samples: RefCell<Vec<Took>>,
+    timed_operations: RefCell<Vec<Took>>,
     events: RefCell<Vec<(PartitionId, &'static str)>>,
 }
 
 impl Observer for RecordingObserver {
     fn took(&self, what: Took, ns: u64) {
         assert!(ns > 0, "the clock of the test goes on with each look");
-        self.samples.borrow_mut().push(what);
+        self.timed_operations.borrow_mut().push(what);
     }
 
     fn notice(&self, partition: PartitionId, notice: &ShardNotice<'_>) {
@@ -182,16 +182,16 @@ impl Observer for RecordingObserver {
 }
 
 /// A clock that advances by 50 us on each read, so that all requests are timed.
-fn ticks() -> u64 {
-    static NOW: AtomicU64 = AtomicU64::new(1 << 20);
-    NOW.fetch_add(50_000, Ordering::Relaxed)
+fn fake_clock_ns() -> u64 {
+    static NOW_NS: AtomicU64 = AtomicU64::new(1 << 20);
+    NOW_NS.fetch_add(50_000, Ordering::Relaxed)
 }
 
 #[test]
 fn an_observer_receives_latencies_and_events() {
     let sim = Sim::new(34);
     sim.run(async {
-        let (shards, mut seats) = Shards::timed(1, &ShardLimits::default(), ticks);
+        let (shards, mut seats) = Shards::timed(1, &ShardLimits::default(), fake_clock_ns);
         let (platform, recorder) = (sim.platform().clone(), Rc::new(RecordingObserver::default()));
         let observer = Rc::clone(&recorder);
         let shared_limits = SharedLimits::default();
@@ -218,7 +218,7 @@ fn an_observer_receives_latencies_and_events() {
             // For a poll that waits for messages, only the time in the mailbox is reported.
             Took::Crossing,
         ];
-        assert_eq!(*recorder.samples.borrow(), took);
+        assert_eq!(*recorder.timed_operations.borrow(), took);
         assert_eq!(*recorder.events.borrow(), [(id(0), "opened")]);
         close_shards(&shards).await;
     });

@@ -16,7 +16,7 @@ use corelog_shard::{
     AppendError, Client, ClientLimits, CopyOut, PollError, ShardContext, ShardLimits, Shards,
 };
 use corelog_storage::Ack;
-use corelog_testkit::campaign_size;
+use corelog_testkit::sample_or_full_size;
 
 /// Starts `count` shards, each on its own thread. Each opens the partitions in `0..partitions` that
 /// it owns.
@@ -80,11 +80,11 @@ fn stop_shard_threads(shards: &Shards, threads: Vec<JoinHandle<()>>) {
 
 /// Appends `batch_count` numbered batches, several at a time, and retries after `Busy`. Returns how
 /// often it got `Busy`.
-fn produce(client: &Client, partition: u32, producer_id: u64, each: u64) -> u64 {
+fn produce_and_count_busy_errors(client: &Client, partition: u32, producer_id: u64, batch_count: u64) -> u64 {
     let mut producer = client.producer(id(partition));
     let (mut calls, mut busy) = (Vec::new(), 0);
     let mut last = None;
-    for n in 0..each {
+    for n in 0..batch_count {
         let mut call = producer.append(batch([producer_id << 32 | n]), Ack::Appended);
         while let Some(error) = call.refusal() {
             assert!(matches!(error, AppendError::Busy), "{error}");
@@ -93,7 +93,7 @@ fn produce(client: &Client, partition: u32, producer_id: u64, each: u64) -> u64 
             call = producer.retry().unwrap();
         }
         calls.push(call);
-        if calls.len() == 16 || n == each - 1 {
+        if calls.len() == 16 || n == batch_count - 1 {
             for call in calls.drain(..) {
                 let offset = call.wait().unwrap().base_offset;
                 assert!(last.is_none_or(|last| last < offset), "{last:?} then {offset}");
@@ -107,7 +107,7 @@ fn produce(client: &Client, partition: u32, producer_id: u64, each: u64) -> u64 
 #[test]
 fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
     const PRODUCERS: u64 = 4;
-    let each: u64 = campaign_size(400, 1_500);
+    let each: u64 = sample_or_full_size(400, 1_500);
     let limits =
         ShardLimits { mailbox_requests: 8, appends_in_flight: 16, ..ShardLimits::default() };
     let (shards, threads) = start_shard_threads(2, 2, &limits);
@@ -115,7 +115,7 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
         let producers: Vec<_> = (0..PRODUCERS)
             .map(|producer_id| {
                 let client = shards.client(&ClientLimits::default());
-                scope.spawn(move || produce(&client, (producer_id % 2) as u32, producer_id, each))
+                scope.spawn(move || produce_and_count_busy_errors(&client, (producer_id % 2) as u32, producer_id, each))
             })
             .collect();
         producers.into_iter().map(|producer| producer.join().unwrap()).sum()
@@ -197,14 +197,14 @@ fn calls_that_race_with_shutdown_all_complete() {
 /// response hangs this test.
 #[test]
 fn requests_between_two_shards_lose_no_response() {
-    const TASKS: usize = 3;
-    let each = campaign_size(400, 3_000);
+    const TASKS_PER_SHARD: usize = 3;
+    let each = sample_or_full_size(400, 3_000);
     // This limit also sizes the queue through which other threads wake a shard's tasks. With more
     // tasks than that, the queue overflows, so the responding thread wakes some of them directly.
     let limits = ShardLimits { mailbox_requests: 2, ..ShardLimits::default() };
     let (done, all_done) = mpsc::channel();
     let (shards, threads) = start_shard_threads_with(2, 2, &limits, move |context| {
-        for _ in 0..TASKS {
+        for _ in 0..TASKS_PER_SHARD {
             let (task, done) = (context.clone(), done.clone());
             context.spawn(async move {
                 let other = (0..2).map(id).find(|id| !task.owns(*id)).unwrap();
@@ -226,7 +226,7 @@ fn requests_between_two_shards_lose_no_response() {
     });
     let client = shards.client(&ClientLimits::default());
     let mut ended = 0;
-    while ended < 2 * TASKS {
+    while ended < 2 * TASKS_PER_SHARD {
         let _ = client.watermarks(id(0)).wait();
         ended += all_done.try_iter().count();
     }

@@ -12,7 +12,7 @@ use corelog_storage::{Ack, ConsumerKey, From, PollQuery, Watermarks};
 
 use super::reader::poll;
 use crate::handle::PartitionHandle;
-use crate::offset_calls::OffsetOutcome;
+use crate::offset_calls::ConsumerOffsetOutcome;
 use crate::oracle::{OffsetValue, PollBounds};
 use crate::probes::Probe;
 use crate::world::World;
@@ -28,7 +28,7 @@ pub(crate) fn consumer_key(number: usize) -> ConsumerKey {
 pub(super) async fn consume(world: Rc<World>, partition: usize, number: usize, mut rng: Rng) {
     let params = world.params.partition(partition).clone();
     let consumer = consumer_key(number);
-    while !world.winding_down.get() {
+    while !world.actors_should_stop.get() {
         world.sleep_us(1 + rng.below(params.max_pause_us * 2 + 100)).await;
         let Some(handle) = world.handle(partition) else { continue };
         match rng.below(8) {
@@ -50,7 +50,7 @@ async fn poll_next(
     rng: &mut Rng,
 ) {
     let from = match rng.below(4) {
-        0 => From::Offset(rng.below(world.partitions[partition].oracle.borrow().known_end() + 2)),
+        0 => From::Offset(rng.below(world.partitions[partition].oracle.borrow().known_end_offset() + 2)),
         _ => From::Next(consumer),
     };
     let max_messages = [1, 3, 1_000][rng.index(3)];
@@ -95,12 +95,12 @@ async fn store_offset(
         let is_at_limit = oracle.other_consumer_count(consumer) >= world.params.limits.consumers;
         (oracle.record_offset_attempt(consumer, value, now_us), is_at_limit)
     };
-    let attempts_before = world.partitions[partition].oracle.borrow().offset_attempts();
+    let attempts_before = world.partitions[partition].oracle.borrow().offset_update_attempts();
     let outcome = handle.store_offset(consumer, Some(offset), ack).await;
     world.log_event(&format!("p{partition} {consumer:?} stores {offset} for {ack:?}: {outcome:?}"));
     let after = handle.watermarks().await.map(|marks| poll_bounds(world, partition, handle, marks));
     // A fault during the store may have discarded unwritten batches.
-    let required_end = match world.injected_faults.borrow().has_errors() {
+    let required_end = match world.injected_faults.borrow().has_io_errors() {
         true => poll_bounds(world, partition, handle, marks).required_end,
         false => before.required_end,
     };
@@ -108,18 +108,18 @@ async fn store_offset(
         return;
     }
     match &outcome {
-        OffsetOutcome::OutOfRange if offset < required_end => {
+        ConsumerOffsetOutcome::OutOfRange if offset < required_end => {
             world.fail(format!("partition {partition}: offset {offset} is there, and refused"));
         }
-        OffsetOutcome::Ok(()) if after.is_some_and(|after| offset >= after.allowed_end) => {
+        ConsumerOffsetOutcome::Ok(()) if after.is_some_and(|after| offset >= after.allowed_end) => {
             world.fail(format!("partition {partition}: offset {offset} is not there, and stored"));
         }
         // The refusal is wrong only if no other consumer tried to store an offset meanwhile. Such
         // an offset could have filled the consumer limit, even if it was deleted again before this
         // response arrived.
-        OffsetOutcome::TooManyConsumers
+        ConsumerOffsetOutcome::TooManyConsumers
             if !is_at_limit
-                && world.partitions[partition].oracle.borrow().offset_attempts()
+                && world.partitions[partition].oracle.borrow().offset_update_attempts()
                     == attempts_before =>
         {
             world.fail(format!("partition {partition}: there are not too many who store"));
@@ -137,7 +137,7 @@ async fn delete_offset(
 ) {
     let ack = [Ack::Appended, Ack::Durable][rng.index(2)];
     let now_us = world.platform().clock().now_us();
-    let (incarnation, external_changes) = offset_versions(world, partition);
+    let (incarnation, deletion_version) = incarnation_and_group_deletion_version(world, partition);
     let (attempt, may_have_no_offset) = {
         let mut oracle = world.partitions[partition].oracle.borrow_mut();
         let may_have_no_offset = oracle.may_have_no_offset(consumer);
@@ -147,14 +147,14 @@ async fn delete_offset(
     world.log_event(&format!(
         "p{partition} {consumer:?} deletes what it stored for {ack:?}: {outcome:?}"
     ));
-    let now = offset_versions(world, partition);
+    let now = incarnation_and_group_deletion_version(world, partition);
     if now.0 != incarnation {
         return;
     }
     // The consumer group may have been deleted just before this request.
-    if matches!(outcome, OffsetOutcome::NothingStored)
+    if matches!(outcome, ConsumerOffsetOutcome::NothingStored)
         && !may_have_no_offset
-        && now.1 == external_changes
+        && now.1 == deletion_version
     {
         return world.fail(format!("partition {partition}: {consumer:?} has stored something"));
     }
@@ -167,7 +167,7 @@ async fn check_stored_offset(
     handle: &PartitionHandle,
     consumer: ConsumerKey,
 ) {
-    let (incarnation, external_changes) = offset_versions(world, partition);
+    let (incarnation, deletion_version) = incarnation_and_group_deletion_version(world, partition);
     let outcome = handle.stored_offset(consumer).await;
     world.log_event(&format!("p{partition} {consumer:?} asks what it stored: {outcome:?}"));
     let mut oracle = world.partitions[partition].oracle.borrow_mut();
@@ -175,17 +175,17 @@ async fn check_stored_offset(
         return;
     }
     let violation = match outcome {
-        OffsetOutcome::Ok(outcome) => {
-            match oracle.check_stored_offset(consumer, outcome, external_changes) {
+        ConsumerOffsetOutcome::Ok(outcome) => {
+            match oracle.check_stored_offset(consumer, outcome, deletion_version) {
                 Ok(true) => {
-                    world.hit(Probe::OffsetLost);
+                    world.record_coverage(Probe::OffsetLost);
                     None
                 }
                 Ok(false) => None,
                 Err(violation) => Some(violation),
             }
         }
-        other => (!is_explained(world, &other)).then(|| format!("{other:?} without a cause")),
+        other => (!is_normal_or_injected(world, &other)).then(|| format!("{other:?} without a cause")),
     };
     drop(oracle);
     if let Some(violation) = violation {
@@ -195,9 +195,9 @@ async fn check_stored_offset(
 
 /// Returns the partition's incarnation, and a counter that changes when the deletion of a consumer
 /// group begins or ends.
-fn offset_versions(world: &World, partition: usize) -> (u64, u64) {
+fn incarnation_and_group_deletion_version(world: &World, partition: usize) -> (u64, u64) {
     let oracle = world.partitions[partition].oracle.borrow();
-    (oracle.incarnation(), oracle.external_offset_changes())
+    (oracle.incarnation(), oracle.group_deletion_version())
 }
 
 /// Returns the current bounds for polls, which also limit the offsets that can be stored.
@@ -208,7 +208,7 @@ fn poll_bounds(
     marks: Watermarks,
 ) -> PollBounds {
     let fsync = world.params.partition(partition).config.enforce_fsync;
-    handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_errors())
+    handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_io_errors())
 }
 
 /// Reports the result of storing or deleting an offset to the oracle.
@@ -218,35 +218,35 @@ fn record_offset_outcome(
     consumer: ConsumerKey,
     attempt: usize,
     ack: Ack,
-    outcome: &OffsetOutcome<()>,
+    outcome: &ConsumerOffsetOutcome<()>,
 ) {
     let part = &world.partitions[partition];
     let mut oracle = part.oracle.borrow_mut();
     let durable = ack == Ack::Durable || world.params.partition(partition).config.enforce_fsync;
-    let is_valid = is_explained(world, outcome);
+    let is_valid = is_normal_or_injected(world, outcome);
     match outcome {
-        OffsetOutcome::Ok(()) => {
+        ConsumerOffsetOutcome::Ok(()) => {
             if durable {
-                world.hit(Probe::OffsetStored);
+                world.record_coverage(Probe::OffsetStored);
             }
             oracle.record_offset_stored(consumer, attempt, durable);
         }
-        OffsetOutcome::NotDurable(_) => {
-            world.hit(Probe::OffsetNotDurable);
+        ConsumerOffsetOutcome::NotDurable(_) => {
+            world.record_coverage(Probe::OffsetNotDurable);
             oracle.record_offset_stored(consumer, attempt, false);
         }
-        OffsetOutcome::TooManyConsumers => {
-            world.hit(Probe::TooManyConsumers);
+        ConsumerOffsetOutcome::TooManyConsumers => {
+            world.record_coverage(Probe::TooManyConsumers);
             oracle.record_offset_refusal(consumer, attempt);
         }
-        OffsetOutcome::OutOfRange | OffsetOutcome::NothingStored => {
-            world.hit(Probe::OffsetRefused);
+        ConsumerOffsetOutcome::OutOfRange | ConsumerOffsetOutcome::NothingStored => {
+            world.record_coverage(Probe::OffsetRefused);
             oracle.record_offset_refusal(consumer, attempt);
         }
-        OffsetOutcome::Busy | OffsetOutcome::UnknownPartition | OffsetOutcome::Unreadable(_) => {
+        ConsumerOffsetOutcome::Busy | ConsumerOffsetOutcome::UnknownPartition | ConsumerOffsetOutcome::Unreadable(_) => {
             oracle.record_offset_refusal(consumer, attempt)
         }
-        OffsetOutcome::Closed | OffsetOutcome::Unopened(_) | OffsetOutcome::Bug(_) => {}
+        ConsumerOffsetOutcome::Closed | ConsumerOffsetOutcome::Unopened(_) | ConsumerOffsetOutcome::Bug(_) => {}
     }
     drop(oracle);
     if !is_valid {
@@ -255,12 +255,12 @@ fn record_offset_outcome(
 }
 
 /// Whether the outcome is normal, or is an error that an injected fault explains.
-fn is_explained<T>(world: &World, outcome: &OffsetOutcome<T>) -> bool {
+fn is_normal_or_injected<T>(world: &World, outcome: &ConsumerOffsetOutcome<T>) -> bool {
     match outcome {
-        OffsetOutcome::NotDurable(cause)
-        | OffsetOutcome::Unreadable(cause)
-        | OffsetOutcome::Unopened(cause) => world.injected_faults.borrow().explains_error(*cause),
-        OffsetOutcome::Bug(_) => false,
+        ConsumerOffsetOutcome::NotDurable(cause)
+        | ConsumerOffsetOutcome::Unreadable(cause)
+        | ConsumerOffsetOutcome::Unopened(cause) => world.injected_faults.borrow().explains_error(*cause),
+        ConsumerOffsetOutcome::Bug(_) => false,
         _ => true,
     }
 }

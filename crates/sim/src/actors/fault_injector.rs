@@ -13,7 +13,7 @@ use crate::probes::Probe;
 use crate::world::World;
 
 /// The operations that can be made to fail, each with its errno.
-const ERRORS: &[(IoOp, i32)] = &[
+const INJECTABLE_ERRORS: &[(IoOp, i32)] = &[
     (IoOp::Write, errno::EIO),
     (IoOp::Write, errno::ENOSPC),
     (IoOp::Sync, errno::EIO),
@@ -29,20 +29,20 @@ const ERRORS: &[(IoOp, i32)] = &[
 ];
 
 /// Path substrings that restrict a fault to certain files.
-const FILES: &[&str] = &[".log", ".log", ".index", "manifest", "consumer_offsets", "/"];
+const FAULT_PATH_PATTERNS: &[&str] = &[".log", ".log", ".index", "manifest", "consumer_offsets", "/"];
 
 #[derive(Clone, Copy)]
 enum FaultKind {
-    Slow,
-    Stall,
-    Error,
+    SlowIo,
+    TemporaryIoStall,
+    IoError,
     DiskFull,
     FewDescriptors,
     FewBuffers,
-    Clock,
+    ClockDisturbance,
     BitFlip,
-    BadWrite,
-    Hang,
+    LostOrMisdirectedWrite,
+    PartitionIoHang,
     JournalError,
 }
 
@@ -50,17 +50,17 @@ enum FaultKind {
 pub(super) async fn inject_faults(world: Rc<World>, mut rng: Rng) {
     let faults = world.params.faults;
     let kinds = [
-        (faults.slow_io, FaultKind::Slow),
-        (faults.stalled_io, FaultKind::Stall),
-        (faults.io_errors, FaultKind::Error),
-        (faults.io_errors, FaultKind::Error),
+        (faults.slow_io, FaultKind::SlowIo),
+        (faults.stalled_io, FaultKind::TemporaryIoStall),
+        (faults.io_errors, FaultKind::IoError),
+        (faults.io_errors, FaultKind::IoError),
         (faults.disk_full, FaultKind::DiskFull),
         (faults.descriptor_shortage, FaultKind::FewDescriptors),
         (faults.buffer_shortage, FaultKind::FewBuffers),
-        (faults.clock_jumps, FaultKind::Clock),
+        (faults.clock_jumps, FaultKind::ClockDisturbance),
         (faults.bit_flips, FaultKind::BitFlip),
-        (faults.bad_writes, FaultKind::BadWrite),
-        (faults.stalled_io && world.params.uses_journals, FaultKind::Hang),
+        (faults.bad_writes, FaultKind::LostOrMisdirectedWrite),
+        (faults.stalled_io && world.params.uses_journals, FaultKind::PartitionIoHang),
         (faults.io_errors && world.params.uses_journals, FaultKind::JournalError),
     ];
     let kinds: Vec<FaultKind> = kinds.iter().filter(|(is, _)| *is).map(|(_, kind)| *kind).collect();
@@ -72,23 +72,23 @@ pub(super) async fn inject_faults(world: Rc<World>, mut rng: Rng) {
     }
     for _ in 0..faults.count {
         world.sleep_us(rng.below(if world.params.uses_journals { 60_000 } else { 20_000 })).await;
-        if world.winding_down.get() || kinds.is_empty() {
+        if world.actors_should_stop.get() || kinds.is_empty() {
             return;
         }
         match kinds[rng.index(kinds.len())] {
-            FaultKind::Slow => delay_operations(&world, &mut rng),
-            FaultKind::Stall => stall_operations(&world, &mut rng).await,
-            FaultKind::Error => fail_operations(&world, &mut rng),
+            FaultKind::SlowIo => delay_operations(&world, &mut rng),
+            FaultKind::TemporaryIoStall => stall_operations(&world, &mut rng).await,
+            FaultKind::IoError => fail_operations(&world, &mut rng),
             FaultKind::DiskFull => fill_disk(&world, &mut rng).await,
             FaultKind::FewDescriptors => limit_descriptors(&world, &mut rng).await,
             FaultKind::FewBuffers => limit_buffers(&world, &mut rng).await,
-            FaultKind::Clock => disturb_clock(&world, &mut rng).await,
+            FaultKind::ClockDisturbance => disturb_clock(&world, &mut rng).await,
             FaultKind::BitFlip => {
                 let partition = rng.index(world.partitions.len());
                 file_damage::flip_log_bit(&world, partition, &mut rng);
             }
-            FaultKind::BadWrite => lose_or_misdirect_write(&world, &mut rng),
-            FaultKind::Hang => hang_partition_io(&world, &mut rng),
+            FaultKind::LostOrMisdirectedWrite => lose_or_misdirect_write(&world, &mut rng),
+            FaultKind::PartitionIoHang => hang_partition_io(&world, &mut rng),
             FaultKind::JournalError => fail_journal(&world, &mut rng),
         }
     }
@@ -128,7 +128,7 @@ fn lose_or_misdirect_write(world: &World, rng: &mut Rng) {
 pub(crate) fn inject_recovery_faults(world: &World, rng: &mut Rng) {
     if world.params.uses_journals && world.params.faults.disk_full && rng.chance(1, 3) {
         world.log_event("the disk is full");
-        world.injected_faults.borrow_mut().may_be_full = true;
+        world.injected_faults.borrow_mut().disk_may_be_full = true;
         world.sim.disk().set_capacity(world.sim.disk().used() + [0, 16 << 10][rng.index(2)]);
     }
     if !world.params.faults.io_errors || !rng.chance(1, 2) {
@@ -163,15 +163,15 @@ pub(crate) fn lift_faults(world: &World) {
 }
 
 fn random_op(rng: &mut Rng) -> IoOp {
-    ERRORS[rng.index(ERRORS.len())].0
+    INJECTABLE_ERRORS[rng.index(INJECTABLE_ERRORS.len())].0
 }
 
-fn random_file(rng: &mut Rng) -> &'static str {
-    FILES[rng.index(FILES.len())]
+fn random_path_pattern(rng: &mut Rng) -> &'static str {
+    FAULT_PATH_PATTERNS[rng.index(FAULT_PATH_PATTERNS.len())]
 }
 
 fn delay_operations(world: &World, rng: &mut Rng) {
-    let (op, file) = (random_op(rng), random_file(rng));
+    let (op, file) = (random_op(rng), random_path_pattern(rng));
     let by = Duration::from_micros(rng.between(1_000, 100_000));
     let times = rng.between(1, 20);
     world.log_event(&format!("{times} x {op:?} of {file} take {by:?} longer"));
@@ -179,19 +179,19 @@ fn delay_operations(world: &World, rng: &mut Rng) {
 }
 
 async fn stall_operations(world: &World, rng: &mut Rng) {
-    let (op, file) = (random_op(rng), random_file(rng));
+    let (op, file) = (random_op(rng), random_path_pattern(rng));
     world.log_event(&format!("{op:?} of {file} stalls"));
     let fault = Fault::stall().of(op).on(file).from_nth(rng.between(1, 4));
     let fault = world.sim.disk().inject(fault.times(rng.between(1, 3)));
     world.sleep_us(rng.between(1_000, 300_000)).await;
     world.sim.disk().lift(fault);
     if world.sim.disk().hits(fault) > 0 {
-        world.hit(Probe::Stalled);
+        world.record_coverage(Probe::Stalled);
     }
 }
 
 fn fail_operations(world: &World, rng: &mut Rng) {
-    let ((op, errno), file) = (ERRORS[rng.index(ERRORS.len())], random_file(rng));
+    let ((op, errno), file) = (INJECTABLE_ERRORS[rng.index(INJECTABLE_ERRORS.len())], random_path_pattern(rng));
     let (nth, times) = (rng.between(1, 8), [1, 1, 3, u64::MAX][rng.index(4)]);
     world.log_event(&format!(
         "{op:?} of {file} answers {errno}, from the {nth}th on, {times} times"
@@ -205,7 +205,7 @@ async fn fill_disk(world: &World, rng: &mut Rng) {
     let disk = world.sim.disk();
     let left = [0, 4 << 10, 100 << 10, 2 << 20][rng.index(4)];
     world.log_event(&format!("{left} bytes of space are left"));
-    world.injected_faults.borrow_mut().may_be_full = true;
+    world.injected_faults.borrow_mut().disk_may_be_full = true;
     disk.set_capacity(disk.used() + left);
     world.sleep_us(rng.between(1_000, 100_000)).await;
     disk.set_capacity(u64::MAX);
@@ -236,7 +236,7 @@ async fn limit_buffers(world: &World, rng: &mut Rng) {
 }
 
 async fn disturb_clock(world: &World, rng: &mut Rng) {
-    world.latest_us();
+    world.update_highest_clock_us();
     let clock = world.sim.clock();
     if rng.chance(1, 3) {
         world.log_event("the ceiling of the clock is held");
@@ -245,10 +245,10 @@ async fn disturb_clock(world: &World, rng: &mut Rng) {
         // ahead of the current time. Step the clock forward so that it may reach the bound, which
         // makes appends wait.
         clock.step(rng.between(0, 3_000_000) as i64);
-        world.latest_us();
+        world.update_highest_clock_us();
         world.sleep_us(rng.between(1_000, 100_000)).await;
         if corelog_io::Clock::now_us(clock) >= corelog_io::Clock::ceiling_us(clock) {
-            world.hit(Probe::TimestampBoundReached);
+            world.record_coverage(Probe::TimestampBoundReached);
         }
         clock.hold_ceiling(false);
         return;
@@ -256,7 +256,7 @@ async fn disturb_clock(world: &World, rng: &mut Rng) {
     let by = [-3_600_000_000, -1_500_000, -1, 500_000, 3_600_000_000][rng.index(5)];
     world.log_event(&format!("the clock steps by {by} us"));
     if by < 0 {
-        world.hit(Probe::ClockJumpedBack);
+        world.record_coverage(Probe::ClockJumpedBack);
     }
     clock.step(by);
 }

@@ -21,12 +21,12 @@ pub(crate) use consumer::consumer_key;
 pub(crate) use fault_injector::{inject_recovery_faults, lift_faults};
 pub(crate) use operator::{delete_segments, reopen};
 pub(crate) use producer::record_append_outcome;
-pub(crate) use reader::read_all;
+pub(crate) use reader::read_and_check_whole_log;
 
 /// Counts the actors of a process that are still running.
 #[derive(Clone, Default)]
 pub(crate) struct ActorSet {
-    running: Rc<Cell<usize>>,
+    running_count: Rc<Cell<usize>>,
 }
 
 impl ActorSet {
@@ -43,14 +43,14 @@ impl ActorSet {
                 );
             }
             for _ in 0..params.readers {
-                actors.spawn(world, reader::read(Rc::clone(world), partition, rng.fork()));
+                actors.spawn(world, reader::run_reader(Rc::clone(world), partition, rng.fork()));
             }
             for number in 0..params.consumers {
                 let task_world = Rc::clone(world);
                 actors.spawn(world, consumer::consume(task_world, partition, number, rng.fork()));
             }
             let (task_world, engine) = (Rc::clone(world), Rc::clone(engine));
-            actors.spawn(world, operator::operate(task_world, engine, partition, rng.fork()));
+            actors.spawn(world, operator::run_operator(task_world, engine, partition, rng.fork()));
         }
         actors.spawn(world, fault_injector::inject_faults(Rc::clone(world), rng.fork()));
         actors
@@ -58,8 +58,8 @@ impl ActorSet {
 
     /// Spawns a task that the process waits for when it winds down.
     pub(crate) fn spawn(&self, world: &World, actor: impl Future<Output = ()> + 'static) {
-        self.running.set(self.running.get() + 1);
-        let running = Rc::clone(&self.running);
+        self.running_count.set(self.running_count.get() + 1);
+        let running = Rc::clone(&self.running_count);
         world.platform().spawn().spawn(async move {
             actor.await;
             running.set(running.get() - 1);
@@ -67,7 +67,7 @@ impl ActorSet {
     }
 
     /// Returns the number of actors that have not finished.
-    pub(crate) fn running(&self) -> usize {
-        self.running.get()
+    pub(crate) fn running_count(&self) -> usize {
+        self.running_count.get()
     }
 }

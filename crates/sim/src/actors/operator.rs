@@ -8,17 +8,17 @@ use corelog_io::sim::Rng;
 use corelog_shard::Follow;
 use corelog_storage::{Ack, Policy, Trimmed};
 
-use crate::engine::{Engine, check_control_failure};
+use crate::engine::{Engine, check_failure_has_injected_cause};
 use crate::file_damage;
-use crate::handle::{AppendOutcome, ControlFailure, PartitionHandle};
+use crate::handle::{AppendOutcome, AdminOperationError, PartitionHandle};
 use crate::probes::Probe;
 use crate::purge::purge;
 use crate::world::World;
 
 /// Operates on one partition until the process winds down.
-pub(super) async fn operate(world: Rc<World>, engine: Rc<Engine>, partition: usize, mut rng: Rng) {
+pub(super) async fn run_operator(world: Rc<World>, engine: Rc<Engine>, partition: usize, mut rng: Rng) {
     let params = world.params.partition(partition).clone();
-    while !world.winding_down.get() {
+    while !world.actors_should_stop.get() {
         world.sleep_us(1 + rng.below(params.max_pause_us * 8 + 500)).await;
         let part = &world.partitions[partition];
         if part.poisoned.get() {
@@ -44,12 +44,12 @@ async fn flush(world: &World, partition: usize, rng: &mut Rng) {
     let Some(handle) = world.handle(partition) else { return };
     let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
     let part = &world.partitions[partition];
-    let calls = part.oracle.borrow().calls();
+    let calls = part.oracle.borrow().append_call_count();
     let outcome = handle.flush(ack).await;
     world.log_event(&format!("p{partition} flush to {ack:?} of {calls} calls: {outcome:?}"));
     let is_valid = match outcome {
         AppendOutcome::Ok(()) => {
-            part.oracle.borrow_mut().flushed(ack, calls);
+            part.oracle.borrow_mut().record_flush(ack, calls);
             true
         }
         AppendOutcome::Poisoned(cause) => {
@@ -85,8 +85,8 @@ async fn check_watermarks(world: &World, partition: usize) {
 async fn trim(world: &World, partition: usize, rng: &mut Rng) {
     let Some(handle) = world.handle(partition) else { return };
     let part = &world.partitions[partition];
-    let up_to = rng.below(part.oracle.borrow().known_end() + 2);
-    let PartitionHandle::Direct(_) = handle else { return };
+    let up_to = rng.below(part.oracle.borrow().known_end_offset() + 2);
+    let PartitionHandle::Shardless(_) = handle else { return };
     part.oracle.borrow_mut().record_trim_request(up_to);
     let Some(result) = handle.trim(up_to).await else { return };
     world.log_event(&format!("p{partition} trim up to {up_to}: {result:?}"));
@@ -106,12 +106,12 @@ async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
     let params = world.params.partition(partition);
     let part = &world.partitions[partition];
     if !part.has_retention_rule.get() {
-        part.oracle.borrow_mut().reset_consumer_barrier();
+        part.oracle.borrow_mut().reset_slowest_consumer_bound();
     }
     if !params.retention.keeps_all() {
         part.oracle.borrow_mut().set_retention_rule(params.retention);
     }
-    if world.eager_retention {
+    if world.rolls_by_age_and_trims_on_seal {
         let mut policy = Policy::default();
         policy.roll_by_age = true;
         // A size limit in the policy deletes segments whenever one is sealed. Set it only if the
@@ -146,11 +146,11 @@ async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
     let follow = Follow { retention: params.retention, groups: kept.into(), next_group: 0 };
     let was_sent = handle.send_topic_settings(&follow);
     world.log_event(&format!("p{partition} follows {follow:?}: {was_sent}"));
-    if was_sent && !matches!(handle, PartitionHandle::Direct(_)) && !params.retention.keeps_all() {
+    if was_sent && !matches!(handle, PartitionHandle::Shardless(_)) && !params.retention.keeps_all() {
         part.has_retention_rule.set(true);
     }
     // The shard handles requests in order, so a response proves that it has applied the settings.
-    while was_sent && !handle.round_trip().await {
+    while was_sent && !handle.wait_for_earlier_requests().await {
         world.sleep_us(500).await;
     }
     set_deletion_pending(false);
@@ -165,17 +165,17 @@ pub(crate) async fn delete_segments(world: &World, partition: usize, count: impl
         let mut oracle = part.oracle.borrow_mut();
         oracle.record_deletion_request();
         if !part.has_retention_rule.get() {
-            oracle.reset_consumer_barrier();
+            oracle.reset_slowest_consumer_bound();
         }
     }
     let result = handle.delete_segments(count).await;
     world.log_event(&format!("p{partition} deletion of {count} segments: {result:?}"));
     if let Ok(trimmed) = &result
         && count == u32::MAX
-        && file_damage::segments(world, partition).len() > 1
+        && file_damage::segment_offsets_and_lengths(world, partition).len() > 1
         && trimmed.segments == 0
     {
-        world.hit(Probe::DeletionBlockedByConsumer);
+        world.record_coverage(Probe::DeletionBlockedByConsumer);
     }
     check_trim(world, partition, "trim", result, Probe::SegmentsDeleted);
 }
@@ -184,24 +184,24 @@ fn check_trim(
     world: &World,
     partition: usize,
     operation: &str,
-    result: Result<Trimmed, ControlFailure>,
+    result: Result<Trimmed, AdminOperationError>,
     probe: Probe,
 ) {
     let start = match result {
         Ok(trimmed) => {
             if trimmed.segments > 0 {
-                world.hit(probe);
+                world.record_coverage(probe);
             }
             trimmed.start
         }
         Err(error) => {
-            check_control_failure(world, partition, operation, &error);
-            let ControlFailure::RemovalFailed(start, _) = error else { return };
+            check_failure_has_injected_cause(world, partition, operation, &error);
+            let AdminOperationError::RemovalFailed(start, _) = error else { return };
             start
         }
     };
     let checked =
-        world.partitions[partition].oracle.borrow_mut().record_trim(start, world.latest_us());
+        world.partitions[partition].oracle.borrow_mut().record_trim(start, world.update_highest_clock_us());
     if let Err(violation) = checked {
         world.fail(format!("partition {partition}: {violation}"));
     }
@@ -215,18 +215,18 @@ pub(crate) async fn reopen(world: &World, engine: &Engine, partition: usize) {
     }
     let was_poisoned = part.poisoned.get();
     if was_poisoned {
-        match engine.reopen(world, partition).await {
+        match engine.reopen_partition(world, partition).await {
             Ok(()) => return part.is_reopening.set(false),
-            Err(error) => check_control_failure(world, partition, "open", &error),
+            Err(error) => check_failure_has_injected_cause(world, partition, "open", &error),
         };
     }
-    if let Err(error) = engine.close(world, partition).await {
-        check_control_failure(world, partition, "close", &error);
+    if let Err(error) = engine.close_partition(world, partition).await {
+        check_failure_has_injected_cause(world, partition, "close", &error);
     }
     while !world.has_failed() {
-        match engine.open(world, partition).await {
+        match engine.open_partition(world, partition).await {
             Ok(()) => break,
-            Err(error) => check_control_failure(world, partition, "open", &error),
+            Err(error) => check_failure_has_injected_cause(world, partition, "open", &error),
         };
         world.sleep_us(5_000).await;
     }

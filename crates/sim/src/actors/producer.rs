@@ -27,8 +27,8 @@ pub(super) async fn produce(
     let params = world.params.partition(partition).clone();
     let mut producer: Option<Producer> = None;
     for _ in 0..params.appends {
-        world.pause(&mut rng, params.max_pause_us).await;
-        if world.winding_down.get() {
+        world.sleep_randomly(&mut rng, params.max_pause_us).await;
+        if world.actors_should_stop.get() {
             break;
         }
         let Some(handle) = world.handle(partition) else {
@@ -102,11 +102,11 @@ async fn append_with_retries(
     // Until the refused batch is retried, any other append must fail with `OutOfTurn`.
     let late = producer.append(bytes, ack).await;
     match classify_shard_append(late) {
-        AppendOutcome::OutOfTurn => world.hit(Probe::OutOfTurn),
+        AppendOutcome::OutOfTurn => world.record_coverage(Probe::OutOfTurn),
         other => world.fail(format!("a producer that is behind took an append: {other:?}")),
     }
     let mut pause_us = 200;
-    while producer.is_behind() && !world.winding_down.get() {
+    while producer.is_behind() && !world.actors_should_stop.get() {
         world.sleep_us(pause_us).await;
         pause_us = (pause_us * 2).min(10_000);
         // Do not retry while the partition is being opened. The shard would queue the append and
@@ -159,8 +159,8 @@ pub(crate) fn record_append_outcome(
     let mut oracle = part.oracle.borrow_mut();
     let (checked, is_valid) = match outcome {
         AppendOutcome::Ok(appended) => {
-            if part.full.get() {
-                world.hit(Probe::ResumedAfterStorageFull);
+            if part.saw_storage_full.get() {
+                world.record_coverage(Probe::ResumedAfterStorageFull);
             }
             let ceiling = corelog_io::Clock::ceiling_us(world.sim.clock());
             if appended.base_timestamp > ceiling {
@@ -172,33 +172,33 @@ pub(crate) fn record_append_outcome(
             (oracle.record_ack(batch_number, appended), true)
         }
         AppendOutcome::StorageFull(cause) => {
-            world.hit(Probe::StorageFull);
-            part.full.set(true);
-            (oracle.record_refusal(batch_number), injected_faults.may_be_full(cause))
+            world.record_coverage(Probe::StorageFull);
+            part.saw_storage_full.set(true);
+            (oracle.record_refusal(batch_number), injected_faults.explains_storage_full(cause))
         }
         AppendOutcome::SegmentCreationFailed(cause) => {
-            world.hit(Probe::NoSegment);
+            world.record_coverage(Probe::NoSegment);
             (oracle.record_refusal(batch_number), injected_faults.explains_error(cause))
         }
         AppendOutcome::FileReopenFailed(cause) => {
-            world.hit(Probe::NoFile);
+            world.record_coverage(Probe::NoFile);
             (oracle.record_refusal(batch_number), injected_faults.explains_error(cause))
         }
         AppendOutcome::OffsetsUnreadable(cause) => {
-            world.hit(Probe::NoOffsets);
+            world.record_coverage(Probe::NoOffsets);
             (oracle.record_refusal(batch_number), injected_faults.explains_error(cause))
         }
         AppendOutcome::Closed => {
-            world.hit(Probe::AppendDuringClose);
+            world.record_coverage(Probe::AppendDuringClose);
             (oracle.record_refusal(batch_number), true)
         }
         AppendOutcome::Busy => {
-            world.hit(Probe::Busy);
+            world.record_coverage(Probe::Busy);
             (oracle.record_refusal(batch_number), true)
         }
         AppendOutcome::OutOfTurn => (oracle.record_refusal(batch_number), false),
         AppendOutcome::Poisoned(cause) => {
-            world.hit(Probe::Poisoned);
+            world.record_coverage(Probe::Poisoned);
             part.poisoned.set(true);
             (Ok(()), world.may_poison(partition, cause))
         }
@@ -206,7 +206,7 @@ pub(crate) fn record_append_outcome(
         // An injected fault has kept a purge from moving the old directory away.
         AppendOutcome::OtherIncarnation(found) => (
             oracle.record_refusal(batch_number),
-            found < incarnation(world, partition) && injected_faults.has_faults(),
+            found < incarnation(world, partition) && injected_faults.has_errors_or_shortages(),
         ),
         AppendOutcome::ShardClosed => (Ok(()), true),
         AppendOutcome::Bug(text) => (Err(text), true),

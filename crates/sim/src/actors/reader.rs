@@ -17,17 +17,17 @@ use crate::probes::Probe;
 use crate::world::World;
 
 /// A wait that is longer than any delay that can be injected into a read.
-const LONG_WAIT: Duration = Duration::from_secs(10);
+const WAIT_LONGER_THAN_ANY_READ: Duration = Duration::from_secs(10);
 
 /// Polls until the process winds down.
-pub(super) async fn read(world: Rc<World>, partition: usize, mut rng: Rng) {
+pub(super) async fn run_reader(world: Rc<World>, partition: usize, mut rng: Rng) {
     let params = world.params.partition(partition).clone();
     let mut next = 0;
-    while !world.winding_down.get() {
+    while !world.actors_should_stop.get() {
         world.sleep_us(1 + rng.below(params.max_pause_us * 2 + 100)).await;
         let Some(handle) = world.handle(partition) else { continue };
         let times = world.partitions[partition].oracle.borrow().timestamps();
-        let end = world.partitions[partition].oracle.borrow().known_end();
+        let end = world.partitions[partition].oracle.borrow().known_end_offset();
         let from = match rng.below(8) {
             0 => From::First,
             1 => From::Last([0, 1, 5, 100, u32::MAX][rng.index(5)]),
@@ -64,31 +64,31 @@ pub(super) async fn poll(
     {
         return None;
     }
-    let before = handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_errors());
+    let before = handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_io_errors());
     let read = world.sim.disk().count(IoOp::Read);
     let PollQuery { from, max_messages, max_bytes, .. } = query;
     let stored_offset = match from {
         From::Next(consumer) => part.oracle.borrow().known_offset(consumer),
         _ => None,
     };
-    let external_changes = part.oracle.borrow().external_offset_changes();
+    let deletion_version = part.oracle.borrow().group_deletion_version();
     let commit = AutoCommit::begin(world, partition, query.commit);
     let long_poll = LongPoll::begin(world, partition);
     let (outcome, halfway) = long_poll.run(world, handle, query).await;
     if world.sim.disk().count(IoOp::Read) > read {
-        world.hit(Probe::ReadFromDisk);
+        world.record_coverage(Probe::ReadFromDisk);
     }
     // The partition was purged during the poll, and the oracle no longer knows its old content.
     if part.oracle.borrow().incarnation() != incarnation {
         return None;
     }
     // A fault during the poll may have discarded unwritten batches.
-    let faults = world.injected_faults.borrow().has_errors();
+    let faults = world.injected_faults.borrow().has_io_errors();
     let before = if faults { handle.poll_bounds(marks, fsync, true) } else { before };
     let stored_offset = stored_offset
-        .filter(|_| part.oracle.borrow().external_offset_changes() == external_changes);
+        .filter(|_| part.oracle.borrow().group_deletion_version() == deletion_version);
     let request = PollRequest { from, max_messages, max_bytes, stored_offset, before };
-    commit.record_outcome(world, partition, &outcome, long_poll.is_interrupted(world, partition));
+    commit.record_outcome(world, partition, &outcome, long_poll.is_interrupted_by_close(world, partition));
     let PollOutcome::Ok(response) = &outcome else {
         // The requested offset may have been trimmed meanwhile, in which case the poll began at the
         // new start.
@@ -110,13 +110,13 @@ pub(super) async fn poll(
         response.messages, response.first_offset, response.next_offset
     ));
     let halfway =
-        halfway.map(|marks| handle.poll_bounds(marks, fsync, faults).without_trimmed(after));
-    let waited = long_poll.check_wait(world, partition, &query, stored_offset, response, halfway);
+        halfway.map(|marks| handle.poll_bounds(marks, fsync, faults).with_start_raised_to(after));
+    let waited = long_poll.check_wait_duration(world, partition, &query, stored_offset, response, halfway);
     let summary =
         waited.and_then(|()| part.oracle.borrow_mut().check_poll(&request, response, after));
     match summary {
         Ok(summary) => {
-            hit_poll_probes(
+            record_poll_coverage(
                 world,
                 summary,
                 stored_offset.flatten().is_some() && response.messages > 0,
@@ -130,18 +130,18 @@ pub(super) async fn poll(
     }
 }
 
-fn hit_poll_probes(world: &World, summary: PollSummary, is_next: bool) {
+fn record_poll_coverage(world: &World, summary: PollSummary, is_next: bool) {
     if is_next {
-        world.hit(Probe::ResumedFromStoredOffset);
+        world.record_coverage(Probe::ResumedFromStoredOffset);
     }
     if summary.has_partial_batch {
-        world.hit(Probe::PartialBatchServed);
+        world.record_coverage(Probe::PartialBatchServed);
     }
     if summary.has_unacknowledged_batch {
-        world.hit(Probe::UnacknowledgedBatchSurvived);
+        world.record_coverage(Probe::UnacknowledgedBatchSurvived);
     }
     if summary.is_timestamp_checked {
-        world.hit(Probe::TimestampPoll);
+        world.record_coverage(Probe::TimestampPoll);
     }
 }
 
@@ -150,11 +150,11 @@ struct AutoCommit(Option<CommitAttempt>);
 
 struct CommitAttempt {
     consumer: ConsumerKey,
-    number: usize,
+    attempt_number: usize,
     /// Other consumers may already have reached the consumer limit when the poll began.
-    was_at_limit: bool,
+    was_at_consumer_limit: bool,
     /// The number of attempts to store an offset when the poll began.
-    attempts_before: u64,
+    offset_attempts_at_start: u64,
 }
 
 impl AutoCommit {
@@ -168,9 +168,9 @@ impl AutoCommit {
             let number = oracle.record_offset_attempt(consumer, OffsetValue::Unknown, now_us);
             CommitAttempt {
                 consumer,
-                number,
-                was_at_limit,
-                attempts_before: oracle.offset_attempts(),
+                attempt_number: number,
+                was_at_consumer_limit: was_at_limit,
+                offset_attempts_at_start: oracle.offset_update_attempts(),
             }
         }))
     }
@@ -182,22 +182,22 @@ impl AutoCommit {
         outcome: &PollOutcome,
         is_interrupted: bool,
     ) {
-        let Some(CommitAttempt { consumer, number, was_at_limit, attempts_before }) = self.0 else {
+        let Some(CommitAttempt { consumer, attempt_number: number, was_at_consumer_limit: was_at_limit, offset_attempts_at_start: attempts_before }) = self.0 else {
             return;
         };
         let is_full = was_at_limit || is_at_consumer_limit(world, partition, consumer);
         let mut oracle = world.partitions[partition].oracle.borrow_mut();
         match outcome {
             PollOutcome::Ok(response) if response.messages > 0 => {
-                world.hit(Probe::AutoCommitted);
+                world.record_coverage(Probe::AutoCommitted);
                 // The commit may have been refused because of the consumer limit. That is possible
                 // even if the limit is not reached now, since another consumer may have stored an
                 // offset and deleted it again during the poll.
                 let too_many = world.params.partition(partition).consumers
                     > world.params.limits.consumers
-                    && (is_full || oracle.offset_attempts() != attempts_before);
+                    && (is_full || oracle.offset_update_attempts() != attempts_before);
                 let may_fail =
-                    too_many || is_interrupted || world.injected_faults.borrow().has_faults();
+                    too_many || is_interrupted || world.injected_faults.borrow().has_errors_or_shortages();
                 oracle.record_auto_commit(consumer, number, response.next_offset - 1, may_fail);
             }
             PollOutcome::Closed | PollOutcome::Unopened(_) | PollOutcome::Bug(_) => {}
@@ -215,19 +215,19 @@ fn is_at_consumer_limit(world: &World, partition: usize, consumer: ConsumerKey) 
 #[derive(Clone, Copy)]
 struct LongPoll {
     started_at: Duration,
-    close_attempts: u64,
+    close_attempts_at_start: u64,
 }
 
 impl LongPoll {
     fn begin(world: &World, partition: usize) -> Self {
         let close_attempts = world.partitions[partition].close_attempts.get();
-        LongPoll { started_at: world.sim.clock().elapsed(), close_attempts }
+        LongPoll { started_at: world.sim.clock().elapsed(), close_attempts_at_start: close_attempts }
     }
 
     /// Whether a close of the partition has begun, which allows the poll to return early.
-    fn is_interrupted(self, world: &World, partition: usize) -> bool {
+    fn is_interrupted_by_close(self, world: &World, partition: usize) -> bool {
         let part = &world.partitions[partition];
-        part.close_attempts.get() != self.close_attempts || part.is_reopening.get()
+        part.close_attempts.get() != self.close_attempts_at_start || part.is_reopening.get()
     }
 
     /// Runs the poll. Returns its outcome, and the watermarks after half of `max_wait` if it waited
@@ -263,7 +263,7 @@ impl LongPoll {
 
     /// Checks that an empty poll waited for all of `max_wait`, and that a poll stopped waiting once
     /// messages were available.
-    fn check_wait(
+    fn check_wait_duration(
         self,
         world: &World,
         partition: usize,
@@ -273,7 +273,7 @@ impl LongPoll {
         halfway: Option<PollBounds>,
     ) -> Result<(), Violation> {
         let PollQuery { from, max_wait, max_messages, .. } = *query;
-        if max_wait.is_zero() || max_messages == 0 || self.is_interrupted(world, partition) {
+        if max_wait.is_zero() || max_messages == 0 || self.is_interrupted_by_close(world, partition) {
             return Ok(());
         }
         let waited = world.sim.clock().elapsed() - self.started_at;
@@ -289,16 +289,16 @@ impl LongPoll {
             halfway.is_some_and(|halfway| first < halfway.required_end && halfway.start <= first);
         if !was_available {
             if response.messages == 0 {
-                world.hit(Probe::LongPollTimedOut);
+                world.record_coverage(Probe::LongPollTimedOut);
             } else if halfway.is_some() {
-                world.hit(Probe::LongPollWoken);
+                world.record_coverage(Probe::LongPollWoken);
             }
             return Ok(());
         }
         // Messages were available halfway through the wait, so the poll must return some before it
         // times out. Lateness counts only with a long `max_wait`, because an injected read delay
         // could use up a short one.
-        if response.messages == 0 || (max_wait >= LONG_WAIT && waited >= max_wait) {
+        if response.messages == 0 || (max_wait >= WAIT_LONGER_THAN_ANY_READ && waited >= max_wait) {
             return Err(format!(
                 "{from:?} was there after half of {max_wait:?}; {} messages after {waited:?}",
                 response.messages
@@ -321,13 +321,13 @@ fn check_poll_error(
     let is_valid = match outcome {
         PollOutcome::Ok(_) | PollOutcome::Closed | PollOutcome::Busy => true,
         PollOutcome::Io(cause) | PollOutcome::Unopened(cause) => {
-            world.hit(Probe::ReadError);
+            world.record_coverage(Probe::ReadError);
             injected_faults.explains_error(*cause)
         }
         PollOutcome::Corrupt(reported, _) => {
             drop(injected_faults);
-            file_damage::update_oracles(world);
-            world.hit(Probe::CorruptRead);
+            file_damage::report_disk_state_to_oracles(world);
+            world.record_coverage(Probe::CorruptRead);
             let checked = world.partitions[partition]
                 .oracle
                 .borrow()
@@ -349,7 +349,7 @@ fn check_poll_error(
 
 /// Polls from the first retained offset to the end, in steps of random size, and checks the whole
 /// log against the oracle.
-pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
+pub(crate) async fn read_and_check_whole_log(world: &World, partition: usize, rng: &mut Rng) {
     let Some(handle) = world.handle(partition) else { return };
     let fsync = world.params.partition(partition).config.enforce_fsync;
     let known = world.partitions[partition].oracle.borrow().observed_bounds();
@@ -363,7 +363,7 @@ pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
         return;
     }
     let end =
-        handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_errors()).required_end;
+        handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_io_errors()).required_end;
     let mut next = marks.start();
     let mut tries = 0;
     while next < end && !world.has_failed() {
@@ -380,7 +380,7 @@ pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
             if let Err(violation) = checked {
                 return world.fail(format!("partition {partition}: {violation}"));
             }
-            world.hit(Probe::CorruptionSkipped);
+            world.record_coverage(Probe::CorruptionSkipped);
             next = resume;
             continue;
         }
@@ -399,7 +399,7 @@ pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
     }
     if !world.has_failed() {
         let whole =
-            world.partitions[partition].oracle.borrow_mut().record_full_read(marks.start(), end);
+            world.partitions[partition].oracle.borrow_mut().record_whole_log_read(marks.start(), end);
         if let Err(violation) = whole {
             world.fail(format!("partition {partition}: {violation}"));
         }

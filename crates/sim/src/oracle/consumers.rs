@@ -17,7 +17,7 @@ use super::{Oracle, Violation};
 
 /// Without faults, any stored offset is durable after this time. The guarantee is one second, and
 /// the rest allows for the write itself.
-const DURABLE_AFTER_US: u64 = 2_000_000;
+const OFFSET_DURABLE_AFTER_US: u64 = 2_000_000;
 
 /// A possible value of a consumer's stored offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,11 +41,11 @@ struct OffsetHistory {
     /// Attempts to store an offset are numbered consecutively, and this is the number of
     /// `updates[0]`. Opening the partition rebuilds `updates`, after which responses to
     /// lower-numbered attempts are ignored.
-    first_attempt: usize,
+    first_attempt_number: usize,
     /// The current value is that of the update at this index of `updates`, or of a later one.
-    current_from: usize,
+    oldest_possibly_current_index: usize,
     /// The value after a crash is that of the update at this index of `updates`, or of a later one.
-    durable_from: usize,
+    oldest_recoverable_index: usize,
     /// Nothing was stored since the partition was opened, so a read returns the value recovered
     /// from disk.
     is_unchanged_since_open: bool,
@@ -53,7 +53,7 @@ struct OffsetHistory {
     /// recovery may still find the old value.
     was_unreadable: bool,
     /// The consumer group is being deleted, so the offset may disappear at any moment.
-    is_deletion_pending: bool,
+    is_group_deletion_pending: bool,
 }
 
 impl Default for OffsetHistory {
@@ -61,19 +61,19 @@ impl Default for OffsetHistory {
         let updates = vec![OffsetUpdate { value: OffsetValue::Absent, at_us: 0 }];
         OffsetHistory {
             updates,
-            first_attempt: 0,
-            current_from: 0,
-            durable_from: 0,
+            first_attempt_number: 0,
+            oldest_possibly_current_index: 0,
+            oldest_recoverable_index: 0,
             is_unchanged_since_open: false,
             was_unreadable: false,
-            is_deletion_pending: false,
+            is_group_deletion_pending: false,
         }
     }
 }
 
 impl OffsetHistory {
     fn possible_values(&self) -> impl Iterator<Item = OffsetValue> + '_ {
-        self.updates[self.current_from..].iter().map(|update| update.value)
+        self.updates[self.oldest_possibly_current_index..].iter().map(|update| update.value)
     }
 
     fn is_certainly_absent(&self) -> bool {
@@ -81,7 +81,7 @@ impl OffsetHistory {
     }
 
     /// Returns the highest possible current offset, or `None` if there may be no offset.
-    fn highest(&self) -> Option<u64> {
+    fn highest_possible_offset(&self) -> Option<u64> {
         self.possible_values().try_fold(0, |highest, value| match value {
             // No log contains this offset, so storing it is always refused.
             OffsetValue::At(u64::MAX) => Some(highest),
@@ -92,20 +92,20 @@ impl OffsetHistory {
 }
 
 /// A `ConsumerKey` as an ordered map key: its kind and id.
-type SortKey = (u8, u32);
+type ConsumerKindAndId = (u8, u32);
 
-fn sort_key(consumer: ConsumerKey) -> SortKey {
+fn sort_key(consumer: ConsumerKey) -> ConsumerKindAndId {
     (consumer.kind.code(), consumer.id)
 }
 
 /// The possible stored offsets of all consumers of one partition.
 #[derive(Debug, Default)]
 pub(super) struct ConsumerOffsets {
-    histories: BTreeMap<SortKey, OffsetHistory>,
+    histories: BTreeMap<ConsumerKindAndId, OffsetHistory>,
     /// Incremented when the deletion of a consumer group begins, and when it ends.
-    external_changes: u64,
+    group_deletion_version: u64,
     /// The number of attempts to store or delete an offset.
-    attempts: u64,
+    update_attempts: u64,
 }
 
 impl ConsumerOffsets {
@@ -116,8 +116,8 @@ impl ConsumerOffsets {
     pub(super) fn record_open(&mut self, end: u64, had_read_errors: bool, at_us: u64) -> u64 {
         let mut lowered = 0;
         for history in self.histories.values_mut() {
-            let first_attempt = history.first_attempt + history.updates.len();
-            let mut updates: Vec<OffsetUpdate> = history.updates.split_off(history.durable_from);
+            let first_attempt = history.first_attempt_number + history.updates.len();
+            let mut updates: Vec<OffsetUpdate> = history.updates.split_off(history.oldest_recoverable_index);
             for update in &mut updates {
                 update.at_us = at_us;
                 if let OffsetValue::At(offset) = &mut update.value {
@@ -134,7 +134,7 @@ impl ConsumerOffsets {
             updates.dedup_by_key(|update| update.value);
             *history = OffsetHistory {
                 updates,
-                first_attempt,
+                first_attempt_number: first_attempt,
                 is_unchanged_since_open: true,
                 was_unreadable: had_read_errors,
                 ..OffsetHistory::default()
@@ -152,13 +152,13 @@ impl ConsumerOffsets {
     /// Records a clean close, which makes the current offsets durable.
     pub(super) fn record_close(&mut self) {
         let history = self.histories.values_mut().filter(|history| !history.was_unreadable);
-        history.for_each(|history| history.durable_from = history.current_from);
+        history.for_each(|history| history.oldest_recoverable_index = history.oldest_possibly_current_index);
     }
 
     /// Returns an upper bound of the lowest stored offset, or `None` unless some consumer certainly
     /// has an offset.
     pub(super) fn lowest_offset_upper_bound(&self) -> Option<u64> {
-        self.histories.values().filter_map(OffsetHistory::highest).min()
+        self.histories.values().filter_map(OffsetHistory::highest_possible_offset).min()
     }
 
     /// Returns a lower bound of the lowest stored offset, or `None` if certainly no consumer has an
@@ -186,22 +186,22 @@ impl Oracle {
         value: OffsetValue,
         at_us: u64,
     ) -> usize {
-        self.consumers.attempts += 1;
+        self.consumers.update_attempts += 1;
         let history = self.consumers.history_mut(consumer);
         history.is_unchanged_since_open = false;
         history.updates.push(OffsetUpdate { value, at_us });
-        let attempt = history.first_attempt + history.updates.len() - 1;
-        self.update_consumer_barrier();
+        let attempt = history.first_attempt_number + history.updates.len() - 1;
+        self.raise_slowest_consumer_bound();
         attempt
     }
 
     /// Records that the attempt changed nothing.
     pub(crate) fn record_offset_refusal(&mut self, consumer: ConsumerKey, attempt: usize) {
         let history = self.consumers.history_mut(consumer);
-        let Some(attempt) = attempt.checked_sub(history.first_attempt) else { return };
+        let Some(attempt) = attempt.checked_sub(history.first_attempt_number) else { return };
         if attempt < history.updates.len()
-            && history.current_from < attempt
-            && !history.is_deletion_pending
+            && history.oldest_possibly_current_index < attempt
+            && !history.is_group_deletion_pending
         {
             history.updates.remove(attempt);
         }
@@ -216,27 +216,27 @@ impl Oracle {
         durable: bool,
     ) {
         let history = self.consumers.history_mut(consumer);
-        let Some(attempt) = attempt.checked_sub(history.first_attempt) else { return };
-        if history.is_deletion_pending || attempt >= history.updates.len() {
+        let Some(attempt) = attempt.checked_sub(history.first_attempt_number) else { return };
+        if history.is_group_deletion_pending || attempt >= history.updates.len() {
             return;
         }
-        history.current_from = history.current_from.max(attempt);
+        history.oldest_possibly_current_index = history.oldest_possibly_current_index.max(attempt);
         history.was_unreadable = false;
         if durable {
-            history.durable_from = history.durable_from.max(attempt);
+            history.oldest_recoverable_index = history.oldest_recoverable_index.max(attempt);
         }
-        self.update_consumer_barrier();
+        self.raise_slowest_consumer_bound();
     }
 
     /// Records the start or end of a consumer group's deletion, during which its offset may
     /// disappear at any moment.
     pub(crate) fn set_offset_deletion_pending(&mut self, consumer: ConsumerKey, is_pending: bool) {
-        self.consumers.external_changes += 1;
+        self.consumers.group_deletion_version += 1;
         let history = self.consumers.history_mut(consumer);
-        history.is_deletion_pending = is_pending;
+        history.is_group_deletion_pending = is_pending;
         history.is_unchanged_since_open = false;
         history.updates.push(OffsetUpdate { value: OffsetValue::Unknown, at_us: u64::MAX });
-        self.update_consumer_barrier();
+        self.raise_slowest_consumer_bound();
     }
 
     /// Records that a poll with auto-commit served `consumer` up to `last`. With `may_fail`, the
@@ -249,17 +249,17 @@ impl Oracle {
         may_fail: bool,
     ) {
         let history = self.consumers.history_mut(consumer);
-        let Some(attempt) = attempt.checked_sub(history.first_attempt) else { return };
+        let Some(attempt) = attempt.checked_sub(history.first_attempt_number) else { return };
         let Some(OffsetValue::Unknown) = history.updates.get(attempt).map(|update| update.value)
         else {
             return;
         };
         // A concurrent change may have been applied before or after this commit.
-        if history.is_deletion_pending || history.updates.len() > attempt + 1 {
+        if history.is_group_deletion_pending || history.updates.len() > attempt + 1 {
             return;
         }
         let at_us = history.updates[attempt].at_us;
-        let before: Vec<OffsetValue> = history.updates[history.current_from..attempt]
+        let before: Vec<OffsetValue> = history.updates[history.oldest_possibly_current_index..attempt]
             .iter()
             .map(|update| update.value)
             .collect();
@@ -277,7 +277,7 @@ impl Oracle {
         let mut seen = BTreeSet::new();
         after.retain(|value| seen.insert(*value));
         history.updates.truncate(attempt);
-        history.current_from = history.updates.len();
+        history.oldest_possibly_current_index = history.updates.len();
         history.updates.extend(after.into_iter().map(|value| OffsetUpdate { value, at_us }));
     }
 
@@ -288,11 +288,11 @@ impl Oracle {
         &mut self,
         consumer: ConsumerKey,
         reported: Option<u64>,
-        external_changes: u64,
+        version_at_request: u64,
     ) -> Result<bool, Violation> {
-        let end = self.known_end();
+        let end = self.known_end_offset();
         // A group deletion may have changed the offset while the response was in flight.
-        let still_holds = self.consumers.external_changes == external_changes;
+        let still_holds = self.consumers.group_deletion_version == version_at_request;
         let history = self.consumers.history_mut(consumer);
         let value = reported.map_or(OffsetValue::Absent, OffsetValue::At);
         let fits = history.possible_values().any(|one| match one {
@@ -307,27 +307,27 @@ impl Oracle {
         let is_older = history.is_unchanged_since_open
             && newest != Some(value)
             && newest != Some(OffsetValue::Unknown);
-        if !history.is_deletion_pending && still_holds {
-            let at_us = history.updates[history.current_from..]
+        if !history.is_group_deletion_pending && still_holds {
+            let at_us = history.updates[history.oldest_possibly_current_index..]
                 .iter()
                 .map(|update| update.at_us)
                 .max()
                 .unwrap_or(0);
             history.updates.push(OffsetUpdate { value, at_us });
-            history.current_from = history.updates.len() - 1;
-            self.update_consumer_barrier();
+            history.oldest_possibly_current_index = history.updates.len() - 1;
+            self.raise_slowest_consumer_bound();
         }
         Ok(is_older)
     }
 
     /// Returns a counter of the attempts to store or delete an offset.
-    pub(crate) fn offset_attempts(&self) -> u64 {
-        self.consumers.attempts
+    pub(crate) fn offset_update_attempts(&self) -> u64 {
+        self.consumers.update_attempts
     }
 
     /// Returns a counter that changes when the deletion of a consumer group begins or ends.
-    pub(crate) fn external_offset_changes(&self) -> u64 {
-        self.consumers.external_changes
+    pub(crate) fn group_deletion_version(&self) -> u64 {
+        self.consumers.group_deletion_version
     }
 
     /// Returns the consumer's stored offset: `Some(None)` if it has none, and `None` if the oracle
@@ -338,7 +338,7 @@ impl Oracle {
         };
         let mut possible = history.possible_values();
         let first = possible.next()?;
-        let is_sure = !history.is_deletion_pending && possible.all(|value| value == first);
+        let is_sure = !history.is_group_deletion_pending && possible.all(|value| value == first);
         match first {
             _ if !is_sure => None,
             OffsetValue::Unknown => None,
@@ -360,13 +360,13 @@ impl Oracle {
         others.filter(|(_, history)| !history.is_certainly_absent()).count()
     }
 
-    /// Marks offsets that are older than `DURABLE_AFTER_US` as durable. Called when a process
+    /// Marks offsets that are older than `OFFSET_DURABLE_AFTER_US` as durable. Called when a process
     /// without faults ends.
     pub(crate) fn mark_old_offsets_durable(&mut self, now_us: u64) {
         for history in self.consumers.histories.values_mut() {
-            let at_us = history.updates[history.current_from].at_us;
-            if !history.was_unreadable && at_us.saturating_add(DURABLE_AFTER_US) <= now_us {
-                history.durable_from = history.durable_from.max(history.current_from);
+            let at_us = history.updates[history.oldest_possibly_current_index].at_us;
+            if !history.was_unreadable && at_us.saturating_add(OFFSET_DURABLE_AFTER_US) <= now_us {
+                history.oldest_recoverable_index = history.oldest_recoverable_index.max(history.oldest_possibly_current_index);
             }
         }
     }

@@ -25,42 +25,42 @@ pub(crate) struct CorruptionReport {
 #[derive(Default)]
 pub(super) struct KnownDamage {
     /// Each entry is a segment's first offset and a damaged byte range of its file.
-    damaged_ranges: Vec<(u64, Range<u64>)>,
-    segments: BTreeSet<u64>,
+    damaged_bytes_by_segment: Vec<(u64, Range<u64>)>,
+    segment_first_offsets: BTreeSet<u64>,
     /// The next recovery may truncate the log from this offset, because it treats damage above the
     /// durable mark as a torn tail.
-    truncatable_from: Option<u64>,
+    first_truncatable_offset: Option<u64>,
     /// The offset ranges whose batches were lost to journal damage.
-    lost_from_journal: Vec<Range<u64>>,
+    offsets_lost_from_journal: Vec<Range<u64>>,
     /// The first offset that was lost to journal damage since the last recovery.
-    journal_loss: Option<u64>,
-    ends_at_journal_loss: bool,
+    journal_loss_start_offset: Option<u64>,
+    log_may_end_at_journal_loss: bool,
 }
 
 impl KnownDamage {
     pub(super) fn has_any(&self) -> bool {
-        !self.damaged_ranges.is_empty() || !self.lost_from_journal.is_empty()
+        !self.damaged_bytes_by_segment.is_empty() || !self.offsets_lost_from_journal.is_empty()
     }
 
     /// Lowers `guaranteed_end` to the first offset at which damage allows the log to end.
-    pub(super) fn required_end(&self, guaranteed_end: u64) -> u64 {
-        let loss = self.journal_loss.filter(|_| self.ends_at_journal_loss);
-        self.truncatable_from.into_iter().chain(loss).fold(guaranteed_end, u64::min)
+    pub(super) fn required_end_offset(&self, guaranteed_end: u64) -> u64 {
+        let loss = self.journal_loss_start_offset.filter(|_| self.log_may_end_at_journal_loss);
+        self.first_truncatable_offset.into_iter().chain(loss).fold(guaranteed_end, u64::min)
     }
 
     /// Returns the first offsets of the segments that begin at or before `offset`, followed by
     /// `offset` itself.
     pub(super) fn segments_up_to(&self, offset: u64) -> Vec<u64> {
-        self.segments.range(..=offset).copied().chain([offset]).collect()
+        self.segment_first_offsets.range(..=offset).copied().chain([offset]).collect()
     }
 
     fn segment_of(&self, offset: u64) -> u64 {
-        self.segments.range(..=offset).next_back().copied().unwrap_or(0)
+        self.segment_first_offsets.range(..=offset).next_back().copied().unwrap_or(0)
     }
 
     /// Returns the damaged byte ranges of a segment.
     fn ranges_in(&self, segment: u64) -> impl Iterator<Item = &Range<u64>> {
-        self.damaged_ranges.iter().filter(move |(of, _)| *of == segment).map(|(_, range)| range)
+        self.damaged_bytes_by_segment.iter().filter(move |(of, _)| *of == segment).map(|(_, range)| range)
     }
 }
 
@@ -68,38 +68,38 @@ impl Oracle {
     /// Records that these bytes of a segment are damaged. A range that ends at `u64::MAX` means
     /// that they were unreadable, which does not allow recovery to truncate them.
     pub(crate) fn record_damage(&mut self, segment: u64, bytes: Range<u64>) {
-        self.damage.damaged_ranges.push((segment, bytes));
+        self.damage.damaged_bytes_by_segment.push((segment, bytes));
     }
 
     /// Records that damage destroyed the journal's copy of these offsets. Their batches may be
     /// missing, but the offsets must not be reused.
     pub(crate) fn record_journal_loss(&mut self, offsets: Range<u64>) {
-        let first = self.damage.journal_loss.unwrap_or(u64::MAX).min(offsets.start);
-        self.damage.journal_loss = Some(first);
-        self.damage.lost_from_journal.push(offsets);
+        let first = self.damage.journal_loss_start_offset.unwrap_or(u64::MAX).min(offsets.start);
+        self.damage.journal_loss_start_offset = Some(first);
+        self.damage.offsets_lost_from_journal.push(offsets);
     }
 
     /// Records that recovery reported missing offsets between the end of the segments and the
     /// batches that it replayed from the journal. The gap is allowed only if injected damage let
     /// recovery truncate the log at or before it.
     pub(crate) fn record_replay_gap(&mut self, gap: Range<u64>) {
-        if self.damage.truncatable_from.is_some_and(|from| from <= gap.start) {
-            self.damage.lost_from_journal.push(gap);
+        if self.damage.first_truncatable_offset.is_some_and(|from| from <= gap.start) {
+            self.damage.offsets_lost_from_journal.push(gap);
         }
     }
 
     /// Allows the log to end at the first lost batch. This applies if the journal cannot identify
     /// the lost batches, or the damage resembles a torn write.
-    pub(crate) fn allow_end_at_journal_loss(&mut self) {
-        self.damage.ends_at_journal_loss = true;
+    pub(crate) fn allow_log_end_at_journal_loss(&mut self) {
+        self.damage.log_may_end_at_journal_loss = true;
     }
 
     /// Allows the batches below `end` that were not guaranteed to survive the last crash to be
     /// missing. Their offsets stay assigned.
-    pub(crate) fn allow_torn_journal_below(&mut self, end: u64) {
+    pub(crate) fn allow_unsynced_batch_loss_below(&mut self, end: u64) {
         self.damage
-            .lost_from_journal
-            .extend((self.kill_safe_end < end).then_some(self.kill_safe_end..end));
+            .offsets_lost_from_journal
+            .extend((self.end_offset_surviving_kill < end).then_some(self.end_offset_surviving_kill..end));
     }
 
     /// A recovery may skip unreadable bytes, continue the log in a new segment, and crash before it
@@ -107,21 +107,21 @@ impl Oracle {
     /// Either the log's `end` is higher than all sent batches can account for, or it is above the
     /// known end and the segment is in `recorded`, the segments that earlier recoveries found
     /// damaged.
-    pub(crate) fn infer_skipped_bytes(&mut self, end: u64, recorded: &[u64]) {
+    pub(crate) fn infer_damage_skipped_by_recovery(&mut self, end: u64, recorded: &[u64]) {
         let unacknowledged = self.sent.iter().filter(|sent| sent.state == BatchState::Unknown);
         let max_messages: usize = unacknowledged.map(|sent| sent.batch.frame_ends.len()).sum();
-        let known = self.known_end();
+        let known = self.known_end_offset();
         let segment = self.damage.segment_of(known.saturating_sub(1));
         if end > known + max_messages as u64 || (end > known && recorded.contains(&segment)) {
             let position =
-                self.known_batches_in(segment).last().map_or(0, |(_, _, bytes)| bytes.end);
+                self.batch_offsets_and_byte_ranges(segment).last().map_or(0, |(_, _, bytes)| bytes.end);
             self.record_damage(segment, position..u64::MAX);
         }
     }
 
     /// Sets the first offsets of the segments that exist now.
-    pub(crate) fn set_segments(&mut self, segments: BTreeSet<u64>) {
-        self.damage.segments = segments;
+    pub(crate) fn set_segment_first_offsets(&mut self, segments: BTreeSet<u64>) {
+        self.damage.segment_first_offsets = segments;
     }
 
     /// Whether recovery may find damage.
@@ -131,9 +131,9 @@ impl Oracle {
 
     /// Computes the offset from which the coming recovery may truncate the log, given the durable
     /// `mark`.
-    pub(crate) fn prepare_for_open(&mut self, mark: Mark) {
+    pub(crate) fn update_first_truncatable_offset(&mut self, mark: Mark) {
         let mut truncatable_from = None;
-        for (segment, bytes) in &self.damage.damaged_ranges {
+        for (segment, bytes) in &self.damage.damaged_bytes_by_segment {
             let above = match segment.cmp(&mark.segment) {
                 std::cmp::Ordering::Less => continue,
                 std::cmp::Ordering::Equal => mark.position,
@@ -145,30 +145,30 @@ impl Oracle {
                     Some(truncatable_from.map_or(touched, |from: u64| from.min(touched)));
             }
         }
-        self.damage.truncatable_from = truncatable_from;
+        self.damage.first_truncatable_offset = truncatable_from;
     }
 
     /// Records that a bit flipped during recovery, when the durable mark was `mark`. Recovery may
     /// have read the byte before or after the flip.
     pub(crate) fn record_bit_flip_during_open(&mut self, mark: Mark) {
-        let before = self.damage.truncatable_from;
-        self.prepare_for_open(mark);
-        let both = [before, self.damage.truncatable_from];
-        self.damage.truncatable_from = both.into_iter().flatten().min();
+        let before = self.damage.first_truncatable_offset;
+        self.update_first_truncatable_offset(mark);
+        let both = [before, self.damage.first_truncatable_offset];
+        self.damage.first_truncatable_offset = both.into_iter().flatten().min();
     }
 
     /// Records that recovery has finished, with the log ending at `end`.
-    pub(super) fn finish_open(&mut self, end: u64) {
-        self.damage.truncatable_from = None;
-        (self.damage.journal_loss, self.damage.ends_at_journal_loss) = (None, false);
-        self.damage.lost_from_journal.iter_mut().for_each(|lost| lost.end = lost.end.min(end));
+    pub(super) fn reset_allowed_losses_after_open(&mut self, end: u64) {
+        self.damage.first_truncatable_offset = None;
+        (self.damage.journal_loss_start_offset, self.damage.log_may_end_at_journal_loss) = (None, false);
+        self.damage.offsets_lost_from_journal.iter_mut().for_each(|lost| lost.end = lost.end.min(end));
     }
 
     /// Returns the base offset of the first batch in `segment` that ends after `position`, or else
     /// the end of its known batches.
     fn first_affected_offset(&self, segment: u64, position: u64) -> u64 {
         let mut last = segment;
-        for (base, end, bytes) in self.known_batches_in(segment) {
+        for (base, end, bytes) in self.batch_offsets_and_byte_ranges(segment) {
             if bytes.end > position {
                 return base;
             }
@@ -180,17 +180,17 @@ impl Oracle {
     /// Whether a write may have been torn at `position` of a segment. That is impossible within a
     /// batch that must survive a crash.
     pub(crate) fn may_be_torn(&self, segment: u64, position: u64) -> bool {
-        let mut known = self.known_batches_in(segment);
+        let mut known = self.batch_offsets_and_byte_ranges(segment);
         let touched = known.find(|(_, _, bytes)| bytes.end > position);
-        touched.is_none_or(|(_, end, _)| end > self.kill_safe_end)
+        touched.is_none_or(|(_, end, _)| end > self.end_offset_surviving_kill)
     }
 
     /// Returns the base offset, end offset and byte range of each known batch of a segment, up to
     /// the first gap.
-    fn known_batches_in(&self, segment: u64) -> impl Iterator<Item = (u64, u64, Range<u64>)> {
-        let next_segment = self.damage.segments.range(segment + 1..).next().copied();
+    fn batch_offsets_and_byte_ranges(&self, segment: u64) -> impl Iterator<Item = (u64, u64, Range<u64>)> {
+        let next_segment = self.damage.segment_first_offsets.range(segment + 1..).next().copied();
         let (mut next, mut position) = (segment, 0);
-        self.log.range(segment..next_segment.unwrap_or(u64::MAX)).map_while(move |(base, entry)| {
+        self.batches_by_base_offset.range(segment..next_segment.unwrap_or(u64::MAX)).map_while(move |(base, entry)| {
             if *base != next {
                 return None;
             }
@@ -205,12 +205,12 @@ impl Oracle {
     /// batch, or a journal lost it.
     fn may_be_hidden_by_damage(&self, offset: u64) -> bool {
         let segment = self.damage.segment_of(offset);
-        let batch = self.known_batches_in(segment).find(|(_, end, _)| *end > offset);
+        let batch = self.batch_offsets_and_byte_ranges(segment).find(|(_, end, _)| *end > offset);
         // If the oracle does not know the batch's position in the file, any damage in the segment
         // may precede the batch and hide it.
         let end = batch.map_or(u64::MAX, |(_, _, bytes)| bytes.end);
         self.damage.ranges_in(segment).any(|damaged| damaged.start < end)
-            || self.damage.lost_from_journal.iter().any(|lost| lost.contains(&offset))
+            || self.damage.offsets_lost_from_journal.iter().any(|lost| lost.contains(&offset))
     }
 
     /// Checks that injected damage explains the corruption that a poll reported.
@@ -234,21 +234,21 @@ impl Oracle {
 
     /// Checks that damage explains why no message of `offsets` was served.
     pub(crate) fn check_skipped_offsets(&self, offsets: Range<u64>) -> Result<(), Violation> {
-        let mut known = self.log.range(offsets.clone());
+        let mut known = self.batches_by_base_offset.range(offsets.clone());
         match known.find(|(base, _)| !self.may_be_hidden_by_damage(**base)) {
             Some((base, _)) => Err(format!("offset {base} of {offsets:?} is intact, and skipped")),
             None => Ok(()),
         }
     }
 
-    pub(super) fn explains_hole(&self, from: u64, to: u64) -> bool {
+    pub(super) fn damage_explains_gap(&self, from: u64, to: u64) -> bool {
         (from..to).contains(&self.damage.segment_of(to)) || self.may_be_hidden_by_damage(from)
     }
 
     /// Returns the base offset, timestamp and position of each known batch of a segment, as an
     /// index would list them.
     pub(crate) fn index_entries(&self, segment: u64) -> Vec<(u64, u64, u64)> {
-        let known = self.known_batches_in(segment);
-        known.map(|(base, _, bytes)| (base, self.log[&base].timestamp, bytes.start)).collect()
+        let known = self.batch_offsets_and_byte_ranges(segment);
+        known.map(|(base, _, bytes)| (base, self.batches_by_base_offset[&base].timestamp, bytes.start)).collect()
     }
 }

@@ -44,7 +44,7 @@ enum BatchState {
     /// There was no response, or the response left the outcome unknown.
     Unknown,
     /// In the log, at this base offset.
-    Stored(u64),
+    StoredAtOffset(u64),
     /// Refused, or lost in a crash. No poll may return the batch.
     Absent,
 }
@@ -55,7 +55,7 @@ struct SentBatch {
     state: BatchState,
     /// The batch's position in the call order. A refused batch gets a new position when it is
     /// retried.
-    order: usize,
+    append_call_index: usize,
 }
 
 /// A batch in the log.
@@ -73,27 +73,27 @@ pub(crate) struct Oracle {
     /// All sent batches, indexed by batch number.
     sent: Vec<SentBatch>,
     /// The number of append calls so far, including retries.
-    calls: usize,
+    append_call_count: usize,
     /// The batches that are known to be in the log, by base offset.
-    log: BTreeMap<u64, LogEntry>,
+    batches_by_base_offset: BTreeMap<u64, LogEntry>,
     retention: retention::RetentionState,
     consumers: consumers::ConsumerOffsets,
     /// The partition's current incarnation.
     incarnation: u64,
-    first_call_of_incarnation: usize,
+    append_calls_before_incarnation: usize,
     /// Everything below this offset must survive a kill.
-    kill_safe_end: u64,
+    end_offset_surviving_kill: u64,
     /// Everything below this offset must survive a power cut.
-    power_cut_safe_end: u64,
+    end_offset_surviving_power_cut: u64,
     /// The number of append calls that completed flushes have covered: `[0]` for `Ack::Written`,
     /// `[1]` for `Ack::Durable`.
-    flushed: [usize; 2],
+    flushed_appends_by_ack_level: [usize; 2],
     /// The log's end when it was last opened. Later appends get offsets from here on.
-    end_at_open: u64,
-    first_call_since_open: usize,
+    end_offset_at_open: u64,
+    append_calls_before_open: usize,
     /// The highest batch timestamp that was ever seen.
-    time_max: u64,
-    time_max_at_open: u64,
+    highest_timestamp: u64,
+    highest_timestamp_at_open: u64,
     damage: damage::KnownDamage,
 }
 
@@ -112,26 +112,26 @@ impl Oracle {
             partition_id,
             enforce_fsync,
             sent: Vec::new(),
-            calls: 0,
-            log: BTreeMap::new(),
+            append_call_count: 0,
+            batches_by_base_offset: BTreeMap::new(),
             retention: retention::RetentionState::default(),
             consumers: consumers::ConsumerOffsets::default(),
             incarnation: 1,
-            first_call_of_incarnation: 0,
-            kill_safe_end: 0,
-            power_cut_safe_end: 0,
-            flushed: [0; 2],
-            end_at_open: 0,
-            first_call_since_open: 0,
-            time_max: 0,
-            time_max_at_open: 0,
+            append_calls_before_incarnation: 0,
+            end_offset_surviving_kill: 0,
+            end_offset_surviving_power_cut: 0,
+            flushed_appends_by_ack_level: [0; 2],
+            end_offset_at_open: 0,
+            append_calls_before_open: 0,
+            highest_timestamp: 0,
+            highest_timestamp_at_open: 0,
             damage: damage::KnownDamage::default(),
         }
     }
 
     /// Returns the number of append calls so far. A flush issued now covers all of them.
-    pub(crate) fn calls(&self) -> usize {
-        self.calls
+    pub(crate) fn append_call_count(&self) -> usize {
+        self.append_call_count
     }
 
     pub(crate) fn next_batch_number(&self) -> usize {
@@ -141,16 +141,16 @@ impl Oracle {
     /// Records that `append` is being called with this batch. Returns the batch's number.
     pub(crate) fn record_append(&mut self, batch: ProducerBatch, ack: Ack) -> usize {
         let ack = if self.enforce_fsync { Ack::Durable } else { ack };
-        self.sent.push(SentBatch { batch, ack, state: BatchState::Unknown, order: self.calls });
-        self.calls += 1;
+        self.sent.push(SentBatch { batch, ack, state: BatchState::Unknown, append_call_index: self.append_call_count });
+        self.append_call_count += 1;
         self.sent.len() - 1
     }
 
     /// Records that a refused batch is being sent again.
     pub(crate) fn record_retry(&mut self, batch_number: usize) {
         self.sent[batch_number].state = BatchState::Unknown;
-        self.sent[batch_number].order = self.calls;
-        self.calls += 1;
+        self.sent[batch_number].append_call_index = self.append_call_count;
+        self.append_call_count += 1;
     }
 
     /// Records and checks the acknowledgement of a batch.
@@ -172,10 +172,10 @@ impl Oracle {
         self.record_stored_batch(batch_number, base_offset, base_timestamp)?;
         let ack = self.sent[batch_number].ack;
         let level = [(Ack::Written, 0), (Ack::Durable, 1)];
-        let order = self.sent[batch_number].order;
-        let flushed = level.iter().filter(|(_, at)| order < self.flushed[*at]).map(|(ack, _)| *ack);
+        let order = self.sent[batch_number].append_call_index;
+        let flushed = level.iter().filter(|(_, at)| order < self.flushed_appends_by_ack_level[*at]).map(|(ack, _)| *ack);
         let ack = flushed.fold(ack, Ack::max);
-        self.record_guarantee(base_offset + u64::from(message_count), ack);
+        self.record_ack_level_reached(base_offset + u64::from(message_count), ack);
         Ok(())
     }
 
@@ -184,7 +184,7 @@ impl Oracle {
         if self.is_from_old_incarnation(batch_number) {
             return Ok(());
         }
-        if let BatchState::Stored(at) = self.sent[batch_number].state {
+        if let BatchState::StoredAtOffset(at) = self.sent[batch_number].state {
             return Err(format!(
                 "call {batch_number} was refused, but its batch is at offset {at}"
             ));
@@ -194,23 +194,23 @@ impl Oracle {
     }
 
     /// Records the completion of a flush to level `ack` that was issued after `calls` append calls.
-    pub(crate) fn flushed(&mut self, ack: Ack, calls: usize) {
+    pub(crate) fn record_flush(&mut self, ack: Ack, calls: usize) {
         let ack = if self.enforce_fsync { Ack::Durable } else { ack };
         if ack >= Ack::Written {
-            self.flushed[0] = self.flushed[0].max(calls);
+            self.flushed_appends_by_ack_level[0] = self.flushed_appends_by_ack_level[0].max(calls);
         }
         if ack == Ack::Durable {
-            self.flushed[1] = self.flushed[1].max(calls);
+            self.flushed_appends_by_ack_level[1] = self.flushed_appends_by_ack_level[1].max(calls);
         }
-        let covered = self.log.values().filter(|entry| self.sent[entry.batch_number].order < calls);
+        let covered = self.batches_by_base_offset.values().filter(|entry| self.sent[entry.batch_number].append_call_index < calls);
         if let Some(end) = covered.map(|entry| entry.end).max() {
-            self.record_guarantee(end, ack);
+            self.record_ack_level_reached(end, ack);
         }
     }
 
     /// Returns the minimum start and end that a request issued now must observe.
     pub(crate) fn observed_bounds(&self) -> ObservedBounds {
-        ObservedBounds { start: self.start(), end: self.known_end() }
+        ObservedBounds { start: self.start_offset(), end: self.known_end_offset() }
     }
 
     /// Checks the response to a request for watermarks that was issued after `before` was observed.
@@ -225,12 +225,12 @@ impl Oracle {
         if start > durable || durable > written || written > appended {
             return Err(format!("watermarks out of order: {marks:?}"));
         }
-        self.check_start(start, before.start, latest_us)?;
+        self.check_start_offset(start, before.start, latest_us)?;
         let known = before.end;
         // After damage, the watermarks may cover offsets at which no batch was ever stored.
-        let most = if self.damage.has_any() { self.known_end() } else { u64::MAX };
-        self.record_guarantee(written.min(most), Ack::Written);
-        self.record_guarantee(durable.min(most), Ack::Durable);
+        let most = if self.damage.has_any() { self.known_end_offset() } else { u64::MAX };
+        self.record_ack_level_reached(written.min(most), Ack::Written);
+        self.record_ack_level_reached(durable.min(most), Ack::Durable);
         if appended < known {
             return Err(format!("offset {known} was given away, but the end is {appended}"));
         }
@@ -238,12 +238,12 @@ impl Oracle {
     }
 
     /// Records that everything below `end` has reached level `ack`.
-    fn record_guarantee(&mut self, end: u64, ack: Ack) {
+    fn record_ack_level_reached(&mut self, end: u64, ack: Ack) {
         if ack >= Ack::Written {
-            self.kill_safe_end = self.kill_safe_end.max(end);
+            self.end_offset_surviving_kill = self.end_offset_surviving_kill.max(end);
         }
         if ack == Ack::Durable {
-            self.power_cut_safe_end = self.power_cut_safe_end.max(end);
+            self.end_offset_surviving_power_cut = self.end_offset_surviving_power_cut.max(end);
         }
     }
 
@@ -263,14 +263,14 @@ impl Oracle {
                     "batch {batch_number} at offset {base} was refused or lost before, and is there now"
                 ));
             }
-            BatchState::Stored(at) if at != base => {
+            BatchState::StoredAtOffset(at) if at != base => {
                 return Err(format!("batch {batch_number} is at offset {at} and at {base}"));
             }
             _ => {}
         }
-        let order = sent.order;
+        let order = sent.append_call_index;
         let end = base + sent.batch.message_count() as u64;
-        if let Some(known) = self.log.get(&base) {
+        if let Some(known) = self.batches_by_base_offset.get(&base) {
             if (known.batch_number, known.timestamp) != (batch_number, timestamp) {
                 let (was, at) = (known.batch_number, known.timestamp);
                 return Err(format!(
@@ -279,37 +279,37 @@ impl Oracle {
             }
             return Ok(());
         }
-        self.check_neighbours(batch_number, base, end, timestamp)?;
-        if order >= self.first_call_since_open && base < self.end_at_open {
+        self.check_order_with_adjacent_batches(batch_number, base, end, timestamp)?;
+        if order >= self.append_calls_before_open && base < self.end_offset_at_open {
             return Err(format!(
                 "batch {batch_number} got offset {base}, but the log ended at {} when it was opened",
-                self.end_at_open
+                self.end_offset_at_open
             ));
         }
-        if order >= self.first_call_since_open && timestamp <= self.time_max_at_open {
+        if order >= self.append_calls_before_open && timestamp <= self.highest_timestamp_at_open {
             return Err(format!(
                 "batch {batch_number} got time {timestamp}, but {} was given away before",
-                self.time_max_at_open
+                self.highest_timestamp_at_open
             ));
         }
-        self.log.insert(base, LogEntry { batch_number, timestamp, end });
-        self.sent[batch_number].state = BatchState::Stored(base);
-        self.time_max = self.time_max.max(timestamp);
+        self.batches_by_base_offset.insert(base, LogEntry { batch_number, timestamp, end });
+        self.sent[batch_number].state = BatchState::StoredAtOffset(base);
+        self.highest_timestamp = self.highest_timestamp.max(timestamp);
         Ok(())
     }
 
     /// Checks that offsets do not overlap, and that call order and timestamps increase along the
     /// log.
-    fn check_neighbours(
+    fn check_order_with_adjacent_batches(
         &self,
         batch_number: usize,
         base: u64,
         end: u64,
         time: u64,
     ) -> Result<(), Violation> {
-        let order = |batch_number: usize| self.sent[batch_number].order;
-        let before = self.log.range(..base).next_back();
-        let after = self.log.range(base..).next();
+        let order = |batch_number: usize| self.sent[batch_number].append_call_index;
+        let before = self.batches_by_base_offset.range(..base).next_back();
+        let after = self.batches_by_base_offset.range(base..).next();
         if let Some((at, entry)) = before
             && (entry.end > base
                 || order(entry.batch_number) >= order(batch_number)
@@ -336,12 +336,12 @@ impl Oracle {
     }
 
     /// Returns the end offset of the last batch that is known to be in the log.
-    pub(crate) fn known_end(&self) -> u64 {
-        self.log.last_key_value().map_or(0, |(_, entry)| entry.end)
+    pub(crate) fn known_end_offset(&self) -> u64 {
+        self.batches_by_base_offset.last_key_value().map_or(0, |(_, entry)| entry.end)
     }
 
     /// Returns the timestamps of the batches that are known to be in the log.
     pub(crate) fn timestamps(&self) -> Vec<u64> {
-        self.log.values().map(|entry| entry.timestamp).collect()
+        self.batches_by_base_offset.values().map(|entry| entry.timestamp).collect()
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct PollBounds {
 impl PollBounds {
     /// Returns these bounds with the start raised to that of `later`, which excludes messages
     /// trimmed in between.
-    pub(crate) fn without_trimmed(self, later: PollBounds) -> PollBounds {
+    pub(crate) fn with_start_raised_to(self, later: PollBounds) -> PollBounds {
         PollBounds { start: self.start.max(later.start), ..self }
     }
 }
@@ -83,7 +83,7 @@ impl Oracle {
         }
         if self.enforce_fsync && response.messages > 0 {
             // With `enforce_fsync`, any message that a poll returns must survive a power cut.
-            self.record_guarantee(response.next_offset, Ack::Durable);
+            self.record_ack_level_reached(response.next_offset, Ack::Durable);
         }
         self.check_first_offset(request, response, after, &mut summary)?;
         Ok(summary)
@@ -147,15 +147,15 @@ impl Oracle {
         time: u64,
         summary: &mut PollSummary,
     ) -> Result<(), Violation> {
-        let mut known = self.log.range(request.before.start..);
+        let mut known = self.batches_by_base_offset.range(request.before.start..);
         let expected = known.find(|(_, entry)| entry.timestamp >= time);
         match (response.first_offset, expected) {
             (Some(first), Some((base, _))) if first > (*base).max(after.start) => {
                 Err(format!("begins at {first}, but offset {base} has time {time} ({request:?})"))
             }
             (Some(first), _) => {
-                // `record_served_batches` has already added this batch to `log`.
-                let stamped = self.log.get(&first).map(|entry| entry.timestamp);
+                // `record_served_batches` has already added this batch to `batches_by_base_offset`.
+                let stamped = self.batches_by_base_offset.get(&first).map(|entry| entry.timestamp);
                 if stamped.is_none_or(|stamped| stamped < time) {
                     return Err(format!(
                         "begins at {first} of time {stamped:?}, before {time} ({request:?})"
@@ -166,7 +166,7 @@ impl Oracle {
             }
             (None, _) => {
                 // A batch that was trimmed during the poll need not be found.
-                let mut kept = self.log.range(request.before.start..);
+                let mut kept = self.batches_by_base_offset.range(request.before.start..);
                 let kept =
                     kept.find(|(_, entry)| entry.timestamp >= time && entry.end > after.start);
                 match kept {
@@ -220,7 +220,7 @@ impl Oracle {
     fn is_unacknowledged(&self, number: u64) -> bool {
         let sent = usize::try_from(number).ok().and_then(|number| self.sent.get(number));
         sent.is_some_and(|sent| {
-            sent.state == BatchState::Unknown && sent.order < self.first_call_since_open
+            sent.state == BatchState::Unknown && sent.append_call_index < self.append_calls_before_open
         })
     }
 

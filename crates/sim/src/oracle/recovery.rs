@@ -21,21 +21,21 @@ pub(crate) struct RecoveryLosses {
     /// allows.
     pub(crate) lost_batches: u64,
     /// The number of possible consumer offsets that were beyond the log's end, and were lowered.
-    pub(crate) lowered_offsets: u64,
+    pub(crate) lowered_consumer_offsets: u64,
 }
 
 impl Oracle {
     pub(crate) fn record_crash(&mut self, crash: Crash) {
         if crash == Crash::PowerCut {
-            self.kill_safe_end = self.power_cut_safe_end;
+            self.end_offset_surviving_kill = self.end_offset_surviving_power_cut;
         }
-        self.flushed = [0; 2];
+        self.flushed_appends_by_ack_level = [0; 2];
         self.consumers.record_crash();
     }
 
     /// Records a clean close that was issued after `calls` append calls.
     pub(crate) fn record_close(&mut self, calls: usize) {
-        self.flushed(Ack::Durable, calls);
+        self.record_flush(Ack::Durable, calls);
         self.consumers.record_close();
     }
 
@@ -53,21 +53,21 @@ impl Oracle {
         *self = Oracle {
             incarnation,
             sent: std::mem::take(&mut self.sent),
-            calls: self.calls,
-            first_call_since_open: self.calls,
-            first_call_of_incarnation: self.calls,
+            append_call_count: self.append_call_count,
+            append_calls_before_open: self.append_call_count,
+            append_calls_before_incarnation: self.append_call_count,
             ..Oracle::new(self.partition_id, self.enforce_fsync)
         };
     }
 
     /// Whether the batch was sent to an earlier incarnation of the partition.
     pub(super) fn is_from_old_incarnation(&self, batch_number: usize) -> bool {
-        self.sent[batch_number].order < self.first_call_of_incarnation
+        self.sent[batch_number].append_call_index < self.append_calls_before_incarnation
     }
 
     /// Checks that a recovered log that ends at `end` includes every guaranteed batch.
-    pub(super) fn check_end(&self, end: u64) -> Result<(), Violation> {
-        let required_end = self.damage.required_end(self.kill_safe_end);
+    pub(super) fn check_recovered_end_offset(&self, end: u64) -> Result<(), Violation> {
+        let required_end = self.damage.required_end_offset(self.end_offset_surviving_kill);
         if end < required_end {
             return Err(format!(
                 "the log ends at {end}, but everything below {required_end} was promised"
@@ -85,9 +85,9 @@ impl Oracle {
         latest_us: u64,
     ) -> Result<RecoveryLosses, Violation> {
         let end = marks.appended();
-        self.check_end(end)?;
+        self.check_recovered_end_offset(end)?;
         let mut losses = RecoveryLosses::default();
-        if let Some((base, entry)) = self.log.range(..end).next_back()
+        if let Some((base, entry)) = self.batches_by_base_offset.range(..end).next_back()
             && entry.end > end
             && !self.damage.has_any()
         {
@@ -96,41 +96,41 @@ impl Oracle {
                 entry.batch_number
             ));
         }
-        for (_, entry) in self.log.split_off(&end) {
+        for (_, entry) in self.batches_by_base_offset.split_off(&end) {
             self.sent[entry.batch_number].state = BatchState::Absent;
             losses.lost_batches += 1;
         }
-        self.kill_safe_end = self.kill_safe_end.min(end);
-        self.power_cut_safe_end = self.power_cut_safe_end.min(end);
-        losses.lowered_offsets = self.consumers.record_open(end, had_read_errors, latest_us);
-        self.update_consumer_barrier();
-        self.check_watermarks(marks, ObservedBounds { start: self.start(), end: 0 }, latest_us)?;
-        self.finish_open(end);
-        self.end_at_open = end;
-        self.first_call_since_open = self.calls;
-        self.time_max_at_open = self.time_max;
-        self.flushed = [0; 2];
+        self.end_offset_surviving_kill = self.end_offset_surviving_kill.min(end);
+        self.end_offset_surviving_power_cut = self.end_offset_surviving_power_cut.min(end);
+        losses.lowered_consumer_offsets = self.consumers.record_open(end, had_read_errors, latest_us);
+        self.raise_slowest_consumer_bound();
+        self.check_watermarks(marks, ObservedBounds { start: self.start_offset(), end: 0 }, latest_us)?;
+        self.reset_allowed_losses_after_open(end);
+        self.end_offset_at_open = end;
+        self.append_calls_before_open = self.append_call_count;
+        self.highest_timestamp_at_open = self.highest_timestamp;
+        self.flushed_appends_by_ack_level = [0; 2];
         Ok(losses)
     }
 
     /// Records that everything from `start` to `end` was polled, and checks that it has no
     /// unexplained gap. A batch that was sent before the last open and has not been seen must never
     /// appear.
-    pub(crate) fn record_full_read(&mut self, start: u64, end: u64) -> Result<(), Violation> {
+    pub(crate) fn record_whole_log_read(&mut self, start: u64, end: u64) -> Result<(), Violation> {
         let mut next = start;
-        for (base, entry) in self.log.range(start..end) {
-            if *base != next && !self.explains_hole(next, *base) {
+        for (base, entry) in self.batches_by_base_offset.range(start..end) {
+            if *base != next && !self.damage_explains_gap(next, *base) {
                 return Err(format!("offsets {next} to {base} are missing"));
             }
             next = entry.end;
         }
-        if next < end && !self.explains_hole(next, end) {
+        if next < end && !self.damage_explains_gap(next, end) {
             return Err(format!("offsets {next} to {end} are missing"));
         }
         if self.damage.has_any() {
             return Ok(());
         }
-        for sent in self.sent.iter_mut().filter(|sent| sent.order < self.first_call_since_open) {
+        for sent in self.sent.iter_mut().filter(|sent| sent.append_call_index < self.append_calls_before_open) {
             if sent.state == BatchState::Unknown {
                 sent.state = BatchState::Absent;
             }

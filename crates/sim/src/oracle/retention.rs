@@ -2,10 +2,10 @@
 //!
 //! | guarantee | checked in |
 //! | --- | --- |
-//! | the start never moves back, even after a crash | [`Oracle::check_start`] |
-//! | the start moves only to a batch boundary, and only on request or by a retention rule | [`Oracle::check_start`] |
-//! | retention and deletions stop at the lowest stored consumer offset | [`Oracle::update_consumer_barrier`] |
-//! | retention deletes only data that has expired or exceeds the size limit | `check_rule` |
+//! | the start never moves back, even after a crash | [`Oracle::check_start_offset`] |
+//! | the start moves only to a batch boundary, and only on request or by a retention rule | [`Oracle::check_start_offset`] |
+//! | retention and deletions stop at the lowest stored consumer offset | [`Oracle::raise_slowest_consumer_bound`] |
+//! | retention deletes only data that has expired or exceeds the size limit | `check_retention_allows_trim` |
 
 use corelog_storage::Retention;
 
@@ -15,7 +15,7 @@ use super::{BatchState, Oracle, Violation};
 #[derive(Debug, Default)]
 pub(super) struct RetentionState {
     /// The highest start that the partition has reported.
-    pub(super) start: u64,
+    pub(super) start_offset: u64,
     /// The highest offset up to which a trim was requested.
     max_trim_offset: u64,
     /// A deletion of segments by count was requested.
@@ -27,7 +27,7 @@ pub(super) struct RetentionState {
     /// the highest offset that the slowest consumer may have had since
     /// `reset_slowest_consumer_bound`. `None`, meaning no limit, if at some point no consumer may
     /// have had an offset.
-    consumer_barrier: Option<u64>,
+    slowest_consumer_offset_bound: Option<u64>,
 }
 
 impl Oracle {
@@ -45,16 +45,16 @@ impl Oracle {
         self.retention.rule = Some(rule);
     }
 
-    /// Recomputes `consumer_barrier` from the current consumer offsets, discarding earlier ones.
+    /// Recomputes `slowest_consumer_offset_bound` from the current consumer offsets, discarding earlier ones.
     /// Call it only while no operation can move the log's start.
-    pub(crate) fn reset_consumer_barrier(&mut self) {
-        self.retention.consumer_barrier = self.consumers.lowest_offset_upper_bound();
+    pub(crate) fn reset_slowest_consumer_bound(&mut self) {
+        self.retention.slowest_consumer_offset_bound = self.consumers.lowest_offset_upper_bound();
     }
 
-    /// Raises `consumer_barrier` if the lowest stored offset may have increased.
-    pub(super) fn update_consumer_barrier(&mut self) {
-        self.retention.consumer_barrier =
-            match (self.retention.consumer_barrier, self.consumers.lowest_offset_upper_bound()) {
+    /// Raises `slowest_consumer_offset_bound` if the lowest stored offset may have increased.
+    pub(super) fn raise_slowest_consumer_bound(&mut self) {
+        self.retention.slowest_consumer_offset_bound =
+            match (self.retention.slowest_consumer_offset_bound, self.consumers.lowest_offset_upper_bound()) {
                 (Some(before), Some(now)) => Some(before.max(now)),
                 _ => None,
             };
@@ -62,21 +62,21 @@ impl Oracle {
 
     /// Records and checks the durable start after a trim or deletion.
     pub(crate) fn record_trim(&mut self, start: u64, latest_us: u64) -> Result<(), Violation> {
-        self.check_start(start, self.start(), latest_us)
+        self.check_start_offset(start, self.start_offset(), latest_us)
     }
 
     /// Whether the message at `offset` may have been trimmed: it is below the start, or an
     /// interrupted operation may have moved the start.
     pub(crate) fn may_be_trimmed(&self, offset: u64) -> bool {
-        let RetentionState { start, max_trim_offset, was_deletion_requested, rule, .. } =
+        let RetentionState { start_offset: start, max_trim_offset, was_deletion_requested, rule, .. } =
             self.retention;
         offset < start.max(max_trim_offset) || was_deletion_requested || rule.is_some()
     }
 
     /// Records that the manifest is lost while files of trimmed segments remain. The log may appear
     /// to begin at any of them, with a hole at `offset`.
-    pub(crate) fn record_lost_start(&mut self, offset: u64) {
-        self.retention.start = 0;
+    pub(crate) fn record_start_lost_with_manifest(&mut self, offset: u64) {
+        self.retention.start_offset = 0;
         // Any segment before the hole may be partly missing.
         for segment in self.damage.segments_up_to(offset) {
             self.record_damage(segment, 0..u64::MAX);
@@ -85,45 +85,45 @@ impl Oracle {
 
     /// Allows the start to move back to `first`, where the oldest file begins. That file's removal
     /// may have failed, and only the lost manifest recorded that it was trimmed.
-    pub(crate) fn allow_start_at(&mut self, first: u64) {
-        self.retention.start = self.retention.start.min(first);
+    pub(crate) fn lower_start_offset_to(&mut self, first: u64) {
+        self.retention.start_offset = self.retention.start_offset.min(first);
     }
 
     /// Returns the log's start, as last reported.
-    pub(crate) fn start(&self) -> u64 {
-        self.retention.start
+    pub(crate) fn start_offset(&self) -> u64 {
+        self.retention.start_offset
     }
 
     /// Whether a batch may begin at `start`: either a known batch, or an unacknowledged batch that
     /// no poll has returned yet.
     fn may_be_batch_boundary(&self, start: u64) -> bool {
-        let before = self.log.range(..start).next_back();
+        let before = self.batches_by_base_offset.range(..start).next_back();
         let is_gap = before.is_none_or(|(_, entry)| entry.end <= start);
         let has_unacknowledged = self.sent.iter().any(|sent| sent.state == BatchState::Unknown);
-        self.log.contains_key(&start) || is_gap && has_unacknowledged
+        self.batches_by_base_offset.contains_key(&start) || is_gap && has_unacknowledged
     }
 
     /// Checks a reported `start`. `before` is the start when the request was issued, and
     /// `latest_us` is the highest time that the clock has shown.
-    pub(super) fn check_start(
+    pub(super) fn check_start_offset(
         &mut self,
         start: u64,
         before: u64,
         latest_us: u64,
     ) -> Result<(), Violation> {
-        let least = self.retention.start;
+        let least = self.retention.start_offset;
         if start < before.min(least) {
             return Err(format!("the log begins at {start}, but it began at {before} before"));
         }
         if start <= least {
             return Ok(());
         }
-        if start < self.known_end() && !self.may_be_batch_boundary(start) && !self.damage.has_any()
+        if start < self.known_end_offset() && !self.may_be_batch_boundary(start) && !self.damage.has_any()
         {
             return Err(format!("the log was trimmed to {start}, where no batch begins"));
         }
         if start > self.retention.max_trim_offset {
-            let RetentionState { was_deletion_requested, rule, consumer_barrier, .. } =
+            let RetentionState { was_deletion_requested, rule, slowest_consumer_offset_bound: consumer_barrier, .. } =
                 self.retention;
             if !was_deletion_requested && rule.is_none() {
                 return Err(format!("the log begins at {start}, and nobody asked for that"));
@@ -136,15 +136,15 @@ impl Oracle {
                 ));
             }
             if let (Some(rule), false) = (rule, was_deletion_requested) {
-                self.check_rule(rule, least, start, latest_us)?;
+                self.check_retention_allows_trim(rule, least, start, latest_us)?;
             }
         }
-        self.retention.start = start;
+        self.retention.start_offset = start;
         Ok(())
     }
 
     /// Checks that the batches from `from` to `start` had expired or exceeded the size limit.
-    fn check_rule(
+    fn check_retention_allows_trim(
         &self,
         rule: Retention,
         from: u64,
@@ -156,12 +156,12 @@ impl Oracle {
         let trimmed = from.max(self.retention.max_trim_offset);
         let unexpired = rule.expiry.and_then(|expiry| {
             let expiry_us = expiry.as_micros() as u64;
-            let mut gone = self.log.range(trimmed.min(start)..start);
+            let mut gone = self.batches_by_base_offset.range(trimmed.min(start)..start);
             gone.find(|(_, entry)| entry.timestamp.saturating_add(expiry_us) > latest_us)
         });
         let is_old = rule.expiry.is_some() && unexpired.is_none();
         let bytes = |batch_number: usize| self.sent[batch_number].batch.bytes.len() as u64;
-        let known: u64 = self.log.range(from..).map(|(_, entry)| bytes(entry.batch_number)).sum();
+        let known: u64 = self.batches_by_base_offset.range(from..).map(|(_, entry)| bytes(entry.batch_number)).sum();
         let unknown = (0..self.sent.len())
             .filter(|batch_number| self.sent[*batch_number].state == BatchState::Unknown);
         let max_bytes = known + unknown.map(bytes).sum::<u64>();
@@ -178,7 +178,7 @@ impl Oracle {
     /// Returns the first offset of the oldest sealed segment if retention should have deleted it by
     /// `now_us`. `segments` holds first offsets and lengths, with the active segment last. `now_us`
     /// must be earlier than the last retention pass.
-    pub(crate) fn overdue_segment(&self, segments: &[(u64, u64)], now_us: u64) -> Option<u64> {
+    pub(crate) fn segment_overdue_for_deletion(&self, segments: &[(u64, u64)], now_us: u64) -> Option<u64> {
         let rule = self.retention.rule?;
         if self.damage.has_any() {
             return None;
@@ -189,7 +189,7 @@ impl Oracle {
         if lowest.is_some_and(|lowest| end > lowest + 1) {
             return None;
         }
-        let last = self.log.range(first..end).next_back().filter(|(_, last)| last.end == end);
+        let last = self.batches_by_base_offset.range(first..end).next_back().filter(|(_, last)| last.end == end);
         let is_old = rule.expiry.is_some_and(|expiry| {
             last.is_some_and(|(_, last)| last.timestamp + (expiry.as_micros() as u64) < now_us)
         });

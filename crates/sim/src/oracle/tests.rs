@@ -6,37 +6,37 @@ use corelog_storage::{Ack, Appended, ConsumerKey, From};
 use super::{Crash, OffsetValue, Oracle, PollBounds, PollRequest, PollResponse, Violation};
 use crate::batches::{BatchSizes, ProducerBatch};
 
-const SIZES: BatchSizes = BatchSizes { max_messages: 1, max_bytes: 100, large_one_in: 1_000_000 };
+const SINGLE_MESSAGE_BATCH_SIZES: BatchSizes = BatchSizes { max_messages: 1, max_bytes: 100, large_one_in: 1_000_000 };
 
 /// Returns an oracle with three unacknowledged appends of one message each, at the levels `acks`.
 fn oracle_with_pending_appends(acks: [Ack; 3]) -> Oracle {
     let mut oracle = Oracle::new(7, false);
     for (number, ack) in acks.into_iter().enumerate() {
-        let batch = ProducerBatch::random(number as u64, SIZES, &mut Rng::new(number as u64));
+        let batch = ProducerBatch::random(number as u64, SINGLE_MESSAGE_BATCH_SIZES, &mut Rng::new(number as u64));
         assert_eq!(oracle.record_append(batch, ack), number);
     }
     oracle
 }
 
-fn appended(base_offset: u64, base_timestamp: u64) -> Appended {
+fn single_message_ack(base_offset: u64, base_timestamp: u64) -> Appended {
     Appended { base_offset, base_timestamp, message_count: 1 }
 }
 
 /// Batch `number` as a poll serves it at `base`.
 fn served_batch(number: u64, base: u64, time: u64) -> PollResponse {
-    let batch = ProducerBatch::random(number, SIZES, &mut Rng::new(number));
+    let batch = ProducerBatch::random(number, SINGLE_MESSAGE_BATCH_SIZES, &mut Rng::new(number));
     let mut admitted = corelog_format::admit(&batch.bytes).unwrap();
     let mut bytes = admitted.stamp(7, base, time).to_vec();
     bytes.extend_from_slice(&batch.bytes[256..]);
     PollResponse { bytes, messages: 1, first_offset: Some(base), next_offset: base + 1 }
 }
 
-fn bounds(end: u64) -> PollBounds {
+fn poll_bounds_up_to(end: u64) -> PollBounds {
     PollBounds { start: 0, required_end: end, allowed_end: end }
 }
 
 fn poll_request(from: From) -> PollRequest {
-    PollRequest { from, max_messages: 10, max_bytes: 1_000, stored_offset: None, before: bounds(3) }
+    PollRequest { from, max_messages: 10, max_bytes: 1_000, stored_offset: None, before: poll_bounds_up_to(3) }
 }
 
 /// Returns an oracle with three acknowledged batches at offsets 0, 1 and 2, with timestamps 10, 11
@@ -44,7 +44,7 @@ fn poll_request(from: From) -> PollRequest {
 fn oracle_with_acked_appends(acks: [Ack; 3]) -> Oracle {
     let mut oracle = oracle_with_pending_appends(acks);
     for call in 0..3 {
-        oracle.record_ack(call, appended(call as u64, 10 + call as u64)).unwrap();
+        oracle.record_ack(call, single_message_ack(call as u64, 10 + call as u64)).unwrap();
     }
     oracle
 }
@@ -53,15 +53,15 @@ fn oracle_with_acked_appends(acks: [Ack; 3]) -> Oracle {
 fn contradictory_acknowledgements_are_rejected() {
     let ack_second = |second: Appended| {
         let mut oracle = oracle_with_pending_appends([Ack::Appended; 3]);
-        oracle.record_ack(0, appended(5, 10)).unwrap();
+        oracle.record_ack(0, single_message_ack(5, 10)).unwrap();
         oracle.record_ack(1, second)
     };
-    ack_second(appended(6, 11)).unwrap();
-    ack_second(appended(9, 11)).unwrap();
-    ack_second(appended(5, 11)).unwrap_err();
-    ack_second(appended(4, 11)).unwrap_err();
-    ack_second(appended(6, 10)).unwrap_err();
-    ack_second(Appended { message_count: 2, ..appended(6, 11) }).unwrap_err();
+    ack_second(single_message_ack(6, 11)).unwrap();
+    ack_second(single_message_ack(9, 11)).unwrap();
+    ack_second(single_message_ack(5, 11)).unwrap_err();
+    ack_second(single_message_ack(4, 11)).unwrap_err();
+    ack_second(single_message_ack(6, 10)).unwrap_err();
+    ack_second(Appended { message_count: 2, ..single_message_ack(6, 11) }).unwrap_err();
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn the_ack_level_determines_which_batches_must_survive_a_crash() {
         let check_end = |end: u64| {
             let mut oracle = oracle_with_acked_appends(acks);
             oracle.record_crash(crash);
-            oracle.check_end(end)
+            oracle.check_recovered_end_offset(end)
         };
         (0..=3).find(|end| check_end(*end).is_ok()).unwrap()
     };
@@ -81,10 +81,10 @@ fn the_ack_level_determines_which_batches_must_survive_a_crash() {
     assert_eq!(least([Durable, Written, Appended], Crash::PowerCut), 1);
     assert_eq!(least([Appended, Appended, Durable], Crash::PowerCut), 3);
     let mut oracle = oracle_with_acked_appends([Appended; 3]);
-    oracle.flushed(Durable, 2);
+    oracle.record_flush(Durable, 2);
     oracle.record_crash(Crash::PowerCut);
-    oracle.check_end(1).unwrap_err();
-    oracle.check_end(2).unwrap();
+    oracle.check_recovered_end_offset(1).unwrap_err();
+    oracle.check_recovered_end_offset(2).unwrap();
 }
 
 #[test]
@@ -92,8 +92,8 @@ fn a_refused_batch_must_never_be_served() {
     let mut oracle = oracle_with_pending_appends([Ack::Appended; 3]);
     oracle.record_refusal(0).unwrap();
     let poll = poll_request(From::Offset(0));
-    oracle.check_poll(&poll, &served_batch(0, 0, 10), bounds(3)).unwrap_err();
-    oracle.check_poll(&poll, &served_batch(1, 0, 10), bounds(3)).unwrap();
+    oracle.check_poll(&poll, &served_batch(0, 0, 10), poll_bounds_up_to(3)).unwrap_err();
+    oracle.check_poll(&poll, &served_batch(1, 0, 10), poll_bounds_up_to(3)).unwrap();
     oracle.record_refusal(1).unwrap_err();
 }
 
@@ -104,7 +104,7 @@ fn polls_with_a_wrong_first_offset_or_end_are_rejected() {
         oracle.check_poll(
             &poll_request(from),
             &served_batch(number, number, 10 + number),
-            bounds(may),
+            poll_bounds_up_to(may),
         )
     };
     served(From::Offset(1), 1, 3).unwrap();
@@ -120,8 +120,8 @@ fn polls_with_a_wrong_first_offset_or_end_are_rejected() {
     let nothing =
         PollResponse { bytes: Vec::new(), messages: 0, first_offset: None, next_offset: 2 };
     let mut oracle = oracle_with_acked_appends([Ack::Written; 3]);
-    oracle.check_poll(&poll_request(From::Offset(2)), &nothing, bounds(3)).unwrap_err();
-    oracle.check_poll(&poll_request(From::Offset(3)), &nothing, bounds(3)).unwrap();
+    oracle.check_poll(&poll_request(From::Offset(2)), &nothing, poll_bounds_up_to(3)).unwrap_err();
+    oracle.check_poll(&poll_request(From::Offset(3)), &nothing, poll_bounds_up_to(3)).unwrap();
 }
 
 #[test]
@@ -131,19 +131,19 @@ fn a_served_batch_with_a_changed_byte_is_rejected() {
         let mut oracle = oracle_with_acked_appends([Ack::Written; 3]);
         let mut bad = good.clone();
         bad.bytes[at] ^= 1;
-        oracle.check_poll(&poll_request(From::Offset(1)), &bad, bounds(3)).unwrap_err();
+        oracle.check_poll(&poll_request(From::Offset(1)), &bad, poll_bounds_up_to(3)).unwrap_err();
     }
     // The batch is valid, but its timestamp differs from the acknowledged one.
     let mut oracle = oracle_with_acked_appends([Ack::Written; 3]);
     oracle
-        .check_poll(&poll_request(From::Offset(1)), &served_batch(1, 1, 15), bounds(3))
+        .check_poll(&poll_request(From::Offset(1)), &served_batch(1, 1, 15), poll_bounds_up_to(3))
         .unwrap_err();
 }
 
 #[test]
-fn damage_excuses_only_the_batches_that_it_affects() {
+fn only_batches_affected_by_injected_damage_may_be_skipped_or_truncated() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-    oracle.set_segments([0, 2].into());
+    oracle.set_segment_first_offsets([0, 2].into());
     oracle.check_skipped_offsets(1..2).unwrap_err();
     let second = oracle.index_entries(0)[1].2;
     oracle.record_damage(0, second + 300..second + 301);
@@ -153,20 +153,20 @@ fn damage_excuses_only_the_batches_that_it_affects() {
     // Damage below the durable mark allows no truncation. Damage above it allows truncation from
     // the damaged batch on.
     let mark = |position| corelog_format::Mark { position, ..Default::default() };
-    oracle.prepare_for_open(mark(second + 1_000));
-    oracle.check_end(1).unwrap_err();
-    oracle.prepare_for_open(mark(second));
-    oracle.check_end(0).unwrap_err();
-    oracle.check_end(1).unwrap();
+    oracle.update_first_truncatable_offset(mark(second + 1_000));
+    oracle.check_recovered_end_offset(1).unwrap_err();
+    oracle.update_first_truncatable_offset(mark(second));
+    oracle.check_recovered_end_offset(0).unwrap_err();
+    oracle.check_recovered_end_offset(1).unwrap();
     // A bit flip during recovery does not revoke a truncation that was already allowed.
     oracle.record_bit_flip_during_open(mark(second + 1_000));
-    oracle.check_end(0).unwrap_err();
-    oracle.check_end(1).unwrap();
+    oracle.check_recovered_end_offset(0).unwrap_err();
+    oracle.check_recovered_end_offset(1).unwrap();
     oracle.record_damage(0, 0..1);
     oracle.record_bit_flip_during_open(mark(second));
-    oracle.check_end(0).unwrap_err();
+    oracle.check_recovered_end_offset(0).unwrap_err();
     oracle.record_bit_flip_during_open(mark(0));
-    oracle.check_end(0).unwrap();
+    oracle.check_recovered_end_offset(0).unwrap();
 }
 
 fn consumer_key(id: u32) -> ConsumerKey {
@@ -174,10 +174,10 @@ fn consumer_key(id: u32) -> ConsumerKey {
 }
 
 #[test]
-fn the_start_advances_only_as_requests_and_retention_allow() {
+fn the_log_start_may_advance_only_by_a_trim_a_deletion_or_a_retention_rule() {
     let moved = |request: fn(&mut Oracle), start: u64, latest_us: u64| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
-        oracle.reset_consumer_barrier();
+        oracle.reset_slowest_consumer_bound();
         request(&mut oracle);
         oracle.record_trim(start, latest_us)
     };
@@ -204,9 +204,9 @@ fn the_start_advances_only_as_requests_and_retention_allow() {
     oracle.record_trim_request(2);
     oracle.record_trim(2, 99).unwrap();
     oracle.record_trim(1, 99).unwrap_err();
-    oracle.check_start(1, 1, 99).expect("requested before the start was seen to move");
-    oracle.check_start(0, 1, 99).expect_err("older than the request");
-    assert_eq!(oracle.start(), 2, "a late response does not move the start back");
+    oracle.check_start_offset(1, 1, 99).expect("requested before the start was seen to move");
+    oracle.check_start_offset(0, 1, 99).expect_err("older than the request");
+    assert_eq!(oracle.start_offset(), 2, "a late response does not move the start back");
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn a_deletion_must_keep_messages_that_a_consumer_has_not_read() {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
         let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(stored), 1);
         oracle.record_offset_stored(consumer_key(1), attempt, false);
-        oracle.reset_consumer_barrier();
+        oracle.reset_slowest_consumer_bound();
         oracle.record_deletion_request();
         oracle.record_trim(start, 99)
     };
@@ -229,20 +229,20 @@ fn a_deletion_must_keep_messages_that_a_consumer_has_not_read() {
         let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(stored), 1);
         oracle.record_offset_stored(consumer_key(1), attempt, false);
     }
-    oracle.reset_consumer_barrier();
+    oracle.reset_slowest_consumer_bound();
     oracle.record_deletion_request();
     oracle.record_trim(2, 99).unwrap_err();
 }
 
 #[test]
-fn the_log_must_start_at_a_possible_batch_boundary() {
+fn a_log_start_offset_at_which_no_batch_can_begin_is_rejected() {
     let begins = |offsets: &[u64], start: u64| {
         let mut oracle = oracle_with_pending_appends([Ack::Written; 3]);
         for (number, offset) in offsets.iter().enumerate() {
             // The last of `offsets` always acknowledges the third append. With only two offsets,
             // the second append therefore stays unacknowledged.
             let call = if number + 1 == offsets.len() { 2 } else { number };
-            oracle.record_ack(call, appended(*offset, 10 + *offset)).unwrap();
+            oracle.record_ack(call, single_message_ack(*offset, 10 + *offset)).unwrap();
         }
         oracle.record_deletion_request();
         oracle.record_trim(start, 99)
@@ -260,11 +260,11 @@ fn check_offset(
     consumer: ConsumerKey,
     stored: Option<u64>,
 ) -> Result<bool, Violation> {
-    oracle.check_stored_offset(consumer, stored, oracle.external_offset_changes())
+    oracle.check_stored_offset(consumer, stored, oracle.group_deletion_version())
 }
 
 #[test]
-fn a_reported_consumer_offset_must_be_a_possible_value() {
+fn a_consumer_offset_that_no_store_or_recovery_can_have_produced_is_rejected() {
     // Stores offset 1 durably and offset 2 only in memory, then recovers a log that ends at `end`.
     let after = |end: u64, reported: Option<u64>| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
@@ -303,7 +303,7 @@ fn a_reported_consumer_offset_must_be_a_possible_value() {
 /// An offset that a read error hid may reappear at a later recovery, even after a clean close,
 /// unless it was overwritten.
 #[test]
-fn an_offset_hidden_by_a_read_error_may_reappear_unless_overwritten() {
+fn a_consumer_offset_unreadable_in_one_recovery_may_return_later_unless_overwritten() {
     let later = |store: bool, had_read_errors: bool| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
         let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
@@ -331,7 +331,7 @@ fn an_offset_read_during_a_group_deletion_may_be_stale() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
     oracle.record_offset_stored(consumer_key(1), attempt, true);
-    let changes_at_request = oracle.external_offset_changes();
+    let changes_at_request = oracle.group_deletion_version();
     oracle.set_offset_deletion_pending(consumer_key(1), true);
     oracle.set_offset_deletion_pending(consumer_key(1), false);
     oracle.check_stored_offset(consumer_key(1), Some(1), changes_at_request).unwrap();
@@ -347,7 +347,7 @@ fn an_offset_read_during_a_group_deletion_may_be_stale() {
 fn a_written_batch_is_never_torn_and_is_trimmed_only_on_request() {
     let mut oracle = oracle_with_pending_appends([Ack::Written; 3]);
     for number in 0..2 {
-        oracle.record_ack(number, appended(number as u64, 10 + number as u64)).unwrap();
+        oracle.record_ack(number, single_message_ack(number as u64, 10 + number as u64)).unwrap();
     }
     let len = |number: u64| served_batch(number, number, 10).bytes.len() as u64;
     assert!(!oracle.may_be_torn(0, 0) && !oracle.may_be_torn(0, len(0)));
@@ -364,18 +364,18 @@ fn a_new_incarnation_keeps_no_batches_or_offsets_of_the_old_one() {
     let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
     oracle.record_offset_stored(consumer_key(1), attempt, true);
     oracle.set_incarnation(2);
-    assert_eq!((oracle.known_end(), oracle.known_offset(consumer_key(1))), (0, Some(None)));
+    assert_eq!((oracle.known_end_offset(), oracle.known_offset(consumer_key(1))), (0, Some(None)));
     // A late acknowledgement for the old incarnation is ignored, but serving one of its batches is
     // a violation.
-    oracle.record_ack(1, appended(1, 11)).unwrap();
-    let poll = PollRequest { before: bounds(1), ..poll_request(From::First) };
-    oracle.check_poll(&poll, &served_batch(0, 0, 10), bounds(1)).unwrap_err();
+    oracle.record_ack(1, single_message_ack(1, 11)).unwrap();
+    let poll = PollRequest { before: poll_bounds_up_to(1), ..poll_request(From::First) };
+    oracle.check_poll(&poll, &served_batch(0, 0, 10), poll_bounds_up_to(1)).unwrap_err();
 }
 
 /// A consumer offset that was written but not synced survives a kill. Until the next process has
 /// made it durable, another crash may still revert it to the previous offset.
 #[test]
-fn a_recovered_offset_becomes_durable_after_a_delay_or_a_close() {
+fn a_consumer_offset_recovered_after_a_kill_must_be_durable_after_a_delay_or_a_close() {
     let later = |aged_us: Option<u64>, closed: bool, reported: u64| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
         for (offset, durable) in [(0, true), (1, false)] {
@@ -403,7 +403,7 @@ fn a_recovered_offset_becomes_durable_after_a_delay_or_a_close() {
 }
 
 #[test]
-fn an_offset_attempt_before_a_reopen_is_not_confused_with_a_later_one() {
+fn a_late_refusal_of_an_offset_store_from_before_a_reopen_cancels_no_newer_update() {
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     let stored = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(0), 1);
     oracle.record_offset_stored(consumer_key(1), stored, true);

@@ -11,10 +11,10 @@ use corelog_storage::{self as storage, LogBounds, LogError, Snapshot, TrimError}
 use super::oracle::{ReadContent, ReadResult};
 use super::requests::Request;
 
-pub(super) const ID: PartitionId = PartitionId::new(0, 0, 0);
+pub(super) const PARTITION_ID: PartitionId = PartitionId::new(0, 0, 0);
 
 #[derive(Debug)]
-pub(super) enum Reply {
+pub(super) enum SuccessReply {
     Appended,
     Bounds(LogBounds),
     Trimmed { start: u64, segments: usize },
@@ -40,7 +40,7 @@ pub(super) enum ErrorClass {
     Impossible,
 }
 
-pub(super) type Response = Result<Reply, (ErrorClass, String)>;
+pub(super) type Response = Result<SuccessReply, (ErrorClass, String)>;
 
 /// Sends `request` immediately, and returns a future of its response.
 pub(super) fn send(client: &Client, request: &Request) -> Pin<Box<dyn Future<Output = Response>>> {
@@ -53,46 +53,46 @@ pub(super) fn send(client: &Client, request: &Request) -> Pin<Box<dyn Future<Out
             on_success(call.await.map_err(|error| (kind(&error), error.to_string()))?)
         })
     }
-    let bounds = |bounds| Ok(Reply::Bounds(bounds));
+    let bounds = |bounds| Ok(SuccessReply::Bounds(bounds));
     match *request {
         Request::Append(ref batch, ack) => {
-            let call = client.append_stamped(ID, batch.bytes.clone(), ack);
-            map_response(call, |_| Ok(Reply::Appended), classify_append_error)
+            let call = client.append_stamped(PARTITION_ID, batch.bytes.clone(), ack);
+            map_response(call, |_| Ok(SuccessReply::Appended), classify_append_error)
         }
         Request::TruncateOrReset(cut) => {
-            map_response(client.cut(ID, cut), bounds, classify_control_error)
+            map_response(client.cut(PARTITION_ID, cut), bounds, classify_control_error)
         }
         Request::ExpectOffsets { start, ref missing } => {
             let end = missing.last().map_or(0, |last| last.offsets.end);
-            map_response(client.expect_offsets(ID, start..end), bounds, classify_control_error)
+            map_response(client.expect_offsets(PARTITION_ID, start..end), bounds, classify_control_error)
         }
         Request::SetVisible(end) => {
-            map_response(client.set_visible(ID, end), bounds, classify_control_error)
+            map_response(client.set_visible(PARTITION_ID, end), bounds, classify_control_error)
         }
         Request::Trim(up_to) => map_response(
-            client.trim(ID, up_to),
-            |trimmed| Ok(Reply::Trimmed { start: trimmed.start, segments: trimmed.segments }),
+            client.trim(PARTITION_ID, up_to),
+            |trimmed| Ok(SuccessReply::Trimmed { start: trimmed.start, segments: trimmed.segments }),
             classify_control_error,
         ),
         Request::Poll(query) => map_response(
-            client.poll(ID, query),
+            client.poll(PARTITION_ID, query),
             |records| poll_response(&records),
             classify_poll_error,
         ),
         Request::ReadBatches(query) => map_response(
-            client.read_batches(ID, query),
-            |records| Ok(read_reply(&records, ReadContent::Batches(records.slices().concat()))),
+            client.read_batches(PARTITION_ID, query),
+            |records| Ok(reply_from_records(&records, ReadContent::Batches(records.slices().concat()))),
             classify_poll_error,
         ),
         Request::Snapshot => {
-            map_response(client.snapshot(ID), |it| Ok(Reply::Snapshot(it)), classify_control_error)
+            map_response(client.snapshot(PARTITION_ID), |it| Ok(SuccessReply::Snapshot(it)), classify_control_error)
         }
     }
 }
 
-fn read_reply(records: &Records, content: ReadContent) -> Reply {
+fn reply_from_records(records: &Records, content: ReadContent) -> SuccessReply {
     let next = records.next_offset();
-    Reply::Read(ReadResult { offsets: records.first_offset().unwrap_or(next)..next, content })
+    SuccessReply::Read(ReadResult { offsets: records.first_offset().unwrap_or(next)..next, content })
 }
 
 fn poll_response(records: &Records) -> Response {
@@ -102,7 +102,7 @@ fn poll_response(records: &Records) -> Response {
     for batch in records.batches() {
         ids.extend(batch.map_err(invalid)?.verify().map_err(invalid)?.frames().map(|f| f.id()));
     }
-    Ok(read_reply(records, ReadContent::Messages(ids)))
+    Ok(reply_from_records(records, ReadContent::MessageIds(ids)))
 }
 
 fn classify_partition_failure(failure: &PartitionFailure) -> ErrorClass {

@@ -30,7 +30,7 @@ use requests::Request;
 use world::World;
 
 /// The number of task polls after which a process counts as stuck.
-const STEPS_MAX: u64 = 2_000_000;
+const TASK_POLLS_MAX: u64 = 2_000_000;
 
 /// The result of a check. The error describes the violated guarantee.
 type CheckResult<T = ()> = Result<T, String>;
@@ -38,13 +38,13 @@ type CheckResult<T = ()> = Result<T, String>;
 pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
     let mut rng = Rng::new(seed);
     let world = World::new(&mut rng, events);
-    let ran = catch_unwind(AssertUnwindSafe(|| run_processes(&world, &mut rng)));
-    let ran = ran.unwrap_or_else(|panic| Err(panic_message(panic.as_ref())));
-    let ran = world.log_event("the run ends").and(ran);
+    let caught = catch_unwind(AssertUnwindSafe(|| run_processes(&world, &mut rng)));
+    let checked = caught.unwrap_or_else(|panic| Err(panic_message(panic.as_ref())));
+    let result = world.log_event("the run ends").and(checked);
     let history = world.history.borrow();
     let hash = history.hash();
-    match ran {
-        Ok(()) => Ok(Report { hash, events: history.count(), probes: world.probes.take() }),
+    match result {
+        Ok(()) => Ok(Report { history_hash: hash, event_count: history.event_count(), probes: world.probes.take() }),
         Err(mut violation) => {
             for task in world.sim.take_panics() {
                 violation += &format!("\n  a task panicked: {}", task.message);
@@ -67,7 +67,7 @@ pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
                 violation,
                 history,
                 params,
-                hash,
+                history_hash: hash,
             }))
         }
     }
@@ -80,20 +80,20 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
         let mut process = Process::start(world, rng.fork());
         // Two parts of a run have no faults: the first process's open, which creates the partition,
         // and the whole last process, which checks the final state.
-        let ended = world.sim.run_until_halt(STEPS_MAX, process.run(number > 0, number < last));
+        let ended = world.sim.run_until_halt(TASK_POLLS_MAX, process.run(number > 0, number < last));
         match ended {
             Some(checked) => checked?,
-            None if process.was_halted() => {}
+            None if process.has_injected_crash_fired() => {}
             None => return Err(format!("process {number} is stuck")),
         }
         let is_power_cut = rng.chance(1, 2);
         match world.oracle.borrow().oldest_pending() {
-            Some(Request::TruncateOrReset(Cut::Truncate(_))) => world.hit(Probe::CrashInTruncation),
-            Some(Request::TruncateOrReset(Cut::Reset(_))) => world.hit(Probe::CrashInReset),
-            Some(Request::ExpectOffsets { .. }) => world.hit(Probe::CrashInExpectOffsets),
-            None if process.is_recovering => world.hit(Probe::CrashInRecovery),
+            Some(Request::TruncateOrReset(Cut::Truncate(_))) => world.record_coverage(Probe::CrashInTruncation),
+            Some(Request::TruncateOrReset(Cut::Reset(_))) => world.record_coverage(Probe::CrashInReset),
+            Some(Request::ExpectOffsets { .. }) => world.record_coverage(Probe::CrashInExpectOffsets),
+            None if process.is_recovering => world.record_coverage(Probe::CrashInRecovery),
             None if process.has_just_truncated && is_power_cut => {
-                world.hit(Probe::PowerCutAfterTruncation)
+                world.record_coverage(Probe::PowerCutAfterTruncation)
             }
             _ => {}
         }

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use corelog_storage::{Ack, Cut, From, LogBounds};
 
 use super::CheckResult;
-use super::calls::Reply;
+use super::calls::SuccessReply;
 use super::requests::{Batch, Request};
 use crate::batches::message_id;
 
@@ -26,10 +26,10 @@ pub(super) enum ReadContent {
     /// Whole batches, as stored.
     Batches(Vec<u8>),
     /// The ids of the messages that a poll returned.
-    Messages(Vec<u128>),
+    MessageIds(Vec<u128>),
     /// The last batches of a backup whose earlier ones may be evicted or missing.
-    Suffix(Vec<u8>),
-    Hole,
+    LastBatchesOfBackup(Vec<u8>),
+    MissingOffsets,
 }
 
 impl fmt::Debug for ReadResult {
@@ -65,7 +65,7 @@ pub(super) struct LogModel {
 
 impl LogModel {
     /// The log after `request`, or `None` if the request must be refused.
-    pub(super) fn after(&self, request: &Request) -> Option<LogModel> {
+    pub(super) fn after_request(&self, request: &Request) -> Option<LogModel> {
         let mut log = self.clone();
         match *request {
             Request::Append(ref batch, _) if batch.offsets.start != self.end => return None,
@@ -78,14 +78,14 @@ impl LogModel {
             {
                 return None;
             }
-            Request::TruncateOrReset(Cut::Truncate(end)) if !self.is_boundary(end) => return None,
+            Request::TruncateOrReset(Cut::Truncate(end)) if !self.is_batch_boundary(end) => return None,
             Request::TruncateOrReset(Cut::Truncate(end)) => {
                 log.batches.retain(|batch| batch.offsets.end <= end);
                 log.holes.retain(|offset| *offset < end);
                 log = LogModel { end, written: end, durable: end, ..log };
             }
             Request::TruncateOrReset(Cut::Reset(at)) => {
-                log = LogModel::durable(at..at, Vec::new(), self.visible)
+                log = LogModel::new_fully_durable(at..at, Vec::new(), self.visible)
             }
             Request::ExpectOffsets { start, ref missing } => {
                 log.batches.extend_from_slice(missing);
@@ -105,7 +105,7 @@ impl LogModel {
         Some(log)
     }
 
-    fn durable(
+    fn new_fully_durable(
         Range { start, end }: Range<u64>,
         batches: Vec<Rc<Batch>>,
         visible: u64,
@@ -124,8 +124,8 @@ impl LogModel {
     }
 
     /// The logs that `request` may leave if its outcome is unknown.
-    fn possible_after(mut self, request: &Request) -> Vec<LogModel> {
-        let Some(after) = self.after(request) else { return vec![self] };
+    fn possible_states_after(mut self, request: &Request) -> Vec<LogModel> {
+        let Some(after) = self.after_request(request) else { return vec![self] };
         let kept = match *request {
             Request::Append(..) | Request::ExpectOffsets { .. } => return vec![self, after],
             Request::TruncateOrReset(Cut::Truncate(end)) => end,
@@ -138,41 +138,41 @@ impl LogModel {
     }
 
     /// True if `request` truncates inside a batch that the replica may never have seen.
-    pub(super) fn splits_hole(&self, request: &Request) -> bool {
-        matches!(request, Request::TruncateOrReset(Cut::Truncate(end)) if self.holes.contains(end) && !self.is_boundary(*end))
+    pub(super) fn truncates_inside_missing_batch(&self, request: &Request) -> bool {
+        matches!(request, Request::TruncateOrReset(Cut::Truncate(end)) if self.holes.contains(end) && !self.is_batch_boundary(*end))
     }
 
-    fn is_boundary(&self, offset: u64) -> bool {
+    fn is_batch_boundary(&self, offset: u64) -> bool {
         offset == self.end || self.batches.iter().any(|batch| batch.offsets.start == offset)
     }
 
     /// Returns the highest offset to which a trim may move the start.
-    fn start_max(&self) -> u64 {
+    fn highest_allowed_start(&self) -> u64 {
         self.trim_to.min(self.visible).max(self.initial_start)
     }
 
-    fn overlapping(&self, offsets: &Range<u64>) -> impl Iterator<Item = &Rc<Batch>> {
+    fn overlapping_batches(&self, offsets: &Range<u64>) -> impl Iterator<Item = &Rc<Batch>> {
         let overlaps = |it: &Range<u64>| it.start < offsets.end && offsets.start < it.end;
         self.batches.iter().filter(move |batch| overlaps(&batch.offsets))
     }
 
     /// Whether the read's result matches a part of this log that the reader is allowed to see.
     fn contains(&self, ReadResult { offsets, content }: &ReadResult) -> bool {
-        let mut batches = self.overlapping(offsets);
+        let mut batches = self.overlapping_batches(offsets);
         match content {
-            ReadContent::Hole => offsets.clone().all(|offset| self.holes.contains(&offset)),
-            ReadContent::Batches(bytes) | ReadContent::Suffix(bytes) => {
+            ReadContent::MissingOffsets => offsets.clone().all(|offset| self.holes.contains(&offset)),
+            ReadContent::Batches(bytes) | ReadContent::LastBatchesOfBackup(bytes) => {
                 let rest =
                     batches.try_fold(&bytes[..], |rest, it| rest.strip_prefix(&it.bytes[..]));
-                self.is_boundary(offsets.start)
-                    && self.is_boundary(offsets.end)
+                self.is_batch_boundary(offsets.start)
+                    && self.is_batch_boundary(offsets.end)
                     && rest.is_some_and(<[u8]>::is_empty)
             }
-            ReadContent::Messages(ids) => {
+            ReadContent::MessageIds(ids) => {
                 let expected = batches.flat_map(|batch| {
                     let wanted = batch.offsets.clone().enumerate();
                     let wanted = wanted.filter(|(_, offset)| offsets.contains(offset));
-                    wanted.map(|(index, _)| message_id(batch.number, index))
+                    wanted.map(|(index, _)| message_id(batch.id, index))
                 });
                 offsets.end <= self.visible
                     && ids.len() as u64 == offsets.end - offsets.start
@@ -189,9 +189,9 @@ impl LogModel {
             _ => (From::First, u64::MAX),
         };
         let latest = match from {
-            _ if matches!(read.content, ReadContent::Suffix(_) | ReadContent::Hole) => u64::MAX,
-            From::Offset(offset) => offset.max(self.start_max()),
-            From::First => self.start_max(),
+            _ if matches!(read.content, ReadContent::LastBatchesOfBackup(_) | ReadContent::MissingOffsets) => u64::MAX,
+            From::Offset(offset) => offset.max(self.highest_allowed_start()),
+            From::First => self.highest_allowed_start(),
             _ => u64::MAX,
         };
         match (read.offsets.is_empty(), from) {
@@ -204,42 +204,42 @@ impl LogModel {
 
 pub(super) struct Oracle {
     enforce_fsync: bool,
-    possible: Vec<LogModel>,
+    possible_logs: Vec<LogModel>,
     /// Requests without a response, oldest first.
     pending: VecDeque<Request>,
     /// Every state that the log may have had while the current group of pipelined requests ran:
     /// those before the first request, followed by those after each response.
-    past_logs: Vec<LogModel>,
+    log_states_during_pipeline: Vec<LogModel>,
     /// The reads among the current pipelined requests, each with an index into
     /// `log_states_during_pipeline`. A read's result must match the state at that index or a later
     /// one.
-    reads: Vec<(usize, Request, ReadResult)>,
+    unchecked_reads: Vec<(usize, Request, ReadResult)>,
 }
 
 impl Oracle {
     pub(super) fn new(enforce_fsync: bool) -> Self {
         let (pending, past_logs, reads) = Default::default();
-        Oracle { enforce_fsync, possible: vec![LogModel::default()], pending, past_logs, reads }
+        Oracle { enforce_fsync, possible_logs: vec![LogModel::default()], pending, log_states_during_pipeline: past_logs, unchecked_reads: reads }
     }
 
     /// Returns the only possible log. Valid only if no request has an unknown outcome.
     pub(super) fn log(&self) -> &LogModel {
-        &self.possible[0]
+        &self.possible_logs[0]
     }
 
     /// Returns the highest offset below which any possible log has made its messages visible to
     /// polls.
-    pub(super) fn committed(&self) -> u64 {
-        self.possible.iter().map(|log| log.visible).max().unwrap_or(0)
+    pub(super) fn highest_visible_end(&self) -> u64 {
+        self.possible_logs.iter().map(|log| log.visible).max().unwrap_or(0)
     }
 
     /// The offset from which no possible log has a hole.
-    pub(super) fn holes_end(&self) -> u64 {
-        self.possible.iter().filter_map(|log| log.holes.last()).max().map_or(0, |last| last + 1)
+    pub(super) fn end_of_missing_offsets(&self) -> u64 {
+        self.possible_logs.iter().filter_map(|log| log.holes.last()).max().map_or(0, |last| last + 1)
     }
 
     /// True if `offset` is visible and retained, and no pending request deletes anything.
-    pub(super) fn must_keep(&self, offset: u64) -> bool {
+    pub(super) fn must_retain_offset(&self, offset: u64) -> bool {
         (self.log().start..self.log().visible).contains(&offset)
             && !self
                 .pending
@@ -248,8 +248,8 @@ impl Oracle {
     }
 
     /// Records that all holes are filled, so every offset must be readable from now on.
-    pub(super) fn record_repair(&mut self) {
-        self.possible.iter_mut().for_each(|log| log.holes.clear());
+    pub(super) fn record_missing_offsets_repaired(&mut self) {
+        self.possible_logs.iter_mut().for_each(|log| log.holes.clear());
     }
 
     pub(super) fn oldest_pending(&self) -> Option<&Request> {
@@ -258,33 +258,33 @@ impl Oracle {
 
     pub(super) fn record_request(&mut self, request: Request) {
         if self.pending.is_empty() {
-            self.past_logs.clone_from(&self.possible);
+            self.log_states_during_pipeline.clone_from(&self.possible_logs);
         }
         self.pending.push_back(request);
     }
 
     /// Maps each possible log to its successors under the oldest pending request.
-    fn step<I: IntoIterator<Item = LogModel>>(
+    fn apply_oldest_pending_request<I: IntoIterator<Item = LogModel>>(
         &mut self,
         next: impl Fn(LogModel, &Request) -> I,
     ) -> CheckResult {
         let request = self.pending.pop_front().expect("a response has a request");
-        let logs = self.possible.iter().flat_map(|log| next(log.clone(), &request));
+        let logs = self.possible_logs.iter().flat_map(|log| next(log.clone(), &request));
         let logs: Vec<LogModel> = logs.collect();
         if logs.is_empty() {
-            return Err(format!("the response to {request:?} is wrong for {:?}", self.possible));
+            return Err(format!("the response to {request:?} is wrong for {:?}", self.possible_logs));
         }
-        self.past_logs.extend_from_slice(&logs);
-        self.possible = logs;
+        self.log_states_during_pipeline.extend_from_slice(&logs);
+        self.possible_logs = logs;
         Ok(())
     }
 
     /// Records that the oldest pending request succeeded.
-    pub(super) fn record_success(&mut self, reply: Reply) -> CheckResult {
+    pub(super) fn record_success(&mut self, reply: SuccessReply) -> CheckResult {
         let (enforce_fsync, index, request) =
-            (self.enforce_fsync, self.past_logs.len(), self.pending[0].clone());
-        self.step(|log, request| {
-            let mut log = log.after(request)?;
+            (self.enforce_fsync, self.log_states_during_pipeline.len(), self.pending[0].clone());
+        self.apply_oldest_pending_request(|log, request| {
+            let mut log = log.after_request(request)?;
             match (request, &reply) {
                 (Request::Append(_, ack), _) if enforce_fsync || *ack == Ack::Durable => {
                     (log.written, log.durable) = (log.end, log.end);
@@ -292,68 +292,68 @@ impl Oracle {
                 (Request::Append(_, Ack::Written), _) => log.written = log.end,
                 (
                     Request::TruncateOrReset(_) | Request::ExpectOffsets { .. },
-                    Reply::Bounds(bounds),
+                    SuccessReply::Bounds(bounds),
                 ) if bounds.end != log.end => {
                     return None;
                 }
-                (Request::ExpectOffsets { .. }, Reply::Bounds(bounds))
+                (Request::ExpectOffsets { .. }, SuccessReply::Bounds(bounds))
                     if bounds.start != log.start =>
                 {
                     return None;
                 }
-                (Request::Snapshot, Reply::Read(read)) => {
+                (Request::Snapshot, SuccessReply::Read(read)) => {
                     log.durable = log.durable.max(read.offsets.end.min(log.end));
                     log.written = log.written.max(log.durable);
                 }
-                (_, Reply::Trimmed { start, .. }) => log.start = log.start.max(*start),
+                (_, SuccessReply::Trimmed { start, .. }) => log.start = log.start.max(*start),
                 _ => {}
             }
             Some(log)
         })?;
-        if let Reply::Read(read) = reply {
+        if let SuccessReply::Read(read) = reply {
             // An empty result may match any state since the first pipelined request (index 0),
             // because earlier appends may still have been in flight when the read began.
-            self.reads.push((if read.offsets.is_empty() { 0 } else { index }, request, read));
+            self.unchecked_reads.push((if read.offsets.is_empty() { 0 } else { index }, request, read));
         }
         Ok(())
     }
 
     /// Records that the oldest pending request was refused as invalid.
-    pub(super) fn record_invalid(&mut self) -> CheckResult {
-        self.step(|log, request| log.after(request).is_none().then_some(log))
+    pub(super) fn record_refusal_as_invalid(&mut self) -> CheckResult {
+        self.apply_oldest_pending_request(|log, request| log.after_request(request).is_none().then_some(log))
     }
 
     /// Records that the oldest pending request failed and changed nothing.
-    pub(super) fn record_unchanged(&mut self) -> CheckResult {
-        self.step(|log, _| Some(log))
+    pub(super) fn record_failure_without_effect(&mut self) -> CheckResult {
+        self.apply_oldest_pending_request(|log, _| Some(log))
     }
 
     /// Records that the oldest pending request may or may not have taken effect.
-    pub(super) fn record_unknown(&mut self) -> CheckResult {
-        self.step(LogModel::possible_after)
+    pub(super) fn record_unknown_outcome(&mut self) -> CheckResult {
+        self.apply_oldest_pending_request(LogModel::possible_states_after)
     }
 
     /// Checks the reads and trims of a group of pipelined requests. A request that has no response
     /// yet counts as having an unknown outcome.
-    pub(super) fn finish_pipeline(&mut self) -> CheckResult {
+    pub(super) fn check_pipelined_reads_and_trims(&mut self) -> CheckResult {
         while !self.pending.is_empty() {
-            self.record_unknown()?;
+            self.record_unknown_outcome()?;
         }
-        for (index, request, read) in self.reads.drain(..) {
-            let logs = &self.past_logs[index..];
+        for (index, request, read) in self.unchecked_reads.drain(..) {
+            let logs = &self.log_states_during_pipeline[index..];
             if !logs.iter().any(|log| log.may_return(&request, &read)) {
                 return Err(format!("{request:?} returned {read:?}, which is wrong for {logs:?}"));
             }
         }
-        match self.possible.iter().any(|log| log.start <= log.start_max()) {
+        match self.possible_logs.iter().any(|log| log.start <= log.highest_allowed_start()) {
             true => Ok(()),
-            false => Err(format!("a trim removed too much of {:?}", self.possible)),
+            false => Err(format!("a trim removed too much of {:?}", self.possible_logs)),
         }
     }
 
     pub(super) fn record_crash(&mut self, is_power_cut: bool) -> CheckResult {
-        self.finish_pipeline()?;
-        for log in self.possible.iter_mut().filter(|_| is_power_cut) {
+        self.check_pipelined_reads_and_trims()?;
+        for log in self.possible_logs.iter_mut().filter(|_| is_power_cut) {
             log.written = log.durable;
         }
         Ok(())
@@ -370,16 +370,16 @@ impl Oracle {
     ) -> CheckResult<bool> {
         let LogBounds { start, end, .. } = bounds;
         let fits = |log: &&LogModel| {
-            (log.start..=log.start_max()).contains(&start)
+            (log.start..=log.highest_allowed_start()).contains(&start)
                 && end >= log.written
-                && log.is_boundary(start)
-                && log.is_boundary(end)
+                && log.is_batch_boundary(start)
+                && log.is_batch_boundary(end)
                 && read.iter().all(|part| log.contains(part))
         };
-        let Some(log) = self.possible.iter().find(fits) else {
+        let Some(log) = self.possible_logs.iter().find(fits) else {
             return Err(format!(
                 "recovery found {start}..{end} as {read:?}, which is none of {:?}",
-                self.possible
+                self.possible_logs
             ));
         };
         let visible = if is_in_place { log.visible } else { 0 };
@@ -388,9 +388,9 @@ impl Oracle {
         }
         let is_halfway =
             log.interrupted_truncation.start < end && end < log.interrupted_truncation.end;
-        let batches = log.overlapping(&(start..end)).cloned().collect();
+        let batches = log.overlapping_batches(&(start..end)).cloned().collect();
         let holes = log.holes.range(start..end).copied().collect();
-        self.possible = vec![LogModel { holes, ..LogModel::durable(start..end, batches, visible) }];
+        self.possible_logs = vec![LogModel { holes, ..LogModel::new_fully_durable(start..end, batches, visible) }];
         Ok(is_halfway)
     }
 }

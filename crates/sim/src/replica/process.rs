@@ -9,17 +9,17 @@ use corelog_shard::{Client, ClientLimits, ControlError, CopyOut, Shard, ShardLim
 use corelog_storage::{Bucket, Cut, From, OpenReport, Place, PollQuery};
 
 use super::CheckResult;
-use super::calls::{ErrorClass, ID, Reply, Response, classify_control_error, send};
+use super::calls::{ErrorClass, PARTITION_ID, SuccessReply, Response, classify_control_error, send};
 use super::oracle::{LogModel, ReadContent, ReadResult};
 use super::remote_copies::INCARNATION;
 use super::requests::Request;
-use super::world::{DIR, JOURNAL, World, segment_path};
+use super::world::{PARTITION_DIR, JOURNAL_PATH, World, segment_path};
 use crate::Probe;
 use crate::journal_tier_setup::{self, BacklogState};
-use crate::params::one_of;
+use crate::params::choose_one_of;
 
 /// Each injected error occurs once, so recovery must succeed within this many attempts.
-const RECOVERIES_MAX: usize = 20;
+const RECOVERY_ATTEMPTS_MAX: usize = 20;
 
 /// The disk operations of a truncation, reset or recovery, as kind, path substring and typical
 /// count.
@@ -42,8 +42,8 @@ pub(super) struct Process<'a> {
     rng: Rng,
     shards: Shards,
     client: Client,
-    errors: Vec<FaultId>,
-    halt: Option<FaultId>,
+    injected_errors: Vec<FaultId>,
+    injected_crash: Option<FaultId>,
     pub(super) is_recovering: bool,
     /// The last response acknowledged a truncation or reset.
     pub(super) has_just_truncated: bool,
@@ -68,23 +68,23 @@ impl<'a> Process<'a> {
         }
         let client = shards.client(&ClientLimits::default());
         let (errors, halt, is_recovering, has_just_truncated) = Default::default();
-        Process { world, rng, shards, client, errors, halt, is_recovering, has_just_truncated }
+        Process { world, rng, shards, client, injected_errors: errors, injected_crash: halt, is_recovering, has_just_truncated }
     }
 
-    pub(super) fn was_halted(&self) -> bool {
-        self.halt.is_some_and(|halt| self.world.sim.disk().hits(halt) > 0)
+    pub(super) fn has_injected_crash_fired(&self) -> bool {
+        self.injected_crash.is_some_and(|halt| self.world.sim.disk().hits(halt) > 0)
     }
 
-    fn has_had_error(&self) -> bool {
-        self.errors.iter().any(|error| self.world.sim.disk().hits(*error) > 0)
+    fn has_injected_error_fired(&self) -> bool {
+        self.injected_errors.iter().any(|error| self.world.sim.disk().hits(*error) > 0)
     }
 
     pub(super) async fn run(&mut self, exists: bool, has_faults: bool) -> CheckResult {
         let world = self.world;
         if world.is_journaled {
             let restored = journal_tier_setup::restore_journal(
-                JOURNAL.into(),
-                &world.has_journal,
+                JOURNAL_PATH.into(),
+                &world.journal_file_exists,
                 &self.shards,
             );
             restored.await.map_err(|error| error.to_string())?;
@@ -96,8 +96,8 @@ impl<'a> Process<'a> {
         if world.is_journaled
             && let Err(error) = journal_tier_setup::replace_journal(
                 &world.sim,
-                JOURNAL.into(),
-                &world.has_journal,
+                JOURNAL_PATH.into(),
+                &world.journal_file_exists,
                 &self.shards,
             )
             .await
@@ -111,7 +111,7 @@ impl<'a> Process<'a> {
                 peers.copy_from(world.oracle.borrow().log(), || self.rng.chance(1, 5));
             }
             if world.tier.is_some() && self.rng.chance(1, 2) {
-                self.await_upload().await;
+                self.wait_for_upload_start().await;
             }
             if self.rng.chance(1, 10) {
                 // Long enough for the durable mark to be stored.
@@ -125,9 +125,9 @@ impl<'a> Process<'a> {
                 && world.tier.is_some()
                 && self.rng.chance(1, 4)
             {
-                self.drain_slowly(has_faults).await?
+                self.race_upload_with_slow_drain(has_faults).await?
             } else {
-                self.run_pipeline(Vec::new(), has_faults).await?
+                self.run_pipelined_requests(Vec::new(), has_faults).await?
             };
             if !is_usable {
                 self.recover().await?;
@@ -140,7 +140,7 @@ impl<'a> Process<'a> {
         }
         if !has_faults {
             self.check_repair_and_upload().await?;
-            self.shards.close(ID).await.map_err(|error| error.to_string())?;
+            self.shards.close(PARTITION_ID).await.map_err(|error| error.to_string())?;
             self.recover().await?;
         }
         Ok(())
@@ -148,9 +148,9 @@ impl<'a> Process<'a> {
 
     /// Fills and seals a segment, then makes it visible just before a slow journal drain, so that
     /// its upload and eviction overtake the drain.
-    async fn drain_slowly(&mut self, has_faults: bool) -> CheckResult<bool> {
-        let script = Request::fill_segment_script(self.world.oracle.borrow().log(), &mut self.rng);
-        if !self.run_pipeline(script, has_faults).await? {
+    async fn race_upload_with_slow_drain(&mut self, has_faults: bool) -> CheckResult<bool> {
+        let script = Request::requests_to_fill_segment(self.world.oracle.borrow().log(), &mut self.rng);
+        if !self.run_pipelined_requests(script, has_faults).await? {
             return Ok(false);
         }
         // After a large batch, the partition bypasses the journal for a second. Wait until it uses
@@ -159,8 +159,8 @@ impl<'a> Process<'a> {
         for op in [IoOp::Write, IoOp::Sync] {
             self.world.sim.disk().inject(Fault::delay(Duration::from_secs(1)).of(op).on(".log"));
         }
-        let script = Request::drain_script(self.world.oracle.borrow().log(), &mut self.rng);
-        self.run_pipeline(script, has_faults).await
+        let script = Request::requests_to_force_drain(self.world.oracle.borrow().log(), &mut self.rng);
+        self.run_pipelined_requests(script, has_faults).await
     }
 
     fn is_uploading(&self) -> bool {
@@ -169,7 +169,7 @@ impl<'a> Process<'a> {
 
     /// Waits up to a second for an upload to begin, so that the next requests race with it and with
     /// the eviction after it.
-    async fn await_upload(&self) {
+    async fn wait_for_upload_start(&self) {
         for _ in 0..500 {
             if self.is_uploading() {
                 break;
@@ -186,17 +186,17 @@ impl<'a> Process<'a> {
             return Ok(());
         }
         let LogModel { start, end, .. } = *world.oracle.borrow().log();
-        self.commit(end).await?;
+        self.make_visible_up_to(end).await?;
         world.peers.iter().for_each(|peers| peers.copy_from(world.oracle.borrow().log(), || false));
         self.sleep_us(60_000_000).await;
-        world.oracle.borrow_mut().record_repair();
-        world.tier.iter().try_for_each(|tier| tier.check_published(start..world.active_segment()))
+        world.oracle.borrow_mut().record_missing_offsets_repaired();
+        world.tier.iter().try_for_each(|tier| tier.check_published(start..world.active_segment_first_offset()))
     }
 
-    async fn commit(&self, end: u64) -> CheckResult {
+    async fn make_visible_up_to(&self, end: u64) -> CheckResult {
         self.world.oracle.borrow_mut().record_request(Request::SetVisible(end));
-        let bounds = self.client.set_visible(ID, end).await.map_err(|error| error.to_string())?;
-        self.world.oracle.borrow_mut().record_success(Reply::Bounds(bounds))
+        let bounds = self.client.set_visible(PARTITION_ID, end).await.map_err(|error| error.to_string())?;
+        self.world.oracle.borrow_mut().record_success(SuccessReply::Bounds(bounds))
     }
 
     async fn sleep_us(&self, us: u64) {
@@ -205,25 +205,25 @@ impl<'a> Process<'a> {
 
     /// Injects a crash or an error into one of the next disk operations.
     fn inject_fault(&mut self) -> CheckResult {
-        let (op, path, count) = one_of(&mut self.rng, FAULT_POINTS);
-        let is_crash = self.halt.is_none() && self.rng.chance(3, 5);
+        let (op, path, count) = choose_one_of(&mut self.rng, FAULT_POINTS);
+        let is_crash = self.injected_crash.is_none() && self.rng.chance(3, 5);
         let fault = match is_crash {
             true => Fault::halt(),
-            false => Fault::fail(one_of(&mut self.rng, &[errno::EIO, errno::EIO, errno::ENOSPC])),
+            false => Fault::fail(choose_one_of(&mut self.rng, &[errno::EIO, errno::EIO, errno::ENOSPC])),
         };
         let fault = fault.of(op).on(path).from_nth(self.rng.between(1, count));
         self.world.log_event(&format!("{fault:?}"))?;
         let id = self.world.sim.disk().inject(fault);
         match is_crash {
-            true => self.halt = Some(id),
-            false => self.errors.push(id),
+            true => self.injected_crash = Some(id),
+            false => self.injected_errors.push(id),
         }
         Ok(())
     }
 
     /// Sends `script`, or else random requests, then checks their responses. Returns false if the
     /// log needs recovery.
-    async fn run_pipeline(&mut self, script: Vec<Request>, has_faults: bool) -> CheckResult<bool> {
+    async fn run_pipelined_requests(&mut self, script: Vec<Request>, has_faults: bool) -> CheckResult<bool> {
         let (world, mut calls) = (self.world, Vec::new());
         let mut expected = world.oracle.borrow().log().clone();
         let mut widest = expected.clone();
@@ -233,7 +233,7 @@ impl<'a> Process<'a> {
         } else if world.peers.is_some()
             && self.rng.chance(if expected.initial_start < expected.start { 3 } else { 1 }, 4)
         {
-            vec![Request::random_expect(&expected, &mut self.rng)]
+            vec![Request::random_expect_offsets_request(&expected, &mut self.rng)]
         } else if world.peers.is_some() && self.rng.chance(1, 4) {
             vec![Request::Trim(u64::MAX)]
         } else {
@@ -243,13 +243,13 @@ impl<'a> Process<'a> {
             let mut request = Request::random(&expected, &mut self.rng);
             if let Some(next) = script.get(number) {
                 request = next.clone();
-                widest = widest.after(&request).unwrap_or(widest);
-            } else if widest.splits_hole(&request) {
+                widest = widest.after_request(&request).unwrap_or(widest);
+            } else if widest.truncates_inside_missing_batch(&request) {
                 continue;
-            } else if world.is_state_machine() {
-                request = request.adapt_to_state_machine(&expected, &mut self.rng);
+            } else if world.has_consensus_workload() {
+                request = request.adapt_to_consensus_workload(&expected, &mut self.rng);
             }
-            expected = expected.after(&request).unwrap_or(expected);
+            expected = expected.after_request(&request).unwrap_or(expected);
             match request {
                 Request::TruncateOrReset(_) | Request::ExpectOffsets { .. }
                     if has_faults && self.rng.chance(1, 2) =>
@@ -269,10 +269,10 @@ impl<'a> Process<'a> {
                 Request::TruncateOrReset(Cut::Truncate(_))
                     if world.backlog.get() == BacklogState::Journaled =>
                 {
-                    world.hit(Probe::TruncatedWithBacklog)
+                    world.record_coverage(Probe::TruncatedWithBacklog)
                 }
                 Request::TruncateOrReset(Cut::Reset(_)) if self.is_uploading() => {
-                    world.hit(Probe::ResetInUpload)
+                    world.record_coverage(Probe::ResetInUpload)
                 }
                 _ => {}
             }
@@ -289,36 +289,36 @@ impl<'a> Process<'a> {
         for (call, request) in calls {
             let response = call.await;
             world.log_event(&format!("{request:?} -> {response:?}"))?;
-            self.hit_response_probes(&request, &response);
+            self.record_response_coverage(&request, &response);
             let mut oracle = world.oracle.borrow_mut();
             match response {
-                Ok(Reply::Snapshot(snapshot)) => {
-                    if snapshot.end().next_offset < oracle.log().end && !self.has_had_error() {
+                Ok(SuccessReply::Snapshot(snapshot)) => {
+                    if snapshot.end().next_offset < oracle.log().end && !self.has_injected_error_fired() {
                         return Err(format!("{snapshot:?} lacks earlier appends"));
                     }
-                    world.check_coverage(&snapshot, self.has_had_error())?;
-                    let seen = world.back_up(&snapshot, oracle.holes_end())?;
-                    oracle.record_success(Reply::Read(seen))?;
+                    world.check_snapshot_completeness(&snapshot, self.has_injected_error_fired())?;
+                    let seen = world.back_up(&snapshot, oracle.end_of_missing_offsets())?;
+                    oracle.record_success(SuccessReply::Read(seen))?;
                 }
                 Ok(reply) => oracle.record_success(reply)?,
                 Err((ErrorClass::Hole(end), _)) => {
-                    oracle.record_success(Reply::Read(ReadResult {
+                    oracle.record_success(SuccessReply::Read(ReadResult {
                         offsets: end - 1..end,
-                        content: ReadContent::Hole,
+                        content: ReadContent::MissingOffsets,
                     }))?
                 }
-                Err((ErrorClass::Invalid, _)) => oracle.record_invalid()?,
-                Err((ErrorClass::Pinned, _)) if has_snapshot => oracle.record_unchanged()?,
+                Err((ErrorClass::Invalid, _)) => oracle.record_refusal_as_invalid()?,
+                Err((ErrorClass::Pinned, _)) if has_snapshot => oracle.record_failure_without_effect()?,
                 Err(error) => {
                     is_usable = false;
                     match self.require_injected_cause(error)? {
-                        ErrorClass::Unchanged => oracle.record_unchanged()?,
-                        _ => oracle.record_unknown()?,
+                        ErrorClass::Unchanged => oracle.record_failure_without_effect()?,
+                        _ => oracle.record_unknown_outcome()?,
                     }
                 }
             }
         }
-        world.oracle.borrow_mut().finish_pipeline()?;
+        world.oracle.borrow_mut().check_pipelined_reads_and_trims()?;
         Ok(is_usable)
     }
 
@@ -328,21 +328,21 @@ impl<'a> Process<'a> {
         (kind, error): (ErrorClass, String),
     ) -> CheckResult<ErrorClass> {
         match kind {
-            ErrorClass::Unchanged | ErrorClass::Unknown if self.has_had_error() => Ok(kind),
+            ErrorClass::Unchanged | ErrorClass::Unknown if self.has_injected_error_fired() => Ok(kind),
             _ => Err(format!("an error that no fault explains: {error}")),
         }
     }
 
     /// Counts the coverage probe that `response` reaches, if any. This compares the response with
     /// the oracle's previous state, so call it before the oracle records the response.
-    fn hit_response_probes(&mut self, request: &Request, response: &Response) {
+    fn record_response_coverage(&mut self, request: &Request, response: &Response) {
         let oracle = self.world.oracle.borrow();
         let (log, follows_truncation) = (oracle.log(), self.has_just_truncated);
         self.has_just_truncated = matches!(
             (request, response),
             (Request::TruncateOrReset(_) | Request::ExpectOffsets { .. }, Ok(_))
         );
-        self.world.hit(match (request, response) {
+        self.world.record_coverage(match (request, response) {
             (Request::ExpectOffsets { start, .. }, Ok(_)) if *start < log.start => {
                 Probe::StartLowered
             }
@@ -361,17 +361,17 @@ impl<'a> Process<'a> {
             (Request::Append(..), Ok(_)) if follows_truncation => {
                 Probe::AppendQueuedAfterTruncation
             }
-            (Request::ReadBatches(_), Ok(Reply::Read(ReadResult { offsets, .. })))
+            (Request::ReadBatches(_), Ok(SuccessReply::Read(ReadResult { offsets, .. })))
                 if !offsets.is_empty() && offsets.end > log.visible =>
             {
                 Probe::HiddenBatchRead
             }
-            (Request::Poll(_), Ok(Reply::Read(ReadResult { offsets, .. })))
+            (Request::Poll(_), Ok(SuccessReply::Read(ReadResult { offsets, .. })))
                 if !offsets.is_empty() && offsets.end == log.visible && log.visible < log.end =>
             {
                 Probe::PollStoppedAtVisibleEnd
             }
-            (_, Ok(Reply::Trimmed { segments: 1.., .. })) => Probe::ReplicaTrimmed,
+            (_, Ok(SuccessReply::Trimmed { segments: 1.., .. })) => Probe::ReplicaTrimmed,
             (_, Err((ErrorClass::Invalid, _))) => Probe::InvalidRefused,
             (_, Err((ErrorClass::Pinned, _))) => Probe::RefusedForSnapshot,
             _ => return,
@@ -381,10 +381,10 @@ impl<'a> Process<'a> {
     /// Opens the partition again and compares its whole log with the oracle.
     async fn recover(&mut self) -> CheckResult {
         (self.is_recovering, self.has_just_truncated) = (true, false);
-        let committed = self.world.oracle.borrow().committed();
-        for attempt in 0..RECOVERIES_MAX {
+        let committed = self.world.oracle.borrow().highest_visible_end();
+        for attempt in 0..RECOVERY_ATTEMPTS_MAX {
             let reopened = match attempt {
-                0 => self.shards.reopen(ID).await.ok(),
+                0 => self.shards.reopen(PARTITION_ID).await.ok(),
                 _ => None,
             };
             let is_in_place = reopened.is_some();
@@ -405,13 +405,13 @@ impl<'a> Process<'a> {
                 }
                 Ok(_) if self.compare_with_oracle(is_in_place).await? => {
                     self.is_recovering = false;
-                    if self.world.is_state_machine() {
-                        self.commit(committed).await?;
+                    if self.world.has_consensus_workload() {
+                        self.make_visible_up_to(committed).await?;
                     }
                     if let Some(peers) = &self.world.peers {
                         peers.copy_from(self.world.oracle.borrow().log(), || true);
                         self.client
-                            .set_repair_source(ID, Some(peers.clone()))
+                            .set_repair_source(PARTITION_ID, Some(peers.clone()))
                             .await
                             .map_err(|error| error.to_string())?;
                     }
@@ -426,33 +426,33 @@ impl<'a> Process<'a> {
                 }
             }
         }
-        Err(format!("the partition is unusable after {RECOVERIES_MAX} recoveries"))
+        Err(format!("the partition is unusable after {RECOVERY_ATTEMPTS_MAX} recoveries"))
     }
 
     async fn open(&self) -> Result<OpenReport, ControlError> {
         // The error is ignored, because the partition may already be closed or failed.
-        let _ = self.shards.close(ID).await;
+        let _ = self.shards.close(PARTITION_ID).await;
         let location =
-            Place { root: "/".into(), dir: DIR.into(), partition_id: 0, incarnation: INCARNATION };
-        self.shards.open(ID, location, self.world.config.clone()).await
+            Place { root: "/".into(), dir: PARTITION_DIR.into(), partition_id: 0, incarnation: INCARNATION };
+        self.shards.open(PARTITION_ID, location, self.world.config.clone()).await
     }
 
     /// Reads the whole log and checks it against the oracle. Returns false if an injected error
     /// prevented that.
     async fn compare_with_oracle(&self, is_in_place: bool) -> CheckResult<bool> {
-        let bounds = self.client.set_visible(ID, 0).await.map_err(|error| error.to_string())?;
+        let bounds = self.client.set_visible(PARTITION_ID, 0).await.map_err(|error| error.to_string())?;
         let (mut next, mut seen) = (bounds.start, Vec::new());
         while next < bounds.end {
             let query = PollQuery::new(From::Offset(next), u32::MAX, usize::MAX);
             match send(&self.client, &Request::ReadBatches(query)).await {
-                Ok(Reply::Read(ReadResult { offsets, content }))
+                Ok(SuccessReply::Read(ReadResult { offsets, content }))
                     if offsets.start == next && !offsets.is_empty() =>
                 {
                     next = offsets.end;
                     seen.push(ReadResult { offsets, content });
                 }
                 Err((ErrorClass::Hole(end), _)) if end > next => {
-                    seen.push(ReadResult { offsets: next..end, content: ReadContent::Hole });
+                    seen.push(ReadResult { offsets: next..end, content: ReadContent::MissingOffsets });
                     next = end;
                 }
                 Ok(reply) => return Err(format!("reading at {next} of {bounds:?} gave {reply:?}")),
@@ -461,10 +461,10 @@ impl<'a> Process<'a> {
         }
         self.world.log_event(&format!("recovered {bounds:?}"))?;
         if self.world.oracle.borrow_mut().record_recovery(bounds, &seen, is_in_place)? {
-            self.world.hit(Probe::PartlyTruncated);
+            self.world.record_coverage(Probe::PartlyTruncated);
         }
         if is_in_place {
-            self.world.hit(Probe::ReplicaReopened);
+            self.world.record_coverage(Probe::ReplicaReopened);
         }
         Ok(true)
     }

@@ -13,30 +13,30 @@ use corelog_storage::{Ack, Cut, From, PollQuery};
 
 use super::oracle::LogModel;
 use crate::batches::message_id;
-use crate::params::one_of;
+use crate::params::choose_one_of;
 
 /// There are only a few batch sizes, so that a batch appended after a truncation often has the same
 /// length as the one that it replaces. If the truncation left old batches in the file, they then
 /// look like a valid continuation of the log.
-const SHAPES: &[(usize, usize)] = &[(1, 100), (1, 100), (3, 3_000), (2, 180_000), (1, 530_000)];
+const MESSAGE_COUNTS_AND_PAYLOAD_LENS: &[(usize, usize)] = &[(1, 100), (1, 100), (3, 3_000), (2, 180_000), (1, 530_000)];
 
 /// A batch's timestamp is its offset times this value, plus a random amount below this value.
-const US_PER_OFFSET: u64 = 1_000;
+const TIMESTAMP_US_PER_OFFSET: u64 = 1_000;
 
 /// A batch whose header already has its offset and timestamp.
 pub(super) struct Batch {
     /// The batch's identifier, which is unique within a run.
-    pub(super) number: u64,
+    pub(super) id: u64,
     pub(super) offsets: Range<u64>,
     pub(super) bytes: Bytes,
 }
 
 impl Batch {
     fn random(offset: u64, rng: &mut Rng) -> Self {
-        Batch::with_shape(offset, one_of(rng, SHAPES), rng)
+        Batch::with_count_and_payload_len(offset, choose_one_of(rng, MESSAGE_COUNTS_AND_PAYLOAD_LENS), rng)
     }
 
-    fn with_shape(offset: u64, (count, len): (usize, usize), rng: &mut Rng) -> Self {
+    fn with_count_and_payload_len(offset: u64, (count, len): (usize, usize), rng: &mut Rng) -> Self {
         let number = rng.next_u64() >> 16;
         let (mut builder, payload) = (BatchBuilder::new(), vec![number as u8 | 1; len]);
         for index in 0..count {
@@ -45,10 +45,10 @@ impl Batch {
         }
         let mut bytes = builder.finish().expect("at least one message");
         // A batch that replaces a truncated batch may have a lower timestamp than the original.
-        let timestamp = offset * US_PER_OFFSET + rng.between(1, US_PER_OFFSET - 1);
+        let timestamp = offset * TIMESTAMP_US_PER_OFFSET + rng.between(1, TIMESTAMP_US_PER_OFFSET - 1);
         let header = admit(&bytes).expect("a valid batch").stamp(0, offset, timestamp);
         bytes[..BATCH_HEADER_LEN].copy_from_slice(&header);
-        Batch { number, offsets: offset..offset + count as u64, bytes: bytes.into() }
+        Batch { id: number, offsets: offset..offset + count as u64, bytes: bytes.into() }
     }
 }
 
@@ -77,7 +77,7 @@ pub(super) enum Request {
 
 impl Request {
     /// Returns a random `ExpectOffsets` request, which is valid only for exactly this log.
-    pub(super) fn random_expect(log: &LogModel, rng: &mut Rng) -> Self {
+    pub(super) fn random_expect_offsets_request(log: &LogModel, rng: &mut Rng) -> Self {
         let mut missing: Vec<Rc<Batch>> = Vec::new();
         for _ in 0..rng.below(6) {
             missing.push(Rc::new(Batch::random(
@@ -86,16 +86,16 @@ impl Request {
             )));
         }
         Request::ExpectOffsets {
-            start: one_of(rng, &[log.initial_start, log.initial_start, u64::MAX]),
+            start: choose_one_of(rng, &[log.initial_start, log.initial_start, u64::MAX]),
             missing,
         }
     }
 
     /// Returns appends that fill a segment and begin the next.
-    pub(super) fn fill_segment_script(log: &LogModel, rng: &mut Rng) -> Vec<Self> {
+    pub(super) fn requests_to_fill_segment(log: &LogModel, rng: &mut Rng) -> Vec<Self> {
         let append = |at| {
             Request::Append(
-                Rc::new(Batch::with_shape(log.end + at, (4, 135_000), rng)),
+                Rc::new(Batch::with_count_and_payload_len(log.end + at, (4, 135_000), rng)),
                 Ack::Durable,
             )
         };
@@ -105,9 +105,9 @@ impl Request {
     /// Returns requests that append a small batch, which goes to the journal, and then a batch too
     /// large for the journal, which forces a drain. Everything before the large batch is made
     /// visible.
-    pub(super) fn drain_script(log: &LogModel, rng: &mut Rng) -> Vec<Self> {
+    pub(super) fn requests_to_force_drain(log: &LogModel, rng: &mut Rng) -> Vec<Self> {
         let mut append = |offset, len| {
-            Request::Append(Rc::new(Batch::with_shape(offset, (1, len), rng)), Ack::Durable)
+            Request::Append(Rc::new(Batch::with_count_and_payload_len(offset, (1, len), rng)), Ack::Durable)
         };
         vec![Request::SetVisible(log.end + 1), append(log.end, 100), append(log.end + 1, 180_000)]
     }
@@ -115,7 +115,7 @@ impl Request {
     /// Adapts the request to what a consensus protocol such as Raft sends. It resets the log only
     /// to a higher offset, and often makes offsets visible (commits them) before this replica has
     /// their batches.
-    pub(super) fn adapt_to_state_machine(self, log: &LogModel, rng: &mut Rng) -> Self {
+    pub(super) fn adapt_to_consensus_workload(self, log: &LogModel, rng: &mut Rng) -> Self {
         match self {
             Request::TruncateOrReset(Cut::Reset(_)) => {
                 Request::TruncateOrReset(Cut::Reset(log.end + 1_000))
@@ -132,7 +132,7 @@ impl Request {
         match rng.below(50) {
             0..26 => {
                 let offset = if rng.chance(1, 30) { anywhere } else { end };
-                let ack = one_of(rng, &[Ack::Appended, Ack::Written, Ack::Durable]);
+                let ack = choose_one_of(rng, &[Ack::Appended, Ack::Written, Ack::Durable]);
                 Request::Append(Rc::new(Batch::random(offset, rng)), ack)
             }
             26..32 => {
@@ -142,16 +142,16 @@ impl Request {
                 valid.push(end);
                 // Short truncations are more common, so that logs grow to several segments.
                 Request::TruncateOrReset(Cut::Truncate(
-                    one_of(rng, &valid).max(one_of(rng, &valid)),
+                    choose_one_of(rng, &valid).max(choose_one_of(rng, &valid)),
                 ))
             }
             32 => Request::TruncateOrReset(Cut::Truncate(anywhere)),
-            33 | 48 => Request::TruncateOrReset(Cut::Reset(one_of(
+            33 | 48 => Request::TruncateOrReset(Cut::Reset(choose_one_of(
                 rng,
                 &[min_truncation_offset, anywhere, end, end + 100],
             ))),
             34..37 => Request::SetVisible(anywhere),
-            37..39 | 49 => Request::Trim(one_of(rng, &[anywhere, u64::MAX])),
+            37..39 | 49 => Request::Trim(choose_one_of(rng, &[anywhere, u64::MAX])),
             39..42 => Request::Poll(random_query(anywhere, rng)),
             42..46 => Request::ReadBatches(random_query(anywhere, rng)),
             _ => Request::Snapshot,
@@ -160,8 +160,8 @@ impl Request {
 }
 
 fn random_query(offset: u64, rng: &mut Rng) -> PollQuery {
-    let by_time = From::Timestamp(offset * US_PER_OFFSET);
-    let from = one_of(rng, &[From::Offset(offset), From::Offset(0), From::Last(2), by_time]);
-    let query = PollQuery::new(from, one_of(rng, &[1, 4, 1_000]), one_of(rng, &[1, 8 << 20]));
-    PollQuery { max_wait: Duration::from_millis(one_of(rng, &[0, 0, 20])), ..query }
+    let by_time = From::Timestamp(offset * TIMESTAMP_US_PER_OFFSET);
+    let from = choose_one_of(rng, &[From::Offset(offset), From::Offset(0), From::Last(2), by_time]);
+    let query = PollQuery::new(from, choose_one_of(rng, &[1, 4, 1_000]), choose_one_of(rng, &[1, 8 << 20]));
+    PollQuery { max_wait: Duration::from_millis(choose_one_of(rng, &[0, 0, 20])), ..query }
 }

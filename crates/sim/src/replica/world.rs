@@ -17,11 +17,11 @@ use super::oracle::{Oracle, ReadContent, ReadResult};
 use super::remote_copies::{Peers, Tier};
 use crate::history::History;
 use crate::journal_tier_setup::BacklogState;
-use crate::params::one_of;
-use crate::{Probe, Probes, Scenario};
+use crate::params::choose_one_of;
+use crate::{Probe, CoverageCounts, Scenario};
 
-pub(super) const DIR: &str = "/replica";
-pub(super) const JOURNAL: &str = "/journal";
+pub(super) const PARTITION_DIR: &str = "/replica";
+pub(super) const JOURNAL_PATH: &str = "/journal";
 
 pub(super) struct World {
     pub(super) sim: Sim,
@@ -29,24 +29,24 @@ pub(super) struct World {
     pub(super) limits: SharedLimits,
     pub(super) oracle: RefCell<Oracle>,
     pub(super) history: RefCell<History>,
-    pub(super) probes: RefCell<Probes>,
+    pub(super) probes: RefCell<CoverageCounts>,
     pub(super) is_journaled: bool,
-    pub(super) has_journal: Cell<bool>,
+    pub(super) journal_file_exists: Cell<bool>,
     pub(super) backlog: Cell<BacklogState>,
     pub(super) tier: Option<Tier>,
     /// The other replicas, from which missing batches are fetched. Only runs with peers create
     /// offsets without batches.
     pub(super) peers: Option<Arc<Peers>>,
     /// The segments that are hard-linked into a backup.
-    linked_segments: RefCell<BTreeSet<PathBuf>>,
+    segments_linked_into_backup: RefCell<BTreeSet<PathBuf>>,
 }
 
 pub(super) fn segment_path(segment: u64) -> PathBuf {
-    Path::new(DIR).join(segment_file_name(segment))
+    Path::new(PARTITION_DIR).join(segment_file_name(segment))
 }
 
-fn segment_at(path: &Path) -> Option<u64> {
-    let (segment, kind) = parse_file_name(path.strip_prefix(DIR).ok()?.to_str()?)?;
+fn segment_offset_from_path(path: &Path) -> Option<u64> {
+    let (segment, kind) = parse_file_name(path.strip_prefix(PARTITION_DIR).ok()?.to_str()?)?;
     (kind == FileKind::Log).then_some(segment)
 }
 
@@ -56,31 +56,31 @@ impl World {
             segment_bytes: SEGMENT_BYTES_MIN,
             enforce_fsync: rng.chance(1, 3),
             preallocate_segments: rng.chance(1, 4),
-            flush_after: Duration::from_micros(one_of(rng, &[1, 500, 100_000])),
-            index_step: one_of(rng, &[4 << 10, 64 << 10]),
+            flush_after: Duration::from_micros(choose_one_of(rng, &[1, 500, 100_000])),
+            index_step: choose_one_of(rng, &[4 << 10, 64 << 10]),
             ..LogConfig::default()
         };
         let limits = SharedLimits {
-            cache_bytes: one_of(rng, &[0, 64 << 10, 16 << 20]),
-            open_files: one_of(rng, &[1, 256]),
-            write_bytes: one_of(rng, &[64 << 10, 1 << 20]),
-            read_bytes: one_of(rng, &[64 << 10, 1 << 20]),
-            read_ahead_bytes: one_of(rng, &[0, 16 << 20]),
+            cache_bytes: choose_one_of(rng, &[0, 64 << 10, 16 << 20]),
+            open_files: choose_one_of(rng, &[1, 256]),
+            write_bytes: choose_one_of(rng, &[64 << 10, 1 << 20]),
+            read_bytes: choose_one_of(rng, &[64 << 10, 1 << 20]),
+            read_ahead_bytes: choose_one_of(rng, &[0, 16 << 20]),
             ..SharedLimits::default()
         };
         let sim = Sim::new(rng.next_u64());
         let tier = rng.chance(1, 3).then(|| Tier::random(&sim, rng));
         World {
             is_journaled: rng.chance(1, if tier.is_some() { 2 } else { 4 }),
-            has_journal: Cell::default(),
+            journal_file_exists: Cell::default(),
             backlog: Cell::default(),
             peers: rng.chance(1, 2).then(Arc::default),
             tier,
             sim,
             oracle: RefCell::new(Oracle::new(config.enforce_fsync)),
             history: RefCell::new(History::new(events)),
-            probes: RefCell::new(Probes::new(Scenario::Replica)),
-            linked_segments: RefCell::default(),
+            probes: RefCell::new(CoverageCounts::new(Scenario::Replica)),
+            segments_linked_into_backup: RefCell::default(),
             config,
             limits,
         }
@@ -88,33 +88,33 @@ impl World {
 
     /// Whether the run models a replicated state machine, in which no process may replace a batch
     /// that was once visible.
-    pub(super) fn is_state_machine(&self) -> bool {
+    pub(super) fn has_consensus_workload(&self) -> bool {
         self.is_journaled || self.tier.is_some()
     }
 
     /// The first offset of the last segment.
-    pub(super) fn active_segment(&self) -> u64 {
-        self.sim.disk().files().iter().filter_map(|path| segment_at(path)).max().unwrap_or(0)
+    pub(super) fn active_segment_first_offset(&self) -> u64 {
+        self.sim.disk().files().iter().filter_map(|path| segment_offset_from_path(path)).max().unwrap_or(0)
     }
 
     /// Updates `backlog`, and counts the coverage probes that a disk operation reaches.
-    fn hit_event_probes(&self, event: &Event) {
-        let segment = segment_at(&event.path);
-        self.backlog.update(|it| it.after(event, JOURNAL.as_ref(), segment.is_some()));
+    fn record_disk_event_coverage(&self, event: &Event) {
+        let segment = segment_offset_from_path(&event.path);
+        self.backlog.update(|it| it.after_disk_event(event, JOURNAL_PATH.as_ref(), segment.is_some()));
         if event.op == IoOp::Rename && event.path.ends_with("repair.tmp") {
-            self.hit(Probe::HoleFilled);
+            self.record_coverage(Probe::HoleFilled);
         }
         if event.op == IoOp::Remove
             && self.backlog.get() == BacklogState::Draining
             && self.tier.is_some()
-            && segment.is_some_and(|segment| self.oracle.borrow().must_keep(segment))
+            && segment.is_some_and(|segment| self.oracle.borrow().must_retain_offset(segment))
         {
-            self.hit(Probe::ReplicaEvictedInDrain);
+            self.record_coverage(Probe::ReplicaEvictedInDrain);
         }
     }
 
-    pub(super) fn hit(&self, probe: Probe) {
-        self.probes.borrow_mut().hit(probe);
+    pub(super) fn record_coverage(&self, probe: Probe) {
+        self.probes.borrow_mut().record_reached(probe);
     }
 
     /// Records the disk operations since the last call, then `event`. Fails if an operation
@@ -124,7 +124,7 @@ impl World {
         self.sim.disk().clear_trace();
         let mut history = self.history.borrow_mut();
         history.hash_disk_events(&trace);
-        trace.iter().for_each(|event| self.hit_event_probes(event));
+        trace.iter().for_each(|event| self.record_disk_event_coverage(event));
         for Event { op, path, to, at, errno, .. } in &trace {
             let modifies =
                 matches!(op, IoOp::Write | IoOp::SetLen | IoOp::Allocate) && at.is_some();
@@ -134,7 +134,7 @@ impl World {
                 let errno = errno.map(|errno| format!(": errno {errno}")).unwrap_or_default();
                 history.record(now_us as u64, &format!("    {op:?} {}{at}{errno}", path.display()));
             }
-            let mut linked = self.linked_segments.borrow_mut();
+            let mut linked = self.segments_linked_into_backup.borrow_mut();
             if modifies && linked.contains(path) {
                 return Err(format!("{op:?} modified {}, which a backup shares", path.display()));
             }
@@ -142,7 +142,7 @@ impl World {
                 linked.remove(path);
             }
             if to.as_ref().is_some_and(|to| linked.remove(to)) {
-                self.hit(Probe::LinkCopied);
+                self.record_coverage(Probe::LinkCopied);
             }
         }
         history.record(now_us as u64, event);
@@ -151,7 +151,7 @@ impl World {
 
     /// Checks that each offset of a snapshot is in a file, in the bucket, or reported as missing.
     /// An offset that a file holds may be reported as missing only after a read error.
-    pub(super) fn check_coverage(&self, snapshot: &Snapshot, has_had_error: bool) -> CheckResult {
+    pub(super) fn check_snapshot_completeness(&self, snapshot: &Snapshot, has_had_error: bool) -> CheckResult {
         let (mut stored, missing) = (BTreeSet::new(), snapshot.missing());
         for segment in snapshot.sealed() {
             let bytes = self.sim.disk().contents(segment_path(*segment)).unwrap_or_default();
@@ -199,7 +199,7 @@ impl World {
             // generated batch ends in a zero.
             bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
             disk.hard_link(&path).map_err(lost)?;
-            self.linked_segments.borrow_mut().insert(path);
+            self.segments_linked_into_backup.borrow_mut().insert(path);
         }
         let mut active = disk.contents(segment_path(end.segment)).map_err(lost)?;
         active.truncate(end.position as usize);
@@ -212,7 +212,7 @@ impl World {
         }
         let first = snapshot.sealed().iter().copied().find(|it| *it >= from).unwrap_or(end.segment);
         let content = if from > 0 || self.tier.is_some() {
-            ReadContent::Suffix(bytes)
+            ReadContent::LastBatchesOfBackup(bytes)
         } else {
             ReadContent::Batches(bytes)
         };

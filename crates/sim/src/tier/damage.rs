@@ -14,22 +14,22 @@ use corelog_io::sim::Rng;
 use super::CheckResult;
 use super::world::{INCARNATION, World};
 use crate::Probe;
-use crate::params::one_of;
+use crate::params::choose_one_of;
 
 /// The files and objects that were damaged since the local disk and the bucket were last checked to
 /// be intact.
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct InjectedDamage {
     /// The first offsets of the damaged local segments.
-    pub(super) local_segments: BTreeSet<u64>,
+    pub(super) local_segment_offsets: BTreeSet<u64>,
     /// The first offsets of the segments whose log object in the bucket is damaged.
-    pub(super) log_objects: BTreeSet<u64>,
-    pub(super) index_objects: BTreeSet<u64>,
-    has_older_manifest: bool,
-    pub(super) in_local_manifest: bool,
-    pub(super) in_manifest_copy: bool,
+    pub(super) log_object_offsets: BTreeSet<u64>,
+    pub(super) index_object_offsets: BTreeSet<u64>,
+    was_manifest_rolled_back: bool,
+    pub(super) is_local_manifest_damaged: bool,
+    pub(super) is_bucket_manifest_copy_damaged: bool,
     /// The bytes that replaced the bucket's manifest. `Some(None)` if the manifest was deleted.
-    pub(super) remote_manifest: Option<Option<Bytes>>,
+    pub(super) bucket_manifest_replacement: Option<Option<Bytes>>,
 }
 
 impl InjectedDamage {
@@ -39,20 +39,20 @@ impl InjectedDamage {
 
     /// Whether the local manifest is the last reliable record of the log's start. Without it,
     /// trimmed segments would be indistinguishable from lost ones.
-    fn needs_local_start(&self) -> bool {
-        self.has_older_manifest && self.in_manifest_copy && self.remote_manifest.is_some()
+    fn must_keep_local_manifest_intact(&self) -> bool {
+        self.was_manifest_rolled_back && self.is_bucket_manifest_copy_damaged && self.bucket_manifest_replacement.is_some()
     }
 
     /// Whether the bucket's manifest is the last reliable record of the log's start.
-    fn needs_remote_start(&self) -> bool {
-        self.has_older_manifest && self.in_manifest_copy && self.in_local_manifest
+    fn must_keep_bucket_manifest_intact(&self) -> bool {
+        self.was_manifest_rolled_back && self.is_bucket_manifest_copy_damaged && self.is_local_manifest_damaged
     }
 
     /// Whether an object in the bucket is damaged, so that a restore may lack published messages.
-    pub(super) fn is_in_bucket(&self) -> bool {
-        !self.log_objects.is_empty()
-            || !self.index_objects.is_empty()
-            || self.remote_manifest.is_some()
+    pub(super) fn is_bucket_damaged(&self) -> bool {
+        !self.log_object_offsets.is_empty()
+            || !self.index_object_offsets.is_empty()
+            || self.bucket_manifest_replacement.is_some()
     }
 }
 
@@ -60,7 +60,7 @@ impl InjectedDamage {
 fn damage_bytes(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
     let (mut bytes, at) = (bytes.to_vec(), rng.index(bytes.len().max(1)));
     match rng.below(6) {
-        0 => bytes.truncate(one_of(rng, &[0, at])),
+        0 => bytes.truncate(choose_one_of(rng, &[0, at])),
         1 => bytes[at..].fill(0),
         2 | 3 => *bytes.get_mut(at)? ^= 1 << rng.below(8),
         _ => return None,
@@ -73,48 +73,48 @@ impl World {
     /// finished all its work (`was_settled`), because without the manifest recovery cannot
     /// distinguish a torn tail from damage.
     pub(super) fn inject_damage(&self, rng: &mut Rng, was_settled: bool) {
-        let segments = self.published.borrow().segments.clone();
+        let segments = self.published_manifest.borrow().segments.clone();
         if self.is_restoring.get() || segments.is_empty() {
             return;
         }
-        let local_start = self.local_start(&self.owner_ledger());
+        let local_start = self.first_local_offset(&self.expected_owner_state());
         let local = &segments[segments.partition_point(|segment| segment.base < local_start)..];
         for _ in 0..rng.between(1, 4) {
             match rng.below(12) {
-                0..7 if !local.is_empty() => self.damage_segment(one_of(rng, local), rng),
-                7 => self.damage_object(one_of(rng, &segments), FileKind::Index, rng),
-                8 | 9 if was_settled || !self.owner_ledger().has_rebuilt_manifest.get() => {
+                0..7 if !local.is_empty() => self.damage_segment(choose_one_of(rng, local), rng),
+                7 => self.damage_object(choose_one_of(rng, &segments), FileKind::Index, rng),
+                8 | 9 if was_settled || !self.expected_owner_state().has_rebuilt_manifest.get() => {
                     let copy = self.read_file(MANIFEST_COPY_FILE).unwrap_or_default();
-                    self.replace_file(MANIFEST_COPY_FILE, self.older_or_damaged(&copy, rng));
-                    self.damage.borrow_mut().in_manifest_copy = true;
+                    self.replace_file(MANIFEST_COPY_FILE, self.roll_back_or_damage_manifest(&copy, rng));
+                    self.damage.borrow_mut().is_bucket_manifest_copy_damaged = true;
                 }
-                10 | 11 if !self.damage.borrow().needs_remote_start() => {
+                10 | 11 if !self.damage.borrow().must_keep_bucket_manifest_intact() => {
                     self.damage_remote_manifest(rng)
                 }
                 _ => {}
             }
         }
-        if was_settled && !self.damage.borrow().needs_local_start() && rng.chance(1, 2) {
+        if was_settled && !self.damage.borrow().must_keep_local_manifest_intact() && rng.chance(1, 2) {
             self.replace_file("manifest", rng.chance(1, 2).then(|| vec![7; 2 * SLOT_LEN]));
-            self.damage.borrow_mut().in_local_manifest = true;
-            self.owner_ledger().has_rebuilt_manifest.set(true);
-            self.hit(Probe::LocalManifestLost);
+            self.damage.borrow_mut().is_local_manifest_damaged = true;
+            self.expected_owner_state().has_rebuilt_manifest.set(true);
+            self.record_coverage(Probe::LocalManifestLost);
         }
-        self.owner_ledger().older_manifest.replace(Some(self.published.borrow().encode()));
+        self.expected_owner_state().earlier_bucket_manifest.replace(Some(self.published_manifest.borrow().encode()));
     }
 
     fn damage_segment(&self, segment: RemoteSegment, rng: &mut Rng) {
         let name = segment_file_name(segment.base);
         // Never damage both copies of a segment, even after a repair. A power cut or a lost
         // manifest can undo the repair.
-        let is_damaged = self.damage.borrow().local_segments.contains(&segment.base)
-            || self.damage.borrow().log_objects.contains(&segment.base);
+        let is_damaged = self.damage.borrow().local_segment_offsets.contains(&segment.base)
+            || self.damage.borrow().log_object_offsets.contains(&segment.base);
         let Some(bytes) = self.read_file(&name).filter(|_| !is_damaged) else { return };
         if rng.chance(2, 5) {
             return self.damage_object(segment, FileKind::Log, rng);
         }
         self.replace_file(&name, damage_bytes(&bytes, rng));
-        self.damage.borrow_mut().local_segments.insert(segment.base);
+        self.damage.borrow_mut().local_segment_offsets.insert(segment.base);
     }
 
     fn damage_object(&self, segment: RemoteSegment, kind: FileKind, rng: &mut Rng) {
@@ -123,7 +123,7 @@ impl World {
             &key,
             self.read_object(&key).and_then(|bytes| damage_bytes(&bytes, rng)),
         );
-        let InjectedDamage { log_objects, index_objects, .. } = &mut *self.damage.borrow_mut();
+        let InjectedDamage { log_object_offsets: log_objects, index_object_offsets: index_objects, .. } = &mut *self.damage.borrow_mut();
         let damaged = if kind == FileKind::Log { log_objects } else { index_objects };
         damaged.insert(segment.base);
     }
@@ -132,24 +132,24 @@ impl World {
         // Wait for delayed writes first. Otherwise a former owner's conditional write could match
         // the replaced manifest and succeed.
         self.sim.run(self.sim.clock().sleep(Duration::from_secs(30)));
-        let (key, bytes) = (manifest_key(INCARNATION), self.published.borrow().encode());
-        self.replace_object(&key, self.older_or_damaged(&bytes, rng));
-        self.damage.borrow_mut().remote_manifest = Some(self.read_object(&key));
-        self.hit(Probe::RemoteManifestLost);
+        let (key, bytes) = (manifest_key(INCARNATION), self.published_manifest.borrow().encode());
+        self.replace_object(&key, self.roll_back_or_damage_manifest(&bytes, rng));
+        self.damage.borrow_mut().bucket_manifest_replacement = Some(self.read_object(&key));
+        self.record_coverage(Probe::RemoteManifestLost);
     }
 
-    fn older_or_damaged(&self, manifest: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
-        let older = self.owner_ledger().older_manifest.borrow().clone();
+    fn roll_back_or_damage_manifest(&self, manifest: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
+        let older = self.expected_owner_state().earlier_bucket_manifest.borrow().clone();
         let older =
-            older.filter(|_| !self.owner_ledger().has_rebuilt_manifest.get() && rng.chance(1, 3));
-        self.damage.borrow_mut().has_older_manifest |= older.is_some();
+            older.filter(|_| !self.expected_owner_state().has_rebuilt_manifest.get() && rng.chance(1, 3));
+        self.damage.borrow_mut().was_manifest_rolled_back |= older.is_some();
         older
             .inspect(|_| self.log_event("an older manifest returns"))
             .or_else(|| damage_bytes(manifest, rng))
     }
 
     fn read_file(&self, name: &str) -> Option<Vec<u8>> {
-        self.sim.disk().contents(format!("{}/{name}", self.owner_ledger().dir())).ok()
+        self.sim.disk().contents(format!("{}/{name}", self.expected_owner_state().dir())).ok()
     }
 
     fn read_object(&self, key: &str) -> Option<Bytes> {
@@ -157,7 +157,7 @@ impl World {
     }
 
     fn replace_file(&self, name: &str, bytes: Option<Vec<u8>>) {
-        let (disk, path) = (self.sim.disk(), format!("{}/{name}", self.owner_ledger().dir()));
+        let (disk, path) = (self.sim.disk(), format!("{}/{name}", self.expected_owner_state().dir()));
         let Some(before) = self.read_file(name) else { return };
         self.log_event(&format!(
             "damaged {path}: {:?} of {} bytes",
@@ -187,8 +187,8 @@ impl World {
         if copy.as_ref().is_none_or(|copy| copy.segments != stored.segments) {
             return Err(format!("the copy of {stored:?} was not repaired: {copy:?}"));
         }
-        let ledger = self.owner_ledger();
-        if stored.end() != ledger.durable_end.get() || stored.start < ledger.start_min.get() {
+        let ledger = self.expected_owner_state();
+        if stored.end() != ledger.durable_end.get() || stored.start < ledger.lowest_allowed_start.get() {
             return Err(format!("the bucket has the offsets {}..{}", stored.start, stored.end()));
         }
         for segment in &stored.segments {
@@ -201,7 +201,7 @@ impl World {
                 }
             }
         }
-        for segment in stored.from(self.local_start(&ledger)) {
+        for segment in stored.from(self.first_local_offset(&ledger)) {
             let name = segment_file_name(segment.base);
             if self.read_file(&name).is_none_or(|bytes| xxh3(&bytes) != segment.checksum) {
                 return Err(format!("the file {name} was not repaired"));

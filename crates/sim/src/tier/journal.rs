@@ -5,18 +5,18 @@ use std::path::{Path, PathBuf};
 use corelog_format::journal_file_name;
 use corelog_io::sim::Event;
 
-use super::expected_state::NodeLedger;
+use super::expected_state::ExpectedNodeState;
 use crate::journal_tier_setup::BacklogState;
 
-pub(super) fn path(ledger: &NodeLedger) -> PathBuf {
-    Path::new("/").join(journal_file_name(ledger.number as u32))
+pub(super) fn path(ledger: &ExpectedNodeState) -> PathBuf {
+    Path::new("/").join(journal_file_name(ledger.node_number as u32))
 }
 
 /// Returns the state of the journal's backlog after the disk operation `event`.
 pub(super) fn backlog_after(
     backlog: BacklogState,
-    ledger: &NodeLedger,
+    ledger: &ExpectedNodeState,
     event: &Event,
 ) -> BacklogState {
-    backlog.after(event, &path(ledger), ledger.segment_at(&event.path).is_some())
+    backlog.after_disk_event(event, &path(ledger), ledger.segment_offset_from_path(&event.path).is_some())
 }

@@ -24,14 +24,14 @@ use corelog_io::sim::{Fault, Rng, errno};
 use corelog_io::task::join_all;
 use corelog_io::{Clock, IoOp};
 
-use crate::params::one_of;
+use crate::params::choose_one_of;
 use crate::run::panic_message;
 use crate::{Failure, Probe, Report, Scenario};
 use node::{Node, StartMode};
 use world::World;
 
 /// The number of task polls after which a process without faults counts as stuck.
-const STEPS_MAX: u64 = 3_000_000;
+const TASK_POLLS_MAX: u64 = 3_000_000;
 
 /// The result of a check. The error describes the violated guarantee.
 type CheckResult<T = ()> = Result<T, String>;
@@ -39,10 +39,10 @@ type CheckResult<T = ()> = Result<T, String>;
 pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
     let mut rng = Rng::new(seed);
     let world = World::new(&mut rng, events);
-    let ran = catch_unwind(AssertUnwindSafe(|| run_processes(&world, &mut rng)));
-    let ran = world
+    let caught = catch_unwind(AssertUnwindSafe(|| run_processes(&world, &mut rng)));
+    let result = world
         .check_no_violation()
-        .and(ran.unwrap_or_else(|panic| Err(panic_message(panic.as_ref()))));
+        .and(caught.unwrap_or_else(|panic| Err(panic_message(panic.as_ref()))));
     let (history, params) =
         (world.history.borrow(), format!("{:#?}\njournal: {}", world.tier, world.is_journaled));
     let hash = history.hash();
@@ -52,10 +52,10 @@ pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
         violation,
         history: history.format_recent(),
         params,
-        hash,
+        history_hash: hash,
     };
-    ran.map_err(|violation| Box::new(failure(violation)))?;
-    Ok(Report { hash, events: history.count(), probes: world.probes.take() })
+    result.map_err(|violation| Box::new(failure(violation)))?;
+    Ok(Report { history_hash: hash, event_count: history.event_count(), probes: world.probes.take() })
 }
 
 fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
@@ -63,10 +63,10 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
     for _ in 0..rng.between(4, 10) {
         let settles = has_damage && rng.chance(1, 5);
         if settles {
-            let settled = world.sim.run_until_halt(STEPS_MAX, start_and_settle_node(world, rng));
+            let settled = world.sim.run_until_halt(TASK_POLLS_MAX, run_node_until_idle(world, rng));
             settled.ok_or("a process without faults is stuck")??;
         } else {
-            world.set_store_faults(one_of(rng, &[0, 2, 10, 30]), rng.fork());
+            world.set_store_faults(choose_one_of(rng, &[0, 2, 10, 30]), rng.fork());
             let steps = rng.between(50, 12_000);
             world.sim.run_until_halt(steps, run_faulty_process(world, rng.fork())).transpose()?;
         }
@@ -76,54 +76,54 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
         }
     }
     let last = async {
-        let node = start_and_settle_node(world, rng).await?;
+        let node = run_node_until_idle(world, rng).await?;
         node.read_all(rng).await?;
         // A restore from the bucket alone must recover the whole log.
-        let end = node.ledger.durable_end.get();
-        world.restore().await?;
-        let restored = Node::start(world, world.owner_ledger()).await?;
-        if restored.ledger.durable_end.get() != end {
-            return Err(format!("restored up to {} of {end}", restored.ledger.durable_end.get()));
+        let end = node.expected.durable_end.get();
+        world.restore_node_from_bucket().await?;
+        let restored = Node::start(world, world.expected_owner_state()).await?;
+        if restored.expected.durable_end.get() != end {
+            return Err(format!("restored up to {} of {end}", restored.expected.durable_end.get()));
         }
         restored.read_all(rng).await?;
         // Leave unfinished uploads, evictions and object deletions, so that the next process has
         // something that it could wrongly delete.
         restored.run_workload(rng, 12, false).await
     };
-    world.sim.run_until_halt(STEPS_MAX, last).unwrap_or(Err("the last process is stuck".into()))?;
+    world.sim.run_until_halt(TASK_POLLS_MAX, last).unwrap_or(Err("the last process is stuck".into()))?;
     world.crash(rng.chance(1, 2), rng.next_u64())?;
-    let checked = world.sim.run_until_halt(STEPS_MAX, run_node_that_must_not_delete(world, rng));
+    let checked = world.sim.run_until_halt(TASK_POLLS_MAX, run_node_that_must_not_delete(world, rng));
     checked.ok_or("a process that may not delete is stuck")?
 }
 
 /// Runs a node that may be outdated or serves a one-off command, and checks that it deletes
 /// nothing.
 async fn run_node_that_must_not_delete(world: &World, rng: &mut Rng) -> CheckResult {
-    let mode = one_of(
+    let mode = choose_one_of(
         rng,
         &[StartMode::OneOff, StartMode::Backup, StartMode::Fenced, StartMode::StaleCopy],
     );
     // A node that runs on an outdated copy of its directory learns only from the bucket that it is
     // not the owner, so the object store must work in that mode.
     if mode != StartMode::StaleCopy {
-        world.set_store_faults(one_of(rng, &[0, 10, 100]), rng.fork());
+        world.set_store_faults(choose_one_of(rng, &[0, 10, 100]), rng.fork());
     }
-    Node::start_as(world, world.owner_ledger(), mode).await?.check_deletes_nothing(mode).await
+    Node::start_as(world, world.expected_owner_state(), mode).await?.check_deletes_nothing(mode).await
 }
 
 /// Starts a node without faults, and waits until it has nothing left to do.
-async fn start_and_settle_node<'a>(world: &'a World, rng: &mut Rng) -> CheckResult<Node<'a>> {
+async fn run_node_until_idle<'a>(world: &'a World, rng: &mut Rng) -> CheckResult<Node<'a>> {
     world.set_store_faults(0, rng.fork());
     // Wait for delayed store requests to take effect.
     world.sim.clock().sleep(Duration::from_secs(30)).await;
     if world.is_restoring.get() {
-        world.restore().await?;
+        world.restore_node_from_bucket().await?;
     }
-    let node = Node::start(world, world.owner_ledger()).await?;
+    let node = Node::start(world, world.expected_owner_state()).await?;
     if !world.damage.borrow().is_none() && rng.chance(1, 2) {
         node.read_all(rng).await?;
     }
-    node.settle().await?;
+    node.finish_background_work().await?;
     Ok(node)
 }
 
@@ -131,21 +131,21 @@ async fn start_and_settle_node<'a>(world: &'a World, rng: &mut Rng) -> CheckResu
 /// restores from the bucket while the first keeps running.
 async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
     if world.is_restoring.get() {
-        world.restore().await?;
+        world.restore_node_from_bucket().await?;
     }
-    let node = Node::start(world, world.owner_ledger()).await?;
+    let node = Node::start(world, world.expected_owner_state()).await?;
     let disk = world.sim.disk();
     for _ in 0..rng.below(3) {
         node.has_disk_faults.set(true);
-        let is_repair = !world.damage.borrow().local_segments.is_empty() && rng.chance(2, 3);
+        let is_repair = !world.damage.borrow().local_segment_offsets.is_empty() && rng.chance(2, 3);
         let (op, part) =
-            one_of(&mut rng, if is_repair { REPAIR_FAULT_POINTS } else { PUBLISH_FAULT_POINTS });
+            choose_one_of(&mut rng, if is_repair { REPAIR_FAULT_POINTS } else { PUBLISH_FAULT_POINTS });
         let nth = rng.between(1, if is_repair { 2 } else { 4 });
         let fault = if rng.chance(1, 2) { Fault::halt() } else { Fault::fail(errno::ENOSPC) };
         disk.inject(fault.of(op).on(part).from_nth(nth).times(rng.between(1, 3)));
     }
     if rng.chance(1, 3) {
-        node.may_misread.set(true);
+        node.may_read_flipped_bits.set(true);
         disk.inject(Fault::flip_read().of(IoOp::Read).on(".log").from_nth(rng.between(1, 6)));
     }
     if world.is_journaled && rng.chance(1, 2) {
@@ -156,7 +156,7 @@ async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
     }
     let steps = rng.between(5, 60);
     node.run_workload(&mut rng, steps, true).await?;
-    if !rng.chance(1, 3) || !node.is_owner() || world.damage.borrow().is_in_bucket() {
+    if !rng.chance(1, 3) || !node.has_claimed_bucket() || world.damage.borrow().is_bucket_damaged() {
         return Ok(());
     }
     disk.lift_all();
@@ -165,11 +165,11 @@ async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
         async move {
             if is_former {
                 node.run_workload(&mut rng, 30, false).await?;
-                node.is_fenced().then(|| world.hit(Probe::RunningOwnerFenced));
+                node.is_fenced().then(|| world.record_coverage(Probe::RunningOwnerFenced));
                 return Ok(());
             }
-            world.restore().await?;
-            let restored = Node::start(world, world.owner_ledger()).await?;
+            world.restore_node_from_bucket().await?;
+            let restored = Node::start(world, world.expected_owner_state()).await?;
             restored.run_workload(&mut rng, 30, true).await
         }
     });

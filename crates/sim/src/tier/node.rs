@@ -17,13 +17,13 @@ use corelog_storage::{
     SharedLimits, TierStats,
 };
 
-use super::expected_state::NodeLedger;
+use super::expected_state::ExpectedNodeState;
 use super::world::{INCARNATION, World};
 use super::{CheckResult, journal};
-use crate::params::one_of;
+use crate::params::choose_one_of;
 use crate::{Probe, journal_tier_setup};
 
-const ID: PartitionId = PartitionId::new(0, 0, 0);
+const PARTITION_ID: PartitionId = PartitionId::new(0, 0, 0);
 
 /// How a node is started. Only a `Service` node may delete segments or objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,29 +40,29 @@ pub(super) enum StartMode {
 
 pub(super) struct Node<'a> {
     world: &'a World,
-    pub(super) ledger: Rc<NodeLedger>,
+    pub(super) expected: Rc<ExpectedNodeState>,
     shards: Shards,
     client: Client,
     ownership: Arc<Ownership>,
     /// A read of a local file may return wrong bytes once.
-    pub(super) may_misread: Cell<bool>,
+    pub(super) may_read_flipped_bits: Cell<bool>,
     pub(super) has_disk_faults: Cell<bool>,
     /// When the node started, both local records of the log's start offset had been lost: the local
     /// manifest, and the local copy of the bucket's manifest.
-    has_lost_start: bool,
+    was_start_offset_lost: bool,
 }
 
 impl<'a> Node<'a> {
-    pub(super) async fn start(world: &'a World, ledger: Rc<NodeLedger>) -> CheckResult<Self> {
+    pub(super) async fn start(world: &'a World, ledger: Rc<ExpectedNodeState>) -> CheckResult<Self> {
         Self::start_as(world, ledger, StartMode::Service).await
     }
 
     pub(super) async fn start_as(
         world: &'a World,
-        ledger: Rc<NodeLedger>,
+        ledger: Rc<ExpectedNodeState>,
         mode: StartMode,
     ) -> CheckResult<Self> {
-        world.log_event(&format!("node {} starts as {mode:?}", ledger.number));
+        world.log_event(&format!("node {} starts as {mode:?}", ledger.node_number));
         let (platform, ownership) = (world.sim.platform(), Arc::<Ownership>::default());
         let mut owner = ledger.owner.get();
         match mode {
@@ -101,8 +101,8 @@ impl<'a> Node<'a> {
                 )
                 .await?;
             }
-            let report = shards.open(ID, location, config).await?;
-            (report.replayed_batches > 0).then(|| world.hit(Probe::TieredReplay));
+            let report = shards.open(PARTITION_ID, location, config).await?;
+            (report.replayed_batches > 0).then(|| world.record_coverage(Probe::TieredReplay));
             if world.is_journaled {
                 journal_tier_setup::replace_journal(
                     &world.sim,
@@ -122,14 +122,14 @@ impl<'a> Node<'a> {
         world.backlog.take();
         let client = shards.client(&ClientLimits::default());
         Ok(Node {
-            has_lost_start: ledger.has_rebuilt_manifest.get()
-                && world.damage.borrow().in_manifest_copy,
+            was_start_offset_lost: ledger.has_rebuilt_manifest.get()
+                && world.damage.borrow().is_bucket_manifest_copy_damaged,
             world,
-            ledger,
+            expected: ledger,
             shards,
             client,
             ownership,
-            may_misread: Cell::new(false),
+            may_read_flipped_bits: Cell::new(false),
             has_disk_faults: Cell::new(false),
         })
     }
@@ -138,29 +138,29 @@ impl<'a> Node<'a> {
         self.ownership.is_fenced()
     }
 
-    pub(super) fn is_owner(&self) -> bool {
-        self.ledger.owner.get().is_claimed
+    pub(super) fn has_claimed_bucket(&self) -> bool {
+        self.expected.owner.get().is_claimed
     }
 
-    fn is_start_guessed(&self) -> bool {
+    fn is_start_offset_estimated(&self) -> bool {
         // `World::damage` describes only the current owner. A restore clears it, although the
         // former owner's files stay damaged.
-        let is_replaced = self.world.owner_ledger().number != self.ledger.number;
-        self.has_lost_start && (is_replaced || self.world.damage.borrow().in_manifest_copy)
+        let is_replaced = self.world.expected_owner_state().node_number != self.expected.node_number;
+        self.was_start_offset_lost && (is_replaced || self.world.damage.borrow().is_bucket_manifest_copy_damaged)
     }
 
     /// Returns the log's start and end, after checking them against `expected`.
-    async fn checked_bounds(&self) -> CheckResult<(u64, u64)> {
-        let marks = self.client.watermarks(ID).await.map_err(|error| error.to_string())?;
-        let (start, end, ledger) = (marks.start(), marks.appended(), &self.ledger);
+    async fn verified_start_and_end_offsets(&self) -> CheckResult<(u64, u64)> {
+        let marks = self.client.watermarks(PARTITION_ID).await.map_err(|error| error.to_string())?;
+        let (start, end, ledger) = (marks.start(), marks.appended(), &self.expected);
         // After the loss of its manifests, the node only estimates its start offset until it has
         // read the bucket, so a start that is too low is tolerated.
-        let is_unknown = self.is_start_guessed();
-        let start = if is_unknown { start.max(ledger.start_min.get()) } else { start };
-        if !(ledger.start_min.get()..=ledger.start_max.get()).contains(&start)
+        let is_unknown = self.is_start_offset_estimated();
+        let start = if is_unknown { start.max(ledger.lowest_allowed_start.get()) } else { start };
+        if !(ledger.lowest_allowed_start.get()..=ledger.highest_allowed_start.get()).contains(&start)
             || end < ledger.durable_end.get()
         {
-            return Err(format!("node {} has the offsets {start}..{end}", ledger.number));
+            return Err(format!("node {} has the offsets {start}..{end}", ledger.node_number));
         }
         Ok((start, end))
     }
@@ -169,11 +169,11 @@ impl<'a> Node<'a> {
     /// may have deleted its segments.
     pub(super) async fn run_workload(&self, rng: &mut Rng, steps: u64, reads: bool) -> CheckResult {
         for _ in 0..steps {
-            let (start, end) = self.checked_bounds().await?;
+            let (start, end) = self.verified_start_and_end_offsets().await?;
             match rng.below(20) {
                 0..8 => self.append(end, rng.between(1, 20)).await?,
                 8..13 => self.world.sim.clock().sleep(Duration::from_millis(rng.below(600))).await,
-                13 if !self.is_start_guessed() => {
+                13 if !self.is_start_offset_estimated() => {
                     self.trim(rng.between(start, start.midpoint(end))).await
                 }
                 14 if reads => drop(self.scrub(rng.between(start, end)).await?),
@@ -181,7 +181,7 @@ impl<'a> Node<'a> {
                 _ => {}
             }
             if reads {
-                self.checked_stats().await?;
+                self.verified_tier_stats().await?;
             }
         }
         Ok(())
@@ -189,10 +189,10 @@ impl<'a> Node<'a> {
 
     /// Returns the tiering statistics. Fails if an object was repaired although the bucket had no
     /// damage.
-    async fn checked_stats(&self) -> CheckResult<TierStats> {
+    async fn verified_tier_stats(&self) -> CheckResult<TierStats> {
         let totals = self.shards.totals(0).await.map_err(|error| error.to_string())?;
         let stats = totals.tier.unwrap_or_default();
-        if stats.repaired_objects > 0 && !self.world.damage.borrow().is_in_bucket() {
+        if stats.repaired_objects > 0 && !self.world.damage.borrow().is_bucket_damaged() {
             return Err(format!("an object was repaired without damage: {stats:?}"));
         }
         Ok(stats)
@@ -200,57 +200,57 @@ impl<'a> Node<'a> {
 
     /// Scrubs the segment at `offset`, and returns the offset of the next one.
     async fn scrub(&self, offset: u64) -> CheckResult<Option<u64>> {
-        let scrubbed = self.client.scrub(ID, offset, 100 << 20).await;
+        let scrubbed = self.client.scrub(PARTITION_ID, offset, 100 << 20).await;
         let scrubbed = scrubbed.map_err(|error| format!("a scrub failed: {error}"))?;
         self.world.log_event(&format!("at {offset}: {scrubbed:?}"));
         if scrubbed.damaged > 0 && self.world.damage.borrow().is_none() {
             return Err(format!("a scrub at {offset} reports {scrubbed:?} without damage"));
         }
-        (scrubbed.repaired > 0).then(|| self.world.hit(Probe::ScrubRepaired));
+        (scrubbed.repaired > 0).then(|| self.world.record_coverage(Probe::ScrubRepaired));
         Ok(scrubbed.next)
     }
 
     /// Whether a poll from `from` may report corruption: after an injected bad read, or while
     /// faults prevent a repair from the bucket.
-    fn may_be_corrupt(&self, from: From) -> bool {
+    fn poll_may_report_corruption(&self, from: From) -> bool {
         // A poll by timestamp can succeed only after the damaged local segment is repaired, which
         // disk faults can prevent too.
         let is_blocked = self.world.has_store_faults.get()
             || (self.has_disk_faults.get() && matches!(from, From::Timestamp(_)));
-        self.may_misread.get()
-            || (is_blocked && !self.world.damage.borrow().local_segments.is_empty())
+        self.may_read_flipped_bits.get()
+            || (is_blocked && !self.world.damage.borrow().local_segment_offsets.is_empty())
     }
 
     async fn append(&self, end: u64, count: u64) -> CheckResult {
         let mut batch = BatchBuilder::new();
         for offset in end..end + count {
-            batch.push(Message::new(&self.ledger.payload(offset))).expect("a small batch");
+            batch.push(Message::new(&self.expected.payload(offset))).expect("a small batch");
         }
         let batch = batch.finish().expect("it has a message").into();
-        let Ok(appended) = self.client.append(ID, batch, Ack::Durable).await else { return Ok(()) };
+        let Ok(appended) = self.client.append(PARTITION_ID, batch, Ack::Durable).await else { return Ok(()) };
         self.world.log_event(&format!(
             "node {} appended {end}..{}",
-            self.ledger.number,
+            self.expected.node_number,
             end + count
         ));
-        let mut timestamps = self.ledger.timestamps.borrow_mut();
+        let mut timestamps = self.expected.timestamps_by_base_offset.borrow_mut();
         if timestamps.values().last().is_some_and(|last| *last >= appended.base_timestamp) {
             return Err(format!("time went back at offset {end}"));
         }
         timestamps.insert(end, appended.base_timestamp);
-        self.ledger.durable_end.set(end + count);
+        self.expected.durable_end.set(end + count);
         Ok(())
     }
 
     async fn trim(&self, up_to: u64) {
-        self.ledger.start_max.update(|requested| requested.max(up_to));
-        let local_start = self.world.local_start(&self.ledger);
-        if let Ok(trimmed) = self.client.trim(ID, up_to).await {
+        self.expected.highest_allowed_start.update(|requested| requested.max(up_to));
+        let local_start = self.world.first_local_offset(&self.expected);
+        if let Ok(trimmed) = self.client.trim(PARTITION_ID, up_to).await {
             self.world
-                .log_event(&format!("node {} trimmed to {}", self.ledger.number, trimmed.start));
-            self.ledger.start_min.update(|start| start.max(trimmed.start));
+                .log_event(&format!("node {} trimmed to {}", self.expected.node_number, trimmed.start));
+            self.expected.lowest_allowed_start.update(|start| start.max(trimmed.start));
             (trimmed.segments > 0 && trimmed.start <= local_start)
-                .then(|| self.world.hit(Probe::RemoteTrimmed));
+                .then(|| self.world.record_coverage(Probe::RemoteTrimmed));
         }
     }
 
@@ -266,29 +266,29 @@ impl<'a> Node<'a> {
         let mut first = if has_faults { rng.between(start, end) } else { start };
         let mut from = From::Offset(first);
         let stamped =
-            self.ledger.timestamps.borrow().range(first..).next().map(|(at, time)| (*at, *time));
+            self.expected.timestamps_by_base_offset.borrow().range(first..).next().map(|(at, time)| (*at, *time));
         if let Some((offset, time)) = stamped.filter(|_| has_faults && rng.chance(1, 3)) {
             (first, from) = (offset, From::Timestamp(time));
         }
-        let is_remote = first < self.world.local_start(&self.ledger);
-        let query = PollQuery::new(from, one_of(rng, &[1, 7, 10_000]), one_of(rng, &[1, 1 << 20]));
-        let records = match self.client.poll(ID, query).await {
+        let is_remote = first < self.world.first_local_offset(&self.expected);
+        let query = PollQuery::new(from, choose_one_of(rng, &[1, 7, 10_000]), choose_one_of(rng, &[1, 1 << 20]));
+        let records = match self.client.poll(PARTITION_ID, query).await {
             Ok(records) => records,
             Err(PollError::Storage(Failed::Io(_)) | PollError::Busy) if has_faults => {
-                is_remote.then(|| self.world.hit(Probe::RemoteReadFailed));
+                is_remote.then(|| self.world.record_coverage(Probe::RemoteReadFailed));
                 return Ok(first);
             }
-            Err(PollError::Storage(Failed::Corrupt { .. })) if self.may_be_corrupt(from) => {
+            Err(PollError::Storage(Failed::Corrupt { .. })) if self.poll_may_report_corruption(from) => {
                 return Ok(first);
             }
             Err(error) => return Err(format!("{query:?} failed: {error}")),
         };
-        if records.is_empty() && first < self.ledger.durable_end.get() {
+        if records.is_empty() && first < self.expected.durable_end.get() {
             return Err(format!("{query:?} found nothing at offset {first}"));
         }
         for (offset, record) in (first..).zip(records.iter()) {
             let record = record.map_err(|error| error.to_string())?;
-            if record.offset() != offset || record.payload() != self.ledger.payload(offset) {
+            if record.offset() != offset || record.payload() != self.expected.payload(offset) {
                 let (found, time) = (record.offset(), record.timestamp());
                 return Err(format!(
                     "{query:?} returned wrong data for offset {offset}: {found}, stamped {time}"
@@ -300,22 +300,22 @@ impl<'a> Node<'a> {
         } else {
             Probe::RemoteTimestampPoll
         };
-        is_remote.then(|| self.world.hit(probe));
+        is_remote.then(|| self.world.record_coverage(probe));
         Ok(records.next_offset())
     }
 
     /// Sets a retention rule that would delete every segment, and checks that nothing is deleted. A
     /// backup must also refuse appends.
     pub(super) async fn check_deletes_nothing(&self, mode: StartMode) -> CheckResult {
-        let before = self.checked_bounds().await?;
+        let before = self.verified_start_and_end_offsets().await?;
         let retention = Retention { expiry: Some(Duration::from_micros(1)), sealed_bytes: Some(0) };
         let follow = Follow { retention, ..Follow::default() };
-        self.shards.follow(ID, follow).map_err(|error| error.to_string())?;
+        self.shards.follow(PARTITION_ID, follow).map_err(|error| error.to_string())?;
         self.world.sim.clock().sleep(Duration::from_secs(8)).await;
         if mode == StartMode::Backup {
             self.append(before.1, 1).await?;
         }
-        let (after, stats) = (self.checked_bounds().await, self.checked_stats().await?);
+        let (after, stats) = (self.verified_start_and_end_offsets().await, self.verified_tier_stats().await?);
         if after != Ok(before) || stats.deleted_objects + stats.evicted_segments > 0 {
             return Err(format!("{mode:?} changed {before:?} without proof: {after:?}, {stats:?}"));
         }
@@ -323,7 +323,7 @@ impl<'a> Node<'a> {
     }
 
     pub(super) async fn read_all(&self, rng: &mut Rng) -> CheckResult {
-        let (mut next, end) = self.checked_bounds().await?;
+        let (mut next, end) = self.verified_start_and_end_offsets().await?;
         while next < end {
             next = self.poll(rng, next, end, false).await?;
         }
@@ -332,8 +332,8 @@ impl<'a> Node<'a> {
 
     /// Waits for background work without faults. Everything must then be published, all garbage
     /// deleted, and all damage repaired by one scrub.
-    pub(super) async fn settle(&self) -> CheckResult {
-        let (world, (start, end)) = (self.world, self.checked_bounds().await?);
+    pub(super) async fn finish_background_work(&self) -> CheckResult {
+        let (world, (start, end)) = (self.world, self.verified_start_and_end_offsets().await?);
         self.append(end, 1).await?;
         world.sim.clock().sleep(Duration::from_secs(1)).await;
         let mut next = Some(start);
@@ -341,9 +341,9 @@ impl<'a> Node<'a> {
             next = self.scrub(offset).await?;
         }
         world.sim.clock().sleep(Duration::from_secs(20)).await;
-        let (stats, unlisted) = (self.checked_stats().await?, world.unlisted_objects());
-        (stats.deleted_objects > 0).then(|| world.hit(Probe::ObjectsDeleted));
-        (stats.repaired_objects > 0).then(|| world.hit(Probe::ObjectRepaired));
+        let (stats, unlisted) = (self.verified_tier_stats().await?, world.count_objects_not_in_manifest());
+        (stats.deleted_objects > 0).then(|| world.record_coverage(Probe::ObjectsDeleted));
+        (stats.repaired_objects > 0).then(|| world.record_coverage(Probe::ObjectRepaired));
         if stats.lag_segments + stats.failing_partitions + stats.damaged_objects > 0 || unlisted > 0
         {
             return Err(format!("not settled, with {unlisted} unlisted objects: {stats:?}"));
@@ -354,12 +354,12 @@ impl<'a> Node<'a> {
         world
             .sim
             .disk()
-            .sync_dir(self.ledger.dir().as_ref())
+            .sync_dir(self.expected.dir().as_ref())
             .await
             .map_err(|error| error.to_string())?;
         world.log_event("settled");
         // A trim that a crash interrupted has by now either taken effect or been discarded.
-        self.ledger.start_min.set(self.checked_bounds().await?.0);
+        self.expected.lowest_allowed_start.set(self.verified_start_and_end_offsets().await?.0);
         world.check_repaired()
     }
 }

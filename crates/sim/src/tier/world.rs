@@ -18,11 +18,11 @@ use corelog_storage::{Snapshot, TierConfig, TierError, claim_partition, take_ove
 use super::CheckResult;
 use super::damage::InjectedDamage;
 use super::journal::backlog_after;
-use super::expected_state::NodeLedger;
+use super::expected_state::ExpectedNodeState;
 use crate::history::History;
 use crate::journal_tier_setup::BacklogState;
-use crate::params::one_of;
-use crate::{Probe, Probes, Scenario};
+use crate::params::choose_one_of;
+use crate::{Probe, CoverageCounts, Scenario};
 
 pub(super) const INCARNATION: u64 = 7;
 
@@ -33,14 +33,14 @@ pub(super) struct World {
     pub(super) is_journaled: bool,
     pub(super) backlog: Cell<BacklogState>,
     pub(super) history: Rc<RefCell<History>>,
-    pub(super) probes: RefCell<Probes>,
+    pub(super) probes: RefCell<CoverageCounts>,
     /// A restore has begun, so the current owner may already be fenced.
     pub(super) is_restoring: Cell<bool>,
     pub(super) has_store_faults: Cell<bool>,
     pub(super) damage: Rc<RefCell<InjectedDamage>>,
     /// The last manifest that a node has written to the bucket.
-    pub(super) published: Rc<RefCell<RemoteManifest>>,
-    owner_ledger: RefCell<Rc<NodeLedger>>,
+    pub(super) published_manifest: Rc<RefCell<RemoteManifest>>,
+    expected_owner_state: RefCell<Rc<ExpectedNodeState>>,
     restore_attempts: Cell<u64>,
     /// The first violated invariant of the bucket or the disk.
     violation: Rc<RefCell<Option<String>>>,
@@ -58,7 +58,7 @@ fn check_bucket_invariants(
     }
     // The end may move back only after the bucket's manifest was damaged. The local segments that
     // it listed are then uploaded again.
-    if now.start < before.start || (now.end() < before.end() && damage.remote_manifest.is_none()) {
+    if now.start < before.start || (now.end() < before.end() && damage.bucket_manifest_replacement.is_none()) {
         return Err(format!("the manifest went back from {before:?} to {now:?}"));
     }
     let mut next = now.start;
@@ -66,9 +66,9 @@ fn check_bucket_invariants(
         let [log, index] =
             [FileKind::Log, FileKind::Index].map(|kind| segment.key(INCARNATION, kind));
         let has_log = objects.get(&log).is_some_and(|log| log.len() as u64 == segment.bytes);
-        let is_whole = damage.log_objects.contains(&segment.base)
+        let is_whole = damage.log_object_offsets.contains(&segment.base)
             || has_log
-                && (objects.contains_key(&index) || damage.index_objects.contains(&segment.base));
+                && (objects.contains_key(&index) || damage.index_object_offsets.contains(&segment.base));
         if !is_whole || segment.is_damaged || segment.base != next {
             return Err(format!(
                 "after offset {next}, the manifest lists a bad segment: {segment:?}"
@@ -82,11 +82,11 @@ fn check_bucket_invariants(
 impl World {
     pub(super) fn new(rng: &mut Rng, events: usize) -> Self {
         let mut tier = TierConfig::default();
-        tier.local_bytes = one_of(rng, &[0, 0, 200_000, 600_000, 1 << 30]);
-        tier.seal_after = Some(Duration::from_millis(one_of(rng, &[50, 800])));
-        tier.cache_bytes = one_of(rng, &[100_000, 16 << 20]);
-        tier.delete_after = Duration::from_millis(one_of(rng, &[0, 1_000]));
-        tier.part_bytes = one_of(rng, &[16 << 10, 8 << 20]);
+        tier.local_bytes = choose_one_of(rng, &[0, 0, 200_000, 600_000, 1 << 30]);
+        tier.seal_after = Some(Duration::from_millis(choose_one_of(rng, &[50, 800])));
+        tier.cache_bytes = choose_one_of(rng, &[100_000, 16 << 20]);
+        tier.delete_after = Duration::from_millis(choose_one_of(rng, &[0, 1_000]));
+        tier.part_bytes = choose_one_of(rng, &[16 << 10, 8 << 20]);
         let sim = Sim::new(rng.next_u64());
         let (store, violation) =
             (SimStore::new(sim.platform(), rng.next_u64()), Rc::<RefCell<_>>::default());
@@ -103,7 +103,7 @@ impl World {
             earlier.difference(&keys).for_each(|key| note(&format!("    object {key} is gone")));
             let (damage, mut before) = (watched.0.borrow(), watched.1.borrow_mut());
             let bytes = objects.get(&manifest_key(INCARNATION));
-            let now = match bytes.filter(|_| damage.remote_manifest != Some(bytes.cloned())) {
+            let now = match bytes.filter(|_| damage.bucket_manifest_replacement != Some(bytes.cloned())) {
                 Some(bytes) => RemoteManifest::decode(bytes, INCARNATION).expect("it is intact"),
                 None => before.clone(),
             };
@@ -120,37 +120,37 @@ impl World {
             is_journaled: rng.chance(1, 2),
             backlog: Cell::default(),
             history,
-            probes: RefCell::new(Probes::new(Scenario::Tier)),
+            probes: RefCell::new(CoverageCounts::new(Scenario::Tier)),
             is_restoring: Cell::new(false),
-            owner_ledger: RefCell::new(Rc::new(NodeLedger::first())),
+            expected_owner_state: RefCell::new(Rc::new(ExpectedNodeState::for_first_node())),
             restore_attempts: Cell::new(0),
             sim,
             store,
             tier,
             violation,
             damage,
-            published,
+            published_manifest: published,
             has_store_faults: Cell::new(false),
         }
     }
 
-    pub(super) fn hit(&self, probe: Probe) {
-        self.probes.borrow_mut().hit(probe);
+    pub(super) fn record_coverage(&self, probe: Probe) {
+        self.probes.borrow_mut().record_reached(probe);
     }
 
     pub(super) fn log_event(&self, event: &str) {
         let mut history = self.history.borrow_mut();
-        let (trace, ledger) = (self.sim.disk().trace(), self.owner_ledger());
+        let (trace, ledger) = (self.sim.disk().trace(), self.expected_owner_state());
         let now_us = self.sim.clock().elapsed().as_micros() as u64;
         history.hash_disk_events(&trace);
         for event in &trace {
             self.backlog.update(|backlog| backlog_after(backlog, &ledger, event));
             if event.op == IoOp::Rename && event.path.ends_with("repair.tmp") {
-                self.hit(Probe::FileRepaired);
+                self.record_coverage(Probe::FileRepaired);
             }
             if event.path.ends_with("repair.tmp")
                 && event.path.starts_with(ledger.dir())
-                && self.damage.borrow().local_segments.is_empty()
+                && self.damage.borrow().local_segment_offsets.is_empty()
             {
                 self.violation
                     .borrow_mut()
@@ -161,9 +161,9 @@ impl World {
                 history.record(now_us, &format!("    {op:?} {}, errno {errno:?}", path.display()));
             }
             let is_eviction = event.op == IoOp::Remove
-                && ledger.segment_at(&event.path) >= Some(ledger.start_max.get());
+                && ledger.segment_offset_from_path(&event.path) >= Some(ledger.highest_allowed_start.get());
             (is_eviction && self.backlog.get() == BacklogState::Draining)
-                .then(|| self.hit(Probe::EvictedInDrain));
+                .then(|| self.record_coverage(Probe::EvictedInDrain));
         }
         self.sim.disk().clear_trace();
         history.record(now_us, event);
@@ -174,8 +174,8 @@ impl World {
     }
 
     /// Returns the expected state of the newest node, which owns the bucket.
-    pub(super) fn owner_ledger(&self) -> Rc<NodeLedger> {
-        Rc::clone(&self.owner_ledger.borrow())
+    pub(super) fn expected_owner_state(&self) -> Rc<ExpectedNodeState> {
+        Rc::clone(&self.expected_owner_state.borrow())
     }
 
     /// Injects a fault into `percent` per cent of the store's requests.
@@ -184,7 +184,7 @@ impl World {
         self.log_event(&format!("{percent}% of the requests fail"));
         let mut flipped = HashSet::new();
         self.store.set_rule(move |op, key| {
-            let delay = Duration::from_millis(one_of(&mut rng, &[1, 300, 3_000, 20_000]));
+            let delay = Duration::from_millis(choose_one_of(&mut rng, &[1, 300, 3_000, 20_000]));
             let special = match op {
                 StoreOp::PutIf => StoreFault::Conflict,
                 // Flip a bit in only one read per object. After a second bad read the engine would
@@ -194,26 +194,26 @@ impl World {
             };
             let faults =
                 [StoreFault::Fail(delay), StoreFault::LoseReply, StoreFault::Late(delay), special];
-            let fault = rng.chance(percent, 100).then(|| one_of(&mut rng, &faults));
+            let fault = rng.chance(percent, 100).then(|| choose_one_of(&mut rng, &faults));
             flipped.extend((fault == Some(StoreFault::Flip)).then(|| key.to_owned()));
             fault
         });
     }
 
-    fn local_manifest(&self, ledger: &NodeLedger) -> Option<TieredManifest> {
+    fn local_manifest(&self, ledger: &ExpectedNodeState) -> Option<TieredManifest> {
         let bytes = self.sim.disk().contents(format!("{}/manifest", ledger.dir())).ok()?;
         let (a, b) = bytes.split_at_checked(SLOT_LEN)?;
         Some(TieredManifest::pick(a, b).ok()??.0)
     }
 
-    pub(super) fn local_start(&self, ledger: &NodeLedger) -> u64 {
+    pub(super) fn first_local_offset(&self, ledger: &ExpectedNodeState) -> u64 {
         self.local_manifest(ledger).map_or(0, |manifest| manifest.local.first_offset)
     }
 
-    pub(super) fn unlisted_objects(&self) -> usize {
+    pub(super) fn count_objects_not_in_manifest(&self) -> usize {
         self.store.with(|objects| {
             let segments = objects.keys().filter(|key| generation_of_key(key).is_some());
-            segments.count().saturating_sub(2 * self.published.borrow().segments.len())
+            segments.count().saturating_sub(2 * self.published_manifest.borrow().segments.len())
         })
     }
 
@@ -221,7 +221,7 @@ impl World {
     /// published or trimmed.
     pub(super) fn crash(&self, is_power_cut: bool, seed: u64) -> CheckResult {
         self.log_event(if is_power_cut { "power cut" } else { "kill" });
-        let (disk, ledger) = (self.sim.disk(), self.owner_ledger());
+        let (disk, ledger) = (self.sim.disk(), self.expected_owner_state());
         if is_power_cut {
             disk.power_cut(seed)
         } else {
@@ -229,24 +229,24 @@ impl World {
         }
         disk.lift_all();
         self.backlog.take();
-        self.is_restoring.get().then(|| self.hit(Probe::CrashInRestore));
-        (self.unlisted_objects() > 0).then(|| self.hit(Probe::CrashInUpload));
+        self.is_restoring.get().then(|| self.record_coverage(Probe::CrashInRestore));
+        (self.count_objects_not_in_manifest() > 0).then(|| self.record_coverage(Probe::CrashInUpload));
         let is_repair = |path: &PathBuf| {
             path.starts_with(ledger.dir()) && path.to_string_lossy().contains("repair")
         };
-        disk.files().iter().any(is_repair).then(|| self.hit(Probe::CrashInRepair));
+        disk.files().iter().any(is_repair).then(|| self.record_coverage(Probe::CrashInRepair));
         let Some(TieredManifest { local, log_start }) = self.local_manifest(&ledger) else {
             return Ok(());
         };
         let files = disk.files().into_iter().filter(|path| path.starts_with(ledger.dir()));
         let mut bases = files.filter_map(|path| parse_file_name(path.file_name()?.to_str()?));
-        bases.any(|(base, _)| base < local.first_offset).then(|| self.hit(Probe::CrashInEviction));
+        bases.any(|(base, _)| base < local.first_offset).then(|| self.record_coverage(Probe::CrashInEviction));
         if log_start < local.first_offset {
             let copy =
                 disk.contents(format!("{}/{MANIFEST_COPY_FILE}", ledger.dir())).unwrap_or_default();
             let known = RemoteManifest::decode(&copy, INCARNATION).map_or(0, |copy| copy.end());
-            (known < local.first_offset).then(|| self.hit(Probe::ManifestCopyOutdated));
-            let published = self.published.borrow().end();
+            (known < local.first_offset).then(|| self.record_coverage(Probe::ManifestCopyOutdated));
+            let published = self.published_manifest.borrow().end();
             if published < local.first_offset {
                 return Err(format!(
                     "evicted up to {}, published up to {published}",
@@ -258,9 +258,9 @@ impl World {
     }
 
     /// Restores a new node from the bucket, retrying while the store fails.
-    pub(super) async fn restore(&self) -> CheckResult {
+    pub(super) async fn restore_node_from_bucket(&self) -> CheckResult {
         self.is_restoring.set(true);
-        let (store, former) = (self.store.shared(), self.owner_ledger());
+        let (store, former) = (self.store.shared(), self.expected_owner_state());
         let (owner, manifest) = loop {
             self.restore_attempts.update(|count| count + 1);
             let id = self.restore_attempts.get();
@@ -277,11 +277,11 @@ impl World {
         };
         let (start, end) = (manifest.start, manifest.end());
         self.log_event(&format!("restored {start}..{end}"));
-        if start > former.start_max.get() {
+        if start > former.highest_allowed_start.get() {
             return Err(format!("the restored log begins at {start}"));
         }
-        (end < former.durable_end.get()).then(|| self.hit(Probe::OffsetsReused));
-        let ledger = former.restored(owner, start, end);
+        (end < former.durable_end.get()).then(|| self.record_coverage(Probe::OffsetsReused));
+        let ledger = former.for_restored_node(owner, start, end);
         for (name, bytes) in Snapshot::restored_files(manifest, &[]) {
             self.sim
                 .disk()
@@ -291,9 +291,9 @@ impl World {
         // The new machine's clock lags by two seconds.
         self.sim.clock().step(-2_000_000);
         self.damage.take();
-        self.owner_ledger.replace(Rc::new(ledger));
+        self.expected_owner_state.replace(Rc::new(ledger));
         self.is_restoring.set(false);
-        self.hit(Probe::Restored);
+        self.record_coverage(Probe::Restored);
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use corelog_sim::{Failure, Scenario};
 use corelog_storage::canary::{Canary, set};
 
 /// Each canary must be caught within this many seeds.
-const SEEDS: u64 = 300;
+const SEEDS_PER_CANARY_MAX: u64 = 300;
 
 fn first_failure(canary: Canary) -> Failure {
     let failure = first_failure_in(Scenario::Storage, canary, |_| true);
@@ -20,12 +20,12 @@ fn first_failure_in(
     canary: Canary,
     is_expected: fn(&Failure) -> bool,
 ) -> Failure {
-    let run = |seed| scenario.run_after(move || set(Some(canary)), seed, 60);
-    let failed = (0..SEEDS).find_map(|seed| run(seed).err().filter(|failure| is_expected(failure)));
-    let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS} seeds") };
+    let run = |seed| scenario.run_with_thread_setup(move || set(Some(canary)), seed, 60);
+    let failed = (0..SEEDS_PER_CANARY_MAX).find_map(|seed| run(seed).err().filter(|failure| is_expected(failure)));
+    let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS_PER_CANARY_MAX} seeds") };
     let again = run(failure.seed).expect_err("a seed is a complete report");
-    assert_eq!((again.hash, &again.violation), (failure.hash, &failure.violation));
-    let fine = scenario.run_after(|| {}, failure.seed, 60);
+    assert_eq!((again.history_hash, &again.violation), (failure.history_hash, &failure.violation));
+    let fine = scenario.run_with_thread_setup(|| {}, failure.seed, 60);
     assert!(fine.is_ok(), "it is the mistake that was caught: {}", fine.unwrap_err());
     *failure
 }
@@ -73,7 +73,7 @@ fn retention_that_deletes_unread_messages_is_caught() {
 }
 
 #[test]
-fn deleting_a_segment_before_the_new_start_is_durable_is_caught() {
+fn deleting_a_trimmed_segment_before_the_new_start_offset_is_durable_is_caught() {
     let failure = first_failure(Canary::EarlyUnlink);
     // The missing segment is noticed by recovery after a crash, or by a poll if the new start
     // offset could not be stored.

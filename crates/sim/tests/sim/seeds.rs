@@ -7,15 +7,15 @@ use corelog_sim::{Campaign, CampaignResult, run};
 const SEEDS: u64 = 200;
 
 #[test]
-fn storage_seeds_pass_and_reach_every_probe() {
+fn storage_simulations_pass_and_cover_every_required_rare_state() {
     let campaign =
-        Campaign { first_seed: 0, count: SEEDS, deadline: None, threads: 2, events_shown: 60 };
-    let CampaignResult { seeds, probes, failure } = campaign.run();
+        Campaign { first_seed: 0, seeds_max: SEEDS, deadline: None, threads: 2, events_in_failure_report: 60 };
+    let CampaignResult { finished_seeds: seeds, probes, failure } = campaign.run();
     if let Some(failure) = failure {
         panic!("{failure}");
     }
     assert_eq!(seeds, SEEDS);
-    let missed = probes.missed();
+    let missed = probes.unreached_probes();
     assert!(missed.is_empty(), "never reached in {SEEDS} seeds: {missed:?}\n{probes}");
 }
 
@@ -24,19 +24,19 @@ fn the_same_seed_produces_the_same_report() {
     for seed in [0, 1, 2, 3, 5, 8, 13, 21, 34, 55] {
         let first = run(seed, 0).unwrap_or_else(|failure| panic!("{failure}"));
         let second = run(seed, 0).unwrap_or_else(|failure| panic!("{failure}"));
-        assert!(first.events > 10);
+        assert!(first.event_count > 10);
         assert_eq!(first, second, "seed {seed}");
     }
     let (one, other) = (run(1, 0).unwrap(), run(2, 0).unwrap());
-    assert_ne!(one.hash, other.hash, "the hash sees what happens");
+    assert_ne!(one.history_hash, other.history_hash, "the hash sees what happens");
 }
 
 #[test]
-fn a_crash_may_interrupt_the_final_retention_pass() {
-    corelog_sim::regressions::a_crash_may_interrupt_the_final_retention_pass();
+fn the_oracle_accepts_a_log_start_moved_by_a_retention_pass_that_crashed() {
+    corelog_sim::regressions::check_crash_during_retention_pass();
 }
 
 #[test]
-fn a_deletion_that_fails_to_remove_files_still_moves_the_start() {
-    corelog_sim::regressions::a_deletion_that_fails_to_remove_files_still_moves_the_start();
+fn a_segment_deletion_that_fails_to_remove_files_still_advances_the_log_start() {
+    corelog_sim::regressions::check_failed_deletion_advances_log_start();
 }

@@ -19,13 +19,13 @@ use corelog_storage::{Ack, From, LogConfig, Place, PollQuery, Retention, SharedL
 const HOURS: u64 = 24;
 const HOUR: Duration = Duration::from_secs(3600);
 /// How long messages are kept.
-const EXPIRY: Duration = Duration::from_secs(20 * 60);
+const MESSAGE_EXPIRY: Duration = Duration::from_secs(20 * 60);
 /// A retention pass begins this long after the previous pass ends (`shard/retention`).
 const RETENTION_INTERVAL: Duration = Duration::from_millis(900);
 /// The delay that the simulated disk and a busy thread may add to any duration.
-const SLACK: Duration = Duration::from_millis(60);
+const TIMING_TOLERANCE: Duration = Duration::from_millis(60);
 const FLUSH_AFTER: Duration = Duration::from_millis(250);
-const MAX_WAIT: Duration = Duration::from_secs(7);
+const POLL_MAX_WAIT: Duration = Duration::from_secs(7);
 const ID: PartitionId = PartitionId::new(1, 2, 3);
 const DIR: &str = "/day/1/2/3";
 
@@ -34,11 +34,11 @@ struct DayFixture {
     sim: Sim,
     shards: Shards,
     client: Client,
-    is_over: Cell<bool>,
+    actors_should_stop: Cell<bool>,
     /// The acknowledged timestamp of each single-message batch, indexed by offset.
-    timestamps: RefCell<Vec<u64>>,
+    timestamps_by_offset: RefCell<Vec<u64>>,
     /// The highest time that the wall clock has shown.
-    latest_us: Cell<u64>,
+    highest_clock_us: Cell<u64>,
     timed_out_polls: Cell<u64>,
     served_polls: Cell<u64>,
     flush_timer_checks: Cell<u64>,
@@ -57,9 +57,9 @@ fn resource_use_stays_bounded_over_a_simulated_day() {
         sim,
         shards,
         client,
-        is_over: Cell::default(),
-        timestamps: RefCell::default(),
-        latest_us: Cell::default(),
+        actors_should_stop: Cell::default(),
+        timestamps_by_offset: RefCell::default(),
+        highest_clock_us: Cell::default(),
         timed_out_polls: Cell::default(),
         served_polls: Cell::default(),
         flush_timer_checks: Cell::default(),
@@ -74,7 +74,7 @@ async fn run_day(day: &Rc<DayFixture>) {
     let location =
         Place { root: PathBuf::from("/"), dir: DIR.into(), partition_id: 3, incarnation: 1 };
     day.shards.open(ID, location, config).await.unwrap();
-    let retention = Retention { expiry: Some(EXPIRY), sealed_bytes: None };
+    let retention = Retention { expiry: Some(MESSAGE_EXPIRY), sealed_bytes: None };
     day.shards.follow(ID, Follow { retention, ..Follow::default() }).unwrap();
     let actors = Rc::new(());
     let spawn = day.sim.platform().spawn().harness();
@@ -91,7 +91,7 @@ async fn run_day(day: &Rc<DayFixture>) {
             let by = if clock_shift > 0 {
                 -clock_shift
             } else {
-                rng.below(EXPIRY.as_micros() as u64) as i64
+                rng.below(MESSAGE_EXPIRY.as_micros() as u64) as i64
             };
             day.sim.clock().step(by);
             clock_shift += by;
@@ -99,16 +99,16 @@ async fn run_day(day: &Rc<DayFixture>) {
         for _ in 0..12 {
             sleep(day, HOUR / 12).await;
             check_retention(day).await;
-            baseline.record_or_check(day, hour).await;
+            baseline.record_baseline_or_check_growth(day, hour).await;
         }
     }
-    day.is_over.set(true);
+    day.actors_should_stop.set(true);
     while Rc::strong_count(&actors) > 1 {
-        sleep(day, MAX_WAIT).await;
+        sleep(day, POLL_MAX_WAIT).await;
     }
     let report = day.shards.close_all(0).await.unwrap();
     assert_eq!((report.closed, report.failed.len()), (1, 0));
-    let (all, timer_checks) = (day.timestamps.borrow().len(), day.flush_timer_checks.get());
+    let (all, timer_checks) = (day.timestamps_by_offset.borrow().len(), day.flush_timer_checks.get());
     assert!(
         all > 10_000 && timer_checks > 50,
         "{all} batches, {timer_checks} looks at the timer of flushes"
@@ -131,7 +131,7 @@ fn track_actor(
 
 async fn sleep(day: &DayFixture, time: Duration) {
     day.sim.clock().sleep(time).await;
-    day.latest_us.set(day.latest_us.get().max(day.sim.clock().now_us()));
+    day.highest_clock_us.set(day.highest_clock_us.get().max(day.sim.clock().now_us()));
 }
 
 fn batch(number: u64) -> Bytes {
@@ -148,7 +148,7 @@ fn batch(number: u64) -> Bytes {
 async fn produce(day: Rc<DayFixture>) {
     let mut rng = Rng::new(1);
     for number in 0.. {
-        if day.is_over.get() {
+        if day.actors_should_stop.get() {
             return;
         }
         let pause = match rng.below(40) {
@@ -159,12 +159,12 @@ async fn produce(day: Rc<DayFixture>) {
         let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
         let appended = day.client.append(ID, batch(number), ack).await.unwrap();
         assert_eq!(appended.base_offset, number, "offsets are dense");
-        let before = day.timestamps.borrow().last().copied().unwrap_or(0);
+        let before = day.timestamps_by_offset.borrow().last().copied().unwrap_or(0);
         assert!(appended.base_timestamp > before, "time went back: {appended:?} after {before}");
-        day.timestamps.borrow_mut().push(appended.base_timestamp);
+        day.timestamps_by_offset.borrow_mut().push(appended.base_timestamp);
         if ack == Ack::Appended && rng.below(20) == 0 {
             // The flush timer must write the batch in time, although no request waits for it.
-            sleep(&day, FLUSH_AFTER + SLACK).await;
+            sleep(&day, FLUSH_AFTER + TIMING_TOLERANCE).await;
             let marks = day.client.watermarks(ID).await.unwrap();
             assert!(marks.written() > number, "{marks:?}: {number} is still in memory");
             day.flush_timer_checks.set(day.flush_timer_checks.get() + 1);
@@ -175,19 +175,19 @@ async fn produce(day: Rc<DayFixture>) {
 /// Long-polls for each next message, and checks how long each poll waits.
 async fn consume(day: Rc<DayFixture>, number: u64) {
     let mut next = 0;
-    while !day.is_over.get() {
+    while !day.actors_should_stop.get() {
         let begun = day.sim.clock().elapsed();
         let query = PollQuery::new(From::Offset(next), u32::MAX, 64 << 10);
-        let query = PollQuery { max_wait: MAX_WAIT + Duration::from_millis(number), ..query };
+        let query = PollQuery { max_wait: POLL_MAX_WAIT + Duration::from_millis(number), ..query };
         let records = day.client.poll(ID, query).await.unwrap();
         let took = day.sim.clock().elapsed() - begun;
         if records.is_empty() {
             let wait = query.max_wait;
-            assert!((wait..wait + SLACK).contains(&took), "waited {took:?} instead of {wait:?}");
+            assert!((wait..wait + TIMING_TOLERANCE).contains(&took), "waited {took:?} instead of {wait:?}");
             day.timed_out_polls.set(day.timed_out_polls.get() + 1);
             continue;
         }
-        assert!(took < MAX_WAIT + SLACK, "served after {took:?}");
+        assert!(took < POLL_MAX_WAIT + TIMING_TOLERANCE, "served after {took:?}");
         // The consumer keeps up, so retention deletes no message before it is read.
         assert_eq!(records.first_offset(), Some(next), "without a gap");
         next = records.next_offset();
@@ -196,7 +196,7 @@ async fn consume(day: Rc<DayFixture>, number: u64) {
 }
 
 /// Returns the first offsets of the segments on disk.
-fn segments(day: &DayFixture) -> Vec<u64> {
+fn segment_first_offsets(day: &DayFixture) -> Vec<u64> {
     let files = day.sim.disk().files();
     let names = files.iter().filter_map(|path| path.file_name()?.to_str());
     names.filter_map(|name| name.strip_suffix(".log")?.parse().ok()).collect()
@@ -206,20 +206,20 @@ fn segments(day: &DayFixture) -> Vec<u64> {
 /// oldest file.
 async fn check_retention(day: &DayFixture) {
     // Wait until a full retention pass has run since the last clock step.
-    sleep(day, 2 * RETENTION_INTERVAL + SLACK).await;
+    sleep(day, 2 * RETENTION_INTERVAL + TIMING_TOLERANCE).await;
     let now = day.sim.clock().now_us();
-    let segments = segments(day);
-    check_ages(day, &segments, now);
+    let segments = segment_first_offsets(day);
+    check_segment_expiry(day, &segments, now);
     let start = day.client.watermarks(ID).await.unwrap().start();
     assert_eq!(start, segments[0], "the log begins with its oldest file");
 }
 
 /// Checks that no sealed segment is overdue for deletion, and that the last deleted segment had
 /// expired.
-fn check_ages(day: &DayFixture, segments: &[u64], now: u64) {
-    let expiry = EXPIRY.as_micros() as u64;
-    let passes_ago = now - (2 * RETENTION_INTERVAL + SLACK).as_micros() as u64;
-    let timestamps = day.timestamps.borrow();
+fn check_segment_expiry(day: &DayFixture, segments: &[u64], now: u64) {
+    let expiry = MESSAGE_EXPIRY.as_micros() as u64;
+    let passes_ago = now - (2 * RETENTION_INTERVAL + TIMING_TOLERANCE).as_micros() as u64;
+    let timestamps = day.timestamps_by_offset.borrow();
     for pair in segments.windows(2) {
         // A segment ends where the next begins.
         let last = timestamps[pair[1] as usize - 1];
@@ -227,7 +227,7 @@ fn check_ages(day: &DayFixture, segments: &[u64], now: u64) {
     }
     if let Some(gone) = segments[0].checked_sub(1) {
         let last = timestamps[gone as usize];
-        assert!(last + expiry <= day.latest_us.get(), "{gone} was deleted too early");
+        assert!(last + expiry <= day.highest_clock_us.get(), "{gone} was deleted too early");
     }
 }
 
@@ -235,12 +235,12 @@ fn check_ages(day: &DayFixture, segments: &[u64], now: u64) {
 #[derive(Default)]
 struct ResourceBaseline {
     tasks: usize,
-    files: usize,
+    open_files: usize,
     disk_bytes: u64,
 }
 
 impl ResourceBaseline {
-    async fn record_or_check(&mut self, day: &DayFixture, hour: u64) {
+    async fn record_baseline_or_check_growth(&mut self, day: &DayFixture, hour: u64) {
         let stats = day.shards.stats(0).await.unwrap();
         let disk = day.sim.disk();
         assert!(stats.cached_bytes <= 1 << 20, "the cache holds {}", stats.cached_bytes);
@@ -252,12 +252,12 @@ impl ResourceBaseline {
         let files = disk.open_files() - stats.open_handles;
         if hour < 2 {
             self.tasks = self.tasks.max(stats.tasks);
-            self.files = self.files.max(files);
+            self.open_files = self.open_files.max(files);
             self.disk_bytes = self.disk_bytes.max(disk.used());
             return;
         }
         assert!(stats.tasks <= self.tasks, "{} tasks after {hour} hours", stats.tasks);
-        assert!(files <= self.files, "{files} open files after {hour} hours");
+        assert!(files <= self.open_files, "{files} open files after {hour} hours");
         // Allow twice the baseline: setting the clock back delays expiry by up to `MESSAGE_EXPIRY`,
         // so up to twice as many messages are retained.
         let most = 2 * self.disk_bytes + (2 << 20);

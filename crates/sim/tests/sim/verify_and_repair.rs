@@ -11,10 +11,10 @@ use corelog_dump::{FileVerdict, Verdict, Verdicts, repair, verdicts};
 use corelog_format::{IndexEntry, Manifest, Mark, SLOT_LEN, index_file_name, segment_file_name};
 use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, From, LogConfig, OpenReport, PollError};
-use corelog_testkit::campaign_seeds;
+use corelog_testkit::sampled_or_all_seeds;
 
 use crate::common::{
-    Log, PARTITION, append_wait, as_stored, batch, default_place, index_file, log_file, poll,
+    Log, PARTITION, append_and_flush, stamp_batch_header, batch, default_location, index_file, log_file, poll,
     try_open,
 };
 
@@ -44,7 +44,7 @@ struct Segment {
     first_offset: u64,
     bytes: Vec<u8>,
     /// The byte range of each batch.
-    batches: Vec<Range<usize>>,
+    batch_byte_ranges: Vec<Range<usize>>,
     next_offset: u64,
     index: Vec<u8>,
 }
@@ -64,7 +64,7 @@ fn random_segment(first_offset: u64, rng: &mut Rng) -> Segment {
     for _ in 0..rng.between(2, 6) {
         let sizes: Vec<usize> = (0..rng.between(1, 3)).map(|_| rng.below(400) as usize).collect();
         let time = BASE_TIMESTAMP + next;
-        let one = as_stored(&batch(rng.next_u64(), &sizes), PARTITION, next, time);
+        let one = stamp_batch_header(&batch(rng.next_u64(), &sizes), PARTITION, next, time);
         let position = bytes.len() as u64;
         let entry = IndexEntry { base_offset: next, base_timestamp: time, position };
         index.get_or_insert(entry);
@@ -73,7 +73,7 @@ fn random_segment(first_offset: u64, rng: &mut Rng) -> Segment {
         next += sizes.len() as u64;
     }
     let index = index.map(|entry| entry.encode().to_vec()).unwrap_or_default();
-    Segment { first_offset, bytes, batches, next_offset: next, index }
+    Segment { first_offset, bytes, batch_byte_ranges: batches, next_offset: next, index }
 }
 
 /// Generates one to three segments, and usually a manifest with a durable mark at a random batch
@@ -87,9 +87,9 @@ fn random_partition(rng: &mut Rng) -> PartitionFiles {
     let next_offset = segments.last().map_or(0, |last| last.next_offset);
     let manifest = rng.chance(3, 4).then(|| {
         let marked = &segments[rng.index(segments.len())];
-        let batch = rng.index(marked.batches.len() + 1);
-        let position = marked.batches.get(batch).map_or(marked.bytes.len(), |at| at.start);
-        let before: u64 = marked.batches[..batch].iter().map(|at| message_count(marked, at)).sum();
+        let batch = rng.index(marked.batch_byte_ranges.len() + 1);
+        let position = marked.batch_byte_ranges.get(batch).map_or(marked.bytes.len(), |at| at.start);
+        let before: u64 = marked.batch_byte_ranges[..batch].iter().map(|at| message_count(marked, at)).sum();
         let mark = Mark {
             segment: marked.first_offset,
             position: position as u64,
@@ -100,7 +100,7 @@ fn random_partition(rng: &mut Rng) -> PartitionFiles {
                 BASE_TIMESTAMP + marked.first_offset + before - 1
             },
         };
-        let (sequence, incarnation) = (1, default_place().incarnation);
+        let (sequence, incarnation) = (1, default_location().incarnation);
         let manifest = Manifest { sequence, incarnation, first_offset: 0, adopted_end: 0, mark };
         [manifest.encode(), [0; SLOT_LEN]].concat()
     });
@@ -137,7 +137,7 @@ fn damage_random_segment(files: &mut PartitionFiles, rng: &mut Rng) -> (u64, Dam
     }
     let at = rng.index(len);
     let part = at..(at + rng.between(1, 600) as usize).min(len);
-    let whole = segment.batches[rng.index(segment.batches.len())].clone();
+    let whole = segment.batch_byte_ranges[rng.index(segment.batch_byte_ranges.len())].clone();
     let whole = whole.start.min(len)..whole.end.min(len);
     let bytes = &mut segment.bytes;
     let damage = match rng.below(8) {
@@ -172,13 +172,13 @@ struct WrittenBatch {
     is_intact: bool,
     /// The batch is intact but at another position. Also set if one batch was removed and another
     /// duplicated, because a batch at its old position may then have different neighbours.
-    is_moved: bool,
+    is_at_wrong_position: bool,
     /// The complete header is still at its original position.
-    has_header: bool,
+    is_header_intact: bool,
 }
 
 /// Returns each segment's written batches by base offset, with their state after the damage.
-fn batch_states(
+fn batch_states_after_damage(
     before: &PartitionFiles,
     after: &PartitionFiles,
     damages: &[(u64, DamageKind)],
@@ -199,7 +199,7 @@ fn segment_batch_states(
         && had(|damage| matches!(damage, DamageKind::DuplicatedBatch));
     let (mut from, mut offset) = (0, before.first_offset);
     let mut all = BTreeMap::new();
-    for range in &before.batches {
+    for range in &before.batch_byte_ranges {
         let bytes = before.bytes[range.clone()].to_vec();
         let rest = after.bytes.get(from..).unwrap_or_default();
         let at = rest.windows(bytes.len()).position(|here| here == bytes).map(|at| from + at);
@@ -207,7 +207,7 @@ fn segment_batch_states(
         let has_header = after.bytes.get(header.clone()) == before.bytes.get(header);
         from = at.map_or(from, |at| at + bytes.len());
         let is_moved = at.is_some_and(|at| spliced || at != range.start);
-        all.insert(offset, WrittenBatch { bytes, is_intact: at.is_some(), is_moved, has_header });
+        all.insert(offset, WrittenBatch { bytes, is_intact: at.is_some(), is_at_wrong_position: is_moved, is_header_intact: has_header });
         offset += message_count(before, range);
     }
     all
@@ -227,7 +227,7 @@ fn write_files(files: &PartitionFiles, dir: &Path, sim: &Sim) {
     }
     if let Some(manifest) = &files.manifest {
         fs::write(dir.join("manifest"), manifest).expect("written");
-        sim.disk().put(default_place().dir.join("manifest"), manifest).expect("room");
+        sim.disk().put(default_location().dir.join("manifest"), manifest).expect("room");
     }
 }
 
@@ -276,7 +276,7 @@ fn damaged_files<'v>(files: &PartitionFiles, verified: &'v Verdicts) -> Vec<&'v 
             .segments
             .iter()
             .find(|segment| Some(segment.first_offset) == file.first_offset)
-            .and_then(|segment| segment.batches.last().map(|at| at.end as u64));
+            .and_then(|segment| segment.batch_byte_ranges.last().map(|at| at.end as u64));
         let is_sealed = file.first_offset < last;
         !is_sealed || file.faults.iter().any(|(at, _)| end.is_none_or(|end| *at < end))
     };
@@ -294,17 +294,17 @@ fn engine_reports_damage(report: &OpenReport, read: &ReadResult) -> bool {
 /// One damaged log, and the results of `verify`, recovery and polling.
 struct DamageCase {
     files: PartitionFiles,
-    written: Vec<BTreeMap<u64, WrittenBatch>>,
-    verified: Verdicts,
+    written_batches_by_segment: Vec<BTreeMap<u64, WrittenBatch>>,
+    verify_verdicts: Verdicts,
     report: OpenReport,
     read: ReadResult,
     /// The contents of the files that recovery moved to quarantine.
-    quarantined: Vec<Vec<u8>>,
+    quarantined_file_contents: Vec<Vec<u8>>,
 }
 
 /// A valid reason why an intact batch is not served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum SkipReason {
+enum UnservedBatchReason {
     /// The batch followed a torn write above the durable mark, so recovery truncated it and kept a
     /// copy in quarantine.
     Quarantined,
@@ -328,35 +328,35 @@ enum SkipReason {
 
 /// Returns a valid reason why the batch at `offset` in segment `number` is not served, if there is
 /// one.
-fn skip_reason(case: &DamageCase, number: usize, offset: u64) -> Option<SkipReason> {
-    let batches = &case.written[number];
+fn unserved_batch_reason(case: &DamageCase, number: usize, offset: u64) -> Option<UnservedBatchReason> {
+    let batches = &case.written_batches_by_segment[number];
     let batch = &batches[&offset];
     let holds = |copy: &Vec<u8>| copy.windows(batch.bytes.len()).any(|here| here == batch.bytes);
-    if case.quarantined.iter().any(holds) {
-        return Some(SkipReason::Quarantined);
+    if case.quarantined_file_contents.iter().any(holds) {
+        return Some(UnservedBatchReason::Quarantined);
     }
-    if batch.is_moved && offset >= case.read.end && !case.report.damage.is_empty() {
-        return Some(SkipReason::Moved);
+    if batch.is_at_wrong_position && offset >= case.read.end && !case.report.damage.is_empty() {
+        return Some(UnservedBatchReason::Moved);
     }
     if !case.read.corrupt_ranges.iter().any(|corrupt| corrupt.contains(&offset)) {
         return None;
     }
-    if batch.is_moved {
-        return Some(SkipReason::Moved);
+    if batch.is_at_wrong_position {
+        return Some(UnservedBatchReason::Moved);
     }
     let mut gap = batches.range(..offset).rev().map(|(_, b)| b).skip_while(|b| b.is_intact);
-    let is_hidden = gap.by_ref().take_while(|b| !b.is_intact).any(|b| !b.has_header);
-    let is_last = number + 1 == case.written.len();
+    let is_hidden = gap.by_ref().take_while(|b| !b.is_intact).any(|b| !b.is_header_intact);
+    let is_last = number + 1 == case.written_batches_by_segment.len();
     let whole_to_the_end =
-        batches.range(offset..).all(|(_, b)| !b.is_moved && (b.is_intact || b.has_header))
+        batches.range(offset..).all(|(_, b)| !b.is_at_wrong_position && (b.is_intact || b.is_header_intact))
             && (!is_last || batches.values().next_back().is_some_and(|b| b.is_intact));
-    (is_hidden && !whole_to_the_end).then_some(SkipReason::BetweenLostHeaders)
+    (is_hidden && !whole_to_the_end).then_some(UnservedBatchReason::BetweenLostHeaders)
 }
 
 /// Checks that `verify` and the engine agree with each other and with the files. Returns the
 /// reasons for all skipped batches, or a description of the disagreement.
-fn check_agreement(case: &DamageCase) -> Result<Vec<SkipReason>, String> {
-    let DamageCase { files, written, verified, report, read, .. } = case;
+fn check_verify_agrees_with_engine(case: &DamageCase) -> Result<Vec<UnservedBatchReason>, String> {
+    let DamageCase { files, written_batches_by_segment: written, verify_verdicts: verified, report, read, .. } = case;
     let damaged = damaged_files(files, verified);
     if verified.files.iter().all(|f| f.verdict == Verdict::Clean)
         && engine_reports_damage(report, read)
@@ -381,7 +381,7 @@ fn check_agreement(case: &DamageCase) -> Result<Vec<SkipReason>, String> {
     let uncountable: usize = of_segments
         .map(|(batches, segment)| {
             let uncountable = |(o, batch): &(&u64, &WrittenBatch)| {
-                batch.is_moved && (is_lost(o) || is_torn(segment))
+                batch.is_at_wrong_position && (is_lost(o) || is_torn(segment))
             };
             batches.iter().filter(uncountable).count()
         })
@@ -400,10 +400,10 @@ fn check_agreement(case: &DamageCase) -> Result<Vec<SkipReason>, String> {
             return Err(format!("the engine serves something else, or again, as {offset}"));
         }
     }
-    let mut skip_reasons = vec![SkipReason::UncountedByVerify; uncounted as usize];
+    let mut skip_reasons = vec![UnservedBatchReason::UncountedByVerify; uncounted as usize];
     for (number, batches) in written.iter().enumerate() {
         for (offset, _) in batches.iter().filter(|(o, b)| b.is_intact && !served.contains_key(o)) {
-            match skip_reason(case, number, *offset) {
+            match unserved_batch_reason(case, number, *offset) {
                 Some(reason) => skip_reasons.push(reason),
                 None => return Err(format!("batch {offset} verifies and is not served")),
             }
@@ -422,13 +422,13 @@ fn check_agreement(case: &DamageCase) -> Result<Vec<SkipReason>, String> {
 
 /// Generates, damages, verifies, opens and reads the log of one seed. Also returns the damage that
 /// was applied.
-fn run_case(seed: u64) -> (DamageCase, Vec<(u64, DamageKind)>) {
+fn run_damage_case(seed: u64) -> (DamageCase, Vec<(u64, DamageKind)>) {
     let mut rng = Rng::new(seed);
     let before = random_partition(&mut rng);
     let mut files = before.clone();
     let damages: Vec<_> =
         (0..rng.below(4)).map(|_| damage_random_segment(&mut files, &mut rng)).collect();
-    let written = batch_states(&before, &files, &damages);
+    let written = batch_states_after_damage(&before, &files, &damages);
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("partitions").join(PARTITION.to_string());
     fs::create_dir_all(&path).expect("created");
@@ -446,19 +446,19 @@ fn run_case(seed: u64) -> (DamageCase, Vec<(u64, DamageKind)>) {
     let quarantined = sim.disk().files().into_iter().filter(is_quarantined);
     let quarantined =
         quarantined.map(|path| sim.disk().contents(path).expect("it is there")).collect();
-    (DamageCase { files, written, verified, report, read, quarantined }, damages)
+    (DamageCase { files, written_batches_by_segment: written, verify_verdicts: verified, report, read, quarantined_file_contents: quarantined }, damages)
 }
 
 #[test]
 fn verify_and_recovery_agree_on_randomly_damaged_logs() {
     let (mut verdict_counts, mut skip_reasons, mut failures) = ([0_u32; 3], Vec::new(), Vec::new());
-    let seeds = seed_range(campaign_seeds(600, VERIFY_SEEDS));
+    let seeds = seed_range(sampled_or_all_seeds(600, VERIFY_SEEDS));
     for seed in seeds.clone() {
-        let (case, damages) = run_case(seed);
-        let DamageCase { verified, report, read, .. } = &case;
+        let (case, damages) = run_damage_case(seed);
+        let DamageCase { verify_verdicts: verified, report, read, .. } = &case;
         let worst = verified.files.iter().map(|file| file.verdict as usize).max().unwrap_or(0);
         verdict_counts[worst] += 1;
-        match check_agreement(&case) {
+        match check_verify_agrees_with_engine(&case) {
             Ok(more) => skip_reasons.extend(more),
             Err(why) => {
                 let (served, corrupt) =
@@ -479,12 +479,12 @@ fn verify_and_recovery_agree_on_randomly_damaged_logs() {
     }
     // A full campaign must produce every verdict often, and need each of these skip reasons.
     assert!(verdict_counts.iter().all(|count| *count > 100), "{verdict_counts:?}");
-    for reason in [SkipReason::Quarantined, SkipReason::Moved, SkipReason::BetweenLostHeaders] {
+    for reason in [UnservedBatchReason::Quarantined, UnservedBatchReason::Moved, UnservedBatchReason::BetweenLostHeaders] {
         let count = skip_reasons.iter().filter(|one| **one == reason).count();
         assert!(count > 10, "{reason:?}: {count}");
     }
     let uncountable =
-        skip_reasons.iter().filter(|one| **one == SkipReason::UncountedByVerify).count() as u64;
+        skip_reasons.iter().filter(|one| **one == UnservedBatchReason::UncountedByVerify).count() as u64;
     assert!(uncountable <= rounds / 1_000, "{uncountable} batches are taken for others");
 }
 
@@ -501,7 +501,7 @@ async fn run_workload(sim: &Sim, rng: &mut Rng, rolls: bool) {
         let sizes: Vec<usize> = (0..count).map(|_| each as usize).collect();
         let bytes = batch(rng.next_u64(), &sizes);
         stored += bytes.len() as u64;
-        append_wait(&log, &bytes, Ack::Durable).await;
+        append_and_flush(&log, &bytes, Ack::Durable).await;
     }
     if rolls && rng.chance(1, 2) {
         log.trim(log.watermarks().durable()).await.expect("nothing is wrong");
@@ -515,7 +515,7 @@ async fn run_workload(sim: &Sim, rng: &mut Rng, rolls: bool) {
 #[test]
 fn verify_reports_undamaged_logs_as_clean() {
     let mut rolled = 0;
-    let seeds = campaign_seeds(200, 1_000);
+    let seeds = sampled_or_all_seeds(200, 1_000);
     for seed in seeds.clone() {
         let mut rng = Rng::new(seed);
         let sim = Sim::new(seed);
@@ -527,7 +527,7 @@ fn verify_reports_undamaged_logs_as_clean() {
         let path = dir.path().join("partitions").join(PARTITION.to_string());
         fs::create_dir_all(&path).expect("created");
         for file in sim.disk().files() {
-            if file.parent() == Some(&*default_place().dir) {
+            if file.parent() == Some(&*default_location().dir) {
                 let bytes = sim.disk().contents(&file).expect("it is there");
                 fs::write(path.join(file.file_name().expect("a name")), bytes).expect("written");
             }
@@ -547,15 +547,15 @@ fn copy_to_sim_disk(dir: &Path, sim: &Sim) {
     for entry in fs::read_dir(dir).expect("listed").flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_file()) {
             let bytes = fs::read(entry.path()).expect("read");
-            sim.disk().put(default_place().dir.join(entry.file_name()), &bytes).expect("room");
+            sim.disk().put(default_location().dir.join(entry.file_name()), &bytes).expect("room");
         }
     }
 }
 
 #[test]
-fn a_repaired_log_is_served_with_only_the_announced_losses() {
+fn after_a_repair_polls_miss_only_the_offsets_that_the_repair_reported_as_lost() {
     let mut repaired = 0;
-    let seeds = seed_range(campaign_seeds(200, REPAIR_SEEDS));
+    let seeds = seed_range(sampled_or_all_seeds(200, REPAIR_SEEDS));
     for seed in seeds.clone() {
         let mut rng = Rng::new(!seed);
         let mut files = random_partition(&mut rng);
@@ -580,14 +580,14 @@ fn a_repaired_log_is_served_with_only_the_announced_losses() {
             let (log, report) =
                 try_open(sim.platform(), LogConfig::default()).await.expect("it opens");
             let read = read_whole_log(&log).await;
-            let appended = append_wait(&log, &batch(seed, &[10]), Ack::Durable).await;
+            let appended = append_and_flush(&log, &batch(seed, &[10]), Ack::Durable).await;
             (report, read, appended.base_offset)
         });
         let what = || format!("seed {seed}: {done:?}\n{verified:?}\n{report:?}\n{read:?}");
         assert_eq!(read.served.len() as u64, batches, "{}", what());
-        assert!(report.cut_bytes == 0 && report.quarantined.is_empty(), "{}", what());
+        assert!(report.cut_bytes == 0 && report.quarantined.is_journal_empty(), "{}", what());
         if files.manifest.is_some() {
-            assert!(report.damage.is_empty(), "{}", what());
+            assert!(report.damage.is_journal_empty(), "{}", what());
             assert!(appended >= durable_end(&files), "{}", what());
         }
         // The repair must have announced every hole that polls report.

@@ -17,9 +17,9 @@ const BURST_BYTES_MAX: u64 = 64 << 10;
 
 /// Buffers are allocated speculatively only if `flush_after` is at most this long. An oversized
 /// buffer is held for `flush_after`, while other partitions may be waiting for buffers.
-const SPECULATION_FLUSH_AFTER_MAX: Duration = Duration::from_millis(20);
+const MAX_FLUSH_DELAY_FOR_OVERSIZED_BUFFERS: Duration = Duration::from_millis(20);
 
-pub(super) struct WindowSizing {
+pub(super) struct TailBufferSizing {
     max_write_bytes: usize,
     max_burst_bytes: u64,
     /// The bytes queued for writing since a partly filled buffer was last queued.
@@ -27,28 +27,28 @@ pub(super) struct WindowSizing {
     /// The number of new bytes that the next buffer is expected to hold; 0 after a full buffer.
     expected_burst_bytes: usize,
     /// Twice the length of the last buffer if it was full, and otherwise 0.
-    doubled_window_bytes: usize,
+    doubled_last_buffer_bytes: usize,
 }
 
-impl WindowSizing {
+impl TailBufferSizing {
     /// Creates the state for writes of up to `max_write_bytes`, which must be a power of two.
-    pub(super) fn new(max_write_bytes: usize, flush_after: Duration) -> WindowSizing {
+    pub(super) fn new(max_write_bytes: usize, flush_after: Duration) -> TailBufferSizing {
         let max_burst_bytes =
-            if flush_after <= SPECULATION_FLUSH_AFTER_MAX { BURST_BYTES_MAX } else { 0 };
-        WindowSizing {
+            if flush_after <= MAX_FLUSH_DELAY_FOR_OVERSIZED_BUFFERS { BURST_BYTES_MAX } else { 0 };
+        TailBufferSizing {
             max_write_bytes,
             max_burst_bytes,
             current_burst_bytes: 0,
             expected_burst_bytes: 0,
-            doubled_window_bytes: 0,
+            doubled_last_buffer_bytes: 0,
         }
     }
 
     /// Records that a buffer of `buffer_len` bytes, with `new_bytes` of new data, was queued for
     /// writing.
-    pub(super) fn record_window(&mut self, new_bytes: u64, buffer_len: usize, was_full: bool) {
+    pub(super) fn record_queued_buffer(&mut self, new_bytes: u64, buffer_len: usize, was_full: bool) {
         self.current_burst_bytes += new_bytes;
-        (self.expected_burst_bytes, self.doubled_window_bytes) = match was_full {
+        (self.expected_burst_bytes, self.doubled_last_buffer_bytes) = match was_full {
             true => (0, buffer_len * 2),
             false => (
                 std::mem::take(&mut self.current_burst_bytes).min(self.max_burst_bytes) as usize,
@@ -66,19 +66,19 @@ impl WindowSizing {
     /// Returns the length of the tail buffer that begins at file position `start`, and how much of
     /// it may be filled. The buffer begins with the `partial_block_len` bytes of the file's last,
     /// partial block, and `waiting_bytes` are waiting to be copied into it.
-    pub(super) fn next_window_size(
+    pub(super) fn next_buffer_and_usable_len(
         &self,
         start: u64,
-        carry: usize,
+        partial_block_len: usize,
         waiting_bytes: usize,
         limit: usize,
     ) -> (usize, usize) {
         let largest = self.max_write_bytes(limit);
-        let guessed = (carry + self.expected_burst_bytes).min(BURST_BYTES_MAX as usize);
-        let wanted = (carry + waiting_bytes).max(guessed).max(self.doubled_window_bytes);
+        let guessed = (partial_block_len + self.expected_burst_bytes).min(BURST_BYTES_MAX as usize);
+        let wanted = (partial_block_len + waiting_bytes).max(guessed).max(self.doubled_last_buffer_bytes);
         let buffer = wanted.clamp(BLOCK, largest).next_power_of_two();
         // Do not split data that fits into one write just to align it.
-        if (carry + waiting_bytes).max(self.doubled_window_bytes) <= largest {
+        if (partial_block_len + waiting_bytes).max(self.doubled_last_buffer_bytes) <= largest {
             return (buffer, buffer);
         }
         (buffer, largest - (start % largest as u64) as usize)

@@ -47,7 +47,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Handles the completion of a sync that covered `mark`. `None` means that the sync failed.
     pub(crate) fn on_sync_completed(&mut self, mark: Option<Mark>) {
-        self.end_step(|in_flight| &mut in_flight.syncing);
+        self.mark_operation_finished(|in_flight| &mut in_flight.syncing);
         if let Some(mark) = mark {
             self.set_durable(mark);
             self.complete_waiters();
@@ -67,14 +67,14 @@ impl<D: Disk, A> Appender<D, A> {
         if self.fault.is_none() {
             self.complete_journal_waiters();
             let (written, durable) = (self.written.next_offset, self.durable.next_offset);
-            self.waiters.complete_reached(written, durable, &mut self.ready_responses);
+            self.waiters.complete_waiters_up_to(written, durable, &mut self.ready_responses);
         }
     }
 
     /// Records that the file is allocated up to `to`. `None` means that the allocation failed and
     /// has poisoned the partition.
     pub(crate) fn on_allocation_completed(&mut self, to: Option<u64>) {
-        self.end_step(|in_flight| &mut in_flight.allocating);
+        self.mark_operation_finished(|in_flight| &mut in_flight.allocating);
         if let Some(to) = to {
             self.preallocation.on_allocated(to);
         }
@@ -84,8 +84,8 @@ impl<D: Disk, A> Appender<D, A> {
     /// of that space, retrying with a smaller allocation cannot help, so this refuses the batch and
     /// returns true.
     pub(crate) fn on_disk_full(&mut self, to: u64, error: IoError) -> bool {
-        self.end_step(|in_flight| &mut in_flight.allocating);
-        let need = self.next_batch_len().map(|len| align_up(self.tail.end() + len));
+        self.mark_operation_finished(|in_flight| &mut in_flight.allocating);
+        let need = self.next_batch_len().map(|len| align_up(self.tail.end_position() + len));
         let least = need.filter(|need| *need > self.preallocation.allocated_bytes());
         self.preallocation.on_disk_full();
         let is_refused = least.is_some_and(|need| to <= need);
@@ -97,7 +97,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// The length of the batch that goes to the segment next.
     fn next_batch_len(&self) -> Option<u64> {
-        match (self.next_to_drain(), self.pending_requests.front()) {
+        match (self.next_batch_to_drain(), self.pending_requests.front()) {
             (Some((location, _)), _) => Some(location.len),
             (None, Some(PendingRequest::Append { batch, .. })) => Some(batch.len() as u64),
             _ => None,
@@ -138,7 +138,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Switches to the empty segment at `mark`, after the previous segment was sealed and made
     /// durable.
-    pub(crate) fn on_rolled(&mut self, mark: Mark, reserved: u64) {
+    pub(crate) fn on_rolled(&mut self, mark: Mark, allocated_bytes: u64) {
         self.roll.apply(RollEvent::NextSegmentCreated);
         assert!(
             self.writes.is_empty() && self.unwritten_batch_ends.is_empty(),
@@ -148,7 +148,7 @@ impl<D: Disk, A> Appender<D, A> {
         (self.appended, self.written) = (mark, mark);
         self.set_durable(mark);
         self.tail = Tail::new(0, &[]);
-        self.preallocation = Preallocation::new(reserved, &self.config);
+        self.preallocation = Preallocation::new(allocated_bytes, &self.config);
         self.complete_waiters();
     }
 
@@ -159,25 +159,25 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Records that the seal task has ended, either after storing the sealed segment's index and
     /// the durable mark, or with an error.
-    pub(crate) fn on_seal_ended(&mut self) {
+    pub(crate) fn on_seal_task_ended(&mut self) {
         // After a panic, the task's panic guard may call this a second time.
         if self.roll.is_in_flight() || (self.fault.is_none() && !std::thread::panicking()) {
             self.roll.apply(RollEvent::SealEnded);
         }
     }
 
-    pub(crate) fn on_yield_ended(&mut self) {
+    pub(crate) fn on_group_commit_yield_ended(&mut self) {
         self.group_commit.end_yield();
     }
 
     pub(crate) fn on_flush_timer(&mut self) {
-        self.end_step(|in_flight| &mut in_flight.has_flush_timer);
+        self.mark_operation_finished(|in_flight| &mut in_flight.has_flush_timer);
         self.is_flush_due = self.tail.is_dirty();
     }
 
     pub(crate) fn on_retry_timer(&mut self) {
-        self.end_step(|in_flight| &mut in_flight.has_retry_timer);
-        self.sync_ahead.on_retry();
+        self.mark_operation_finished(|in_flight| &mut in_flight.has_retry_timer);
+        self.early_sync.advance_throttle_position();
     }
 
     /// Records a fatal I/O error, fails all queued and waiting requests, and refuses further
@@ -212,7 +212,7 @@ impl<D: Disk, A> Appender<D, A> {
             return None;
         }
         self.writes.discard_all();
-        self.tail.discard_window();
+        self.tail.discard_buffer();
         Some(self.written)
     }
 

@@ -23,35 +23,35 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(super) fn is_draining(&self) -> bool {
-        self.journaling.as_ref().is_some_and(|j| j.drain_target > self.appended.next_offset)
+        self.journaling.as_ref().is_some_and(|j| j.drain_target_offset > self.appended.next_offset)
     }
 
     /// The location in the segment that `entry` gets if it is copied next.
-    fn location_of(&self, entry: &BacklogEntry) -> BatchLocation {
+    fn planned_segment_location(&self, entry: &BacklogEntry) -> BatchLocation {
         let BacklogEntry { base_offset, base_timestamp, message_count, .. } = *entry;
-        let (position, len) = (self.tail.end(), entry.bytes.len() as u64);
+        let (position, len) = (self.tail.end_position(), entry.bytes.len() as u64);
         BatchLocation { base_offset, base_timestamp, message_count, position, len }
     }
 
     /// The batch that the drain copies next.
-    pub(super) fn next_to_drain(&self) -> Option<(BatchLocation, Bytes)> {
+    pub(super) fn next_batch_to_drain(&self) -> Option<(BatchLocation, Bytes)> {
         let journaling = self.journaling.as_ref().filter(|_| self.is_draining())?;
         let backlog = journaling.backlog.borrow();
         let entry = backlog.entries_after(self.appended.next_offset).next()?;
-        Some((self.location_of(entry), entry.bytes.clone()))
+        Some((self.planned_segment_location(entry), entry.bytes.clone()))
     }
 
     /// Copies more of the backlog. Returns `None` if no drain is in progress.
     pub(super) fn drain(&mut self, context: &StepContext<'_, D>) -> Option<StepResult<D::Bytes>> {
-        if self.is_draining() && !context.has_file {
-            return Some(self.open_file().map_or(StepResult::Blocked, StepResult::Perform));
+        if self.is_draining() && !context.is_file_open {
+            return Some(self.request_file_reopen().map_or(StepResult::Blocked, StepResult::Perform));
         }
-        let (location, bytes) = self.next_to_drain()?;
+        let (location, bytes) = self.next_batch_to_drain()?;
         // Reserve disk space for the whole backlog before a new tail buffer is filled. Waiting for
         // space with a half-filled buffer would split one write into two.
         let wanted = match self.tail.is_dirty() {
             true => 0,
-            false => self.preallocation.plan_drain(location.position, self.uncopied_bytes() as u64),
+            false => self.preallocation.plan_allocation_for_drain(location.position, self.undrained_bytes() as u64),
         };
         if let Some(step) = self.ensure_segment_space(location.len.max(wanted)) {
             return Some(step);
@@ -74,7 +74,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// Copies batches from the backlog for as long as they fit into the tail buffer and the
     /// segment.
     fn copy_whole_batches(&mut self, context: &StepContext<'_, D>) {
-        let backlog = Rc::clone(&self.journaling().backlog);
+        let backlog = Rc::clone(&self.journaling_state_mut().backlog);
         let backlog = backlog.borrow();
         let entries = backlog.entries_after(self.appended.next_offset);
         context
@@ -82,14 +82,14 @@ impl<D: Disk, A> Appender<D, A> {
             .borrow_mut()
             .reserve_batches(entries.len().min(self.tail.free_bytes() / BATCH_HEADER_LEN));
         for entry in entries {
-            let location = self.location_of(entry);
+            let location = self.planned_segment_location(entry);
             let fits = entry.bytes.len() <= self.tail.free_bytes()
                 && location.position < self.config.segment_bytes
-                && location.end() <= self.preallocation.allocated_bytes();
+                && location.end_position() <= self.preallocation.allocated_bytes();
             if !fits || !self.is_draining() {
                 break;
             }
-            self.tail.copy(&entry.bytes);
+            self.tail.copy_from(&entry.bytes);
             self.record_copied_batch(context, location);
         }
         // The tail buffer is written in a single write, so `written` never stops between these
@@ -107,16 +107,16 @@ impl<D: Disk, A> Appender<D, A> {
         if end <= self.durable.next_offset {
             return self.ready_responses.push_back(waiter.into_response());
         }
-        self.journaling.iter_mut().for_each(|journaling| journaling.drain_target = journaling.end);
+        self.journaling.iter_mut().for_each(|journaling| journaling.drain_target_offset = journaling.journaled_end_offset);
         self.waiters.push(Ack::Durable, end, waiter);
     }
 
     /// Aborts the drain that is in progress, and refuses the requests that wait for it.
     pub(super) fn abort_drain(&mut self, error: AppendError) {
         let Some(journaling) = &mut self.journaling else { return };
-        (journaling.drain_target, journaling.drain_failure) = (0, Some(error.clone()));
+        (journaling.drain_target_offset, journaling.drain_failure) = (0, Some(error.clone()));
         self.leave_fast_path();
-        self.waiters.refuse_above(self.appended.next_offset, &error, &mut self.ready_responses);
+        self.waiters.fail_durable_waiters_above(self.appended.next_offset, &error, &mut self.ready_responses);
         if !matches!(self.pending_requests.front(), Some(PendingRequest::Close)) {
             self.refuse_first_pending(error);
         }
@@ -127,7 +127,7 @@ impl<D: Disk, A> Appender<D, A> {
     pub(super) fn backlog_allows_close(&self) -> bool {
         self.journaling.as_ref().is_none_or(|j| {
             let is_abandoned = j.drain_failure.is_some() && !self.is_draining();
-            (j.waiters.is_empty() && (j.uncopied_bytes == 0 || is_abandoned))
+            (j.waiters.is_empty() && (j.undrained_bytes == 0 || is_abandoned))
                 || self.fault.is_some()
         })
     }
@@ -139,16 +139,16 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Records that the stored durable mark has reached `next_offset`, and that the journal has
     /// released the batches below it. `is_replayed` is true if this completes a replay.
-    pub(crate) fn on_mark_stored(&mut self, next_offset: u64, is_replayed: bool) {
+    pub(crate) fn on_durable_mark_stored(&mut self, next_offset: u64, is_replayed: bool) {
         let Some(journaling) = &mut self.journaling else { return };
         journaling.is_drain_requested = false;
         if journaling.mode == JournalMode::Replay {
-            journaling.backlog.borrow_mut().release(next_offset);
+            journaling.backlog.borrow_mut().release_batches_below(next_offset);
             if is_replayed {
-                journaling.mode.change(JournalMode::Queued);
+                journaling.mode.switch_to(JournalMode::ViaRequestQueue);
             }
         }
-        if journaling.uncopied_bytes == 0 {
+        if journaling.undrained_bytes == 0 {
             journaling.drain_failure = None;
         }
     }

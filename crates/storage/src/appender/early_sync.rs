@@ -17,14 +17,14 @@ const SYNC_INTERVAL_BYTES_MIN: u64 = 8 << 20;
 const THROTTLED_BYTES_PER_RETRY: u64 = 128 << 10;
 
 #[derive(Default)]
-pub(super) struct SyncAhead {
+pub(super) struct EarlySyncState {
     /// During a sync, batches that begin after this position are throttled.
     throttle_position: u64,
     /// Whether the scheduler has requested a flush of the device's cache.
     is_requested: bool,
 }
 
-impl SyncAhead {
+impl EarlySyncState {
     /// Records that a sync begins while the log ends at position `end`, with `left` bytes remaining
     /// in the segment.
     pub(super) fn on_sync_started(&mut self, end: u64, left: u64) {
@@ -32,32 +32,32 @@ impl SyncAhead {
         self.is_requested = false;
     }
 
-    pub(super) fn on_retry(&mut self) {
+    pub(super) fn advance_throttle_position(&mut self) {
         self.throttle_position += THROTTLED_BYTES_PER_RETRY;
     }
 }
 
 impl<D: Disk, A> Appender<D, A> {
     pub(super) fn remaining_segment_bytes(&self) -> u64 {
-        self.config.segment_bytes.saturating_sub(self.tail.end())
+        self.config.segment_bytes.saturating_sub(self.tail.end_position())
     }
 
     /// Whether an early sync is due. A device flush slows down concurrent writes, so a sync starts
     /// only when the unsynced bytes reach half of the segment's remaining space. For the first
     /// sync, that is when a third of the segment is filled.
-    pub(super) fn is_sync_ahead_due(&self) -> bool {
+    pub(super) fn is_early_sync_due(&self) -> bool {
         let unsynced = self.written.position.saturating_sub(self.durable.position);
         let is_growing = self.lifecycle.is_open() && !self.roll.blocks_appends();
         let is_large =
             unsynced >= (self.remaining_segment_bytes() / 2).max(SYNC_INTERVAL_BYTES_MIN);
-        is_growing && (is_large || self.sync_ahead.is_requested)
+        is_growing && (is_large || self.early_sync.is_requested)
     }
 
     pub(crate) fn request_sync(&mut self) {
-        self.sync_ahead.is_requested = true;
+        self.early_sync.is_requested = true;
     }
 
     pub(super) fn is_throttled_by_sync(&self) -> bool {
-        self.in_flight.syncing && self.tail.end() > self.sync_ahead.throttle_position
+        self.in_flight.syncing && self.tail.end_position() > self.early_sync.throttle_position
     }
 }

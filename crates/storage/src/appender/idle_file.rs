@@ -11,11 +11,11 @@ use crate::error::AppendError;
 
 impl<D: Disk, A> Appender<D, A> {
     /// Requests that the file be reopened, unless it is already being opened or closed.
-    pub(super) fn open_file(&mut self) -> Option<Action<D::Bytes>> {
-        if self.in_flight.opening || self.in_flight.closing_idle_file {
+    pub(super) fn request_file_reopen(&mut self) -> Option<Action<D::Bytes>> {
+        if self.in_flight.opening_file || self.in_flight.closing_idle_file {
             return None;
         }
-        self.in_flight.opening = true;
+        self.in_flight.opening_file = true;
         Some(Action::OpenFile)
     }
 
@@ -36,9 +36,9 @@ impl<D: Disk, A> Appender<D, A> {
             && self.is_quiescent()
     }
 
-    /// Records that the idle file is being closed, until [`Appender::on_parked`] is called. Returns
+    /// Records that the idle file is being closed, until [`Appender::on_idle_file_closed`] is called. Returns
     /// false if the handle is still needed.
-    pub(crate) fn begin_parking(&mut self) -> bool {
+    pub(crate) fn begin_closing_idle_file(&mut self) -> bool {
         if !self.is_idle() {
             return false;
         }
@@ -54,8 +54,8 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Records that the file is closed and may be reopened. The queues are shrunk too. Otherwise
     /// each of many partitions would keep the memory that its longest burst needed.
-    pub(crate) fn on_parked(&mut self) {
-        self.end_step(|in_flight| &mut in_flight.closing_idle_file);
+    pub(crate) fn on_idle_file_closed(&mut self) {
+        self.mark_operation_finished(|in_flight| &mut in_flight.closing_idle_file);
         self.pending_requests.shrink_to_fit();
         self.unwritten_batch_ends.shrink_to_fit();
         self.ready_responses.shrink_to_fit();
@@ -67,17 +67,17 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Records that the file was reopened.
     pub(crate) fn on_file_opened(&mut self) {
-        self.end_step(|in_flight| &mut in_flight.opening);
+        self.mark_operation_finished(|in_flight| &mut in_flight.opening_file);
     }
 
     /// Handles a failure to reopen the file. The requests that needed it are refused, and the next
     /// request tries again.
     pub(crate) fn on_open_failed(&mut self, error: Arc<IoError>) {
-        self.end_step(|in_flight| &mut in_flight.opening);
-        self.roll.apply(RollEvent::OpenFailed);
+        self.mark_operation_finished(|in_flight| &mut in_flight.opening_file);
+        self.roll.apply(RollEvent::FileOpenFailed);
         let error = AppendError::NoFile(error);
         // Only a flush can be waiting for a sync while the file is closed.
-        self.waiters.refuse_above(0, &error, &mut self.ready_responses);
+        self.waiters.fail_durable_waiters_above(0, &error, &mut self.ready_responses);
         self.refuse_next_batch(error);
     }
 }

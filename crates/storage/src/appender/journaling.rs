@@ -26,22 +26,22 @@ pub(super) struct JournalingState<A> {
     pub(super) mode: JournalMode,
     /// The fast path requires this, because it does not check that the consumer offsets are loaded.
     /// An earlier journaled batch proves that they are.
-    pub(super) has_journaled: bool,
+    pub(super) has_journaled_since_open: bool,
     /// Whether a drain was requested so that the partition can switch from direct segment writes
     /// back to the journal. The switch requires an empty backlog.
     pub(super) is_drain_requested: bool,
     /// The offset after the last journaled batch, and that batch's timestamp.
-    pub(super) end: u64,
+    pub(super) journaled_end_offset: u64,
     pub(super) last_timestamp: u64,
     /// The bytes of the backlog that are not copied into the tail buffer yet.
-    pub(super) uncopied_bytes: usize,
+    pub(super) undrained_bytes: usize,
     pub(super) traffic: TrafficStats,
     /// The requests that wait for journaled batches to be written or synced.
     pub(super) waiters: WaitQueues<A>,
     progress: Rc<JournalProgress>,
     pub(super) backlog: Rc<RefCell<Backlog>>,
     /// The offset up to which the backlog is to be drained.
-    pub(super) drain_target: u64,
+    pub(super) drain_target_offset: u64,
     /// The error of the last drain. While it is set, appends go to the segment, so each append
     /// retries the drain.
     pub(super) drain_failure: Option<AppendError>,
@@ -50,7 +50,7 @@ pub(super) struct JournalingState<A> {
 impl<D: Disk, A> Appender<D, A> {
     /// Attaches a journal to this new appender. `backlog` holds the batches that follow those in
     /// the segment. It may be empty even if a replay has not finished.
-    pub(crate) fn use_journal(
+    pub(crate) fn attach_journal(
         &mut self,
         progress: Rc<JournalProgress>,
         backlog: Rc<RefCell<Backlog>>,
@@ -61,17 +61,17 @@ impl<D: Disk, A> Appender<D, A> {
             backlog.borrow().entries_after(0).last().map_or(0, |last| last.base_timestamp);
         self.watermarks.set_appended(end.max(self.watermarks.appended()));
         self.journaling = Some(JournalingState {
-            mode: if is_replay { JournalMode::Replay } else { JournalMode::Queued },
-            has_journaled: false,
+            mode: if is_replay { JournalMode::Replay } else { JournalMode::ViaRequestQueue },
+            has_journaled_since_open: false,
             is_drain_requested: false,
-            end,
+            journaled_end_offset: end,
             last_timestamp,
-            uncopied_bytes,
+            undrained_bytes: uncopied_bytes,
             traffic: TrafficStats::default(),
             waiters: WaitQueues::new(),
             progress,
             backlog,
-            drain_target: 0,
+            drain_target_offset: 0,
             drain_failure: None,
         });
     }
@@ -80,17 +80,17 @@ impl<D: Disk, A> Appender<D, A> {
     pub(crate) fn watermarks(&self) -> Watermarks {
         let mut marks = self.watermarks;
         if let Some(journaling) = &self.journaling
-            && journaling.end > marks.durable()
+            && journaling.journaled_end_offset > marks.durable()
             && journaling.mode != JournalMode::Replay
         {
             let (backlog, progress) = (journaling.backlog.borrow(), &journaling.progress);
-            marks.raise(Ack::Written, backlog.end_offset_below_position(progress.written.get()));
-            marks.raise(Ack::Durable, backlog.end_offset_below_position(progress.synced.get()));
+            marks.raise(Ack::Written, backlog.end_offset_below_position(progress.written_position.get()));
+            marks.raise(Ack::Durable, backlog.end_offset_below_position(progress.synced_position.get()));
         }
         marks
     }
 
-    pub(super) fn journaling(&mut self) -> &mut JournalingState<A> {
+    pub(super) fn journaling_state_mut(&mut self) -> &mut JournalingState<A> {
         self.journaling.as_mut().expect("only an appender with a journal asks for it")
     }
 
@@ -103,9 +103,9 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     /// Whether appends may bypass the request queue. [`JournalMode::FastPath`] caches this result.
-    pub(super) fn may_skip_queue(&self) -> bool {
-        self.journaling.as_ref().is_some_and(|j| j.has_journaled && j.drain_failure.is_none())
-            && self.ends_in_journal()
+    pub(super) fn may_bypass_request_queue(&self) -> bool {
+        self.journaling.as_ref().is_some_and(|j| j.has_journaled_since_open && j.drain_failure.is_none())
+            && self.is_last_batch_journaled()
             && self.pending_requests.is_empty()
             && self.refusal_error().is_none()
     }
@@ -113,7 +113,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// Panics if the appender's cached state is inconsistent.
     pub(crate) fn check_invariants(&self) {
         assert!(
-            !self.is_on_fast_path() || self.may_skip_queue(),
+            !self.is_on_fast_path() || self.may_bypass_request_queue(),
             "the fast path outlived its condition"
         );
         assert!(
@@ -127,7 +127,7 @@ impl<D: Disk, A> Appender<D, A> {
     pub(super) fn leave_fast_path(&mut self) {
         self.journaling
             .iter_mut()
-            .for_each(|journaling| journaling.mode.leave(JournalMode::FastPath));
+            .for_each(|journaling| journaling.mode.leave_if_in(JournalMode::FastPath));
     }
 
     /// Frees the empty queues of a partition that uses the journal. With many partitions,
@@ -135,7 +135,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// memory, which is still in the CPU's cache, whereas the partition's old queue would have left
     /// the cache.
     pub(crate) fn free_empty_queues(&mut self) {
-        if self.ends_in_journal()
+        if self.is_last_batch_journaled()
             && self.pending_requests.is_empty()
             && self.ready_responses.is_empty()
         {
@@ -150,16 +150,16 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     /// Bytes of the log that are only in the backlog.
-    pub(crate) fn uncopied_bytes(&self) -> usize {
-        self.journaling.as_ref().map_or(0, |journaling| journaling.uncopied_bytes)
+    pub(crate) fn undrained_bytes(&self) -> usize {
+        self.journaling.as_ref().map_or(0, |journaling| journaling.undrained_bytes)
     }
 
     /// True if the log's last batch went to the journal.
-    pub(crate) fn ends_in_journal(&self) -> bool {
+    pub(crate) fn is_last_batch_journaled(&self) -> bool {
         let end = self.watermarks.appended();
         self.journaling
             .as_ref()
-            .is_some_and(|j| j.end == end && end > 0 && j.mode != JournalMode::Replay)
+            .is_some_and(|j| j.journaled_end_offset == end && end > 0 && j.mode != JournalMode::Replay)
     }
 
     /// The timestamp of the log's last batch.
@@ -170,7 +170,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Records the timestamp of a batch that was repaired in a sealed segment. If the repair filled
     /// a hole, that batch may be the log's last.
-    pub(crate) fn record_repaired_timestamp(&mut self, timestamp: u64) {
+    pub(crate) fn record_repaired_batch_timestamp(&mut self, timestamp: u64) {
         self.last_repaired_timestamp_us = self.last_repaired_timestamp_us.max(timestamp);
     }
 
@@ -186,13 +186,13 @@ impl<D: Disk, A> Appender<D, A> {
     pub(super) fn complete_journal_waiters(&mut self) {
         if let Some(journaling) = &mut self.journaling {
             let (written, durable) = (self.watermarks.written(), self.watermarks.durable());
-            journaling.waiters.complete_reached(written, durable, &mut self.ready_responses);
+            journaling.waiters.complete_waiters_up_to(written, durable, &mut self.ready_responses);
         }
     }
 
-    pub(crate) fn on_journal_space(&mut self) {
+    pub(crate) fn on_journal_space_available(&mut self) {
         self.journaling
             .iter_mut()
-            .for_each(|journaling| journaling.mode.leave(JournalMode::AwaitsSpace));
+            .for_each(|journaling| journaling.mode.leave_if_in(JournalMode::AwaitsSpace));
     }
 }

@@ -53,9 +53,9 @@ use self::journaling::JournalingState;
 use self::prealloc::Preallocation;
 use self::routing::Route;
 pub(crate) use self::scheduling::WriteScheduling;
-use self::buffer_sizing::WindowSizing;
+use self::buffer_sizing::TailBufferSizing;
 use self::states::{Lifecycle, RollEvent, RollState};
-use self::early_sync::SyncAhead;
+use self::early_sync::EarlySyncState;
 use self::tail::Tail;
 use self::requests::{PendingRequest, ReadyResponse, WaitQueues, Waiter};
 use self::writes::WriteQueue;
@@ -73,7 +73,7 @@ use crate::watermarks::Watermarks;
 /// An action that the partition must perform for its appender.
 pub(crate) enum Action<S> {
     /// Write `bytes` at `position` in the active file, then call [`Appender::on_write_completed`].
-    Write { id: u64, bytes: S, at: u64, request: IoRequest },
+    Write { id: u64, bytes: S, position: u64, request: IoRequest },
     /// Reopen the active file, then call [`Appender::on_file_opened`] or
     /// [`Appender::on_open_failed`].
     OpenFile,
@@ -86,20 +86,20 @@ pub(crate) enum Action<S> {
     /// Close the files. No I/O is in flight, and no more requests are accepted.
     Close,
     /// Send the ready responses, yield to the tasks that they wake, then call
-    /// [`Appender::on_yield_ended`].
+    /// [`Appender::on_group_commit_yield_ended`].
     YieldForGroupCommit,
     /// Call [`Appender::on_flush_timer`] after `flush_after`. Unless a request waits for the write
-    /// (`is_awaited`), the scheduler may lengthen the delay.
-    FlushTimer { is_awaited: bool },
+    /// (`is_write_awaited`), the scheduler may lengthen the delay.
+    StartFlushTimer { is_write_awaited: bool },
     /// Call [`Appender::on_retry_timer`] shortly. An append is throttled, lacks a buffer, or needs
     /// a timestamp above the clock's current upper bound.
-    RetryTimer,
+    StartRetryTimer,
     /// Push this batch into the journal, before performing any other action.
     PushToJournal(StampedBatch, FlushUrgency),
     /// Make the journal flush the batches below this offset to this level, then call
     /// [`Appender::on_journal_progress`].
     FlushJournal(Ack, u64),
-    /// Wait until the journal has free space, then call [`Appender::on_journal_space`].
+    /// Wait until the journal has free space, then call [`Appender::on_journal_space_available`].
     AwaitJournalSpace,
     /// Drain the backlog of journaled batches to the segment.
     Drain,
@@ -107,18 +107,18 @@ pub(crate) enum Action<S> {
 
 /// The partition's resources and state that the appender borrows for one step.
 pub(crate) struct StepContext<'a, D: Disk> {
-    pub(crate) alloc: &'a dyn Fn(usize) -> Option<D::Buf>,
+    pub(crate) alloc_buffer: &'a dyn Fn(usize) -> Option<D::Buf>,
     pub(crate) tail_cache: &'a RefCell<TailCache<D::Bytes>>,
     pub(crate) index: &'a RefCell<SparseIndex>,
     /// Reads the clock. It is called lazily, because most steps do not need the time.
     pub(crate) now_us: &'a dyn Fn() -> u64,
     pub(crate) max_timestamp_us: u64,
     /// The end of the messages that polls may see. No batch below this offset is ever truncated.
-    pub(crate) visible_end: u64,
+    pub(crate) visible_end_offset: u64,
     pub(crate) scheduler: &'a dyn WriteScheduling,
     /// Whether the active segment's file is open.
-    pub(crate) has_file: bool,
-    /// Offers a small batch to the journal. See `Journal::offer`.
+    pub(crate) is_file_open: bool,
+    /// Offers a small batch to the journal. See `Journal::offer_batch`.
     pub(crate) offer_to_journal: &'a dyn Fn(u64, bool, &mut u64) -> OfferResult,
 }
 
@@ -135,12 +135,12 @@ struct CurrentBatch<A> {
 
 /// The background operations that are in flight. At most one of each kind runs at a time.
 #[derive(Default)]
-struct InFlightSteps {
+struct InFlightOperations {
     allocating: bool,
     syncing: bool,
     has_flush_timer: bool,
     has_retry_timer: bool,
-    opening: bool,
+    opening_file: bool,
     closing_idle_file: bool,
 }
 
@@ -163,7 +163,7 @@ pub(crate) struct Appender<D: Disk, A> {
     pub(crate) ready_responses: VecDeque<ReadyResponse<A>>,
     appended: Mark,
     journaling: Option<JournalingState<A>>,
-    sizing: WindowSizing,
+    buffer_sizing: TailBufferSizing,
     group_commit: GroupCommit,
     pending_requests: VecDeque<PendingRequest<A>>,
     pending_bytes: usize,
@@ -177,10 +177,10 @@ pub(crate) struct Appender<D: Disk, A> {
     written: Mark,
     durable: Mark,
     preallocation: Preallocation,
-    sync_ahead: SyncAhead,
-    in_flight: InFlightSteps,
+    early_sync: EarlySyncState,
+    in_flight: InFlightOperations,
     /// The number of messages in the tail buffer that are not part of a write yet.
-    unsent_messages: u64,
+    undispatched_messages: u64,
     is_flush_due: bool,
     roll: RollState,
     lifecycle: Lifecycle,
@@ -205,7 +205,7 @@ impl<D: Disk, A> Appender<D, A> {
     ) -> Self {
         Appender {
             partition_id,
-            sizing: WindowSizing::new(limits.write_bytes, config.flush_after),
+            buffer_sizing: TailBufferSizing::new(limits.write_bytes, config.flush_after),
             group_commit: GroupCommit::Inactive(0),
             pending_requests: VecDeque::new(),
             pending_bytes: 0,
@@ -221,12 +221,12 @@ impl<D: Disk, A> Appender<D, A> {
             timestamp_floor_us: 0,
             last_repaired_timestamp_us: 0,
             preallocation: Preallocation::new(end.position, &config),
-            sync_ahead: SyncAhead::default(),
+            early_sync: EarlySyncState::default(),
             config,
-            in_flight: InFlightSteps::default(),
-            unsent_messages: 0,
+            in_flight: InFlightOperations::default(),
+            undispatched_messages: 0,
             is_flush_due: false,
-            roll: RollState::Open,
+            roll: RollState::NotRolling,
             lifecycle: Lifecycle::Open,
             fault: None,
             ready_responses: VecDeque::new(),
@@ -251,7 +251,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     /// The log's first offset.
-    pub(crate) fn start(&self) -> u64 {
+    pub(crate) fn start_offset(&self) -> u64 {
         self.watermarks.start()
     }
 
@@ -289,8 +289,8 @@ impl<D: Disk, A> Appender<D, A> {
 
     pub(crate) fn should_zero_fill(&self) -> bool {
         self.preallocation.should_zero_fill()
-            && self.uncopied_bytes() == 0
-            && !self.ends_in_journal()
+            && self.undrained_bytes() == 0
+            && !self.is_last_batch_journaled()
     }
 
     /// Bytes of the active file that are allocated.
@@ -300,7 +300,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// The offset at which polls end. An `enforce_fsync` topic exposes only durable messages. Other
     /// topics expose appended messages, or only written ones after a fault.
-    pub(crate) fn readable_end(&self) -> u64 {
+    pub(crate) fn readable_end_offset(&self) -> u64 {
         match (self.config.enforce_fsync, &self.fault) {
             (true, _) => self.watermarks.durable(),
             (false, Some(_)) => self.watermarks().written(),
@@ -368,12 +368,12 @@ impl<D: Disk, A> Appender<D, A> {
                 return self.close_if_quiescent();
             }
             if let Some(index) = self.writes.next_dispatchable()
-                && let Some(request) = self.admit_write(context, self.writes.range(index))
+                && let Some(request) = self.admit_write(context, self.writes.file_range(index))
             {
                 let (id, bytes, at) = self.writes.dispatch(index);
-                return Some(Action::Write { id, bytes, at, request });
+                return Some(Action::Write { id, bytes, position: at, request });
             }
-            match self.advance(context) {
+            match self.process_next_request(context) {
                 StepResult::Progressed => continue,
                 StepResult::Perform(action) => return Some(action),
                 StepResult::Blocked => {}
@@ -381,24 +381,24 @@ impl<D: Disk, A> Appender<D, A> {
             if self.group_commit.begin_yield() {
                 return Some(Action::YieldForGroupCommit);
             }
-            if self.is_partial_write_due()
-                && self.admit_write(context, self.tail.dispatched_end()..self.tail.end()).is_some()
+            if self.is_partial_buffer_write_due()
+                && self.admit_write(context, self.tail.dispatched_end_position()..self.tail.end_position()).is_some()
             {
                 self.queue_tail_write(context.tail_cache);
                 self.is_flush_due = false;
                 continue;
             }
-            if self.is_sync_due(context.has_file) {
-                if !context.has_file {
-                    return self.open_file();
+            if self.is_sync_due(context.is_file_open) {
+                if !context.is_file_open {
+                    return self.request_file_reopen();
                 }
                 self.in_flight.syncing = true;
-                self.sync_ahead.on_sync_started(self.tail.end(), self.remaining_segment_bytes());
+                self.early_sync.on_sync_started(self.tail.end_position(), self.remaining_segment_bytes());
                 return Some(Action::Sync(self.written));
             }
-            if self.roll == RollState::Due && self.is_quiescent() {
-                if !context.has_file {
-                    return self.open_file();
+            if self.roll == RollState::SealDue && self.is_quiescent() {
+                if !context.is_file_open {
+                    return self.request_file_reopen();
                 }
                 self.roll.apply(RollEvent::SealBegan);
                 return Some(Action::Seal);
@@ -406,21 +406,21 @@ impl<D: Disk, A> Appender<D, A> {
             self.is_flush_due &= self.tail.is_dirty();
             if self.tail.is_dirty() && !self.in_flight.has_flush_timer && !self.is_flush_due {
                 self.in_flight.has_flush_timer = true;
-                return Some(Action::FlushTimer { is_awaited: !self.waiters.is_empty() });
+                return Some(Action::StartFlushTimer { is_write_awaited: !self.waiters.is_empty() });
             }
             if !self.tail.is_dirty() && self.current_batch.is_none() {
-                self.tail.release_if_clean();
+                self.tail.release_buffer_if_clean();
             }
             return self.close_if_quiescent();
         }
     }
 
     /// Continues to copy the current batch, or starts on the next batch or request.
-    fn advance(&mut self, context: &StepContext<'_, D>) -> StepResult<D::Bytes> {
+    fn process_next_request(&mut self, context: &StepContext<'_, D>) -> StepResult<D::Bytes> {
         if self.current_batch.as_ref().is_some_and(|current| current.waiter.is_some()) {
             return self.copy_current_batch(context);
         }
-        self.check_conditional_append();
+        self.convert_conflicting_append_to_flush();
         // The journal accepts batches even while a drain or a roll is in progress.
         let is_direct = match self.route_first_pending(context) {
             Route::Handled(step) => return step,
@@ -436,7 +436,7 @@ impl<D: Disk, A> Appender<D, A> {
             return step;
         }
         match self.pending_requests.front().filter(|_| is_direct) {
-            None | Some(PendingRequest::Close) if !context.has_file => StepResult::Blocked,
+            None | Some(PendingRequest::Close) if !context.is_file_open => StepResult::Blocked,
             None | Some(PendingRequest::Close) => self.allocate_ahead(),
             Some(PendingRequest::Flush { .. }) => {
                 if let Some(PendingRequest::Flush { ack, waiter }) =
@@ -446,8 +446,8 @@ impl<D: Disk, A> Appender<D, A> {
                 }
                 StepResult::Progressed
             }
-            Some(PendingRequest::Append { .. }) if !context.has_file => {
-                self.open_file().map_or(StepResult::Blocked, StepResult::Perform)
+            Some(PendingRequest::Append { .. }) if !context.is_file_open => {
+                self.request_file_reopen().map_or(StepResult::Blocked, StepResult::Perform)
             }
             Some(PendingRequest::Append { batch, .. }) => {
                 let (len, count) = (batch.len() as u64, batch.message_count());
@@ -469,7 +469,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// Clears one flag of [`InFlightOperations`]. After a panic, the operation's panic guard may
     /// already have done so.
     #[track_caller]
-    fn end_step(&mut self, step: fn(&mut InFlightSteps) -> &mut bool) {
+    fn mark_operation_finished(&mut self, step: fn(&mut InFlightOperations) -> &mut bool) {
         let has_failed = self.fault.is_some() || std::thread::panicking();
         assert!(
             std::mem::take(step(&mut self.in_flight)) || has_failed,
@@ -510,23 +510,23 @@ impl<D: Disk, A> Appender<D, A> {
             return StepResult::Blocked;
         }
         self.in_flight.has_retry_timer = true;
-        StepResult::Perform(Action::RetryTimer)
+        StepResult::Perform(Action::StartRetryTimer)
     }
 
     fn allocate_ahead(&mut self) -> StepResult<D::Bytes> {
-        let Some(to) = self.preallocation.allocation_in_advance(self.tail.end()) else {
+        let Some(to) = self.preallocation.file_len_to_allocate_ahead(self.tail.end_position()) else {
             return StepResult::Blocked;
         };
         // Do not allocate ahead while new batches go to the journal. Only drains write to the
         // segment then, and they can allocate on demand without delaying any append.
-        if self.in_flight.allocating || !self.lifecycle.is_open() || self.ends_in_journal() {
+        if self.in_flight.allocating || !self.lifecycle.is_open() || self.is_last_batch_journaled() {
             return StepResult::Blocked;
         }
         self.in_flight.allocating = true;
         StepResult::Perform(Action::Allocate(to))
     }
 
-    fn is_partial_write_due(&self) -> bool {
+    fn is_partial_buffer_write_due(&self) -> bool {
         // If a request waits for the only unwritten batch, the buffer with the end of that batch
         // can be written while the write of its beginning is still in flight.
         let is_single_awaited_batch = self.unwritten_batch_ends.len() == 1
@@ -535,18 +535,18 @@ impl<D: Disk, A> Appender<D, A> {
             && !self.waiters.is_empty();
         if !self.tail.is_dirty()
             || !(self.writes.is_empty() || is_single_awaited_batch)
-            || self.group_commit.delays_partial_write()
+            || self.group_commit.delays_partial_buffer_write()
         {
             return false;
         }
-        let unsent_bytes = self.tail.end() - self.tail.dispatched_end();
+        let unsent_bytes = self.tail.end_position() - self.tail.dispatched_end_position();
         // A request that waits for an offset above `written` needs the tail buffer to be written.
         self.waiters.highest_awaited_offset() > self.written.next_offset
             || self.is_flush_due
-            || self.awaits_sync()
+            || self.next_batch_awaits_sync()
             || self.roll.blocks_appends()
             || !self.lifecycle.is_open()
-            || self.unsent_messages >= u64::from(self.config.messages_required_to_save)
+            || self.undispatched_messages >= u64::from(self.config.messages_required_to_save)
             || unsent_bytes >= self.config.size_of_messages_required_to_save
     }
 
@@ -558,7 +558,7 @@ impl<D: Disk, A> Appender<D, A> {
             Some(_) => self.writes.in_flight() == 0,
             None => self.writes.is_empty() && !self.tail.is_dirty(),
         };
-        let handle = busy.opening || busy.closing_idle_file;
+        let handle = busy.opening_file || busy.closing_idle_file;
         let busy = handle || busy.allocating || busy.syncing || self.roll.is_in_flight();
         self.current_batch.is_none() && written && !busy
     }
@@ -585,20 +585,20 @@ impl<D: Disk, A> Appender<D, A> {
         let was_full = self.tail.is_full();
         let Some(write) = self.tail.take_write() else { return };
         let (buffer_start, from, end, memory_bytes) =
-            (write.start, write.from, write.end, write.buffer_len);
-        self.sizing.record_window(end - from, memory_bytes, was_full);
+            (write.start_position, write.new_data_position, write.end_position, write.buffer_len);
+        self.buffer_sizing.record_queued_buffer(end - from, memory_bytes, was_full);
         let chunk = Chunk {
             bytes: write.bytes.clone(),
-            buffer_start,
-            from,
-            end,
+            buffer_file_position: buffer_start,
+            new_data_start: from,
+            new_data_end: end,
             memory_bytes,
-            charge: None,
+            usage_guard: None,
         };
         tail_cache.borrow_mut().push_chunk(chunk);
         // The bytes before the new ones were copied from the previous write's partial last block.
         self.counters.add(|c| &c.bytes_carried, from - buffer_start);
-        self.unsent_messages = 0;
+        self.undispatched_messages = 0;
         self.writes.push(write);
     }
 }
@@ -611,7 +611,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "the step was not in flight")]
-    fn completing_a_step_that_is_not_in_flight_panics() {
+    fn completing_a_sync_that_is_not_in_flight_panics() {
         let end = Mark { segment: 0, position: 0, next_offset: 0, last_timestamp: 0 };
         let (limits, counters) =
             (SharedLimits::default(), PartitionCounters::with_shard_totals(&Rc::default()));

@@ -29,7 +29,7 @@ const STEP_ALIGNMENT: u64 = 1 << 20;
 
 pub(crate) struct Preallocation {
     allocated_bytes: u64,
-    step: u64,
+    step_bytes: u64,
     enforces_fsync: bool,
     /// Moving average of recent batch lengths.
     mean_batch_bytes: u64,
@@ -48,7 +48,7 @@ impl Preallocation {
             (config.segment_bytes, config.preallocate_segments);
         Preallocation {
             allocated_bytes,
-            step: STEP_BYTES_MIN,
+            step_bytes: STEP_BYTES_MIN,
             enforces_fsync: config.enforce_fsync,
             mean_batch_bytes: 0,
             segment_bytes,
@@ -61,13 +61,13 @@ impl Preallocation {
     pub(crate) fn record_batch_len(&mut self, len: u64) {
         self.mean_batch_bytes =
             if self.mean_batch_bytes == 0 { len } else { (3 * self.mean_batch_bytes + len) / 4 };
-        self.step = self.step.min(self.step_max());
+        self.step_bytes = self.step_bytes.min(self.max_step_bytes());
     }
 
     /// Enlarges the step so that it lasts for several drains of `len` bytes. Returns the number of
     /// bytes to reserve after `end` before the drain starts, which is 0 if disk space is scarce.
-    pub(crate) fn plan_drain(&mut self, end: u64, len: u64) -> u64 {
-        self.step = self.step.max((4 * len).next_power_of_two().min(STEP_ALIGNMENT));
+    pub(crate) fn plan_allocation_for_drain(&mut self, end: u64, len: u64) -> u64 {
+        self.step_bytes = self.step_bytes.max((4 * len).next_power_of_two().min(STEP_ALIGNMENT));
         if self.is_disk_full { 0 } else { len.min(self.segment_bytes.saturating_sub(end)) }
     }
 
@@ -76,7 +76,7 @@ impl Preallocation {
         self.enforces_fsync && self.mean_batch_bytes < ZERO_FILL_BATCH_BYTES_MAX
     }
 
-    fn step_max(&self) -> u64 {
+    fn max_step_bytes(&self) -> u64 {
         if self.should_zero_fill() { ZERO_FILL_STEP_BYTES_MAX } else { STEP_BYTES_MAX }
     }
 
@@ -86,25 +86,25 @@ impl Preallocation {
 
     /// The file length to allocate so that the bytes up to `end` fit, or `None` if they already
     /// fit.
-    pub(crate) fn required_allocation(&self, end: u64) -> Option<u64> {
+    pub(crate) fn required_file_len(&self, end: u64) -> Option<u64> {
         (end > self.allocated_bytes)
-            .then(|| if self.is_disk_full { align_up(end) } else { self.target_len(end) })
+            .then(|| if self.is_disk_full { align_up(end) } else { self.target_file_len(end) })
     }
 
     /// The file length to allocate in advance when the log ends at `end`. Returns `None` if enough
     /// space is left, if nothing was allocated yet, if the disk is full, or if the whole segment is
     /// allocated.
-    pub(crate) fn allocation_in_advance(&self, end: u64) -> Option<u64> {
+    pub(crate) fn file_len_to_allocate_ahead(&self, end: u64) -> Option<u64> {
         let left = self.allocated_bytes.saturating_sub(end);
-        let grown = self.step > STEP_BYTES_MIN;
+        let grown = self.step_bytes > STEP_BYTES_MIN;
         // Allocate when less than half of the previous step is left. Steps grow fourfold, so that
         // is `step_bytes / 8`.
-        let wanted = grown && !self.is_disk_full && left < self.step / 8;
-        (wanted && self.allocated_bytes < self.segment_bytes).then(|| self.target_len(end))
+        let wanted = grown && !self.is_disk_full && left < self.step_bytes / 8;
+        (wanted && self.allocated_bytes < self.segment_bytes).then(|| self.target_file_len(end))
     }
 
-    fn target_len(&self, end: u64) -> u64 {
-        let step = if self.allocates_whole_segment { self.segment_bytes } else { self.step };
+    fn target_file_len(&self, end: u64) -> u64 {
+        let step = if self.allocates_whole_segment { self.segment_bytes } else { self.step_bytes };
         let to = if step < STEP_ALIGNMENT {
             end + step
         } else {
@@ -117,13 +117,13 @@ impl Preallocation {
 
     pub(crate) fn on_allocated(&mut self, to: u64) {
         self.allocated_bytes = self.allocated_bytes.max(to);
-        self.step = (self.step * 4).min(self.step_max());
+        self.step_bytes = (self.step_bytes * 4).min(self.max_step_bytes());
         self.is_disk_full = false;
     }
 
     pub(crate) fn on_disk_full(&mut self) {
         self.is_disk_full = true;
-        self.step = STEP_BYTES_MIN;
+        self.step_bytes = STEP_BYTES_MIN;
     }
 }
 
@@ -136,19 +136,19 @@ mod tests {
         let config = LogConfig { segment_bytes: 4 << 20, ..LogConfig::default() };
         let mut preallocation = Preallocation::new(0, &config);
         assert_eq!(
-            preallocation.allocation_in_advance(0),
+            preallocation.file_len_to_allocate_ahead(0),
             None,
             "an idle partition reserves nothing"
         );
-        let to = preallocation.required_allocation(1000).unwrap();
+        let to = preallocation.required_file_len(1000).unwrap();
         assert_eq!(to, align_up(1000 + STEP_BYTES_MIN));
         preallocation.on_allocated(to);
-        assert_eq!(preallocation.required_allocation(to), None);
-        assert_eq!(preallocation.allocation_in_advance(1000), None);
-        let to = preallocation.allocation_in_advance(to - 1000).unwrap();
+        assert_eq!(preallocation.required_file_len(to), None);
+        assert_eq!(preallocation.file_len_to_allocate_ahead(1000), None);
+        let to = preallocation.file_len_to_allocate_ahead(to - 1000).unwrap();
         preallocation.on_allocated(to);
         let mut end = to;
-        while let Some(to) = preallocation.required_allocation(end + 4096) {
+        while let Some(to) = preallocation.required_file_len(end + 4096) {
             preallocation.on_allocated(to);
             end = to;
             if end >= config.segment_bytes {
@@ -157,11 +157,11 @@ mod tests {
         }
         assert_eq!(end, config.segment_bytes, "steps end with the segment");
         assert_eq!(
-            preallocation.required_allocation(end + 1),
+            preallocation.required_file_len(end + 1),
             Some(end + 4096),
             "a last batch may cross it"
         );
-        assert_eq!(preallocation.allocation_in_advance(end), None);
+        assert_eq!(preallocation.file_len_to_allocate_ahead(end), None);
     }
 
     #[test]
@@ -169,7 +169,7 @@ mod tests {
         let mut preallocation = Preallocation::new(0, &LogConfig::default());
         while preallocation.allocated_bytes() < 256 << 20 {
             let from = preallocation.allocated_bytes();
-            preallocation.on_allocated(preallocation.required_allocation(from + 1000).unwrap());
+            preallocation.on_allocated(preallocation.required_file_len(from + 1000).unwrap());
             let step = preallocation.allocated_bytes() - from;
             assert!(
                 from < STEP_ALIGNMENT || (step.is_power_of_two() && step <= 32 << 20),
@@ -182,8 +182,8 @@ mod tests {
     fn after_a_full_disk_only_the_needed_blocks_are_allocated() {
         let mut preallocation = Preallocation::new(0, &LogConfig::default());
         preallocation.on_disk_full();
-        assert_eq!(preallocation.required_allocation(5000), Some(8192));
-        assert_eq!(preallocation.allocation_in_advance(5000), None);
+        assert_eq!(preallocation.required_file_len(5000), Some(8192));
+        assert_eq!(preallocation.file_len_to_allocate_ahead(5000), None);
     }
 
     #[test]
@@ -193,6 +193,6 @@ mod tests {
             preallocate_segments: true,
             ..LogConfig::default()
         };
-        assert_eq!(Preallocation::new(0, &config).required_allocation(1), Some(1 << 20));
+        assert_eq!(Preallocation::new(0, &config).required_file_len(1), Some(1 << 20));
     }
 }

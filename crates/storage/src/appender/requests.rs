@@ -28,7 +28,7 @@ pub(crate) enum PendingRequest<A> {
 pub(crate) enum Waiter<A> {
     Append(A, Appended),
     /// A conditional append that found the log ending at this offset.
-    Conflict(A, u64),
+    ConflictingAppend(A, u64),
     Flush(Promise<Result<(), AppendError>>),
 }
 
@@ -57,7 +57,7 @@ impl<A> Waiter<A> {
     pub(crate) fn into_response(self) -> ReadyResponse<A> {
         match self {
             Waiter::Append(responder, appended) => ReadyResponse::Append(responder, Ok(appended)),
-            Waiter::Conflict(responder, end) => {
+            Waiter::ConflictingAppend(responder, end) => {
                 ReadyResponse::Append(responder, Err(AppendError::Conflict(end)))
             }
             Waiter::Flush(promise) => ReadyResponse::Flush(promise, Ok(())),
@@ -66,7 +66,7 @@ impl<A> Waiter<A> {
 
     pub(crate) fn into_error_response(self, error: AppendError) -> ReadyResponse<A> {
         match self {
-            Waiter::Append(responder, _) | Waiter::Conflict(responder, _) => {
+            Waiter::Append(responder, _) | Waiter::ConflictingAppend(responder, _) => {
                 ReadyResponse::Append(responder, Err(error))
             }
             Waiter::Flush(promise) => ReadyResponse::Flush(promise, Err(error)),
@@ -87,30 +87,30 @@ impl<A> PendingRequest<A> {
     }
 }
 
-/// The appends and flushes that wait for the `written` or the `durable` watermark, each queue in
+/// The appends and flushes that wait for the `awaiting_written` or the `awaiting_durable` watermark, each queue in
 /// offset order.
 pub(crate) struct WaitQueues<A> {
-    written: VecDeque<(u64, Waiter<A>)>,
-    durable: VecDeque<(u64, Waiter<A>)>,
+    awaiting_written: VecDeque<(u64, Waiter<A>)>,
+    awaiting_durable: VecDeque<(u64, Waiter<A>)>,
 }
 
 impl<A> WaitQueues<A> {
     pub(crate) fn new() -> Self {
-        WaitQueues { written: VecDeque::new(), durable: VecDeque::new() }
+        WaitQueues { awaiting_written: VecDeque::new(), awaiting_durable: VecDeque::new() }
     }
 
     /// Frees the queues' unused capacity.
     pub(crate) fn shrink(&mut self) {
-        self.written.shrink_to_fit();
-        self.durable.shrink_to_fit();
+        self.awaiting_written.shrink_to_fit();
+        self.awaiting_durable.shrink_to_fit();
     }
 
-    /// Adds a waiter for `written` or `durable`. `end_offset` must not be below that of the queue's
+    /// Adds a waiter for `awaiting_written` or `awaiting_durable`. `end_offset` must not be below that of the queue's
     /// last waiter.
     pub(crate) fn push(&mut self, ack: Ack, end_offset: u64, waiter: Waiter<A>) {
         let queue = match ack {
-            Ack::Durable => &mut self.durable,
-            Ack::Written | Ack::Appended => &mut self.written,
+            Ack::Durable => &mut self.awaiting_durable,
+            Ack::Written | Ack::Appended => &mut self.awaiting_written,
         };
         assert!(queue.back().is_none_or(|last| last.0 <= end_offset), "waiters come in order");
         queue.push_back((end_offset, waiter));
@@ -120,44 +120,44 @@ impl<A> WaitQueues<A> {
     /// durability.
     pub(crate) fn highest_awaited_offset(&self) -> u64 {
         let last = |queue: &VecDeque<(u64, Waiter<A>)>| queue.back().map_or(0, |w| w.0);
-        last(&self.written).max(last(&self.durable))
+        last(&self.awaiting_written).max(last(&self.awaiting_durable))
     }
 
     /// The highest offset that a waiter needs to be durable, or 0.
     pub(crate) fn highest_awaited_durable_offset(&self) -> u64 {
-        self.durable.back().map_or(0, |waiter| waiter.0)
+        self.awaiting_durable.back().map_or(0, |waiter| waiter.0)
     }
 
     /// The lowest offset that a waiter needs to be durable, or 0.
     pub(crate) fn lowest_awaited_durable_offset(&self) -> u64 {
-        self.durable.front().map_or(0, |waiter| waiter.0)
+        self.awaiting_durable.front().map_or(0, |waiter| waiter.0)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.written.is_empty() && self.durable.is_empty()
+        self.awaiting_written.is_empty() && self.awaiting_durable.is_empty()
     }
 
     /// Fails the waiters that need an offset above `end` to be durable.
-    pub(crate) fn refuse_above(
+    pub(crate) fn fail_durable_waiters_above(
         &mut self,
         end: u64,
         why: &AppendError,
         ready: &mut VecDeque<ReadyResponse<A>>,
     ) {
-        let kept = self.durable.partition_point(|waiter| waiter.0 <= end);
+        let kept = self.awaiting_durable.partition_point(|waiter| waiter.0 <= end);
         ready.extend(
-            self.durable.drain(kept..).map(|(_, waiter)| waiter.into_error_response(why.clone())),
+            self.awaiting_durable.drain(kept..).map(|(_, waiter)| waiter.into_error_response(why.clone())),
         );
     }
 
     /// Moves the waiters whose offsets the watermarks have reached to `ready`.
-    pub(crate) fn complete_reached(
+    pub(crate) fn complete_waiters_up_to(
         &mut self,
         written: u64,
         durable: u64,
         ready: &mut VecDeque<ReadyResponse<A>>,
     ) {
-        for (queue, level) in [(&mut self.written, written), (&mut self.durable, durable)] {
+        for (queue, level) in [(&mut self.awaiting_written, written), (&mut self.awaiting_durable, durable)] {
             while let Some((_, waiter)) = queue.pop_front_if(|waiter| waiter.0 <= level) {
                 ready.push_back(waiter.into_response());
             }
@@ -170,7 +170,7 @@ impl<A> WaitQueues<A> {
         fault: &Arc<crate::Fault>,
         ready: &mut VecDeque<ReadyResponse<A>>,
     ) {
-        for (_, waiter) in self.written.drain(..).chain(self.durable.drain(..)) {
+        for (_, waiter) in self.awaiting_written.drain(..).chain(self.awaiting_durable.drain(..)) {
             ready.push_back(waiter.into_error_response(AppendError::Poisoned(Arc::clone(fault))));
         }
     }

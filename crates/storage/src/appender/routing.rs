@@ -21,10 +21,10 @@ use crate::journal::{BatchArrival, FlushUrgency, OfferResult, StampedBatch};
 use crate::watermarks::Watermarks;
 
 /// Batches that arrive within this many microseconds count as one burst.
-const BURST_US: u64 = 5_000;
+const BURST_DURATION_US: u64 = 5_000;
 /// After a burst that is large enough for its own write, batches go to the segment for this many
 /// microseconds.
-const JOURNAL_BYPASS_US: u64 = 1_000_000;
+const JOURNAL_BYPASS_DURATION_US: u64 = 1_000_000;
 /// At or above this mean batch length, a direct segment write costs less than writing the batch
 /// twice (to the journal, then to the segment) and syncing the journal. The limit does not apply to
 /// `Durable` appends, because they need a sync anyway. It doubles for `Written` appends, whose
@@ -38,27 +38,27 @@ pub(super) struct TrafficStats {
     /// active partitions in each period, and uses this to count each only once.
     last_active_period: u64,
     burst_start_us: u64,
-    bypass_start_us: Option<u64>,
+    journal_bypass_start_us: Option<u64>,
     burst_bytes: usize,
     /// Moving average of recent batch lengths.
-    mean_bytes: usize,
+    mean_batch_bytes: usize,
 }
 
 impl TrafficStats {
     fn record_batch(&mut self, len: usize, now_us: u64) {
-        if now_us.abs_diff(self.burst_start_us) >= BURST_US {
+        if now_us.abs_diff(self.burst_start_us) >= BURST_DURATION_US {
             (self.burst_start_us, self.burst_bytes) = (now_us, 0);
         }
         self.burst_bytes += len;
-        let before = if self.mean_bytes == 0 { len } else { self.mean_bytes };
-        self.mean_bytes = (7 * before + len.min(JOURNAL_BATCH_BYTES)) / 8;
+        let before = if self.mean_batch_bytes == 0 { len } else { self.mean_batch_bytes };
+        self.mean_batch_bytes = (7 * before + len.min(JOURNAL_BATCH_BYTES)) / 8;
         if self.burst_bytes >= JOURNAL_BATCH_BYTES {
-            self.bypass_start_us = Some(now_us);
+            self.journal_bypass_start_us = Some(now_us);
         }
     }
 
     fn bypasses_journal(&self, now_us: u64) -> bool {
-        self.bypass_start_us.is_some_and(|at| now_us.abs_diff(at) < JOURNAL_BYPASS_US)
+        self.journal_bypass_start_us.is_some_and(|at| now_us.abs_diff(at) < JOURNAL_BYPASS_DURATION_US)
     }
 }
 
@@ -78,20 +78,20 @@ impl<D: Disk, A> Appender<D, A> {
     /// Records the arrival of a batch, and returns whether the journal accepts it on the fast path,
     /// bypassing the queue. If so, the caller must call [`Appender::stamp_for_journal`] next, and
     /// otherwise [`Appender::push`].
-    pub(crate) fn try_fast_path(
+    pub(crate) fn try_journal_fast_path(
         &mut self,
         (batch, ack): (&AdmittedBatch, Ack),
         (now_us, max_timestamp_us): (u64, u64),
         offer: impl FnOnce(u64, bool, &mut u64) -> OfferResult,
     ) -> bool {
-        let earliest_us = self.earliest_timestamp();
+        let earliest_us = self.min_next_timestamp();
         let Some(journaling) = &mut self.journaling else { return false };
         journaling.traffic.record_batch(batch.len(), now_us);
         let is_eligible = journaling.mode == JournalMode::FastPath
             && batch.stamped_header().is_none()
-            && batch.allows_offset(journaling.end)
+            && batch.allows_offset(journaling.journaled_end_offset)
             && earliest_us.max(now_us) <= max_timestamp_us
-            && journaling.end.checked_add(batch.message_count().into()).is_some();
+            && journaling.journaled_end_offset.checked_add(batch.message_count().into()).is_some();
         if is_eligible
             && self.offer_to_journal(batch.len(), ack, now_us, offer) == OfferResult::Accept
         {
@@ -106,7 +106,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Describes a batch for the journal's cost model. Returns `None` if the batch would bypass the
     /// journal anyway.
-    pub(crate) fn describe_arrival(
+    pub(crate) fn batch_arrival_for_cost_model(
         &self,
         bytes: usize,
         ack: Ack,
@@ -120,13 +120,13 @@ impl<D: Disk, A> Appender<D, A> {
             now_us,
             bytes,
             flush_after,
-            follows_journaled: self.ends_in_journal(),
+            was_previous_batch_journaled: self.is_last_batch_journaled(),
         })
     }
 
     /// Routes this partition's batches directly to the segment for the next second.
     pub(crate) fn bypass_journal(&mut self, now_us: u64) {
-        self.journaling().traffic.bypass_start_us = Some(now_us);
+        self.journaling_state_mut().traffic.journal_bypass_start_us = Some(now_us);
     }
 
     /// Offers a batch of `len` bytes to the journal, unless it is large or follows a large burst.
@@ -140,13 +140,13 @@ impl<D: Disk, A> Appender<D, A> {
         let limit = if ack == Ack::Written { 2 * SMALL_BATCH_BYTES } else { SMALL_BATCH_BYTES };
         // Hysteresis: the limit is a quarter higher for a partition that already uses the journal,
         // so that it does not keep switching between the journal and the segment.
-        let small_batch_bytes = limit + if self.ends_in_journal() { limit / 4 } else { 0 };
+        let small_batch_bytes = limit + if self.is_last_batch_journaled() { limit / 4 } else { 0 };
         let is_durable = self.effective_ack(ack) == Ack::Durable;
         match self.journaling.as_mut().map(|journaling| &mut journaling.traffic) {
             Some(traffic) if len < JOURNAL_BATCH_BYTES && !traffic.bypasses_journal(now_us) => {
                 offer(
                     now_us,
-                    traffic.mean_bytes < small_batch_bytes || is_durable,
+                    traffic.mean_batch_bytes < small_batch_bytes || is_durable,
                     &mut traffic.last_active_period,
                 )
             }
@@ -157,11 +157,11 @@ impl<D: Disk, A> Appender<D, A> {
     /// Routes the request at the front of the queue, and handles it if it belongs to the journal.
     pub(super) fn route_first_pending(&mut self, context: &StepContext<'_, D>) -> Route<D::Bytes> {
         let Some(journaling) = &mut self.journaling else { return Route::Segment };
-        journaling.mode.leave(JournalMode::AwaitsSync);
+        journaling.mode.leave_if_in(JournalMode::AwaitsSegmentSync);
         let route = match self.pending_requests.front() {
             None => {
-                if journaling.mode == JournalMode::Queued && self.may_skip_queue() {
-                    self.journaling().mode.change(JournalMode::FastPath);
+                if journaling.mode == JournalMode::ViaRequestQueue && self.may_bypass_request_queue() {
+                    self.journaling_state_mut().mode.switch_to(JournalMode::FastPath);
                 }
                 return Route::Segment;
             }
@@ -180,7 +180,7 @@ impl<D: Disk, A> Appender<D, A> {
             }
         };
         if let (Route::Segment, Some(journaling)) = (&route, &mut self.journaling) {
-            journaling.drain_target = journaling.end;
+            journaling.drain_target_offset = journaling.journaled_end_offset;
         }
         route
     }
@@ -190,8 +190,8 @@ impl<D: Disk, A> Appender<D, A> {
         // Earlier requests are acknowledged first.
         self.complete_journal_waiters();
         let end = self.watermarks.appended();
-        let is_reached = end <= self.watermarks.for_level(ack);
-        if !is_reached && !self.ends_in_journal() {
+        let is_reached = end <= self.watermarks.for_ack_level(ack);
+        if !is_reached && !self.is_last_batch_journaled() {
             return Route::Segment;
         }
         let Some(PendingRequest::Flush { waiter, .. }) = self.pending_requests.pop_front() else {
@@ -201,7 +201,7 @@ impl<D: Disk, A> Appender<D, A> {
             self.ready_responses.push_back(waiter.into_response());
             return Route::Handled(StepResult::Progressed);
         }
-        self.journaling().waiters.push(ack, end, waiter);
+        self.journaling_state_mut().waiters.push(ack, end, waiter);
         Route::Handled(StepResult::Perform(Action::FlushJournal(ack, end)))
     }
 
@@ -215,16 +215,16 @@ impl<D: Disk, A> Appender<D, A> {
             self.is_in_mode(JournalMode::Replay) || self.drain_failure().is_some();
         if must_use_segment
             || !self.lifecycle.is_open()
-            || !self.may_journal_first_pending(context.visible_end)
+            || !self.may_journal_first_pending(context.visible_end_offset)
         {
             return Route::Segment;
         }
-        let (now_us, ends_in_journal) = ((context.now_us)(), self.ends_in_journal());
+        let (now_us, ends_in_journal) = ((context.now_us)(), self.is_last_batch_journaled());
         let are_predecessors_safe = ends_in_journal
             || self.durable.next_offset == self.watermarks.appended()
             || canary::is(Canary::UnanchoredJournal);
         let offer = self.offer_to_journal(len, ack, now_us, context.offer_to_journal);
-        let journaling = self.journaling();
+        let journaling = self.journaling_state_mut();
         match offer {
             OfferResult::Decline => Route::Segment,
             // A backlog must hold consecutive offsets. Batches went directly to the segment after
@@ -237,11 +237,11 @@ impl<D: Disk, A> Appender<D, A> {
                 }
             }
             _ if !are_predecessors_safe => {
-                journaling.mode.change(JournalMode::AwaitsSync);
+                journaling.mode.switch_to(JournalMode::AwaitsSegmentSync);
                 Route::Wait
             }
             OfferResult::Wait => {
-                journaling.mode.change(JournalMode::AwaitsSpace);
+                journaling.mode.switch_to(JournalMode::AwaitsSpace);
                 Route::Handled(StepResult::Perform(Action::AwaitJournalSpace))
             }
             OfferResult::Accept => {
@@ -281,7 +281,7 @@ impl<D: Disk, A> Appender<D, A> {
             return StepResult::Progressed;
         }
         if batch.stamped_header().is_none()
-            && now_us.max(self.earliest_timestamp()) > max_timestamp_us
+            && now_us.max(self.min_next_timestamp()) > max_timestamp_us
         {
             return self.retry_later();
         }
@@ -305,7 +305,7 @@ impl<D: Disk, A> Appender<D, A> {
         now_us: u64,
     ) -> JournaledAppend<A> {
         let existing_timestamp = batch.stamped_header().map(|header| header.base_timestamp);
-        let base_timestamp = existing_timestamp.unwrap_or(now_us.max(self.earliest_timestamp()));
+        let base_timestamp = existing_timestamp.unwrap_or(now_us.max(self.min_next_timestamp()));
         let (base_offset, message_count) = (self.watermarks.appended(), batch.message_count());
         let end = base_offset + u64::from(message_count);
         let (_, header, bytes) = batch.stamp(self.partition_id, base_offset, base_timestamp);
@@ -327,10 +327,10 @@ impl<D: Disk, A> Appender<D, A> {
             flush_after: self.config.flush_after,
             flush_bytes: self.config.size_of_messages_required_to_save,
         };
-        let journaling = self.journaling();
-        (journaling.end, journaling.last_timestamp) = (end, base_timestamp);
-        journaling.uncopied_bytes += bytes.len();
-        journaling.has_journaled = true;
+        let journaling = self.journaling_state_mut();
+        (journaling.journaled_end_offset, journaling.last_timestamp) = (end, base_timestamp);
+        journaling.undrained_bytes += bytes.len();
+        journaling.has_journaled_since_open = true;
         let waiter =
             Waiter::Append(responder, Appended { base_offset, base_timestamp, message_count });
         let ready = match awaited_level {
@@ -345,10 +345,10 @@ impl<D: Disk, A> Appender<D, A> {
             base_offset,
             base_timestamp,
             message_count,
-            position: 0,
-            may_be_torn: false,
-            may_follow_loss: false,
+            ring_position: 0,
+            may_follow_torn_write: false,
+            may_follow_lost_records: false,
         };
-        (StampedBatch { header, entry, awaited_level }, urgency, ready)
+        (StampedBatch { header, entry, awaited_ack_level: awaited_level }, urgency, ready)
     }
 }

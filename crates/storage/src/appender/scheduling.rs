@@ -15,10 +15,10 @@ pub(crate) trait WriteScheduling {
     /// Whether a write may start. `unwritten` is the partition's total number of unwritten bytes.
     fn may_write(&self, request: IoRequest, unwritten: usize) -> bool;
     /// Whether one more batch may be acknowledged before it is written.
-    fn may_buffer(&self, bytes: usize) -> bool;
+    fn may_ack_before_write(&self, bytes: usize) -> bool;
     /// Whether the partition may hold this many bytes in write buffers. After a refusal, the
     /// partition must retry by itself.
-    fn may_hold(&self, bytes: usize) -> bool;
+    fn may_hold_buffer_bytes(&self, bytes: usize) -> bool;
     /// The longest write for this device.
     fn max_write_bytes(&self) -> usize;
     /// Whether the device is so busy that copying into a larger buffer costs less than an
@@ -30,10 +30,10 @@ impl<D: Disk, A> Appender<D, A> {
     fn io_class(&self) -> IoClass {
         let copying = self.current_batch.as_ref().and_then(|current| current.waiter.as_ref());
         let is_awaited = copying.is_some_and(|(ack, _)| self.effective_ack(*ack) > Ack::Appended);
-        if self.ends_in_journal() {
+        if self.is_last_batch_journaled() {
             IoClass::Drain
         } else if !self.waiters.is_empty()
-            || self.awaits_sync()
+            || self.next_batch_awaits_sync()
             || self.roll.blocks_appends()
             || is_awaited
         {
@@ -44,7 +44,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(super) fn unwritten_bytes(&self) -> usize {
-        (self.tail.end() - self.written.position) as usize
+        (self.tail.end_position() - self.written.position) as usize
     }
 
     /// The request that writes `range` of the segment, if it may start now.
@@ -63,13 +63,13 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Replaces the full tail buffer with a larger one that has space for `more` bytes, if that
     /// copy is cheaper than an additional write. Returns whether it did.
-    pub(super) fn grow_window(&mut self, context: &StepContext<'_, D>, more: usize) -> bool {
+    pub(super) fn try_grow_tail_buffer(&mut self, context: &StepContext<'_, D>, more: usize) -> bool {
         let buffer_len = self.tail.buffer_len();
         let wanted = (buffer_len + more)
             .next_power_of_two()
-            .min(self.sizing.max_write_bytes(context.scheduler.max_write_bytes()));
+            .min(self.buffer_sizing.max_write_bytes(context.scheduler.max_write_bytes()));
         let buf = (wanted > buffer_len && context.scheduler.is_congested())
-            .then(|| (context.alloc)(wanted));
+            .then(|| (context.alloc_buffer)(wanted));
         let Some(buf) = buf.flatten() else { return false };
         let copied = self.tail.grow(buf);
         self.counters.add(|c| &c.bytes_carried, copied as u64);

@@ -42,7 +42,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// into a flush that reports the conflict on completion. A producer that retries an append
     /// treats a conflict as proof that its earlier attempt is stored, so the conflict must not be
     /// reported before the log has reached the requested durability level.
-    pub(super) fn check_conditional_append(&mut self) {
+    pub(super) fn convert_conflicting_append_to_flush(&mut self) {
         let end = self.watermarks.appended();
         let conflicts = |request: &mut PendingRequest<A>| matches!(request, PendingRequest::Append { batch, .. } if !batch.allows_offset(end));
         if let Some(PendingRequest::Append { batch, ack, responder }) =
@@ -51,25 +51,25 @@ impl<D: Disk, A> Appender<D, A> {
             self.pending_bytes -= batch.len();
             self.pending_requests.push_front(PendingRequest::Flush {
                 ack,
-                waiter: Waiter::Conflict(responder, end),
+                waiter: Waiter::ConflictingAppend(responder, end),
             });
         }
     }
 
     /// The lowest timestamp that the next batch may get.
-    pub(super) fn earliest_timestamp(&self) -> u64 {
+    pub(super) fn min_next_timestamp(&self) -> u64 {
         self.last_timestamp().max(self.timestamp_floor_us).saturating_add(1)
     }
 
     /// Starts the roll or the allocation that the segment needs for `len` more bytes. Returns
     /// `None` if they already fit.
     pub(super) fn ensure_segment_space(&mut self, len: u64) -> Option<StepResult<D::Bytes>> {
-        let end = self.tail.end();
+        let end = self.tail.end_position();
         if end >= self.config.segment_bytes || self.roll == RollState::Failed {
             self.roll.apply(RollEvent::Requested);
             return Some(StepResult::Progressed);
         }
-        let to = self.preallocation.required_allocation(end + len)?;
+        let to = self.preallocation.required_file_len(end + len)?;
         Some(match std::mem::replace(&mut self.in_flight.allocating, true) {
             true => StepResult::Blocked,
             false => StepResult::Perform(Action::Allocate(to)),
@@ -93,17 +93,17 @@ impl<D: Disk, A> Appender<D, A> {
         }
         if let Some(PendingRequest::Append { ack, .. }) = self.pending_requests.front()
             && self.effective_ack(*ack) == Ack::Appended
-            && !context.scheduler.may_buffer(len as usize)
+            && !context.scheduler.may_ack_before_write(len as usize)
         {
             return StepResult::Blocked;
         }
-        let end = self.tail.end();
+        let end = self.tail.end_position();
         let base_offset = self.appended.next_offset;
         let Some(next_offset) = base_offset.checked_add(u64::from(count)) else {
             self.refuse_first_pending(AppendError::OffsetsExhausted { next_offset: base_offset });
             return StepResult::Progressed;
         };
-        let earliest = self.earliest_timestamp();
+        let earliest = self.min_next_timestamp();
         let base_timestamp = existing_timestamp.unwrap_or_else(|| (context.now_us)().max(earliest));
         if existing_timestamp.is_none() && base_timestamp > context.max_timestamp_us {
             return self.retry_later();
@@ -135,23 +135,23 @@ impl<D: Disk, A> Appender<D, A> {
     ) -> StepResult<D::Bytes> {
         let Some(current) = &self.current_batch else { return StepResult::Blocked };
         let left = current.bytes.len() - current.copied_bytes;
-        if self.tail.is_full() && !self.grow_window(context, left) {
+        if self.tail.is_full() && !self.try_grow_tail_buffer(context, left) {
             self.queue_tail_write(context.tail_cache);
             return StepResult::Progressed;
         }
         if self.tail.free_bytes() == 0 && self.writes.is_backed_up() {
             return StepResult::Blocked;
         }
-        if self.tail.free_bytes() == 0 && !self.open_window(context, left) {
+        if self.tail.free_bytes() == 0 && !self.allocate_tail_buffer(context, left) {
             return self.retry_later();
         }
         let Some(current) = &mut self.current_batch else { return StepResult::Blocked };
         let (header, bytes) = (&current.header[..], &current.bytes[..]);
         if current.copied_bytes < BATCH_HEADER_LEN {
-            current.copied_bytes += self.tail.copy(&header[current.copied_bytes..]);
+            current.copied_bytes += self.tail.copy_from(&header[current.copied_bytes..]);
         }
         if current.copied_bytes >= BATCH_HEADER_LEN {
-            current.copied_bytes += self.tail.copy(&bytes[current.copied_bytes..]);
+            current.copied_bytes += self.tail.copy_from(&bytes[current.copied_bytes..]);
         }
         if current.copied_bytes == bytes.len() {
             self.finish_current_batch(context);
@@ -161,29 +161,29 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Allocates a tail buffer for the `left` remaining bytes of the current batch, and for the
     /// batches after it. Returns false if no buffer is available.
-    fn open_window(&mut self, context: &StepContext<'_, D>, left: usize) -> bool {
-        let (start, carry) = (align_down(self.tail.end()), self.tail.partial_block_len());
-        let waiting_bytes = left.max(self.uncopied_bytes()) + self.pending_bytes;
-        if !context.scheduler.may_hold(self.unwritten_bytes() + waiting_bytes) {
+    fn allocate_tail_buffer(&mut self, context: &StepContext<'_, D>, left: usize) -> bool {
+        let (start, carry) = (align_down(self.tail.end_position()), self.tail.partial_block_len());
+        let waiting_bytes = left.max(self.undrained_bytes()) + self.pending_bytes;
+        if !context.scheduler.may_hold_buffer_bytes(self.unwritten_bytes() + waiting_bytes) {
             return false;
         }
-        let (mut capacity, usable) = self.sizing.next_window_size(
+        let (mut capacity, usable) = self.buffer_sizing.next_buffer_and_usable_len(
             start,
             carry,
             waiting_bytes,
             context.scheduler.max_write_bytes(),
         );
         loop {
-            match (context.alloc)(capacity) {
+            match (context.alloc_buffer)(capacity) {
                 Some(buf) => {
-                    self.tail.open_window(buf, usable);
+                    self.tail.install_buffer(buf, usable);
                     return true;
                 }
                 // Memory is scarce, but a smaller buffer still allows progress.
                 None if capacity > BLOCK => capacity /= 2,
                 // The batch may be larger than the buffer pool. Evicting its written parts frees
                 // buffers.
-                None if self.evict_written_chunks(context) => {}
+                None if self.evict_written_from_tail_cache(context) => {}
                 None => return false,
             }
         }
@@ -195,17 +195,17 @@ impl<D: Disk, A> Appender<D, A> {
     /// Nothing is evicted until all appended batches are written. A batch whose end is still being
     /// written is already visible to polls, but cannot be read from the disk, so the chunk with its
     /// beginning must stay cached.
-    fn evict_written_chunks(&self, context: &StepContext<'_, D>) -> bool {
+    fn evict_written_from_tail_cache(&self, context: &StepContext<'_, D>) -> bool {
         if self.written.position < self.appended.position {
             return false;
         }
         let mut tail_cache = context.tail_cache.borrow_mut();
-        let first = tail_cache.first_chunk();
+        let first = tail_cache.first_chunk_number();
         let Some(last_written) = self.first_incomplete_write_id().checked_sub(1) else {
             return false;
         };
-        tail_cache.evict(last_written);
-        tail_cache.first_chunk() > first
+        tail_cache.evict_through_chunk(last_written);
+        tail_cache.first_chunk_number() > first
     }
 
     /// Records that a batch is completely copied, so that readers can see it.
@@ -214,19 +214,19 @@ impl<D: Disk, A> Appender<D, A> {
         context: &StepContext<'_, D>,
         location: BatchLocation,
     ) {
-        assert_eq!(location.end(), self.tail.end(), "a batch ends where it was planned to end");
+        assert_eq!(location.end_position(), self.tail.end_position(), "a batch ends where it was planned to end");
         self.appended = Mark {
             segment: self.appended.segment,
-            position: location.end(),
+            position: location.end_position(),
             next_offset: location.end_offset(),
             last_timestamp: location.base_timestamp,
         };
         if let Some(journaling) = &mut self.journaling
-            && location.base_offset < journaling.end
+            && location.base_offset < journaling.journaled_end_offset
         {
-            journaling.uncopied_bytes -= location.len as usize;
+            journaling.undrained_bytes -= location.len as usize;
         }
-        self.unsent_messages += u64::from(location.message_count);
+        self.undispatched_messages += u64::from(location.message_count);
         context.tail_cache.borrow_mut().push_batch(location);
         let BatchLocation { base_offset, base_timestamp, position, .. } = location;
         let entry = IndexEntry { base_offset, base_timestamp, position };

@@ -5,15 +5,15 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RollState {
     /// The active segment takes batches.
-    Open,
+    NotRolling,
     /// The active segment will be sealed once no I/O is in flight.
-    Due,
+    SealDue,
     Sealing,
     /// The next segment accepts batches, while the sealed segment's index and the durable mark are
     /// being stored.
-    Storing,
-    /// Like `Storing`, but the next segment is already due to be sealed too.
-    StoringAndDue,
+    StoringMetadata,
+    /// Like `StoringMetadata`, but the next segment is already due to be sealed too.
+    StoringMetadataAndSealDue,
     /// The roll has failed, and the next batch retries it. The next segment's file may already
     /// exist, so the active segment must not grow.
     Failed,
@@ -23,7 +23,7 @@ pub(super) enum RollState {
 pub(super) enum RollEvent {
     Requested,
     /// The active file could not be opened.
-    OpenFailed,
+    FileOpenFailed,
     SealBegan,
     NextSegmentCreated,
     SealEnded,
@@ -33,27 +33,27 @@ impl RollState {
     #[track_caller]
     pub(super) fn apply(&mut self, event: RollEvent) {
         *self = match (*self, event) {
-            (RollState::Open | RollState::Due | RollState::Failed, RollEvent::Requested)
-            | (RollState::StoringAndDue, RollEvent::SealEnded) => RollState::Due,
-            (RollState::Storing, RollEvent::Requested) => RollState::StoringAndDue,
-            (RollState::Due, RollEvent::SealBegan) => RollState::Sealing,
-            (RollState::Sealing, RollEvent::NextSegmentCreated) => RollState::Storing,
-            (RollState::Storing, RollEvent::SealEnded)
-            | (RollState::Open, RollEvent::OpenFailed) => RollState::Open,
+            (RollState::NotRolling | RollState::SealDue | RollState::Failed, RollEvent::Requested)
+            | (RollState::StoringMetadataAndSealDue, RollEvent::SealEnded) => RollState::SealDue,
+            (RollState::StoringMetadata, RollEvent::Requested) => RollState::StoringMetadataAndSealDue,
+            (RollState::SealDue, RollEvent::SealBegan) => RollState::Sealing,
+            (RollState::Sealing, RollEvent::NextSegmentCreated) => RollState::StoringMetadata,
+            (RollState::StoringMetadata, RollEvent::SealEnded)
+            | (RollState::NotRolling, RollEvent::FileOpenFailed) => RollState::NotRolling,
             (RollState::Sealing, RollEvent::SealEnded)
-            | (RollState::Due | RollState::Failed, RollEvent::OpenFailed) => RollState::Failed,
+            | (RollState::SealDue | RollState::Failed, RollEvent::FileOpenFailed) => RollState::Failed,
             (state, event) => panic!("{event:?} in roll state {state:?}"),
         };
     }
 
     /// True while batches wait for the next segment.
     pub(super) fn blocks_appends(self) -> bool {
-        matches!(self, RollState::Due | RollState::Sealing | RollState::StoringAndDue)
+        matches!(self, RollState::SealDue | RollState::Sealing | RollState::StoringMetadataAndSealDue)
     }
 
     /// Whether the seal task is running.
     pub(super) fn is_in_flight(self) -> bool {
-        matches!(self, RollState::Sealing | RollState::Storing | RollState::StoringAndDue)
+        matches!(self, RollState::Sealing | RollState::StoringMetadata | RollState::StoringMetadataAndSealDue)
     }
 }
 
@@ -83,31 +83,31 @@ pub(super) enum JournalMode {
     /// Batches go to the segment, because the journal of an earlier run is still being replayed.
     Replay,
     /// Batches go through the request queue, where each is routed.
-    Queued,
+    ViaRequestQueue,
     /// Batches bypass the request queue. This requires that the last batch went to the journal, the
     /// queue is empty and nothing has failed.
     FastPath,
     /// The next batch waits for free space in the journal.
     AwaitsSpace,
     /// The next batch waits until the segment is durable, and then goes to the journal.
-    AwaitsSync,
+    AwaitsSegmentSync,
 }
 
 impl JournalMode {
-    /// Switches to the mode `to`. Every transition must start or end at `Queued`, and none may
+    /// Switches to the mode `to`. Every transition must start or end at `ViaRequestQueue`, and none may
     /// return to `Replay`.
     #[track_caller]
-    pub(super) fn change(&mut self, to: JournalMode) {
+    pub(super) fn switch_to(&mut self, to: JournalMode) {
         let is_allowed = to != JournalMode::Replay
-            && (*self == JournalMode::Queued || to == JournalMode::Queued);
+            && (*self == JournalMode::ViaRequestQueue || to == JournalMode::ViaRequestQueue);
         assert!(is_allowed, "{to:?} after {self:?}");
         *self = to;
     }
 
-    /// Returns to `Queued` if the current mode is `mode`.
-    pub(super) fn leave(&mut self, mode: JournalMode) {
+    /// Returns to `ViaRequestQueue` if the current mode is `mode`.
+    pub(super) fn leave_if_in(&mut self, mode: JournalMode) {
         if *self == mode {
-            self.change(JournalMode::Queued);
+            self.switch_to(JournalMode::ViaRequestQueue);
         }
     }
 }

@@ -34,8 +34,8 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     /// Whether the next batch waits for the segment to be durable before it goes to the journal.
-    pub(super) fn awaits_sync(&self) -> bool {
-        self.is_in_mode(JournalMode::AwaitsSync)
+    pub(super) fn next_batch_awaits_sync(&self) -> bool {
+        self.is_in_mode(JournalMode::AwaitsSegmentSync)
     }
 
     pub(super) fn is_sync_due(&self, has_file: bool) -> bool {
@@ -44,10 +44,10 @@ impl<D: Disk, A> Appender<D, A> {
         let is_early = self.waiters.lowest_awaited_durable_offset() > self.written.next_offset;
         let is_wanted = (self.waiters.highest_awaited_durable_offset() > self.durable.next_offset
             && !is_early)
-            || (self.awaits_sync() && self.written == self.appended)
-            || (has_file && self.is_sync_ahead_due());
+            || (self.next_batch_awaits_sync() && self.written == self.appended)
+            || (has_file && self.is_early_sync_due());
         // A drain of several writes should be synced only once, after its last write.
-        let splits_drain = is_early && self.ends_in_journal();
+        let splits_drain = is_early && self.is_last_batch_journaled();
         !self.config.enforce_fsync
             && !self.in_flight.syncing
             // A seal syncs too. If two syncs overlap, one may report success although the other has

@@ -16,20 +16,20 @@ const COPY_PIECE_BYTES: usize = 1024;
 /// The end of the active segment, which is not part of a write yet. Positions are byte positions in
 /// the segment's file.
 pub(crate) struct Tail<B> {
-    window: Option<Window<B>>,
+    buffer: Option<TailBuffer<B>>,
     /// The logical end of the segment, where the next byte is appended.
-    end: u64,
+    end_position: u64,
     /// The first position that is not part of a write yet. It is at most `end_position`.
-    dispatched_end: u64,
-    /// The partial last block: the bytes from the last block boundary up to `dispatched_end`. An
+    dispatched_end_position: u64,
+    /// The partial last block: the bytes from the last block boundary up to `dispatched_end_position`. An
     /// idle partition keeps only these bytes, and no buffer.
     partial_block: Vec<u8>,
 }
 
-struct Window<B> {
+struct TailBuffer<B> {
     buf: B,
     /// The file position of the buffer's first byte, which is block-aligned.
-    start: u64,
+    start_position: u64,
     capacity: usize,
 }
 
@@ -37,9 +37,9 @@ struct Window<B> {
 /// `new_data_position..end_position` holds the new bytes.
 pub(crate) struct TailWrite<S> {
     pub(crate) bytes: S,
-    pub(crate) start: u64,
-    pub(crate) from: u64,
-    pub(crate) end: u64,
+    pub(crate) start_position: u64,
+    pub(crate) new_data_position: u64,
+    pub(crate) end_position: u64,
     /// The length of the whole underlying buffer, which stays allocated however little of it is
     /// used.
     pub(crate) buffer_len: usize,
@@ -51,73 +51,73 @@ impl<B: Buf> Tail<B> {
     pub(crate) fn new(end: u64, last_block: &[u8]) -> Self {
         let kept = (end - align_down(end)) as usize;
         assert_eq!(last_block.len(), kept, "the carry must end at the logical end {end}");
-        Tail { window: None, end, dispatched_end: end, partial_block: last_block.to_vec() }
+        Tail { buffer: None, end_position: end, dispatched_end_position: end, partial_block: last_block.to_vec() }
     }
 
-    pub(crate) fn end(&self) -> u64 {
-        self.end
+    pub(crate) fn end_position(&self) -> u64 {
+        self.end_position
     }
 
     /// The first position that is not part of a write yet.
-    pub(crate) fn dispatched_end(&self) -> u64 {
-        self.dispatched_end
+    pub(crate) fn dispatched_end_position(&self) -> u64 {
+        self.dispatched_end_position
     }
 
     /// Whether there are bytes that are not part of a write yet.
     pub(crate) fn is_dirty(&self) -> bool {
-        self.end > self.dispatched_end
+        self.end_position > self.dispatched_end_position
     }
 
     /// Bytes that fit before the buffer is full; 0 without a buffer.
     pub(crate) fn free_bytes(&self) -> usize {
-        match &self.window {
-            Some(window) => window.capacity - (self.end - window.start) as usize,
+        match &self.buffer {
+            Some(window) => window.capacity - (self.end_position - window.start_position) as usize,
             None => 0,
         }
     }
 
     /// Whether there is a buffer, and no more bytes can be copied into it.
     pub(crate) fn is_full(&self) -> bool {
-        self.window.is_some() && self.free_bytes() == 0
+        self.buffer.is_some() && self.free_bytes() == 0
     }
 
     /// The length of the partial last block, with which a new buffer would begin.
     pub(crate) fn partial_block_len(&self) -> usize {
-        (self.end - align_down(self.end)) as usize
+        (self.end_position - align_down(self.end_position)) as usize
     }
 
     /// Makes `buf` the tail buffer, starting at the block that contains the logical end. At most
     /// `usable` bytes of it are used, which must be whole blocks. Any previous buffer is replaced,
     /// and must hold no new bytes.
-    pub(crate) fn open_window(&mut self, mut buf: B, usable: usize) {
+    pub(crate) fn install_buffer(&mut self, mut buf: B, usable: usize) {
         assert!(!self.is_dirty(), "a window with undispatched bytes cannot be replaced");
-        let (start, carry) = (align_down(self.end), self.partial_block_len());
+        let (start, carry) = (align_down(self.end_position), self.partial_block_len());
         let bytes = buf.as_mut();
         bytes[..carry].copy_from_slice(&self.partial_block[..carry]);
         let capacity = bytes.len().min(usable);
-        self.window = Some(Window { buf, start, capacity });
+        self.buffer = Some(TailBuffer { buf, start_position: start, capacity });
     }
 
     /// The length of the buffer; 0 if there is none.
     pub(crate) fn buffer_len(&self) -> usize {
-        self.window.as_ref().map_or(0, |window| window.buf.as_ref().len())
+        self.buffer.as_ref().map_or(0, |window| window.buf.as_ref().len())
     }
 
     /// Moves the buffered bytes into the longer buffer `buf`, and returns the number of bytes
     /// copied.
     pub(crate) fn grow(&mut self, mut buf: B) -> usize {
-        let window = self.window.as_mut().expect("only an open window grows");
-        let used = (self.end - window.start) as usize;
+        let window = self.buffer.as_mut().expect("only an open window grows");
+        let used = (self.end_position - window.start_position) as usize;
         buf.as_mut()[..used].copy_from_slice(&window.buf.as_ref()[..used]);
         (window.capacity, window.buf) = (buf.as_ref().len(), buf);
         used
     }
 
     /// Copies as much of `bytes` as fits, and returns that length.
-    pub(crate) fn copy(&mut self, bytes: &[u8]) -> usize {
+    pub(crate) fn copy_from(&mut self, bytes: &[u8]) -> usize {
         let count = bytes.len().min(self.free_bytes());
-        if let Some(window) = &mut self.window {
-            let at = (self.end - window.start) as usize;
+        if let Some(window) = &mut self.buffer {
+            let at = (self.end_position - window.start_position) as usize;
             let pieces = window.buf.as_mut()[at..at + count].chunks_mut(COPY_PIECE_BYTES);
             for (to, from) in pieces.zip(bytes[..count].chunks(COPY_PIECE_BYTES)) {
                 corelog_io::prefetch_bytes(
@@ -126,18 +126,18 @@ impl<B: Buf> Tail<B> {
                 );
                 to.copy_from_slice(from);
             }
-            self.end += count as u64;
+            self.end_position += count as u64;
         }
         count
     }
 
     /// The bytes that are not part of a write yet, for readers. They begin at
-    /// [`Tail::dispatched_end`].
+    /// [`Tail::dispatched_end_position`].
     pub(crate) fn undispatched_bytes(&self) -> &[u8] {
-        match &self.window {
+        match &self.buffer {
             Some(window) => {
-                let from = (self.dispatched_end - window.start) as usize;
-                let to = (self.end - window.start) as usize;
+                let from = (self.dispatched_end_position - window.start_position) as usize;
+                let to = (self.end_position - window.start_position) as usize;
                 &window.buf.as_ref()[from..to]
             }
             None => &[],
@@ -150,18 +150,18 @@ impl<B: Buf> Tail<B> {
         if !self.is_dirty() {
             return None;
         }
-        let Window { mut buf, start, .. } = self.window.take()?;
-        let used = (self.end - start) as usize;
-        let padded = (align_up(self.end) - start) as usize;
+        let TailBuffer { mut buf, start_position: start, .. } = self.buffer.take()?;
+        let used = (self.end_position - start) as usize;
+        let padded = (align_up(self.end_position) - start) as usize;
         // A reused buffer contains bytes of an earlier write, which must not reach the file.
         buf.as_mut()[used..padded].fill(0);
         let kept = self.partial_block_len();
         self.partial_block.clear();
         self.partial_block.reserve_exact(BLOCK);
         self.partial_block.extend_from_slice(&buf.as_ref()[used - kept..used]);
-        let (from, end, buffer_len) = (self.dispatched_end, self.end, buf.as_ref().len());
-        let write = TailWrite { bytes: buf.freeze(padded), start, from, end, buffer_len };
-        self.dispatched_end = self.end;
+        let (from, end, buffer_len) = (self.dispatched_end_position, self.end_position, buf.as_ref().len());
+        let write = TailWrite { bytes: buf.freeze(padded), start_position: start, new_data_position: from, end_position: end, buffer_len };
+        self.dispatched_end_position = self.end_position;
         Some(write)
     }
 
@@ -171,14 +171,14 @@ impl<B: Buf> Tail<B> {
     }
 
     /// Frees the buffer even if it has new bytes, which are then never written or read.
-    pub(crate) fn discard_window(&mut self) {
-        self.window = None;
+    pub(crate) fn discard_buffer(&mut self) {
+        self.buffer = None;
     }
 
     /// Frees the buffer if it has no new bytes.
-    pub(crate) fn release_if_clean(&mut self) {
+    pub(crate) fn release_buffer_if_clean(&mut self) {
         if !self.is_dirty() {
-            self.window = None;
+            self.buffer = None;
         }
     }
 }
@@ -210,45 +210,45 @@ mod tests {
     }
 
     #[test]
-    fn a_write_across_a_block_boundary_is_padded_and_carries_its_last_block() {
+    fn a_partial_last_block_is_padded_with_zeros_and_repeated_in_the_next_write() {
         let mut tail = Tail::new(4094, &[7; 4094]);
         assert_eq!((tail.free_bytes(), tail.is_dirty()), (0, false));
-        tail.open_window(junk_buffer(2), usize::MAX);
+        tail.install_buffer(junk_buffer(2), usize::MAX);
         assert_eq!(tail.free_bytes(), 8192 - 4094);
-        assert_eq!(tail.copy(&[9; 10]), 10);
+        assert_eq!(tail.copy_from(&[9; 10]), 10);
         assert_eq!(tail.undispatched_bytes(), &[9; 10]);
         let write = tail.take_write().unwrap();
-        assert_eq!((write.start, write.from, write.end, write.bytes.len()), (0, 4094, 4104, 8192));
+        assert_eq!((write.start_position, write.new_data_position, write.end_position, write.bytes.len()), (0, 4094, 4104, 8192));
         assert_eq!(&write.bytes[..4094], &[7; 4094]);
         assert_eq!(&write.bytes[4094..4104], &[9; 10]);
         assert!(write.bytes[4104..].iter().all(|b| *b == 0), "padding is zeroed");
-        assert_eq!((tail.partial_block_len(), tail.dispatched_end(), tail.end()), (8, 4104, 4104));
-        tail.open_window(junk_buffer(1), usize::MAX);
-        tail.copy(&[3]);
+        assert_eq!((tail.partial_block_len(), tail.dispatched_end_position(), tail.end_position()), (8, 4104, 4104));
+        tail.install_buffer(junk_buffer(1), usize::MAX);
+        tail.copy_from(&[3]);
         let write = tail.take_write().unwrap();
-        assert_eq!((write.start, write.from, write.end), (4096, 4104, 4105));
+        assert_eq!((write.start_position, write.new_data_position, write.end_position), (4096, 4104, 4105));
         assert_eq!(&write.bytes[..9], &[9, 9, 9, 9, 9, 9, 9, 9, 3]);
     }
 
     #[test]
-    fn a_full_window_leaves_no_partial_block_to_carry() {
+    fn writing_a_full_buffer_leaves_no_partial_block_for_the_next_write() {
         let mut tail = Tail::new(0, &[]);
-        tail.open_window(junk_buffer(1), usize::MAX);
-        assert_eq!(tail.copy(&[1; 5000]), 4096);
+        tail.install_buffer(junk_buffer(1), usize::MAX);
+        assert_eq!(tail.copy_from(&[1; 5000]), 4096);
         assert!(tail.is_full());
         let write = tail.take_write().unwrap();
-        assert_eq!((write.start, write.end, write.bytes.len()), (0, 4096, 4096));
+        assert_eq!((write.start_position, write.end_position, write.bytes.len()), (0, 4096, 4096));
         assert_eq!(tail.partial_block_len(), 0);
         assert!(tail.take_write().is_none());
     }
 
     #[test]
-    fn a_clean_window_may_be_replaced_by_a_larger_one() {
+    fn a_buffer_without_new_bytes_can_be_replaced_by_a_larger_one() {
         let mut tail = Tail::new(10, &[1; 10]);
-        tail.open_window(junk_buffer(1), usize::MAX);
-        tail.open_window(junk_buffer(4), usize::MAX);
+        tail.install_buffer(junk_buffer(1), usize::MAX);
+        tail.install_buffer(junk_buffer(4), usize::MAX);
         assert_eq!(tail.free_bytes(), 4 * 4096 - 10);
-        tail.copy(&[2; 5]);
+        tail.copy_from(&[2; 5]);
         assert_eq!(
             &tail.take_write().unwrap().bytes[..15],
             &[1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 2, 2, 2]

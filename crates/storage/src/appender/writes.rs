@@ -19,9 +19,9 @@ enum WriteState<S> {
 }
 
 struct SegmentWrite<S> {
-    start: u64,
+    start_position: u64,
     /// Logical end; the padded end is the next block boundary.
-    end: u64,
+    end_position: u64,
     state: WriteState<S>,
 }
 
@@ -70,10 +70,10 @@ impl<S> WriteQueue<S> {
     /// Queues a write, which must continue the previous one.
     pub(crate) fn push(&mut self, write: TailWrite<S>) {
         if let Some(last) = self.queue.back() {
-            assert!(write.start >= last.start && write.from == last.end, "cuts must be contiguous");
+            assert!(write.start_position >= last.start_position && write.new_data_position == last.end_position, "cuts must be contiguous");
         }
-        let TailWrite { bytes, start, end, .. } = write;
-        self.queue.push_back(SegmentWrite { start, end, state: WriteState::Queued(bytes) });
+        let TailWrite { bytes, start_position: start, end_position: end, .. } = write;
+        self.queue.push_back(SegmentWrite { start_position: start, end_position: end, state: WriteState::Queued(bytes) });
     }
 
     /// The index of the next write that may be dispatched.
@@ -86,20 +86,20 @@ impl<S> WriteQueue<S> {
             return None;
         }
         let is_queued = |write: &SegmentWrite<S>| matches!(write.state, WriteState::Queued(_));
-        (0..self.queue.len()).find(|&i| is_queued(&self.queue[i]) && self.is_unblocked(i))
+        (0..self.queue.len()).find(|&i| is_queued(&self.queue[i]) && self.has_no_block_conflict(i))
     }
 
     /// The bytes of the file that write `index` covers, without its padding.
-    pub(crate) fn range(&self, index: usize) -> std::ops::Range<u64> {
-        self.queue[index].start..self.queue[index].end
+    pub(crate) fn file_range(&self, index: usize) -> std::ops::Range<u64> {
+        self.queue[index].start_position..self.queue[index].end_position
     }
 
     /// Whether write `index` shares no block with an incomplete earlier write.
-    fn is_unblocked(&self, index: usize) -> bool {
+    fn has_no_block_conflict(&self, index: usize) -> bool {
         let Some(before) = index.checked_sub(1).map(|index| &self.queue[index]) else {
             return true;
         };
-        align_up(before.end) <= self.queue[index].start || matches!(before.state, WriteState::Done)
+        align_up(before.end_position) <= self.queue[index].start_position || matches!(before.state, WriteState::Done)
     }
 
     /// Marks write `index` as in flight, and returns its id, its bytes and its file position.
@@ -110,7 +110,7 @@ impl<S> WriteQueue<S> {
             panic!("only a queued write is dispatched");
         };
         self.in_flight += 1;
-        (self.first_id + index as u64, bytes, write.start)
+        (self.first_id + index as u64, bytes, write.start_position)
     }
 
     /// Records that a write has failed. It is no longer in flight, and the completed prefix never
@@ -137,7 +137,7 @@ impl<S> WriteQueue<S> {
         while let Some(write) = self.queue.front()
             && matches!(write.state, WriteState::Done)
         {
-            end = Some(write.end);
+            end = Some(write.end_position);
             self.queue.pop_front();
             self.first_id += 1;
         }
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     fn tail_write(start: u64, from: u64, end: u64) -> TailWrite<u64> {
-        TailWrite { bytes: end, start, from, end, buffer_len: 4096 }
+        TailWrite { bytes: end, start_position: start, new_data_position: from, end_position: end, buffer_len: 4096 }
     }
 
     /// Dispatches the next write that is ready, and returns its id.
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn disjoint_writes_run_concurrently_and_only_a_completed_prefix_counts() {
+    fn disjoint_writes_run_concurrently_but_the_written_position_advances_in_order() {
         let mut writes = WriteQueue::new(8);
         for i in 0..3 {
             writes.push(tail_write(i * 4096, i * 4096, (i + 1) * 4096));

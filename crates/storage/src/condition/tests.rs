@@ -11,9 +11,9 @@ enum Precondition {
     /// The partition is open.
     Open,
     /// The partition is not about to close.
-    Running,
+    NotStopping,
     /// The partition can reach its evicted segments.
-    StoreReachable,
+    ObjectStoreReachable,
     /// The disk accepts writes.
     DiskWritable,
     /// The open files are at their paths.
@@ -23,11 +23,11 @@ enum Precondition {
     /// No batch was lost with a journal.
     JournalIntact,
     /// The consumer offsets are known.
-    OffsetsKnown,
+    ConsumerOffsetsKnown,
     /// There is no sign that the bucket already holds the next offset.
-    NextOffsetUnused,
+    NextOffsetNotInBucket,
     /// There is no sign that a newer copy has superseded the directory.
-    NotSuperseded,
+    DirectoryNotOutdated,
     /// The comparison of the files with the bucket is not pending.
     ComparedWithBucket,
     /// No messages remain to be copied from other replicas.
@@ -37,15 +37,15 @@ enum Precondition {
 fn violated_preconditions(condition: Condition) -> &'static [Precondition] {
     match condition {
         Serving => &[],
-        NoStore => &[StoreReachable],
+        NoStore => &[ObjectStoreReachable],
         Reconciling => &[ComparedWithBucket],
-        Starting => &[ComparedWithBucket, NextOffsetUnused, NotSuperseded],
+        Starting => &[ComparedWithBucket, NextOffsetNotInBucket, DirectoryNotOutdated],
         Refilling => &[ReplicaComplete],
-        Stopping => &[Running],
-        Closed => &[Open, Running],
-        OffsetsUnread => &[OffsetsKnown],
-        RestoredBackup | BehindBucket => &[NextOffsetUnused, NotSuperseded],
-        Diverged => &[NotSuperseded],
+        Stopping => &[NotStopping],
+        Closed => &[Open, NotStopping],
+        OffsetsUnread => &[ConsumerOffsetsKnown],
+        RestoredBackup | BehindBucket => &[NextOffsetNotInBucket, DirectoryNotOutdated],
+        Diverged => &[DirectoryNotOutdated],
         Poisoned => &[DiskWritable],
         JournalLost => &[JournalIntact],
         DirectoryLost => &[DirectoryIntact],
@@ -60,37 +60,37 @@ fn required_preconditions() -> [(Operation, Vec<Precondition>); Retain as usize 
     };
     [
         (Poll, vec![Open]),
-        (Fetch, vec![Running, StoreReachable]),
-        (LongRead, vec![Running]),
-        (Maintain, writing(&[Running])),
+        (Fetch, vec![NotStopping, ObjectStoreReachable]),
+        (LongRead, vec![NotStopping]),
+        (Maintain, writing(&[NotStopping])),
         // Rule 1: delete data, or assign offsets, only if the partition's state is known to be up
         // to date.
-        (Append, writing(&[OffsetsKnown, NextOffsetUnused])),
-        (Trim, writing(&[NotSuperseded])),
-        (Retain, writing(&[NotSuperseded, ComparedWithBucket, OffsetsKnown])),
+        (Append, writing(&[ConsumerOffsetsKnown, NextOffsetNotInBucket])),
+        (Trim, writing(&[DirectoryNotOutdated])),
+        (Retain, writing(&[DirectoryNotOutdated, ComparedWithBucket, ConsumerOffsetsKnown])),
         // Rule 2: a log that may be incomplete or diverged is not ready.
         (
             Ready,
-            writing(&[Running, OffsetsKnown, NextOffsetUnused, NotSuperseded, ReplicaComplete]),
+            writing(&[NotStopping, ConsumerOffsetsKnown, NextOffsetNotInBucket, DirectoryNotOutdated, ReplicaComplete]),
         ),
         // Rule 3: accept no loss while another copy may exist. In addition to these preconditions,
         // the code that lists lost ranges looks for each range in the other copies.
-        (ConfirmLoss, vec![Running, FilesAtTheirPaths, ComparedWithBucket]),
+        (ConfirmLoss, vec![NotStopping, FilesAtTheirPaths, ComparedWithBucket]),
         (
             AcceptLoss,
-            vec![Running, FilesAtTheirPaths, ComparedWithBucket, NotSuperseded, DiskWritable],
+            vec![NotStopping, FilesAtTheirPaths, ComparedWithBucket, DirectoryNotOutdated, DiskWritable],
         ),
         // Rule 4: a backup or a hand-over includes every message, or fails. A backup does not
         // require `JournalIntact`: it saves the remaining messages and then reports which are
         // missing.
-        (Backup, vec![Open, FilesAtTheirPaths, DirectoryIntact, OffsetsKnown, ReplicaComplete]),
+        (Backup, vec![Open, FilesAtTheirPaths, DirectoryIntact, ConsumerOffsetsKnown, ReplicaComplete]),
         (
             HandOver,
             writing(&[
-                Running,
-                StoreReachable,
-                OffsetsKnown,
-                NotSuperseded,
+                NotStopping,
+                ObjectStoreReachable,
+                ConsumerOffsetsKnown,
+                DirectoryNotOutdated,
                 ComparedWithBucket,
                 ReplicaComplete,
             ]),
@@ -99,7 +99,7 @@ fn required_preconditions() -> [(Operation, Vec<Precondition>); Retain as usize 
 }
 
 #[test]
-fn every_verdict_in_the_table_follows_from_the_preconditions() {
+fn a_condition_blocks_exactly_the_operations_whose_preconditions_it_violates() {
     for (operation, needed) in required_preconditions() {
         for &condition in Condition::ALL {
             let expected = match (condition, operation) {

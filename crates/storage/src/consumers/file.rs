@@ -11,7 +11,7 @@ use corelog_format::{
 use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform, found};
 
 use crate::dir::manifest::OPEN_FOR_SLOT_WRITE;
-use crate::dir::{PartitionDir, read_range, write_padded};
+use crate::dir::{PartitionDir, read_range_double_checked, write_padded};
 use crate::resources::scheduler::{IoClass, Transfer};
 use crate::resources::{FileOf, Shared};
 
@@ -21,7 +21,7 @@ pub(crate) const CONSUMERS_FILE: &str = "consumer_offsets";
 pub(crate) const CONSUMERS_TEMPORARY_FILE: &str = "consumer_offsets.tmp";
 /// An empty marker file. It records that [`CONSUMERS_FILE`] lacks offsets which have yet to be
 /// restored from the bucket.
-pub(crate) const CONSUMERS_PARTIAL_MARKER: &str = "consumer_offsets.partial";
+pub(crate) const INCOMPLETE_OFFSETS_MARKER: &str = "consumer_offsets.partial";
 /// The directory in which the reference server (Iggy) stores offsets, with one subdirectory for
 /// consumers and one for groups.
 pub(crate) const IGGY_OFFSETS_DIR: &str = "offsets";
@@ -46,7 +46,7 @@ pub(crate) struct OffsetsFile {
     needs_sync: bool,
     /// If slot B is blank, the number of entries that slot A had at startup. Releases up to 0.1.4
     /// left slot B unallocated, so writing it may fail on a full disk.
-    sole_slot_entries: Option<usize>,
+    entry_count_if_slot_b_blank: Option<usize>,
 }
 
 /// The result of loading the consumer offsets from a partition's directory.
@@ -66,14 +66,14 @@ pub(crate) enum LoadedOffsets {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct OffsetFileListing {
     /// Whether this is a retry, after the offsets could not be read when the partition was opened.
-    is_retry: bool,
+    is_read_retry: bool,
     /// Whether [`CONSUMERS_FILE`] exists.
     pub(crate) has_offsets_file: bool,
     /// Whether [`CONSUMERS_TEMPORARY_FILE`] exists. If so, a replacement of the offsets file may
     /// have failed, and the file's directory entry may not be durable.
     pub(crate) has_temporary_file: bool,
-    /// Whether [`CONSUMERS_PARTIAL_MARKER`] exists.
-    pub(crate) has_partial_marker: bool,
+    /// Whether [`INCOMPLETE_OFFSETS_MARKER`] exists.
+    pub(crate) has_incomplete_offsets_marker: bool,
     /// Whether [`IGGY_OFFSETS_DIR`] exists.
     pub(crate) has_iggy_dir: bool,
 }
@@ -81,11 +81,11 @@ pub(crate) struct OffsetFileListing {
 impl OffsetFileListing {
     /// The value for a retry, which does not list the directory and so tries every file that may
     /// hold offsets.
-    pub(crate) const FOR_RETRY: OffsetFileListing = OffsetFileListing {
-        is_retry: true,
+    pub(crate) const ASSUMED_ON_READ_RETRY: OffsetFileListing = OffsetFileListing {
+        is_read_retry: true,
         has_offsets_file: true,
         has_temporary_file: false,
-        has_partial_marker: false,
+        has_incomplete_offsets_marker: false,
         has_iggy_dir: true,
     };
 }
@@ -104,7 +104,7 @@ pub(crate) async fn load<P: Platform>(
     let (mut offsets_file, mut is_damaged) = (OffsetsFile::default(), false);
     let mut read = async || {
         let bytes = if listed.has_offsets_file {
-            read_offsets_file(disk, dir, listed.is_retry).await?
+            read_offsets_file(disk, dir, listed.is_read_retry).await?
         } else {
             None
         };
@@ -121,7 +121,7 @@ pub(crate) async fn load<P: Platform>(
                     next_slot: slot.other(),
                     slot_len,
                     needs_sync: true,
-                    sole_slot_entries: is_blank.then_some(stored.entries.len()),
+                    entry_count_if_slot_b_blank: is_blank.then_some(stored.entries.len()),
                 };
                 LoadedOffsets::Stored(stored.entries)
             }
@@ -169,7 +169,7 @@ async fn read_file<D: Disk>(
     let mut bytes = Vec::new();
     while len <= max && (bytes.len() as u64) < len {
         let (at, step) = (bytes.len() as u64, READ_BYTES_MAX.min(SLOT_LEN.max(bytes.len())));
-        match read_range(&file, at..at + step as u64).await {
+        match read_range_double_checked(&file, at..at + step as u64).await {
             Ok(read) if read.is_empty() => break,
             Ok(read) => bytes.extend(read),
             Err(error) if error.is_unreadable() && !is_retry => {
@@ -220,15 +220,15 @@ impl OffsetsFile {
             .open(&dir.path(CONSUMERS_FILE), Open { dsync: false, ..OPEN_FOR_SLOT_WRITE })
             .await;
         if opened.as_ref().is_err_and(IoError::is_not_found) {
-            self.abandon_file();
+            self.recreate_on_next_store();
         }
         let file = opened?;
-        if self.sole_slot_entries.is_some() && self.slot_len > 0 {
+        if self.entry_count_if_slot_b_blank.is_some() && self.slot_len > 0 {
             // Allocate slot B, which older releases left sparse. An error is ignored, because on a
             // full disk `store` may still be able to use slot A.
             let _ = file.allocate(2 * self.slot_len as u64).await;
         }
-        file.sync().await.inspect_err(|_| self.abandon_file())?;
+        file.sync().await.inspect_err(|_| self.recreate_on_next_store())?;
         file.close().await?;
         // The previous run may have renamed the file without syncing the directory.
         dir.sync().await?;
@@ -264,7 +264,7 @@ impl OffsetsFile {
             && let Some(file) = found(dir.shared.open(&path, OPEN_FOR_SLOT_WRITE).await)?
         {
             let is_atomic = self
-                .sole_slot_entries
+                .entry_count_if_slot_b_blank
                 .is_some_and(|old| old.max(stored.entries.len()) <= ENTRIES_IN_SECTOR);
             match write(&file, self.next_slot).await {
                 Err(error) if error.is_full() && is_atomic => {
@@ -277,7 +277,7 @@ impl OffsetsFile {
                 written => written?,
             }
             file.close().await?;
-            (self.sequence, self.next_slot, self.sole_slot_entries) =
+            (self.sequence, self.next_slot, self.entry_count_if_slot_b_blank) =
                 (sequence, self.next_slot.other(), None);
             return Ok(());
         }
@@ -303,7 +303,7 @@ impl OffsetsFile {
         }
         // If the rename or its sync fails, the name may refer to either the old or the new file.
         // Their slot lengths may differ, so no slot could safely be overwritten.
-        self.abandon_file();
+        self.recreate_on_next_store();
         dir.rename(CONSUMERS_TEMPORARY_FILE, CONSUMERS_FILE).await?;
         dir.leave_marker_on_error(dir.sync().await, CONSUMERS_TEMPORARY_FILE).await?;
         *self = OffsetsFile { sequence, next_slot: Slot::B, slot_len, ..OffsetsFile::default() };
@@ -311,7 +311,7 @@ impl OffsetsFile {
     }
 
     /// Makes the next store create a new file.
-    pub(super) fn abandon_file(&mut self) {
+    pub(super) fn recreate_on_next_store(&mut self) {
         self.slot_len = 0;
     }
 }

@@ -28,7 +28,7 @@ use crate::signal::{Promise, Signal};
 
 pub use error::OffsetError;
 pub(crate) use file::{
-    CONSUMERS_FILE, CONSUMERS_PARTIAL_MARKER, CONSUMERS_TEMPORARY_FILE, IGGY_OFFSETS_DIR,
+    CONSUMERS_FILE, INCOMPLETE_OFFSETS_MARKER, CONSUMERS_TEMPORARY_FILE, IGGY_OFFSETS_DIR,
 };
 pub(crate) use file::{LoadedOffsets, OffsetFileListing, OffsetsFile, load};
 use reread::OffsetsReadFailure;
@@ -55,18 +55,18 @@ struct OffsetsState {
     /// The end of the log when it was opened. Stored offsets at or above it refer to lost messages.
     initial_log_end: u64,
     groups: KnownGroups,
-    /// Whether the marker file [`CONSUMERS_PARTIAL_MARKER`] exists.
-    is_marked_partial: bool,
+    /// Whether the marker file [`INCOMPLETE_OFFSETS_MARKER`] exists.
+    has_incomplete_offsets_marker: bool,
     /// The sequence numbers of the last change and of the last durable change.
-    last_change: u64,
-    last_durable_change: u64,
+    last_change_sequence: u64,
+    last_durable_sequence: u64,
     /// The sequence number of the last change that is in the file, whether or not it is durable.
-    last_written_change: u64,
+    last_written_sequence: u64,
     /// The lowest offset that would be recovered after a crash, or `None` if no offset would be.
     lowest_durable_offset: Option<u64>,
-    waiters: Vec<(u64, Promise<Result<(), OffsetError>>)>,
+    durability_waiters: Vec<(u64, Promise<Result<(), OffsetError>>)>,
     /// Whether a task is writing the offsets, or is waiting for its timer to do so.
-    has_writer: bool,
+    has_writer_task: bool,
     is_closed: bool,
 }
 
@@ -86,7 +86,7 @@ impl ConsumerOffsets {
             lowest_durable_offset: Some(0),
             ..OffsetsState::default()
         };
-        state.is_marked_partial = listed.has_partial_marker;
+        state.has_incomplete_offsets_marker = listed.has_incomplete_offsets_marker;
         let must_store = state.apply_loaded(loaded) == Some(true);
         let state = RefCell::new(state);
         (
@@ -156,7 +156,7 @@ impl KnownGroups {
 impl OffsetsState {
     /// True if every change is durable.
     fn is_durable(&self) -> bool {
-        self.last_change == self.last_durable_change
+        self.last_change_sequence == self.last_durable_sequence
     }
 
     fn check_usable(&self) -> Result<(), OffsetError> {
@@ -197,9 +197,9 @@ impl OffsetsState {
             }
             must_store |= offset >= self.initial_log_end;
         }
-        self.last_change = self.last_durable_change + u64::from(must_store || !is_known_durable);
-        self.last_written_change =
-            if must_store { self.last_durable_change } else { self.last_change };
+        self.last_change_sequence = self.last_durable_sequence + u64::from(must_store || !is_known_durable);
+        self.last_written_sequence =
+            if must_store { self.last_durable_sequence } else { self.last_change_sequence };
         Some(must_store)
     }
 
@@ -210,7 +210,7 @@ impl OffsetsState {
         self.offsets
             .retain(|key, _| key.kind == ConsumerKind::Consumer || existing_ids.contains(&key.id));
         let is_changed = self.offsets.len() < before;
-        self.last_change += u64::from(is_changed);
+        self.last_change_sequence += u64::from(is_changed);
         is_changed
     }
 }
@@ -228,8 +228,8 @@ impl ConsumerOffsets {
         let mut state = self.state.borrow_mut();
         state.check_usable()?;
         state.offsets.remove(&key).ok_or(OffsetError::NothingStored)?;
-        state.last_change += 1;
-        Ok(state.last_change)
+        state.last_change_sequence += 1;
+        Ok(state.last_change_sequence)
     }
 
     /// Removes the offsets of the groups that are not in `existing_ids`. Returns whether there were

@@ -60,7 +60,7 @@ pub(crate) trait RereadsOffsets: OffsetsOwner {
             sleep.await;
             if let Some(inner) = weak.upgrade() {
                 let owner = Rc::clone(&inner);
-                inner.spawn_guarded(async move { owner.reread_offsets().await });
+                inner.spawn_with_panic_guard(async move { owner.reread_offsets().await });
             }
         });
     }
@@ -77,7 +77,7 @@ pub(crate) trait RereadsOffsets: OffsetsOwner {
             &self.dir().shared,
             &location.dir,
             location.incarnation,
-            OffsetFileListing::FOR_RETRY,
+            OffsetFileListing::ASSUMED_ON_READ_RETRY,
         )
         .await;
         writer.file = offsets_file;

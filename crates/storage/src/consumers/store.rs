@@ -7,15 +7,15 @@ use std::time::Duration;
 use corelog_format::{ConsumerKind, OffsetEntry, OffsetTable};
 use corelog_io::{Clock, IoError, Platform};
 
-use super::{CONSUMERS_PARTIAL_MARKER, ConsumerOffsets, OffsetError, OffsetsFile, OffsetsState};
+use super::{INCOMPLETE_OFFSETS_MARKER, ConsumerOffsets, OffsetError, OffsetsFile, OffsetsState};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::consumer_key::ConsumerKey;
 use crate::dir::PartitionDir;
-use crate::signal::{Promise, first_of};
+use crate::signal::{Promise, wait_for_either};
 
 /// An offset change that no request waits for becomes durable within this time.
-const STORE_WITHIN: Duration = Duration::from_secs(1);
+const STORE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The interface that consumer offsets need from their partition.
 pub(crate) trait OffsetsOwner: Sized + 'static {
@@ -25,9 +25,9 @@ pub(crate) trait OffsetsOwner: Sized + 'static {
     /// The offset at which polls end.
     fn end_offset(&self) -> u64;
     /// True if every offset is durable before it is acknowledged.
-    fn has_durable_offsets(&self) -> bool;
+    fn requires_durable_offsets(&self) -> bool;
     /// Runs a task whose panic poisons the partition.
-    fn spawn_guarded(self: &Rc<Self>, task: impl Future<Output = ()> + 'static);
+    fn spawn_with_panic_guard(self: &Rc<Self>, task: impl Future<Output = ()> + 'static);
     /// Reports whether the stored offsets are unreadable.
     fn set_offsets_unreadable(&self, is_unreadable: bool);
     /// Reports that the stored offsets have turned out to be lost, so that they are restored from
@@ -42,26 +42,26 @@ pub(crate) trait OffsetsOwner: Sized + 'static {
 pub(crate) trait StoresOffsets: OffsetsOwner {
     /// Commits an offset for a poll with auto-commit. It never lowers the offset, and does not wait
     /// for durability.
-    fn commit_offset(self: &Rc<Self>, key: ConsumerKey, offset: u64) {
+    fn auto_commit_offset(self: &Rc<Self>, key: ConsumerKey, offset: u64) {
         let before = self.consumers().get(key);
         if before.is_ok_and(|before| before.is_none_or(|before| before < offset)) {
             // This fails if there are too many consumers or the log is closing. The next poll then
             // starts at the old offset again.
-            if self.put_offset(key, offset).is_ok() {
+            if self.set_offset_in_memory(key, offset).is_ok() {
                 self.store_offsets_soon();
             }
         }
     }
 
     /// Requests a write even if no offset has changed, so that the write removes the marker
-    /// [`CONSUMERS_PARTIAL_MARKER`].
+    /// [`INCOMPLETE_OFFSETS_MARKER`].
     fn on_offsets_restored(self: &Rc<Self>) {
-        self.consumers().state.borrow_mut().last_change += 1;
+        self.consumers().state.borrow_mut().last_change_sequence += 1;
         self.store_offsets_soon();
     }
 
     /// Sets an offset in memory, and returns the sequence number of the change.
-    fn put_offset(&self, key: ConsumerKey, offset: u64) -> Result<u64, OffsetError> {
+    fn set_offset_in_memory(&self, key: ConsumerKey, offset: u64) -> Result<u64, OffsetError> {
         let end = self.end_offset();
         let max = self.dir().shared.limits().consumers;
         let mut state = self.consumers().state.borrow_mut();
@@ -78,8 +78,8 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
             }
         }
         state.offsets.insert(key, offset);
-        state.last_change += 1;
-        Ok(state.last_change)
+        state.last_change_sequence += 1;
+        Ok(state.last_change_sequence)
     }
 
     /// Returns a future that yields the result of a change once the change has reached `ack`.
@@ -88,7 +88,7 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
         changed: Result<u64, OffsetError>,
         ack: Ack,
     ) -> impl Future<Output = Result<(), OffsetError>> + use<Self> {
-        let is_durable = ack > Ack::Appended || self.has_durable_offsets();
+        let is_durable = ack > Ack::Appended || self.requires_durable_offsets();
         let waits = changed.map(|change| {
             self.store_offsets_soon();
             (is_durable && !canary::is(Canary::EarlyOffset))
@@ -105,18 +105,18 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
     /// Starts a task that writes the changed offsets, unless one is already running.
     fn store_offsets_soon(self: &Rc<Self>) {
         let state = self.consumers().state.borrow();
-        if state.has_writer || state.is_durable() || state.is_closed {
+        if state.has_writer_task || state.is_durable() || state.is_closed {
             return;
         }
         drop(state);
         let mut writer = OffsetWriter::begin(self);
-        self.spawn_guarded(async move {
+        self.spawn_with_panic_guard(async move {
             let inner = Rc::clone(&writer.owner);
             loop {
                 let store_requested = inner.consumers().store_requested.wait();
-                if inner.consumers().state.borrow().waiters.is_empty() {
-                    let sleep = inner.dir().shared.platform().clock().sleep(STORE_WITHIN);
-                    first_of(sleep, store_requested).await;
+                if inner.consumers().state.borrow().durability_waiters.is_empty() {
+                    let sleep = inner.dir().shared.platform().clock().sleep(STORE_DELAY_MAX);
+                    wait_for_either(sleep, store_requested).await;
                 }
                 // After a failure, the next iteration of the loop retries.
                 let _ = writer.store().await;
@@ -137,7 +137,7 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
     async fn flush_offset_changes(self: &Rc<Self>) {
         let state = &self.consumers().state;
         if state.borrow().check_usable().is_ok() && !state.borrow().is_durable() {
-            let change = state.borrow().last_change;
+            let change = state.borrow().last_change_sequence;
             self.store_offsets_soon();
             self.consumers().wait_until_durable(change).await;
         }
@@ -149,27 +149,27 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
         self.flush_offset_changes().await;
         let state = &self.consumers().state;
         let (stored, must_exist) =
-            (state.borrow().last_durable_change, !state.borrow().offsets.is_empty());
+            (state.borrow().last_durable_sequence, !state.borrow().offsets.is_empty());
         let disk = self.dir().shared.platform().disk();
         let bytes = super::file::read_offsets_file(disk, &self.dir().location.dir, false).await?;
         let is_damaged = bytes.map_or(must_exist, |bytes| !OffsetTable::is_sound(&bytes));
         {
             let mut state = state.borrow_mut();
-            if !is_damaged || state.check_usable().is_err() || state.last_change != stored {
+            if !is_damaged || state.check_usable().is_err() || state.last_change_sequence != stored {
                 return Ok(false);
             }
-            state.file.abandon_file();
-            state.last_change += 1;
+            state.file.recreate_on_next_store();
+            state.last_change_sequence += 1;
         }
         self.flush_offset_changes().await;
-        Ok(state.borrow().last_durable_change > stored)
+        Ok(state.borrow().last_durable_sequence > stored)
     }
 
     /// Refuses further changes and stores the remaining ones, because the partition is closing.
     async fn close_offsets(self: &Rc<Self>) -> Result<(), IoError> {
         let ConsumerOffsets { state, store_requested, writer_finished } = self.consumers();
         state.borrow_mut().is_closed = true;
-        while state.borrow().has_writer {
+        while state.borrow().has_writer_task {
             let writer_finished = writer_finished.wait();
             store_requested.raise();
             writer_finished.await;
@@ -189,7 +189,7 @@ impl ConsumerOffsets {
         change: u64,
     ) -> impl Future<Output = Option<Result<(), OffsetError>>> + use<> {
         let (promise, done) = Promise::new();
-        self.state.borrow_mut().waiters.push((change, promise));
+        self.state.borrow_mut().durability_waiters.push((change, promise));
         self.store_requested.raise();
         done
     }
@@ -205,7 +205,7 @@ pub(super) struct OffsetWriter<O: OffsetsOwner> {
 impl<O: OffsetsOwner> OffsetWriter<O> {
     pub(super) fn begin(owner: &Rc<O>) -> Self {
         let mut state = owner.consumers().state.borrow_mut();
-        state.has_writer = true;
+        state.has_writer_task = true;
         OffsetWriter { owner: Rc::clone(owner), file: std::mem::take(&mut state.file) }
     }
 
@@ -214,16 +214,16 @@ impl<O: OffsetsOwner> OffsetWriter<O> {
     async fn write(&mut self, entries: Vec<OffsetEntry>) -> Result<(), IoError> {
         let (dir, state) = (self.owner.dir(), &self.owner.consumers().state);
         let (is_partial, is_marked) =
-            (self.owner.awaits_offset_restore(), state.borrow().is_marked_partial);
+            (self.owner.awaits_offset_restore(), state.borrow().has_incomplete_offsets_marker);
         if is_partial && !is_marked {
-            Box::pin(dir.create_marker_file(CONSUMERS_PARTIAL_MARKER)).await?;
-            state.borrow_mut().is_marked_partial = true;
+            Box::pin(dir.create_marker_file(INCOMPLETE_OFFSETS_MARKER)).await?;
+            state.borrow_mut().has_incomplete_offsets_marker = true;
         }
         self.file.store(dir, entries).await?;
         if is_marked && !is_partial {
-            dir.remove(CONSUMERS_PARTIAL_MARKER).await?;
+            dir.remove(INCOMPLETE_OFFSETS_MARKER).await?;
             dir.sync().await?;
-            state.borrow_mut().is_marked_partial = false;
+            state.borrow_mut().has_incomplete_offsets_marker = false;
         }
         Ok(())
     }
@@ -232,7 +232,7 @@ impl<O: OffsetsOwner> OffsetWriter<O> {
     pub(super) async fn store(&mut self) -> Result<(), IoError> {
         let inner = Rc::clone(&self.owner);
         let (state, entries) = (&inner.consumers().state, inner.consumers().entries());
-        let OffsetsState { last_change: change, last_written_change, .. } = *state.borrow();
+        let OffsetsState { last_change_sequence: change, last_written_sequence: last_written_change, .. } = *state.borrow();
         let lowest = entries.iter().map(|entry| entry.offset).min();
         let result = match change == last_written_change {
             true => self.file.sync_after_startup(self.owner.dir()).await,
@@ -240,10 +240,10 @@ impl<O: OffsetsOwner> OffsetWriter<O> {
         };
         let mut state = state.borrow_mut();
         if result.is_ok() {
-            (state.last_durable_change, state.lowest_durable_offset) = (change, lowest);
+            (state.last_durable_sequence, state.lowest_durable_offset) = (change, lowest);
         }
-        state.last_written_change = state.last_durable_change;
-        let completed: Vec<_> = state.waiters.extract_if(.., |(it, _)| *it <= change).collect();
+        state.last_written_sequence = state.last_durable_sequence;
+        let completed: Vec<_> = state.durability_waiters.extract_if(.., |(it, _)| *it <= change).collect();
         drop(state);
         for (_, promise) in completed {
             promise.resolve(result.as_ref().copied().map_err(|it| OffsetError::Io(it.duplicate())));
@@ -255,9 +255,9 @@ impl<O: OffsetsOwner> OffsetWriter<O> {
 impl<O: OffsetsOwner> Drop for OffsetWriter<O> {
     fn drop(&mut self) {
         let mut state = self.owner.consumers().state.borrow_mut();
-        (state.has_writer, state.file) = (false, std::mem::take(&mut self.file));
+        (state.has_writer_task, state.file) = (false, std::mem::take(&mut self.file));
         // After a panic no task would respond to these requests, so they fail.
-        let abandoned = (!state.is_durable()).then(|| std::mem::take(&mut state.waiters));
+        let abandoned = (!state.is_durable()).then(|| std::mem::take(&mut state.durability_waiters));
         drop(state);
         drop(abandoned);
         self.owner.consumers().writer_finished.raise();

@@ -13,7 +13,7 @@ use crate::segment::audit::READ_BYTES;
 pub(crate) enum FileContent<'a, F> {
     Bytes(&'a [u8]),
     /// A range of another file.
-    Copy(&'a F, Range<u64>),
+    RangeOfFile(&'a F, Range<u64>),
 }
 
 impl<P: Platform> PartitionDir<P> {
@@ -37,15 +37,15 @@ impl<P: Platform> PartitionDir<P> {
         let file = self.recreate(name, Open { write: true, ..Open::default() }).await?;
         let len = match &content {
             FileContent::Bytes(bytes) => bytes.len() as u64,
-            FileContent::Copy(_, range) => range.end - range.start,
+            FileContent::RangeOfFile(_, range) => range.end - range.start,
         };
         let written = async {
             for at in (0..len).step_by(READ_BYTES as usize) {
                 let end = len.min(at + READ_BYTES);
                 let piece = match &content {
                     FileContent::Bytes(bytes) => &bytes[at as usize..end as usize],
-                    FileContent::Copy(from, range) => {
-                        &read_range(*from, range.start + at..range.start + end).await?
+                    FileContent::RangeOfFile(from, range) => {
+                        &read_range_double_checked(*from, range.start + at..range.start + end).await?
                     }
                 };
                 write_padded(&self.shared, (&file, &self.path(name)), piece, at).await?;
@@ -83,14 +83,14 @@ pub(crate) async fn write_padded<P: Platform>(
 /// Reads `range`, which need not be aligned, and returns fewer bytes at the end of the file.
 /// Callers write the bytes back or treat them as proof of damage, so the range is read twice. Where
 /// the two reads differ, the bytes of a third read are used.
-pub(crate) async fn read_range<F: File>(file: &F, range: Range<u64>) -> Result<Vec<u8>, IoError> {
+pub(crate) async fn read_range_double_checked<F: File>(file: &F, range: Range<u64>) -> Result<Vec<u8>, IoError> {
     let start = align_down(range.start);
     let read = || file.read_at(start, (align_up(range.end) - start) as usize);
-    let mut bytes = slice_of_blocks(read().await?.as_ref(), range.clone()).to_vec();
-    let second = slice_of_blocks(read().await?.as_ref(), range.clone()).to_vec();
+    let mut bytes = extract_range_from_blocks(read().await?.as_ref(), range.clone()).to_vec();
+    let second = extract_range_from_blocks(read().await?.as_ref(), range.clone()).to_vec();
     if bytes != second {
         let third = read().await?;
-        let votes = bytes.iter_mut().zip(second).zip(slice_of_blocks(third.as_ref(), range));
+        let votes = bytes.iter_mut().zip(second).zip(extract_range_from_blocks(third.as_ref(), range));
         votes.filter(|((a, b), _)| **a != *b).for_each(|((a, _), c)| *a = *c);
     }
     Ok(bytes)
@@ -99,7 +99,7 @@ pub(crate) async fn read_range<F: File>(file: &F, range: Range<u64>) -> Result<V
 /// Reads up to `len` bytes from the block-aligned position `from`. Also returns the positions of
 /// unreadable blocks, relative to `from`. Such blocks are filled with 0xff, because zeros would
 /// look like a slot that was never written.
-pub(crate) async fn read_lossy<F: File>(
+pub(crate) async fn read_tolerating_bad_blocks<F: File>(
     file: &F,
     from: u64,
     len: usize,
@@ -115,7 +115,7 @@ pub(crate) async fn read_lossy<F: File>(
         } else {
             READ_STEP_BYTES.min(len - at).next_multiple_of(BLOCK)
         };
-        match read_range(file, from + at as u64..from + (at + step) as u64).await {
+        match read_range_double_checked(file, from + at as u64..from + (at + step) as u64).await {
             Ok(read) => bytes.extend(read),
             Err(error) if !error.is_unreadable() => return Err(error),
             Err(_) if at >= single_blocks_end => {
@@ -133,7 +133,7 @@ pub(crate) async fn read_lossy<F: File>(
 }
 
 /// Extracts the bytes of `range` from the aligned `blocks` that were read for it.
-pub(crate) fn slice_of_blocks(blocks: &[u8], range: Range<u64>) -> &[u8] {
+pub(crate) fn extract_range_from_blocks(blocks: &[u8], range: Range<u64>) -> &[u8] {
     let bytes = blocks.get((range.start - align_down(range.start)) as usize..).unwrap_or_default();
     &bytes[..bytes.len().min((range.end - range.start) as usize)]
 }

@@ -10,7 +10,7 @@
 use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, TieredManifest};
 use corelog_io::{Buf, File, IoError, Open, Platform, found};
 
-use super::{PartitionDir, read_lossy};
+use super::{PartitionDir, read_tolerating_bad_blocks};
 use crate::canary::{self, Canary};
 use crate::error::OpenError;
 use crate::resources::scheduler::{IoClass, Transfer};
@@ -32,56 +32,56 @@ pub(crate) fn empty_segment_mark(offset: u64, last_timestamp: u64) -> Mark {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ManifestBounds {
     /// The first retained offset.
-    pub(crate) start: u64,
+    pub(crate) start_offset: u64,
     /// The first offset that was not evicted.
-    pub(crate) local_start: u64,
+    pub(crate) local_start_offset: u64,
     /// Batches below this offset may have been written by another server, so their timestamps may
     /// not be in order.
-    pub(crate) adopted_end: u64,
+    pub(crate) imported_end_offset: u64,
     /// The durable mark, below which everything was synced.
-    pub(crate) mark: Mark,
+    pub(crate) durable_mark: Mark,
 }
 
 impl ManifestBounds {
     /// Returns the bounds of a log without batches that continues at `mark`.
     pub(crate) fn empty(mark: Mark) -> ManifestBounds {
         ManifestBounds {
-            start: mark.next_offset,
-            local_start: mark.next_offset,
-            adopted_end: 0,
-            mark,
+            start_offset: mark.next_offset,
+            local_start_offset: mark.next_offset,
+            imported_end_offset: 0,
+            durable_mark: mark,
         }
     }
 
     pub(crate) fn starting_at(self, start: u64) -> ManifestBounds {
-        ManifestBounds { start, local_start: self.local_start.max(start), ..self }
+        ManifestBounds { start_offset: start, local_start_offset: self.local_start_offset.max(start), ..self }
     }
 
     /// Returns the bounds of the same log, truncated or extended to `mark`.
     pub(crate) fn ending_at(self, mark: Mark) -> ManifestBounds {
-        let is_empty = self.local_start == mark.next_offset;
+        let is_empty = self.local_start_offset == mark.next_offset;
         ManifestBounds {
-            adopted_end: if is_empty { 0 } else { self.adopted_end.min(mark.next_offset) },
-            mark,
+            imported_end_offset: if is_empty { 0 } else { self.imported_end_offset.min(mark.next_offset) },
+            durable_mark: mark,
             ..self
         }
     }
 
     fn from_manifest(TieredManifest { local, log_start }: TieredManifest) -> ManifestBounds {
         ManifestBounds {
-            start: log_start,
-            local_start: local.first_offset,
-            adopted_end: local.adopted_end,
-            mark: local.mark,
+            start_offset: log_start,
+            local_start_offset: local.first_offset,
+            imported_end_offset: local.adopted_end,
+            durable_mark: local.mark,
         }
     }
 
     /// Whether these bounds equal `older`, or differ only in that the durable mark has advanced
     /// over appended batches. A mark at the start of a segment does not count as such an advance,
     /// because it may have jumped over a gap in the offsets.
-    fn equals_or_advances(self, older: ManifestBounds) -> bool {
-        let is_ahead = self.mark.position > 0 && self.mark.next_offset > older.mark.next_offset;
-        self == older || (is_ahead && self == ManifestBounds { mark: self.mark, ..older })
+    fn equals_or_only_advances_mark(self, older: ManifestBounds) -> bool {
+        let is_ahead = self.durable_mark.position > 0 && self.durable_mark.next_offset > older.durable_mark.next_offset;
+        self == older || (is_ahead && self == ManifestBounds { durable_mark: self.durable_mark, ..older })
     }
 }
 
@@ -92,11 +92,11 @@ pub(crate) struct ManifestState {
     bounds: ManifestBounds,
     sequence: u64,
     next_slot: Slot,
-    is_settled: bool,
+    are_slots_consistent: bool,
     /// Whether the older slot holds an earlier mark than the newer slot.
     is_older_slot_stale: bool,
     /// Whether the last advance of the mark was written with `O_DSYNC`, by this run.
-    is_advance_durable: bool,
+    is_last_mark_write_durable: bool,
     /// Whether a commit has failed, so that the file may hold the uncommitted bounds.
     needs_rollback: bool,
 }
@@ -104,15 +104,15 @@ pub(crate) struct ManifestState {
 impl ManifestState {
     /// Creates the state of a manifest that has not been stored yet.
     pub(crate) fn new(bounds: ManifestBounds) -> ManifestState {
-        ManifestState { bounds, is_settled: true, ..ManifestState::default() }
+        ManifestState { bounds, are_slots_consistent: true, ..ManifestState::default() }
     }
 
     pub(crate) fn bounds(&self) -> ManifestBounds {
         self.bounds
     }
 
-    pub(crate) fn is_settled(&self) -> bool {
-        self.is_settled
+    pub(crate) fn are_slots_consistent(&self) -> bool {
+        self.are_slots_consistent
     }
 }
 
@@ -131,7 +131,7 @@ impl<P: Platform> PartitionDir<P> {
         let path = self.path(MANIFEST_FILE);
         let opened = self.shared.open(&path, Open { short: true, ..Open::default() }).await;
         let Some(file) = found(opened)? else { return Ok(LoadedManifest::Missing) };
-        let (slots, _) = read_lossy(&file, 0, 2 * SLOT_LEN).await?;
+        let (slots, _) = read_tolerating_bad_blocks(&file, 0, 2 * SLOT_LEN).await?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
         file.close().await?;
         let (newer, slot) = match TieredManifest::pick(a, b) {
@@ -157,7 +157,7 @@ impl<P: Platform> PartitionDir<P> {
             bounds,
             sequence: newer.local.sequence,
             next_slot: slot.other(),
-            is_settled: older.is_some_and(|older| bounds.equals_or_advances(older)),
+            are_slots_consistent: older.is_some_and(|older| bounds.equals_or_only_advances_mark(older)),
             is_older_slot_stale: older != Some(bounds),
             ..ManifestState::default()
         }))
@@ -176,8 +176,8 @@ impl<P: Platform> PartitionDir<P> {
         &self,
         manifest: &mut ManifestState,
     ) -> Result<(), IoError> {
-        manifest.is_settled = false;
-        self.settle_manifest(manifest).await
+        manifest.are_slots_consistent = false;
+        self.make_manifest_slots_consistent(manifest).await
     }
 
     /// Restores the previous bounds in both slots, if a commit has failed.
@@ -192,9 +192,9 @@ impl<P: Platform> PartitionDir<P> {
         }
     }
 
-    async fn settle_manifest(&self, manifest: &mut ManifestState) -> Result<(), IoError> {
+    async fn make_manifest_slots_consistent(&self, manifest: &mut ManifestState) -> Result<(), IoError> {
         self.roll_back_manifest(manifest).await?;
-        if !manifest.is_settled && !canary::is(Canary::OneSlot) {
+        if !manifest.are_slots_consistent && !canary::is(Canary::OneSlot) {
             // This rewrites the newer slot with the same bytes, so a torn write changes nothing.
             self.write_slot(
                 manifest.next_slot.other(),
@@ -204,36 +204,36 @@ impl<P: Platform> PartitionDir<P> {
             )
             .await?;
             self.write_next_slot(manifest, manifest.bounds, OPEN_FOR_SLOT_WRITE).await?;
-            (manifest.is_settled, manifest.is_older_slot_stale) = (true, false);
+            (manifest.are_slots_consistent, manifest.is_older_slot_stale) = (true, false);
         }
         Ok(())
     }
 
     /// Advances the stored mark over batches that were synced. The stored mark may lag after an
     /// error, or after a power cut if `is_durable` is false.
-    pub(crate) async fn advance_mark(
+    pub(crate) async fn advance_durable_mark(
         &self,
         manifest: &mut ManifestState,
         mark: Mark,
         is_durable: bool,
     ) -> Result<(), IoError> {
-        self.settle_manifest(manifest).await?;
+        self.make_manifest_slots_consistent(manifest).await?;
         self.write_next_slot(
             manifest,
-            ManifestBounds { mark, ..manifest.bounds },
+            ManifestBounds { durable_mark: mark, ..manifest.bounds },
             Open { dsync: is_durable, ..OPEN_FOR_SLOT_WRITE },
         )
         .await?;
-        (manifest.bounds.mark, manifest.is_older_slot_stale) = (mark, true);
-        manifest.is_advance_durable = is_durable;
+        (manifest.bounds.durable_mark, manifest.is_older_slot_stale) = (mark, true);
+        manifest.is_last_mark_write_durable = is_durable;
         Ok(())
     }
 
     /// Copies the latest durable mark to the older slot, so that damage to one slot cannot move the
     /// mark back.
-    pub(crate) async fn mirror_mark(&self, manifest: &mut ManifestState) -> Result<(), IoError> {
-        if manifest.is_older_slot_stale && manifest.is_settled {
-            if !manifest.is_advance_durable {
+    pub(crate) async fn copy_mark_to_older_slot(&self, manifest: &mut ManifestState) -> Result<(), IoError> {
+        if manifest.is_older_slot_stale && manifest.are_slots_consistent {
+            if !manifest.is_last_mark_write_durable {
                 return self.rewrite_manifest(manifest).await;
             }
             self.write_next_slot(manifest, manifest.bounds, OPEN_FOR_SLOT_WRITE).await?;
@@ -250,7 +250,7 @@ impl<P: Platform> PartitionDir<P> {
         bounds: ManifestBounds,
     ) -> Result<(), IoError> {
         self.check_not_failed()?;
-        self.settle_manifest(manifest).await?;
+        self.make_manifest_slots_consistent(manifest).await?;
         self.write_both_slots(manifest, bounds).await
     }
 
@@ -288,7 +288,7 @@ impl<P: Platform> PartitionDir<P> {
         bounds: ManifestBounds,
         how: Open,
     ) -> Result<(), IoError> {
-        let ManifestBounds { start: log_start, local_start: first_offset, adopted_end, mark } =
+        let ManifestBounds { start_offset: log_start, local_start_offset: first_offset, imported_end_offset: adopted_end, durable_mark: mark } =
             bounds;
         assert!(log_start <= first_offset, "only retained offsets are local");
         assert!(first_offset <= mark.next_offset, "only durable offsets are trimmed or evicted");

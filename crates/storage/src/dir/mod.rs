@@ -13,7 +13,7 @@ mod reader;
 mod segment;
 pub(crate) mod swap;
 
-pub(crate) use files::{FileContent, read_lossy, read_range, slice_of_blocks, write_padded};
+pub(crate) use files::{FileContent, read_tolerating_bad_blocks, read_range_double_checked, extract_range_from_blocks, write_padded};
 pub(crate) use reader::DirReader;
 pub(crate) use segment::CreateSegmentError;
 
@@ -35,7 +35,7 @@ pub(crate) const MARKER_TEMPORARY_SUFFIX: &str = ".record.tmp";
 pub(crate) struct PartitionDir<P: Platform> {
     pub(crate) shared: Shared<P>,
     pub(crate) location: Rc<Place>,
-    failure: OnceCell<Box<IoError>>,
+    first_failure: OnceCell<Box<IoError>>,
     failure_callback: OnceCell<Box<dyn Fn(IoError)>>,
 }
 
@@ -44,13 +44,13 @@ impl<P: Platform> PartitionDir<P> {
         PartitionDir {
             shared,
             location,
-            failure: OnceCell::new(),
+            first_failure: OnceCell::new(),
             failure_callback: OnceCell::new(),
         }
     }
 
     /// Registers `poison`, which is called when a sync fails, before any other task runs.
-    pub(crate) fn on_failure(&self, poison: impl Fn(IoError) + 'static) {
+    pub(crate) fn set_failure_callback(&self, poison: impl Fn(IoError) + 'static) {
         assert!(
             self.failure_callback.set(Box::new(poison)).is_ok(),
             "a directory has one partition"
@@ -59,15 +59,15 @@ impl<P: Platform> PartitionDir<P> {
 
     /// Records the first failure and calls the failure callback. Every later change is refused with
     /// that error.
-    pub(crate) fn latch_failure(&self, error: &IoError) {
-        if !canary::is(Canary::NoLatch) && self.failure.set(Box::new(error.duplicate())).is_ok() {
+    pub(crate) fn record_first_failure(&self, error: &IoError) {
+        if !canary::is(Canary::NoLatch) && self.first_failure.set(Box::new(error.duplicate())).is_ok() {
             self.failure_callback.get().inspect(|poison| poison(error.duplicate()));
         }
     }
 
     /// Returns the first recorded failure, if there is one.
     pub(crate) fn check_not_failed(&self) -> Result<(), IoError> {
-        self.failure.get().map_or(Ok(()), |error| Err(error.duplicate()))
+        self.first_failure.get().map_or(Ok(()), |error| Err(error.duplicate()))
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -89,7 +89,7 @@ impl<P: Platform> PartitionDir<P> {
         // A failure to open the folder loses no changes, so only a failure of the sync itself is
         // recorded as permanent.
         if let Some(error) = synced.as_ref().err().filter(|error| error.op == IoOp::SyncDir) {
-            self.latch_failure(error);
+            self.record_first_failure(error);
         }
         // Check again, because a concurrent sync may have failed and dropped the changes that this
         // sync was meant to make durable.
@@ -182,7 +182,7 @@ impl<P: Platform> PartitionDir<P> {
 
     /// Creates the directory and its parents below the root. Existing ones are synced too, because an
     /// earlier attempt may have been interrupted.
-    pub(crate) async fn create_all(&self) -> Result<(), IoError> {
+    pub(crate) async fn create_dir_all(&self) -> Result<(), IoError> {
         let folders: Vec<&Path> =
             self.location.dir.ancestors().take_while(|it| *it != self.location.root).collect();
         for folder in folders.into_iter().rev() {

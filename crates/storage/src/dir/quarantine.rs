@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use corelog_format::{QUARANTINE_DIR, altered_file_name, earlier_altered_stem};
 use corelog_io::{Disk, File, IoError, Platform, found};
 
-use super::{DirReader, FileContent, PartitionDir, read_range};
+use super::{DirReader, FileContent, PartitionDir, read_range_double_checked};
 use crate::resources::FileOf;
 use crate::segment::audit::READ_BYTES;
 
@@ -51,7 +51,7 @@ impl<P: Platform> PartitionDir<P> {
         let name = format!("{QUARANTINE_DIR}/{}", altered_file_name(offset));
         let tail = tail.filter(|(_, at)| !at.is_empty());
         if let Some(copy) = &found(DirReader::new(self).open(&name).await)?
-            && !read_range(copy, 0..1).await.is_ok_and(|first| first.is_empty())
+            && !read_range_double_checked(copy, 0..1).await.is_ok_and(|first| first.is_empty())
         {
             // If there is no tail, an interrupted recovery has already stored this copy durably and
             // then truncated the tail.
@@ -62,7 +62,7 @@ impl<P: Platform> PartitionDir<P> {
                 self.rename(&name, &numbered).await?;
             }
         }
-        let tail = tail.map_or(FileContent::Bytes(&[]), |(file, at)| FileContent::Copy(file, at));
+        let tail = tail.map_or(FileContent::Bytes(&[]), |(file, at)| FileContent::RangeOfFile(file, at));
         self.quarantine_content(&altered_file_name(offset), tail).await
     }
 
@@ -82,7 +82,7 @@ impl<P: Platform> PartitionDir<P> {
                 name = copy;
             }
         }
-        self.write_atomically(&name, FileContent::Copy(file, range)).await?;
+        self.write_atomically(&name, FileContent::RangeOfFile(file, range)).await?;
         self.sync_quarantine().await.map(|()| self.path(&name))
     }
 
@@ -108,8 +108,8 @@ async fn is_identical_copy<F: File>(
 ) -> Result<bool, IoError> {
     for at in range.clone().step_by(READ_BYTES as usize) {
         let end = range.end.min(at + READ_BYTES);
-        let ours = read_range(copy, at - range.start..end - range.start).await;
-        match (ours, read_range(original, at..end).await) {
+        let ours = read_range_double_checked(copy, at - range.start..end - range.start).await;
+        match (ours, read_range_double_checked(original, at..end).await) {
             (Ok(ours), Ok(theirs)) if ours == theirs => {}
             (Err(error), _) | (_, Err(error)) if !error.is_unreadable() => return Err(error),
             _ => return Ok(false),

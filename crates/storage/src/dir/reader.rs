@@ -36,19 +36,19 @@ impl<'a, P: Platform> DirReader<'a, P> {
 
     /// Opens and locks a segment. The file is writable only because the same locked handle is later
     /// used to apply the recovery plan, and then to append.
-    pub(crate) async fn lock(&self, segment: u64, dsync: bool) -> Result<FileOf<P>, IoError> {
+    pub(crate) async fn lock_segment(&self, segment: u64, dsync: bool) -> Result<FileOf<P>, IoError> {
         self.dir.lock_segment(segment, dsync).await
     }
 
     /// Locks a segment on a read-only file system.
-    pub(crate) async fn lock_read_only(&self, segment: u64) -> Result<FileOf<P>, IoError> {
+    pub(crate) async fn lock_segment_read_only(&self, segment: u64) -> Result<FileOf<P>, IoError> {
         let path = self.dir.path(&segment_file_name(segment));
         self.dir.shared.open(&path, Open { lock: true, ..Open::default() }).await
     }
 
     /// Whether the file system is really read-only: `error` says so, and the manifest cannot be
     /// opened for writing either. A single refused write is not enough evidence.
-    pub(crate) async fn confirms_read_only(&self, error: &IoError) -> bool {
+    pub(crate) async fn is_file_system_read_only(&self, error: &IoError) -> bool {
         if !error.is_read_only() {
             return false;
         }

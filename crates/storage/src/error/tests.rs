@@ -24,9 +24,9 @@ fn fault() -> Arc<Fault> {
 
 /// The text that each kind of message must contain besides the remedy, such as the OS error with
 /// its path and position.
-const IO_ERROR_PARTS: &[&str] = &["cannot write", PATH, "byte 8192", "Input/output error"];
-const FAULT_PARTS: &[&str] = &[PATH, "byte 8192", "Input/output error", "1700000000000000"];
-const NO_REQUIRED_PARTS: &[&str] = &[];
+const IO_ERROR_SUBSTRINGS: &[&str] = &["cannot write", PATH, "byte 8192", "Input/output error"];
+const FAULT_SUBSTRINGS: &[&str] = &[PATH, "byte 8192", "Input/output error", "1700000000000000"];
+const NO_REQUIRED_SUBSTRINGS: &[&str] = &[];
 
 fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
     // This exhaustive match stops compiling when a variant is added, as a reminder to add it to the
@@ -48,12 +48,12 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         | AppendError::WrongTimestamp { .. } => {}
     };
     vec![
-        (AppendError::StorageFull(Arc::new(io_error())), IO_ERROR_PARTS),
-        (AppendError::NoSegment(Arc::new(io_error())), IO_ERROR_PARTS),
-        (AppendError::NoFile(Arc::new(io_error())), IO_ERROR_PARTS),
-        (AppendError::Offsets(Arc::new(io_error())), IO_ERROR_PARTS),
-        (AppendError::Poisoned(fault()), FAULT_PARTS),
-        (AppendError::Closed, NO_REQUIRED_PARTS),
+        (AppendError::StorageFull(Arc::new(io_error())), IO_ERROR_SUBSTRINGS),
+        (AppendError::NoSegment(Arc::new(io_error())), IO_ERROR_SUBSTRINGS),
+        (AppendError::NoFile(Arc::new(io_error())), IO_ERROR_SUBSTRINGS),
+        (AppendError::Offsets(Arc::new(io_error())), IO_ERROR_SUBSTRINGS),
+        (AppendError::Poisoned(fault()), FAULT_SUBSTRINGS),
+        (AppendError::Closed, NO_REQUIRED_SUBSTRINGS),
         (AppendError::OutOfService(Condition::BehindBucket), &["corelog-broker tier take-over"]),
         (AppendError::OffsetsExhausted { next_offset: u64::MAX }, &["from 18446744073709551615"]),
         (AppendError::Conflict(7), &["offset 7"]),
@@ -93,10 +93,10 @@ fn poll_errors() -> Vec<(PollError, &'static [&'static str])> {
         (PollError::BatchTooLong(9), &["9 bytes"]),
         (unreadable(Some(77)), &[PATH, "byte 8192", "byte 4711", "offset 77"]),
         (unreadable(None), &[PATH, "byte 8192", "byte 4711", "nothing"]),
-        (PollError::Io(io_error()), IO_ERROR_PARTS),
-        (PollError::Offsets(Arc::new(io_error())), IO_ERROR_PARTS),
-        (PollError::Fetching, NO_REQUIRED_PARTS),
-        (PollError::Closed, NO_REQUIRED_PARTS),
+        (PollError::Io(io_error()), IO_ERROR_SUBSTRINGS),
+        (PollError::Offsets(Arc::new(io_error())), IO_ERROR_SUBSTRINGS),
+        (PollError::Fetching, NO_REQUIRED_SUBSTRINGS),
+        (PollError::Closed, NO_REQUIRED_SUBSTRINGS),
     ]
 }
 
@@ -113,12 +113,12 @@ fn offset_errors() -> Vec<(OffsetError, &'static [&'static str])> {
     vec![
         (OffsetError::OutOfRange { offset: 9, last: Some(8) }, &["offset 9", "has 8"]),
         (OffsetError::OutOfRange { offset: 9, last: None }, &["offset 9", "no message"]),
-        (OffsetError::NothingStored, NO_REQUIRED_PARTS),
+        (OffsetError::NothingStored, NO_REQUIRED_SUBSTRINGS),
         (OffsetError::GroupIsGone { id: 5 }, &["group 5", "deleted"]),
         (OffsetError::TooMany { max: 7 }, &["7 consumers"]),
-        (OffsetError::Unreadable(Arc::new(io_error())), IO_ERROR_PARTS),
-        (OffsetError::Io(io_error()), IO_ERROR_PARTS),
-        (OffsetError::Closed, NO_REQUIRED_PARTS),
+        (OffsetError::Unreadable(Arc::new(io_error())), IO_ERROR_SUBSTRINGS),
+        (OffsetError::Io(io_error()), IO_ERROR_SUBSTRINGS),
+        (OffsetError::Closed, NO_REQUIRED_SUBSTRINGS),
     ]
 }
 
@@ -137,7 +137,7 @@ fn open_errors() -> Vec<(OpenError, &'static [&'static str])> {
     let why = FormatError::new(52, "idempotent_producer", kind);
     let config = ConfigError { option: "segment_size", value: 1, min: 2, max: 3 };
     vec![
-        (OpenError::Io(io_error()), IO_ERROR_PARTS),
+        (OpenError::Io(io_error()), IO_ERROR_SUBSTRINGS),
         (
             OpenError::NewerFormat { path: "/data/p/0.log".into(), why },
             &["/data/p/0.log", "byte 52", "newer format"],
@@ -161,9 +161,9 @@ fn close_errors() -> Vec<(CloseError, &'static [&'static str])> {
         CloseError::Poisoned(_) | CloseError::Io(_) | CloseError::Closed => {}
     };
     vec![
-        (CloseError::Poisoned(fault()), FAULT_PARTS),
-        (CloseError::Io(io_error()), IO_ERROR_PARTS),
-        (CloseError::Closed, NO_REQUIRED_PARTS),
+        (CloseError::Poisoned(fault()), FAULT_SUBSTRINGS),
+        (CloseError::Io(io_error()), IO_ERROR_SUBSTRINGS),
+        (CloseError::Closed, NO_REQUIRED_SUBSTRINGS),
     ]
 }
 
@@ -177,10 +177,10 @@ fn trim_errors() -> Vec<(TrimError, &'static [&'static str])> {
         | TrimError::NotCurrent => {}
     };
     vec![
-        (TrimError::Manifest(io_error()), IO_ERROR_PARTS),
+        (TrimError::Manifest(io_error()), IO_ERROR_SUBSTRINGS),
         (TrimError::Remove { start: 42, error: io_error() }, &["begins at 42", PATH, "byte 8192"]),
-        (TrimError::Poisoned(fault()), FAULT_PARTS),
-        (TrimError::Closed, NO_REQUIRED_PARTS),
+        (TrimError::Poisoned(fault()), FAULT_SUBSTRINGS),
+        (TrimError::Closed, NO_REQUIRED_SUBSTRINGS),
         (TrimError::NotCurrent, &["corelog-broker tier take-over"]),
         (TrimError::BackupRunning, &["backup", "retry"]),
     ]
@@ -191,9 +191,9 @@ fn reopen_errors() -> Vec<(ReopenError, &'static [&'static str])> {
         ReopenError::NotPoisoned | ReopenError::Closed | ReopenError::Open(_) => {}
     };
     vec![
-        (ReopenError::NotPoisoned, NO_REQUIRED_PARTS),
-        (ReopenError::Closed, NO_REQUIRED_PARTS),
-        (ReopenError::Open(OpenError::Io(io_error())), IO_ERROR_PARTS),
+        (ReopenError::NotPoisoned, NO_REQUIRED_SUBSTRINGS),
+        (ReopenError::Closed, NO_REQUIRED_SUBSTRINGS),
+        (ReopenError::Open(OpenError::Io(io_error())), IO_ERROR_SUBSTRINGS),
     ]
 }
 

@@ -16,13 +16,13 @@ pub(crate) struct BacklogEntry {
     pub(crate) message_count: u32,
     /// The position in the journal's ring of the group (the records written together) that contains
     /// the batch.
-    pub(crate) position: u64,
+    pub(crate) ring_position: u64,
     /// Whether the batch was recovered from a position after a torn write, so that its predecessors
     /// may be missing.
-    pub(crate) may_be_torn: bool,
+    pub(crate) may_follow_torn_write: bool,
     /// Whether the batch was recovered from a journal that has lost synced records, so that its
     /// predecessors may be missing.
-    pub(crate) may_follow_loss: bool,
+    pub(crate) may_follow_lost_records: bool,
 }
 
 impl BacklogEntry {
@@ -41,14 +41,14 @@ pub(crate) struct Backlog {
     end_offset: u64,
     /// The number of batches that the last drain released. About as many are expected to accumulate
     /// again.
-    expected_len: usize,
+    last_drain_batch_count: usize,
 }
 
 impl Backlog {
     pub(crate) fn new(entries: Vec<BacklogEntry>) -> Self {
         let bytes = entries.iter().map(|entry| entry.bytes.len()).sum();
         let end_offset = entries.last().map_or(0, BacklogEntry::end_offset);
-        Backlog { entries: entries.into(), bytes, end_offset, expected_len: 0 }
+        Backlog { entries: entries.into(), bytes, end_offset, last_drain_batch_count: 0 }
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -76,8 +76,8 @@ impl Backlog {
     /// The offset after the last batch whose group begins below `position`; 0 if there is none.
     pub(crate) fn end_offset_below_position(&self, position: u64) -> u64 {
         let count = match self.entries.back() {
-            Some(last) if last.position < position => self.entries.len(),
-            _ => self.entries.partition_point(|entry| entry.position < position),
+            Some(last) if last.ring_position < position => self.entries.len(),
+            _ => self.entries.partition_point(|entry| entry.ring_position < position),
         };
         count.checked_sub(1).map_or(0, |last| self.entries[last].end_offset())
     }
@@ -94,17 +94,17 @@ impl Backlog {
         let len = self.entries.len();
         if len == self.entries.capacity() {
             // Doubling the capacity would waste tens of MiB across many partitions.
-            let likely = self.expected_len.saturating_sub(len).min(4 * len + 4);
+            let likely = self.last_drain_batch_count.saturating_sub(len).min(4 * len + 4);
             self.entries.reserve_exact(likely.max(len / 4) + 2);
         }
         self.entries.push_back(entry);
     }
 
     /// Drops the batches below `offset`, and returns their total length in bytes.
-    pub(crate) fn release(&mut self, offset: u64) -> usize {
+    pub(crate) fn release_batches_below(&mut self, offset: u64) -> usize {
         let count = self.entries.partition_point(|entry| entry.end_offset() <= offset);
         let released = self.entries.drain(..count).map(|entry| entry.bytes.len()).sum();
-        (self.bytes, self.expected_len) = (self.bytes - released, count);
+        (self.bytes, self.last_drain_batch_count) = (self.bytes - released, count);
         self.entries.shrink_to(2 * self.entries.len());
         released
     }

@@ -9,21 +9,21 @@ use std::time::Duration;
 
 use crate::resources::scheduler::DeviceCapacity;
 
-const PERIOD_US: u64 = 100_000;
+const MEASUREMENT_PERIOD_US: u64 = 100_000;
 /// With fewer segment writes per period than this, no device is loaded enough to need the journal.
-const WRITES_PER_PERIOD_MIN: f64 = 25.0;
+const SEGMENT_WRITES_PER_PERIOD_MIN: f64 = 25.0;
 /// The minimum number of segment writes that one journal write must replace. The second, higher
 /// minimum applies if acknowledgements wait for the writes and the device is fast, because such a
 /// device runs the segment writes in parallel.
-const WRITE_RATIO_MIN: f64 = 1.4;
-const PARALLEL_WRITE_RATIO_MIN: f64 = 4.0;
+const SEGMENT_WRITES_PER_JOURNAL_WRITE_MIN: f64 = 1.4;
+const PARALLEL_WRITES_PER_JOURNAL_WRITE_MIN: f64 = 4.0;
 /// A device is short of IOPS if it gives a shard fewer than this.
 const LOW_IOPS: f64 = 5_000.0;
 /// The journal writes each byte twice and syncs it, so it achieves only this fraction of the
 /// device's bandwidth.
-const BANDWIDTH_EFFICIENCY: f64 = 0.35;
+const JOURNAL_BANDWIDTH_FRACTION: f64 = 0.35;
 /// Bytes per second that a shard is assumed to get until that is measured.
-const ASSUMED_BANDWIDTH: f64 = 80e6;
+const ASSUMED_BYTES_PER_SECOND: f64 = 80e6;
 /// The journal is cheaper if segment writes would on average be shorter than `SMALL_WRITE_BYTES`
 /// and the device has spare bandwidth. On a device that has spare IOPS but no spare bandwidth, they
 /// must be shorter than `TINY_WRITE_BYTES`.
@@ -35,9 +35,9 @@ const TINY_WRITE_BYTES: f64 = 8_192.0;
 const HYSTERESIS: f64 = 1.2;
 /// The number of periods for which the journal stays in use without being cheaper. A period in
 /// which it is more expensive counts as ten.
-const GRACE_PERIODS: u64 = 100;
+const PERIODS_BEFORE_LEAVING_JOURNAL: u64 = 100;
 /// The journal's file is worth creating once the journal would have saved this many writes.
-const SAVED_WRITES_MIN: u64 = 500;
+const SAVED_WRITES_TO_CREATE_JOURNAL: u64 = 500;
 /// If a partition's batches are further apart than this many microseconds, each would need its own
 /// drain, so the journal would save no writes.
 pub(super) const RARE_BATCH_GAP_US: u64 = 10_000_000;
@@ -50,13 +50,13 @@ pub(crate) struct BatchArrival {
     /// How long the batch may be buffered; `None` if its acknowledgement waits for the write.
     pub(crate) flush_after: Option<Duration>,
     /// Whether the partition's previous batch went to the journal.
-    pub(crate) follows_journaled: bool,
+    pub(crate) was_previous_batch_journaled: bool,
 }
 
 #[derive(Default)]
 struct PeriodCounts {
     bytes: usize,
-    partitions: u64,
+    active_partitions: u64,
     segment_writes: u64,
     journal_writes: u64,
 }
@@ -65,13 +65,13 @@ struct PeriodCounts {
 /// whose acknowledgement waits for the write (awaited).
 #[derive(Default)]
 struct BatchClassCosts {
-    period: u64,
+    period_number: u64,
     counts: PeriodCounts,
     last_journal_write_us: u64,
-    was_cheaper: bool,
+    was_journal_cheaper: bool,
     /// The number of periods for which the journal stays in use; 0 if it is not in use.
-    remaining_periods: u64,
-    saved_writes: u64,
+    periods_left_using_journal: u64,
+    writes_saved_by_journal: u64,
 }
 
 impl BatchClassCosts {
@@ -79,58 +79,58 @@ impl BatchClassCosts {
     /// if it makes no difference.
     fn is_journal_cheaper(&self, is_awaited: bool, device: DeviceCapacity) -> Option<bool> {
         let (bytes, writes) = (self.counts.bytes as f64, self.counts.segment_writes as f64);
-        let margin = if self.remaining_periods > 0 { HYSTERESIS } else { 1.0 };
+        let margin = if self.periods_left_using_journal > 0 { HYSTERESIS } else { 1.0 };
         let low_iops = device.requests_per_second.filter(|rate| *rate < LOW_IOPS);
-        let bandwidth = device.bytes_per_second.unwrap_or(ASSUMED_BANDWIDTH);
-        let rate = bytes * 1e6 / PERIOD_US as f64;
-        let is_light = rate < margin * BANDWIDTH_EFFICIENCY * bandwidth.min(ASSUMED_BANDWIDTH);
+        let bandwidth = device.bytes_per_second.unwrap_or(ASSUMED_BYTES_PER_SECOND);
+        let rate = bytes * 1e6 / MEASUREMENT_PERIOD_US as f64;
+        let is_light = rate < margin * JOURNAL_BANDWIDTH_FRACTION * bandwidth.min(ASSUMED_BYTES_PER_SECOND);
         // On a saturated device, a write that no request waits for is delayed by about one
         // measurement period, and collects more batches meanwhile. Each partition then needs only
         // about one write per period.
-        let fewest_writes = if is_awaited { writes } else { self.counts.partitions as f64 };
+        let fewest_writes = if is_awaited { writes } else { self.counts.active_partitions as f64 };
         let is_cheaper = match low_iops {
             _ if is_light && bytes <= margin * SMALL_WRITE_BYTES * writes => true,
             Some(requests) => {
-                bytes / (BANDWIDTH_EFFICIENCY * bandwidth) <= margin * fewest_writes / requests
+                bytes / (JOURNAL_BANDWIDTH_FRACTION * bandwidth) <= margin * fewest_writes / requests
             }
             None => bytes <= margin * TINY_WRITE_BYTES * writes,
         };
         let min_write_ratio = if is_awaited && low_iops.is_none() {
-            PARALLEL_WRITE_RATIO_MIN
+            PARALLEL_WRITES_PER_JOURNAL_WRITE_MIN
         } else {
-            WRITE_RATIO_MIN
+            SEGMENT_WRITES_PER_JOURNAL_WRITE_MIN
         };
         let is_shared = margin * writes
-            >= WRITES_PER_PERIOD_MIN.max(min_write_ratio * self.counts.journal_writes as f64);
+            >= SEGMENT_WRITES_PER_PERIOD_MIN.max(min_write_ratio * self.counts.journal_writes as f64);
         // If segment writes saturate the device, backpressure can slow the producers so much that
         // their batches seem too far apart to share journal writes. Detect this from the IOPS in
         // use, so that the journal can still be chosen.
         let is_throttled = !is_awaited
-            && fewest_writes >= PARALLEL_WRITE_RATIO_MIN
+            && fewest_writes >= PARALLEL_WRITES_PER_JOURNAL_WRITE_MIN
             && low_iops
-                .is_some_and(|requests| 2.0 * fewest_writes * 1e6 / PERIOD_US as f64 >= requests);
+                .is_some_and(|requests| 2.0 * fewest_writes * 1e6 / MEASUREMENT_PERIOD_US as f64 >= requests);
         (is_shared || is_throttled || !is_cheaper).then_some(is_cheaper)
     }
 
     fn begin_period(&mut self, period: u64, is_awaited: bool, device: DeviceCapacity) {
         let is_cheaper = self.is_journal_cheaper(is_awaited, device);
-        let was_cheaper = std::mem::replace(&mut self.was_cheaper, is_cheaper == Some(true));
+        let was_cheaper = std::mem::replace(&mut self.was_journal_cheaper, is_cheaper == Some(true));
         let counts = std::mem::take(&mut self.counts);
         match is_cheaper {
             Some(true) if was_cheaper => {
-                self.remaining_periods = GRACE_PERIODS;
-                self.saved_writes += counts
+                self.periods_left_using_journal = PERIODS_BEFORE_LEAVING_JOURNAL;
+                self.writes_saved_by_journal += counts
                     .segment_writes
                     .saturating_sub(counts.journal_writes)
-                    .max(counts.partitions);
+                    .max(counts.active_partitions);
             }
-            Some(false) => self.remaining_periods = self.remaining_periods.saturating_sub(9),
+            Some(false) => self.periods_left_using_journal = self.periods_left_using_journal.saturating_sub(9),
             _ => {}
         }
-        let elapsed = period.abs_diff(std::mem::replace(&mut self.period, period));
-        self.remaining_periods = self.remaining_periods.saturating_sub(elapsed);
-        if self.remaining_periods == 0 {
-            self.saved_writes = 0;
+        let elapsed = period.abs_diff(std::mem::replace(&mut self.period_number, period));
+        self.periods_left_using_journal = self.periods_left_using_journal.saturating_sub(elapsed);
+        if self.periods_left_using_journal == 0 {
+            self.writes_saved_by_journal = 0;
         }
     }
 }
@@ -153,9 +153,9 @@ impl CostModel {
         // it. Otherwise a partition with mixed acknowledgement levels would keep switching between
         // the journal and its segment.
         let stays =
-            batch.follows_journaled && self.0[usize::from(!is_awaited)].remaining_periods > 0;
-        let (class, period) = (&mut self.0[usize::from(is_awaited)], now_us / PERIOD_US);
-        if period != class.period {
+            batch.was_previous_batch_journaled && self.0[usize::from(!is_awaited)].periods_left_using_journal > 0;
+        let (class, period) = (&mut self.0[usize::from(is_awaited)], now_us / MEASUREMENT_PERIOD_US);
+        if period != class.period_number {
             class.begin_period(period, is_awaited, device);
         }
         let gather_us =
@@ -164,19 +164,19 @@ impl CostModel {
             && now_us.abs_diff(*last_segment_write_us) > RARE_BATCH_GAP_US + gather_us;
         class.counts.bytes += batch.bytes;
         if now_us.abs_diff(*last_segment_write_us) >= gather_us {
-            class.counts.partitions +=
-                u64::from(std::mem::replace(last_segment_write_us, now_us) / PERIOD_US != period);
+            class.counts.active_partitions +=
+                u64::from(std::mem::replace(last_segment_write_us, now_us) / MEASUREMENT_PERIOD_US != period);
             class.counts.segment_writes += 1;
         }
         if now_us.abs_diff(class.last_journal_write_us) >= gather_us {
             class.last_journal_write_us = now_us;
             class.counts.journal_writes += 1;
         }
-        (class.remaining_periods > 0 || stays) && !is_rare
+        (class.periods_left_using_journal > 0 || stays) && !is_rare
     }
 
     /// Whether the journal has been cheaper for long enough to justify creating its file.
-    pub(super) fn justifies_journal(&self) -> bool {
-        self.0.iter().any(|class| class.saved_writes >= SAVED_WRITES_MIN)
+    pub(super) fn is_journal_worth_creating(&self) -> bool {
+        self.0.iter().any(|class| class.writes_saved_by_journal >= SAVED_WRITES_TO_CREATE_JOURNAL)
     }
 }

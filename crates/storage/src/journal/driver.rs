@@ -9,16 +9,16 @@ use corelog_io::task::caught;
 use corelog_io::{Clock, IoError, Platform, Spawn};
 
 use super::file::JournalFile;
-use super::state::{JournalState, JournalStep, TICK};
+use super::state::{JournalState, JournalStep, MAINTENANCE_TICK_INTERVAL};
 use super::{Journal, JournalCore, JournalNotice, JournaledPartition};
 use crate::batch::Ack;
-use crate::resources::scheduler::{SyncableLog, TimedSyncGuard, UnsyncedAge};
+use crate::resources::scheduler::{SyncableLog, TimedSyncGuard, UnsyncedAgeTracker};
 
 /// The journal already syncs its written records once a second. The shard's sync timer, which uses
 /// this trait, matters only if the configured sync interval is shorter, or if a long `flush_after`
 /// keeps records unwritten.
 impl<P: Platform> SyncableLog for JournalCore<P> {
-    fn age(&self) -> &UnsyncedAge {
+    fn unsynced_age_tracker(&self) -> &UnsyncedAgeTracker {
         &self.unsynced_age
     }
 
@@ -52,7 +52,7 @@ impl<P: Platform> JournalCore<P> {
     fn run_step(self: &Rc<Self>, step: JournalStep) {
         match step {
             JournalStep::Write(group) => {
-                let (position, is_durable) = (group.position, group.is_durable);
+                let (position, is_durable) = (group.ring_position, group.needs_dsync);
                 self.spawn_io(
                     async move |core, file| {
                         let began_us = core.now_us();
@@ -60,7 +60,7 @@ impl<P: Platform> JournalCore<P> {
                         let mut state = core.state.borrow_mut();
                         state.unwritten_bytes_max = Some(core.shared.max_buffered_bytes() as u64);
                         if is_durable {
-                            state.overlap.record_write(group.records(), began_us, core.now_us());
+                            state.overlap_estimator.record_write(group.record_count(), began_us, core.now_us());
                         }
                         Ok(())
                     },
@@ -87,21 +87,21 @@ impl<P: Platform> JournalCore<P> {
                     }
                 },
             ),
-            JournalStep::GatherRecords => self.update_after(
+            JournalStep::YieldForMoreRecords => self.update_state_after(
                 self.shared.platform().spawn().yield_now(),
-                JournalState::on_gather_ended,
+                JournalState::on_yield_for_records_ended,
             ),
-            JournalStep::Submit => self.update_after(
+            JournalStep::SubmitWrites => self.update_state_after(
                 self.shared.platform().spawn().turn_to_io(),
-                JournalState::on_submitted,
+                JournalState::on_writes_submitted,
             ),
             JournalStep::StartFlushTimer(time, position) => self
-                .update_after_delay(self.shared.write_delay(time), move |s| {
+                .update_state_after_delay(self.shared.write_delay(time), move |s| {
                     s.on_flush_timer(position)
                 }),
-            JournalStep::Tick => self.update_after_delay(TICK, JournalState::tick),
+            JournalStep::StartTickTimer => self.update_state_after_delay(MAINTENANCE_TICK_INTERVAL, JournalState::tick),
             JournalStep::Drain(partition) => {
-                self.update_after(caught(partition.drain(), drop), JournalState::on_drain_ended)
+                self.update_state_after(caught(partition.drain(), drop), JournalState::on_drain_ended)
             }
             JournalStep::NotifyProgress(partition, level, end) => {
                 call_if_alive(&partition, |partition| partition.on_journal_progress(level, end))
@@ -111,8 +111,8 @@ impl<P: Platform> JournalCore<P> {
                     partition.on_journal_failure(waiter.end_offset, &error)
                 });
             }
-            JournalStep::NotifySpace(partition) => {
-                call_if_alive(&partition, JournaledPartition::on_journal_space)
+            JournalStep::NotifySpaceAvailable(partition) => {
+                call_if_alive(&partition, JournaledPartition::on_journal_space_available)
             }
             JournalStep::ReportStalled => (self.observer)(&JournalNotice::Stalled),
             JournalStep::ReportResumed => (self.observer)(&JournalNotice::Resumed),
@@ -129,7 +129,7 @@ impl<P: Platform> JournalCore<P> {
         let core = Rc::clone(self);
         let file = self.file.borrow().clone().expect("a journal that runs has its file");
         self.shared.platform().spawn().spawn(async move {
-            let result = caught(work(&core, &file), |_| file.panic_error()).await.flatten();
+            let result = caught(work(&core, &file), |_| file.error_for_panicked_task()).await.flatten();
             drop(file);
             on_completed(&core, result.is_ok());
             if let Err(error) = result
@@ -141,16 +141,16 @@ impl<P: Platform> JournalCore<P> {
         });
     }
 
-    fn update_after_delay(
+    fn update_state_after_delay(
         self: &Rc<Self>,
         time: Duration,
         then: impl FnOnce(&mut JournalState) + 'static,
     ) {
-        self.update_after(self.shared.platform().clock().sleep(time), then);
+        self.update_state_after(self.shared.platform().clock().sleep(time), then);
     }
 
     /// Calls `then` after `wait`, without keeping the journal alive.
-    fn update_after(
+    fn update_state_after(
         self: &Rc<Self>,
         wait: impl Future + 'static,
         then: impl FnOnce(&mut JournalState) + 'static,

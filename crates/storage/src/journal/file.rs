@@ -26,7 +26,7 @@ pub(super) struct JournalFile<P: Platform> {
     /// The `O_DSYNC` handle. It writes the head. It also writes a group that must be durable, if
     /// all earlier groups are durable already.
     dsync_handle: FileOf<P>,
-    sequence: Cell<u64>,
+    head_sequence: Cell<u64>,
 }
 
 impl<P: Platform> JournalFile<P> {
@@ -54,7 +54,7 @@ impl<P: Platform> JournalFile<P> {
             path,
             handle,
             dsync_handle,
-            sequence: Cell::new(0),
+            head_sequence: Cell::new(0),
             is_removed: Cell::new(false),
         };
         file.store_head(head).await?;
@@ -70,19 +70,19 @@ impl<P: Platform> JournalFile<P> {
         // After a failure the same slot is written next, because the other slot may be the only
         // valid one.
         for _ in 0..2 {
-            let sequence = self.sequence.get() + 1;
+            let sequence = self.head_sequence.get() + 1;
             let slot = if sequence.is_multiple_of(2) { Slot::B } else { Slot::A };
             let bytes = JournalHead { sequence, ..head }.encode();
             let range = slot.position()..slot.position() + SLOT_LEN as u64;
             self.write_pieces(true, range, |_, into| into.copy_from_slice(&bytes)).await?;
-            self.sequence.set(sequence);
+            self.head_sequence.set(sequence);
         }
         Ok(())
     }
 
     pub(super) async fn write(&self, group: &RecordGroup) -> Result<(), IoError> {
         let range = group.file_offset..group.file_offset + align_up(group.len);
-        self.write_pieces(group.is_durable, range, |done, into| group.copy_into(done, into)).await
+        self.write_pieces(group.needs_dsync, range, |done, into| group.copy_into(done, into)).await
     }
 
     pub(super) async fn write_zeros(&self, range: Range<u64>) -> Result<(), IoError> {
@@ -121,7 +121,7 @@ impl<P: Platform> JournalFile<P> {
         self.handle.id()
     }
 
-    pub(super) fn panic_error(&self) -> IoError {
+    pub(super) fn error_for_panicked_task(&self) -> IoError {
         IoError::other(IoOp::Write, &self.path, "a task of the journal panicked: please report it")
     }
 

@@ -63,7 +63,7 @@ use self::state::JournalState;
 use crate::batch::Ack;
 use crate::error::OpenError;
 use crate::resources::Shared;
-use crate::resources::scheduler::UnsyncedAge;
+use crate::resources::scheduler::UnsyncedAgeTracker;
 use crate::signal::Signal;
 
 /// The configuration of a new journal.
@@ -153,8 +153,8 @@ pub struct JournalStats {
 /// requests.
 #[derive(Default)]
 pub(crate) struct JournalProgress {
-    pub(crate) written: Cell<u64>,
-    pub(crate) synced: Cell<u64>,
+    pub(crate) written_position: Cell<u64>,
+    pub(crate) synced_position: Cell<u64>,
 }
 
 /// The callbacks through which a journal notifies and drains a partition.
@@ -166,7 +166,7 @@ pub(crate) trait JournaledPartition {
     fn on_journal_failure(self: Rc<Self>, end_offset: u64, error: &IoError);
     /// Reports that the wait for journal space has ended, so the partition should offer its next
     /// batch again.
-    fn on_journal_space(self: Rc<Self>);
+    fn on_journal_space_available(self: Rc<Self>);
     /// Makes one attempt to drain the partition's backlog. After a failure, the partition retries
     /// by itself.
     fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>>;
@@ -200,7 +200,7 @@ struct JournalCore<P: Platform> {
     cost_model: RefCell<Option<CostModel>>,
     on_file_needed: Cell<Option<Box<dyn FnOnce()>>>,
     is_running_steps: Cell<bool>,
-    unsynced_age: UnsyncedAge,
+    unsynced_age: UnsyncedAgeTracker,
     /// Raised whenever the driver has run out of steps.
     became_idle: Rc<Signal>,
     observer: Box<dyn Fn(&JournalNotice<'_>)>,
@@ -210,7 +210,7 @@ impl<P: Platform> Journal<P> {
     /// Creates a journal that has no file yet. `observer` must not call back into the journal.
     pub fn new(shared: Shared<P>, observer: impl Fn(&JournalNotice<'_>) + 'static) -> Self {
         let core = JournalCore {
-            unsynced_age: shared.new_unsynced_age(),
+            unsynced_age: shared.new_unsynced_age_tracker(),
             shared,
             state: RefCell::default(),
             file: RefCell::default(),
@@ -227,7 +227,7 @@ impl<P: Platform> Journal<P> {
     /// writes, and a partition is drained on a flush and when its traffic stops. `on_need` is
     /// called when the file is worth creating, and must not call back into the journal.
     pub fn automate(&self, on_need: impl FnOnce() + 'static) {
-        self.core.state.borrow_mut().is_automatic = true;
+        self.core.state.borrow_mut().is_enabled_on_demand = true;
         self.core.cost_model.borrow_mut().get_or_insert_default();
         self.core.on_file_needed.set(Some(Box::new(on_need)));
     }
@@ -242,12 +242,12 @@ impl<P: Platform> Journal<P> {
 
     /// Makes the partition of `incarnation` replay these batches when it is opened.
     pub fn restore(&self, incarnation: u64, replay: Replay) {
-        self.core.state.borrow_mut().pins.restore(incarnation, replay);
+        self.core.state.borrow_mut().backlogs.restore(incarnation, replay);
     }
 
     /// Discards the batches of a partition that is closed and deleted.
     pub fn forget(&self, incarnation: u64) {
-        self.core.state.borrow_mut().pins.forget(incarnation);
+        self.core.state.borrow_mut().backlogs.remove_backlog(incarnation);
         self.core.run_steps();
     }
 
@@ -302,21 +302,21 @@ impl<P: Platform> Journal<P> {
         self.core.state.borrow().stats(self.core.now_us())
     }
 
-    pub(crate) fn is_automatic(&self) -> bool {
-        self.core.state.borrow().is_automatic
+    pub(crate) fn is_enabled_on_demand(&self) -> bool {
+        self.core.state.borrow().is_enabled_on_demand
     }
 
     /// Records a small batch in the cost model, and returns whether it is cheaper in the journal
     /// than in its segment. `last_segment_write_us` is state that the partition keeps between
     /// calls, initially 0.
-    pub(crate) fn is_cheaper(&self, batch: BatchArrival, last_segment_write_us: &mut u64) -> bool {
+    pub(crate) fn record_batch_and_check_if_cheaper(&self, batch: BatchArrival, last_segment_write_us: &mut u64) -> bool {
         let Some(cost_model) = &mut *self.core.cost_model.borrow_mut() else { return false };
         let is_cheaper = cost_model.record_batch(
             batch,
             last_segment_write_us,
             self.core.shared.device_capacity(),
         );
-        if cost_model.justifies_journal()
+        if cost_model.is_journal_worth_creating()
             && let Some(on_need) = self.core.on_file_needed.take()
         {
             on_need();
@@ -329,23 +329,23 @@ impl<P: Platform> Journal<P> {
     /// [`JournalConfig::direct_partitions`]. The second is the result of
     /// [`Journal::record_batch_and_check_if_cheaper`]. `last_active_period` is state that the
     /// partition keeps between calls, initially 0.
-    pub(crate) fn offer(
+    pub(crate) fn offer_batch(
         &self,
         now_us: u64,
         benefits: (bool, bool),
         last_active_period: &mut u64,
     ) -> OfferResult {
-        self.core.state.borrow_mut().offer(now_us, benefits, last_active_period)
+        self.core.state.borrow_mut().offer_batch(now_us, benefits, last_active_period)
     }
 
-    /// Calls [`JournaledPartition::on_journal_space`] once an offer would no longer return
+    /// Calls [`JournaledPartition::on_journal_space_available`] once an offer would no longer return
     /// [`OfferResult::Wait`].
-    pub(crate) fn await_space(&self, partition: Weak<dyn JournaledPartition>) {
-        self.core.state.borrow_mut().await_space(partition);
+    pub(crate) fn notify_when_space_available(&self, partition: Weak<dyn JournaledPartition>) {
+        self.core.state.borrow_mut().add_space_waiter(partition);
         self.core.run_steps();
     }
 
-    /// Adds the batch for which [`Journal::offer`] has just returned [`OfferResult::Accept`].
+    /// Adds the batch for which [`Journal::offer_batch`] has just returned [`OfferResult::Accept`].
     pub(crate) fn push(&self, owner: BatchOwner<'_>, batch: StampedBatch, urgency: FlushUrgency) {
         self.core.state.borrow_mut().push(owner, batch, urgency);
         self.core.run_steps();
@@ -367,7 +367,7 @@ impl<P: Platform> Journal<P> {
     /// pushed are written.
     pub(crate) fn notify_when_written(&self, incarnation: u64) {
         let mut state = self.core.state.borrow_mut();
-        if let Some(waiter) = state.pins.waiter_for(incarnation) {
+        if let Some(waiter) = state.backlogs.waiter_for(incarnation) {
             state.add_waiter(Ack::Written, waiter);
         }
     }
@@ -399,15 +399,15 @@ impl<P: Platform> Journal<P> {
 
     /// Releases a partition's batches below `next_offset`, which the durable mark in its manifest
     /// has reached.
-    pub(crate) fn release(&self, incarnation: u64, next_offset: u64) {
-        self.core.state.borrow_mut().release(incarnation, next_offset);
+    pub(crate) fn release_drained_batches(&self, incarnation: u64, next_offset: u64) {
+        self.core.state.borrow_mut().release_drained_batches(incarnation, next_offset);
         self.core.run_steps();
     }
 
     /// Whether the partition must record that it assigns the offsets of lost messages again (see
     /// [`Replay::forked`]). This clears the flag.
-    pub(crate) fn take_fork_flag(&self, incarnation: u64) -> bool {
-        self.core.state.borrow_mut().pins.pending_forks.remove(&incarnation)
+    pub(crate) fn take_offset_reuse_flag(&self, incarnation: u64) -> bool {
+        self.core.state.borrow_mut().backlogs.incarnations_reusing_offsets.remove(&incarnation)
     }
 
     /// Returns the batches that a partition must replay as it opens, from an earlier run or an
@@ -418,7 +418,7 @@ impl<P: Platform> Journal<P> {
         incarnation: u64,
     ) -> (Vec<BacklogEntry>, Option<Arc<IoError>>) {
         let (entries, earlier, possible_loss) =
-            self.core.state.borrow_mut().pins.hand_over_for_replay(incarnation);
+            self.core.state.borrow_mut().backlogs.copy_backlog_for_replay(incarnation);
         // After a panic, the earlier instance of the partition may still be alive. Poison it, so
         // that it cannot write.
         if let Some(earlier) = earlier {
@@ -432,8 +432,8 @@ impl<P: Platform> Journal<P> {
     }
 
     /// The salt of the earlier run's journal, if a partition's batches come from there.
-    pub(crate) fn replayed_salt(&self, incarnation: u64) -> Option<u64> {
-        self.core.state.borrow().pins.salt(incarnation)
+    pub(crate) fn replayed_journal_salt(&self, incarnation: u64) -> Option<u64> {
+        self.core.state.borrow().backlogs.old_journal_salt(incarnation)
     }
 }
 
@@ -443,13 +443,13 @@ pub(crate) struct JournaledOffsets {
     pub(crate) written: u64,
     pub(crate) durable: u64,
     /// The offset after the partition's last journaled batch.
-    end: u64,
+    end_offset: u64,
 }
 
 impl JournaledOffsets {
     /// Returns the state in which every batch below `end` is durable.
     pub(crate) fn all_durable(end: u64) -> JournaledOffsets {
-        JournaledOffsets { written: end, durable: end, end }
+        JournaledOffsets { written: end, durable: end, end_offset: end }
     }
 }
 
@@ -460,7 +460,7 @@ pub(crate) struct StampedBatch {
     pub(crate) entry: BacklogEntry,
     /// The level at which [`JournaledPartition::on_journal_progress`] is called. With
     /// [`Ack::Appended`] it is not called.
-    pub(crate) awaited_level: Ack,
+    pub(crate) awaited_ack_level: Ack,
 }
 
 /// The partition that pushes a batch.

@@ -21,102 +21,102 @@ struct RegisteredBacklog {
     partition: Option<Weak<dyn JournaledPartition>>,
     /// The ring position of the backlog's oldest batch; `None` if the batches are from an earlier
     /// run.
-    pin: Option<u64>,
+    pinned_ring_position: Option<u64>,
     /// Whether the batches are from an earlier run and could not be made durable in that run's
     /// journal.
-    is_unsynced: bool,
+    is_unsynced_in_old_journal: bool,
     /// The salt of the earlier run's journal, if the batches come from there.
-    salt: Option<u64>,
+    old_journal_salt: Option<u64>,
 }
 
 /// The backlogs of a shard, by incarnation.
 #[derive(Default)]
-pub(super) struct Pins {
-    backlogs: HashMap<u64, RegisteredBacklog>,
+pub(super) struct BacklogRegistry {
+    backlogs_by_incarnation: HashMap<u64, RegisteredBacklog>,
     /// One *pin* per partition: the ring position of its oldest undrained batch, and its
     /// incarnation.
-    by_position: BTreeSet<(u64, u64)>,
+    pinned_positions_and_incarnations: BTreeSet<(u64, u64)>,
     /// The pins whose partitions have not been requested to drain yet.
-    without_drain_request: BTreeSet<(u64, u64)>,
+    pins_without_drain_request: BTreeSet<(u64, u64)>,
     /// The pins of partitions that have stopped receiving batches, and are therefore due for a
     /// drain.
-    idle_pins: Vec<(u64, u64)>,
+    pins_of_idle_partitions: Vec<(u64, u64)>,
     /// For each partition that may have lost batches, the error that explains why.
-    possible_losses: HashMap<u64, Arc<IoError>>,
+    possible_loss_by_incarnation: HashMap<u64, Arc<IoError>>,
     /// The partitions that have yet to record a fork: a point from which offsets are assigned again
     /// after an accepted loss.
-    pub(super) pending_forks: std::collections::HashSet<u64>,
+    pub(super) incarnations_reusing_offsets: std::collections::HashSet<u64>,
     /// Bytes of the pinned backlogs.
-    bytes: u64,
+    backlog_bytes: u64,
 }
 
 /// The batches of a backlog, its partition if that is still alive, and the error that explains a
 /// possible loss of batches.
-type ReplayHandover = (Vec<BacklogEntry>, Option<Rc<dyn JournaledPartition>>, Option<Arc<IoError>>);
+type BacklogForReplay = (Vec<BacklogEntry>, Option<Rc<dyn JournaledPartition>>, Option<Arc<IoError>>);
 
-impl Pins {
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+impl BacklogRegistry {
+    pub(super) fn backlog_bytes(&self) -> u64 {
+        self.backlog_bytes
     }
 
     pub(super) fn pin_count(&self) -> usize {
-        self.by_position.len()
+        self.pinned_positions_and_incarnations.len()
     }
 
-    pub(super) fn replay_count(&self) -> usize {
-        self.backlogs.len() - self.by_position.len()
+    pub(super) fn pending_replay_count(&self) -> usize {
+        self.backlogs_by_incarnation.len() - self.pinned_positions_and_incarnations.len()
     }
 
     /// The oldest position that is still needed.
     pub(super) fn oldest_position(&self) -> Option<u64> {
-        self.by_position.first().map(|(position, _)| *position)
+        self.pinned_positions_and_incarnations.first().map(|(position, _)| *position)
     }
 
     pub(super) fn oldest_timestamp(&self) -> Option<u64> {
-        let registered = self.backlogs.get(&self.by_position.first()?.1)?;
+        let registered = self.backlogs_by_incarnation.get(&self.pinned_positions_and_incarnations.first()?.1)?;
         registered.backlog.borrow().first().map(|entry| entry.base_timestamp)
     }
 
     pub(super) fn push(&mut self, owner: BatchOwner<'_>, entry: BacklogEntry) {
-        self.bytes += entry.bytes.len() as u64;
+        self.backlog_bytes += entry.bytes.len() as u64;
         let mut backlog = owner.backlog.borrow_mut();
         if backlog.first().is_none() {
-            let (partition, pin) = (Some(owner.partition), Some(entry.position));
+            let (partition, pin) = (Some(owner.partition), Some(entry.ring_position));
             let backlog = Rc::clone(owner.backlog);
             let registered =
-                RegisteredBacklog { backlog, partition, pin, is_unsynced: false, salt: None };
-            let earlier = self.backlogs.insert(owner.incarnation, registered);
+                RegisteredBacklog { backlog, partition, pinned_ring_position: pin, is_unsynced_in_old_journal: false, old_journal_salt: None };
+            let earlier = self.backlogs_by_incarnation.insert(owner.incarnation, registered);
             assert!(earlier.is_none(), "two partitions have incarnation {}", owner.incarnation);
-            self.pin(entry.position, owner.incarnation);
+            self.pin(entry.ring_position, owner.incarnation);
         }
         backlog.push(entry);
     }
 
     fn pin(&mut self, position: u64, incarnation: u64) {
-        self.by_position.insert((position, incarnation));
-        self.without_drain_request.insert((position, incarnation));
+        self.pinned_positions_and_incarnations.insert((position, incarnation));
+        self.pins_without_drain_request.insert((position, incarnation));
     }
 
     fn unpin(&mut self, position: u64, incarnation: u64) {
-        self.by_position.remove(&(position, incarnation));
-        self.without_drain_request.remove(&(position, incarnation));
+        self.pinned_positions_and_incarnations.remove(&(position, incarnation));
+        self.pins_without_drain_request.remove(&(position, incarnation));
     }
 
     /// Drops a partition's batches below `next_offset`, and returns their total length in bytes.
-    pub(super) fn release(&mut self, incarnation: u64, next_offset: u64) -> u64 {
-        let Some(registered) = self.backlogs.get_mut(&incarnation) else { return 0 };
-        let Some(before) = registered.pin else { return 0 };
-        let released = registered.backlog.borrow_mut().release(next_offset) as u64;
+    pub(super) fn release_batches_below(&mut self, incarnation: u64, next_offset: u64) -> u64 {
+        let Some(registered) = self.backlogs_by_incarnation.get_mut(&incarnation) else { return 0 };
+        let Some(before) = registered.pinned_ring_position else { return 0 };
+        let released = registered.backlog.borrow_mut().release_batches_below(next_offset) as u64;
         if released == 0 {
             return 0;
         }
-        registered.pin = registered.backlog.borrow().first().map(|entry| entry.position);
-        let after = registered.pin;
-        self.bytes -= released;
+        registered.pinned_ring_position = registered.backlog.borrow().first().map(|entry| entry.ring_position);
+        let after = registered.pinned_ring_position;
+        self.backlog_bytes -= released;
         self.unpin(before, incarnation);
         match after {
             Some(position) => self.pin(position, incarnation),
-            None => drop(self.backlogs.remove(&incarnation)),
+            None => drop(self.backlogs_by_incarnation.remove(&incarnation)),
         }
         released
     }
@@ -124,27 +124,27 @@ impl Pins {
     /// Schedules a drain for each partition that has no batch at or after `position`.
     pub(super) fn schedule_idle_drains(&mut self, position: u64) {
         let is_idle = |(_, incarnation): &(u64, u64)| {
-            let backlog = self.backlogs[incarnation].backlog.borrow();
+            let backlog = self.backlogs_by_incarnation[incarnation].backlog.borrow();
             backlog.end_offset_below_position(position) == backlog.end_offset()
         };
-        self.idle_pins =
-            self.without_drain_request.range(..(position, 0)).copied().filter(is_idle).collect();
+        self.pins_of_idle_partitions =
+            self.pins_without_drain_request.range(..(position, 0)).copied().filter(is_idle).collect();
     }
 
     /// Returns the next partition to drain: the one with the oldest pin below `position`, or else
     /// an idle one. Each pin is returned only once.
     pub(super) fn next_to_drain(&mut self, position: u64) -> Option<Rc<dyn JournaledPartition>> {
         while let Some(pin @ (_, incarnation)) = self
-            .without_drain_request
+            .pins_without_drain_request
             .first()
             .copied()
             .filter(|pin| pin.0 < position)
-            .or_else(|| self.idle_pins.pop())
+            .or_else(|| self.pins_of_idle_partitions.pop())
         {
-            if !self.without_drain_request.remove(&pin) {
+            if !self.pins_without_drain_request.remove(&pin) {
                 continue;
             }
-            let partition = self.backlogs[&incarnation].partition.as_ref().and_then(Weak::upgrade);
+            let partition = self.backlogs_by_incarnation[&incarnation].partition.as_ref().and_then(Weak::upgrade);
             if partition.is_some() {
                 return partition;
             }
@@ -155,15 +155,15 @@ impl Pins {
     /// Returns a waiter for all of a partition's batches, if it is open and has batches in this
     /// run's journal.
     pub(super) fn waiter_for(&self, incarnation: u64) -> Option<JournalWaiter> {
-        let RegisteredBacklog { backlog, partition, .. } = self.backlogs.get(&incarnation)?;
+        let RegisteredBacklog { backlog, partition, .. } = self.backlogs_by_incarnation.get(&incarnation)?;
         Some(JournalWaiter {
             partition: partition.clone()?,
             end_offset: backlog.borrow().end_offset(),
         })
     }
 
-    pub(super) fn waiters_for_all(&self) -> VecDeque<JournalWaiter> {
-        self.by_position
+    pub(super) fn waiters_for_all_partitions(&self) -> VecDeque<JournalWaiter> {
+        self.pinned_positions_and_incarnations
             .iter()
             .filter_map(|(_, incarnation)| self.waiter_for(*incarnation))
             .collect()
@@ -172,21 +172,21 @@ impl Pins {
     pub(super) fn restore(&mut self, incarnation: u64, replay: Replay) {
         if !replay.entries.is_empty() {
             let backlog = Rc::new(RefCell::new(Backlog::new(replay.entries)));
-            let (is_unsynced, salt) = (replay.is_unsynced, Some(replay.salt));
+            let (is_unsynced, salt) = (replay.is_unsynced, Some(replay.journal_salt));
             let registered =
-                RegisteredBacklog { backlog, partition: None, pin: None, is_unsynced, salt };
-            self.backlogs.entry(incarnation).or_insert(registered);
+                RegisteredBacklog { backlog, partition: None, pinned_ring_position: None, is_unsynced_in_old_journal: is_unsynced, old_journal_salt: salt };
+            self.backlogs_by_incarnation.entry(incarnation).or_insert(registered);
         }
-        self.pending_forks.extend(replay.is_forked.then_some(incarnation));
-        self.possible_losses
+        self.incarnations_reusing_offsets.extend(replay.reuses_lost_offsets.then_some(incarnation));
+        self.possible_loss_by_incarnation
             .extend(replay.possible_loss.map(|possible_loss| (incarnation, possible_loss)));
     }
 
     /// Returns a copy of a partition's backlog for replay. The backlog stays registered until
-    /// [`Pins::forget`], because opening the partition may fail.
-    pub(super) fn hand_over_for_replay(&mut self, incarnation: u64) -> ReplayHandover {
-        let possible_loss = self.possible_losses.get(&incarnation).cloned();
-        let Some(registered) = self.backlogs.get_mut(&incarnation) else {
+    /// [`BacklogRegistry::remove_backlog`], because opening the partition may fail.
+    pub(super) fn copy_backlog_for_replay(&mut self, incarnation: u64) -> BacklogForReplay {
+        let possible_loss = self.possible_loss_by_incarnation.get(&incarnation).cloned();
+        let Some(registered) = self.backlogs_by_incarnation.get_mut(&incarnation) else {
             return (Vec::new(), None, possible_loss);
         };
         let entries = registered.backlog.borrow().entries_after(0).cloned().collect();
@@ -205,30 +205,30 @@ impl Pins {
         incarnation: u64,
         ring: Option<&Ring>,
     ) -> Option<JournaledOffsets> {
-        let Some(registered) = self.backlogs.get(&incarnation) else {
+        let Some(registered) = self.backlogs_by_incarnation.get(&incarnation) else {
             return Some(JournaledOffsets::all_durable(0));
         };
         let backlog = registered.backlog.borrow();
-        if registered.pin.is_none() {
+        if registered.pinned_ring_position.is_none() {
             let end = backlog.entries_after(0).map(BacklogEntry::end_offset).max();
-            return end.filter(|_| !registered.is_unsynced).map(JournaledOffsets::all_durable);
+            return end.filter(|_| !registered.is_unsynced_in_old_journal).map(JournaledOffsets::all_durable);
         }
         ring.map(|ring| JournaledOffsets {
-            written: backlog.end_offset_below_position(ring.written),
-            durable: backlog.end_offset_below_position(ring.synced),
-            end: backlog.end_offset(),
+            written: backlog.end_offset_below_position(ring.written_position),
+            durable: backlog.end_offset_below_position(ring.synced_position),
+            end_offset: backlog.end_offset(),
         })
     }
 
-    pub(super) fn salt(&self, incarnation: u64) -> Option<u64> {
-        self.backlogs.get(&incarnation)?.salt
+    pub(super) fn old_journal_salt(&self, incarnation: u64) -> Option<u64> {
+        self.backlogs_by_incarnation.get(&incarnation)?.old_journal_salt
     }
 
-    pub(super) fn forget(&mut self, incarnation: u64) {
-        if let Some(RegisteredBacklog { backlog, pin: Some(position), .. }) =
-            self.backlogs.remove(&incarnation)
+    pub(super) fn remove_backlog(&mut self, incarnation: u64) {
+        if let Some(RegisteredBacklog { backlog, pinned_ring_position: Some(position), .. }) =
+            self.backlogs_by_incarnation.remove(&incarnation)
         {
-            self.bytes -= backlog.borrow().bytes() as u64;
+            self.backlog_bytes -= backlog.borrow().bytes() as u64;
             self.unpin(position, incarnation);
         }
     }

@@ -12,12 +12,12 @@ use corelog_io::{File, IoError, IoOp, Open, Platform, align_down, align_up, foun
 
 use super::backlog::BacklogEntry;
 use super::salvage::salvage;
-use crate::dir::{read_lossy, write_padded};
+use crate::dir::{read_tolerating_bad_blocks, write_padded};
 use crate::error::OpenError;
 use crate::resources::{FileOf, Shared};
 
 /// The maximum length of one write when unsynced records are rewritten, in bytes.
-const REWRITE_BYTES: usize = 1 << 20;
+const REWRITE_CHUNK_BYTES: usize = 1 << 20;
 
 /// The journaled batches that one partition replays when it is opened.
 #[derive(Debug, Clone, Default)]
@@ -26,9 +26,9 @@ pub struct Replay {
     pub(super) possible_loss: Option<Arc<IoError>>,
     /// Whether the last batches could not be made durable in the journal.
     pub(super) is_unsynced: bool,
-    pub(super) is_forked: bool,
+    pub(super) reuses_lost_offsets: bool,
     /// The salt of the journal that the batches come from, which identifies it.
-    pub(super) salt: u64,
+    pub(super) journal_salt: u64,
 }
 
 impl Replay {
@@ -46,7 +46,7 @@ impl Replay {
     /// messages are assigned again. Use this when the loss of later batches was accepted.
     #[must_use]
     pub fn forked(self) -> Self {
-        Replay { is_forked: true, ..self }
+        Replay { reuses_lost_offsets: true, ..self }
     }
 
     /// Marks the partition as possibly having lost batches. It opens read-only, with `why` as its
@@ -75,7 +75,7 @@ pub struct Recovered {
     /// unknown.
     pub loss: Option<Arc<IoError>>,
     /// The position at which the last lost range ends.
-    loss_end: u64,
+    loss_end_position: u64,
 }
 
 impl Recovered {
@@ -85,7 +85,7 @@ impl Recovered {
     /// partition's entry from `replays`.
     pub fn may_have_lost(&self, incarnation: u64) -> bool {
         let last = self.replays.get(&incarnation).and_then(|replay| replay.entries.last());
-        self.loss.is_some() && last.is_none_or(|entry| entry.position < self.loss_end)
+        self.loss.is_some() && last.is_none_or(|entry| entry.ring_position < self.loss_end_position)
     }
 
     fn loss_error(path: &Path, why: String) -> Option<Arc<IoError>> {
@@ -119,7 +119,7 @@ async fn read_opened_file<P: Platform>(
 ) -> Result<Option<Recovered>, OpenError> {
     let len = file.len().await?;
     let head_len = JOURNAL_RING_AT.min(len) as usize;
-    let (mut slots, _) = read_lossy(file, 0, head_len).await?;
+    let (mut slots, _) = read_tolerating_bad_blocks(file, 0, head_len).await?;
     slots.resize(head_len, 0xff);
     let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
     let head = match JournalHead::pick(a, b) {
@@ -138,14 +138,14 @@ async fn read_opened_file<P: Platform>(
         return Ok(Some(recovered));
     }
     let size = head.size.min(len.saturating_sub(JOURNAL_RING_AT));
-    let (mut ring, unreadable) = read_lossy(file, JOURNAL_RING_AT, size as usize).await?;
+    let (mut ring, unreadable) = read_tolerating_bad_blocks(file, JOURNAL_RING_AT, size as usize).await?;
     ring.resize(size as usize, 0xff);
     let scan = scan_journal(&head, &ring, &unreadable);
     if let Some((first, last)) = scan.lost.first().zip(scan.lost.last()) {
         let at = JOURNAL_RING_AT + first.start % head.size;
         recovered.loss =
             Recovered::loss_error(path, format!("the journal is damaged at byte {at}"));
-        recovered.loss_end = last.end;
+        recovered.loss_end_position = last.end;
     }
     // A failed sync is not an error here, because replaying the batches into their segments makes
     // them durable too. The failure matters only if that replay also fails.
@@ -168,16 +168,16 @@ async fn read_opened_file<P: Platform>(
             base_offset: record.base_offset,
             base_timestamp: record.base_timestamp,
             message_count: record.message_count,
-            position: record.position,
-            may_be_torn,
-            may_follow_loss: !scan.lost.is_empty(),
+            ring_position: record.position,
+            may_follow_torn_write: may_be_torn,
+            may_follow_lost_records: !scan.lost.is_empty(),
         });
     }
     for (incarnation, entry) in scan.lost.iter().flat_map(|lost| salvage(&head, &ring, lost)) {
         let entries = &mut recovered.replays.entry(incarnation).or_default().entries;
-        entries.insert(entries.partition_point(|it| it.position < entry.position), entry);
+        entries.insert(entries.partition_point(|it| it.ring_position < entry.ring_position), entry);
     }
-    recovered.replays.values_mut().for_each(|replay| replay.salt = head.salt);
+    recovered.replays.values_mut().for_each(|replay| replay.journal_salt = head.salt);
     Ok(Some(recovered))
 }
 
@@ -197,7 +197,7 @@ async fn rewrite_unsynced_records<P: Platform>(
     let mut position = scan.synced.max(head.start);
     while position < scan.end {
         let at = align_down(position % head.size) as usize;
-        let len = (align_down(ring.len() as u64) as usize).saturating_sub(at).min(REWRITE_BYTES);
+        let len = (align_down(ring.len() as u64) as usize).saturating_sub(at).min(REWRITE_CHUNK_BYTES);
         let len = len.min(align_up(scan.end - position) as usize);
         if len == 0 {
             let why = "the journal is shorter than its head says";

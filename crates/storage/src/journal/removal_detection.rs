@@ -26,7 +26,7 @@ impl<P: Platform> Journal<P> {
     }
 
     /// The journal's path, if the last check did not find its file there.
-    pub(crate) fn removed_path(&self) -> Option<PathBuf> {
+    pub(crate) fn path_if_removed(&self) -> Option<PathBuf> {
         let file = self.core.file.borrow();
         file.as_ref().filter(|file| file.is_removed.get()).map(|file| file.path.clone())
     }

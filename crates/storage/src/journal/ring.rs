@@ -30,7 +30,7 @@ const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
 /// update of file system metadata.
 const ZERO_FILL_BYTES: u64 = 1 << 20;
 /// For groups of at least this many bytes, zero-filling costs more than it saves.
-const ZERO_FILL_GROUP_BYTES_MAX: u64 = 128 << 10;
+const MAX_GROUP_BYTES_FOR_ZERO_FILL: u64 = 128 << 10;
 
 /// How soon a batch has to be written.
 #[derive(Debug, Clone, Copy)]
@@ -51,14 +51,14 @@ pub(super) struct JournalWaiter {
 
 /// Records that are written together.
 pub(super) struct RecordGroup {
-    pub(super) position: u64,
+    pub(super) ring_position: u64,
     /// The group's byte offset in the journal file.
     pub(super) file_offset: u64,
     /// The group's length in bytes, without padding.
     pub(super) len: u64,
     /// Whether the group is written with `O_DSYNC`. Before it is dispatched, this means that every
     /// record requests durability.
-    pub(super) is_durable: bool,
+    pub(super) needs_dsync: bool,
     header: [u8; journal_group::LEN],
     records: Vec<([u8; journal_record::LEN], Bytes)>,
 }
@@ -66,16 +66,16 @@ pub(super) struct RecordGroup {
 impl RecordGroup {
     fn new(head: &JournalHead, position: u64, records: usize) -> Self {
         RecordGroup {
-            position,
+            ring_position: position,
             file_offset: JOURNAL_RING_AT + position % head.size,
             len: journal_group::LEN as u64,
-            is_durable: true,
+            needs_dsync: true,
             header: [0; _],
             records: Vec::with_capacity(records),
         }
     }
 
-    pub(super) fn records(&self) -> usize {
+    pub(super) fn record_count(&self) -> usize {
         self.records.len()
     }
 
@@ -97,19 +97,19 @@ pub(super) struct Ring {
     /// The journal's head, as it is stored in both slots.
     pub(super) head: JournalHead,
     open_group: RecordGroup,
-    queued: VecDeque<RecordGroup>,
+    queued_groups: VecDeque<RecordGroup>,
     /// The dispatched groups, each with its position, the next group's position, and whether its
     /// write has completed.
-    in_flight: VecDeque<(u64, u64, bool)>,
-    pub(super) written: u64,
-    pub(super) synced: u64,
-    /// Groups that begin below `write_target` must be written, and groups below `sync_target` must
+    in_flight_group_writes: VecDeque<(u64, u64, bool)>,
+    pub(super) written_position: u64,
+    pub(super) synced_position: u64,
+    /// Groups that begin below `write_target_position` must be written, and groups below `sync_target_position` must
     /// be synced.
-    write_target: u64,
-    sync_target: u64,
+    write_target_position: u64,
+    sync_target_position: u64,
     /// The duration of the shortest flush timer that is running for the open group.
-    flush_timer: Option<Duration>,
-    timer_to_start: Option<Duration>,
+    running_flush_delay: Option<Duration>,
+    flush_timer_to_start: Option<Duration>,
     /// The end of the zero-filled space, and the range of the zero-fill that is in flight.
     zeroed_end: u64,
     zero_fill_in_flight: Option<Range<u64>>,
@@ -124,14 +124,14 @@ impl Ring {
     pub(super) fn new(head: JournalHead) -> Self {
         Ring {
             open_group: RecordGroup::new(&head, head.start, 0),
-            queued: VecDeque::new(),
-            in_flight: VecDeque::new(),
-            written: head.start,
-            synced: head.start,
-            write_target: 0,
-            sync_target: 0,
-            flush_timer: None,
-            timer_to_start: None,
+            queued_groups: VecDeque::new(),
+            in_flight_group_writes: VecDeque::new(),
+            written_position: head.start,
+            synced_position: head.start,
+            write_target_position: 0,
+            sync_target_position: 0,
+            running_flush_delay: None,
+            flush_timer_to_start: None,
             zeroed_end: head.start,
             zero_fill_in_flight: None,
             needs_zero_fill: false,
@@ -142,21 +142,21 @@ impl Ring {
     }
 
     /// The position after everything that was pushed.
-    pub(super) fn end(&self) -> u64 {
+    pub(super) fn end_position(&self) -> u64 {
         match self.open_group.records.is_empty() {
-            true => self.open_group.position,
-            false => self.head.next_group(self.open_group.position + self.open_group.len),
+            true => self.open_group.ring_position,
+            false => self.head.next_group(self.open_group.ring_position + self.open_group.len),
         }
     }
 
     /// Whether a record of the maximum length would fit without overwriting records at or after the
     /// start position in the stored head.
     pub(super) fn has_space(&self) -> bool {
-        self.end() + JOURNAL_GROUP_ROOM <= self.head.start + self.head.size
+        self.end_position() + JOURNAL_GROUP_ROOM <= self.head.start + self.head.size
     }
 
     pub(super) fn is_backed_up(&self, limit: Option<u64>) -> bool {
-        self.open_group.position - self.written
+        self.open_group.ring_position - self.written_position
             >= limit.unwrap_or(u64::MAX).min(UNWRITTEN_BYTES_MAX)
     }
 
@@ -173,16 +173,16 @@ impl Ring {
         if self.open_group.len + len > lap_left.min(GROUP_BYTES_MAX).min(self.head.size / 8) {
             self.close_group();
         }
-        let position = self.open_group.position;
+        let position = self.open_group.ring_position;
         let header = self.head.record_header(position + self.open_group.len, incarnation, batch);
         self.open_group.records.push((header, bytes.clone()));
         self.open_group.len += len;
-        self.open_group.is_durable &= urgency.ack == Ack::Durable;
+        self.open_group.needs_dsync &= urgency.ack == Ack::Durable;
         let is_due = self.open_group.len >= urgency.flush_bytes;
         match if is_due { urgency.ack.max(Ack::Written) } else { urgency.ack } {
-            Ack::Appended if self.flush_timer.is_none_or(|timer| urgency.flush_after < timer) => {
-                self.flush_timer = Some(urgency.flush_after);
-                self.timer_to_start = self.flush_timer;
+            Ack::Appended if self.running_flush_delay.is_none_or(|timer| urgency.flush_after < timer) => {
+                self.running_flush_delay = Some(urgency.flush_after);
+                self.flush_timer_to_start = self.running_flush_delay;
             }
             level => self.request_flush(level),
         }
@@ -192,35 +192,35 @@ impl Ring {
     /// Registers `waiter` to be notified when all records pushed so far have reached `level`.
     pub(super) fn add_waiter(&mut self, level: Ack, waiter: JournalWaiter) {
         let position =
-            self.open_group.position.saturating_sub(self.open_group.records.is_empty().into());
+            self.open_group.ring_position.saturating_sub(self.open_group.records.is_empty().into());
         let queue =
             if level == Ack::Durable { &mut self.sync_waiters } else { &mut self.write_waiters };
         queue.push_back((position, waiter));
     }
 
     /// An exclusive upper bound for the positions of all groups that have records.
-    pub(super) fn group_position_bound(&self) -> u64 {
-        self.open_group.position + u64::from(!self.open_group.records.is_empty())
+    pub(super) fn position_above_last_group_start(&self) -> u64 {
+        self.open_group.ring_position + u64::from(!self.open_group.records.is_empty())
     }
 
     /// Requests that all records pushed so far reach `level`.
     pub(super) fn request_flush(&mut self, level: Ack) {
-        let below = self.group_position_bound();
+        let below = self.position_above_last_group_start();
         if level >= Ack::Written {
-            self.write_target = below;
+            self.write_target_position = below;
         }
         if level == Ack::Durable {
-            self.sync_target = below;
+            self.sync_target_position = below;
         }
     }
 
     /// Takes the flush timer that should be started, with the position of its group.
-    pub(super) fn take_timer(&mut self) -> Option<(Duration, u64)> {
-        self.timer_to_start.take().map(|after| (after, self.open_group.position))
+    pub(super) fn take_flush_timer_to_start(&mut self) -> Option<(Duration, u64)> {
+        self.flush_timer_to_start.take().map(|after| (after, self.open_group.ring_position))
     }
 
     pub(super) fn on_flush_timer(&mut self, position: u64) {
-        self.write_target = self.write_target.max(position + 1);
+        self.write_target_position = self.write_target_position.max(position + 1);
     }
 
     /// Whether a write of the open group was requested and all earlier groups are written, so that
@@ -228,37 +228,37 @@ impl Ring {
     /// the earlier groups are synced, because it can then be written with `O_DSYNC` and needs no
     /// separate sync.
     pub(super) fn should_close_group(&self) -> bool {
-        let completed = if self.open_group.is_durable { self.synced } else { self.written };
-        self.write_target > self.open_group.position
-            && completed == self.open_group.position
+        let completed = if self.open_group.needs_dsync { self.synced_position } else { self.written_position };
+        self.write_target_position > self.open_group.ring_position
+            && completed == self.open_group.ring_position
             && !self.open_group.records.is_empty()
     }
 
     /// The number of records in the open group if all of them must be durable, and otherwise 0.
-    pub(super) fn durable_records(&self) -> usize {
-        if self.open_group.is_durable { self.open_group.records() } else { 0 }
+    pub(super) fn open_group_dsync_records(&self) -> usize {
+        if self.open_group.needs_dsync { self.open_group.record_count() } else { 0 }
     }
 
     /// Queues the open group for writing, unless it is empty, and opens a new one.
     pub(super) fn close_group(&mut self) {
         if !self.open_group.records.is_empty() {
-            let next = RecordGroup::new(&self.head, self.end(), self.open_group.records.len());
-            self.queued.push_back(std::mem::replace(&mut self.open_group, next));
-            (self.flush_timer, self.timer_to_start) = (None, None);
+            let next = RecordGroup::new(&self.head, self.end_position(), self.open_group.records.len());
+            self.queued_groups.push_back(std::mem::replace(&mut self.open_group, next));
+            (self.running_flush_delay, self.flush_timer_to_start) = (None, None);
         }
     }
 
     pub(super) fn next_write(&mut self) -> Option<RecordGroup> {
         let limit = self.zero_fill_in_flight.as_ref().map_or(u64::MAX, |zeros| zeros.start);
-        let is_free = |group: &mut RecordGroup| group.position + group.len <= limit;
+        let is_free = |group: &mut RecordGroup| group.ring_position + group.len <= limit;
         let mut group = self
-            .queued
-            .pop_front_if(|g| self.in_flight.len() < WRITES_IN_FLIGHT_MAX && is_free(g))?;
-        group.header = self.head.group_header(group.position, group.len as u32, self.synced);
-        group.is_durable &= self.synced == group.position;
-        self.needs_zero_fill = group.is_durable && group.len < ZERO_FILL_GROUP_BYTES_MAX;
-        let next = self.head.next_group(group.position + group.len);
-        self.in_flight.push_back((group.position, next, false));
+            .queued_groups
+            .pop_front_if(|g| self.in_flight_group_writes.len() < WRITES_IN_FLIGHT_MAX && is_free(g))?;
+        group.header = self.head.group_header(group.ring_position, group.len as u32, self.synced_position);
+        group.needs_dsync &= self.synced_position == group.ring_position;
+        self.needs_zero_fill = group.needs_dsync && group.len < MAX_GROUP_BYTES_FOR_ZERO_FILL;
+        let next = self.head.next_group(group.ring_position + group.len);
+        self.in_flight_group_writes.push_back((group.ring_position, next, false));
         Some(group)
     }
 
@@ -267,8 +267,8 @@ impl Ring {
         if !std::mem::take(&mut self.needs_zero_fill) || self.zero_fill_in_flight.is_some() {
             return None;
         }
-        let from = self.zeroed_end.max(self.end() + ZERO_FILL_GROUP_BYTES_MAX);
-        if from >= self.head.size.min(self.end() + ZERO_FILL_BYTES) {
+        let from = self.zeroed_end.max(self.end_position() + MAX_GROUP_BYTES_FOR_ZERO_FILL);
+        if from >= self.head.size.min(self.end_position() + ZERO_FILL_BYTES) {
             return None;
         }
         self.zeroed_end = self.head.size.min(from + ZERO_FILL_BYTES);
@@ -281,37 +281,37 @@ impl Ring {
     }
 
     pub(super) fn on_write_completed(&mut self, position: u64, is_durable: bool) {
-        let write = self.in_flight.iter_mut().find(|write| write.0 == position);
+        let write = self.in_flight_group_writes.iter_mut().find(|write| write.0 == position);
         let (_, next, is_complete) = write.expect("the group was in flight");
         *is_complete = true;
         if is_durable {
-            self.synced = *next;
+            self.synced_position = *next;
         }
-        while let Some((_, next, _)) = self.in_flight.pop_front_if(|write| write.2) {
-            self.written = next;
+        while let Some((_, next, _)) = self.in_flight_group_writes.pop_front_if(|write| write.2) {
+            self.written_position = next;
         }
     }
 
     /// Requests a sync of the groups that are written.
     pub(super) fn request_sync_of_written(&mut self) {
-        self.sync_target = self.sync_target.max(self.written);
+        self.sync_target_position = self.sync_target_position.max(self.written_position);
     }
 
     pub(super) fn is_sync_due(&self) -> bool {
-        self.written > self.synced
-            && (self.sync_target > self.synced || self.written - self.synced >= UNSYNCED_BYTES_MAX)
+        self.written_position > self.synced_position
+            && (self.sync_target_position > self.synced_position || self.written_position - self.synced_position >= UNSYNCED_BYTES_MAX)
     }
 
     /// Groups below this position are reported as durable.
-    pub(super) fn durable(&self) -> u64 {
-        if canary::is(Canary::UnsyncedJournal) { self.written } else { self.synced }
+    pub(super) fn durable_position(&self) -> u64 {
+        if canary::is(Canary::UnsyncedJournal) { self.written_position } else { self.synced_position }
     }
 
     /// Takes the next waiting partition to notify, with the level and the offset that its batches
     /// have reached.
     pub(super) fn next_notification(&mut self) -> Option<(Weak<dyn JournaledPartition>, Ack, u64)> {
-        let synced = self.durable();
-        if let Some((_, waiter)) = self.write_waiters.pop_front_if(|(at, _)| *at < self.written) {
+        let synced = self.durable_position();
+        if let Some((_, waiter)) = self.write_waiters.pop_front_if(|(at, _)| *at < self.written_position) {
             return Some((waiter.partition, Ack::Written, waiter.end_offset));
         }
         let (_, waiter) = self.sync_waiters.pop_front_if(|(at, _)| *at < synced)?;

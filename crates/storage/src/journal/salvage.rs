@@ -48,9 +48,9 @@ fn record_at(head: &JournalHead, ring: &Bytes, position: u64) -> Option<(u64, Ba
         base_offset,
         base_timestamp,
         message_count,
-        position,
-        may_be_torn: false,
-        may_follow_loss: true,
+        ring_position: position,
+        may_follow_torn_write: false,
+        may_follow_lost_records: true,
     };
     Some((incarnation, entry))
 }

@@ -21,8 +21,8 @@ use corelog_io::IoError;
 
 use super::arena::Arena;
 use super::cost::RARE_BATCH_GAP_US;
-use super::write_overlap::OverlapEstimator;
-use super::pins::Pins;
+use super::write_overlap::AppendWriteOverlapEstimator;
+use super::pins::BacklogRegistry;
 use super::ring::{FlushUrgency, JournalWaiter, RecordGroup, Ring};
 use super::{
     BatchOwner, JournalProgress, JournalStats, JournaledOffsets, JournaledPartition, StampedBatch,
@@ -33,17 +33,17 @@ use crate::canary::{self, Canary};
 /// The maximum number of concurrent drains.
 const CONCURRENT_DRAINS_MAX: usize = 64;
 /// The interval at which the journal syncs, stores its head and checks for a stall.
-pub(super) const TICK: Duration = Duration::from_secs(1);
+pub(super) const MAINTENANCE_TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of ticks without progress after which the journal counts as stalled, and waiting
 /// appends go to their segments.
-const STALL_TICKS: u32 = 3;
+const TICKS_UNTIL_STALLED: u32 = 3;
 /// A batch is drained after this many ticks at the latest.
 const BATCH_AGE_TICKS_MAX: usize = 600;
 /// A journal that is enabled on demand drains a partition after the partition has been idle for
 /// between one and two times this many ticks.
-const IDLE_TICKS: usize = 10;
+const IDLE_TICKS_BEFORE_DRAIN: usize = 10;
 /// The most bytes of new batches that drains can allow in advance while the journal is nearly full.
-const PACING_CREDIT_MAX: i64 = 1 << 20;
+const ADMISSION_CREDIT_BYTES_MAX: i64 = 1 << 20;
 /// The length of an activity period, in microseconds. After a small batch, a partition counts as
 /// active for one to two periods.
 const ACTIVITY_PERIOD_US: u64 = 1_000_000;
@@ -63,20 +63,20 @@ pub(super) enum JournalStep {
     /// Fill this range of the file with zeros, then call [`JournalState::on_zero_fill_completed`].
     ZeroFill(Range<u64>),
     /// Yield once, so that other tasks can add records, then call
-    /// [`JournalState::on_gather_ended`].
-    GatherRecords,
-    /// Let the thread submit its writes to the device, then call [`JournalState::on_submitted`].
-    Submit,
+    /// [`JournalState::on_yield_for_records_ended`].
+    YieldForMoreRecords,
+    /// Let the thread submit its writes to the device, then call [`JournalState::on_writes_submitted`].
+    SubmitWrites,
     /// After this time, call [`JournalState::on_flush_timer`] for the group at this position.
     StartFlushTimer(Duration, u64),
     /// Sync the file, which is written up to this position.
     Sync(u64),
     StoreHead(JournalHead),
-    /// After [`TICK`], call [`JournalState::tick`].
-    Tick,
+    /// After [`MAINTENANCE_TICK_INTERVAL`], call [`JournalState::tick`].
+    StartTickTimer,
     NotifyProgress(Weak<dyn JournaledPartition>, Ack, u64),
     NotifyFailure(JournalWaiter, Rc<IoError>),
-    NotifySpace(Weak<dyn JournaledPartition>),
+    NotifySpaceAvailable(Weak<dyn JournaledPartition>),
     Drain(Rc<dyn JournaledPartition>),
     ReportStalled,
     ReportResumed,
@@ -93,7 +93,7 @@ enum JournalPhase {
 /// The progress of submitting a write to the device. Acknowledgements of earlier writes are delayed
 /// until the submission, so that the device works while the acknowledged producers append again.
 #[derive(Default, PartialEq, Eq)]
-enum SubmitState {
+enum WriteSubmissionState {
     #[default]
     Idle,
     Due,
@@ -105,49 +105,49 @@ enum SubmitState {
 struct InFlightJournalSteps {
     writes: usize,
     drains: usize,
-    gathering: bool,
-    submitting: SubmitState,
+    yielding_for_records: bool,
+    write_submission: WriteSubmissionState,
     syncing: bool,
     storing_head: bool,
-    ticking: bool,
+    has_tick_timer: bool,
 }
 
 /// Counts the partitions that received small batches in this period and the one before.
 #[derive(Default)]
 struct ActivePartitionCounter {
-    period: u64,
-    counts: [usize; 2],
+    period_number: u64,
+    previous_and_current_counts: [usize; 2],
 }
 
 impl ActivePartitionCounter {
-    fn record_and_count(&mut self, now_us: u64, last_active_period: &mut u64) -> usize {
+    fn mark_active_and_count(&mut self, now_us: u64, last_active_period: &mut u64) -> usize {
         let period = now_us / ACTIVITY_PERIOD_US + 1;
-        if period != self.period {
-            self.counts = [if period == self.period + 1 { self.counts[1] } else { 0 }, 0];
-            self.period = period;
+        if period != self.period_number {
+            self.previous_and_current_counts = [if period == self.period_number + 1 { self.previous_and_current_counts[1] } else { 0 }, 0];
+            self.period_number = period;
         }
-        self.counts[1] += usize::from(std::mem::replace(last_active_period, period) != period);
-        self.counts[0].max(self.counts[1])
+        self.previous_and_current_counts[1] += usize::from(std::mem::replace(last_active_period, period) != period);
+        self.previous_and_current_counts[0].max(self.previous_and_current_counts[1])
     }
 }
 
 #[derive(Default)]
 pub(super) struct JournalState {
-    pub(super) pins: Pins,
+    pub(super) backlogs: BacklogRegistry,
     arena: Arena,
-    pub(super) overlap: OverlapEstimator,
+    pub(super) overlap_estimator: AppendWriteOverlapEstimator,
     pub(super) progress: Rc<JournalProgress>,
     /// Whether `Journal::automate` was called. If so, backlogs are drained when their traffic
     /// stops.
-    pub(super) is_automatic: bool,
+    pub(super) is_enabled_on_demand: bool,
     /// The number of bytes that may wait to be written, based on the device's current speed.
     pub(super) unwritten_bytes_max: Option<u64>,
-    ticks: usize,
+    tick_count: usize,
     last_accepted_us: u64,
     /// Whether the last pause in traffic was short. If so, backlogs are not drained as soon as
     /// traffic stops, because draining in every short pause would cost more writes than the journal
     /// saves.
-    is_bursty: bool,
+    is_traffic_bursty: bool,
     ring: Option<Ring>,
     phase: JournalPhase,
     in_flight: InFlightJournalSteps,
@@ -157,33 +157,33 @@ pub(super) struct JournalState {
     /// The partitions that have yet to be notified of the fault.
     partitions_to_fail: VecDeque<JournalWaiter>,
     is_stalled: bool,
-    direct_partitions: usize,
-    activity: ActivePartitionCounter,
+    max_partitions_without_journal: usize,
+    active_partitions: ActivePartitionCounter,
     space_waiters: VecDeque<Weak<dyn JournaledPartition>>,
     /// The number of bytes that may still be admitted while the journal is nearly full. Drains add
     /// to it.
-    pacing_credit: i64,
+    admission_credit_bytes: i64,
     /// The number of consecutive ticks in which partitions waited for space and the journal made no
     /// progress.
     ticks_without_progress: u32,
-    is_head_due: bool,
+    is_head_write_due: bool,
     /// The ring's end position at each recent tick, oldest first.
-    ends_by_tick: VecDeque<u64>,
+    ring_end_at_recent_ticks: VecDeque<u64>,
     /// Batches below this position are due to be drained, however much space is free.
-    drain_below: u64,
+    drain_below_position: u64,
     counts: JournalStats,
 }
 
 /// Drains begin when fewer than this many bytes are free. The later they begin, the larger each
 /// drain's write is.
-fn drain_headroom(ring: &Ring) -> u64 {
+fn free_bytes_to_start_draining(ring: &Ring) -> u64 {
     (ring.head.size / 4).max(2 * JOURNAL_GROUP_ROOM)
 }
 
 impl JournalState {
     pub(super) fn on_file_created(&mut self, ring: Ring, direct_partitions: usize) {
         assert_eq!(self.phase, JournalPhase::Stopped, "a running journal is not created again");
-        (self.ring, self.direct_partitions) = (Some(ring), direct_partitions);
+        (self.ring, self.max_partitions_without_journal) = (Some(ring), direct_partitions);
     }
 
     pub(super) fn start(&mut self) {
@@ -202,40 +202,40 @@ impl JournalState {
 
     /// The oldest position that is needed or still being written.
     fn oldest_needed_position(&self, ring: &Ring) -> u64 {
-        let oldest = self.pins.oldest_position().filter(|_| !canary::is(Canary::EarlyReuse));
-        oldest.map_or(ring.written, |oldest| oldest.min(ring.written))
+        let oldest = self.backlogs.oldest_position().filter(|_| !canary::is(Canary::EarlyReuse));
+        oldest.map_or(ring.written_position, |oldest| oldest.min(ring.written_position))
     }
 
     fn is_nearly_full(&self, ring: &Ring) -> bool {
-        ring.end() - self.oldest_needed_position(ring) > ring.head.size - drain_headroom(ring) / 2
+        ring.end_position() - self.oldest_needed_position(ring) > ring.head.size - free_bytes_to_start_draining(ring) / 2
     }
 
     fn can_accept_batch(&self, ring: &Ring) -> bool {
         let is_paced =
-            self.pacing_credit <= 0 && self.in_flight.drains > 0 && self.is_nearly_full(ring);
+            self.admission_credit_bytes <= 0 && self.in_flight.drains > 0 && self.is_nearly_full(ring);
         ring.has_space() && !ring.is_backed_up(self.unwritten_bytes_max) && !is_paced
     }
 
-    pub(super) fn offer(
+    pub(super) fn offer_batch(
         &mut self,
         now_us: u64,
         (is_small, is_cheaper): (bool, bool),
         last_active_period: &mut u64,
     ) -> OfferResult {
-        let is_wanted = self.direct_partitions == 0
+        let is_wanted = self.max_partitions_without_journal == 0
             || (is_small
-                && self.activity.record_and_count(now_us, last_active_period)
-                    > self.direct_partitions)
+                && self.active_partitions.mark_active_and_count(now_us, last_active_period)
+                    > self.max_partitions_without_journal)
             || is_cheaper;
         match &self.ring {
             Some(ring) if is_wanted && self.is_active() => match self.can_accept_batch(ring) {
                 true => {
                     let pause_us =
                         now_us.abs_diff(std::mem::replace(&mut self.last_accepted_us, now_us));
-                    if pause_us >= TICK.as_micros() as u64 {
-                        self.is_bursty = pause_us <= RARE_BATCH_GAP_US;
+                    if pause_us >= MAINTENANCE_TICK_INTERVAL.as_micros() as u64 {
+                        self.is_traffic_bursty = pause_us <= RARE_BATCH_GAP_US;
                     }
-                    self.overlap.record_append(now_us);
+                    self.overlap_estimator.record_append(now_us);
                     OfferResult::Accept
                 }
                 false => OfferResult::Wait,
@@ -244,7 +244,7 @@ impl JournalState {
         }
     }
 
-    pub(super) fn await_space(&mut self, partition: Weak<dyn JournaledPartition>) {
+    pub(super) fn add_space_waiter(&mut self, partition: Weak<dyn JournaledPartition>) {
         self.counts.waits += 1;
         self.space_waiters.push_back(partition);
     }
@@ -255,12 +255,12 @@ impl JournalState {
         batch: StampedBatch,
         urgency: FlushUrgency,
     ) {
-        let StampedBatch { header, mut entry, awaited_level } = batch;
+        let StampedBatch { header, mut entry, awaited_ack_level: awaited_level } = batch;
         entry.bytes = self.arena.copy_batch(&header.encode(), &entry.bytes[BATCH_HEADER_LEN..]);
-        entry.position = self.ring().push(owner.incarnation, &header, &entry.bytes, urgency);
+        entry.ring_position = self.ring().push(owner.incarnation, &header, &entry.bytes, urgency);
         self.counts.batches += 1;
-        if self.pacing_credit > 0 {
-            self.pacing_credit -= entry.bytes.len() as i64;
+        if self.admission_credit_bytes > 0 {
+            self.admission_credit_bytes -= entry.bytes.len() as i64;
         }
         if awaited_level > Ack::Appended {
             let waiter = JournalWaiter {
@@ -269,7 +269,7 @@ impl JournalState {
             };
             self.add_waiter(awaited_level, waiter);
         }
-        self.pins.push(owner, entry);
+        self.backlogs.push(owner, entry);
     }
 
     pub(super) fn add_waiter(&mut self, level: Ack, waiter: JournalWaiter) {
@@ -281,24 +281,24 @@ impl JournalState {
     /// The positions that wait for a sync. Nothing is synced after a fault.
     pub(super) fn unsynced_positions(&self) -> Range<u64> {
         let ring = self.ring.as_ref().filter(|_| self.fault.is_none());
-        ring.map_or(0..0, |ring| ring.synced..ring.group_position_bound())
+        ring.map_or(0..0, |ring| ring.synced_position..ring.position_above_last_group_start())
     }
 
     pub(super) fn request_flush(&mut self, level: Ack) {
         self.ring.iter_mut().for_each(|ring| ring.request_flush(level));
     }
 
-    pub(super) fn release(&mut self, incarnation: u64, next_offset: u64) {
-        let released = self.pins.release(incarnation, next_offset);
+    pub(super) fn release_drained_batches(&mut self, incarnation: u64, next_offset: u64) {
+        let released = self.backlogs.release_batches_below(incarnation, next_offset);
         let Some(ring) = self.ring.as_ref().filter(|_| released > 0) else { return };
         // Each released byte allows some new bytes to be admitted. The free space has to last until
         // all other backlogs are drained, which suggests the ratio of free bytes to backlog bytes.
         // Twice that is still safe, because the ratio is recomputed after each drain, and falls as
         // the free space is used.
-        let free = ring.head.size.saturating_sub(ring.end() - self.oldest_needed_position(ring));
-        let ratio = (2.0 * free as f64 / self.pins.bytes().max(1) as f64).min(4.0);
-        self.pacing_credit =
-            PACING_CREDIT_MAX.min(self.pacing_credit + (released as f64 * ratio) as i64);
+        let free = ring.head.size.saturating_sub(ring.end_position() - self.oldest_needed_position(ring));
+        let ratio = (2.0 * free as f64 / self.backlogs.backlog_bytes().max(1) as f64).min(4.0);
+        self.admission_credit_bytes =
+            ADMISSION_CREDIT_BYTES_MAX.min(self.admission_credit_bytes + (released as f64 * ratio) as i64);
         self.counts.drains += 1;
         self.ticks_without_progress = 0;
     }
@@ -316,14 +316,14 @@ impl JournalState {
 
     fn next_io_step(&mut self) -> Option<JournalStep> {
         let ring = self.ring.as_mut().filter(|_| self.fault.is_none())?;
-        if ring.should_close_group() && self.overlap.should_write_now(ring.durable_records()) {
+        if ring.should_close_group() && self.overlap_estimator.should_write_now(ring.open_group_dsync_records()) {
             ring.close_group();
-            self.in_flight.submitting = SubmitState::Due;
+            self.in_flight.write_submission = WriteSubmissionState::Due;
         }
         if let Some(group) = ring.next_write() {
             self.in_flight.writes += 1;
             self.counts.writes += 1;
-            self.counts.syncs += u64::from(group.is_durable);
+            self.counts.syncs += u64::from(group.needs_dsync);
             self.counts.bytes_written += corelog_io::align_up(group.len);
             return Some(JournalStep::Write(group));
         }
@@ -331,22 +331,22 @@ impl JournalState {
             self.in_flight.writes += 1;
             return Some(JournalStep::ZeroFill(zeros));
         }
-        if self.in_flight.submitting == SubmitState::Due {
-            self.in_flight.submitting = SubmitState::InProgress;
-            return Some(JournalStep::Submit);
+        if self.in_flight.write_submission == WriteSubmissionState::Due {
+            self.in_flight.write_submission = WriteSubmissionState::InProgress;
+            return Some(JournalStep::SubmitWrites);
         }
         if ring.is_sync_due() && !std::mem::replace(&mut self.in_flight.syncing, true) {
             self.counts.syncs += 1;
-            return Some(JournalStep::Sync(ring.written));
+            return Some(JournalStep::Sync(ring.written_position));
         }
-        ring.take_timer().map(|(after, position)| JournalStep::StartFlushTimer(after, position))
+        ring.take_flush_timer_to_start().map(|(after, position)| JournalStep::StartFlushTimer(after, position))
     }
 
     fn next_callback_step(&mut self) -> Option<JournalStep> {
         let ring = self.ring.as_mut()?;
         // Report all progress before a failure. Otherwise durable batches would be reported as
         // lost.
-        if (self.in_flight.submitting == SubmitState::Idle || self.fault.is_some())
+        if (self.in_flight.write_submission == WriteSubmissionState::Idle || self.fault.is_some())
             && let Some((partition, level, end_offset)) = ring.next_notification()
         {
             return Some(JournalStep::NotifyProgress(partition, level, end_offset));
@@ -358,16 +358,16 @@ impl JournalState {
         }
         let ring = self.ring.as_ref()?;
         if !self.space_waiters.is_empty() && (!self.is_active() || self.can_accept_batch(ring)) {
-            return self.space_waiters.pop_front().map(JournalStep::NotifySpace);
+            return self.space_waiters.pop_front().map(JournalStep::NotifySpaceAvailable);
         }
         let below = match self.fault {
             Some(_) => u64::MAX,
-            None => (ring.end() + drain_headroom(ring))
+            None => (ring.end_position() + free_bytes_to_start_draining(ring))
                 .saturating_sub(ring.head.size)
-                .max(self.drain_below),
+                .max(self.drain_below_position),
         };
         if self.in_flight.drains < CONCURRENT_DRAINS_MAX
-            && let Some(partition) = self.pins.next_to_drain(below)
+            && let Some(partition) = self.backlogs.next_to_drain(below)
         {
             self.in_flight.drains += 1;
             return Some(JournalStep::Drain(partition));
@@ -377,9 +377,9 @@ impl JournalState {
 
     fn next_maintenance_step(&mut self) -> Option<JournalStep> {
         let ring = self.ring.as_ref()?;
-        if self.fault.is_none() && !self.in_flight.gathering && ring.should_close_group() {
-            self.in_flight.gathering = true;
-            return Some(JournalStep::GatherRecords);
+        if self.fault.is_none() && !self.in_flight.yielding_for_records && ring.should_close_group() {
+            self.in_flight.yielding_for_records = true;
+            return Some(JournalStep::YieldForMoreRecords);
         }
         if self.phase == JournalPhase::Closing {
             return None;
@@ -389,8 +389,8 @@ impl JournalState {
         if let Some(head) = head.filter(|_| !self.in_flight.storing_head) {
             let freed = head.start - ring.head.start;
             let is_needed = freed >= ring.head.size / 32 || (freed > 0 && !ring.has_space());
-            if self.is_head_due || (is_needed && self.fault.is_none()) {
-                (self.in_flight.storing_head, self.is_head_due) = (true, false);
+            if self.is_head_write_due || (is_needed && self.fault.is_none()) {
+                (self.in_flight.storing_head, self.is_head_write_due) = (true, false);
                 return Some(JournalStep::StoreHead(head));
             }
         }
@@ -399,14 +399,14 @@ impl JournalState {
                 (self.is_stalled, self.ticks_without_progress) = (false, 0);
                 return Some(JournalStep::ReportResumed);
             }
-            if !self.is_stalled && self.ticks_without_progress >= STALL_TICKS {
+            if !self.is_stalled && self.ticks_without_progress >= TICKS_UNTIL_STALLED {
                 self.is_stalled = true;
                 return Some(JournalStep::ReportStalled);
             }
         }
-        let is_idle = self.pins.pin_count() == 0 && ring.synced == ring.end() && head.is_none();
-        (!is_idle && !std::mem::replace(&mut self.in_flight.ticking, true))
-            .then_some(JournalStep::Tick)
+        let is_idle = self.backlogs.pin_count() == 0 && ring.synced_position == ring.end_position() && head.is_none();
+        (!is_idle && !std::mem::replace(&mut self.in_flight.has_tick_timer, true))
+            .then_some(JournalStep::StartTickTimer)
     }
 
     /// The head that describes the ring now. After a fault, this is `None` until the whole ring is
@@ -414,19 +414,19 @@ impl JournalState {
     fn current_head(&self, ring: &Ring) -> Option<JournalHead> {
         let start = match self.fault {
             None => self.oldest_needed_position(ring),
-            Some(_) if self.pins.pin_count() == 0 && self.is_ring_idle() => ring.end(),
+            Some(_) if self.backlogs.pin_count() == 0 && self.is_ring_idle() => ring.end_position(),
             Some(_) => return None,
         };
-        Some(JournalHead { start, synced: ring.synced.max(start), ..ring.head })
+        Some(JournalHead { start, synced: ring.synced_position.max(start), ..ring.head })
     }
 
     fn is_ring_idle(&self) -> bool {
-        self.in_flight.writes == 0 && !self.in_flight.syncing && !self.in_flight.gathering
+        self.in_flight.writes == 0 && !self.in_flight.syncing && !self.in_flight.yielding_for_records
     }
 
     pub(super) fn on_write_completed(&mut self, position: u64, is_durable: bool, succeeded: bool) {
         self.in_flight.writes -= 1;
-        self.on_submitted();
+        self.on_writes_submitted();
         if succeeded {
             self.ring().on_write_completed(position, is_durable);
             self.ticks_without_progress = 0;
@@ -440,20 +440,20 @@ impl JournalState {
     }
 
     fn publish_progress(&mut self) {
-        let (written, synced) = (self.ring().written, self.ring().durable());
-        self.progress.written.set(written);
-        self.progress.synced.set(synced);
+        let (written, synced) = (self.ring().written_position, self.ring().durable_position());
+        self.progress.written_position.set(written);
+        self.progress.synced_position.set(synced);
     }
 
-    pub(super) fn on_gather_ended(&mut self) {
-        self.in_flight.gathering = false;
+    pub(super) fn on_yield_for_records_ended(&mut self) {
+        self.in_flight.yielding_for_records = false;
         if self.ring().should_close_group() {
             self.ring().close_group();
         }
     }
 
-    pub(super) fn on_submitted(&mut self) {
-        self.in_flight.submitting = SubmitState::Idle;
+    pub(super) fn on_writes_submitted(&mut self) {
+        self.in_flight.write_submission = WriteSubmissionState::Idle;
     }
 
     pub(super) fn on_flush_timer(&mut self, position: u64) {
@@ -463,7 +463,7 @@ impl JournalState {
     pub(super) fn on_sync_completed(&mut self, position: Option<u64>) {
         self.in_flight.syncing = false;
         if let Some(position) = position {
-            self.ring().synced = position;
+            self.ring().synced_position = position;
             self.publish_progress();
         }
     }
@@ -474,7 +474,7 @@ impl JournalState {
         self.in_flight.storing_head = false;
         let Some(head) = head else { return false };
         let is_unused =
-            self.pins.pin_count() == 0 && self.is_ring_idle() && head.start == self.ring().end();
+            self.backlogs.pin_count() == 0 && self.is_ring_idle() && head.start == self.ring().end_position();
         let is_repaired = is_unused && self.fault.take().is_some();
         match is_repaired {
             true => (self.ring, self.is_stalled) = (Some(Ring::new(head)), false),
@@ -490,7 +490,7 @@ impl JournalState {
 
     /// Makes every batch that is in the ring now due for a drain.
     pub(super) fn drain_all(&mut self) {
-        self.drain_below = self.ring().end();
+        self.drain_below_position = self.ring().end_position();
     }
 
     pub(super) fn on_drain_ended(&mut self) {
@@ -503,33 +503,33 @@ impl JournalState {
         let is_first = self.fault.is_none();
         if is_first {
             (self.fault, self.partitions_to_fail) =
-                (Some(Rc::new(error.duplicate())), self.pins.waiters_for_all());
+                (Some(Rc::new(error.duplicate())), self.backlogs.waiters_for_all_partitions());
         }
         is_first
     }
 
     pub(super) fn tick(&mut self) {
-        (self.in_flight.ticking, self.is_head_due) = (false, true);
+        (self.in_flight.has_tick_timer, self.is_head_write_due) = (false, true);
         self.ticks_without_progress =
             if self.space_waiters.is_empty() { 0 } else { self.ticks_without_progress + 1 };
         self.ring().request_sync_of_written();
-        let end = self.ring().end();
-        if self.ends_by_tick.back() == Some(&end) || self.pins.pin_count() == 0 {
+        let end = self.ring().end_position();
+        if self.ring_end_at_recent_ticks.back() == Some(&end) || self.backlogs.pin_count() == 0 {
             self.arena.shrink();
         }
-        self.ticks += 1;
-        if self.is_automatic && !self.is_bursty && self.ends_by_tick.back() == Some(&end) {
-            self.drain_below = end;
-        } else if self.is_automatic
-            && self.ticks.is_multiple_of(IDLE_TICKS)
-            && let Some(earlier) = self.ends_by_tick.iter().nth_back(IDLE_TICKS - 1)
+        self.tick_count += 1;
+        if self.is_enabled_on_demand && !self.is_traffic_bursty && self.ring_end_at_recent_ticks.back() == Some(&end) {
+            self.drain_below_position = end;
+        } else if self.is_enabled_on_demand
+            && self.tick_count.is_multiple_of(IDLE_TICKS_BEFORE_DRAIN)
+            && let Some(earlier) = self.ring_end_at_recent_ticks.iter().nth_back(IDLE_TICKS_BEFORE_DRAIN - 1)
         {
-            self.pins.schedule_idle_drains(*earlier);
+            self.backlogs.schedule_idle_drains(*earlier);
         }
-        self.ends_by_tick.push_back(end);
-        if self.ends_by_tick.len() > BATCH_AGE_TICKS_MAX {
-            self.drain_below =
-                self.drain_below.max(self.ends_by_tick.pop_front().unwrap_or_default());
+        self.ring_end_at_recent_ticks.push_back(end);
+        if self.ring_end_at_recent_ticks.len() > BATCH_AGE_TICKS_MAX {
+            self.drain_below_position =
+                self.drain_below_position.max(self.ring_end_at_recent_ticks.pop_front().unwrap_or_default());
         }
     }
 
@@ -540,18 +540,18 @@ impl JournalState {
         }
     }
 
-    /// Like [`Pins::journaled_offsets`], but pending while a sync may still raise the result.
+    /// Like [`BacklogRegistry::journaled_offsets`], but pending while a sync may still raise the result.
     pub(super) fn journaled_offsets(&self, incarnation: u64) -> Poll<Option<JournaledOffsets>> {
-        let reached = self.pins.journaled_offsets(incarnation, self.ring.as_ref());
-        let is_synced = self.ring.as_ref().is_none_or(|ring| ring.synced == ring.end());
+        let reached = self.backlogs.journaled_offsets(incarnation, self.ring.as_ref());
+        let is_synced = self.ring.as_ref().is_none_or(|ring| ring.synced_position == ring.end_position());
         let is_final =
-            reached.is_none_or(|it| it.durable == it.end) || self.fault.is_some() || is_synced;
+            reached.is_none_or(|it| it.durable == it.end_offset) || self.fault.is_some() || is_synced;
         if is_final { Poll::Ready(reached) } else { Poll::Pending }
     }
 
     /// True if nothing is in flight, and nothing more will be synced.
     pub(super) fn is_quiescent(&self) -> bool {
-        let is_synced = self.ring.as_ref().is_none_or(|ring| ring.synced == ring.end());
+        let is_synced = self.ring.as_ref().is_none_or(|ring| ring.synced_position == ring.end_position());
         self.is_ring_idle() && !self.in_flight.storing_head && (is_synced || self.fault.is_some())
     }
 
@@ -566,16 +566,16 @@ impl JournalState {
         let ring = self.ring.as_ref();
         JournalStats {
             is_active: self.is_active(),
-            is_on_standby: self.is_automatic && ring.is_none() && self.pins.replay_count() == 0,
+            is_on_standby: self.is_enabled_on_demand && ring.is_none() && self.backlogs.pending_replay_count() == 0,
             capacity_bytes: ring.map_or(0, |ring| ring.head.size),
             used_bytes: ring.map_or(0, |ring| {
-                ring.head.size.min(ring.end() - self.oldest_needed_position(ring))
+                ring.head.size.min(ring.end_position() - self.oldest_needed_position(ring))
             }),
-            backlog_bytes: self.pins.bytes(),
-            backlog_partitions: self.pins.pin_count(),
-            drain_lag_us: self.pins.oldest_timestamp().map_or(0, |at| now_us.saturating_sub(at)),
+            backlog_bytes: self.backlogs.backlog_bytes(),
+            backlog_partitions: self.backlogs.pin_count(),
+            drain_lag_us: self.backlogs.oldest_timestamp().map_or(0, |at| now_us.saturating_sub(at)),
             waiting_partitions: self.space_waiters.len(),
-            replays: self.pins.replay_count(),
+            replays: self.backlogs.pending_replay_count(),
             ..self.counts
         }
     }

@@ -6,32 +6,32 @@
 //! is faster to split the round into two groups, so that appends overlap with writes.
 
 #[derive(Default)]
-pub(super) struct OverlapEstimator {
+pub(super) struct AppendWriteOverlapEstimator {
     /// Moving averages in microseconds: the time per append while acknowledged producers append
     /// again, and the duration of a durable write.
-    append_us: f32,
-    write_us: f32,
+    mean_append_us: f32,
+    mean_write_us: f32,
     /// When the last batch was appended or the last write ended.
-    last_event_us: u64,
+    last_append_or_write_us: u64,
     /// The number of records in the last durable group whose producers have not appended again yet.
     expected_appends: usize,
 }
 
-impl OverlapEstimator {
+impl AppendWriteOverlapEstimator {
     pub(super) fn record_append(&mut self, now_us: u64) {
-        let gap = now_us.abs_diff(std::mem::replace(&mut self.last_event_us, now_us));
+        let gap = now_us.abs_diff(std::mem::replace(&mut self.last_append_or_write_us, now_us));
         if self.expected_appends > 0 {
             self.expected_appends -= 1;
-            self.append_us += ((gap as f32).min(self.write_us) - self.append_us) / 512.0;
+            self.mean_append_us += ((gap as f32).min(self.mean_write_us) - self.mean_append_us) / 512.0;
         }
     }
 
     pub(super) fn record_write(&mut self, records: usize, began_us: u64, now_us: u64) {
         // Limit the sample, so that a single stall of the device does not distort the average for
         // long.
-        let took_us = (now_us.abs_diff(began_us) as f32).min(2.0 * self.write_us + 100.0);
-        self.write_us += (took_us - self.write_us) / 8.0;
-        (self.expected_appends, self.last_event_us) = (records, now_us);
+        let took_us = (now_us.abs_diff(began_us) as f32).min(2.0 * self.mean_write_us + 100.0);
+        self.mean_write_us += (took_us - self.mean_write_us) / 8.0;
+        (self.expected_appends, self.last_append_or_write_us) = (records, now_us);
     }
 
     /// Whether a group of `records` should be written immediately, overlapping with the remaining
@@ -40,7 +40,7 @@ impl OverlapEstimator {
         let round = records + self.expected_appends;
         self.expected_appends > 0
             && 5 * records >= 2 * round
-            && round as f32 * self.append_us > self.write_us
+            && round as f32 * self.mean_append_us > self.mean_write_us
     }
 }
 
@@ -50,8 +50,8 @@ mod tests {
 
     /// Returns the estimator after many rounds of 64 appends that take `append_us` each, with
     /// writes of 200 microseconds.
-    fn warmed_up_estimator(append_us: u64) -> OverlapEstimator {
-        let (mut overlap, mut now_us) = (OverlapEstimator::default(), 0);
+    fn warmed_up_estimator(append_us: u64) -> AppendWriteOverlapEstimator {
+        let (mut overlap, mut now_us) = (AppendWriteOverlapEstimator::default(), 0);
         for _ in 0..100 {
             for _ in 0..64 {
                 now_us += append_us;
@@ -64,11 +64,11 @@ mod tests {
     }
 
     #[test]
-    fn a_round_of_appends_is_split_only_if_it_takes_longer_than_a_write() {
+    fn a_write_starts_early_only_if_collecting_all_appends_takes_longer_than_a_write() {
         for (append_us, split_at) in [(0, None), (3, None), (4, Some(26)), (10, Some(26))] {
             let mut overlap = warmed_up_estimator(append_us);
             let split = (1..=64).find(|records| {
-                overlap.record_append(overlap.last_event_us + append_us);
+                overlap.record_append(overlap.last_append_or_write_us + append_us);
                 overlap.should_write_now(*records)
             });
             assert_eq!(split, split_at, "{append_us} us per append");
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_stop_overlapping_when_writes_become_slower_than_appends() {
+    fn a_write_waits_for_all_expected_appends_once_writes_become_slower_than_appends() {
         let mut overlap = warmed_up_estimator(10);
         overlap.record_write(26, 0, 200);
         assert!(overlap.should_write_now(38));

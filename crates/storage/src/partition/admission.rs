@@ -16,16 +16,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// repair state.
     pub(super) fn set_condition(&self, condition: Condition, holds: bool) {
         self.view.status.set(condition, holds);
-        self.admits_appends.set(self.is_admitting());
+        self.admits_appends.set(self.can_admit_appends_now());
     }
 
-    fn is_admitting(&self) -> bool {
+    fn can_admit_appends_now(&self) -> bool {
         self.view.status.allows(Operation::Append) && self.delayed_requests.borrow().is_empty()
     }
 
     /// Fails if the condition refuses `operation`.
     pub(super) fn check_allowed(&self, operation: Operation) -> Result<(), AppendError> {
-        self.view.status.check(operation).map_err(|condition| self.refusal_error(condition))
+        self.view.status.check_not_refused(operation).map_err(|condition| self.refusal_error(condition))
     }
 
     /// Runs `work`, but cancels it once the partition has closed, because it may be waiting for an
@@ -61,19 +61,19 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Passes a request to the appender. A flush or a close never overtakes a delayed append.
     pub(super) fn admit(self: &Rc<Self>, request: PendingRequest<A>) {
         if self.admits_appends.get() {
-            return self.submit(request, None);
+            return self.submit_or_refuse(request, None);
         }
         self.delayed_requests.borrow_mut().push_back(request);
-        self.admit_delayed();
+        self.admit_delayed_requests();
         if let Some(tiering) =
             self.tiering.as_ref().filter(|_| !self.delayed_requests.borrow().is_empty())
         {
-            tiering.expedite_probe();
+            tiering.prioritize_bucket_probe();
         }
     }
 
     /// Submits or refuses the delayed requests, up to the first that has to wait.
-    pub(super) fn admit_delayed(self: &Rc<Self>) {
+    pub(super) fn admit_delayed_requests(self: &Rc<Self>) {
         loop {
             let Some(request) = self.delayed_requests.borrow_mut().pop_front() else { break };
             let verdict = match request {
@@ -81,14 +81,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 PendingRequest::Flush { .. } | PendingRequest::Close => Verdict::Proceed,
             };
             match verdict {
-                Verdict::Proceed => self.submit(request, None),
+                Verdict::Proceed => self.submit_or_refuse(request, None),
                 Verdict::Wait(_) => return self.delayed_requests.borrow_mut().push_front(request),
                 Verdict::Fail(condition) => {
-                    self.submit(request, Some(self.refusal_error(condition)))
+                    self.submit_or_refuse(request, Some(self.refusal_error(condition)))
                 }
             }
         }
         self.delayed_requests.borrow_mut().shrink_to_fit();
-        self.admits_appends.set(self.is_admitting());
+        self.admits_appends.set(self.can_admit_appends_now());
     }
 }

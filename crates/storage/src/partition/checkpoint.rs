@@ -19,12 +19,12 @@ use crate::segment::index::{self, IndexWrite, SparseIndex};
 use crate::segment::set::index_path;
 use crate::signal::Signal;
 
-const LAG_BYTES_MAX: u64 = 64 << 20;
+const CHECKPOINT_LAG_BYTES_MAX: u64 = 64 << 20;
 /// A partition that uses the journal stores its index only when it has this many new entries. Fewer
 /// are not worth the I/O: besides the write itself, truncating the index file to its exact length
 /// costs a read and a second write. Recovery scans the part of the segment that is not indexed.
 const UNSAVED_INDEX_ENTRIES_MIN: usize = 12;
-const LAG_TIME_MAX: Duration = Duration::from_secs(1);
+const CHECKPOINT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// An async lock for the manifest state, and the state of scheduled checkpoints. Only the holder of
 /// the lock may write index files, so two tasks never write the same index.
@@ -34,7 +34,7 @@ pub(super) struct CheckpointState {
     manifest: Cell<Option<ManifestState>>,
     /// The partition is closed, so nothing more is stored.
     is_closed: Cell<bool>,
-    unlocked: Rc<Signal>,
+    manifest_unlocked: Rc<Signal>,
     stored_mark: Cell<Mark>,
     /// Whether a task will store the mark when its timer expires.
     has_timed_checkpoint: Cell<bool>,
@@ -45,16 +45,16 @@ pub(super) struct CheckpointState {
     last_store_failed: Cell<bool>,
     /// Whether recovery was left incomplete. The mark must then not move, or the next recovery
     /// would skip the remaining steps.
-    is_frozen: bool,
+    is_durable_mark_frozen: bool,
 }
 
 impl CheckpointState {
     pub(super) fn new(manifest: ManifestState, is_frozen: bool) -> Self {
-        let stored_mark = Cell::new(manifest.bounds().mark);
+        let stored_mark = Cell::new(manifest.bounds().durable_mark);
         CheckpointState {
             stored_mark,
             manifest: Cell::new(Some(manifest)),
-            is_frozen,
+            is_durable_mark_frozen: is_frozen,
             ..CheckpointState::default()
         }
     }
@@ -64,7 +64,7 @@ impl CheckpointState {
         while !self.is_closed.get() {
             match self.manifest.take() {
                 Some(manifest) => return Some(ManifestGuard { checkpoints: self, manifest }),
-                None => self.unlocked.wait().await,
+                None => self.manifest_unlocked.wait().await,
             }
         }
         None
@@ -77,19 +77,19 @@ impl CheckpointState {
 
     /// Returns the flag that records whether an immediate checkpoint or a timed checkpoint is
     /// scheduled. One of each kind is enough.
-    fn scheduled_flag(&self, is_immediate: bool) -> &Cell<bool> {
+    fn checkpoint_scheduled_flag(&self, is_immediate: bool) -> &Cell<bool> {
         if is_immediate { &self.has_immediate_checkpoint } else { &self.has_timed_checkpoint }
     }
 
     pub(super) async fn wait_until_closed(&self) {
         while !self.is_closed.get() {
-            self.unlocked.wait().await;
+            self.manifest_unlocked.wait().await;
         }
     }
 
     pub(super) fn close(&self) {
         self.is_closed.set(true);
-        self.unlocked.raise();
+        self.manifest_unlocked.raise();
     }
 }
 
@@ -102,9 +102,9 @@ pub(super) struct ManifestGuard<'a> {
 
 impl Drop for ManifestGuard<'_> {
     fn drop(&mut self) {
-        self.checkpoints.stored_mark.set(self.manifest.bounds().mark);
+        self.checkpoints.stored_mark.set(self.manifest.bounds().durable_mark);
         self.checkpoints.manifest.set(Some(std::mem::take(&mut self.manifest)));
-        self.checkpoints.unlocked.raise();
+        self.checkpoints.manifest_unlocked.raise();
     }
 }
 
@@ -118,18 +118,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let checkpoints = &self.files.checkpoints;
         let stored = checkpoints.stored_mark.get();
         let lags_far = durable.segment != stored.segment
-            || durable.position.saturating_sub(stored.position) >= LAG_BYTES_MAX;
+            || durable.position.saturating_sub(stored.position) >= CHECKPOINT_LAG_BYTES_MAX;
         let is_immediate = lags_far && !checkpoints.last_store_failed.get();
-        if checkpoints.scheduled_flag(is_immediate).replace(true) {
+        if checkpoints.checkpoint_scheduled_flag(is_immediate).replace(true) {
             return;
         }
-        let wait = if is_immediate { Duration::ZERO } else { LAG_TIME_MAX };
+        let wait = if is_immediate { Duration::ZERO } else { CHECKPOINT_DELAY_MAX };
         let sleep = self.shared.platform().clock().sleep(wait);
         let this = Rc::clone(self);
         self.spawn(async move {
             sleep.await;
             let guard = this.files.checkpoints.lock_manifest().await;
-            this.files.checkpoints.scheduled_flag(is_immediate).set(false);
+            this.files.checkpoints.checkpoint_scheduled_flag(is_immediate).set(false);
             this.store_checkpoint(guard).await;
         });
     }
@@ -143,7 +143,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let Some(guard) = guard else { return };
         let durable = self.appender.borrow().durable();
         let skips_index = durable == self.files.checkpoints.stored_mark()
-            || (self.appender.borrow().ends_in_journal() && !self.is_index_due());
+            || (self.appender.borrow().is_last_batch_journaled() && !self.is_index_save_due());
         // An error is ignored. The stored mark then lags until the next sync, which is always safe.
         let _ = match skips_index {
             true => self.store_mark(guard, durable, true).await,
@@ -152,7 +152,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Stores the index of the segment that was just sealed, and then the mark.
-    pub(super) async fn checkpoint_seal(&self, sealed: u64, index: &SparseIndex) {
+    pub(super) async fn checkpoint_after_seal(&self, sealed: u64, index: &SparseIndex) {
         let Some(guard) = self.files.save_sealed_index(sealed, index, true).await else { return };
         let mark = self.appender.borrow().durable();
         // An error is ignored. The stored mark then lags until the next sync, which is always safe.
@@ -160,7 +160,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Stores the mark and the active index now, and returns the mark. `None` if the partition is closed.
-    pub(super) async fn checkpoint_now(&self) -> Option<Mark> {
+    pub(super) async fn checkpoint_with_index(&self) -> Option<Mark> {
         let guard = self.files.checkpoints.lock_manifest().await?;
         let mark = self.appender.borrow().durable();
         // An error is ignored, because it is always safe for the stored mark to lag.
@@ -170,31 +170,31 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Stores the mark after a drain has synced the segment. Also stores the index if it has enough
     /// new entries.
-    pub(super) async fn checkpoint_drain(&self) {
+    pub(super) async fn checkpoint_after_drain(&self) {
         let Some(guard) = self.files.checkpoints.lock_manifest().await else { return };
         let mark = self.appender.borrow().durable();
-        if self.is_index_due() {
+        if self.is_index_save_due() {
             let _ = self.save_index(false).await;
         }
         // An error is ignored, because the drain is retried if the stored mark lags.
         let _ = self.store_mark(guard, mark, false).await;
     }
 
-    fn is_index_due(&self) -> bool {
-        self.view.index.borrow().unsaved_entries() >= UNSAVED_INDEX_ENTRIES_MIN
+    fn is_index_save_due(&self) -> bool {
+        self.view.active_index.borrow().unsaved_entries() >= UNSAVED_INDEX_ENTRIES_MIN
     }
 
     /// Stores the index and the mark for the last time, at `end`. After a fault, `end` is `None`.
     /// The durable end is then stored instead, if the disk allows it, so that recovery truncates
     /// nothing below it.
-    pub(super) async fn checkpoint_close(&self, end: Option<Mark>) -> Result<(), IoError> {
+    pub(super) async fn checkpoint_on_close(&self, end: Option<Mark>) -> Result<(), IoError> {
         let Some(guard) = self.files.checkpoints.lock_manifest().await else { return Ok(()) };
         let mark = end.unwrap_or(self.appender.borrow().durable());
         let result = self.store_index_and_mark(guard, mark, end.is_some()).await;
-        if !self.files.checkpoints.is_frozen
+        if !self.files.checkpoints.is_durable_mark_frozen
             && !self.files.checkpoints.last_store_failed.get()
             && let Some(mut guard) = self.files.checkpoints.lock_manifest().await
-            && let Err(error) = self.files.dir.mirror_mark(&mut guard.manifest).await
+            && let Err(error) = self.files.dir.copy_mark_to_older_slot(&mut guard.manifest).await
         {
             self.shared.notify(&Notice::MarkLags(&error));
         }
@@ -222,31 +222,31 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         is_durable: bool,
     ) -> Result<(), IoError> {
         let manifest = &mut guard.manifest;
-        let before = manifest.bounds().mark;
+        let before = manifest.bounds().durable_mark;
         let ahead = (mark.next_offset, mark.segment, mark.position)
             > (before.next_offset, before.segment, before.position);
-        let result = match (self.files.checkpoints.is_frozen, ahead) {
+        let result = match (self.files.checkpoints.is_durable_mark_frozen, ahead) {
             (true, _) => Ok(()),
-            (false, true) => self.files.dir.advance_mark(manifest, mark, is_durable).await,
+            (false, true) => self.files.dir.advance_durable_mark(manifest, mark, is_durable).await,
             (false, false) => self.files.dir.roll_back_manifest(manifest).await,
         };
         self.files.checkpoints.last_store_failed.set(result.is_err());
         if let Err(error) = &result {
             self.shared.notify(&Notice::MarkLags(error));
         }
-        self.release_journaled_batches(manifest.bounds().mark.next_offset);
+        self.release_journaled_batches(manifest.bounds().durable_mark.next_offset);
         result
     }
 
     /// Brings the index file of the active segment up to date.
     async fn save_index(&self, syncs_index: bool) -> Result<(), IoError> {
-        let active = self.view.segments.borrow().active();
-        let write = self.view.index.borrow().prepare_write(|len| self.shared.alloc(len));
+        let active = self.view.segments.borrow().active_base_offset();
+        let write = self.view.active_index.borrow().prepare_write(|len| self.shared.alloc(len));
         let Some(write) = write else { return Ok(()) };
         let entries = self.files.write_index(active, write, syncs_index).await?;
         // A roll may have replaced the index with that of the next segment meanwhile.
-        if self.view.segments.borrow().active() == active {
-            self.view.index.borrow_mut().mark_saved(entries);
+        if self.view.segments.borrow().active_base_offset() == active {
+            self.view.active_index.borrow_mut().mark_saved(entries);
         }
         Ok(())
     }
@@ -264,7 +264,7 @@ impl<P: Platform> LogFiles<P> {
         let guard = self.checkpoints.lock_manifest().await?;
         // A trim may have removed the segment meanwhile. An index file without its log would never
         // be deleted.
-        let is_kept = self.segments.borrow().first() <= sealed;
+        let is_kept = self.segments.borrow().first_base_offset() <= sealed;
         if is_kept && let Some(write) = index.prepare_write(|len| self.shared.alloc(len)) {
             let _ = self.write_index(sealed, write, syncs_index).await;
         }

@@ -20,7 +20,7 @@ pub(super) type BoxedTask = Pin<Box<dyn Future<Output = ()>>>;
 
 /// The operations through which tiering and repair change a partition. The returned tasks report no
 /// errors, so the caller must check their effect.
-pub(super) trait PartitionHost {
+pub(super) trait PartitionControl {
     /// Sets whether each of the conditions holds.
     fn set_conditions(self: Rc<Self>, conditions: &[(Condition, bool)]);
     /// Wraps `task`, so that the partition stays alive while the task runs, and is poisoned if the
@@ -33,19 +33,19 @@ pub(super) trait PartitionHost {
     /// Deletes the segments below `start`, which the bucket has recorded.
     fn trim(self: Rc<Self>, start: u64) -> BoxedTask;
     /// Raises the log's start offset to `start`, which the manifest has recorded.
-    fn raise_start(&self, start: u64);
+    fn raise_start_offset(&self, start: u64);
     /// Keeps new timestamps above that of a repaired batch.
-    fn raise_timestamp(&self, timestamp: u64);
+    fn raise_timestamp_floor(&self, timestamp: u64);
     /// The consumer offsets, unless they are unreadable or have yet to be restored.
     fn consumer_offset_entries(&self) -> Option<Vec<OffsetEntry>>;
     /// Raises the consumer offsets to the bucket's `entries`, unless they are unreadable.
-    fn restore_offsets(self: Rc<Self>, entries: &[OffsetEntry]);
+    fn restore_consumer_offsets(self: Rc<Self>, entries: &[OffsetEntry]);
 }
 
-impl<P: Platform, A: Answer> PartitionHost for Inner<P, A> {
+impl<P: Platform, A: Answer> PartitionControl for Inner<P, A> {
     fn set_conditions(self: Rc<Self>, conditions: &[(Condition, bool)]) {
         conditions.iter().for_each(|(condition, holds)| self.set_condition(*condition, *holds));
-        PoisonOnPanic::new(self, |_| {}).inner.admit_delayed();
+        PoisonOnPanic::new(self, |_| {}).inner.admit_delayed_requests();
     }
 
     fn with_panic_guard(self: Rc<Self>, task: BoxedTask) -> BoxedTask {
@@ -58,32 +58,32 @@ impl<P: Platform, A: Answer> PartitionHost for Inner<P, A> {
     }
 
     fn checkpoint(self: Rc<Self>) -> BoxedTask {
-        Box::pin(async move { _ = self.checkpoint_now().await })
+        Box::pin(async move { _ = self.checkpoint_with_index().await })
     }
 
     fn trim(self: Rc<Self>, start: u64) -> BoxedTask {
-        Box::pin(then(Partition { inner: self }.begin_trim(start, DeletionReason::Recorded), drop))
+        Box::pin(then(Partition { inner: self }.begin_trim(start, DeletionReason::TrimAlreadyCommitted), drop))
     }
 
-    fn raise_start(&self, start: u64) {
+    fn raise_start_offset(&self, start: u64) {
         self.update_appender(|appender| appender.on_trimmed(start));
     }
 
-    fn raise_timestamp(&self, timestamp: u64) {
-        self.update_appender(|appender| appender.record_repaired_timestamp(timestamp));
+    fn raise_timestamp_floor(&self, timestamp: u64) {
+        self.update_appender(|appender| appender.record_repaired_batch_timestamp(timestamp));
     }
 
     fn consumer_offset_entries(&self) -> Option<Vec<OffsetEntry>> {
-        let is_complete = self.consumers.read_error().is_none() && !self.files.awaits_offsets.get();
+        let is_complete = self.consumers.read_error().is_none() && !self.files.awaits_consumer_offset_restore.get();
         is_complete.then(|| self.consumers.entries())
     }
 
-    fn restore_offsets(self: Rc<Self>, entries: &[OffsetEntry]) {
+    fn restore_consumer_offsets(self: Rc<Self>, entries: &[OffsetEntry]) {
         let last = self.view.visible_end().saturating_sub(1);
         for &OffsetEntry { kind, id, offset } in entries {
-            self.commit_offset(ConsumerKey { kind, id }, offset.min(last));
+            self.auto_commit_offset(ConsumerKey { kind, id }, offset.min(last));
         }
-        if self.consumers.read_error().is_none() && self.files.awaits_offsets.replace(false) {
+        if self.consumers.read_error().is_none() && self.files.awaits_consumer_offset_restore.replace(false) {
             self.on_offsets_restored();
         }
     }

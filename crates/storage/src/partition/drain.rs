@@ -29,19 +29,19 @@ use crate::signal::Promise;
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
 /// The first and the longest delay before a failed drain is retried. The delay doubles after each
 /// failure.
-const RETRY_DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
+const MIN_AND_MAX_RETRY_DELAY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
 
 /// A partition's handle to the journal, with its backlog and the state of its drains.
 pub(super) struct JournalLink<P: Platform> {
     pub(super) journal: Journal<P>,
     pub(super) backlog: Rc<RefCell<Backlog>>,
     incarnation: u64,
-    /// The partition's state for [`Journal::is_cheaper`], and that function's last result.
+    /// The partition's state for [`Journal::record_batch_and_check_if_cheaper`], and that function's last result.
     last_segment_write_us: Cell<u64>,
-    is_cheaper: Cell<bool>,
+    is_journal_cheaper: Cell<bool>,
     /// The replay is complete when the stored mark reaches this offset. `None` if no replay is in
     /// progress.
-    replay_end: Cell<Option<u64>>,
+    replay_end_offset: Cell<Option<u64>>,
     running_drains: Cell<usize>,
     /// The delay of the scheduled retry of a drain, if there is one.
     retry_delay: Cell<Option<Duration>>,
@@ -61,31 +61,31 @@ impl<P: Platform> JournalLink<P> {
             backlog: Rc::new(RefCell::new(Backlog::new(entries.unwrap_or_default()))),
             incarnation,
             last_segment_write_us: Cell::new(0),
-            is_cheaper: Cell::new(false),
-            replay_end: Cell::new(replay_end),
+            is_journal_cheaper: Cell::new(false),
+            replay_end_offset: Cell::new(replay_end),
             running_drains: Cell::new(0),
             retry_delay: Cell::new(None),
         }
     }
 
     pub(super) fn attach<A>(&self, appender: &mut Appender<P::Disk, A>) {
-        let is_replay = self.replay_end.get().is_some();
-        appender.use_journal(self.journal.progress(), Rc::clone(&self.backlog), is_replay);
+        let is_replay = self.replay_end_offset.get().is_some();
+        appender.attach_journal(self.journal.progress(), Rc::clone(&self.backlog), is_replay);
     }
 
     pub(super) fn record_arrival(&self, batch: BatchArrival) {
         let mut write_us = self.last_segment_write_us.get();
-        self.is_cheaper.set(self.journal.is_cheaper(batch, &mut write_us));
+        self.is_journal_cheaper.set(self.journal.record_batch_and_check_if_cheaper(batch, &mut write_us));
         self.last_segment_write_us.set(write_us);
     }
 
-    pub(super) fn offer(
+    pub(super) fn offer_batch(
         &self,
         now_us: u64,
         is_small: bool,
         last_active_period: &mut u64,
     ) -> OfferResult {
-        self.journal.offer(now_us, (is_small, self.is_cheaper.get()), last_active_period)
+        self.journal.offer_batch(now_us, (is_small, self.is_journal_cheaper.get()), last_active_period)
     }
 
     pub(super) fn is_draining(&self) -> bool {
@@ -118,7 +118,7 @@ impl<P: Platform, A: Answer> JournaledPartition for Inner<P, A> {
     }
 
     fn on_journal_failure(self: Rc<Self>, end_offset: u64, error: &IoError) {
-        if self.view.status.holds(Condition::Closed) {
+        if self.view.status.has_condition(Condition::Closed) {
             return;
         }
         if end_offset <= self.appender.borrow().watermarks().durable() {
@@ -131,8 +131,8 @@ impl<P: Platform, A: Answer> JournaledPartition for Inner<P, A> {
         PoisonOnPanic::new(self, |_| {}).inner.run_driver();
     }
 
-    fn on_journal_space(self: Rc<Self>) {
-        PoisonOnPanic::new(self, |_| {}).inner.drive(Appender::on_journal_space);
+    fn on_journal_space_available(self: Rc<Self>) {
+        PoisonOnPanic::new(self, |_| {}).inner.update_appender_and_run_driver(Appender::on_journal_space_available);
     }
 
     fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>> {
@@ -148,18 +148,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.journal_link.as_ref().expect("only an appender with a journal asks for it")
     }
 
-    pub(super) fn weak_journal_callbacks(self: &Rc<Self>) -> Weak<dyn JournaledPartition> {
+    pub(super) fn downgrade_to_journaled_partition(self: &Rc<Self>) -> Weak<dyn JournaledPartition> {
         Rc::<Self>::downgrade(self)
     }
 
     /// Hands a stamped batch to the journal.
     pub(super) fn push_to_journal(self: &Rc<Self>, batch: StampedBatch, urgency: FlushUrgency) {
         let link = self.journal_link();
-        let uncopied = self.appender.borrow().uncopied_bytes();
+        let uncopied = self.appender.borrow().undrained_bytes();
         let owner = BatchOwner {
             incarnation: link.incarnation,
             backlog: &link.backlog,
-            partition: self.weak_journal_callbacks(),
+            partition: self.downgrade_to_journaled_partition(),
         };
         link.journal.push(owner, batch, urgency);
         if uncopied >= BACKLOG_BYTES_MAX && !link.is_draining() {
@@ -200,16 +200,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         // batches. Those that could not be replayed may not have been copied to quarantine yet.
         let has_no_fault = self.appender.borrow().fault().is_none();
         let is_replayed =
-            link.replay_end.get().is_some_and(|end| end <= next_offset && has_no_fault);
-        match link.replay_end.get() {
-            None => link.journal.release(incarnation, next_offset),
+            link.replay_end_offset.get().is_some_and(|end| end <= next_offset && has_no_fault);
+        match link.replay_end_offset.get() {
+            None => link.journal.release_drained_batches(incarnation, next_offset),
             Some(_) if is_replayed => {
-                link.replay_end.set(None);
+                link.replay_end_offset.set(None);
                 link.journal.forget(incarnation);
             }
             Some(_) => {}
         }
-        self.update_appender(|appender| appender.on_mark_stored(next_offset, is_replayed));
+        self.update_appender(|appender| appender.on_durable_mark_stored(next_offset, is_replayed));
     }
 
     /// Schedules another drain, without keeping the partition alive.
@@ -223,7 +223,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             sleep.await;
             let Some(inner) = weak.upgrade() else { return };
             inner.journal_link().retry_delay.set(None);
-            inner.spawn(then(drain_or_retry(&inner, RETRY_DELAYS[1].min(2 * after)), drop));
+            inner.spawn(then(drain_or_retry(&inner, MIN_AND_MAX_RETRY_DELAY[1].min(2 * after)), drop));
         });
     }
 }
@@ -237,7 +237,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 pub(super) fn drain<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
 ) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
-    drain_or_retry(inner, RETRY_DELAYS[0])
+    drain_or_retry(inner, MIN_AND_MAX_RETRY_DELAY[0])
 }
 
 fn drain_or_retry<P: Platform, A: Answer>(
@@ -256,7 +256,7 @@ fn drain_or_retry<P: Platform, A: Answer>(
         }
         let result = done.await.unwrap_or(Err(AppendError::Closed));
         if result.is_ok() {
-            inner.checkpoint_drain().await;
+            inner.checkpoint_after_drain().await;
         }
         drop(draining);
         let stored = inner.files.checkpoints.stored_mark();

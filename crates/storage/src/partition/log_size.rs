@@ -40,13 +40,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let segments = view.segments.borrow();
         let sealed: u64 = segments.sealed_bytes().flatten().sum();
         let evicted = view.remote.as_ref().map_or(0, |remote| {
-            remote.evicted_segments(segments.first()).iter().map(|segment| segment.bytes).sum()
+            remote.evicted_segments(segments.first_base_offset()).iter().map(|segment| segment.bytes).sum()
         });
         let (active, end) = (appender.appended().position, view.visible_end());
         Figures {
             segments: self.inner.segment_count(),
-            bytes: evicted + sealed + active + appender.uncopied_bytes() as u64,
-            messages: end.saturating_sub(appender.start().max(view.visible_start.get())),
+            bytes: evicted + sealed + active + appender.undrained_bytes() as u64,
+            messages: end.saturating_sub(appender.start_offset().max(view.visible_start.get())),
             last_offset: end.checked_sub(1),
             disk_bytes: sealed + active.max(appender.allocated_bytes()),
             unmeasured_segments: segments.sealed_bytes().filter(Option::is_none).count(),

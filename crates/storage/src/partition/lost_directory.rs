@@ -13,7 +13,7 @@ use crate::config::{LogConfig, Place};
 use crate::consumers::{ConsumerOffsets, LoadedOffsets, OffsetFileListing, OffsetsFile};
 use crate::dir::manifest::{ManifestBounds, ManifestState, empty_segment_mark};
 use crate::error::OpenError;
-use crate::recover::{DirRecords, OpenDamage, OpenReport, OpenedLog, fetch_published_manifest};
+use crate::recover::{PartitionDirMetadata, OpenDamage, OpenReport, OpenedLog, fetch_published_manifest};
 use crate::resources::Shared;
 use crate::tier::recorded_gaps;
 
@@ -52,22 +52,22 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             segments: vec![end.segment],
             end,
             index: Default::default(),
-            file: None,
-            last_block: Vec::new(),
+            active_file: None,
+            partial_last_block: Vec::new(),
             manifest: ManifestState::new(ManifestBounds::empty(end).starting_at(remote.start)),
-            records: DirRecords {
-                accepted_gaps,
+            records: PartitionDirMetadata {
+                accepted_losses: accepted_gaps,
                 remote: Some(Box::new(remote)),
-                ..DirRecords::default()
+                ..PartitionDirMetadata::default()
             },
-            fault: Some(fault.duplicate()),
+            read_only_cause: Some(fault.duplicate()),
             unsynced_from: None,
         };
         let initial =
             InitialState { condition: Condition::DirectoryLost, ..InitialState::new(opened) };
-        let inner = Self::assemble(shared, location, config, initial, consumers);
+        let inner = Self::build_inner(shared, location, config, initial, consumers);
         // Refuse every change to the directory, so that consumer offsets are kept in memory only.
-        inner.files.dir.latch_failure(&fault);
+        inner.files.dir.record_first_failure(&fault);
         inner.files.checkpoints.close();
         inner.view.remote.iter().for_each(|remote| remote.mark_reconciled(false));
         let report = OpenReport {

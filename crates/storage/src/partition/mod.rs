@@ -68,11 +68,11 @@ use crate::error::{AppendError, CloseError, Fault, LogError, OpenError};
 use crate::journal::Journal;
 use crate::journal::backlog::BacklogEntry;
 use crate::policy::Policy;
-use crate::read::{BatchSlicer, ForeignTimestamps, Gaps, LogView};
+use crate::read::{BatchSlicer, ForeignTimestamps, AcceptedLosses, LogView};
 use crate::recover::{OpenDamage, OpenReport, OpenedLog};
 use crate::repair_source::RepairSource;
 use crate::resources::open_files::ActiveFile;
-use crate::resources::scheduler::{UnsyncedAge, WriterState};
+use crate::resources::scheduler::{UnsyncedAgeTracker, WriterState};
 use crate::resources::tail_cache::TailCache;
 use crate::resources::{FileOf, Shared};
 use crate::segment::set::{Segment, Segments};
@@ -100,14 +100,14 @@ struct Inner<P: Platform, A: Answer> {
     shared: Shared<P>,
     config: Rc<LogConfig>,
     appender: AppenderCell<P::Disk, A>,
-    changed: Rc<Signal>,
+    readable_end_changed: Rc<Signal>,
     /// The readable end offset at the time when `readable_end_changed` was last raised.
-    announced_end: Cell<u64>,
+    last_signaled_readable_end: Cell<u64>,
     /// Whether a task is scheduled to send the ready responses.
     is_response_task_scheduled: Cell<bool>,
     /// Whether the last timestamp was ahead of the wall clock. The observer is notified only when
     /// this becomes true.
-    is_ahead_of_clock: Cell<bool>,
+    is_timestamp_ahead_of_clock: Cell<bool>,
     /// Whether the partition's condition allows appends and no request is delayed.
     admits_appends: Cell<bool>,
     journal_link: Option<JournalLink<P>>,
@@ -123,24 +123,24 @@ struct Inner<P: Platform, A: Answer> {
     /// descriptors.
     file_id: Cell<Option<FileId>>,
     /// The device of the active segment; `None` if recovery opened no segment for writing.
-    device: Option<u64>,
+    device_id: Option<u64>,
     /// Whether the file was used since the last attempt to close it as idle.
-    was_file_used: Cell<bool>,
+    was_file_recently_used: Cell<bool>,
     writer: WriterState,
-    unsynced_age: UnsyncedAge,
+    unsynced_age: UnsyncedAgeTracker,
     policy: Cell<Policy>,
     retention_block: RetentionBlockState,
     consumers: ConsumerOffsets,
     close_promise: RefCell<Option<Promise<Result<(), CloseError>>>>,
     /// The number of the first chunk (written tail buffer) that is not charged to the shard's cache
     /// budget yet.
-    first_uncached_chunk: Cell<u64>,
+    first_chunk_not_charged_to_cache: Cell<u64>,
     /// Whether appends are refused for lack of disk space. The observer is notified only when this
     /// changes.
     is_storage_full: Cell<bool>,
     /// Whether the partition was closed for a truncation or a reset, and a new [`Partition`]
     /// replaces it.
-    is_replaced: Cell<bool>,
+    is_replaced_by_new_instance: Cell<bool>,
     /// Whether recovery after a restart could not sync the log. Any part of the log may then have
     /// been acknowledged as durable.
     is_durable_end_unknown: Cell<bool>,
@@ -155,7 +155,7 @@ struct InitialState<P: Platform> {
     opened: OpenedLog<P>,
     journal_link: Option<JournalLink<P>>,
     /// Where the log ends once all journaled batches are replayed.
-    end: u64,
+    end_offset_after_replay: u64,
     /// New timestamps must be above this value.
     timestamp_floor_us: u64,
     /// `Serving`, unless the journal or the directory is lost.
@@ -166,7 +166,7 @@ impl<P: Platform> InitialState<P> {
     fn new(opened: OpenedLog<P>) -> Self {
         let end = opened.end.next_offset;
         InitialState {
-            end,
+            end_offset_after_replay: end,
             opened,
             journal_link: None,
             timestamp_floor_us: 0,
@@ -235,7 +235,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         mut initial: InitialState<P>,
         report: &mut OpenReport,
     ) -> Self {
-        let shared = shared.on_device(initial.opened.file.as_ref().map_or(0, |file| file.device()));
+        let shared = shared.on_device(initial.opened.active_file.as_ref().map_or(0, |file| file.device()));
         let listed = initial.opened.records.offset_files;
         let (loaded, offsets_file, damaged) =
             crate::consumers::load(&shared, &location.dir, location.incarnation, listed).await;
@@ -244,20 +244,20 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         // Consumer offsets are normally lowered to the end of the log. If the journal is lost they
         // are not, because an operator may still restore it, with the messages that they refer to.
-        let end = if initial.condition == Condition::JournalLost { u64::MAX } else { initial.end };
+        let end = if initial.condition == Condition::JournalLost { u64::MAX } else { initial.end_offset_after_replay };
         let (consumers, must_store) = ConsumerOffsets::new(loaded, offsets_file, listed, end);
         report.stored_groups = consumers.group_ids();
-        let recorded_damage = std::mem::take(&mut initial.opened.records.damaged);
+        let recorded_damage = std::mem::take(&mut initial.opened.records.damage_marker_offsets);
         // The offsets file is normally absent if no consumer has stored an offset. It counts as
         // missing only if the local copy of the bucket manifest lists consumer offsets.
         let copy = initial.opened.records.remote.as_ref();
         let is_missing =
             !listed.has_offsets_file && copy.is_some_and(|copy| !copy.offsets.is_empty());
         let is_lost = is_missing
-            || ((damaged || listed.has_partial_marker)
+            || ((damaged || listed.has_incomplete_offsets_marker)
                 && (copy.is_some() || shared.tier().is_some()));
-        let inner = Self::assemble(shared, location, config, initial, consumers);
-        inner.files.awaits_offsets.set(is_lost && !inner.shared.has_replicas());
+        let inner = Self::build_inner(shared, location, config, initial, consumers);
+        inner.files.awaits_consumer_offset_restore.set(is_lost && !inner.shared.has_replicas());
         // Consumer offsets that were lowered to the end of the log must be durable before any
         // append. Otherwise a crash could restore the higher offsets, and new messages would count
         // as consumed.
@@ -279,7 +279,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         Partition { inner }
     }
 
-    fn assemble(
+    fn build_inner(
         shared: Shared<P>,
         location: Place,
         config: LogConfig,
@@ -287,7 +287,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         consumers: ConsumerOffsets,
     ) -> Rc<Inner<P, A>> {
         let InitialState { opened, journal_link, timestamp_floor_us, condition, .. } = start;
-        let ManifestBounds { start, local_start, adopted_end, .. } = opened.manifest.bounds();
+        let ManifestBounds { start_offset: start, local_start_offset: local_start, imported_end_offset: adopted_end, .. } = opened.manifest.bounds();
         // A manifest that was rebuilt from the local files starts at the first of them, although
         // the bucket may hold earlier segments.
         let is_start_unknown = shared.tier().is_some()
@@ -296,7 +296,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             && (1..=adopted_end).contains(&start);
         let start = if is_start_unknown { 0 } else { start };
         let (location, config) = (Rc::new(location), shared.intern_config(config));
-        let instance = shared.open_instance();
+        let instance = shared.register_partition_instance();
         let mut appender = Appender::new(
             location.partition_id,
             Rc::clone(&config),
@@ -304,7 +304,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             instance.counters.clone(),
             start,
             opened.end,
-            &opened.last_block,
+            &opened.partial_last_block,
         )
         .with_timestamp_floor(shared.last_timestamp_us(&location).max(timestamp_floor_us))
         .with_durable_mark(opened.unsynced_from.unwrap_or(opened.end));
@@ -315,7 +315,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let empty =
                 || RemoteManifest { incarnation: location.incarnation, ..Default::default() };
             let known = opened.records.remote.map_or_else(empty, |known| *known);
-            Rc::new(RemoteLog::new(known, start, local_start, opened.records.evicted_with_file))
+            Rc::new(RemoteLog::new(known, start, local_start, opened.records.evicted_segments_with_local_file))
         });
         let segments = opened.segments.into_iter().map(Segment::new).collect();
         let view = Rc::new(LogView {
@@ -324,56 +324,56 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             location: Rc::clone(&location),
             config: Rc::clone(&config),
             counters: instance.counters.clone(),
-            end: appender.clone(),
+            writer_view: appender.clone(),
             segments: RefCell::new(Segments::new(segments)),
-            index: RefCell::new(opened.index),
+            active_index: RefCell::new(opened.index),
             tail_cache: Rc::new(RefCell::new(TailCache::new(opened.end.position))),
             backlog,
             remote,
             hints: RefCell::default(),
             slicer: BatchSlicer::default(),
-            foreign: ForeignTimestamps::new(adopted_end, shared.platform().clock().now_us()),
-            index_to_rebuild: Cell::new(None),
+            foreign_timestamps: ForeignTimestamps::new(adopted_end, shared.platform().clock().now_us()),
+            segment_needing_index_rebuild: Cell::new(None),
             visible_start: Cell::new(0),
-            visible: Cell::new(if shared.has_replicas() { 0 } else { u64::MAX }),
+            visible_end_limit: Cell::new(if shared.has_replicas() { 0 } else { u64::MAX }),
             instance,
         });
         let inner = Rc::new_cyclic(|host: &Weak<Inner<P, A>>| {
             let files = Rc::new(LogFiles {
                 view: Rc::clone(&view),
-                host: host.clone(),
+                partition: host.clone(),
                 dir: PartitionDir::new(shared.clone(), location),
-                checkpoints: CheckpointState::new(opened.manifest, opened.fault.is_some()),
-                gaps: Gaps::new(opened.records.accepted_gaps),
-                forks: RefCell::new(opened.records.forks),
-                awaits_offsets: Cell::new(false),
+                checkpoints: CheckpointState::new(opened.manifest, opened.read_only_cause.is_some()),
+                accepted_losses: AcceptedLosses::new(opened.records.accepted_losses),
+                history_forks: RefCell::new(opened.records.forks),
+                awaits_consumer_offset_restore: Cell::new(false),
                 snapshot_pin: RefCell::default(),
-                replacement_count: Cell::new(0),
-                reindexed: RefCell::default(),
+                segment_replacement_count: Cell::new(0),
+                segments_with_reindex_attempt: RefCell::default(),
             });
             let repairer = OnceCell::new();
             let shared_repairer = || Rc::clone(repairer.get_or_init(|| Repairer::new(&files)));
             Inner {
                 appender: AppenderCell::new(appender),
                 file: RefCell::new(None),
-                file_id: Cell::new(opened.file.as_ref().and_then(|file| file.id())),
-                device: opened.file.as_ref().map(|file| file.device()),
-                was_file_used: Cell::new(false),
+                file_id: Cell::new(opened.active_file.as_ref().and_then(|file| file.id())),
+                device_id: opened.active_file.as_ref().map(|file| file.device()),
+                was_file_recently_used: Cell::new(false),
                 writer: shared.new_writer_state(),
-                unsynced_age: shared.new_unsynced_age(),
+                unsynced_age: shared.new_unsynced_age_tracker(),
                 policy: Cell::default(),
                 retention_block: RetentionBlockState::default(),
-                is_ahead_of_clock: Cell::new(false),
+                is_timestamp_ahead_of_clock: Cell::new(false),
                 consumers,
                 admits_appends: Cell::new(true),
                 delayed_requests: RefCell::default(),
-                changed: Rc::default(),
-                announced_end: Cell::new(opened.end.next_offset),
+                readable_end_changed: Rc::default(),
+                last_signaled_readable_end: Cell::new(opened.end.next_offset),
                 is_response_task_scheduled: Cell::new(false),
                 close_promise: RefCell::default(),
-                first_uncached_chunk: Cell::new(0),
+                first_chunk_not_charged_to_cache: Cell::new(0),
                 is_storage_full: Cell::new(false),
-                is_replaced: Cell::new(false),
+                is_replaced_by_new_instance: Cell::new(false),
                 is_durable_end_unknown: Cell::new(opened.unsynced_from.is_some()),
                 running_trims: TaskTracker::default(),
                 tiering: Tiering::new(&files, shared_repairer, is_start_unknown),
@@ -387,17 +387,17 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         });
         inner.set_condition(condition, condition != Condition::Serving);
         inner.set_condition(Condition::NoStore, start < local_start && inner.tiering.is_none());
-        let is_backup = inner.shared.ownership().restrictions.is_backup();
+        let is_backup = inner.shared.bucket_ownership().restrictions.is_restored_backup();
         inner.set_condition(Condition::RestoredBackup, is_backup && !inner.shared.has_replicas());
-        opened.fault.into_iter().for_each(|error| inner.poison(error));
+        opened.read_only_cause.into_iter().for_each(|error| inner.poison(error));
         let weak = Rc::downgrade(&inner);
-        inner.files.dir.on_failure(move |error| {
+        inner.files.dir.set_failure_callback(move |error| {
             if let Some(inner) = weak.upgrade() {
                 inner.poison(error);
                 inner.run_driver();
             }
         });
-        opened.file.into_iter().for_each(|file| inner.register_active_file(file));
+        opened.active_file.into_iter().for_each(|file| inner.register_active_file(file));
         inner
     }
 
@@ -407,19 +407,19 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub fn append(&self, batch: AdmittedBatch, ack: Ack, responder: A) {
         if !batch.allows_incarnation(|| self.inner.view.location.incarnation) {
             let request = PendingRequest::Append { batch, ack, responder };
-            return self.inner.submit(request, Some(AppendError::Replaced));
+            return self.inner.submit_or_refuse(request, Some(AppendError::Replaced));
         }
         if let Some(link) =
             self.inner.journal_link.as_ref().filter(|_| self.inner.admits_appends.get())
-            && let Some(now_us) = self.inner.check_fast_path(link, &batch, ack)
+            && let Some(now_us) = self.inner.now_us_if_fast_path_accepts(link, &batch, ack)
         {
             return self.inner.append_journaled(batch, ack, responder, now_us);
         }
-        self.inner.was_file_used.set(true);
+        self.inner.was_file_recently_used.set(true);
         let is_unstamped = self.inner.shared.has_replicas() && batch.stamped_header().is_none();
         let request = PendingRequest::Append { batch, ack, responder };
         match is_unstamped {
-            true => self.inner.submit(request, Some(AppendError::NotStamped)),
+            true => self.inner.submit_or_refuse(request, Some(AppendError::NotStamped)),
             false => self.inner.admit(request),
         }
     }
@@ -440,7 +440,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             .inner
             .journal_link
             .as_ref()
-            .filter(|link| link.journal.is_automatic() && !is_routine);
+            .filter(|link| link.journal.is_enabled_on_demand() && !is_routine);
         let drained = automatic.map(|_| Box::pin(Rc::clone(&self.inner).drain_after_flush()));
         async move {
             done.await.unwrap_or(Err(AppendError::Closed))?;
@@ -463,14 +463,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     /// Completes when polls may see more messages than at the time of the call. Cancel-safe.
     pub fn changed(&self) -> impl Future<Output = ()> + 'static {
-        self.inner.changed.wait()
+        self.inner.readable_end_changed.wait()
     }
 
     /// Stops long polls from waiting. Current and future polls return the messages that are
     /// available.
     pub fn end_waits(&self) {
         self.inner.set_condition(Condition::Stopping, true);
-        self.inner.changed.raise();
+        self.inner.readable_end_changed.raise();
     }
 
     /// The most severe condition that holds.
@@ -500,7 +500,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if self.has_removed_files() && !matches!(query, LossQuery::Accepted) {
             return Err(AppendError::OutOfService(Condition::FilesRemoved).into());
         }
-        self.inner.run_until_closed(self.inner.repairer().losses(query)).await
+        self.inner.run_until_closed(self.inner.repairer().run_loss_query(query)).await
     }
 
     /// The fault after which the partition takes no more appends.
@@ -542,7 +542,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             writes_in_flight: appender.writes_in_flight(),
             waiting_appends: appender.waiting_appends(),
             storage_full: inner.is_storage_full.get(),
-            retention_hold: inner.retention_block.blocker.get(),
+            retention_hold: inner.retention_block.blocking_consumer.get(),
             ..PartitionStats::new(appender.watermarks(), conditions, inner.view.counters.read())
         }
     }
@@ -561,7 +561,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 .view
                 .remote
                 .as_ref()
-                .map_or(0, |remote| remote.evicted_segments(local.first()).len())
+                .map_or(0, |remote| remote.evicted_segments(local.first_base_offset()).len())
     }
 
     /// The active segment's file, or `None` if the partition is closed or its file is parked.

@@ -45,7 +45,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         offset: u64,
         ack: Ack,
     ) -> impl Future<Output = Result<(), OffsetError>> + use<P, A> {
-        let changed = self.inner.put_offset(consumer, offset);
+        let changed = self.inner.set_offset_in_memory(consumer, offset);
         self.inner.acknowledge_offset_change(changed, ack)
     }
 
@@ -84,11 +84,11 @@ impl<P: Platform, A: Answer> OffsetsOwner for Inner<P, A> {
         self.view.visible_end()
     }
 
-    fn has_durable_offsets(&self) -> bool {
+    fn requires_durable_offsets(&self) -> bool {
         self.config.enforce_fsync || self.policy.get().durable_offsets
     }
 
-    fn spawn_guarded(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
+    fn spawn_with_panic_guard(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
         self.spawn(task);
     }
 
@@ -97,11 +97,11 @@ impl<P: Platform, A: Answer> OffsetsOwner for Inner<P, A> {
     }
 
     fn report_offsets_lost(&self) {
-        self.tiering.iter().for_each(|tiering| tiering.request_offsets());
+        self.tiering.iter().for_each(|tiering| tiering.request_consumer_offset_restore());
     }
 
     fn awaits_offset_restore(&self) -> bool {
-        self.files.awaits_offsets.get()
+        self.files.awaits_consumer_offset_restore.get()
     }
 
     fn dir(&self) -> &PartitionDir<P> {

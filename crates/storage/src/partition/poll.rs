@@ -21,10 +21,10 @@ use crate::consumers::StoresOffsets;
 use crate::error::{PollError, SEGMENT_ENDED_EARLY};
 use crate::notice::Notice;
 use crate::policy::OnGap;
-use crate::read::{self, From, LogEnd, LogExtent, PollQuery, Polled, ReaderKind, Served};
+use crate::read::{self, From, WriterView, LogExtent, PollQuery, Polled, ReaderKind, Served};
 use crate::resources::BytesOf;
 use crate::segment::audit::offsets_of;
-use crate::signal::first_of;
+use crate::signal::wait_for_either;
 
 type PollResult<P> = Result<Polled<BytesOf<P>>, PollError>;
 
@@ -60,10 +60,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         counters.add(|c| &c.polls, 1);
         let polled = match query.max_wait.is_zero() || query.max_messages == 0 {
             true => self.inner.poll_once(reader, query).await,
-            false => Box::pin(self.inner.poll_waiting(reader, query)).await,
+            false => Box::pin(self.inner.long_poll(reader, query)).await,
         };
         match &polled {
-            Ok(polled) => self.commit_and_count(query, polled),
+            Ok(polled) => self.commit_offset_and_update_counters(query, polled),
             Err(PollError::Fetching | PollError::BatchTooLong(_)) => {}
             Err(_) => counters.add(|c| &c.poll_errors, 1),
         }
@@ -87,14 +87,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let polled =
             read::poll_memory(&self.inner.view, resolved, ReaderKind::with_batch_limit(batch_max))?;
         self.inner.view.counters.add(|c| &c.polls, 1);
-        self.commit_and_count(query, &polled);
+        self.commit_offset_and_update_counters(query, &polled);
         Some(polled)
     }
 
     /// Commits the consumer offset, if the query requests that, and updates the poll counters.
-    fn commit_and_count(&self, query: PollQuery, polled: &Polled<BytesOf<P>>) {
+    fn commit_offset_and_update_counters(&self, query: PollQuery, polled: &Polled<BytesOf<P>>) {
         if let (Some(consumer), true) = (query.commit, polled.messages > 0) {
-            self.inner.commit_offset(consumer, polled.next_offset - 1);
+            self.inner.auto_commit_offset(consumer, polled.next_offset - 1);
         }
         self.inner.view.counters.add(|c| &c.polled_messages, polled.messages.into());
         self.inner.view.counters.add(|c| &c.polled_bytes, polled.len() as u64);
@@ -112,11 +112,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Repeats the poll whenever the log grows, until it returns messages or times out.
-    async fn poll_waiting(self: &Rc<Self>, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
+    async fn long_poll(self: &Rc<Self>, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
         let mut timeout = pin!(self.shared.platform().clock().sleep(query.max_wait));
         let (mut has_timed_out, mut has_waited) = (false, false);
         loop {
-            let changed = self.changed.wait();
+            let changed = self.readable_end_changed.wait();
             let mut polled = self.poll_once(reader, query).await?;
             if has_waited {
                 polled.served = Served::Waited;
@@ -126,7 +126,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             {
                 return Ok(polled);
             }
-            first_of(changed, then(timeout.as_mut(), |()| has_timed_out = true)).await;
+            wait_for_either(changed, then(timeout.as_mut(), |()| has_timed_out = true)).await;
             has_waited = true;
         }
     }
@@ -135,20 +135,20 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let mut query = self.resolve_start(query)?;
         loop {
             let (start, end) = self.view.readable_range(reader)?;
-            let versions = self.file_versions();
+            let versions = self.eviction_and_repair_counters();
             // The error handling is boxed, and awaited after the result is dropped, so that a
             // poll's future stays small.
             let failed = {
                 let polled = read::poll(&self.view, query, reader, start, end).await;
-                if let Some(segment) = self.view.index_to_rebuild.take() {
+                if let Some(segment) = self.view.segment_needing_index_rebuild.take() {
                     super::reindex::start_rebuild(&self.files, segment);
                 }
-                if self.is_replaced.get() {
+                if self.is_replaced_by_new_instance.get() {
                     // Fail if this partition was closed during the read, because its files may
                     // already hold the batches of the instance that replaced it.
                     self.view.readable_range(reader)?;
                 }
-                if self.files.replacement_count.get() != versions.1 {
+                if self.files.segment_replacement_count.get() != versions.1 {
                     // The poll may have cached a file that a repair has replaced meanwhile.
                     self.view.invalidate_sealed_caches();
                     continue;
@@ -168,11 +168,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Returns two counters that reveal changes to the files. The first grows when segments are
     /// evicted or evicted segments become known. The second counts the files replaced by repairs.
-    fn file_versions(&self) -> (u64, u64) {
-        let first = self.view.segments.borrow().first();
+    fn eviction_and_repair_counters(&self) -> (u64, u64) {
+        let first = self.view.segments.borrow().first_base_offset();
         let published =
             self.view.remote.as_ref().map_or(0, |remote| remote.manifest.borrow().end());
-        (first.wrapping_add(published.min(first)), self.files.replacement_count.get())
+        (first.wrapping_add(published.min(first)), self.files.segment_replacement_count.get())
     }
 
     /// Whether `error` says that a replica's segment ends early, although no repair is refilling
@@ -181,12 +181,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let PollError::Corrupt { segment, why, .. } = error else { return false };
         why.kind == SEGMENT_ENDED_EARLY
             && self.shared.has_replicas()
-            && !self.repairer().is_refilling(*segment)
-            && !wanted.is_some_and(|offset| self.files.gaps.covers(&(offset..offset + 1)))
+            && !self.repairer().is_awaiting_copy_from_peers(*segment)
+            && !wanted.is_some_and(|offset| self.files.accepted_losses.covers(&(offset..offset + 1)))
     }
 
     /// Serves a failed poll from another copy, or returns the position from which to retry it.
-    /// `versions` is the result of `file_versions` from when the poll began.
+    /// `versions` is the result of `eviction_and_repair_counters` from when the poll began.
     async fn handle_poll_error(
         self: &Rc<Self>,
         (query, reader): (PollQuery, ReaderKind),
@@ -199,7 +199,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let has_changed = || {
             self.view
                 .readable_range(reader)
-                .map(|(first, _)| first > start || self.file_versions() != versions)
+                .map(|(first, _)| first > start || self.eviction_and_repair_counters() != versions)
         };
         let (wanted, repairer) = (query.from.offset(start, end), self.repairer());
         if reader != ReaderKind::Replicator
@@ -216,16 +216,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
         if let From::Timestamp(time) = query.from
             && !has_changed()?
-            && let Some(offset) = repairer.look_up_published(time, &error).await?
+            && let Some(offset) = repairer.look_up_time_in_bucket(time, &error).await?
         {
             return Ok(ControlFlow::Continue(From::Offset(offset)));
         }
         if let Some(wanted) = wanted {
-            repairer.lower_resume_offset(wanted, reader, &mut error).await;
+            repairer.lower_resume_offset_from_copies(wanted, reader, &mut error).await;
         }
-        let damage = self.files.damage_location(&error);
+        let damage = self.files.damaged_segment_and_resume_offset(&error);
         if damage.is_some() {
-            repairer.await_damage_records().await;
+            repairer.wait_until_damage_persisted().await;
         }
         if has_changed()? {
             return Ok(ControlFlow::Continue(query.from));
@@ -238,12 +238,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             _ if matches!(error, PollError::Io(_)) => OnGap::SkipRepaired,
             rule => rule,
         };
-        if self.files.gaps.resume_offset(rule, wanted, resume, end).is_none() {
+        if self.files.accepted_losses.resume_offset(rule, wanted, resume, end).is_none() {
             let lost = wanted.unwrap_or(resume.unwrap_or(end).saturating_sub(1));
-            let _ = repairer.adopt_gap_from_peers(lost).await;
+            let _ = repairer.adopt_loss_accepted_by_peers(lost).await;
         }
-        let mut resume = self.files.gaps.resume_offset(rule, wanted, resume, end).ok_or(error)?;
-        if self.files.gaps.record_skip(resume) {
+        let mut resume = self.files.accepted_losses.resume_offset(rule, wanted, resume, end).ok_or(error)?;
+        if self.files.accepted_losses.record_skip(resume) {
             self.shared.notify(&Notice::GapSkipped { from: wanted, resume });
         }
         // Damage may have stopped a lookup by time before it reached its target, so skip the
@@ -258,12 +258,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 }
 
-impl<D: Disk, A> LogEnd for RefCell<Appender<D, A>> {
+impl<D: Disk, A> WriterView for RefCell<Appender<D, A>> {
     fn extent(&self) -> LogExtent {
         let appender = self.borrow();
         LogExtent {
-            start: appender.start(),
-            visible: appender.readable_end(),
+            start: appender.start_offset(),
+            visible_end: appender.readable_end_offset(),
             written: appender.written(),
             last_timestamp: appender.last_timestamp(),
         }
@@ -277,9 +277,9 @@ impl<D: Disk, A> LogEnd for RefCell<Appender<D, A>> {
         self.borrow().durable()
     }
 
-    fn undispatched_bytes(&self, positions: Range<u64>) -> Ref<'_, [u8]> {
+    fn unsubmitted_bytes(&self, positions: Range<u64>) -> Ref<'_, [u8]> {
         Ref::map(self.borrow(), |appender| {
-            let sent = appender.tail().dispatched_end();
+            let sent = appender.tail().dispatched_end_position();
             &appender.tail().undispatched_bytes()
                 [(positions.start - sent) as usize..(positions.end - sent) as usize]
         })

@@ -16,16 +16,16 @@ use super::files::LogFiles;
 use crate::condition::Operation;
 use crate::resources::scheduler::IoClass;
 use crate::segment::index::SparseIndex;
-use crate::segment::scanner::{BatchWalker, expect_at};
+use crate::segment::scanner::{BatchWalker, expect_batch_at_offset};
 
-const READ_BYTES: usize = 256 << 10;
+const READ_CHUNK_BYTES: usize = 256 << 10;
 
 /// Starts rebuilding the index of `segment`. Does nothing if the segment is active, if its rebuild
 /// was tried before, or if the shard is rebuilding another index.
 pub(super) fn start_rebuild<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
-    let Some(after) = log.segments.borrow().after(segment) else { return };
-    let Some(token) = log.shared.begin_reindex() else { return };
-    if !log.reindexed.borrow_mut().insert(segment) {
+    let Some(after) = log.segments.borrow().next_base_offset(segment) else { return };
+    let Some(token) = log.shared.try_begin_index_rebuild() else { return };
+    if !log.segments_with_reindex_attempt.borrow_mut().insert(segment) {
         return;
     }
     let task = Rc::clone(log);
@@ -45,24 +45,24 @@ pub(super) fn start_rebuild<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
 async fn build_index<P: Platform>(
     log: &Rc<LogFiles<P>>,
     segment: u64,
-    after: u64,
+    end_offset: u64,
 ) -> Option<SparseIndex> {
     let file = log.instance.open_for_reading(segment, &log.log_path(segment)).await.ok()?;
     let file = Rc::new(log.shared.scheduled_file(IoClass::Repair, file));
-    let expect = expect_at(log.location.partition_id, segment);
+    let expect = expect_batch_at_offset(log.location.partition_id, segment);
     // Checking the layout is enough, because a poll verifies an entry's batch when it uses the
     // entry.
-    let walker = BatchWalker::new(file, 0, u64::MAX, u64::MAX, expect, READ_BYTES);
-    let mut walker = walker.layout_only();
+    let walker = BatchWalker::new(file, 0, u64::MAX, u64::MAX, expect, READ_CHUNK_BYTES);
+    let mut walker = walker.without_checksum_verification();
     let mut index = SparseIndex::default();
     while let Some(found) = walker.next().await.ok()? {
         let BatchHeader { base_offset, base_timestamp, .. } = found.header;
         let entry = IndexEntry { base_offset, base_timestamp, position: found.position };
         index.record_batch(entry, log.config.index_step);
-        if found.header.end_offset() == Some(after) {
+        if found.header.end_offset() == Some(end_offset) {
             return Some(index);
         }
-        log.status.check(Operation::Poll).ok()?;
+        log.status.check_not_refused(Operation::Poll).ok()?;
     }
     None
 }

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use corelog_io::{Disk, IoError, IoOp, Lookup, Platform};
 
-use super::control::PartitionHost;
+use super::control::PartitionControl;
 use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::condition::Condition;
@@ -23,7 +23,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (watched, paths): (Vec<_>, Vec<_>) = partitions
             .iter()
             .filter_map(|it| {
-                Some(((&it.inner, it.inner.active_segment()), it.inner.watched_path()?))
+                Some(((&it.inner, it.inner.active_segment_base_offset()), it.inner.path_to_check_for_removal()?))
             })
             .unzip();
         let Some((first, _)) = watched.first() else { return };
@@ -31,36 +31,36 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         for ((inner, segment), found) in watched.into_iter().zip(found) {
             // Ignore the result if the segment was sealed during the lookup, because its file may
             // then have been legitimately deleted, evicted or replaced by a repair.
-            if inner.active_segment() == segment {
-                inner.apply_lookup(found);
+            if inner.active_segment_base_offset() == segment {
+                inner.update_removed_condition(found);
             }
         }
     }
 
     /// Whether the partition is in the condition [`Condition::FilesRemoved`].
     pub fn has_removed_files(&self) -> bool {
-        self.inner.view.status.holds(Condition::FilesRemoved)
+        self.inner.view.status.has_condition(Condition::FilesRemoved)
     }
 
     /// The [device](corelog_io::File::device) of its files, if that is known.
     pub fn device(&self) -> Option<u64> {
-        self.inner.device
+        self.inner.device_id
     }
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    fn active_segment(&self) -> u64 {
-        self.view.segments.borrow().active()
+    fn active_segment_base_offset(&self) -> u64 {
+        self.view.segments.borrow().active_base_offset()
     }
 
     /// Returns the path that must exist, if any. A failed recovery may not have created an empty
     /// active segment, or the directory of an empty log.
-    fn watched_path(&self) -> Option<PathBuf> {
+    fn path_to_check_for_removal(&self) -> Option<PathBuf> {
         let end = self.appender.borrow().written();
-        if self.view.status.holds(Condition::DirectoryLost) {
+        if self.view.status.has_condition(Condition::DirectoryLost) {
             None
-        } else if self.device.is_some() || end.position > 0 {
-            Some(self.view.log_path(self.active_segment()))
+        } else if self.device_id.is_some() || end.position > 0 {
+            Some(self.view.log_path(self.active_segment_base_offset()))
         } else {
             (end.next_offset > 0).then(|| self.view.location.dir.clone())
         }
@@ -68,8 +68,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Fails if the active segment's file is no longer at its path. After the roll, no check would
     /// detect that.
-    pub(super) async fn check_before_roll(self: &Rc<Self>) -> Result<(), IoError> {
-        let paths = Vec::from_iter(self.watched_path());
+    pub(super) async fn check_not_removed_before_roll(self: &Rc<Self>) -> Result<(), IoError> {
+        let paths = Vec::from_iter(self.path_to_check_for_removal());
         let found = self.shared.platform().disk().look_up(paths).await;
         found.into_iter().try_for_each(|found| self.verify_active_file(found))
     }
@@ -80,31 +80,31 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if found.is_removed(self.file_id.get()) != Some(true) {
             return Ok(());
         }
-        self.apply_lookup(found);
-        let path = self.view.log_path(self.active_segment());
+        self.update_removed_condition(found);
+        let path = self.view.log_path(self.active_segment_base_offset());
         Err(IoError::other(IoOp::Open, path, Condition::FilesRemoved))
     }
 
-    fn apply_lookup(self: &Rc<Self>, found: Lookup) {
-        let journal = self.journal_link.as_ref().and_then(|link| link.journal.removed_path());
+    fn update_removed_condition(self: &Rc<Self>, found: Lookup) {
+        let journal = self.journal_link.as_ref().and_then(|link| link.journal.path_if_removed());
         match (found.is_removed(self.file_id.get()), journal) {
-            (Some(true), _) => self.set_removed(self.watched_path().as_deref()),
+            (Some(true), _) => self.set_removed_path(self.path_to_check_for_removal().as_deref()),
             (None, None) => {}
-            (_, journal) => self.set_removed(journal.as_deref()),
+            (_, journal) => self.set_removed_path(journal.as_deref()),
         }
     }
 
-    fn set_removed(self: &Rc<Self>, path: Option<&Path>) {
+    fn set_removed_path(self: &Rc<Self>, path: Option<&Path>) {
         let (status, is_removed) = (&self.view.status, path.is_some());
         // Ignore a closed partition: a deletion, purge or truncation closes it first, and then
         // removes files on purpose.
-        if status.holds(Condition::Closed) || status.holds(Condition::FilesRemoved) == is_removed {
+        if status.has_condition(Condition::Closed) || status.has_condition(Condition::FilesRemoved) == is_removed {
             return;
         }
         self.shared.notify(&path.map_or(Notice::FilesReturned, Notice::FilesRemoved));
         Rc::clone(self).set_conditions(&[(Condition::FilesRemoved, is_removed)]);
         if !is_removed {
-            self.tiering.iter().for_each(|tiering| tiering.schedule_all());
+            self.tiering.iter().for_each(|tiering| tiering.schedule_due_jobs());
             self.repairer.get().into_iter().for_each(|repairer| repairer.resume());
         }
     }

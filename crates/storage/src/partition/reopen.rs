@@ -32,7 +32,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// See [`ReopenError`].
     pub async fn reopen(&self) -> Result<(Self, OpenReport), ReopenError> {
         if self.fault().is_none() {
-            let is_closed = self.inner.view.status.holds(Condition::Closed);
+            let is_closed = self.inner.view.status.has_condition(Condition::Closed);
             return Err(if is_closed { ReopenError::Closed } else { ReopenError::NotPoisoned });
         }
         // A close of a poisoned partition normally returns `Poisoned`. If another close is still in
@@ -43,11 +43,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             return Err(ReopenError::Closed);
         }
         let synced = self.inner.appender.borrow().durable();
-        self.open_successor(Some(synced)).await.map_err(ReopenError::Open)
+        self.open_new_instance(Some(synced)).await.map_err(ReopenError::Open)
     }
 
     /// Closes the partition so that its files can be changed and opened again.
-    pub(super) async fn close_for_change(&self) -> Result<(), OpenError> {
+    pub(super) async fn close_to_modify_files(&self) -> Result<(), OpenError> {
         self.close().await.map_err(|error| match error {
             CloseError::Io(error) => error.into(),
             CloseError::Poisoned(fault) => fault.error.duplicate().into(),
@@ -57,14 +57,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     /// Opens a new instance of this closed partition, and copies over the state that is not stored
     /// in its files.
-    pub(super) async fn open_successor(
+    pub(super) async fn open_new_instance(
         &self,
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
         let inner = &self.inner;
         let (location, config) =
             (inner.view.location.as_ref().clone(), inner.config.as_ref().clone());
-        if inner.view.status.holds(Condition::DirectoryLost) {
+        if inner.view.status.has_condition(Condition::DirectoryLost) {
             return Box::pin(Self::open_lost(inner.shared.clone(), location, config)).await;
         }
         let journal = inner.journal_link.as_ref().map(|link| link.journal.clone());
@@ -72,7 +72,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Self::open_with(inner.shared.clone(), journal, location, config, synced).await?;
         let new = &partition.inner;
         if let Some((new, old)) = new.tiering.as_ref().zip(inner.tiering.as_ref()) {
-            new.inherit(old);
+            new.inherit_bucket_state(old);
         }
         // On a read-only file system, recovery cannot sync the log, but polls still serve its
         // unsynced part. Keep `is_durable_end_unknown` set in that case, because it makes a backup
@@ -82,7 +82,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         new.is_durable_end_unknown
             .update(|it| it && (serves_unsynced || inner.is_durable_end_unknown.get()));
         partition.set_policy(inner.policy.get());
-        new.view.visible.set(inner.view.visible.get());
+        new.view.visible_end_limit.set(inner.view.visible_end_limit.get());
         new.view.visible_start.set(inner.view.visible_start.get());
         new.files.snapshot_pin.replace(inner.files.snapshot_pin.borrow().clone());
         if let Some(repairer) = inner.repairer.get() {

@@ -59,10 +59,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         } else {
             let is_damaged = !report.damage.is_empty();
             let (salt, tears) =
-                (journal.replayed_salt(location.incarnation), &start.opened.records.tears);
+                (journal.replayed_journal_salt(location.incarnation), &start.opened.records.tears);
             let marks = (start.opened.end, start.opened.unsynced_from);
             let superseded =
-                entries.split_off(entries.len() - start.opened.records.superseded_batches);
+                entries.split_off(entries.len() - start.opened.records.superseded_journal_batch_count);
             let mut plan = ReplayPlan::new(entries, marks, is_damaged, salt, tears);
             plan.unreplayed.extend(superseded.into_iter().filter(|entry| !entry.bytes.is_empty()));
             Box::pin(Self::replay(shared, journal, location, config, start, plan, &mut report))
@@ -70,9 +70,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         };
         let (inner, bounds) = (&partition.inner, partition.bounds());
         let fork = Fork { offset: bounds.end, epoch: bounds.last_timestamp.saturating_add(1) };
-        if inner.journal_link().journal.take_fork_flag(inner.view.location.incarnation)
+        if inner.journal_link().journal.take_offset_reuse_flag(inner.view.location.incarnation)
             && !inner.shared.has_replicas()
-            && let Err(error) = inner.files.record_fork(fork).await
+            && let Err(error) = inner.files.record_history_fork(fork).await
         {
             inner.poison(error);
         }
@@ -95,11 +95,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ) -> Result<Self, OpenError> {
         let ReplayPlan {
             runs,
-            end,
-            mut unsynced_copies,
+            end_offset: end,
+            batches_unsynced_in_segments: mut unsynced_copies,
             unreplayed,
             tear,
-            lost,
+            lost_offsets: lost,
             timestamp_floor_us,
         } = plan;
         let dir = PartitionDir::new(shared.clone(), location.clone().into());
@@ -107,20 +107,20 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         match quarantine_batches(&dir, &config, &unreplayed, tear, report).await {
             // The journal keeps these batches until a replay succeeds.
             Err(_) if is_read_only => {}
-            Err(OpenError::Io(error)) if error.is_full() => opened.fault = Some(error),
+            Err(OpenError::Io(error)) if error.is_full() => opened.read_only_cause = Some(error),
             kept => kept?,
         }
         let lost = lost.into_iter().map(|gap| (gap.start, gap.end));
         report.damage.extend(lost.map(|(start, end)| OpenDamage::JournaledBatches { start, end }));
         let recover_to = async |end| match recover(&shared, &location, &config, &[], None).await? {
             (opened, _) if opened.end.next_offset == end => Ok(opened),
-            _ => Err(OpenError::from(replay_lost_error(&location))),
+            _ => Err(OpenError::from(replayed_batches_lost_error(&location))),
         };
-        for ReplayRun { start, mut entries } in runs {
+        for ReplayRun { start_offset: start, mut entries } in runs {
             let first_us = entries.first().map(|entry| entry.base_timestamp);
             let last_us = opened.end.last_timestamp;
             if start != opened.end.next_offset || first_us.is_some_and(|first| first <= last_us) {
-                if let Some(error) = opened.fault {
+                if let Some(error) = opened.read_only_cause {
                     return Err(error.into());
                 }
                 opened.close_file().await?;
@@ -156,7 +156,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             let journal_link =
                 Some(JournalLink::new(journal.clone(), location.incarnation, Some((entries, end))));
-            let begin = InitialState { opened, journal_link, end, timestamp_floor_us, condition };
+            let begin = InitialState { opened, journal_link, end_offset_after_replay: end, timestamp_floor_us, condition };
             let partition = Self::finish_opening(
                 shared.clone(),
                 location.clone(),
@@ -166,7 +166,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             )
             .await;
             let cause = |why: AppendError| {
-                why.io_error().map_or_else(|| replay_lost_error(&location), IoError::duplicate)
+                why.io_error().map_or_else(|| replayed_batches_lost_error(&location), IoError::duplicate)
             };
             let drained = drain(&partition.inner).await.map_err(cause);
             let reached = match drained {
@@ -184,7 +184,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 partition.finish_replay(drained.err(), reached, report);
                 return Ok(partition);
             }
-            let closed = partition.close_for_change().await;
+            let closed = partition.close_to_modify_files().await;
             drained?;
             closed?;
             opened = recover_to(run_end).await?;
@@ -215,7 +215,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-fn replay_lost_error(location: &Place) -> IoError {
+fn replayed_batches_lost_error(location: &Place) -> IoError {
     let why = std::io::Error::other("the log did not keep the batches replayed from the journal");
     IoError::new(corelog_io::IoOp::Write, &location.dir, why)
 }

@@ -30,7 +30,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let last_timestamp = self.inner.appender.borrow().last_timestamp();
         LogBounds {
             start: self.watermarks().start(),
-            local_start: self.inner.files.local_start(),
+            local_start: self.inner.files.local_start_offset(),
             visible: self.readable_end(),
             end: self.watermarks().appended(),
             last_timestamp,
@@ -47,7 +47,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         // Otherwise the cluster never deletes unread messages, and a consumer seems to be behind
         // `start` only because its latest offset has not reached this replica yet.
         if self.inner.policy.get().ignore_consumers {
-            self.report_overtaken(previous.max(self.watermarks().start())..start);
+            self.report_unread_messages_deleted(previous.max(self.watermarks().start())..start);
         }
         if trim::start_after_trim(&self.inner, start).is_none() {
             return;
@@ -57,7 +57,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let inner = &partition.inner;
             // Only a trim that a running backup blocks is retried here. After any other failure,
             // the next retention pass retries and reports it.
-            while inner.files.may_maintain()
+            while inner.files.is_maintenance_allowed()
                 && inner.view.visible_start.get() == start
                 && matches!(partition.trim(start).await, Err(TrimError::BackupRunning))
             {
@@ -69,10 +69,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Lets polls, stored offsets and retention reach the messages below `end`, including those that
     /// are appended later. A value below an earlier one has no effect. It is not stored.
     pub fn set_visible(&self, end: u64) {
-        if end > self.inner.view.visible.get() {
-            self.inner.view.visible.set(end);
+        if end > self.inner.view.visible_end_limit.get() {
+            self.inner.view.visible_end_limit.set(end);
             self.inner.repairer().start_replica_repairs();
-            self.inner.changed.raise();
+            self.inner.readable_end_changed.raise();
         }
     }
 }

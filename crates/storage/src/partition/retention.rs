@@ -22,28 +22,28 @@ use crate::tier::deletion_permit::{DeletionDenial, DeletionReason};
 /// rest.
 const MAX_SEGMENTS_PER_PASS: usize = 16;
 
-const BLOCKING_CONSUMERS_MAX: usize = 16;
+const REPORTED_BLOCKING_CONSUMERS_MAX: usize = 16;
 
 /// How often blocked retention is reported, in microseconds.
-const REPORT_EVERY_US: u64 = 600_000_000;
+const BLOCKED_REPORT_INTERVAL_US: u64 = 600_000_000;
 
 /// The consumer that blocked the last retention pass, and when a blocking consumer was last
 /// reported.
 #[derive(Default)]
 pub(super) struct RetentionBlockState {
-    pub(super) blocker: Cell<Option<RetentionHold>>,
-    last_reported: Cell<Option<(ConsumerKey, u64)>>,
+    pub(super) blocking_consumer: Cell<Option<RetentionHold>>,
+    last_reported_consumer_and_time_us: Cell<Option<(ConsumerKey, u64)>>,
 }
 
 impl RetentionBlockState {
     /// Records that a consumer blocks retention. Returns whether that should be reported now.
-    fn record(&self, hold: RetentionHold, now_us: u64) -> bool {
-        self.blocker.set(Some(hold));
-        let is_due = self.last_reported.get().is_none_or(|(consumer, at_us)| {
-            consumer != hold.consumer || now_us.abs_diff(at_us) >= REPORT_EVERY_US
+    fn record_and_check_report_due(&self, hold: RetentionHold, now_us: u64) -> bool {
+        self.blocking_consumer.set(Some(hold));
+        let is_due = self.last_reported_consumer_and_time_us.get().is_none_or(|(consumer, at_us)| {
+            consumer != hold.consumer || now_us.abs_diff(at_us) >= BLOCKED_REPORT_INTERVAL_US
         });
         if is_due {
-            self.last_reported.set(Some((hold.consumer, now_us)));
+            self.last_reported_consumer_and_time_us.set(Some((hold.consumer, now_us)));
         }
         is_due
     }
@@ -51,7 +51,7 @@ impl RetentionBlockState {
 
 /// Describes how much of the `due` segments a consumer with this stored offset has not read.
 /// Returns `None` if it has read them all.
-fn hold(due: &[SealedSegment], (consumer, offset): (ConsumerKey, u64)) -> Option<RetentionHold> {
+fn retention_hold_by_consumer(due: &[SealedSegment], (consumer, offset): (ConsumerKey, u64)) -> Option<RetentionHold> {
     let unread = due.iter().filter(|segment| segment.end_offset > offset + 1);
     let bytes = unread.filter_map(|segment| segment.bytes).sum();
     (due.last()?.end_offset > offset + 1).then_some(RetentionHold { consumer, offset, bytes })
@@ -78,7 +78,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Applies `policy` from now on.
     pub fn set_policy(&self, policy: Policy) {
         self.inner.policy.set(policy);
-        self.inner.retention_block.blocker.set(None);
+        self.inner.retention_block.blocking_consumer.set(None);
     }
 
     /// Deletes the oldest segments that exceed the limits of `rule`, in the same way as
@@ -92,13 +92,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub async fn retain(&self, rule: Retention) -> Result<Trimmed, TrimError> {
         let policy = self.inner.policy.get();
         if rule.keeps_all() && policy.sealed_bytes.is_none() {
-            return Ok(self.nothing_trimmed());
+            return Ok(self.empty_trim_result());
         }
-        let reason = DeletionReason::Retention { spares_unread: !policy.ignore_consumers };
+        let reason = DeletionReason::Retention { keeps_unconsumed: !policy.ignore_consumers };
         if self.inner.shared.coordinator().is_none()
             && matches!(self.inner.files.deletion_permit(reason), Err(DeletionDenial::Postponed))
         {
-            return Ok(self.nothing_trimmed());
+            return Ok(self.empty_trim_result());
         }
         if let (Some(expiry), true) = (rule.expiry, policy.roll_by_age) {
             self.roll_if_expired(expiry).await;
@@ -113,10 +113,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let start = self.inner.view.visible_start.get();
             return match trim::start_after_trim(&self.inner, start) {
                 Some(_) => self.trim(start).await,
-                None => Ok(self.nothing_trimmed()),
+                None => Ok(self.empty_trim_result()),
             };
         }
-        self.delete(&due, reason).await
+        self.delete_due_segments(&due, reason).await
     }
 
     /// Returns where the log would begin after `deletion`, or `None` if that would remove nothing.
@@ -143,7 +143,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ) -> Option<PlannedStart> {
         let lowest = self.inner.consumers.lowest_offset().filter(|_| spares_unread);
         let limit = lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
-        let limit = limit.min(self.inner.view.visible.get());
+        let limit = limit.min(self.inner.view.visible_end_limit.get());
         let offset = due.iter().map(|segment| segment.end_offset).rfind(|end| *end <= limit)?;
         Some(PlannedStart { offset, spares_unread })
     }
@@ -165,9 +165,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (policy, mut sealed) = (self.inner.policy.get(), self.visible_sealed_segments().await);
         let now_us = self.inner.shared.platform().clock().settled_us().min(latest_us);
         let by_age = self.count_fully_expired(&sealed, rule.expiry, now_us).await;
-        let by_size = count_over_budget(&sealed, rule.sealed_bytes);
+        let by_size = count_segments_over_size_limit(&sealed, rule.sealed_bytes);
         let by_policy =
-            count_over_budget(&sealed, policy.sealed_bytes).min(sealed.len().saturating_sub(1));
+            count_segments_over_size_limit(&sealed, policy.sealed_bytes).min(sealed.len().saturating_sub(1));
         let count = by_age.max(by_size.min(MAX_SEGMENTS_PER_PASS)).max(by_policy);
         let due = count_expired(&sealed, rule.expiry, now_us).max(by_size).max(by_policy);
         match self.slowest_blocking_consumer(&sealed[..due]) {
@@ -175,11 +175,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             // called with an empty `rule`, so it does not know which segments have expired. And if
             // the policy ignores consumers, none can block retention.
             _ if rule.keeps_all() || policy.ignore_consumers => {}
-            Some(hold) if self.inner.retention_block.record(hold, now_us) => {
+            Some(hold) if self.inner.retention_block.record_and_check_report_due(hold, now_us) => {
                 self.inner.shared.notify(&Notice::RetentionBlocked(hold));
             }
             Some(_) => {}
-            None => self.inner.retention_block.blocker.set(None),
+            None => self.inner.retention_block.blocking_consumer.set(None),
         }
         sealed.truncate(count);
         sealed
@@ -206,9 +206,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let last_us = inner.appender.borrow().appended().last_timestamp;
         let first_us =
-            inner.view.index.borrow().entries().first().map(|entry| entry.base_timestamp);
+            inner.view.active_index.borrow().entries().first().map(|entry| entry.base_timestamp);
         if has_expired(first_us.unwrap_or(last_us).min(last_us)) {
-            inner.drive(|appender| appender.roll_early());
+            inner.update_appender_and_run_driver(|appender| appender.roll_early());
             for _ in (0..1000).take_while(|_| inner.appender.borrow().is_rolling()) {
                 clock.sleep(Duration::from_millis(1)).await;
             }
@@ -218,7 +218,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// The slowest consumer, if it has not read all of `due`.
     fn slowest_blocking_consumer(&self, due: &[SealedSegment]) -> Option<RetentionHold> {
         due.last()?;
-        hold(due, self.consumer_offsets().into_iter().min_by_key(|(_, offset)| *offset)?)
+        retention_hold_by_consumer(due, self.consumer_offsets().into_iter().min_by_key(|(_, offset)| *offset)?)
     }
 
     /// The consumers that have not read all of the `count` oldest sealed segments, slowest first.
@@ -228,27 +228,27 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         offsets.sort_unstable_by_key(|(_, offset)| *offset);
         offsets
             .into_iter()
-            .take(BLOCKING_CONSUMERS_MAX)
-            .map_while(|stored| hold(&due, stored))
+            .take(REPORTED_BLOCKING_CONSUMERS_MAX)
+            .map_while(|stored| retention_hold_by_consumer(&due, stored))
             .collect()
     }
 
     /// Deletes the `due` segments. If `reason` allows deleting unread messages, reports the slowest
     /// consumer that loses some.
-    async fn delete(
+    async fn delete_due_segments(
         &self,
         due: &[SealedSegment],
         reason: DeletionReason,
     ) -> Result<Trimmed, TrimError> {
-        let Some(last) = due.last() else { return Ok(self.nothing_trimmed()) };
+        let Some(last) = due.last() else { return Ok(self.empty_trim_result()) };
         let deleted = self.watermarks().start()..last.end_offset;
         let trimmed = self.begin_trim(last.end_offset, reason).await?;
-        (!reason.spares_unread() && trimmed.segments > 0).then(|| self.report_overtaken(deleted));
+        (!reason.keeps_unconsumed() && trimmed.segments > 0).then(|| self.report_unread_messages_deleted(deleted));
         Ok(trimmed)
     }
 
     /// Reports the slowest consumer whose next message was among the `deleted` ones.
-    pub(super) fn report_overtaken(&self, deleted: Range<u64>) {
+    pub(super) fn report_unread_messages_deleted(&self, deleted: Range<u64>) {
         let offsets = self.consumer_offsets().into_iter();
         let overtaken = offsets.filter(|(_, offset)| deleted.contains(&(offset + 1)));
         if let Some((consumer, offset)) = overtaken.min_by_key(|(_, offset)| *offset) {
@@ -262,10 +262,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// # Errors
     /// The errors of [`Partition::trim`].
     pub async fn delete_segments(&self, count: u32) -> Result<Trimmed, TrimError> {
-        let _running = self.inner.running_trims.begin();
-        self.delete(
+        let _running = self.inner.running_trims.begin_task();
+        self.delete_due_segments(
             &self.oldest_segments(count).await,
-            DeletionReason::Requested { spares_unread: true },
+            DeletionReason::TrimRequested { keeps_unconsumed: true },
         )
         .await
     }
@@ -274,7 +274,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let mut sealed = self.visible_sealed_segments().await;
         // Until the bucket's manifest is read, some evicted segments are unknown and cannot be
         // counted, so stop before them.
-        let unknown = self.inner.view.remote.as_ref().map(|remote| remote.unlisted_offsets());
+        let unknown = self.inner.view.remote.as_ref().map(|remote| remote.evicted_offsets_not_in_manifest());
         if let Some(unknown) = unknown.filter(|unknown| !unknown.is_empty()) {
             sealed.retain(|segment| segment.end_offset <= unknown.start);
         }
@@ -293,15 +293,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         expiry: Option<Duration>,
         now_us: u64,
     ) -> usize {
-        let foreign = &self.inner.view.foreign;
+        let foreign = &self.inner.view.foreign_timestamps;
         let by_end = count_expired(sealed, expiry, now_us).min(MAX_SEGMENTS_PER_PASS);
         let mut has_walked = false;
         for (index, segment) in sealed[..by_end].iter().enumerate() {
-            if segment.first_offset >= foreign.end() {
+            if segment.first_offset >= foreign.end_offset() {
                 break;
             }
             // For an evicted segment, the bucket's manifest already has the latest timestamp.
-            if segment.first_offset < self.inner.view.segments.borrow().first() {
+            if segment.first_offset < self.inner.view.segments.borrow().first_base_offset() {
                 continue;
             }
             let is_new = foreign.max_timestamp(segment.first_offset).is_none();
@@ -319,7 +319,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         by_end
     }
 
-    fn nothing_trimmed(&self) -> Trimmed {
+    fn empty_trim_result(&self) -> Trimmed {
         Trimmed { start: self.watermarks().start(), segments: 0 }
     }
 }
@@ -339,7 +339,7 @@ fn count_expired(sealed: &[SealedSegment], expiry: Option<Duration>, now_us: u64
 
 /// Returns how many of the oldest segments must be deleted to fit in `budget` bytes. A segment of
 /// unknown length counts as empty.
-fn count_over_budget(sealed: &[SealedSegment], budget: Option<u64>) -> usize {
+fn count_segments_over_size_limit(sealed: &[SealedSegment], budget: Option<u64>) -> usize {
     let Some(budget) = budget else { return 0 };
     let mut all: u64 = sealed.iter().filter_map(|segment| segment.bytes).sum();
     let must_delete = |segment: &&SealedSegment| {
@@ -355,7 +355,7 @@ mod tests {
     use super::*;
 
     /// Builds segments of ten messages each from pairs of length in bytes and last timestamp.
-    fn sealed(segments: &[(Option<u64>, u64)]) -> Vec<SealedSegment> {
+    fn segments_from_sizes_and_timestamps(segments: &[(Option<u64>, u64)]) -> Vec<SealedSegment> {
         let segment =
             |(number, (bytes, last_timestamp)): (u64, &(Option<u64>, u64))| SealedSegment {
                 first_offset: number * 10,
@@ -368,7 +368,7 @@ mod tests {
 
     #[test]
     fn expiry_uses_the_last_batch_and_stops_at_the_first_unexpired_segment() {
-        let segments = sealed(&[(None, 10), (None, 20), (None, 90), (None, 30)]);
+        let segments = segments_from_sizes_and_timestamps(&[(None, 10), (None, 20), (None, 90), (None, 30)]);
         for (expiry, now, count) in
             [(10, 19, 0), (10, 20, 1), (10, 30, 2), (10, 99, 2), (10, 100, 4), (u64::MAX, 9, 0)]
         {
@@ -376,17 +376,17 @@ mod tests {
             assert_eq!(count_expired(&segments, expiry, now), count, "{expiry:?} at {now}");
         }
         assert_eq!(count_expired(&segments, None, u64::MAX), 0);
-        let zero = sealed(&[(None, 0), (None, 1)]);
+        let zero = segments_from_sizes_and_timestamps(&[(None, 0), (None, 1)]);
         assert_eq!(count_expired(&zero, Some(Duration::from_micros(1)), 1000), 0);
         assert_eq!(count_expired(&segments, Some(Duration::MAX), u64::MAX), 0);
     }
 
     #[test]
     fn the_oldest_segments_are_dropped_until_the_rest_fit_the_size_limit() {
-        let segments = sealed(&[(Some(5), 1), (None, 1), (Some(7), 1), (Some(1), 1)]);
+        let segments = segments_from_sizes_and_timestamps(&[(Some(5), 1), (None, 1), (Some(7), 1), (Some(1), 1)]);
         for (budget, count) in [(13, 0), (12, 1), (8, 1), (7, 3), (1, 3), (0, 4)] {
-            assert_eq!(count_over_budget(&segments, Some(budget)), count, "{budget}");
+            assert_eq!(count_segments_over_size_limit(&segments, Some(budget)), count, "{budget}");
         }
-        assert_eq!(count_over_budget(&segments, None), 0);
+        assert_eq!(count_segments_over_size_limit(&segments, None), 0);
     }
 }

@@ -29,7 +29,7 @@ use crate::error::{AppendError, CloseError};
 use crate::notice::Notice;
 use crate::resources::FileOf;
 use crate::resources::open_files::ActiveFile;
-use crate::resources::scheduler::close_if_last;
+use crate::resources::scheduler::close_if_last_reference;
 use crate::segment::index::SparseIndex;
 use crate::segment::set::SealedInfo;
 
@@ -39,15 +39,15 @@ pub(super) async fn seal<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
     let end = inner.appender.borrow().appended();
     if let Some(index) = seal_and_start_next(inner, end).await {
         inner.run_driver();
-        inner.checkpoint_seal(end.segment, &index).await;
-        inner.tiering.iter().for_each(|tiering| tiering.schedule_all());
+        inner.checkpoint_after_seal(end.segment, &index).await;
+        inner.tiering.iter().for_each(|tiering| tiering.schedule_due_jobs());
         if inner.policy.get().sealed_bytes.is_some() {
             // The next seal waits for this retention pass. If it fails, the periodic pass retries
             // and reports the failure.
             let _ = Partition { inner: Rc::clone(inner) }.retain(Retention::default()).await;
         }
     }
-    inner.drive(|appender| appender.on_seal_ended());
+    inner.update_appender_and_run_driver(|appender| appender.on_seal_task_ended());
 }
 
 /// Returns the index of the sealed segment, or `None` if the next segment could not be started.
@@ -59,9 +59,9 @@ async fn seal_and_start_next<P: Platform, A: Answer>(
         inner.poison(error);
         return None;
     }
-    inner.drive(|appender| appender.on_sealed(end));
+    inner.update_appender_and_run_driver(|appender| appender.on_sealed(end));
     let next = async || {
-        inner.check_before_roll().await.map_err(CreateSegmentError::Retryable)?;
+        inner.check_not_removed_before_roll().await.map_err(CreateSegmentError::Retryable)?;
         inner.files.dir.create_segment(end.next_offset, inner.config.enforce_fsync).await
     };
     let created = match next().await {
@@ -99,8 +99,8 @@ async fn truncate_and_sync_active_file<P: Platform, A: Answer>(
             // The partition is closing, and its file was closed earlier while idle. Reopen the file
             // without waiting for an open-file permit, which is safe because the number of
             // concurrent closes is limited too.
-            let file = Rc::new(inner.open_active().await?);
-            inner.set_active_file(Rc::clone(&file), inner.shared.active_files().force_permit());
+            let file = Rc::new(inner.open_active_segment().await?);
+            inner.set_active_file(Rc::clone(&file), inner.shared.active_files().issue_permit_ignoring_limit());
             file
         }
     };
@@ -117,7 +117,7 @@ fn activate_next_segment<P: Platform, A: Answer>(
     file: FileOf<P>,
 ) -> Rc<SparseIndex> {
     let mark = Mark { segment: sealed.next_offset, position: 0, ..sealed };
-    let index = Rc::new(inner.view.index.take());
+    let index = Rc::new(inner.view.active_index.take());
     {
         let mut segments = inner.view.segments.borrow_mut();
         segments.set_sealed_info(sealed.segment, SealedInfo::sealed_at(sealed));
@@ -149,11 +149,11 @@ pub(super) async fn close<P: Platform, A: Answer>(
     let fault = inner.appender.borrow().fault().cloned();
     let mut result = match fault {
         // A partition without a directory has accepted no appends.
-        Some(_) if inner.view.status.holds(Condition::DirectoryLost) => Ok(()),
+        Some(_) if inner.view.status.has_condition(Condition::DirectoryLost) => Ok(()),
         Some(fault) => {
             // A write of the durable mark must finish before a reopened partition writes its own. A
             // failure only leaves the stored mark lagging, which is safe.
-            let _ = inner.checkpoint_close(None).await;
+            let _ = inner.checkpoint_on_close(None).await;
             Err(CloseError::Poisoned(fault))
         }
         None => close_cleanly(inner).await.and(offsets.map_err(CloseError::from)),
@@ -165,7 +165,7 @@ pub(super) async fn close<P: Platform, A: Answer>(
     // Polls read through their own handles, so this is the last reference, and closing it releases
     // the file lock.
     if let Some(ActiveFile { file, permit: _permit }) = inner.file.take() {
-        result = result.and(close_if_last(Some(file)).await.map_err(CloseError::from));
+        result = result.and(close_if_last_reference(Some(file)).await.map_err(CloseError::from));
     }
     // Remember the last timestamp, so that timestamps keep increasing even if the log is unreadable
     // when it is next opened. A timestamp above the clock's upper bound is ignored, because this
@@ -180,15 +180,15 @@ pub(super) async fn close<P: Platform, A: Answer>(
 
 async fn close_cleanly<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Result<(), CloseError> {
     let end = inner.appender.borrow().appended();
-    if inner.is_in_closed_state(end) {
-        return Ok(inner.checkpoint_close(Some(end)).await?);
+    if inner.are_files_finalized(end) {
+        return Ok(inner.checkpoint_on_close(Some(end)).await?);
     }
     if let Err(error) = truncate_and_sync_active_file(inner, end).await {
-        let _ = inner.checkpoint_close(None).await;
+        let _ = inner.checkpoint_on_close(None).await;
         return Err(error.into());
     }
     inner.update_appender(|appender| appender.on_sealed(end));
-    inner.checkpoint_close(Some(end)).await?;
+    inner.checkpoint_on_close(Some(end)).await?;
     inner.files.dir.sync().await?;
     Ok(())
 }

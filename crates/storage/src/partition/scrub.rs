@@ -21,15 +21,15 @@ use crate::notice::Notice;
 use crate::tier::TierError;
 use crate::tier::remote::DamageState;
 
-/// Rate-limit delays below `PAUSE_MIN` accumulate. Delays above `PAUSE_MAX` are split, so that a
+/// Rate-limit delays below `THROTTLE_SLEEP_MIN` accumulate. Delays above `THROTTLE_SLEEP_MAX` are split, so that a
 /// close need not wait.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const THROTTLE_SLEEP_MIN: Duration = Duration::from_millis(2);
+const THROTTLE_SLEEP_MAX: Duration = Duration::from_millis(100);
 /// A scrub waits this long for a postponed repair, and then counts the damage as not repaired.
 const POSTPONED_REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of bytes that the rate limit charges for one segment's requests, in addition to the
 /// bytes read.
-const SEGMENT_OVERHEAD_BYTES: u64 = 32 << 10;
+const THROTTLE_OVERHEAD_BYTES_PER_SEGMENT: u64 = 32 << 10;
 
 /// The result of [`Partition::scrub`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -61,15 +61,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     async fn scrub_step(&self, offset: u64, bytes_per_second: u64) -> Result<Scrubbed, LogError> {
         let (inner, repairer) = (&self.inner, self.inner.repairer());
         let (pending_delay, result) = Default::default();
-        let scrub = Scrub { inner, repairer, bytes_per_second, pending_delay, result };
+        let scrub = Scrub { inner, repairer, bytes_per_second, pending_throttle_delay: pending_delay, result };
         let offset = offset.max(self.watermarks().start());
         let next = match inner.files.segment_of(offset) {
             Some(segment) => scrub.check_local_segment(segment).await,
             None => {
                 let known = inner.view.bucket().map(|(_, remote)| remote.manifest.borrow());
                 let end = known.and_then(|known| Some(known.from(offset).first()?.end));
-                let end = end.unwrap_or(u64::MAX).min(inner.files.local_start());
-                scrub.report_if_failed(scrub.check_evicted(offset..end));
+                let end = end.unwrap_or(u64::MAX).min(inner.files.local_start_offset());
+                scrub.report_if_failed(scrub.check_evicted_offsets_in_bucket(offset..end));
                 Some(end)
             }
         };
@@ -80,12 +80,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             (Some(_), None) => {}
             (None, _) => scrub.report_if_failed(scrub.check_manifests().await),
         }
-        if next.is_some_and(|next| inner.files.undeleted(offset..next).is_empty()) {
+        if next.is_some_and(|next| inner.files.clamp_to_retained_offsets(offset..next).is_empty()) {
             scrub.result.replace_with(|it| Scrubbed { bytes: it.bytes, ..Scrubbed::default() });
         }
-        repairer.record_damage().await;
-        scrub.throttle(SEGMENT_OVERHEAD_BYTES).await.map_err(|_| AppendError::Closed)?;
-        if next.is_none() && inner.view.status.holds(Condition::DirectoryLost) {
+        repairer.update_damage_markers().await;
+        scrub.throttle(THROTTLE_OVERHEAD_BYTES_PER_SEGMENT).await.map_err(|_| AppendError::Closed)?;
+        if next.is_none() && inner.view.status.has_condition(Condition::DirectoryLost) {
             scrub.count_damage(false);
         }
         Ok(Scrubbed { next, ..scrub.result.take() })
@@ -97,7 +97,7 @@ struct Scrub<'a, P: Platform, A: Answer> {
     repairer: &'a Rc<Repairer<P>>,
     bytes_per_second: u64,
     /// The delay that the rate limit requires and that has not been slept yet.
-    pending_delay: Cell<Duration>,
+    pending_throttle_delay: Cell<Duration>,
     result: RefCell<Scrubbed>,
 }
 
@@ -108,17 +108,17 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     }
 
     async fn throttle(&self, bytes: u64) -> Result<(), IoError> {
-        self.pending_delay.update(|pending_delay| {
+        self.pending_throttle_delay.update(|pending_delay| {
             pending_delay + Duration::from_micros(bytes * 1_000_000 / self.bytes_per_second.max(1))
         });
-        while self.pending_delay.get() >= PAUSE_MIN
+        while self.pending_throttle_delay.get() >= THROTTLE_SLEEP_MIN
             && self.inner.view.status.allows(Operation::LongRead)
         {
-            let pause = self.pending_delay.get().min(PAUSE_MAX);
+            let pause = self.pending_throttle_delay.get().min(THROTTLE_SLEEP_MAX);
             self.inner.shared.platform().clock().sleep(pause).await;
-            self.pending_delay.update(|pending_delay| pending_delay - pause);
+            self.pending_throttle_delay.update(|pending_delay| pending_delay - pause);
         }
-        self.inner.files.no_rate_limit()(bytes).await
+        self.inner.files.throttle_that_never_delays()(bytes).await
     }
 
     fn count_damage(&self, is_repaired: bool) {
@@ -138,8 +138,8 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     /// Verifies the local file of `segment`. Returns its end offset, or `None` if it is the active
     /// segment.
     async fn check_local_segment(&self, segment: u64) -> Option<u64> {
-        let (offsets, bytes) = self.inner.files.extent_of(segment);
-        match self.repairer.verify(segment, &async |len| self.count_and_throttle(len).await).await {
+        let (offsets, bytes) = self.inner.files.segment_offsets_and_byte_limit(segment);
+        match self.repairer.verify_and_report_damage(segment, &async |len| self.count_and_throttle(len).await).await {
             Ok(true) => self
                 .count_damage(self.repairer.await_attempt(segment, POSTPONED_REPAIR_TIMEOUT).await),
             verified => self.report_if_failed(verified.map(drop).map_err(TierError::from)),
@@ -148,17 +148,17 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     }
 
     /// Checks that the bucket lists the evicted `offsets`.
-    fn check_evicted(&self, offsets: Range<u64>) -> Result<(), TierError> {
+    fn check_evicted_offsets_in_bucket(&self, offsets: Range<u64>) -> Result<(), TierError> {
         let log = &self.inner.files;
         let no_store = || TierError::unavailable(Condition::NoStore.to_string());
-        let unknown = log.bucket().ok_or_else(no_store)?.1.unlisted_offsets();
+        let unknown = log.bucket().ok_or_else(no_store)?.1.evicted_offsets_not_in_manifest();
         if unknown.contains(&offsets.start) {
             return Err(TierError::unavailable("the bucket's manifest has not been read"));
         }
         if log.published_segment(offsets.start).is_none()
             && let Some(hole) =
-                log.evicted_holes().into_iter().find(|it| it.contains(&offsets.start))
-            && let Some(Range { start, end }) = log.gaps.first_uncovered(log.undeleted(hole))
+                log.evicted_offsets_without_object().into_iter().find(|it| it.contains(&offsets.start))
+            && let Some(Range { start, end }) = log.accepted_losses.first_uncovered(log.clamp_to_retained_offsets(hole))
         {
             log.shared.notify(&Notice::ScrubFoundDamage { segment: offsets.start, start, end });
             self.count_damage(false);
@@ -182,14 +182,14 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             };
             offsets.start = segment.end;
             let damage_state = || remote.suspect_segments.borrow().get(&segment.base).copied();
-            let object = inner.files.object(segment);
-            if inner.files.gaps.overlaps(&(segment.base..segment.end)) {
+            let object = inner.files.segment_object(segment);
+            if inner.files.accepted_losses.overlaps(&(segment.base..segment.end)) {
                 let audit =
                     tier.audit(object, &async |len| self.count_and_throttle(len).await).await?;
-                self.repairer.withdraw_gaps(&audit).await?;
-                self.repairer.update_object_acceptance(&segment, &audit);
+                self.repairer.withdraw_losses_found_intact(&audit).await?;
+                self.repairer.update_object_loss_acceptance(&segment, &audit);
             }
-            let is_local = || segment.end > inner.files.local_start();
+            let is_local = || segment.end > inner.files.local_start_offset();
             let has_log = if is_local() || damage_state().is_some() || segment.bytes == 0 {
                 tier.is_log_intact(object, &async |len| self.count_and_throttle(len).await).await?
             } else {
@@ -205,8 +205,8 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             } else if inner.files.published_segment(segment.base) == Some(segment) {
                 remote.suspect_segments.borrow_mut().insert(segment.base, DamageState::Unchecked);
                 let is_pending = || damage_state().is_some_and(|known| known != DamageState::Lost);
-                tiering.await_rounds(is_pending).await;
-                if !self.repairer.is_object_accepted(segment.base) {
+                tiering.run_upload_rounds_while(is_pending).await;
+                if !self.repairer.is_object_loss_accepted(segment.base) {
                     self.count_damage(damage_state().is_none());
                 }
             }
@@ -216,7 +216,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     async fn check_manifests(&self) -> Result<(), TierError> {
         let inner = self.inner;
         let Some(mut manifest_lock) =
-            inner.files.checkpoints.lock_manifest().await.filter(|_| inner.files.may_maintain())
+            inner.files.checkpoints.lock_manifest().await.filter(|_| inner.files.is_maintenance_allowed())
         else {
             return Ok(());
         };
@@ -230,14 +230,14 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         drop(manifest_lock);
         // A damaged offsets file signals that the offsets must be restored from the bucket, so it
         // is not rewritten before then.
-        let is_awaited = inner.tiering.as_ref().is_some_and(|it| it.state().lacks_offsets);
+        let is_awaited = inner.tiering.as_ref().is_some_and(|it| it.state().lacks_consumer_offsets);
         if !is_awaited && inner.scrub_offsets().await? {
             self.count_damage(true);
         }
         if let Some(tiering) = &inner.tiering {
             tiering.scrub_manifests().await;
             if !tiering.remote.manifest.borrow().segments.is_empty() {
-                tiering.tier.require_bucket(inner.view.location.incarnation).await?;
+                tiering.tier.check_bucket_reachable(inner.view.location.incarnation).await?;
             }
         }
         Ok(())

@@ -12,7 +12,7 @@ use super::Partition;
 use super::files::LogFiles;
 use crate::batch::Answer;
 use crate::resources::FileOf;
-use crate::segment::scanner::{WalkTarget, walk_to};
+use crate::segment::scanner::{LocatedBatch, find_batch_with_last_offset};
 use crate::segment::set::SealedInfo;
 
 /// A sealed segment. It holds the messages from `first_offset` up to, but excluding, `end_offset`.
@@ -52,7 +52,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub async fn sealed_segments(&self) -> Vec<SealedSegment> {
         let local = self.inner.files.local_segments().await;
         let Some(remote) = &self.inner.view.remote else { return local };
-        let first = self.inner.view.segments.borrow().first();
+        let first = self.inner.view.segments.borrow().first_base_offset();
         let evicted = remote.evicted_segments(first);
         let evicted = evicted.iter().map(SealedSegment::from_remote);
         evicted.chain(local.into_iter().filter(|segment| segment.first_offset >= first)).collect()
@@ -80,14 +80,14 @@ impl<P: Platform> LogFiles<P> {
                 }
             };
             // The segment may have been trimmed while this task was waiting for I/O.
-            if first_offset < self.segments.borrow().first() {
+            if first_offset < self.segments.borrow().first_base_offset() {
                 continue;
             }
             if let (Some(bytes), Some(last_timestamp)) = (bytes, last_timestamp) {
                 let info = SealedInfo { bytes, last_timestamp };
                 self.segments.borrow_mut().set_sealed_info(first_offset, info);
             }
-            let log_last_timestamp = self.end.appended().last_timestamp;
+            let log_last_timestamp = self.writer_view.appended().last_timestamp;
             let last_timestamp = last_timestamp.unwrap_or(log_last_timestamp);
             sealed.push(SealedSegment { first_offset, end_offset, bytes, last_timestamp });
         }
@@ -113,18 +113,18 @@ impl<P: Platform> LogFiles<P> {
             return Ok((self.bucket().map(|_| 0), None));
         };
         let hint = self.stored_index(first).await.entries().last().copied();
-        let reached = self.walk(&file, first..end, hint).await?;
+        let reached = self.scan_batches_to_end_offset(&file, first..end, hint).await?;
         let last = reached.filter(|it| it.batch.end_offset() == Some(end));
         Ok((Some(file.1), last.map(|it| it.max_timestamp_us)))
     }
 
-    /// Calls [`walk_to`] for a file of this log.
-    pub(super) async fn walk(
+    /// Calls [`find_batch_with_last_offset`] for a file of this log.
+    pub(super) async fn scan_batches_to_end_offset(
         &self,
         (file, len): &FileWithLen<P>,
         offsets: Range<u64>,
         hint: Option<IndexEntry>,
-    ) -> Result<Option<WalkTarget>, IoError> {
-        walk_to(file, *len, self.location.partition_id, offsets, hint).await
+    ) -> Result<Option<LocatedBatch>, IoError> {
+        find_batch_with_last_offset(file, *len, self.location.partition_id, offsets, hint).await
     }
 }

@@ -27,20 +27,20 @@ pub struct Snapshot {
     manifest: Manifest,
     log_start: u64,
     /// A replica serves no offsets below this one.
-    visible_start: u64,
+    visible_start_offset: u64,
     /// Durable batches after the mark that are only in the journal, because they could not be
     /// drained.
     journaled: Vec<BacklogEntry>,
     remote: Option<RemoteManifest>,
-    sealed: Vec<u64>,
-    offsets: Vec<OffsetEntry>,
-    gaps: Vec<Range<u64>>,
-    forks: Vec<Fork>,
-    damaged: BTreeSet<u64>,
+    sealed_base_offsets: Vec<u64>,
+    consumer_offsets: Vec<OffsetEntry>,
+    accepted_losses: Vec<Range<u64>>,
+    history_forks: Vec<Fork>,
+    damaged_segment_base_offsets: BTreeSet<u64>,
     /// The offsets that neither a file nor an evicted segment's object holds, including accepted
     /// losses.
-    holes: Vec<Range<u64>>,
-    _pin: Arc<()>,
+    missing_offset_ranges: Vec<Range<u64>>,
+    _deletion_blocker: Arc<()>,
 }
 
 impl Snapshot {
@@ -57,16 +57,16 @@ impl Snapshot {
         let snapshot = Snapshot {
             manifest,
             log_start: remote.start,
-            visible_start: 0,
+            visible_start_offset: 0,
             journaled: Vec::new(),
-            offsets: std::mem::take(&mut remote.offsets).into_iter().filter_map(lowered).collect(),
+            consumer_offsets: std::mem::take(&mut remote.offsets).into_iter().filter_map(lowered).collect(),
             remote: Some(remote),
-            sealed: Vec::new(),
-            gaps: Vec::new(),
-            damaged: BTreeSet::new(),
-            holes: Vec::new(),
-            forks: vec![Fork { offset: end, epoch: last_timestamp.saturating_add(1) }],
-            _pin: Arc::default(),
+            sealed_base_offsets: Vec::new(),
+            accepted_losses: Vec::new(),
+            damaged_segment_base_offsets: BTreeSet::new(),
+            missing_offset_ranges: Vec::new(),
+            history_forks: vec![Fork { offset: end, epoch: last_timestamp.saturating_add(1) }],
+            _deletion_blocker: Arc::default(),
         };
         let mut files = snapshot.metadata_files(groups);
         files.push((segment_file_name(end), Vec::new()));
@@ -75,7 +75,7 @@ impl Snapshot {
 
     /// First offsets of the sealed segments. Their log files are never modified in place.
     pub fn sealed(&self) -> &[u64] {
-        &self.sealed
+        &self.sealed_base_offsets
     }
 
     /// The segment and position at which the prefix ends.
@@ -101,7 +101,7 @@ impl Snapshot {
 
     /// Returns the offset ranges that a backup need not hold: deleted offsets and accepted losses.
     pub fn given_up(&self) -> impl Iterator<Item = Range<u64>> {
-        self.gaps.iter().cloned().chain(std::iter::once(0..self.log_start.max(self.visible_start)))
+        self.accepted_losses.iter().cloned().chain(std::iter::once(0..self.log_start.max(self.visible_start_offset)))
     }
 
     /// The offsets that the log should hold and a copy would lack, in order. Unless this is empty, the
@@ -110,7 +110,7 @@ impl Snapshot {
     /// It covers missing and shortened files, a replica's holes, and damage that has been reported.
     /// Other files are not verified.
     pub fn missing(&self) -> Vec<Range<u64>> {
-        let mut missing = self.holes.clone();
+        let mut missing = self.missing_offset_ranges.clone();
         // Offsets with an intact object are not missing, because a restored copy can repair its
         // files from the bucket.
         let published = self.remote.iter().flat_map(|it| it.from(self.manifest.first_offset));
@@ -131,20 +131,20 @@ impl Snapshot {
     pub fn lacks_all(&self, offsets: &Range<u64>) -> bool {
         let mut local = Vec::from([offsets.clone()]);
         subtract(&mut local, &(0..self.manifest.first_offset));
-        self.holes.iter().for_each(|hole| subtract(&mut local, hole));
+        self.missing_offset_ranges.iter().for_each(|hole| subtract(&mut local, hole));
         local.is_empty()
     }
 
     /// Records that the copy of `offsets` was verified, and lacks only `lost`.
     pub fn set_verified(&mut self, offsets: &Range<u64>, lost: Vec<Range<u64>>) {
-        subtract(&mut self.holes, offsets);
-        self.holes.extend(lost);
+        subtract(&mut self.missing_offset_ranges, offsets);
+        self.missing_offset_ranges.extend(lost);
     }
 
     /// Records a replica's committed start and end. Its files alone do not show them.
     pub fn set_committed(&mut self, offsets: &Range<u64>) {
-        self.visible_start = self.visible_start.max(offsets.start);
-        self.holes.push(self.end_including_journaled().next_offset..offsets.end);
+        self.visible_start_offset = self.visible_start_offset.max(offsets.start);
+        self.missing_offset_ranges.push(self.end_including_journaled().next_offset..offsets.end);
     }
 
     /// Makes this snapshot describe a backup that includes the evicted segments, and so does not
@@ -175,12 +175,12 @@ impl Snapshot {
         let mut files = vec![(MANIFEST_FILE.to_owned(), slots.concat())];
         let remote = self.remote.iter().filter(|remote| !remote.segments.is_empty());
         files.extend(remote.map(|remote| (MANIFEST_COPY_FILE.to_owned(), remote.encode())));
-        files.extend(self.gaps.iter().map(|gap| (gap_file_name(gap), Vec::new())));
-        files.extend(self.forks.iter().map(|fork| (fork.file_name(), Vec::new())));
+        files.extend(self.accepted_losses.iter().map(|gap| (gap_file_name(gap), Vec::new())));
+        files.extend(self.history_forks.iter().map(|fork| (fork.file_name(), Vec::new())));
         files.extend(
-            self.damaged.iter().map(|at| (SegmentNote::Damaged.file_name(*at), Vec::new())),
+            self.damaged_segment_base_offsets.iter().map(|at| (SegmentNote::Damaged.file_name(*at), Vec::new())),
         );
-        let mut entries = self.offsets.clone();
+        let mut entries = self.consumer_offsets.clone();
         entries.retain(|entry| entry.kind == ConsumerKind::Consumer || groups.contains(&entry.id));
         if !entries.is_empty() {
             let slot_len = OffsetTable::slot_len(entries.len());
@@ -225,7 +225,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let has_backlog = inner.view.query_backlog(|backlog| backlog.first().is_some());
             let drained = if has_backlog { super::drain::drain(&inner).await } else { Ok(()) };
             // Store the mark, so that no later recovery rewrites the sealed segments.
-            let mark = inner.checkpoint_now().await.ok_or(AppendError::Closed)?;
+            let mark = inner.checkpoint_with_index().await.ok_or(AppendError::Closed)?;
             let ends = inner.appender.borrow().watermarks();
             let (mark, end) =
                 match inner.is_durable_end_unknown.get() && ends.written() > ends.durable() {
@@ -241,8 +241,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let manifest = Manifest {
                 sequence: 0,
                 incarnation: inner.view.location.incarnation,
-                first_offset: inner.files.local_start(),
-                adopted_end: inner.view.foreign.end(),
+                first_offset: inner.files.local_start_offset(),
+                adopted_end: inner.view.foreign_timestamps.end_offset(),
                 mark,
             };
             let sealed = inner
@@ -252,22 +252,22 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 .first_offsets()
                 .filter(|s| *s < mark.segment)
                 .collect();
-            let gaps = inner.files.gaps.accepted().into_iter().filter(|gap| gap.end > log_start);
+            let gaps = inner.files.accepted_losses.offset_ranges().into_iter().filter(|gap| gap.end > log_start);
             let mut snapshot = Snapshot {
                 manifest,
                 log_start,
-                visible_start: inner.view.visible_start.get(),
+                visible_start_offset: inner.view.visible_start.get(),
                 journaled,
                 remote,
-                sealed,
-                offsets,
-                gaps: gaps.collect(),
-                forks: inner.files.forks(),
-                damaged: inner.repairer.get().map(|it| it.damage_records().0).unwrap_or_default(),
-                holes: Vec::new(),
-                _pin: pin,
+                sealed_base_offsets: sealed,
+                consumer_offsets: offsets,
+                accepted_losses: gaps.collect(),
+                history_forks: inner.files.history_forks(),
+                damaged_segment_base_offsets: inner.repairer.get().map(|it| it.needed_and_stored_damage_markers().0).unwrap_or_default(),
+                missing_offset_ranges: Vec::new(),
+                _deletion_blocker: pin,
             };
-            snapshot.holes = Box::pin(inner.find_holes(&snapshot)).await?;
+            snapshot.missing_offset_ranges = Box::pin(inner.find_holes(&snapshot)).await?;
             Ok(snapshot)
         }
     }
@@ -277,19 +277,19 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Returns the offset ranges that the files of `snapshot` should hold but do not.
     async fn find_holes(&self, snapshot: &Snapshot) -> Result<Vec<Range<u64>>, AppendError> {
         let (log, end) = (&self.files, snapshot.end());
-        let bases = [&snapshot.sealed[..], &[end.segment]].concat();
-        let mut holes = [log.evicted_holes(), log.evicted_damage(&snapshot.damaged)].concat();
+        let bases = [&snapshot.sealed_base_offsets[..], &[end.segment]].concat();
+        let mut holes = [log.evicted_offsets_without_object(), log.evicted_offsets_in_damaged_objects(&snapshot.damaged_segment_base_offsets)].concat();
         holes.push(snapshot.manifest.first_offset..bases[0]);
-        if log.status.holds(Condition::JournalLost) {
+        if log.status.has_condition(Condition::JournalLost) {
             holes.push(snapshot.end_including_journaled().next_offset..u64::MAX);
         }
         // This measures the sealed files, which reveals those that end early.
         log.local_segments().await;
         let sealed = bases.windows(2).map(|pair| (pair[0]..pair[1], u64::MAX));
         for (offsets, bytes) in sealed.chain([(end.segment..end.next_offset, end.position)]) {
-            let is_short = bytes == u64::MAX && !log.is_full_length(offsets.start).await;
-            if is_short || snapshot.damaged.contains(&offsets.start) {
-                match log.lost_in_file(offsets.clone(), bytes).await {
+            let is_short = bytes == u64::MAX && !log.is_sealed_file_full_length(offsets.start).await;
+            if is_short || snapshot.damaged_segment_base_offsets.contains(&offsets.start) {
+                match log.lost_offsets_in_file(offsets.clone(), bytes).await {
                     Ok(lost) => holes.extend(lost),
                     Err(_) => {
                         self.check_allowed(Operation::Backup)?;

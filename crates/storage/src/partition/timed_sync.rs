@@ -6,18 +6,18 @@ use corelog_io::Platform;
 
 use super::Inner;
 use crate::batch::Answer;
-use crate::resources::scheduler::{SyncableLog, TimedSyncGuard, UnsyncedAge};
+use crate::resources::scheduler::{SyncableLog, TimedSyncGuard, UnsyncedAgeTracker};
 use crate::signal::Promise;
 
 impl<P: Platform, A: Answer> SyncableLog for Inner<P, A> {
-    fn age(&self) -> &UnsyncedAge {
+    fn unsynced_age_tracker(&self) -> &UnsyncedAgeTracker {
         &self.unsynced_age
     }
 
     fn sync_all(self: Rc<Self>, sync: TimedSyncGuard) {
         Rc::clone(&self).spawn(async move {
             let (promise, synced) = Promise::new();
-            self.drive(|appender| appender.sync_segment(promise));
+            self.update_appender_and_run_driver(|appender| appender.sync_segment(promise));
             // The mark is stored in this task so that the timer's limits on I/O and file
             // descriptors cover that write too.
             if let Some(Ok(())) = synced.await {

@@ -58,8 +58,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         // A replica's start is decided by its cluster, so the trim is allowed whatever the state of
         // the replica's bucket.
         let reason = match self.inner.shared.has_replicas() {
-            true => DeletionReason::Recorded,
-            false => DeletionReason::Requested { spares_unread: false },
+            true => DeletionReason::TrimAlreadyCommitted,
+            false => DeletionReason::TrimRequested { keeps_unconsumed: false },
         };
         self.begin_trim(up_to, reason)
     }
@@ -72,7 +72,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
         let (promise, done) = Promise::new();
         let inner = Rc::clone(&self.inner);
-        let running = inner.running_trims.begin();
+        let running = inner.running_trims.begin_task();
         self.inner.spawn(async move {
             promise.resolve(trim(&inner, up_to, reason).await);
             drop(running);
@@ -86,10 +86,10 @@ async fn trim<P: Platform, A: Answer>(
     up_to: u64,
     reason: DeletionReason,
 ) -> Result<Trimmed, TrimError> {
-    if let DeletionReason::Requested { .. } = reason {
-        inner.view.status.wait_until_decided(Operation::Trim).await;
+    if let DeletionReason::TrimRequested { .. } = reason {
+        inner.view.status.wait_until_allowed_or_refused(Operation::Trim).await;
     }
-    let spares_unread = reason.spares_unread() && !canary::is(Canary::IgnoredBarrier);
+    let spares_unread = reason.keeps_unconsumed() && !canary::is(Canary::IgnoredBarrier);
     let read_to = |lowest: Option<u64>| lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
     if spares_unread
         && start_after_trim(inner, up_to.min(read_to(inner.consumers.lowest_offset()))).is_some()
@@ -102,11 +102,11 @@ async fn trim<P: Platform, A: Answer>(
     let permit = match inner.files.deletion_permit(reason) {
         Ok(permit) => Some(permit),
         Err(DeletionDenial::Postponed) => None,
-        Err(DeletionDenial::NotCurrent) if inner.files.may_maintain() => {
+        Err(DeletionDenial::LocalDataMayBeOutdated) if inner.files.is_maintenance_allowed() => {
             return Err(TrimError::NotCurrent);
         }
-        Err(DeletionDenial::NotCurrent) => return Err(TrimError::Closed),
-        Err(DeletionDenial::Unusable(why)) => {
+        Err(DeletionDenial::LocalDataMayBeOutdated) => return Err(TrimError::Closed),
+        Err(DeletionDenial::PartitionUnusable(why)) => {
             return Err(match inner.refusal_error(why) {
                 AppendError::Poisoned(fault) => TrimError::Poisoned(fault),
                 _ => TrimError::Manifest(IoError::other(IoOp::Open, &inner.view.location.dir, why)),
@@ -118,13 +118,13 @@ async fn trim<P: Platform, A: Answer>(
     // A consumer may have stored a lower offset while this task waited for the manifest lock.
     let up_to = up_to
         .min(read_to(inner.consumers.lowest_current_or_durable_offset().filter(|_| spares_unread)));
-    let (durable, start) = (inner.appender.borrow().durable(), inner.appender.borrow().start());
+    let (durable, start) = (inner.appender.borrow().durable(), inner.appender.borrow().start_offset());
     // Never delete a segment that is not fully durable, even if another segment follows it.
-    let up_to = up_to.min(durable.segment).min(inner.view.visible.get());
+    let up_to = up_to.min(durable.segment).min(inner.view.visible_end_limit.get());
     let Some((first, permit)) = start_after_trim(inner, up_to).zip(permit) else {
         return Ok(Trimmed { start, segments: 0 });
     };
-    if inner.files.is_pinned() {
+    if inner.files.is_pinned_by_snapshot() {
         return Err(TrimError::BackupRunning);
     }
     if canary::is(Canary::EarlyUnlink) {
@@ -132,19 +132,19 @@ async fn trim<P: Platform, A: Answer>(
             inner.view.segments.borrow().first_offsets().take_while(|s| *s < first).collect();
         let _ = inner.files.dir.remove_segments(&early).await;
     }
-    let bounds = ManifestBounds { mark: durable, ..manifest.bounds() }.starting_at(first);
+    let bounds = ManifestBounds { durable_mark: durable, ..manifest.bounds() }.starting_at(first);
     inner.files.dir.commit_manifest(manifest, bounds).await.map_err(TrimError::Manifest)?;
     inner.update_appender(|appender| appender.on_trimmed(first));
     let before = inner.segment_count();
-    let dropped = inner.files.forget_below(first);
+    let dropped = inner.files.stop_serving_segments_below(first);
     if let Some(remote) = &inner.view.remote {
         remote.manifest.borrow_mut().trim(first);
-        remote.local_start.set(manifest.bounds().local_start);
+        remote.local_start.set(manifest.bounds().local_start_offset);
     }
     let segments = before - inner.segment_count();
     inner.view.counters.add(|c| &c.dropped_segments, segments as u64);
     inner.shared.notify(&Notice::Dropped { start: first, segments });
-    inner.repairer.get().inspect(|repairer| repairer.forget_removed());
+    inner.repairer.get().inspect(|repairer| repairer.forget_removed_segments());
     let removed = inner.files.remove_segment_files(&dropped, &permit).await;
     removed.map_err(|error| TrimError::Remove { start: first, error })?;
     Ok(Trimmed { start: first, segments })
@@ -158,9 +158,9 @@ pub(super) fn start_after_trim<P: Platform, A: Answer>(
 ) -> Option<u64> {
     let local = inner.view.segments.borrow();
     let Some(remote) = &inner.view.remote else {
-        return Some(local.first_kept(up_to)).filter(|first| *first != local.first());
+        return Some(local.start_offset_after_trim(up_to)).filter(|first| *first != local.first_base_offset());
     };
     let first =
-        if up_to < local.first() { remote.first_kept(up_to) } else { local.first_kept(up_to) };
+        if up_to < local.first_base_offset() { remote.start_offset_after_trim(up_to) } else { local.start_offset_after_trim(up_to) };
     (first > remote.manifest.borrow().start).then_some(first)
 }

@@ -37,7 +37,7 @@ pub enum Cut {
 pub struct CutPlan {
     plan: ClosedLogChange,
     /// Keeps repairs from replacing a file while the plan exists.
-    _repair_guard: Arc<()>,
+    _repair_suspension: Arc<()>,
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
@@ -52,10 +52,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (Cut::Truncate(offset) | Cut::Reset(offset)) = cut;
         let last = self.inner.appender.borrow().appended();
         let (start, end) = (self.watermarks().start(), last.next_offset);
-        let visible = self.inner.view.visible.get().clamp(start, end);
+        let visible = self.inner.view.visible_end_limit.get().clamp(start, end);
         // Evicted batches were visible when they were uploaded, and must not be truncated. The
         // visible end is not stored, so after a restart it may be below them.
-        let visible = visible.max(self.inner.files.local_start());
+        let visible = visible.max(self.inner.files.local_start_offset());
         let skips_ahead = self.inner.shared.has_replicas() && offset > end;
         let plan = match cut {
             _ if offset < visible => return Err(LogError::Visible { offset, visible }),
@@ -64,7 +64,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Cut::Reset(_) if self.inner.view.remote.is_some() && !skips_ahead => {
                 return Err(LogError::Tiered);
             }
-            Cut::Reset(_) => ClosedLogChange::Reset(offset),
+            Cut::Reset(_) => ClosedLogChange::ResetToOffset(offset),
             Cut::Truncate(_) if offset == end => ClosedLogChange::Truncate(last),
             Cut::Truncate(_) if offset == start => {
                 ClosedLogChange::Truncate(empty_segment_mark(start, 0))
@@ -72,7 +72,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Cut::Truncate(_) if offset < end => self.inner.files.plan_truncation(offset).await?,
             Cut::Truncate(_) => return Err(LogError::OutOfRange { offset, start, end }),
         };
-        Ok(CutPlan { plan, _repair_guard })
+        Ok(CutPlan { plan, _repair_suspension: _repair_guard })
     }
 
     /// Like [`Partition::plan_cut`], but plans to lower a replica's start to `offsets.start` and
@@ -90,15 +90,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         self.flush(Ack::Written).await?;
         self.inner.running_trims.wait_until_idle().await;
-        let is_guessed = self.inner.tiering.as_ref().is_some_and(|t| t.state().is_start_unknown);
+        let is_guessed = self.inner.tiering.as_ref().is_some_and(|t| t.state().is_start_offset_unknown);
         let start =
-            if is_guessed { self.inner.files.local_start() } else { self.watermarks().start() };
+            if is_guessed { self.inner.files.local_start_offset() } else { self.watermarks().start() };
         if start <= offsets.start && offsets.end <= self.watermarks().appended() {
             return Ok(None);
         }
         let _repair_guard = self.quiesce().await?;
-        let plan = ClosedLogChange::Extend(self.inner.appender.borrow().appended(), offsets);
-        Ok(Some(CutPlan { plan, _repair_guard }))
+        let plan = ClosedLogChange::ExtendToCoverOffsets(self.inner.appender.borrow().appended(), offsets);
+        Ok(Some(CutPlan { plan, _repair_suspension: _repair_guard }))
     }
 
     /// Waits until the segment files hold every batch and no longer change. Returns a guard that
@@ -110,7 +110,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         self.inner.running_trims.wait_until_idle().await;
         let repair_guard = self.inner.repairer().suspend().await;
-        if self.inner.files.is_pinned() { Err(LogError::BackupRunning) } else { Ok(repair_guard) }
+        if self.inner.files.is_pinned_by_snapshot() { Err(LogError::BackupRunning) } else { Ok(repair_guard) }
     }
 
     /// Closes this partition, carries out `plan` durably and returns the partition that replaces it.
@@ -121,22 +121,22 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// of the old one; a truncation never loses what it was to keep.
     pub async fn cut(&self, plan: CutPlan) -> Result<(Self, OpenReport), OpenError> {
         let inner = &self.inner;
-        inner.is_replaced.set(true);
-        self.close_for_change().await?;
+        inner.is_replaced_by_new_instance.set(true);
+        self.close_to_modify_files().await?;
         // Lowering the start offset lets deleted offsets be uploaded again. Clear the read cache,
         // so that its data from the deleted objects does not overlap with the new objects.
-        if let (ClosedLogChange::Extend(..), Some(tier)) = (&plan.plan, inner.shared.tier()) {
+        if let (ClosedLogChange::ExtendToCoverOffsets(..), Some(tier)) = (&plan.plan, inner.shared.tier()) {
             tier.cache.invalidate_partition(inner.view.location.incarnation);
         }
         let dir = PartitionDir::new(inner.shared.clone(), inner.view.location.clone());
         recover::apply_change(&dir, &inner.config, plan.plan).await?;
-        self.open_successor(None).await
+        self.open_new_instance(None).await
     }
 
     /// Whether [`Partition::cut`] has begun. If so, a poll that fails with `Closed` should be
     /// retried on the partition that replaces this one.
     pub fn is_replaced(&self) -> bool {
-        self.inner.is_replaced.get()
+        self.inner.is_replaced_by_new_instance.get()
     }
 }
 
@@ -146,12 +146,12 @@ impl<P: Platform> LogFiles<P> {
         let holding = |offset| self.segments.borrow().containing(offset);
         let (segment, begins_segment) = (holding(offset - 1), holding(offset) == Some(offset));
         let hint = match segment {
-            Some(sealed) if sealed < self.segments.borrow().active() => {
+            Some(sealed) if sealed < self.segments.borrow().active_base_offset() => {
                 self.stored_index(sealed).await.at_offset(offset - 1)
             }
-            _ => self.index.borrow().at_offset(offset - 1),
+            _ => self.active_index.borrow().at_offset(offset - 1),
         };
-        Ok(match self.mark_at(offset, hint).await? {
+        Ok(match self.find_mark_at_offset(offset, hint).await? {
             // `offset` begins a segment, so the previous segment stays sealed.
             mark if begins_segment => ClosedLogChange::Truncate(empty_segment_mark(
                 offset,
@@ -159,8 +159,8 @@ impl<P: Platform> LogFiles<P> {
             )),
             Some(mark) => ClosedLogChange::Truncate(mark),
             None => ClosedLogChange::TruncateDamaged {
-                kept: self.last_intact_mark_below(offset).await?,
-                end: offset,
+                intact_end: self.last_intact_mark_below(offset).await?,
+                new_segment_offset: offset,
             },
         })
     }
@@ -169,26 +169,26 @@ impl<P: Platform> LogFiles<P> {
     /// `offset - 1`.
     async fn last_intact_mark_below(&self, offset: u64) -> Result<Option<Mark>, LogError> {
         let Some(segment) = self.segments.borrow().containing(offset - 1) else { return Ok(None) };
-        let audit = self.audit_twice(IoClass::Repair, self.extent_of(segment)).await?;
+        let audit = self.audit_and_confirm_damage(IoClass::Repair, self.segment_offsets_and_byte_limit(segment)).await?;
         let Some(run) = audit.runs.iter().rfind(|run| run.offsets.start < offset) else {
             return Ok(self.open_log(segment).await?.map(|_| empty_segment_mark(segment, 0)));
         };
         let (base_offset, position) = (run.offsets.start, run.positions.start);
         let from = IndexEntry { base_offset, base_timestamp: 0, position };
-        let found = self.mark_at(offset.min(run.offsets.end), Some(from)).await?;
-        Ok(Some(found.ok_or_else(|| self.unstable_read_error(segment))?))
+        let found = self.find_mark_at_offset(offset.min(run.offsets.end), Some(from)).await?;
+        Ok(Some(found.ok_or_else(|| self.inconsistent_reads_error(segment))?))
     }
 
     /// The mark at the end of the batch that ends at `offset`, or `None` if damage keeps a scan
     /// from reaching it.
-    async fn mark_at(
+    async fn find_mark_at_offset(
         &self,
         offset: u64,
         hint: Option<IndexEntry>,
     ) -> Result<Option<Mark>, LogError> {
         let Some(segment) = self.segments.borrow().containing(offset - 1) else { return Ok(None) };
         let Some(file) = self.open_log(segment).await? else { return Ok(None) };
-        let Some(last) = self.walk(&file, segment..offset, hint).await? else { return Ok(None) };
+        let Some(last) = self.scan_batches_to_end_offset(&file, segment..offset, hint).await? else { return Ok(None) };
         let (position, last_timestamp) = (last.end_position, last.batch.base_timestamp);
         match offsets_of(&last.batch) {
             Range { start, end } if end > offset => {

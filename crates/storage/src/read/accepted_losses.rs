@@ -7,18 +7,18 @@ use crate::policy::OnGap;
 
 /// The offset ranges of one partition whose loss was accepted, and the last gap that a poll
 /// skipped.
-pub(crate) struct Gaps {
-    accepted: RefCell<Vec<Range<u64>>>,
-    last_skipped: Cell<Option<u64>>,
+pub(crate) struct AcceptedLosses {
+    offset_ranges: RefCell<Vec<Range<u64>>>,
+    last_skipped_to_offset: Cell<Option<u64>>,
 }
 
-impl Gaps {
+impl AcceptedLosses {
     pub(crate) fn new(accepted: Vec<Range<u64>>) -> Self {
-        Gaps { accepted: RefCell::new(accepted), last_skipped: Cell::new(None) }
+        AcceptedLosses { offset_ranges: RefCell::new(accepted), last_skipped_to_offset: Cell::new(None) }
     }
 
-    pub(crate) fn accepted(&self) -> Vec<Range<u64>> {
-        self.accepted.borrow().clone()
+    pub(crate) fn offset_ranges(&self) -> Vec<Range<u64>> {
+        self.offset_ranges.borrow().clone()
     }
 
     /// True if the loss of all of `offsets` was accepted.
@@ -28,7 +28,7 @@ impl Gaps {
 
     /// True if the loss of any of `offsets` was accepted.
     pub(crate) fn overlaps(&self, offsets: &Range<u64>) -> bool {
-        self.accepted.borrow().iter().any(|gap| gap.start < offsets.end && offsets.start < gap.end)
+        self.offset_ranges.borrow().iter().any(|gap| gap.start < offsets.end && offsets.start < gap.end)
     }
 
     /// Returns the first range within `offsets` whose loss has not been accepted.
@@ -36,7 +36,7 @@ impl Gaps {
         &self,
         Range { mut start, end }: Range<u64>,
     ) -> Option<Range<u64>> {
-        let gaps = self.accepted.borrow();
+        let gaps = self.offset_ranges.borrow();
         while let Some(gap) = gaps.iter().find(|gap| gap.contains(&start)) {
             start = gap.end;
         }
@@ -46,12 +46,12 @@ impl Gaps {
 
     pub(crate) fn record(&self, gap: Range<u64>) {
         if !self.covers(&gap) {
-            self.accepted.borrow_mut().push(gap);
+            self.offset_ranges.borrow_mut().push(gap);
         }
     }
 
     pub(crate) fn replace(&self, gap: &Range<u64>, parts: impl Iterator<Item = Range<u64>>) {
-        let mut gaps = self.accepted.borrow_mut();
+        let mut gaps = self.offset_ranges.borrow_mut();
         gaps.retain(|other| other != gap);
         gaps.extend(parts);
     }
@@ -59,7 +59,7 @@ impl Gaps {
     /// Forgets the gaps within `offsets`, which are readable again, and returns them.
     pub(crate) fn remove_within(&self, offsets: &Range<u64>) -> Vec<Range<u64>> {
         let is_filled = |gap: &mut Range<u64>| offsets.start <= gap.start && gap.end <= offsets.end;
-        self.accepted.borrow_mut().extract_if(.., is_filled).collect()
+        self.offset_ranges.borrow_mut().extract_if(.., is_filled).collect()
     }
 
     /// Returns the offset at which a poll continues after damage, if `rule` allows that. `wanted`
@@ -87,6 +87,6 @@ impl Gaps {
     /// Records a skip to `resume`, and returns whether it differs from the previous skip. A reader
     /// that waits at a gap at the end of the log repeats the same skip with every poll.
     pub(crate) fn record_skip(&self, resume: u64) -> bool {
-        self.last_skipped.replace(Some(resume)) != Some(resume)
+        self.last_skipped_to_offset.replace(Some(resume)) != Some(resume)
     }
 }

@@ -9,12 +9,12 @@ use crate::resources::BytesOf;
 
 /// Adds batches from the backlog until the selection is full. The backlog must hold the selection's
 /// next offset.
-pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>) {
+pub(super) fn serve_from_backlog<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>) {
     let Some(backlog) = &view.backlog else { return };
     let (backlog, mut run) = (backlog.borrow(), Vec::new());
-    for entry in backlog.entries_after(selection.next()) {
+    for entry in backlog.entries_after(selection.next_offset()) {
         let bytes = &entry.bytes[..];
-        match selection.take(entry.base_offset, entry.message_count, bytes.len() as u64) {
+        match selection.offer_batch(entry.base_offset, entry.message_count, bytes.len() as u64) {
             BatchDecision::Skip => {}
             BatchDecision::Stop => break,
             BatchDecision::Whole => run.push(bytes),

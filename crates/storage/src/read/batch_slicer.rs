@@ -8,13 +8,13 @@ use std::ops::Range;
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, Slice};
 
 /// The maximum number of slice ends that one partition remembers.
-const ENDS_MAX: usize = 64;
+const CACHED_SLICE_ENDS_MAX: usize = 64;
 
 /// Slices batches, and remembers where recent slices ended: the next offset, and the position of
 /// that offset's frame in its batch.
 #[derive(Default)]
 pub(crate) struct BatchSlicer {
-    ends: RefCell<VecDeque<(u64, usize)>>,
+    slice_end_offsets_and_positions: RefCell<VecDeque<(u64, usize)>>,
 }
 
 impl BatchSlicer {
@@ -25,7 +25,7 @@ impl BatchSlicer {
         read(0, &mut header);
         let header = BatchHeader::parse(&header).expect("the batch was verified");
         let offset = |index: u32| header.base_offset + u64::from(index);
-        let mut ends = self.ends.borrow_mut();
+        let mut ends = self.slice_end_offsets_and_positions.borrow_mut();
         let known = ends.iter().position(|(end, _)| *end == offset(messages.start));
         let (from, frames) = match known.and_then(|known| ends.remove(known)) {
             Some((_, position)) => (position, 0..messages.end - messages.start),
@@ -37,7 +37,7 @@ impl BatchSlicer {
             frame
         });
         if messages.end < header.message_count {
-            ends.truncate(ENDS_MAX - 1);
+            ends.truncate(CACHED_SLICE_ENDS_MAX - 1);
             ends.push_front((offset(messages.end), slice.frames.end));
         }
         slice

@@ -13,9 +13,9 @@ use super::damage::premature_end_error;
 use super::plan::ReadDemand;
 use super::segment_source::{ReadPosition, SegmentSource};
 use crate::resources::BytesOf;
-use crate::resources::read_window::Window;
+use crate::resources::read_window::ReadWindow;
 use crate::resources::window_cache::WindowStage;
-use crate::segment::scanner::{ReadFault, expect_at, truncation_error};
+use crate::segment::scanner::{ReadFault, expect_batch_at_offset, truncation_error};
 
 /// The amount of verification between two yields to other tasks, in bytes: about 100 us. Each
 /// message counts as `WORK_PER_MESSAGE` extra bytes, so a 1 MiB batch of 1,000 messages uses up the
@@ -38,18 +38,18 @@ pub(super) struct Cursor<P: Platform> {
     pub(super) source: SegmentSource<P>,
     /// Where the scan began, and how many index entries it has rejected.
     pub(super) scan_start: ReadPosition,
-    pub(super) rejected_entries: u32,
+    pub(super) rejected_index_entries: u32,
     /// The position of the next batch, or where the scan stopped. If the position comes from the
     /// index, which may be wrong, the batch there is verified even if the window lists it as
     /// verified.
-    pub(super) at: ReadPosition,
-    window: Option<Rc<Window<BytesOf<P>>>>,
+    pub(super) next_batch_at: ReadPosition,
+    window: Option<Rc<ReadWindow<BytesOf<P>>>>,
     work_since_yield: u64,
-    /// The length of the batch that ended the scan because it exceeds `ReadDemand::batch_max`.
+    /// The length of the batch that ended the scan because it exceeds `ReadDemand::batch_bytes_max`.
     pub(super) oversized_batch_len: Option<u64>,
     /// If the poll already holds batches, it returns them when it meets damage, instead of waiting
     /// for a buffer to confirm the damage with a second read.
-    pub(super) has_served: bool,
+    pub(super) poll_has_batches: bool,
 }
 
 impl<P: Platform> Cursor<P> {
@@ -57,54 +57,54 @@ impl<P: Platform> Cursor<P> {
         Cursor {
             source,
             scan_start: start,
-            rejected_entries: 0,
-            at: start,
+            rejected_index_entries: 0,
+            next_batch_at: start,
             window: None,
             work_since_yield: 0,
             oversized_batch_len: None,
-            has_served: false,
+            poll_has_batches: false,
         }
     }
 
     pub(super) fn seek(&mut self, to: ReadPosition) {
-        (self.at, self.window) = (to, None);
+        (self.next_batch_at, self.window) = (to, None);
     }
 
     /// Whether the scan began at an index entry, and has not passed a batch yet.
     pub(super) fn is_at_index_entry(&self) -> bool {
-        self.scan_start.is_from_index && self.at.position == self.scan_start.position
+        self.scan_start.is_from_index && self.next_batch_at.position == self.scan_start.position
     }
 
     /// Rejects the index entry at which the scan began, and restarts from an earlier entry.
-    pub(super) fn step_back(&mut self) {
-        self.rejected_entries += 1;
-        self.scan_start = self.source.earlier_start(self.scan_start, self.rejected_entries);
+    pub(super) fn restart_at_earlier_index_entry(&mut self) {
+        self.rejected_index_entries += 1;
+        self.scan_start = self.source.start_at_earlier_index_entry(self.scan_start, self.rejected_index_entries);
         self.seek(self.scan_start);
     }
 
     /// Returns the memory used by the window that holds the last batch.
-    pub(super) fn window_cost(&self) -> usize {
+    pub(super) fn window_memory_bytes(&self) -> usize {
         self.window.as_ref().map_or(0, |window| window.memory_bytes())
     }
 
     /// Returns the unverified length of the next batch, if that batch is available without waiting.
-    pub(super) fn peek_len(&self) -> Option<u64> {
+    pub(super) fn peek_batch_len(&self) -> Option<u64> {
         let header = BATCH_HEADER_LEN as u64;
         let window = match &self.window {
-            Some(window) if window.covers(self.at.position, header) => Rc::clone(window),
-            _ => self.source.loaded_window(self.at.position, header)?,
+            Some(window) if window.covers(self.next_batch_at.position, header) => Rc::clone(window),
+            _ => self.source.loaded_window(self.next_batch_at.position, header)?,
         };
         let bytes = window.bytes()?;
-        let header = BatchHeader::parse(&bytes.as_ref()[window.range(&bytes, self.at.position)]);
+        let header = BatchHeader::parse(&bytes.as_ref()[window.buffer_range_from(&bytes, self.next_batch_at.position)]);
         let len = header.ok()?.batch_length;
-        let is_there = window.covers(self.at.position, len);
-        (is_there || self.source.loaded_window(self.at.position, len).is_some()).then_some(len)
+        let is_there = window.covers(self.next_batch_at.position, len);
+        (is_there || self.source.loaded_window(self.next_batch_at.position, len).is_some()).then_some(len)
     }
 
     /// Starts reading ahead for a reader whose poll ends at this position.
     pub(super) fn read_ahead(&self, demand: &ReadDemand) {
         if let Some(window) = &self.window {
-            self.source.read_ahead(window, self.at.position, demand);
+            self.source.read_ahead(window, self.next_batch_at.position, demand);
         }
     }
 
@@ -119,14 +119,14 @@ impl<P: Platform> Cursor<P> {
         let SegmentSource { view, segment, .. } = &self.source;
         let cache = view.shared.limits().cache_bytes as u64;
         let Some(window) =
-            self.window.as_ref().filter(|w| is_last || self.at.position >= w.bounds.to)
+            self.window.as_ref().filter(|w| is_last || self.next_batch_at.position >= w.bounds.to)
         else {
             return;
         };
         let hints = view.hints.borrow();
         let readers = if hints.is_empty() { view.shared.sequential_readers() as u64 } else { 1 };
         let drops = run > cache / readers
-            && !hints.has_reader_close_behind(*segment, self.at.position, cache);
+            && !hints.has_reader_close_behind(*segment, self.next_batch_at.position, cache);
         drop(hints);
         match drops {
             true => view.instance.remove_window(*segment, window),
@@ -144,18 +144,18 @@ impl<P: Platform> Cursor<P> {
             self.work_since_yield = 0;
             self.source.view.shared.platform().spawn().yield_now().await;
         }
-        let left = self.source.end.saturating_sub(self.at.position);
+        let left = self.source.end_position.saturating_sub(self.next_batch_at.position);
         if left == 0 {
             return Ok(None);
         }
         let (mut need, mut is_retry) = (left.min(BATCH_HEADER_LEN as u64), false);
         loop {
-            let window = self.window(need, demand).await.map_err(ReadFault::Io)?;
+            let window = self.load_window(need, demand).await.map_err(ReadFault::Io)?;
             let bytes = window.bytes().expect("it was waited for");
-            let range = window.range(&bytes, self.at.position);
-            let at = self.at.position;
+            let range = window.buffer_range_from(&bytes, self.next_batch_at.position);
+            let at = self.next_batch_at.position;
             let why = match self.parse_batch(&window, &bytes.as_ref()[range.clone()], left) {
-                Ok(ParseResult::NeedBytes(len)) if len > demand.batch_max.max(need) => {
+                Ok(ParseResult::NeedBytes(len)) if len > demand.batch_bytes_max.max(need) => {
                     self.oversized_batch_len = Some(len);
                     return Ok(None);
                 }
@@ -164,7 +164,7 @@ impl<P: Platform> Cursor<P> {
                     continue;
                 }
                 Ok(ParseResult::NeedBytes(_))
-                    if range.is_empty() && self.source.end == u64::MAX =>
+                    if range.is_empty() && self.source.end_position == u64::MAX =>
                 {
                     premature_end_error(at)
                 }
@@ -184,7 +184,7 @@ impl<P: Platform> Cursor<P> {
             // instead.
             self.source.view.instance.remove_window(self.source.segment, &window);
             (self.window, need) = (None, left.min(BATCH_HEADER_LEN as u64));
-            if std::mem::replace(&mut is_retry, true) || self.is_at_index_entry() || self.has_served
+            if std::mem::replace(&mut is_retry, true) || self.is_at_index_entry() || self.poll_has_batches
             {
                 return Err(ReadFault::corrupt(at, why));
             }
@@ -192,13 +192,13 @@ impl<P: Platform> Cursor<P> {
     }
 
     /// Returns a window with `need` bytes from the current position, or as many as the file has.
-    async fn window(
+    async fn load_window(
         &mut self,
         need: u64,
         demand: &ReadDemand,
-    ) -> Result<Rc<Window<BytesOf<P>>>, IoError> {
+    ) -> Result<Rc<ReadWindow<BytesOf<P>>>, IoError> {
         if let Some(window) = &self.window
-            && window.covers(self.at.position, need)
+            && window.covers(self.next_batch_at.position, need)
         {
             return Ok(Rc::clone(window));
         }
@@ -212,7 +212,7 @@ impl<P: Platform> Cursor<P> {
                 WindowStage::Consumed,
             );
         }
-        let window = self.source.window(self.at.position, need, demand, is_urgent).await?;
+        let window = self.source.load_window(self.next_batch_at.position, need, demand, is_urgent).await?;
         self.window = Some(Rc::clone(&window));
         Ok(window)
     }
@@ -222,11 +222,11 @@ impl<P: Platform> Cursor<P> {
     /// segment.
     fn parse_batch(
         &mut self,
-        window: &Window<BytesOf<P>>,
+        window: &ReadWindow<BytesOf<P>>,
         rest: &[u8],
         left: u64,
     ) -> Result<ParseResult, FormatError> {
-        let at = self.at.position;
+        let at = self.next_batch_at.position;
         let Some(header) = rest.get(..BATCH_HEADER_LEN) else {
             return Ok(ParseResult::NeedBytes(BATCH_HEADER_LEN as u64));
         };
@@ -239,8 +239,8 @@ impl<P: Platform> Cursor<P> {
             return Ok(ParseResult::NeedBytes(len));
         }
         let positions = at..at.saturating_add(len);
-        let is_known = !self.at.is_from_index && window.is_verified(&positions);
-        if !is_known || header.base_offset != self.at.offset {
+        let is_known = !self.next_batch_at.is_from_index && window.is_verified(&positions);
+        if !is_known || header.base_offset != self.next_batch_at.offset {
             self.verify_batch(rest)?;
             window.mark_verified(positions.clone());
             self.work_since_yield += len + u64::from(header.message_count) * WORK_PER_MESSAGE;
@@ -248,15 +248,15 @@ impl<P: Platform> Cursor<P> {
             self.work_since_yield += WORK_PER_VERIFIED_BATCH;
         }
         let offset = header.base_offset + u64::from(header.message_count);
-        self.at = ReadPosition { position: positions.end, offset, is_from_index: false };
+        self.next_batch_at = ReadPosition { position: positions.end, offset, is_from_index: false };
         Ok(ParseResult::Batch(header))
     }
 
     /// Verifies the batch and its offset with the scanner that the whole engine uses.
     fn verify_batch(&self, rest: &[u8]) -> Result<(), FormatError> {
         let view = &self.source.view;
-        let expect = expect_at(view.location.partition_id, self.at.offset);
-        let scan = Scan::new(self.at.position, self.source.end, u64::MAX, expect);
+        let expect = expect_batch_at_offset(view.location.partition_id, self.next_batch_at.offset);
+        let scan = Scan::new(self.next_batch_at.position, self.source.end_position, u64::MAX, expect);
         let mut scan = if view.config.verify_reads { scan } else { scan.layout_only() };
         match scan.next(rest) {
             Step::Batch { .. } => Ok(()),

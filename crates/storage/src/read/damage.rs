@@ -10,8 +10,8 @@ use corelog_io::{BLOCK, IoError, Platform, align_down};
 use super::cursor::Cursor;
 use super::plan::ReadDemand;
 use super::segment_source::ReadPosition;
-use crate::error::{MISSING_SEGMENT_FIELD, PollError, SEGMENT_ENDED_EARLY, newer_format_error};
-use crate::segment::audit::{READ_BYTES, UNREADABLE_FILL};
+use crate::error::{MISSING_SEGMENT_ERROR_FIELD, PollError, SEGMENT_ENDED_EARLY, newer_format_error};
+use crate::segment::audit::{READ_BYTES, UNREADABLE_FILL_BYTE};
 use crate::segment::scanner::{Damage, ReadFault};
 
 /// A read request for a single batch, without read-ahead.
@@ -20,12 +20,12 @@ pub(super) const ONE_BATCH: ReadDemand = ReadDemand {
     until_offset: 0,
     skip_bytes: 0,
     sequential_bytes: 0,
-    batch_max: u64::MAX,
+    batch_bytes_max: u64::MAX,
 };
 
 /// The search for the next intact batch skips up to this many unreadable blocks one at a time. It
 /// then takes longer steps, and gives up once the same number of those have failed too.
-const UNREADABLE_MAX: usize = 64;
+const UNREADABLE_BLOCKS_MAX: usize = 64;
 
 /// Returns the poll's error for the fault that stopped `cursor`, including the offset at which
 /// reading can resume.
@@ -33,7 +33,7 @@ pub(super) async fn error_with_resume_offset<P: Platform>(
     cursor: &Cursor<P>,
     fault: ReadFault,
 ) -> PollError {
-    let next_intact = if fault.is_localised() { next_intact_batch(cursor).await } else { Ok(None) };
+    let next_intact = if fault.affects_only_this_range() { next_intact_batch(cursor).await } else { Ok(None) };
     next_intact.map_or_else(PollError::Io, |next_intact| poll_error(cursor, fault, next_intact))
 }
 
@@ -45,10 +45,10 @@ pub(super) fn poll_error<P: Platform>(
     next_intact: Option<ReadPosition>,
 ) -> PollError {
     let (view, segment) = (&cursor.source.view, cursor.source.segment);
-    let next_segment = || view.segments.borrow().after(segment);
+    let next_segment = || view.segments.borrow().next_base_offset(segment);
     let journaled = || {
         let first = view.query_backlog(|backlog| backlog.first().map(|first| first.base_offset));
-        first.filter(|first| *first > cursor.at.offset)
+        first.filter(|first| *first > cursor.next_batch_at.offset)
     };
     let resume_offset =
         next_intact.map(|start| start.offset).or_else(next_segment).or_else(journaled);
@@ -58,7 +58,7 @@ pub(super) fn poll_error<P: Platform>(
         ReadFault::Damage(Damage { why, .. }) if why.is_newer_format() => {
             PollError::Io(newer_format_error(view.log_path(segment), why))
         }
-        ReadFault::Damage(Damage { at: position, why, .. }) => {
+        ReadFault::Damage(Damage { position, why, .. }) => {
             let error = PollError::Corrupt { segment, position, resume_offset, why };
             // If a replica is missing data, the partition updates `corrupt_reads` instead. Only the
             // partition knows whether the data is still being copied from other replicas.
@@ -68,7 +68,7 @@ pub(super) fn poll_error<P: Platform>(
             error
         }
         ReadFault::Io(error) if error.is_unreadable() => {
-            let position = cursor.at.position;
+            let position = cursor.next_batch_at.position;
             PollError::Unreadable { segment, position, resume_offset, error }
         }
         ReadFault::Io(error) => PollError::Io(error),
@@ -79,17 +79,17 @@ pub(super) fn poll_error<P: Platform>(
 pub(super) async fn next_intact_batch<P: Platform>(
     cursor: &Cursor<P>,
 ) -> Result<Option<ReadPosition>, IoError> {
-    let (source, mut at) = (&cursor.source, cursor.at.position);
-    let (view, written) = (&source.view, source.view.end.extent().written);
-    let sealed_end = view.segments.borrow().after(source.segment);
+    let (source, mut at) = (&cursor.source, cursor.next_batch_at.position);
+    let (view, written) = (&source.view, source.view.writer_view.extent().written);
+    let sealed_end = view.segments.borrow().next_base_offset(source.segment);
     let (offset_end, end) =
         sealed_end.map_or((written.next_offset, written.position), |it| (it, u64::MAX));
     let hints = source.with_index(|index| index.entries().to_vec());
     let mut walk =
-        Walk::new(view.location.partition_id, cursor.at.offset..offset_end, at..end, hints);
+        Walk::new(view.location.partition_id, cursor.next_batch_at.offset..offset_end, at..end, hints);
     let first = OnceCell::new();
     let mut note = |found| match found {
-        Found::Batch(header, position) if header.base_offset > cursor.at.offset => {
+        Found::Batch(header, position) if header.base_offset > cursor.next_batch_at.offset => {
             let _ = first.set(ReadPosition {
                 position,
                 offset: header.base_offset,
@@ -99,19 +99,19 @@ pub(super) async fn next_intact_batch<P: Platform>(
         _ => {}
     };
     let (mut step, mut unreadable) = (BLOCK as u64, 0);
-    while first.get().is_none() && at < end && unreadable < 2 * UNREADABLE_MAX {
+    while first.get().is_none() && at < end && unreadable < 2 * UNREADABLE_BLOCKS_MAX {
         let len = (align_down(at) + step).min(end) - at;
         let bytes = match source.read_uncached(at, len).await {
             Ok(bytes) if bytes.is_empty() => break,
             Ok(bytes) => bytes,
             Err(error) if !error.is_unreadable() => return Err(error),
-            Err(_) if step > BLOCK as u64 && unreadable < UNREADABLE_MAX => {
+            Err(_) if step > BLOCK as u64 && unreadable < UNREADABLE_BLOCKS_MAX => {
                 step = BLOCK as u64;
                 continue;
             }
             Err(_) => {
                 unreadable += 1;
-                vec![UNREADABLE_FILL; len as usize]
+                vec![UNREADABLE_FILL_BYTE; len as usize]
             }
         };
         walk.feed(&bytes, &mut note);
@@ -120,24 +120,24 @@ pub(super) async fn next_intact_batch<P: Platform>(
     walk.finish(&mut note);
     // After too many unreadable bytes, only the index can show where to continue.
     let is_later = |entry: &&IndexEntry| {
-        entry.position >= at && (cursor.at.offset + 1..offset_end).contains(&entry.base_offset)
+        entry.position >= at && (cursor.next_batch_at.offset + 1..offset_end).contains(&entry.base_offset)
     };
     let indexed = source.with_index(|index| {
         index.entries().iter().find(is_later).copied().map(ReadPosition::from_entry)
     });
-    Ok(first.into_inner().or(indexed.filter(|_| unreadable == 2 * UNREADABLE_MAX)))
+    Ok(first.into_inner().or(indexed.filter(|_| unreadable == 2 * UNREADABLE_BLOCKS_MAX)))
 }
 
 /// Returns the error for an `offset` that no segment holds, because files before the segment
 /// `first` are missing.
-pub(super) fn hole_error(offset: u64, first: u64) -> PollError {
+pub(super) fn missing_segment_error(offset: u64, first: u64) -> PollError {
     let kind = FormatErrorKind::Mismatch { expected: offset, found: first };
-    let why = FormatError::new(0, MISSING_SEGMENT_FIELD, kind);
+    let why = FormatError::new(0, MISSING_SEGMENT_ERROR_FIELD, kind);
     PollError::Corrupt { segment: first, position: 0, resume_offset: Some(first), why }
 }
 
 /// Returns the error for a segment whose batches end before the next segment begins.
-pub(super) fn ended_early_error(segment: u64, position: u64, after: Option<u64>) -> PollError {
+pub(super) fn segment_ended_early_error(segment: u64, position: u64, after: Option<u64>) -> PollError {
     PollError::Corrupt {
         segment,
         position,

@@ -7,13 +7,13 @@ use corelog_io::Platform;
 use super::BatchSlicer;
 use super::LogView;
 use super::cursor::{Cursor, CursorBatch};
-use super::damage::{self, ended_early_error};
+use super::damage::{self, segment_ended_early_error};
 use super::reader_hints::ReaderHint;
 use super::plan::ReadDemand;
 use super::select::{BatchDecision, Selection};
 use super::segment_source::{ReadPosition, SegmentSource};
 use crate::error::PollError;
-use crate::resources::window_cache::IDLE_TICKS;
+use crate::resources::window_cache::READER_IDLE_AFTER_TICKS;
 use crate::resources::{BytesOf, HeldBuffers};
 
 /// The minimum and maximum number of bytes to verify in advance for a reader's next poll. Fewer are
@@ -22,17 +22,17 @@ const VERIFY_AHEAD_BYTES_MIN_MAX: [u64; 2] = [64 << 10, 2 << 20];
 
 /// Serves at least one batch from `segment`, which holds the selection's next offset, or returns an
 /// error.
-pub(super) async fn serve<P: Platform>(
+pub(super) async fn serve_from_segment<P: Platform>(
     view: &Rc<LogView<P>>,
     segment: u64,
     selection: &mut Selection<BytesOf<P>>,
     held: &mut HeldBuffers<P>,
 ) -> Result<(), PollError> {
-    let wanted = selection.next();
+    let wanted = selection.next_offset();
     let hint = view.hints.borrow_mut().take(wanted, segment);
-    let _reading = view.hints.borrow().begin_reading();
-    let (mut looked_up, mut reader) = (hint.is_none(), resume_reader(view, hint));
-    let source = SegmentSource::resume(view, segment, &reader).await?;
+    let _reading = view.hints.borrow().track_active_poll();
+    let (mut looked_up, mut reader) = (hint.is_none(), refresh_reader_hint(view, hint));
+    let source = SegmentSource::open_with_hint(view, segment, &reader).await?;
     let start = match looked_up {
         true => source.start_from_index(|index| index.at_offset(wanted)),
         false => ReadPosition {
@@ -42,25 +42,25 @@ pub(super) async fn serve<P: Platform>(
         },
     };
     let skip_bytes = if start.is_from_index { view.config.index_step } else { 0 };
-    let mut want = read_demand(selection, skip_bytes, &reader);
+    let mut want = estimate_read_demand(selection, skip_bytes, &reader);
     let mut cursor = Cursor::new(source, start);
     let mut found = next_batch(&mut cursor, &want, wanted).await?;
-    let after = view.segments.borrow().after(segment);
+    let after = view.segments.borrow().next_base_offset(segment);
     let (mut resume_at, run_before) = (None, reader.sequential_bytes);
     while let Some(batch) = found {
-        let (begin, end) = (cursor.at.position - batch.header.batch_length, cursor.at.position);
-        let taken = select_from_batch(selection, &view.slicer, &batch, cursor.window_cost(), held);
+        let (begin, end) = (cursor.next_batch_at.position - batch.header.batch_length, cursor.next_batch_at.position);
+        let taken = select_from_batch(selection, &view.slicer, &batch, cursor.window_memory_bytes(), held);
         if taken > 0 && std::mem::take(&mut looked_up) {
             view.record_index_lookup(
                 segment,
                 begin - cursor.scan_start.position,
-                cursor.rejected_entries > 0,
+                cursor.rejected_index_entries > 0,
             );
         }
-        let next = selection.next();
-        (reader.sequential_bytes, reader.recent_bytes) =
-            (reader.sequential_bytes + taken, reader.recent_bytes + taken);
-        reader.batch_bytes = batch.header.batch_length;
+        let next = selection.next_offset();
+        (reader.sequential_bytes, reader.recently_read_bytes) =
+            (reader.sequential_bytes + taken, reader.recently_read_bytes + taken);
+        reader.last_batch_bytes = batch.header.batch_length;
         let is_finished = batch.header.end_offset() == Some(next);
         resume_at = match is_finished {
             true => Some((next, end)),
@@ -81,19 +81,19 @@ pub(super) async fn serve<P: Platform>(
         // The selected part of the batch is accounted for in `held`, so this reference can be
         // released.
         drop(batch);
-        cursor.has_served = next > wanted;
-        want = self::read_demand(selection, 0, &reader);
+        cursor.poll_has_batches = next > wanted;
+        want = self::estimate_read_demand(selection, 0, &reader);
         found = self::next_batch(&mut cursor, &want, wanted).await?;
     }
     if let Some(len) = cursor.oversized_batch_len {
         selection.stop_at_oversized_batch(len);
     }
-    let next = selection.next();
+    let next = selection.next_offset();
     if let Some((base_offset, position)) = resume_at {
-        if reader.is_counted {
+        if reader.is_counted_as_sequential {
             cursor.read_ahead(&ReadDemand {
                 bytes: 0,
-                sequential_bytes: reader.recent_bytes,
+                sequential_bytes: reader.recently_read_bytes,
                 ..want
             });
             // Verifying the next poll's batches in advance uses the shard's idle time while a
@@ -104,38 +104,38 @@ pub(super) async fn serve<P: Platform>(
                 && view.config.verify_reads
                 && served >= VERIFY_AHEAD_BYTES_MIN_MAX[0]
             {
-                cursor.source.verify_ahead(cursor.at, served.min(VERIFY_AHEAD_BYTES_MIN_MAX[1]));
+                cursor.source.spawn_verification_for_next_poll(cursor.next_batch_at, served.min(VERIFY_AHEAD_BYTES_MIN_MAX[1]));
             }
         }
         let index = cursor.source.index_excerpt(position);
         view.hints.borrow_mut().put(ReaderHint {
-            next,
+            next_offset: next,
             segment,
             position,
             base_offset,
-            index,
+            index_excerpt: index,
             ..reader
         });
     }
     if next > wanted || selection.is_done() {
         return Ok(());
     }
-    Err(ended_early_error(segment, cursor.at.position, after))
+    Err(segment_ended_early_error(segment, cursor.next_batch_at.position, after))
 }
 
 /// Returns the reader's state for this poll. A reader counts as sequential if it continues soon
 /// after its previous poll.
-fn resume_reader<P: Platform>(view: &LogView<P>, hint: Option<ReaderHint>) -> ReaderHint {
-    let tick = view.shared.advance_read_tick();
-    let Some(hint) = hint else { return ReaderHint { tick, ..ReaderHint::default() } };
-    let idle = tick - hint.tick;
-    if idle >= IDLE_TICKS {
-        return ReaderHint { tick, recent_bytes: 0, is_counted: false, ..hint };
+fn refresh_reader_hint<P: Platform>(view: &LogView<P>, hint: Option<ReaderHint>) -> ReaderHint {
+    let tick = view.shared.advance_cache_clock();
+    let Some(hint) = hint else { return ReaderHint { last_poll_tick: tick, ..ReaderHint::default() } };
+    let idle = tick - hint.last_poll_tick;
+    if idle >= READER_IDLE_AFTER_TICKS {
+        return ReaderHint { last_poll_tick: tick, recently_read_bytes: 0, is_counted_as_sequential: false, ..hint };
     }
-    if idle > 0 || !hint.is_counted {
-        view.shared.count_reader();
+    if idle > 0 || !hint.is_counted_as_sequential {
+        view.shared.count_sequential_reader();
     }
-    ReaderHint { tick, recent_bytes: (hint.recent_bytes >> idle).max(1), is_counted: true, ..hint }
+    ReaderHint { last_poll_tick: tick, recently_read_bytes: (hint.recently_read_bytes >> idle).max(1), is_counted_as_sequential: true, ..hint }
 }
 
 /// Returns the next batch. Skips wrong index entries, and damage that ends at or before offset
@@ -148,10 +148,10 @@ async fn next_batch<P: Platform>(
     loop {
         match cursor.next(want).await {
             Ok(found) => return Ok(found),
-            Err(fault) if !fault.is_localised() => {
+            Err(fault) if !fault.affects_only_this_range() => {
                 return Err(damage::poll_error(cursor, fault, None));
             }
-            Err(_) if cursor.is_at_index_entry() => cursor.step_back(),
+            Err(_) if cursor.is_at_index_entry() => cursor.restart_at_earlier_index_entry(),
             Err(fault) => match damage::next_intact_batch(cursor).await? {
                 Some(start) if start.offset <= wanted => cursor.seek(start),
                 resume => return Err(damage::poll_error(cursor, fault, resume)),
@@ -160,7 +160,7 @@ async fn next_batch<P: Platform>(
     }
 }
 
-fn read_demand<S: corelog_io::SharedBytes>(
+fn estimate_read_demand<S: corelog_io::SharedBytes>(
     selection: &Selection<S>,
     skip_bytes: u64,
     reader: &ReaderHint,
@@ -168,12 +168,12 @@ fn read_demand<S: corelog_io::SharedBytes>(
     let (bytes, until_offset) = (selection.bytes_left() as u64, selection.until_offset());
     // A poll's byte limit is a poor estimate of how much it will read. A sequential reader's recent
     // rate is a better one.
-    let (bytes, sequential_bytes) = if reader.is_counted {
-        (bytes.min(reader.recent_bytes), reader.recent_bytes)
+    let (bytes, sequential_bytes) = if reader.is_counted_as_sequential {
+        (bytes.min(reader.recently_read_bytes), reader.recently_read_bytes)
     } else {
         (bytes, 0)
     };
-    ReadDemand { bytes, until_offset, skip_bytes, sequential_bytes, batch_max: selection.batch_max }
+    ReadDemand { bytes, until_offset, skip_bytes, sequential_bytes, batch_bytes_max: selection.batch_bytes_max }
 }
 
 /// Adds the selected part of `batch` to the reply, and returns its length in bytes.
@@ -181,13 +181,13 @@ fn select_from_batch<P: Platform>(
     selection: &mut Selection<BytesOf<P>>,
     slices: &BatchSlicer,
     batch: &CursorBatch<BytesOf<P>>,
-    cost: usize,
+    window_memory_bytes: usize,
     held: &mut HeldBuffers<P>,
 ) -> u64 {
     let header = &batch.header;
-    let had = selection.pieces();
+    let had = selection.piece_count();
     let start = batch.range.start;
-    let range = match selection.take(header.base_offset, header.message_count, header.batch_length)
+    let range = match selection.offer_batch(header.base_offset, header.message_count, header.batch_length)
     {
         BatchDecision::Whole => batch.range.clone(),
         BatchDecision::Part(messages) => {
@@ -200,8 +200,8 @@ fn select_from_batch<P: Platform>(
         BatchDecision::Skip | BatchDecision::Stop => return 0,
     };
     selection.push_view(&batch.bytes, range.clone());
-    if selection.pieces() > had {
-        held.add(cost);
+    if selection.piece_count() > had {
+        held.add(window_memory_bytes);
     }
     range.len() as u64
 }
@@ -212,9 +212,9 @@ fn should_end_poll<P: Platform>(
     cursor: &Cursor<P>,
     held: &HeldBuffers<P>,
 ) -> bool {
-    let len = cursor.peek_len();
+    let len = cursor.peek_batch_len();
     if len.is_none() && held.is_over_limit() {
-        selection.stop();
+        selection.stop_unless_empty();
     }
-    selection.stop_before(len)
+    selection.stop_unless_next_batch_fits(len)
 }

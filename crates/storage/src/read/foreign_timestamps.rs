@@ -17,26 +17,26 @@ use super::damage;
 use super::segment_source::{ReadPosition, SegmentSource};
 use crate::error::PollError;
 use crate::resources::scheduler::IoClass;
-use crate::segment::scanner::{BatchWalker, ReadFault, expect_at};
+use crate::segment::scanner::{BatchWalker, ReadFault, expect_batch_at_offset};
 use crate::signal::Signal;
 
 const READ_BYTES: usize = 256 << 10;
 /// The maximum number of samples per segment, at 24 bytes each. Beyond that, their spacing is
 /// doubled.
-const SAMPLES_MAX: usize = 1 << 10;
+const TIME_SAMPLES_PER_SEGMENT_MAX: usize = 1 << 10;
 
 /// The cached timestamp data of a partition's foreign batches, which another server has
 /// timestamped.
 #[derive(Default)]
 pub(crate) struct ForeignTimestamps {
     /// Batches below this offset are foreign. This server has timestamped the rest.
-    end: u64,
+    end_offset: u64,
     /// When the log was opened. All foreign batches are older.
-    opened_us: u64,
+    log_opened_at_us: u64,
     /// The time index of each scanned segment, by its first offset.
-    indexes: RefCell<BTreeMap<u64, Rc<TimeIndex>>>,
+    time_index_by_segment: RefCell<BTreeMap<u64, Rc<TimeIndex>>>,
     /// The upper bound on the timestamps of each scanned segment, by its first offset.
-    max_timestamp: RefCell<BTreeMap<u64, u64>>,
+    max_timestamp_by_segment: RefCell<BTreeMap<u64, u64>>,
     /// Whether a task is scanning a segment. Only one scan runs at a time, and other tasks wait for
     /// it.
     is_scanning: Cell<bool>,
@@ -45,29 +45,29 @@ pub(crate) struct ForeignTimestamps {
 
 impl ForeignTimestamps {
     pub(crate) fn new(end: u64, opened_us: u64) -> Self {
-        ForeignTimestamps { end, opened_us, ..ForeignTimestamps::default() }
+        ForeignTimestamps { end_offset: end, log_opened_at_us: opened_us, ..ForeignTimestamps::default() }
     }
 
     /// Returns the first offset that is not foreign.
-    pub(crate) fn end(&self) -> u64 {
-        self.end
+    pub(crate) fn end_offset(&self) -> u64 {
+        self.end_offset
     }
 
     /// Returns the cached time index of a segment's foreign batches.
     pub(super) fn time_index(&self, segment: u64) -> Option<Rc<TimeIndex>> {
-        self.indexes.borrow().get(&segment).cloned()
+        self.time_index_by_segment.borrow().get(&segment).cloned()
     }
 
     /// Returns an upper bound on the timestamps of the foreign batches in `segment`, or `None` if
     /// [`max_foreign_timestamp`] has not computed it yet.
     pub(crate) fn max_timestamp(&self, segment: u64) -> Option<u64> {
-        self.max_timestamp.borrow().get(&segment).copied()
+        self.max_timestamp_by_segment.borrow().get(&segment).copied()
     }
 
     /// Forgets the segments below `first`, which were trimmed.
-    pub(crate) fn trim(&self, first: u64) {
-        self.indexes.borrow_mut().retain(|segment, _| *segment >= first);
-        self.max_timestamp.borrow_mut().retain(|segment, _| *segment >= first);
+    pub(crate) fn forget_segments_before(&self, first: u64) {
+        self.time_index_by_segment.borrow_mut().retain(|segment, _| *segment >= first);
+        self.max_timestamp_by_segment.borrow_mut().retain(|segment, _| *segment >= first);
     }
 }
 
@@ -86,10 +86,10 @@ impl Drop for ScanGuard<'_> {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct TimeIndex {
     /// The highest timestamp of all batches, or `None` if there is no batch.
-    highest: Option<u64>,
+    max_timestamp: Option<u64>,
     samples: Vec<TimeSample>,
     /// The approximate number of bytes between two samples.
-    step: u64,
+    sample_interval_bytes: u64,
     /// Whether some of the batches cannot be read.
     has_damage: bool,
     /// Whether damage follows the last readable batch.
@@ -102,7 +102,7 @@ pub(super) struct TimeIndex {
 /// batch).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct TimeSample {
-    highest_before: Option<u64>,
+    max_timestamp_before: Option<u64>,
     position: u64,
     offset: u64,
 }
@@ -110,39 +110,39 @@ struct TimeSample {
 impl TimeIndex {
     /// Records where a batch or a damaged range begins.
     fn record_position(&mut self, position: u64, offset: u64) {
-        let sample = TimeSample { highest_before: self.highest, position, offset };
-        let step = self.step;
+        let sample = TimeSample { max_timestamp_before: self.max_timestamp, position, offset };
+        let step = self.sample_interval_bytes;
         match self.samples.last_mut() {
             // Add no sample directly after damage. The damaged range may have held the matching
             // batch, so a lookup must start at the damage and report it.
             _ if self.ends_in_damage => {}
             // Among positions with the same running maximum, keep the last, which saves the most
             // reading.
-            Some(last) if last.highest_before == sample.highest_before => *last = sample,
+            Some(last) if last.max_timestamp_before == sample.max_timestamp_before => *last = sample,
             Some(last) if last.position / step == position / step => {}
             _ => self.samples.push(sample),
         }
-        if self.samples.len() > SAMPLES_MAX {
-            self.step = step.saturating_mul(2);
-            self.samples.dedup_by_key(|sample| sample.position / self.step);
+        if self.samples.len() > TIME_SAMPLES_PER_SEGMENT_MAX {
+            self.sample_interval_bytes = step.saturating_mul(2);
+            self.samples.dedup_by_key(|sample| sample.position / self.sample_interval_bytes);
         }
     }
 
     /// Records the timestamp of the next batch.
     fn record_timestamp(&mut self, time: u64) {
-        self.highest = self.highest.max(Some(time));
+        self.max_timestamp = self.max_timestamp.max(Some(time));
         self.ends_in_damage = false;
     }
 
     /// Whether any batch has a timestamp at or after `time`.
-    pub(super) fn reaches(&self, time: u64) -> bool {
-        self.highest >= Some(time)
+    pub(super) fn has_batch_at_or_after(&self, time: u64) -> bool {
+        self.max_timestamp >= Some(time)
     }
 
     /// Returns the position from which to scan for `time`. No earlier batch is at or after `time`,
     /// and the first match, if there is one, is within about one sample interval.
     pub(super) fn scan_start(&self, time: u64) -> Option<ReadPosition> {
-        let older = self.samples.partition_point(|sample| sample.highest_before < Some(time));
+        let older = self.samples.partition_point(|sample| sample.max_timestamp_before < Some(time));
         let TimeSample { position, offset, .. } = *self.samples.get(older.checked_sub(1)?)?;
         Some(ReadPosition { position, offset, is_from_index: false })
     }
@@ -150,11 +150,11 @@ impl TimeIndex {
 
 /// Returns the time index of the foreign part of `segment`, and scans the segment if the index is
 /// not cached. Cancel-safe.
-pub(super) async fn time_index<P: Platform>(
+pub(super) async fn get_or_build_time_index<P: Platform>(
     view: &Rc<LogView<P>>,
     segment: u64,
 ) -> Result<Rc<TimeIndex>, PollError> {
-    let foreign = &view.foreign;
+    let foreign = &view.foreign_timestamps;
     loop {
         if let Some(times) = foreign.time_index(segment) {
             return Ok(times);
@@ -166,8 +166,8 @@ pub(super) async fn time_index<P: Platform>(
         }
         let _scan_guard = ScanGuard(foreign);
         let times = Rc::new(scan_timestamps(view, segment).await?);
-        if !times.has_read_errors && segment >= view.segments.borrow().first() {
-            foreign.indexes.borrow_mut().insert(segment, Rc::clone(&times));
+        if !times.has_read_errors && segment >= view.segments.borrow().first_base_offset() {
+            foreign.time_index_by_segment.borrow_mut().insert(segment, Rc::clone(&times));
         }
         return Ok(times);
     }
@@ -180,15 +180,15 @@ pub(crate) async fn max_foreign_timestamp<P: Platform>(
     view: &Rc<LogView<P>>,
     segment: u64,
 ) -> Result<u64, PollError> {
-    let foreign = &view.foreign;
+    let foreign = &view.foreign_timestamps;
     if let Some(latest) = foreign.max_timestamp(segment) {
         return Ok(latest);
     }
-    let times = time_index(view, segment).await?;
-    let unread = if times.has_damage { foreign.opened_us } else { 0 };
-    let latest = times.highest.unwrap_or(0).max(unread);
-    if segment >= view.segments.borrow().first() {
-        foreign.max_timestamp.borrow_mut().insert(segment, latest);
+    let times = get_or_build_time_index(view, segment).await?;
+    let unread = if times.has_damage { foreign.log_opened_at_us } else { 0 };
+    let latest = times.max_timestamp.unwrap_or(0).max(unread);
+    if segment >= view.segments.borrow().first_base_offset() {
+        foreign.max_timestamp_by_segment.borrow_mut().insert(segment, latest);
     }
     Ok(latest)
 }
@@ -198,19 +198,19 @@ async fn scan_timestamps<P: Platform>(
     view: &Rc<LogView<P>>,
     segment: u64,
 ) -> Result<TimeIndex, PollError> {
-    let after = view.segments.borrow().after(segment);
-    let mut times = TimeIndex { step: view.config.index_step, ..TimeIndex::default() };
+    let after = view.segments.borrow().next_base_offset(segment);
+    let mut times = TimeIndex { sample_interval_bytes: view.config.index_step, ..TimeIndex::default() };
     let mut from = Some(ReadPosition { position: 0, offset: segment, is_from_index: false });
     while let Some(mut at) = from {
         let file = view.instance.open_for_reading(segment, &view.log_path(segment)).await?;
         let source = SegmentSource::open(view, segment).await?;
-        let expect = expect_at(view.location.partition_id, at.offset);
+        let expect = expect_batch_at_offset(view.location.partition_id, at.offset);
         let file = Rc::new(view.shared.scheduled_file(IoClass::Poll, file));
         let mut walker =
-            BatchWalker::new(file, at.position, source.end, source.end, expect, READ_BYTES);
+            BatchWalker::new(file, at.position, source.end_position, source.end_position, expect, READ_BYTES);
         let fault = loop {
             match walker.next().await {
-                Ok(Some(found)) if found.header.base_offset < view.foreign.end => {
+                Ok(Some(found)) if found.header.base_offset < view.foreign_timestamps.end_offset => {
                     times.record_position(at.position, at.offset);
                     times.record_timestamp(found.header.base_timestamp);
                     at.position = walker.position();
@@ -241,17 +241,17 @@ mod tests {
     use super::*;
 
     /// Returns the position of the first batch at or after `time`, by linear search.
-    fn oracle(batches: &[(u64, u64)], time: u64) -> Option<u64> {
+    fn find_time_by_linear_search(batches: &[(u64, u64)], time: u64) -> Option<u64> {
         batches.iter().find(|(_, have)| *have >= time).map(|(position, _)| *position)
     }
 
     #[test]
-    fn the_first_batch_at_a_time_is_close_after_the_indexed_start() {
+    fn a_scan_for_a_timestamp_starts_shortly_before_the_first_matching_batch() {
         let mut rng = Rng::new(4);
         for round in 0..400 {
             let range = [3, 40, u64::MAX][round % 3];
             let (step, len) = (rng.between(1, 2_000), rng.between(1, 900));
-            let mut times = TimeIndex { step, ..TimeIndex::default() };
+            let mut times = TimeIndex { sample_interval_bytes: step, ..TimeIndex::default() };
             let (mut batches, mut position) = (Vec::new(), 0);
             for i in 0..rng.between(1, 3_000) {
                 let climb = if round % 2 == 0 { i } else { 0 };
@@ -261,18 +261,18 @@ mod tests {
                 batches.push((position, time));
                 position += len;
             }
-            assert!(times.samples.len() <= SAMPLES_MAX);
+            assert!(times.samples.len() <= TIME_SAMPLES_PER_SEGMENT_MAX);
             for _ in 0..50 {
                 let time = match rng.chance(1, 2) {
                     true => batches[rng.index(batches.len())].1.saturating_add(rng.below(2)),
                     false => rng.below(range),
                 };
                 let start = times.scan_start(time).map_or(0, |start| start.position);
-                let first = oracle(&batches, time);
-                assert_eq!(times.reaches(time), first.is_some());
+                let first = find_time_by_linear_search(&batches, time);
+                assert_eq!(times.has_batch_at_or_after(time), first.is_some());
                 let end = first.unwrap_or(batches.last().unwrap().0);
                 assert!(start <= end, "{start} {first:?}");
-                assert!(end - start <= 2 * (times.step + len), "{start} {first:?} {}", times.step);
+                assert!(end - start <= 2 * (times.sample_interval_bytes + len), "{start} {first:?} {}", times.sample_interval_bytes);
             }
         }
     }

@@ -14,24 +14,24 @@ use crate::resources::BytesOf;
 const FAST_SLICE_BYTES_MAX: u64 = 64 << 10;
 
 /// Whether `offset` is inside a long batch, so that slicing there may have to scan the whole batch.
-pub(super) fn is_slow_to_slice<P: Platform>(view: &LogView<P>, offset: u64) -> bool {
+pub(super) fn is_inside_large_batch<P: Platform>(view: &LogView<P>, offset: u64) -> bool {
     let tail = view.tail_cache.borrow();
-    let batch = tail.find_offset(offset).map(|index| tail.batches()[index]);
+    let batch = tail.batch_index_for_offset(offset).map(|index| tail.batches()[index]);
     batch.is_some_and(|batch| batch.base_offset < offset && batch.len > FAST_SLICE_BYTES_MAX)
 }
 
 /// Adds batches from memory until the selection is full, if its next offset is in memory. Memory
 /// extends to the end of the log, so this completes the poll.
-pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>) {
+pub(super) fn serve_from_tail_buffer<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>) {
     let tail = view.tail_cache.borrow();
-    let Some(first) = tail.find_offset(selection.next()) else { return };
+    let Some(first) = tail.batch_index_for_offset(selection.next_offset()) else { return };
     view.shared.record_tail_read();
     let start = tail.batches()[first].position;
     let mut run = start..start;
     for batch in tail.batches().range(first..) {
-        match selection.take(batch.base_offset, batch.message_count, batch.len) {
+        match selection.offer_batch(batch.base_offset, batch.message_count, batch.len) {
             BatchDecision::Skip | BatchDecision::Stop => break,
-            BatchDecision::Whole => run.end = batch.end(),
+            BatchDecision::Whole => run.end = batch.end_position(),
             BatchDecision::Part(messages) => {
                 let position = |at: usize| batch.position + at as u64;
                 let slice =
@@ -58,7 +58,7 @@ fn push_range<P: Platform>(
     let rest =
         tail.visit_range(run.start, run.end, |bytes, range| selection.push_view(bytes, range));
     if rest < run.end {
-        selection.push_copied(Bytes::copy_from_slice(&view.end.undispatched_bytes(rest..run.end)));
+        selection.push_copied(Bytes::copy_from_slice(&view.writer_view.unsubmitted_bytes(rest..run.end)));
     }
 }
 
@@ -70,7 +70,7 @@ fn copy_range<P: Platform>(view: &LogView<P>, from: u64, into: &mut [u8]) {
         filled += range.len();
     });
     if rest < to {
-        into[filled..].copy_from_slice(&view.end.undispatched_bytes(rest..to));
+        into[filled..].copy_from_slice(&view.writer_view.unsubmitted_bytes(rest..to));
     }
 }
 
@@ -78,13 +78,13 @@ fn copy_range<P: Platform>(view: &LogView<P>, from: u64, into: &mut [u8]) {
 /// batch outside memory can match.
 pub(super) fn offset_at_time<P: Platform>(view: &LogView<P>, time: u64, start: u64) -> Option<u64> {
     let tail = view.tail_cache.borrow();
-    let found = tail.find_time(time).map(|index| tail.batches()[index].base_offset);
-    found.or_else(|| offset_at_time_from(view, time, start))
+    let found = tail.batch_index_for_time(time).map(|index| tail.batches()[index].base_offset);
+    found.or_else(|| offset_at_time_if_buffered_from(view, time, start))
 }
 
 /// Returns the offset of the first batch in memory at or after `time`, if memory reaches back to
 /// offset `from`. The caller knows that no batch before `from` matches.
-pub(super) fn offset_at_time_from<P: Platform>(
+pub(super) fn offset_at_time_if_buffered_from<P: Platform>(
     view: &LogView<P>,
     time: u64,
     from: u64,

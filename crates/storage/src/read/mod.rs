@@ -26,13 +26,13 @@ use bytes::Bytes;
 use corelog_format::BATCH_HEADER_LEN;
 use corelog_io::{Platform, SharedBytes};
 
-pub(crate) use other_copies::{poll_fetched, read_published};
+pub(crate) use other_copies::{serve_from_fetched_batches, read_batches_from_bucket};
 pub(crate) use foreign_timestamps::{ForeignTimestamps, max_foreign_timestamp};
-pub(crate) use accepted_losses::Gaps;
+pub(crate) use accepted_losses::AcceptedLosses;
 pub(crate) use reader_hints::ReaderHints;
 pub(crate) use remote::published_offset_at_time;
 pub(crate) use batch_slicer::BatchSlicer;
-pub(crate) use view::{LogEnd, LogExtent, LogView, ReaderKind};
+pub(crate) use view::{WriterView, LogExtent, LogView, ReaderKind};
 
 use crate::consumer_key::ConsumerKey;
 use crate::error::PollError;
@@ -60,7 +60,7 @@ impl From {
     /// The first offset of a poll in a log readable from `start` to `end`; `None` for a lookup by time.
     pub(crate) fn offset(self, start: u64, end: u64) -> Option<u64> {
         match plan::resolve_start(self, start, end) {
-            PollStart::At(offset) => Some(offset),
+            PollStart::Offset(offset) => Some(offset),
             PollStart::Time(_) => None,
         }
     }
@@ -170,11 +170,11 @@ pub(crate) fn poll_memory<P: Platform>(
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
     if [from, selection.until_offset()]
         .into_iter()
-        .any(|boundary| memory::is_slow_to_slice(view, boundary))
+        .any(|boundary| memory::is_inside_large_batch(view, boundary))
     {
         return None;
     }
-    selection.batch_max = reader.batch_max();
+    selection.batch_bytes_max = reader.batch_bytes_max();
     while !selection.is_done() && serve_memory(view, &mut selection, end) {}
     selection.into_reply(Served::FromMemory).ok()
 }
@@ -186,13 +186,13 @@ fn serve_memory<P: Platform>(
     into: &mut Selection<BytesOf<P>>,
     end: u64,
 ) -> bool {
-    let before = into.next();
+    let before = into.next_offset();
     match current_source(view, before, end) {
-        PollSource::Memory => memory::serve(view, into),
-        PollSource::Backlog => backlog::serve(view, into),
+        PollSource::Memory => memory::serve_from_tail_buffer(view, into),
+        PollSource::Backlog => backlog::serve_from_backlog(view, into),
         _ => {}
     }
-    into.next() > before
+    into.next_offset() > before
 }
 
 /// Serves a poll from a log that is readable from `start` to `end`. `query.from` must not be
@@ -205,7 +205,7 @@ pub(crate) async fn poll<P: Platform>(
     end: u64,
 ) -> Result<Polled<BytesOf<P>>, PollError> {
     let from = match plan::resolve_start(query.from, start, end) {
-        PollStart::At(offset) => offset,
+        PollStart::Offset(offset) => offset,
         // Futures that wait for the disk are boxed, here and below. That keeps the future of an
         // in-memory poll small, which matters because it is moved several times before it runs.
         PollStart::Time(time) => Box::pin(offset_at_time(view, time, start, end))
@@ -214,10 +214,10 @@ pub(crate) async fn poll<P: Platform>(
     };
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
     selection.keeps_batches_whole = reader == ReaderKind::Replicator;
-    selection.batch_max = reader.batch_max();
+    selection.batch_bytes_max = reader.batch_bytes_max();
     let (mut held, mut served) = (view.shared.track_held_buffers(), Served::FromMemory);
     while !selection.is_done() {
-        let step = match current_source(view, selection.next(), end) {
+        let step = match current_source(view, selection.next_offset(), end) {
             // The source is chosen again after each step, because the batches that follow the
             // backlog may no longer be in the tail buffer.
             PollSource::Memory | PollSource::Backlog if serve_memory(view, &mut selection, end) => {
@@ -229,14 +229,14 @@ pub(crate) async fn poll<P: Platform>(
             PollSource::Segment(_) if selection.has_messages() && held.is_over_limit() => break,
             PollSource::Segment(segment) => {
                 served = Served::FromFiles;
-                Box::pin(disk::serve(view, segment, &mut selection, &mut held)).await
+                Box::pin(disk::serve_from_segment(view, segment, &mut selection, &mut held)).await
             }
             PollSource::Remote(first) => {
                 let remote = view.remote.as_ref().expect("only a tiered log has this source");
                 served = Served::FromFiles;
-                Box::pin(remote::serve(view, remote, &mut selection, first, query.max_bytes)).await
+                Box::pin(remote::serve_from_bucket(view, remote, &mut selection, first, query.max_bytes)).await
             }
-            PollSource::Hole(first) => Err(damage::hole_error(selection.next(), first)),
+            PollSource::MissingSegment(first) => Err(damage::missing_segment_error(selection.next_offset(), first)),
         };
         match step {
             Ok(()) => {}
@@ -255,8 +255,8 @@ fn current_source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> Poll
     }
     let memory = view.tail_cache.borrow().batches().front().map(|batch| batch.base_offset);
     let segments = view.segments.borrow();
-    match plan::source(offset, end, memory, segments.containing(offset), segments.first()) {
-        PollSource::Hole(first) if view.remote.is_some() => PollSource::Remote(first),
+    match plan::choose_poll_source(offset, end, memory, segments.containing(offset), segments.first_base_offset()) {
+        PollSource::MissingSegment(first) if view.remote.is_some() => PollSource::Remote(first),
         source => source,
     }
 }
@@ -272,19 +272,19 @@ async fn offset_at_time<P: Platform>(
         return local_offset_at_time(view, time, start, end).await;
     };
     loop {
-        let first = view.segments.borrow().first();
+        let first = view.segments.borrow().first_base_offset();
         let last = remote.evicted_segments(first).last().copied();
         if let Some(offset) =
-            remote::published_offset_at_time(view, remote, time, || view.segments.borrow().first())
+            remote::published_offset_at_time(view, remote, time, || view.segments.borrow().first_base_offset())
                 .await?
         {
             return Ok(offset.max(start));
         }
         let local = start.max(last.map_or(0, |last| last.end)).max(remote.local_start.get());
         let found = local_offset_at_time(view, time, local, end).await?;
-        if found <= local && !remote.unlisted_offsets().is_empty() {
-            remote::await_evicted_segments(view, remote).await?;
-        } else if view.segments.borrow().first() == first
+        if found <= local && !remote.evicted_offsets_not_in_manifest().is_empty() {
+            remote::wait_until_evicted_segments_listed(view, remote).await?;
+        } else if view.segments.borrow().first_base_offset() == first
             && remote.evicted_segments(first).last() == last.as_ref()
         {
             // The result is valid, because no segments were evicted or became known during the
@@ -302,18 +302,18 @@ async fn local_offset_at_time<P: Platform>(
     end: u64,
 ) -> Result<u64, PollError> {
     // Files that are missing before the first one may have held the requested batch.
-    let first = view.segments.borrow().first();
+    let first = view.segments.borrow().first_base_offset();
     let fail_if_hole_precedes =
-        |found: u64| match start < first.min(view.foreign.end()) && found <= first {
-            true => Err(damage::hole_error(start, first)),
+        |found: u64| match start < first.min(view.foreign_timestamps.end_offset()) && found <= first {
+            true => Err(damage::missing_segment_error(start, first)),
             false => Ok(found),
         };
     let damaged_ends = match time_lookup::find_in_foreign_batches(view, time, start).await? {
-        time_lookup::ForeignLookup::Found(offset) => return fail_if_hole_precedes(offset),
-        time_lookup::ForeignLookup::NotFound(damaged_ends) => damaged_ends,
+        time_lookup::ForeignTimeLookup::Found(offset) => return fail_if_hole_precedes(offset),
+        time_lookup::ForeignTimeLookup::NotFound(damaged_ends) => damaged_ends,
     };
-    let ours = start.max(view.foreign.end());
-    let found = own_offset_at_time(view, time, ours, end).await?;
+    let ours = start.max(view.foreign_timestamps.end_offset());
+    let found = offset_at_time_in_own_batches(view, time, ours, end).await?;
     // Damage at the end of a segment's foreign batches (those that another server timestamped) may
     // hide an earlier match. That matters only if the search above matched the very first batch
     // that this server timestamped, or no batch at all.
@@ -327,14 +327,14 @@ async fn local_offset_at_time<P: Platform>(
 
 /// Returns the offset of the first batch at or after `time` among the batches that this server has
 /// timestamped, or `end` if there is none.
-async fn own_offset_at_time<P: Platform>(
+async fn offset_at_time_in_own_batches<P: Platform>(
     view: &Rc<LogView<P>>,
     time: u64,
     start: u64,
     end: u64,
 ) -> Result<u64, PollError> {
     loop {
-        if time > view.end.extent().last_timestamp {
+        if time > view.writer_view.extent().last_timestamp {
             return Ok(end);
         }
         if let Some(offset) = memory::offset_at_time(view, time, start) {
@@ -347,7 +347,7 @@ async fn own_offset_at_time<P: Platform>(
         if let Some(offset) = view.query_backlog(journaled) {
             return Ok(offset.max(start));
         }
-        let written = view.end.extent().written.next_offset;
+        let written = view.writer_view.extent().written.next_offset;
         if let Some(offset) = time_lookup::find_in_own_batches(view, time, start).await? {
             return Ok(offset);
         }
@@ -358,10 +358,10 @@ async fn own_offset_at_time<P: Platform>(
             (from, found) =
                 view.query_backlog(|all| (all.end_offset(), all.first_offset_at_time(time)));
         }
-        if let Some(offset) = found.or_else(|| memory::offset_at_time_from(view, time, from)) {
+        if let Some(offset) = found.or_else(|| memory::offset_at_time_if_buffered_from(view, time, from)) {
             return Ok(offset);
         }
-        if view.end.extent().written.next_offset == written {
+        if view.writer_view.extent().written.next_offset == written {
             return Ok(end);
         }
     }

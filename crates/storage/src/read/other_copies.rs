@@ -12,7 +12,7 @@ use crate::resources::BytesOf;
 use crate::tier::remote::RemoteLog;
 
 /// Reads whole batches of a published segment, starting with the batch that holds `offset`.
-pub(crate) async fn read_published<P: Platform>(
+pub(crate) async fn read_batches_from_bucket<P: Platform>(
     view: &LogView<P>,
     remote: &RemoteLog,
     offset: u64,
@@ -20,12 +20,12 @@ pub(crate) async fn read_published<P: Platform>(
 ) -> Result<Bytes, PollError> {
     let mut selection = Selection::new(offset, u64::MAX, u32::MAX, max_bytes);
     selection.keeps_batches_whole = true;
-    remote::serve(view, remote, &mut selection, u64::MAX, max_bytes).await?;
+    remote::serve_from_bucket(view, remote, &mut selection, u64::MAX, max_bytes).await?;
     Ok(selection.finish().pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>().concat().into())
 }
 
 /// Serves a poll from offset `from` out of verified, consecutive `batches`. The log ends at `end`.
-pub(crate) fn poll_fetched<P: Platform>(
+pub(crate) fn serve_from_fetched_batches<P: Platform>(
     view: &LogView<P>,
     batches: &[(BatchHeader, Bytes)],
     (query, reader): (PollQuery, ReaderKind),
@@ -33,9 +33,9 @@ pub(crate) fn poll_fetched<P: Platform>(
 ) -> Result<Polled<BytesOf<P>>, PollError> {
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
     selection.keeps_batches_whole = reader == ReaderKind::Replicator;
-    selection.batch_max = reader.batch_max();
+    selection.batch_bytes_max = reader.batch_bytes_max();
     for (header, batch) in batches {
-        match selection.take(header.base_offset, header.message_count, header.batch_length) {
+        match selection.offer_batch(header.base_offset, header.message_count, header.batch_length) {
             BatchDecision::Whole => selection.push_copied(Bytes::copy_from_slice(batch)),
             BatchDecision::Part(messages) => {
                 let read = |at, into: &mut [u8]| into.copy_from_slice(&batch[at..][..into.len()]);

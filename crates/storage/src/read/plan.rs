@@ -21,13 +21,13 @@ use crate::resources::read_window::WindowBounds;
 use crate::segment::index::SparseIndex;
 
 /// The minimum size of a read window, unless less data remains.
-const WINDOW_MIN: u64 = 64 << 10;
+const WINDOW_BYTES_MIN: u64 = 64 << 10;
 
 /// Where a poll begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PollStart {
     /// At this offset.
-    At(u64),
+    Offset(u64),
     /// At the first batch at or after this time, which has yet to be looked up.
     Time(u64),
 }
@@ -35,9 +35,9 @@ pub(crate) enum PollStart {
 /// Returns where a poll begins in a log that is retained from `start` and readable up to `end`.
 pub(crate) fn resolve_start(from: From, start: u64, end: u64) -> PollStart {
     match from {
-        From::Offset(offset) => PollStart::At(offset.max(start)),
-        From::First => PollStart::At(start),
-        From::Last(count) => PollStart::At(end.saturating_sub(u64::from(count)).max(start)),
+        From::Offset(offset) => PollStart::Offset(offset.max(start)),
+        From::First => PollStart::Offset(start),
+        From::Last(count) => PollStart::Offset(end.saturating_sub(u64::from(count)).max(start)),
         From::Timestamp(time) => PollStart::Time(time),
         From::Next(_) => unreachable!("what a consumer has stored was looked up before"),
     }
@@ -55,7 +55,7 @@ pub(crate) enum PollSource {
     /// The file of the segment that begins at this offset.
     Segment(u64),
     /// The offset's file is missing. The first existing file begins at this offset.
-    Hole(u64),
+    MissingSegment(u64),
     /// The bucket. The first local file begins at this offset.
     Remote(u64),
 }
@@ -63,7 +63,7 @@ pub(crate) enum PollSource {
 /// Returns the source for `offset` in a log that is readable up to `end`. `memory` is the first
 /// offset in the tail buffer, if any. `segment` is the last segment that begins at or below
 /// `offset`, and `first` is the log's first segment.
-pub(crate) fn source(
+pub(crate) fn choose_poll_source(
     offset: u64,
     end: u64,
     memory: Option<u64>,
@@ -76,7 +76,7 @@ pub(crate) fn source(
     if memory.is_some_and(|from| from <= offset) {
         return PollSource::Memory;
     }
-    segment.map_or(PollSource::Hole(first), PollSource::Segment)
+    segment.map_or(PollSource::MissingSegment(first), PollSource::Segment)
 }
 
 /// How much a reader that is at the start of a batch needs to read.
@@ -94,7 +94,7 @@ pub(crate) struct ReadDemand {
     pub(crate) sequential_bytes: u64,
     /// The scan stops before a batch of more than this many bytes, unless that batch has been read
     /// already.
-    pub(crate) batch_max: u64,
+    pub(crate) batch_bytes_max: u64,
 }
 
 /// The window size and read-ahead distance for a reader: see [`ReadDemand::window_limits`].
@@ -104,21 +104,21 @@ pub(crate) struct WindowLimits {
     size: u64,
     /// The size in bytes up to which a window may grow in order to reach the next index entry, for
     /// example across one long batch.
-    extended_size: u64,
+    size_for_large_batch: u64,
     /// How many bytes to read ahead of the reader's position.
     read_ahead_bytes: u64,
     /// The first offset that need not be read.
     until_offset: u64,
     /// If set, windows have this length instead of ending at index entries, which are too far
     /// apart.
-    stride: Option<u64>,
+    fixed_window_bytes: Option<u64>,
     /// Whether the reader's batches are known to fit into `size`.
-    batches_fit: bool,
+    batches_fit_in_window: bool,
 }
 
 impl WindowLimits {
     /// Limits the window size to `size` bytes, rounded up to a power of two.
-    pub(crate) fn at_most(self, size: u64) -> WindowLimits {
+    pub(crate) fn with_size_at_most(self, size: u64) -> WindowLimits {
         WindowLimits { size: self.size.min(size.next_power_of_two().max(BLOCK as u64)), ..self }
     }
 
@@ -126,18 +126,18 @@ impl WindowLimits {
     /// batch had `batch` bytes (0 if unknown). Buffer sizes are powers of two, so a window may cost
     /// twice its length.
     pub(crate) fn for_cache_share(self, share: u64, batch: u64) -> WindowLimits {
-        let whole = 1 << share.max(WINDOW_MIN / 2).ilog2();
-        if whole <= WINDOW_MIN && batch > 0 {
+        let whole = 1 << share.max(WINDOW_BYTES_MIN / 2).ilog2();
+        if whole <= WINDOW_BYTES_MIN && batch > 0 {
             let stride = Some(((whole - BLOCK as u64) / batch).max(1) * batch);
-            return WindowLimits { stride, read_ahead_bytes: 0, ..self };
+            return WindowLimits { fixed_window_bytes: stride, read_ahead_bytes: 0, ..self };
         }
-        let size = self.size.min((whole / 2).max(2 * WINDOW_MIN));
+        let size = self.size.min((whole / 2).max(2 * WINDOW_BYTES_MIN));
         let cost = size.max((batch + BLOCK as u64).next_power_of_two());
         let ahead = (share / cost).saturating_sub(1) * cost / 2;
         WindowLimits {
             size,
             read_ahead_bytes: self.read_ahead_bytes.min(ahead),
-            batches_fit: batch > 0 && cost == size,
+            batches_fit_in_window: batch > 0 && cost == size,
             ..self
         }
     }
@@ -150,7 +150,7 @@ impl ReadDemand {
     pub(crate) fn window_limits(&self, limits: &SharedLimits, step: u64) -> WindowLimits {
         let (window_max, ahead_max) = (limits.read_bytes as u64, limits.read_ahead_bytes as u64);
         let size = self.bytes.saturating_add(self.skip_bytes).max(self.sequential_bytes);
-        let size = size.clamp(WINDOW_MIN, window_max.max(WINDOW_MIN)).next_power_of_two();
+        let size = size.clamp(WINDOW_BYTES_MIN, window_max.max(WINDOW_BYTES_MIN)).next_power_of_two();
         let until_offset = if self.sequential_bytes > 0 { u64::MAX } else { self.until_offset };
         let read_ahead_bytes =
             self.bytes.saturating_add(self.skip_bytes).max(self.sequential_bytes).min(ahead_max);
@@ -163,18 +163,18 @@ impl ReadDemand {
             if step <= size.max(self.sequential_bytes) { (2 * ahead_max).max(size) } else { size };
         WindowLimits {
             size,
-            extended_size,
+            size_for_large_batch: extended_size,
             read_ahead_bytes,
             until_offset,
-            stride: None,
-            batches_fit: false,
+            fixed_window_bytes: None,
+            batches_fit_in_window: false,
         }
     }
 }
 
 /// Returns the window to read for the batch at `position`, which is known to be `at_least` bytes
 /// long. `end` is the end of the readable bytes.
-pub(crate) fn window(
+pub(crate) fn plan_window(
     index: &SparseIndex,
     end: u64,
     position: u64,
@@ -191,24 +191,24 @@ pub(crate) fn window(
     let first = entries.first().map(|entry| entry.position).filter(|first| *first < end);
     let fitting =
         entries.partition_point(|e| e.position <= stop && fits(e.position, window_limits.size));
-    let bounds = if let Some(stride) = window_limits.stride {
-        WindowBounds { from: position, to: (position + stride).min(end), ends_at_batch: false }
+    let bounds = if let Some(stride) = window_limits.fixed_window_bytes {
+        WindowBounds { from: position, to: (position + stride).min(end), ends_at_batch_boundary: false }
     } else if fits(stop, window_limits.size) {
-        WindowBounds { from: position, to: stop, ends_at_batch: true }
+        WindowBounds { from: position, to: stop, ends_at_batch_boundary: true }
     } else if let Some(last) = fitting.checked_sub(1) {
-        WindowBounds { from: position, to: entries[last].position, ends_at_batch: true }
-    } else if let Some(first) = first.filter(|first| fits(*first, window_limits.extended_size)) {
-        WindowBounds { from: position, to: first, ends_at_batch: true }
+        WindowBounds { from: position, to: entries[last].position, ends_at_batch_boundary: true }
+    } else if let Some(first) = first.filter(|first| fits(*first, window_limits.size_for_large_batch)) {
+        WindowBounds { from: position, to: first, ends_at_batch_boundary: true }
     } else {
         // A batch as long as the window may begin and end inside a block, so allow one more block
         // on each side.
-        let slack = if window_limits.batches_fit { 0 } else { 2 * BLOCK as u64 };
+        let slack = if window_limits.batches_fit_in_window { 0 } else { 2 * BLOCK as u64 };
         let to = (base + window_limits.size + slack).min(end);
-        WindowBounds { from: position, to, ends_at_batch: false }
+        WindowBounds { from: position, to, ends_at_batch_boundary: false }
     };
     let need = position.saturating_add(at_least).min(end);
     if bounds.to < need {
-        WindowBounds { from: position, to: need, ends_at_batch: true }
+        WindowBounds { from: position, to: need, ends_at_batch_boundary: true }
     } else {
         bounds
     }
@@ -216,7 +216,7 @@ pub(crate) fn window(
 
 /// Returns the longest window at `position`, of at most `size` bytes, that the poll will read to
 /// its end.
-pub(crate) fn fully_consumed_window(
+pub(crate) fn largest_window_within_demand(
     index: &SparseIndex,
     end: u64,
     position: u64,
@@ -228,7 +228,7 @@ pub(crate) fn fully_consumed_window(
     let count =
         entries.partition_point(|e| e.position <= limit && e.base_offset <= demand.until_offset);
     let to = entries[..count].last()?.position;
-    (to > position).then_some(WindowBounds { from: position, to, ends_at_batch: true })
+    (to > position).then_some(WindowBounds { from: position, to, ends_at_batch_boundary: true })
 }
 
 /// Returns the next window to read ahead for a reader at `position`, after the windows that are
@@ -251,7 +251,7 @@ pub(crate) fn next_read_ahead(
                 let wanted = index
                     .at_position(at)
                     .is_none_or(|e| e.base_offset < window_limits.until_offset);
-                return wanted.then(|| window(index, end, at, 0, window_limits));
+                return wanted.then(|| plan_window(index, end, at, 0, window_limits));
             }
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use crate::resources::window_cache::IDLE_TICKS;
+use crate::resources::window_cache::READER_IDLE_AFTER_TICKS;
 use crate::segment::index::SparseIndex;
 
 /// The maximum number of hints per partition, and so of sequential readers that are tracked.
@@ -12,16 +12,16 @@ const HINTS_MAX: usize = 512;
 /// Beyond this many hints, the hints of idle readers are dropped.
 const IDLE_HINTS_MAX: usize = 32;
 /// The number of most recent hints that may keep an index excerpt, of 6 KiB each.
-const EXCERPTS_MAX: usize = 4;
+const INDEX_EXCERPTS_MAX: usize = 4;
 
 /// The position at which a poll ended. `position` is the start or the end of a verified batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ReaderHint {
     /// The offset from which the reader will continue.
-    pub(crate) next: u64,
+    pub(crate) next_offset: u64,
     /// First offset of the segment.
     pub(crate) segment: u64,
-    /// The file position of the batch that holds `next`.
+    /// The file position of the batch that holds `next_offset`.
     pub(crate) position: u64,
     /// Offset of the first message of that batch.
     pub(crate) base_offset: u64,
@@ -29,17 +29,17 @@ pub(crate) struct ReaderHint {
     pub(crate) sequential_bytes: u64,
     /// Like `sequential_bytes`, but halved at every tick of the shard's coarse read clock: roughly
     /// the bytes that the reader reads in one to two seconds.
-    pub(crate) recent_bytes: u64,
+    pub(crate) recently_read_bytes: u64,
     /// The length of the last batch that the reader has read.
-    pub(crate) batch_bytes: u64,
+    pub(crate) last_batch_bytes: u64,
     /// The value of the shard's coarse read clock at the reader's last poll.
-    pub(crate) tick: u64,
+    pub(crate) last_poll_tick: u64,
     /// Whether the reader is included in the shard's count of sequential readers for
     /// `last_poll_tick`.
-    pub(crate) is_counted: bool,
+    pub(crate) is_counted_as_sequential: bool,
     /// A copy of the index entries that follow `position`. It is kept only if the shard cannot
     /// cache the whole segment index for every reader.
-    pub(crate) index: Option<Rc<SparseIndex>>,
+    pub(crate) index_excerpt: Option<Rc<SparseIndex>>,
 }
 
 /// The positions at which recent polls ended. A hint never becomes wrong, because a log never moves
@@ -58,23 +58,23 @@ impl ReaderHints {
     /// own hint.
     pub(crate) fn take(&mut self, next: u64, segment: u64) -> Option<ReaderHint> {
         let continues =
-            |h: &ReaderHint| h.next == next && (h.segment == segment || next == segment);
+            |h: &ReaderHint| h.next_offset == next && (h.segment == segment || next == segment);
         let hint = self.recent.remove(self.recent.iter().position(continues)?)?;
         Some(match hint.segment == segment {
             true => hint,
-            false => ReaderHint { segment, position: 0, base_offset: next, index: None, ..hint },
+            false => ReaderHint { segment, position: 0, base_offset: next, index_excerpt: None, ..hint },
         })
     }
 
     pub(crate) fn put(&mut self, hint: ReaderHint) {
         while self.recent.len() >= HINTS_MAX
-            || self.recent.len() >= IDLE_HINTS_MAX && self.recent[0].tick + IDLE_TICKS < hint.tick
+            || self.recent.len() >= IDLE_HINTS_MAX && self.recent[0].last_poll_tick + READER_IDLE_AFTER_TICKS < hint.last_poll_tick
         {
             self.recent.pop_front();
         }
         self.recent.push_back(hint);
-        if let Some(older) = self.recent.iter_mut().nth_back(EXCERPTS_MAX) {
-            older.index = None;
+        if let Some(older) = self.recent.iter_mut().nth_back(INDEX_EXCERPTS_MAX) {
+            older.index_excerpt = None;
         }
     }
 
@@ -84,7 +84,7 @@ impl ReaderHints {
     }
 
     /// Counts a poll as reading files until the returned guard is dropped.
-    pub(crate) fn begin_reading(&self) -> Rc<()> {
+    pub(crate) fn track_active_poll(&self) -> Rc<()> {
         Rc::clone(&self.active_poll_token)
     }
 
@@ -102,7 +102,7 @@ impl ReaderHints {
     }
 
     /// Drops the hints for segments below `first`, which were trimmed.
-    pub(crate) fn trim(&mut self, first: u64) {
+    pub(crate) fn forget_segments_before(&mut self, first: u64) {
         self.recent.retain(|hint| hint.segment >= first);
     }
 }
@@ -113,7 +113,7 @@ mod tests {
 
     fn hint(next: u64, segment: u64) -> ReaderHint {
         ReaderHint {
-            next,
+            next_offset: next,
             segment,
             position: next * 100,
             base_offset: next,
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn a_nearby_earlier_hint_or_a_concurrent_poll_counts_as_a_reader_close_behind() {
         let mut hints = ReaderHints::default();
-        let _own = hints.begin_reading();
+        let _own = hints.track_active_poll();
         hints.put(hint(7, 5));
         for (segment, position, is) in
             [(5, 699, false), (5, 700, true), (5, 800, true), (5, 801, false), (6, 750, false)]
@@ -148,7 +148,7 @@ mod tests {
                 "{position} of {segment}"
             );
         }
-        let other = hints.begin_reading();
+        let other = hints.track_active_poll();
         assert!(hints.has_reader_close_behind(6, 750, 100));
         drop(other);
         assert!(!hints.has_reader_close_behind(6, 750, 100));
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(hints.take(7, 5), None);
         hints.put(hint(7, 5));
         hints.put(hint(9, 8));
-        hints.trim(8);
+        hints.forget_segments_before(8);
         assert_eq!((hints.take(7, 5), hints.take(9, 8)), (None, Some(hint(9, 8))));
     }
 }

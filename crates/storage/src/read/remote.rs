@@ -13,12 +13,12 @@ use corelog_io::task::then;
 use corelog_io::{Clock, IoError, IoOp, Platform, Spawn};
 
 use super::LogView;
-use super::damage::hole_error;
+use super::damage::missing_segment_error;
 use super::select::{BatchDecision, Selection};
 use crate::condition::Operation;
 use crate::error::PollError;
 use crate::resources::BytesOf;
-use crate::signal::first_of;
+use crate::signal::wait_for_either;
 use crate::tier::Tier;
 use crate::tier::cache::FetchedBatches;
 use crate::tier::fetch::{CacheMiss, SegmentObject};
@@ -28,54 +28,54 @@ use crate::tier::remote::{DamageState, RemoteLog};
 /// other requests.
 const WAITING_POLLS_MAX: u64 = 512;
 /// A poll that has collected this many bytes does not wait for more.
-const NO_WAIT_AFTER_BYTES: usize = 256 << 10;
+const REPLY_WITHOUT_WAITING_BYTES: usize = 256 << 10;
 /// A reader that has read this many bytes in sequence is expected to read the rest of a fetched
 /// range too.
-const SEQUENTIAL_READER_BYTES: u64 = 32 << 20;
+const SEQUENTIAL_READER_THRESHOLD_BYTES: u64 = 32 << 20;
 /// How long to wait after [`CacheMiss::RetryLater`].
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Serves batches from one fetched range of an object, starting at the selection's next offset.
 /// That offset is below `first`, the first local segment.
-pub(super) async fn serve<P: Platform>(
+pub(super) async fn serve_from_bucket<P: Platform>(
     view: &LogView<P>,
     remote: &RemoteLog,
     selection: &mut Selection<BytesOf<P>>,
     first: u64,
     max_bytes: usize,
 ) -> Result<(), PollError> {
-    let offset = selection.next();
+    let offset = selection.next_offset();
     let segment = remote.manifest.borrow().from(offset).first().copied();
     let segment = match segment {
         Some(segment) if segment.base <= offset => segment,
-        None if remote.unlisted_offsets().contains(&offset) => {
-            return await_evicted_segments(view, remote).await;
+        None if remote.evicted_offsets_not_in_manifest().contains(&offset) => {
+            return wait_until_evicted_segments_listed(view, remote).await;
         }
-        _ if offset < remote.local_start.get() && !remote.confirms_loss(offset, false) => {
-            return wait_for_manifest(view, remote, || remote.confirms_loss(offset, false)).await;
+        _ if offset < remote.local_start.get() && !remote.confirm_loss_or_request_manifest(offset, false) => {
+            return wait_for_manifest(view, remote, || remote.confirm_loss_or_request_manifest(offset, false)).await;
         }
-        next => return Err(hole_error(offset, next.map_or(first, |next| next.base.min(first)))),
+        next => return Err(missing_segment_error(offset, next.map_or(first, |next| next.base.min(first)))),
     };
-    let reader = SegmentReader::new(view, remote, segment)?;
-    let (tier, may_wait) = (reader.tier, max_bytes - selection.bytes_left() < NO_WAIT_AFTER_BYTES);
+    let reader = RemoteSegmentReader::new(view, remote, segment)?;
+    let (tier, may_wait) = (reader.tier, max_bytes - selection.bytes_left() < REPLY_WITHOUT_WAITING_BYTES);
     let attempt = || {
-        let entry = tier.range_entry(reader.object, offset, false)?;
+        let entry = tier.get_or_fetch_range(reader.object, offset, false)?;
         let served = select_batches(
             view,
             tier,
             tier.cached_batches(&entry)?,
-            entry.sequential_bytes >= SEQUENTIAL_READER_BYTES,
+            entry.preceding_sequential_bytes >= SEQUENTIAL_READER_THRESHOLD_BYTES,
             selection,
         );
         let Ok(is_past_half) = served else { return Ok(served.map(drop)) };
-        if is_past_half || entry.sequential_bytes > 0 {
+        if is_past_half || entry.preceding_sequential_bytes > 0 {
             tier.read_ahead(&entry, |offset| {
                 let segment =
                     *remote.manifest.borrow().holding(offset).filter(|_| offset < first)?;
                 Some(SegmentObject { segment, ..reader.object })
             });
         }
-        if selection.next() == entry.end_offset {
+        if selection.next_offset() == entry.end_offset {
             entry.mark_consumed();
         }
         Ok(Ok(()))
@@ -93,30 +93,30 @@ fn select_batches<P: Platform>(
     view: &LogView<P>,
     tier: &Tier<P>,
     batches: &FetchedBatches,
-    is_steady: bool,
+    is_sequential_reader: bool,
     selection: &mut Selection<BytesOf<P>>,
 ) -> Result<bool, Lost> {
-    let FetchedBatches { bytes, locations, lost } = batches;
-    if let Some(lost) = lost.iter().find(|lost| lost.offsets.contains(&selection.next())) {
+    let FetchedBatches { bytes, locations, damaged_ranges: lost } = batches;
+    if let Some(lost) = lost.iter().find(|lost| lost.offsets.contains(&selection.next_offset())) {
         return Err(lost.clone());
     }
     let add = |selection: &mut Selection<BytesOf<P>>, range: std::ops::Range<usize>| {
         tier.update_stats(|stats| stats.served_bytes += range.len() as u64);
         // A small part is copied, so that a short reply does not keep a large buffer alive beyond
         // the cache's budget.
-        selection.push_copied(match range.len() >= bytes.len() / if is_steady { 8 } else { 2 } {
+        selection.push_copied(match range.len() >= bytes.len() / if is_sequential_reader { 8 } else { 2 } {
             true => bytes.slice(range),
             false => Bytes::copy_from_slice(&bytes[range]),
         });
     };
-    let first = locations.partition_point(|location| location.base_offset <= selection.next()) - 1;
+    let first = locations.partition_point(|location| location.base_offset <= selection.next_offset()) - 1;
     let mut run = locations[first].position as usize..locations[first].position as usize;
     for location in &locations[first..] {
         let (at, len) = (location.position as usize, location.len as usize);
-        if location.base_offset > selection.next() || at != run.end {
+        if location.base_offset > selection.next_offset() || at != run.end {
             break;
         }
-        match selection.take(location.base_offset, location.message_count, len as u64) {
+        match selection.offer_batch(location.base_offset, location.message_count, len as u64) {
             BatchDecision::Whole => run.end += len,
             BatchDecision::Part(messages) => {
                 let batch = &bytes[at..at + len];
@@ -148,7 +148,7 @@ pub(crate) async fn published_offset_at_time<P: Platform>(
         let Some(segment) = remote.evicted_segments(limit()).iter().find(may_hold).copied() else {
             return Ok(None);
         };
-        let reader = SegmentReader::new(view, remote, segment)?;
+        let reader = RemoteSegmentReader::new(view, remote, segment)?;
         let (tier, object) = (reader.tier, reader.object);
         let older = || {
             tier.with_index(object, false, |index| {
@@ -157,14 +157,14 @@ pub(crate) async fn published_offset_at_time<P: Platform>(
             })
         };
         offset = reader.retry_until_timeout(true, older).await?;
-        let (searched, below) = remote.time_search_progress.get();
+        let (searched, below) = remote.time_search_target_and_resume_offset.get();
         if searched == time {
             offset = offset.max(below);
         }
         while offset < segment.end {
             let attempt = || {
-                let entry = tier.range_entry(object, offset, false)?;
-                let FetchedBatches { locations, lost, .. } = tier.cached_batches(&entry)?;
+                let entry = tier.get_or_fetch_range(object, offset, false)?;
+                let FetchedBatches { locations, damaged_ranges: lost, .. } = tier.cached_batches(&entry)?;
                 let found = locations.iter().find(|batch| batch.timestamp >= time);
                 let found = found.map(|batch| batch.base_offset);
                 // Damage just before the match may hide the requested batch.
@@ -177,7 +177,7 @@ pub(crate) async fn published_offset_at_time<P: Platform>(
                 (None, end) => offset = end,
             }
             if segment.time_goes_back {
-                remote.time_search_progress.set((time, offset));
+                remote.time_search_target_and_resume_offset.set((time, offset));
             }
         }
     }
@@ -185,11 +185,11 @@ pub(crate) async fn published_offset_at_time<P: Platform>(
 
 /// Waits until the bucket's manifest has been read. This is needed if the local copy of the
 /// manifest lacks evicted segments.
-pub(super) async fn await_evicted_segments<P: Platform>(
+pub(super) async fn wait_until_evicted_segments_listed<P: Platform>(
     view: &LogView<P>,
     remote: &RemoteLog,
 ) -> Result<(), PollError> {
-    wait_for_manifest(view, remote, || remote.unlisted_offsets().is_empty()).await
+    wait_for_manifest(view, remote, || remote.evicted_offsets_not_in_manifest().is_empty()).await
 }
 
 async fn wait_for_manifest<P: Platform>(
@@ -197,7 +197,7 @@ async fn wait_for_manifest<P: Platform>(
     remote: &RemoteLog,
     is_read: impl Fn() -> bool,
 ) -> Result<(), PollError> {
-    let reader = SegmentReader::new(view, remote, RemoteSegment::default())?;
+    let reader = RemoteSegmentReader::new(view, remote, RemoteSegment::default())?;
     let attempt = || is_read().then_some(()).ok_or(CacheMiss::RetryLater);
     match reader.retry_until_timeout(true, attempt).await {
         Err(PollError::Fetching) if !reader.tier.config.read_timeout.is_zero() => {
@@ -209,7 +209,7 @@ async fn wait_for_manifest<P: Platform>(
 }
 
 /// A poll's access to one remote segment.
-struct SegmentReader<'a, P: Platform> {
+struct RemoteSegmentReader<'a, P: Platform> {
     view: &'a LogView<P>,
     remote: &'a RemoteLog,
     tier: &'a Rc<Tier<P>>,
@@ -225,16 +225,16 @@ impl<P: Platform> Drop for WaitingPollGuard<'_, P> {
     }
 }
 
-impl<'a, P: Platform> SegmentReader<'a, P> {
+impl<'a, P: Platform> RemoteSegmentReader<'a, P> {
     fn new(
         view: &'a LogView<P>,
         remote: &'a RemoteLog,
         segment: RemoteSegment,
     ) -> Result<Self, PollError> {
-        view.check(Operation::Fetch)?;
+        view.check_status_allows(Operation::Fetch)?;
         let tier = view.shared.tier().expect("a log without a store refuses to fetch");
         let (incarnation, partition_id) = (view.location.incarnation, view.location.partition_id);
-        Ok(SegmentReader {
+        Ok(RemoteSegmentReader {
             view,
             remote,
             tier,
@@ -242,14 +242,14 @@ impl<'a, P: Platform> SegmentReader<'a, P> {
         })
     }
 
-    /// Like [`SegmentReader::retry_until_timeout`], for an `attempt` that may find damage.
+    /// Like [`RemoteSegmentReader::retry_until_timeout`], for an `attempt` that may find damage.
     async fn read<T>(
         &self,
         may_wait: bool,
         mut attempt: impl FnMut() -> Result<Result<T, Lost>, CacheMiss>,
     ) -> Result<T, PollError> {
         let confirmed = || match attempt()? {
-            Err(_) if !self.remote.confirms_loss(self.object.segment.base, false) => {
+            Err(_) if !self.remote.confirm_loss_or_request_manifest(self.object.segment.base, false) => {
                 Err(CacheMiss::RetryLater)
             }
             result => Ok(result),
@@ -280,12 +280,12 @@ impl<'a, P: Platform> SegmentReader<'a, P> {
                 Ok(done) => return Ok(done),
                 Err(CacheMiss::Fetching(arrival)) => Some(arrival),
                 Err(CacheMiss::RetryLater) => None,
-                Err(CacheMiss::Missing) if !self.remote.confirms_loss(segment.base, false) => None,
+                Err(CacheMiss::Missing) if !self.remote.confirm_loss_or_request_manifest(segment.base, false) => None,
                 Err(CacheMiss::Missing) => return Err(self.missing_object_error()),
                 Err(CacheMiss::Failed(error))
                     if error.kind == StoreErrorKind::Conflict
                         && !has_timed_out
-                        && !self.remote.confirms_loss(segment.base, true) =>
+                        && !self.remote.confirm_loss_or_request_manifest(segment.base, true) =>
                 {
                     None
                 }
@@ -293,9 +293,9 @@ impl<'a, P: Platform> SegmentReader<'a, P> {
                     return Err(self.unavailable_error(io::Error::other(error)));
                 }
             };
-            self.view.check(Operation::LongRead)?;
+            self.view.check_status_allows(Operation::LongRead)?;
             if arrival.is_none() && self.remote.must_polls_wait(segment.base) {
-                self.view.check(Operation::Maintain)?;
+                self.view.check_status_allows(Operation::Maintain)?;
             }
             if has_timed_out && arrival.is_some() {
                 return Err(self.unavailable_error(io::ErrorKind::TimedOut.into()));
@@ -316,8 +316,8 @@ impl<'a, P: Platform> SegmentReader<'a, P> {
                 }
             };
             let changed =
-                first_of(changed, self.view.status.wait_until_refused(Operation::LongRead));
-            first_of(changed, then(deadline.as_mut(), |()| has_timed_out = true)).await;
+                wait_for_either(changed, self.view.status.wait_until_refused(Operation::LongRead));
+            wait_for_either(changed, then(deadline.as_mut(), |()| has_timed_out = true)).await;
         }
     }
 

@@ -8,19 +8,19 @@ use corelog_io::{IoError, IoOp, Open, Platform, Spawn};
 use super::LogView;
 use super::reader_hints::ReaderHint;
 use super::plan::{self, ReadDemand, WindowLimits};
-use crate::dir::read_range;
+use crate::dir::read_range_double_checked;
 use crate::error::PollError;
 use crate::resources::scheduler::IoClass;
-use crate::resources::read_window::{Window, WindowBounds};
+use crate::resources::read_window::{ReadWindow, WindowBounds};
 use crate::resources::window_cache::WindowStage;
 use crate::resources::{BytesOf, FileOf};
 use crate::segment::index::{self, SparseIndex};
-use crate::segment::scanner::expect_at;
+use crate::segment::scanner::expect_batch_at_offset;
 use crate::segment::set::index_path;
 
 /// The number of index entries that a reader keeps between polls. They cover 16 MiB of log by
 /// default.
-const EXCERPT_ENTRIES: usize = 256;
+const INDEX_EXCERPT_ENTRIES: usize = 256;
 
 /// A position from which to read a segment: a batch with the first offset `offset` begins at
 /// `position`.
@@ -46,19 +46,19 @@ pub(super) struct SegmentSource<P: Platform> {
     pub(super) segment: u64,
     /// The end of the readable bytes: the written position in the active segment, or `u64::MAX` in
     /// a sealed segment, which is read to the end of its file.
-    pub(super) end: u64,
+    pub(super) end_position: u64,
     /// A read handle. It is never the locked write handle, because a poll may outlive the
     /// partition's close.
     file: Rc<FileOf<P>>,
     /// The index of a sealed segment. It is empty for the active segment.
     index: Rc<SparseIndex>,
     /// Length of the last batch that the reader has read; 0 if unknown.
-    batch_bytes: u64,
+    last_batch_bytes: u64,
 }
 
 impl<P: Platform> SegmentSource<P> {
     pub(super) async fn open(view: &Rc<LogView<P>>, segment: u64) -> Result<Self, PollError> {
-        Self::resume(view, segment, &ReaderHint::default()).await
+        Self::open_with_hint(view, segment, &ReaderHint::default()).await
     }
 
     /// Returns the index entries that the reader should keep for its next poll, if the shard has
@@ -71,25 +71,25 @@ impl<P: Platform> SegmentSource<P> {
         }
         match entries.len() {
             // The excerpt is nearly used up, so the next poll loads the index again.
-            EXCERPT_ENTRIES if entries[EXCERPT_ENTRIES * 7 / 8].position < position => None,
-            ..=EXCERPT_ENTRIES => Some(Rc::clone(&self.index)),
-            _ => Some(Rc::new(self.index.excerpt(position, EXCERPT_ENTRIES))),
+            INDEX_EXCERPT_ENTRIES if entries[INDEX_EXCERPT_ENTRIES * 7 / 8].position < position => None,
+            ..=INDEX_EXCERPT_ENTRIES => Some(Rc::clone(&self.index)),
+            _ => Some(Rc::new(self.index.excerpt(position, INDEX_EXCERPT_ENTRIES))),
         }
     }
 
     /// Opens the segment for a reader that continues at `hint`.
-    pub(super) async fn resume(
+    pub(super) async fn open_with_hint(
         view: &Rc<LogView<P>>,
         segment: u64,
         hint: &ReaderHint,
     ) -> Result<Self, PollError> {
-        let is_active = || segment == view.segments.borrow().active();
+        let is_active = || segment == view.segments.borrow().active_base_offset();
         let end = match is_active() {
-            true => view.end.extent().written.position,
+            true => view.writer_view.extent().written.position,
             false => u64::MAX,
         };
         let file = view.instance.open_for_reading(segment, &view.log_path(segment)).await?;
-        let index = match hint.index.clone().or_else(|| view.instance.cached_index(segment)) {
+        let index = match hint.index_excerpt.clone().or_else(|| view.instance.cached_index(segment)) {
             Some(index) => index,
             None if is_active() => Rc::default(),
             None => Self::load_index(view, segment).await,
@@ -97,10 +97,10 @@ impl<P: Platform> SegmentSource<P> {
         Ok(SegmentSource {
             view: Rc::clone(view),
             segment,
-            end,
+            end_position: end,
             file,
             index,
-            batch_bytes: hint.batch_bytes,
+            last_batch_bytes: hint.last_batch_bytes,
         })
     }
 
@@ -121,8 +121,8 @@ impl<P: Platform> SegmentSource<P> {
     /// copied, because it grows and may have tens of thousands of entries. If the segment was
     /// sealed meanwhile, its cached index is used.
     pub(super) fn with_index<T>(&self, inspect: impl FnOnce(&SparseIndex) -> T) -> T {
-        if self.segment == self.view.segments.borrow().active() {
-            return inspect(&self.view.index.borrow());
+        if self.segment == self.view.segments.borrow().active_base_offset() {
+            return inspect(&self.view.active_index.borrow());
         }
         if self.index.entries().is_empty()
             && let Some(index) = self.view.instance.cached_index(self.segment)
@@ -149,7 +149,7 @@ impl<P: Platform> SegmentSource<P> {
 
     /// Returns an earlier start after `wrong_entries` consecutive index entries have proved wrong.
     /// It goes back twice as far each time, so that even a completely wrong index costs few reads.
-    pub(super) fn earlier_start(&self, start: ReadPosition, wrong_entries: u32) -> ReadPosition {
+    pub(super) fn start_at_earlier_index_entry(&self, start: ReadPosition, wrong_entries: u32) -> ReadPosition {
         self.start_from_index(|index| {
             let entries = index.entries();
             let below = entries.partition_point(|entry| entry.position < start.position);
@@ -164,18 +164,18 @@ impl<P: Platform> SegmentSource<P> {
     ///
     /// # Errors
     /// Fails only if a read that this call started fails. A failed read-ahead is repeated.
-    pub(super) async fn window(
+    pub(super) async fn load_window(
         &self,
         position: u64,
         at_least: u64,
         demand: &ReadDemand,
         is_urgent: bool,
-    ) -> Result<Rc<Window<BytesOf<P>>>, IoError> {
+    ) -> Result<Rc<ReadWindow<BytesOf<P>>>, IoError> {
         let mut is_minimal = false;
         loop {
             let found = self.view.instance.cached_window(self.segment, position).filter(|window| {
                 let is_useful = window.covers(position, at_least) && !window.is_failed();
-                let stage = if is_useful { cache_stage(demand) } else { WindowStage::Consumed };
+                let stage = if is_useful { window_stage_for(demand) } else { WindowStage::Consumed };
                 self.view.instance.touch_window(self.segment, window, stage);
                 is_useful
             });
@@ -210,7 +210,7 @@ impl<P: Platform> SegmentSource<P> {
         &self,
         position: u64,
         at_least: u64,
-    ) -> Option<Rc<Window<BytesOf<P>>>> {
+    ) -> Option<Rc<ReadWindow<BytesOf<P>>>> {
         let window = self.view.instance.cached_window(self.segment, position)?;
         (window.covers(position, at_least) && window.bytes().is_some()).then_some(window)
     }
@@ -218,18 +218,18 @@ impl<P: Platform> SegmentSource<P> {
     /// Reads up to `len` bytes of the file from `position`, bypassing the cache.
     pub(super) async fn read_uncached(&self, position: u64, len: u64) -> Result<Vec<u8>, IoError> {
         let file = self.view.shared.scheduled_file(IoClass::Poll, Rc::clone(&self.file));
-        read_range(&file, position..position + len).await
+        read_range_double_checked(&file, position..position + len).await
     }
 
     fn window_limits(&self, demand: &ReadDemand) -> WindowLimits {
         let shared = &self.view.shared;
         demand
             .window_limits(shared.limits(), self.view.config.index_step)
-            .at_most(self.window_max())
-            .for_cache_share(shared.cache_bytes_per_reader(), self.batch_bytes)
+            .with_size_at_most(self.window_bytes_max())
+            .for_cache_share(shared.cache_bytes_per_reader(), self.last_batch_bytes)
     }
 
-    fn window_max(&self) -> u64 {
+    fn window_bytes_max(&self) -> u64 {
         let shared = &self.view.shared;
         shared.limits().read_bytes.min(shared.max_read_bytes()) as u64
     }
@@ -243,25 +243,25 @@ impl<P: Platform> SegmentSource<P> {
         is_minimal: bool,
         demand: &ReadDemand,
         is_urgent: bool,
-    ) -> Rc<Window<BytesOf<P>>> {
+    ) -> Rc<ReadWindow<BytesOf<P>>> {
         let window_limits = self.window_limits(demand);
         let bounds = match is_minimal {
-            true => WindowBounds { from: position, to: position + at_least, ends_at_batch: false },
+            true => WindowBounds { from: position, to: position + at_least, ends_at_batch_boundary: false },
             false => self.with_index(|index| {
-                plan::window(index, self.end, position, at_least, window_limits)
+                plan::plan_window(index, self.end_position, position, at_least, window_limits)
             }),
         };
         // A window that this poll reads to its end need not stay cached, so it may exceed the
         // reader's share of the cache.
         let consumed = self.with_index(|index| {
-            plan::fully_consumed_window(index, self.end, position, demand, self.window_max())
+            plan::largest_window_within_demand(index, self.end_position, position, demand, self.window_bytes_max())
         });
         let (bounds, stage) =
             match consumed.filter(|consumed| !is_minimal && consumed.to > bounds.to) {
                 Some(consumed) => (consumed, WindowStage::Consumed),
-                None => (bounds, cache_stage(demand)),
+                None => (bounds, window_stage_for(demand)),
             };
-        let window = Rc::new(Window::new(bounds, self.end));
+        let window = Rc::new(ReadWindow::new(bounds, self.end_position));
         self.view.instance.start_read(self.segment, &window, &self.file, stage, is_urgent);
         window
     }
@@ -270,12 +270,12 @@ impl<P: Platform> SegmentSource<P> {
     /// `window`.
     pub(super) fn read_ahead(
         &self,
-        window: &Window<BytesOf<P>>,
+        window: &ReadWindow<BytesOf<P>>,
         position: u64,
         demand: &ReadDemand,
     ) {
         let window_limits = self.window_limits(demand);
-        if !window.bounds.ends_at_batch {
+        if !window.bounds.ends_at_batch_boundary {
             return;
         }
         // The current window may not be in the cache, so it is not looked up there.
@@ -283,16 +283,16 @@ impl<P: Platform> SegmentSource<P> {
             true => Some((window.bounds.to, true)),
             false => {
                 let window = self.view.instance.cached_window(self.segment, at)?;
-                Some((window.bounds.to, window.bounds.ends_at_batch))
+                Some((window.bounds.to, window.bounds.ends_at_batch_boundary))
             }
         };
         let next = || {
             self.with_index(|index| {
-                plan::next_read_ahead(index, self.end, position, window_limits, cached_at)
+                plan::next_read_ahead(index, self.end_position, position, window_limits, cached_at)
             })
         };
         while let Some(bounds) = next() {
-            let window = Rc::new(Window::new(bounds, self.end));
+            let window = Rc::new(ReadWindow::new(bounds, self.end_position));
             if !self.view.instance.start_read(
                 self.segment,
                 &window,
@@ -308,11 +308,11 @@ impl<P: Platform> SegmentSource<P> {
     /// Verifies up to `bytes` of already loaded data from `at` in the background, while the reader
     /// consumes its last reply. It stops at any fault, which the reader's next poll then finds
     /// itself.
-    pub(super) fn verify_ahead(&self, at: ReadPosition, bytes: u64) {
+    pub(super) fn spawn_verification_for_next_poll(&self, at: ReadPosition, bytes: u64) {
         let (view, segment) = (Rc::clone(&self.view), self.segment);
         let (expect, until) =
-            (expect_at(view.location.partition_id, at.offset), at.position + bytes);
-        let mut scan = Scan::new(at.position, self.end, u64::MAX, expect);
+            (expect_batch_at_offset(view.location.partition_id, at.offset), at.position + bytes);
+        let mut scan = Scan::new(at.position, self.end_position, u64::MAX, expect);
         self.view.shared.platform().spawn().spawn(async move {
             view.shared.wait_for_read_submission().await;
             while scan.position() < until
@@ -320,7 +320,7 @@ impl<P: Platform> SegmentSource<P> {
                 && !window.is_verified(&(scan.position()..scan.position() + 1))
                 && let Some(read) = window.bytes()
                 && let Step::Batch { at, .. } =
-                    scan.next(&read.as_ref()[window.range(&read, scan.position())])
+                    scan.next(&read.as_ref()[window.buffer_range_from(&read, scan.position())])
             {
                 window.mark_verified(at..scan.position());
             }
@@ -330,6 +330,6 @@ impl<P: Platform> SegmentSource<P> {
 
 /// Returns the stage, which determines the order of cache eviction, for a window in use. Only a
 /// sequential reader is expected to read its window again.
-fn cache_stage(demand: &ReadDemand) -> WindowStage {
-    if demand.sequential_bytes > 0 { WindowStage::Current } else { WindowStage::Consumed }
+fn window_stage_for(demand: &ReadDemand) -> WindowStage {
+    if demand.sequential_bytes > 0 { WindowStage::InUse } else { WindowStage::Consumed }
 }

@@ -28,41 +28,41 @@ pub(crate) enum BatchDecision {
 
 /// Collects a reply within the limits of its query.
 pub(crate) struct Selection<S> {
-    next: u64,
-    end: u64,
+    next_offset: u64,
+    end_offset: u64,
     messages_left: u32,
     bytes_left: usize,
-    first: Option<u64>,
+    first_offset: Option<u64>,
     messages: u32,
     stopped: bool,
     pieces: Vec<Piece<S>>,
     /// Whether a batch is returned whole if any of its messages is selected.
     pub(crate) keeps_batches_whole: bool,
     /// The poll ends before a batch of more than this many bytes, without reading it.
-    pub(crate) batch_max: u64,
+    pub(crate) batch_bytes_max: u64,
     oversized_batch_len: Option<u64>,
 }
 
 impl<S: SharedBytes> Selection<S> {
     pub(crate) fn new(from: u64, end: u64, max_messages: u32, max_bytes: usize) -> Self {
         Selection {
-            next: from,
-            end,
+            next_offset: from,
+            end_offset: end,
             messages_left: max_messages,
             bytes_left: max_bytes,
-            first: None,
+            first_offset: None,
             messages: 0,
             stopped: false,
             pieces: Vec::new(),
             keeps_batches_whole: false,
-            batch_max: u64::MAX,
+            batch_bytes_max: u64::MAX,
             oversized_batch_len: None,
         }
     }
 
     /// The next offset to serve.
-    pub(crate) fn next(&self) -> u64 {
-        self.next
+    pub(crate) fn next_offset(&self) -> u64 {
+        self.next_offset
     }
 
     pub(crate) fn bytes_left(&self) -> usize {
@@ -71,23 +71,23 @@ impl<S: SharedBytes> Selection<S> {
 
     /// Returns an upper bound on the offsets that this poll serves, exclusive.
     pub(crate) fn until_offset(&self) -> u64 {
-        self.end.min(self.next.saturating_add(u64::from(self.messages_left)))
+        self.end_offset.min(self.next_offset.saturating_add(u64::from(self.messages_left)))
     }
 
     /// Returns the number of pieces in the reply so far.
-    pub(crate) fn pieces(&self) -> usize {
+    pub(crate) fn piece_count(&self) -> usize {
         self.pieces.len()
     }
 
     /// Ends the selection, unless it is still empty.
-    pub(crate) fn stop(&mut self) {
+    pub(crate) fn stop_unless_empty(&mut self) {
         self.stopped |= self.has_messages();
     }
 
     /// Ends a non-empty selection if the next batch, of `len` bytes, would not fit. If `len` is
     /// unknown without another read, ends it if little of the byte limit remains. Returns whether
     /// the selection has ended.
-    pub(crate) fn stop_before(&mut self, len: Option<u64>) -> bool {
+    pub(crate) fn stop_unless_next_batch_fits(&mut self, len: Option<u64>) -> bool {
         let fits = match len {
             Some(len) => usize::try_from(len).is_ok_and(|len| len <= self.bytes_left),
             None => self.bytes_left >= MIN_BYTES_FOR_ANOTHER_READ,
@@ -96,7 +96,7 @@ impl<S: SharedBytes> Selection<S> {
         self.stopped
     }
 
-    /// Ends the poll before a batch of `len` bytes, which exceeds `batch_max`.
+    /// Ends the poll before a batch of `len` bytes, which exceeds `batch_bytes_max`.
     pub(crate) fn stop_at_oversized_batch(&mut self, len: u64) {
         (self.stopped, self.oversized_batch_len) = (true, Some(len));
     }
@@ -115,36 +115,36 @@ impl<S: SharedBytes> Selection<S> {
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.stopped || self.messages_left == 0 || self.next >= self.end
+        self.stopped || self.messages_left == 0 || self.next_offset >= self.end_offset
     }
 
     /// Decides how much to return of the batch with `count` messages from offset `base` and `len`
     /// bytes, and charges that to the limits. Batches must be passed in order.
-    pub(crate) fn take(&mut self, base: u64, count: u32, len: u64) -> BatchDecision {
+    pub(crate) fn offer_batch(&mut self, base: u64, count: u32, len: u64) -> BatchDecision {
         let batch_end = base + u64::from(count);
-        if batch_end <= self.next {
+        if batch_end <= self.next_offset {
             return BatchDecision::Skip;
         }
-        let low = self.next.max(base);
-        let high = batch_end.min(self.end).min(low.saturating_add(u64::from(self.messages_left)));
+        let low = self.next_offset.max(base);
+        let high = batch_end.min(self.end_offset).min(low.saturating_add(u64::from(self.messages_left)));
         let len = usize::try_from(len).unwrap_or(usize::MAX);
         let too_long = self.has_messages() && len > self.bytes_left;
         if self.is_done() || low >= high || too_long {
             self.stopped = true;
             return BatchDecision::Stop;
         }
-        if len as u64 > self.batch_max {
+        if len as u64 > self.batch_bytes_max {
             self.stop_at_oversized_batch(len as u64);
             return BatchDecision::Stop;
         }
         let (low, high) = if self.keeps_batches_whole { (base, batch_end) } else { (low, high) };
         // Both differences are within one batch, so they fit in a `u32`.
         let (from, to) = ((low - base) as u32, (high - base) as u32);
-        self.first.get_or_insert(low);
+        self.first_offset.get_or_insert(low);
         self.messages += to - from;
         self.messages_left = self.messages_left.saturating_sub(to - from);
         self.bytes_left = self.bytes_left.saturating_sub(len);
-        self.next = high;
+        self.next_offset = high;
         if to - from == count { BatchDecision::Whole } else { BatchDecision::Part(from..to) }
     }
 
@@ -177,9 +177,9 @@ impl<S: SharedBytes> Selection<S> {
         Polled {
             pieces: self.pieces,
             messages: self.messages,
-            first_offset: self.first,
-            next_offset: self.next,
-            end_offset: self.end,
+            first_offset: self.first_offset,
+            next_offset: self.next_offset,
+            end_offset: self.end_offset,
             served: Served::FromMemory,
         }
     }
@@ -193,13 +193,13 @@ mod tests {
     type TestSelection = Selection<Rc<[u8]>>;
 
     /// Offers the selection consecutive batches of 10 messages and 100 bytes, starting at offset 0.
-    fn select_all(mut selection: TestSelection) -> (Vec<BatchDecision>, Polled<Rc<[u8]>>) {
+    fn offer_batches_until_done(mut selection: TestSelection) -> (Vec<BatchDecision>, Polled<Rc<[u8]>>) {
         let mut takes = Vec::new();
         for base in (0..100).step_by(10) {
             if selection.is_done() {
                 break;
             }
-            takes.push(selection.take(base, 10, 100));
+            takes.push(selection.offer_batch(base, 10, 100));
         }
         (takes, selection.finish())
     }
@@ -220,7 +220,7 @@ mod tests {
             (30, 100, u32::MAX, 100, vec![Skip, Skip, Skip, Whole, Stop], 40),
         ];
         for (from, end, messages, bytes, expected, next) in cases {
-            let (takes, polled) = select_all(TestSelection::new(from, end, messages, bytes));
+            let (takes, polled) = offer_batches_until_done(TestSelection::new(from, end, messages, bytes));
             assert_eq!(takes, expected, "from {from} to {end}, {messages} messages, {bytes} bytes");
             assert_eq!(polled.next_offset, next);
         }
@@ -229,12 +229,12 @@ mod tests {
     #[test]
     fn a_selection_stops_before_a_read_that_is_unlikely_to_fit() {
         let mut selection = TestSelection::new(0, 100, u32::MAX, MIN_BYTES_FOR_ANOTHER_READ + 200);
-        assert!(!selection.stop_before(Some(u64::MAX)), "the first batch is served, however long");
-        selection.take(0, 10, 100);
-        assert!(!selection.stop_before(None));
-        assert!(!selection.stop_before(Some(MIN_BYTES_FOR_ANOTHER_READ as u64 + 100)));
-        selection.take(10, 10, 101);
-        assert!(selection.stop_before(None));
+        assert!(!selection.stop_unless_next_batch_fits(Some(u64::MAX)), "the first batch is served, however long");
+        selection.offer_batch(0, 10, 100);
+        assert!(!selection.stop_unless_next_batch_fits(None));
+        assert!(!selection.stop_unless_next_batch_fits(Some(MIN_BYTES_FOR_ANOTHER_READ as u64 + 100)));
+        selection.offer_batch(10, 10, 101);
+        assert!(selection.stop_unless_next_batch_fits(None));
         assert!(selection.is_done());
     }
 

@@ -1,6 +1,6 @@
 //! Finds the first batch at or after a given time.
 //!
-//! Foreign batches, which another server has timestamped, come first: see `foreign_timestamps`.
+//! Foreign batches, which another server has timestamped, come first: see `imported_timestamps`.
 //! This server's timestamps ascend, so a binary search over each segment's first batch finds the
 //! segment. The index narrows the range, and the rest is scanned and verified.
 //!
@@ -13,14 +13,14 @@ use corelog_io::Platform;
 
 use super::LogView;
 use super::cursor::Cursor;
-use super::damage::{ONE_BATCH, error_with_resume_offset, hole_error};
+use super::damage::{ONE_BATCH, error_with_resume_offset, missing_segment_error};
 use super::foreign_timestamps::{self, TimeIndex};
 use super::plan::ReadDemand;
 use super::segment_source::{ReadPosition, SegmentSource};
 use crate::error::PollError;
 
 /// The result of a lookup by time among the foreign batches.
-pub(super) enum ForeignLookup {
+pub(super) enum ForeignTimeLookup {
     /// The offset of the first foreign batch at or after the time.
     Found(u64),
     /// No readable foreign batch matches. The listed segments have damage after the last readable
@@ -33,15 +33,15 @@ pub(super) async fn find_in_foreign_batches<P: Platform>(
     view: &Rc<LogView<P>>,
     time: u64,
     start: u64,
-) -> Result<ForeignLookup, PollError> {
-    let end = if start < view.foreign.end() { view.foreign.end() } else { 0 };
+) -> Result<ForeignTimeLookup, PollError> {
+    let end = if start < view.foreign_timestamps.end_offset() { view.foreign_timestamps.end_offset() } else { 0 };
     let segments: Vec<u64> =
         view.segments.borrow().first_offsets().take_while(|segment| *segment < end).collect();
     let mut damaged_ends = Vec::new();
     for segment in segments {
-        let times = foreign_timestamps::time_index(view, segment).await?;
+        let times = foreign_timestamps::get_or_build_time_index(view, segment).await?;
         let this = [(segment, Rc::clone(&times))];
-        if times.reaches(time)
+        if times.has_batch_at_or_after(time)
             && let Some(found) = find_in_segments(view, &this, time).await?
         {
             let hidden = if found == segment {
@@ -49,14 +49,14 @@ pub(super) async fn find_in_foreign_batches<P: Platform>(
             } else {
                 None
             };
-            return clamp_to_start(view, hidden.unwrap_or(found), start).map(ForeignLookup::Found);
+            return clamp_to_log_start(view, hidden.unwrap_or(found), start).map(ForeignTimeLookup::Found);
         }
         // If this segment has no readable batch, the damage at the end of earlier segments extends
         // through it.
-        damaged_ends.retain(|_| !times.reaches(0));
+        damaged_ends.retain(|_| !times.has_batch_at_or_after(0));
         damaged_ends.extend(this.into_iter().filter(|_| times.ends_in_damage));
     }
-    Ok(ForeignLookup::NotFound(damaged_ends))
+    Ok(ForeignTimeLookup::NotFound(damaged_ends))
 }
 
 /// The offset of the first batch of `segments` at or after `time`.
@@ -86,7 +86,7 @@ pub(super) async fn find_in_own_batches<P: Platform>(
     // Skip the segments that hold only batches timestamped by another server. The last segment with
     // such batches stays, because this server's first batches may follow in it. No foreign batch
     // matched, so that segment begins before `time`.
-    let foreign = segments.partition_point(|segment| *segment < view.foreign.end());
+    let foreign = segments.partition_point(|segment| *segment < view.foreign_timestamps.end_offset());
     segments.drain(..foreign.saturating_sub(1));
     // The batch is in the last segment that is known to begin before `time`, or is the first batch
     // of a later segment.
@@ -100,30 +100,30 @@ pub(super) async fn find_in_own_batches<P: Platform>(
     }
     for segment in segments.split_off(low.saturating_sub(1)) {
         let source = SegmentSource::open(view, segment).await?;
-        let from = own_scan_start(&source, time);
+        let from = scan_start_in_own_batches(&source, time);
         if let Some(offset) = scan_for_time(source, from, time).await? {
-            return clamp_to_start(view, offset, start).map(Some);
+            return clamp_to_log_start(view, offset, start).map(Some);
         }
     }
     if low == 0 {
         // No existing segment begins before `time` or has a match, so missing files before the
         // first segment may have held the requested batch.
-        clamp_to_start(view, view.segments.borrow().first(), start)?;
+        clamp_to_log_start(view, view.segments.borrow().first_base_offset(), start)?;
     }
     Ok(None)
 }
 
 /// Clamps the `offset` that a lookup found to the log's `start`. Fails if missing files may hide an
 /// earlier match.
-fn clamp_to_start<P: Platform>(
+fn clamp_to_log_start<P: Platform>(
     view: &LogView<P>,
     offset: u64,
     start: u64,
 ) -> Result<u64, PollError> {
-    let first = view.segments.borrow().first();
+    let first = view.segments.borrow().first_base_offset();
     // Files that are missing before the first segment may have held an earlier match.
     if offset == first && start < first {
-        Err(hole_error(start, first))
+        Err(missing_segment_error(start, first))
     } else {
         Ok(offset.max(start))
     }
@@ -131,10 +131,10 @@ fn clamp_to_start<P: Platform>(
 
 /// Returns a position in the segment before which no batch timestamped by this server is at or
 /// after `time`.
-fn own_scan_start<P: Platform>(source: &SegmentSource<P>, time: u64) -> ReadPosition {
-    let foreign = &source.view.foreign;
+fn scan_start_in_own_batches<P: Platform>(source: &SegmentSource<P>, time: u64) -> ReadPosition {
+    let foreign = &source.view.foreign_timestamps;
     let older = source
-        .with_index(|index| index.before_time(foreign.end(), time))
+        .with_index(|index| index.last_entry_before_time(foreign.end_offset(), time))
         .map(ReadPosition::from_entry);
     let after_foreign = || foreign.time_index(source.segment)?.scan_start(u64::MAX);
     older.or_else(after_foreign).unwrap_or(source.segment_start())
@@ -156,7 +156,7 @@ async fn first_readable_timestamp<P: Platform>(
         let mut cursor = Cursor::new(source, origin);
         match cursor.next(&ONE_BATCH).await {
             Ok(found) => return Ok(found.map(|batch| (at, batch.header.base_timestamp))),
-            Err(fault) if fault.is_localised() => {}
+            Err(fault) if fault.affects_only_this_range() => {}
             Err(fault) => return Err(error_with_resume_offset(&cursor, fault).await),
         }
     }
@@ -169,7 +169,7 @@ async fn scan_for_time<P: Platform>(
     start: ReadPosition,
     time: u64,
 ) -> Result<Option<u64>, PollError> {
-    let after = source.view.segments.borrow().after(source.segment);
+    let after = source.view.segments.borrow().next_base_offset(source.segment);
     let demand =
         ReadDemand { bytes: source.view.config.index_step, until_offset: u64::MAX, ..ONE_BATCH };
     let mut cursor = Cursor::new(source, start);
@@ -177,12 +177,12 @@ async fn scan_for_time<P: Platform>(
         let is_at_index_entry = cursor.is_at_index_entry();
         match cursor.next(&demand).await.map(|found| found.map(|batch| batch.header)) {
             // The index entry is wrong, or its batch is damaged.
-            Err(fault) if fault.is_localised() && is_at_index_entry => cursor.step_back(),
+            Err(fault) if fault.affects_only_this_range() && is_at_index_entry => cursor.restart_at_earlier_index_entry(),
             Err(fault) => return Err(error_with_resume_offset(&cursor, fault).await),
             // The index entry wrongly claimed to be older than `time`, so an earlier batch may
             // match.
             Ok(Some(batch)) if batch.base_timestamp >= time && is_at_index_entry => {
-                cursor.step_back()
+                cursor.restart_at_earlier_index_entry()
             }
             Ok(Some(batch)) if batch.base_timestamp >= time => return Ok(Some(batch.base_offset)),
             // Continue, unless this batch reaches the next segment's first offset. It is then the

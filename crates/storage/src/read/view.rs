@@ -22,7 +22,7 @@ use crate::tier::Tier;
 use crate::tier::remote::RemoteLog;
 
 /// Read-only access to the write side of a log.
-pub(crate) trait LogEnd {
+pub(crate) trait WriterView {
     fn extent(&self) -> LogExtent;
 
     /// The end of the batches appended to the segments. `durable` is the end of the synced ones.
@@ -31,7 +31,7 @@ pub(crate) trait LogEnd {
 
     /// Borrows bytes of the active segment that have not been submitted in a write yet. Do not hold
     /// the borrow across an await.
-    fn undispatched_bytes(&self, positions: Range<u64>) -> Ref<'_, [u8]>;
+    fn unsubmitted_bytes(&self, positions: Range<u64>) -> Ref<'_, [u8]>;
 }
 
 /// The kind of client that reads a log.
@@ -40,7 +40,7 @@ pub(crate) enum ReaderKind {
     /// Receives only the messages that it selects, and only below the visible end.
     Consumer,
     /// A consumer that cannot accept a batch larger than this many bytes.
-    Limited(u32),
+    ConsumerWithBatchLimit(u32),
     /// Receives whole batches, even above the visible end, and never skips a gap.
     Replicator,
 }
@@ -48,12 +48,12 @@ pub(crate) enum ReaderKind {
 impl ReaderKind {
     /// Returns a consumer that accepts batches of up to `batch_max` bytes.
     pub(crate) fn with_batch_limit(batch_max: usize) -> ReaderKind {
-        u32::try_from(batch_max).map_or(ReaderKind::Consumer, ReaderKind::Limited)
+        u32::try_from(batch_max).map_or(ReaderKind::Consumer, ReaderKind::ConsumerWithBatchLimit)
     }
 
-    pub(super) fn batch_max(self) -> u64 {
+    pub(super) fn batch_bytes_max(self) -> u64 {
         match self {
-            ReaderKind::Limited(bytes) => bytes.into(),
+            ReaderKind::ConsumerWithBatchLimit(bytes) => bytes.into(),
             ReaderKind::Consumer | ReaderKind::Replicator => u64::MAX,
         }
     }
@@ -65,7 +65,7 @@ pub(crate) struct LogExtent {
     /// First retained offset.
     pub(crate) start: u64,
     /// The offset below which messages meet the topic's durability requirement and may be polled.
-    pub(crate) visible: u64,
+    pub(crate) visible_end: u64,
     /// The end of the data that has been written to the device.
     pub(crate) written: Mark,
     /// Timestamp of the last appended batch.
@@ -79,10 +79,10 @@ pub(crate) struct LogView<P: Platform> {
     pub(crate) config: Rc<LogConfig>,
     pub(crate) counters: PartitionCounters,
     pub(crate) status: PartitionStatus,
-    pub(crate) end: Rc<dyn LogEnd>,
+    pub(crate) writer_view: Rc<dyn WriterView>,
     pub(crate) segments: RefCell<Segments>,
     /// Index of the active segment.
-    pub(crate) index: RefCell<SparseIndex>,
+    pub(crate) active_index: RefCell<SparseIndex>,
     pub(crate) tail_cache: Rc<RefCell<TailCache<BytesOf<P>>>>,
     /// Batches that are still in the journal. They begin at or below the end of the data written to
     /// the segment.
@@ -92,12 +92,12 @@ pub(crate) struct LogView<P: Platform> {
     pub(crate) remote: Option<Rc<RemoteLog>>,
     pub(crate) hints: RefCell<ReaderHints>,
     pub(crate) slicer: BatchSlicer,
-    pub(crate) foreign: ForeignTimestamps,
+    pub(crate) foreign_timestamps: ForeignTimestamps,
     /// A segment whose index proved wrong or too sparse in a lookup. The partition takes this value
     /// and rebuilds the index.
-    pub(crate) index_to_rebuild: Cell<Option<u64>>,
+    pub(crate) segment_needing_index_rebuild: Cell<Option<u64>>,
     /// Polls see nothing from this offset on. `u64::MAX` unless the partition is a replica.
-    pub(crate) visible: Cell<u64>,
+    pub(crate) visible_end_limit: Cell<u64>,
     /// Polls see nothing below this offset, even if the segment that holds it still exists.
     pub(crate) visible_start: Cell<u64>,
     pub(crate) instance: PartitionInstance<P>,
@@ -106,13 +106,13 @@ pub(crate) struct LogView<P: Platform> {
 impl<P: Platform> LogView<P> {
     /// Returns the first offset that `reader` may read, and the offset after the last.
     pub(crate) fn readable_range(&self, reader: ReaderKind) -> Result<(u64, u64), PollError> {
-        let extent = self.end.extent();
+        let extent = self.writer_view.extent();
         if !self.status.allows(Operation::Poll) {
             return Err(PollError::Closed);
         }
         let end = self.readable_end(extent).min(self.visibility_limit(reader, extent.start));
         Ok(match reader {
-            ReaderKind::Consumer | ReaderKind::Limited(_) => {
+            ReaderKind::Consumer | ReaderKind::ConsumerWithBatchLimit(_) => {
                 (extent.start.max(self.visible_start.get().min(end)), end)
             }
             ReaderKind::Replicator => (extent.start, end),
@@ -121,7 +121,7 @@ impl<P: Platform> LogView<P> {
 
     /// The offset at which consumers' polls end.
     pub(crate) fn visible_end(&self) -> u64 {
-        let extent = self.end.extent();
+        let extent = self.writer_view.extent();
         self.readable_end(extent).min(self.visibility_limit(ReaderKind::Consumer, extent.start))
     }
 
@@ -131,8 +131,8 @@ impl<P: Platform> LogView<P> {
     }
 
     /// Returns a `PollError` if the partition's current condition does not allow `operation`.
-    pub(crate) fn check(&self, operation: Operation) -> Result<(), PollError> {
-        self.status.check(operation).map_err(|condition| match condition {
+    pub(crate) fn check_status_allows(&self, operation: Operation) -> Result<(), PollError> {
+        self.status.check_not_refused(operation).map_err(|condition| match condition {
             Condition::Stopping | Condition::Closed => PollError::Closed,
             _ => IoError::new(IoOp::Fetch, &self.location.dir, std::io::Error::other(condition))
                 .into(),
@@ -142,17 +142,17 @@ impl<P: Platform> LogView<P> {
     /// Checks that damaged messages may be reported as lost. Fails while the bucket's manifest
     /// could still list a copy of them. The error is `Fetching` if the partition is going to read
     /// that manifest.
-    pub(crate) fn confirm_loss(&self) -> Result<(), PollError> {
+    pub(crate) fn check_loss_is_reportable(&self) -> Result<(), PollError> {
         match self.status.verdict(Operation::ConfirmLoss) {
-            Verdict::Wait(_) => self.check(Operation::Maintain).and(Err(PollError::Fetching)),
-            Verdict::Proceed | Verdict::Fail(_) => self.check(Operation::ConfirmLoss),
+            Verdict::Wait(_) => self.check_status_allows(Operation::Maintain).and(Err(PollError::Fetching)),
+            Verdict::Proceed | Verdict::Fail(_) => self.check_status_allows(Operation::ConfirmLoss),
         }
     }
 
     /// The first offset that is hidden from `reader`, in a log that begins at `start`.
     pub(crate) fn visibility_limit(&self, reader: ReaderKind, start: u64) -> u64 {
         match reader {
-            ReaderKind::Consumer | ReaderKind::Limited(_) => self.visible.get().max(start),
+            ReaderKind::Consumer | ReaderKind::ConsumerWithBatchLimit(_) => self.visible_end_limit.get().max(start),
             ReaderKind::Replicator => u64::MAX,
         }
     }
@@ -162,10 +162,10 @@ impl<P: Platform> LogView<P> {
     /// only once it is written.
     pub(crate) fn readable_end(&self, extent: LogExtent) -> u64 {
         let written = extent.written.next_offset.max(self.query_backlog(Backlog::end_offset));
-        if extent.visible > written && !self.tail_cache.borrow().holds_all_from(written) {
+        if extent.visible_end > written && !self.tail_cache.borrow().holds_all_from(written) {
             return written;
         }
-        extent.visible
+        extent.visible_end
     }
 
     /// Applies `query` to the backlog. Returns the default value if the partition has no journal.
@@ -178,15 +178,15 @@ impl<P: Platform> LogView<P> {
     /// (`had_bad_entries`).
     pub(super) fn record_index_lookup(&self, segment: u64, distance: u64, had_bad_entries: bool) {
         if had_bad_entries || distance >= 2 * self.config.index_step {
-            self.index_to_rebuild.set(Some(segment));
+            self.segment_needing_index_rebuild.set(Some(segment));
         }
     }
 
     /// Drops the cached state of all sealed segments. Called when one of their files was replaced.
     pub(crate) fn invalidate_sealed_caches(&self) {
-        let active = self.segments.borrow().active();
-        self.hints.borrow_mut().trim(active);
-        self.foreign.trim(active);
+        let active = self.segments.borrow().active_base_offset();
+        self.hints.borrow_mut().forget_segments_before(active);
+        self.foreign_timestamps.forget_segments_before(active);
         self.instance.release_segments_below(active);
     }
 

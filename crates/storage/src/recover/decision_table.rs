@@ -10,15 +10,15 @@
 pub(crate) enum WalkStopReason {
     /// After the last batch of a file.
     #[default]
-    End,
+    EndOfBatches,
     /// The file ends in the middle of a batch.
-    Incomplete,
+    IncompleteBatch,
     /// At bytes that are not the log's next batch.
     Damage,
     /// At bytes that the device fails to read.
     Unreadable,
     /// The segment file at which the walk should begin is missing.
-    Missing,
+    MissingFile,
 }
 
 /// Where the walk stopped, relative to the manifest's durable mark.
@@ -32,7 +32,7 @@ pub(crate) enum StopPosition {
     /// There is no manifest, as in a directory written by the reference server (Iggy).
     NoManifest,
     /// Neither slot of the manifest can be used.
-    ManifestLost,
+    ManifestDamaged,
 }
 
 /// Evidence other than the durable mark about the bytes at which the walk stopped.
@@ -49,12 +49,12 @@ pub(crate) enum DurabilityProof {
 
 /// The data after the point where the walk stopped, in the same file or in later files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FollowingData {
+pub(crate) enum DataAfterStop {
     Nothing,
     /// Files that contain only zeros: preallocated, or left by a segment roll.
-    BlankFiles,
+    ZeroFilledFiles,
     /// A valid batch, a later file with non-zero bytes, or unreadable bytes.
-    Bytes,
+    PossibleBatches,
 }
 
 /// The findings about a log's tail that determine the recovery action.
@@ -63,7 +63,7 @@ pub(crate) struct TailFacts {
     pub(crate) stop: WalkStopReason,
     pub(crate) position: StopPosition,
     pub(crate) proof: DurabilityProof,
-    pub(crate) following: FollowingData,
+    pub(crate) following: DataAfterStop,
 }
 
 /// The action that recovery takes on a log's tail.
@@ -86,10 +86,10 @@ pub(crate) struct RecoveryRule {
     pub(crate) name: &'static str,
     stop: &'static [WalkStopReason],
     position: &'static [PositionPattern],
-    following: &'static [FollowingData],
+    following: &'static [DataAfterStop],
     pub(crate) action: RecoveryAction,
     /// The reason for the action, as shown to operators.
-    pub(crate) why: &'static str,
+    pub(crate) reason: &'static str,
 }
 
 /// Matches a stop position combined with any of the listed proofs.
@@ -102,141 +102,141 @@ const PROVEN_SYNCED: PositionPattern = (StopPosition::AboveMark, &[DurabilityPro
 const ABOVE_MARK: PositionPattern =
     (StopPosition::AboveMark, &[DurabilityProof::None, DurabilityProof::Journaled]);
 const MANIFEST_ABSENT: PositionPattern = (StopPosition::NoManifest, ANY_PROOF);
-const MANIFEST_LOST: PositionPattern = (StopPosition::ManifestLost, ANY_PROOF);
+const MANIFEST_DAMAGED: PositionPattern = (StopPosition::ManifestDamaged, ANY_PROOF);
 const ANY_POSITION: &[PositionPattern] =
-    &[BELOW_MARK, PROVEN_SYNCED, ABOVE_MARK, MANIFEST_ABSENT, MANIFEST_LOST];
+    &[BELOW_MARK, PROVEN_SYNCED, ABOVE_MARK, MANIFEST_ABSENT, MANIFEST_DAMAGED];
 const JOURNALED: &[DurabilityProof] = &[DurabilityProof::Journaled];
 const UNJOURNALED: &[DurabilityProof] = &[DurabilityProof::None, DurabilityProof::Synced];
 const NO_MARK_UNJOURNALED: &[PositionPattern] =
-    &[(StopPosition::NoManifest, UNJOURNALED), (StopPosition::ManifestLost, UNJOURNALED)];
-const ANY_FOLLOWING: &[FollowingData] =
-    &[FollowingData::Nothing, FollowingData::BlankFiles, FollowingData::Bytes];
+    &[(StopPosition::NoManifest, UNJOURNALED), (StopPosition::ManifestDamaged, UNJOURNALED)];
+const ANY_DATA_AFTER_STOP: &[DataAfterStop] =
+    &[DataAfterStop::Nothing, DataAfterStop::ZeroFilledFiles, DataAfterStop::PossibleBatches];
 
 /// The decision table. Every combination of facts matches exactly one rule.
 pub(crate) const RULES: &[RecoveryRule] = &[
     RecoveryRule {
         name: "new",
-        stop: &[WalkStopReason::Missing],
+        stop: &[WalkStopReason::MissingFile],
         position: &[MANIFEST_ABSENT],
-        following: ANY_FOLLOWING,
+        following: ANY_DATA_AFTER_STOP,
         action: RecoveryAction::Create,
-        why: "no data exists; files left by an interrupted creation are reused",
+        reason: "no data exists; files left by an interrupted creation are reused",
     },
     RecoveryRule {
         name: "whole",
-        stop: &[WalkStopReason::End],
+        stop: &[WalkStopReason::EndOfBatches],
         position: &[ABOVE_MARK],
-        following: &[FollowingData::Nothing, FollowingData::BlankFiles],
+        following: &[DataAfterStop::Nothing, DataAfterStop::ZeroFilledFiles],
         action: RecoveryAction::Keep,
-        why: "the log is intact; preallocated empty files are removed",
+        reason: "the log is intact; preallocated empty files are removed",
     },
     RecoveryRule {
         name: "adopted",
-        stop: &[WalkStopReason::End],
-        position: &[MANIFEST_ABSENT, MANIFEST_LOST],
-        following: &[FollowingData::Nothing],
+        stop: &[WalkStopReason::EndOfBatches],
+        position: &[MANIFEST_ABSENT, MANIFEST_DAMAGED],
+        following: &[DataAfterStop::Nothing],
         action: RecoveryAction::Keep,
-        why: "the log is intact and has no manifest; one is created",
+        reason: "the log is intact and has no manifest; one is created",
     },
     RecoveryRule {
         name: "torn tail",
-        stop: &[WalkStopReason::Incomplete, WalkStopReason::Damage],
+        stop: &[WalkStopReason::IncompleteBatch, WalkStopReason::Damage],
         position: &[
             ABOVE_MARK,
             (StopPosition::NoManifest, JOURNALED),
-            (StopPosition::ManifestLost, JOURNALED),
+            (StopPosition::ManifestDamaged, JOURNALED),
         ],
-        following: ANY_FOLLOWING,
+        following: ANY_DATA_AFTER_STOP,
         action: RecoveryAction::Truncate,
-        why: "a write was interrupted; its remains must not reappear after new batches",
+        reason: "a write was interrupted; its remains must not reappear after new batches",
     },
     RecoveryRule {
         name: "stray segment",
-        stop: &[WalkStopReason::End],
+        stop: &[WalkStopReason::EndOfBatches],
         position: &[ABOVE_MARK],
-        following: &[FollowingData::Bytes],
+        following: &[DataAfterStop::PossibleBatches],
         action: RecoveryAction::Truncate,
-        why: "a later file does not continue the log, so it is treated like a torn tail",
+        reason: "a later file does not continue the log, so it is treated like a torn tail",
     },
     RecoveryRule {
         name: "begun again",
-        stop: &[WalkStopReason::Missing],
+        stop: &[WalkStopReason::MissingFile],
         position: &[ABOVE_MARK],
-        following: ANY_FOLLOWING,
+        following: ANY_DATA_AFTER_STOP,
         action: RecoveryAction::Truncate,
-        why: "the mark is at the start of the missing file, so it held no synced data",
+        reason: "the mark is at the start of the missing file, so it held no synced data",
     },
     RecoveryRule {
         name: "corrupt",
-        stop: &[WalkStopReason::Incomplete, WalkStopReason::Damage],
+        stop: &[WalkStopReason::IncompleteBatch, WalkStopReason::Damage],
         position: &[BELOW_MARK, PROVEN_SYNCED],
-        following: ANY_FOLLOWING,
+        following: ANY_DATA_AFTER_STOP,
         action: RecoveryAction::NewSegment,
-        why: "synced bytes changed, which no crash causes; nothing is truncated or repaired",
+        reason: "synced bytes changed, which no crash causes; nothing is truncated or repaired",
     },
     RecoveryRule {
         name: "cut short",
-        stop: &[WalkStopReason::End],
+        stop: &[WalkStopReason::EndOfBatches],
         position: &[BELOW_MARK, PROVEN_SYNCED],
-        following: ANY_FOLLOWING,
+        following: ANY_DATA_AFTER_STOP,
         action: RecoveryAction::NewSegment,
-        why: "the log ends before the mark: synced batches are lost and their offsets are not reused",
+        reason: "the log ends before the mark: synced batches are lost and their offsets are not reused",
     },
     RecoveryRule {
         name: "missing segment",
-        stop: &[WalkStopReason::Missing],
+        stop: &[WalkStopReason::MissingFile],
         position: &[BELOW_MARK, PROVEN_SYNCED],
-        following: ANY_FOLLOWING,
+        following: ANY_DATA_AFTER_STOP,
         action: RecoveryAction::NewSegment,
-        why: "the file that holds the mark is missing; its offsets are not reused",
+        reason: "the file that holds the mark is missing; its offsets are not reused",
     },
     RecoveryRule {
         name: "unreadable",
         stop: &[WalkStopReason::Unreadable],
         position: ANY_POSITION,
-        following: ANY_FOLLOWING,
+        following: ANY_DATA_AFTER_STOP,
         action: RecoveryAction::NewSegment,
-        why: "a read error does not prove a torn write: acknowledged batches may be there",
+        reason: "a read error does not prove a torn write: acknowledged batches may be there",
     },
     RecoveryRule {
         name: "incomplete batch",
-        stop: &[WalkStopReason::Incomplete],
+        stop: &[WalkStopReason::IncompleteBatch],
         position: NO_MARK_UNJOURNALED,
-        following: &[FollowingData::Nothing],
+        following: &[DataAfterStop::Nothing],
         action: RecoveryAction::Truncate,
-        why: "without a mark, only an incomplete last batch may be truncated",
+        reason: "without a mark, only an incomplete last batch may be truncated",
     },
     RecoveryRule {
         name: "incomplete batch inside",
-        stop: &[WalkStopReason::Incomplete],
+        stop: &[WalkStopReason::IncompleteBatch],
         position: NO_MARK_UNJOURNALED,
-        following: &[FollowingData::BlankFiles, FollowingData::Bytes],
+        following: &[DataAfterStop::ZeroFilledFiles, DataAfterStop::PossibleBatches],
         action: RecoveryAction::NewSegment,
-        why: "data follows it, so its length is damaged rather than torn",
+        reason: "data follows it, so its length is damaged rather than torn",
     },
     RecoveryRule {
         name: "damage without a mark",
         stop: &[WalkStopReason::Damage],
         position: NO_MARK_UNJOURNALED,
-        following: ANY_FOLLOWING,
+        following: ANY_DATA_AFTER_STOP,
         action: RecoveryAction::NewSegment,
-        why: "without a mark, a torn write cannot be told from damage, so it counts as damage",
+        reason: "without a mark, a torn write cannot be told from damage, so it counts as damage",
     },
     RecoveryRule {
         name: "gap without a mark",
-        stop: &[WalkStopReason::End],
-        position: &[MANIFEST_ABSENT, MANIFEST_LOST],
-        following: &[FollowingData::BlankFiles, FollowingData::Bytes],
+        stop: &[WalkStopReason::EndOfBatches],
+        position: &[MANIFEST_ABSENT, MANIFEST_DAMAGED],
+        following: &[DataAfterStop::ZeroFilledFiles, DataAfterStop::PossibleBatches],
         action: RecoveryAction::NewSegment,
-        why: "a later file's name shows that stored batches are missing",
+        reason: "a later file's name shows that stored batches are missing",
     },
     RecoveryRule {
         name: "no log left",
-        stop: &[WalkStopReason::Missing],
-        position: &[MANIFEST_LOST],
-        following: ANY_FOLLOWING,
+        stop: &[WalkStopReason::MissingFile],
+        position: &[MANIFEST_DAMAGED],
+        following: ANY_DATA_AFTER_STOP,
         action: RecoveryAction::NewSegment,
-        why: "a manifest exists without a log: the log restarts, and this is reported",
+        reason: "a manifest exists without a log: the log restarts, and this is reported",
     },
 ];
 
@@ -262,19 +262,19 @@ mod tests {
     use super::*;
 
     const ALL_STOP_REASONS: &[WalkStopReason] = &[
-        WalkStopReason::End,
-        WalkStopReason::Incomplete,
+        WalkStopReason::EndOfBatches,
+        WalkStopReason::IncompleteBatch,
         WalkStopReason::Damage,
         WalkStopReason::Unreadable,
-        WalkStopReason::Missing,
+        WalkStopReason::MissingFile,
     ];
 
-    fn all_facts() -> Vec<TailFacts> {
+    fn all_fact_combinations() -> Vec<TailFacts> {
         let mut all = Vec::new();
         for &stop in ALL_STOP_REASONS {
             for &(position, proofs) in ANY_POSITION {
                 for &proof in proofs {
-                    all.extend(ANY_FOLLOWING.iter().map(|&following| TailFacts {
+                    all.extend(ANY_DATA_AFTER_STOP.iter().map(|&following| TailFacts {
                         stop,
                         position,
                         proof,
@@ -289,13 +289,13 @@ mod tests {
 
     #[test]
     fn every_combination_of_facts_matches_exactly_one_rule() {
-        for facts in all_facts() {
+        for facts in all_fact_combinations() {
             let rows = RULES.iter().filter(|row| row.applies_to(facts)).map(|row| row.name);
             assert_eq!(Vec::from_iter(rows), [find_rule(facts).name], "{facts:?}");
         }
         for row in RULES {
             assert!(
-                all_facts().into_iter().any(|it| row.applies_to(it)),
+                all_fact_combinations().into_iter().any(|it| row.applies_to(it)),
                 "{} is unreachable",
                 row.name
             );
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn synced_or_unreadable_bytes_are_never_truncated() {
-        for facts in all_facts() {
+        for facts in all_fact_combinations() {
             let is_proven =
                 facts.position == StopPosition::AboveMark && facts.proof == DurabilityProof::Synced;
             if is_proven
@@ -331,29 +331,29 @@ mod tests {
         ];
         for row in RULES {
             let stop = format_cell(row.stop, ALL_STOP_REASONS.len(), |stop| match stop {
-                WalkStopReason::End => "at the end",
-                WalkStopReason::Incomplete => "in an incomplete batch",
+                WalkStopReason::EndOfBatches => "at the end",
+                WalkStopReason::IncompleteBatch => "in an incomplete batch",
                 WalkStopReason::Damage => "at damage",
                 WalkStopReason::Unreadable => "at an unreadable sector",
-                WalkStopReason::Missing => "before it begins: no file",
+                WalkStopReason::MissingFile => "before it begins: no file",
             });
             let position = format_cell(row.position, ANY_POSITION.len(), |case| match case {
                 BELOW_MARK => "below the mark",
                 PROVEN_SYNCED => "proven",
                 ABOVE_MARK => "above the mark",
                 MANIFEST_ABSENT => "absent",
-                MANIFEST_LOST => "lost",
+                MANIFEST_DAMAGED => "lost",
                 (StopPosition::NoManifest, JOURNALED) => "absent (journaled)",
-                (StopPosition::ManifestLost, JOURNALED) => "lost (journaled)",
+                (StopPosition::ManifestDamaged, JOURNALED) => "lost (journaled)",
                 (StopPosition::NoManifest, UNJOURNALED) => "absent (not journaled)",
-                (StopPosition::ManifestLost, UNJOURNALED) => "lost (not journaled)",
+                (StopPosition::ManifestDamaged, UNJOURNALED) => "lost (not journaled)",
                 _ => panic!("{case:?} has no description"),
             });
             let following =
-                format_cell(row.following, ANY_FOLLOWING.len(), |following| match following {
-                    FollowingData::Nothing => "nothing",
-                    FollowingData::BlankFiles => "blank files",
-                    FollowingData::Bytes => "bytes",
+                format_cell(row.following, ANY_DATA_AFTER_STOP.len(), |following| match following {
+                    DataAfterStop::Nothing => "nothing",
+                    DataAfterStop::ZeroFilledFiles => "blank files",
+                    DataAfterStop::PossibleBatches => "bytes",
                 });
             let action = match row.action {
                 RecoveryAction::Create => "create",
@@ -361,7 +361,7 @@ mod tests {
                 RecoveryAction::Truncate => "truncate",
                 RecoveryAction::NewSegment => "new segment",
             };
-            let (name, why) = (row.name, row.why);
+            let (name, why) = (row.name, row.reason);
             lines.push(format!(
                 "| `{name}` | {stop} | {position} | {following} | {action} | {why} |"
             ));

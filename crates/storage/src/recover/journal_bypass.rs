@@ -6,14 +6,14 @@
 
 use std::ops::Range;
 
-use super::survey::batch_search::LaterFile;
+use super::survey::batch_search::LaterSegmentFile;
 use super::survey::walk::TailWalk;
 use crate::journal::backlog::BacklogEntry;
 
 /// The first range of offsets, from `next` on, that bypassed the journal and is therefore known to
 /// be synced.
-fn first_synced_gap(journaled: &[BacklogEntry], mut next: u64) -> Option<Range<u64>> {
-    for entry in journaled.iter().take_while(|entry| !entry.may_be_torn && !entry.may_follow_loss) {
+fn first_range_that_bypassed_journal(journaled: &[BacklogEntry], mut next: u64) -> Option<Range<u64>> {
+    for entry in journaled.iter().take_while(|entry| !entry.may_follow_torn_write && !entry.may_follow_lost_records) {
         if entry.base_offset > next {
             return Some(next..entry.base_offset);
         }
@@ -25,18 +25,18 @@ fn first_synced_gap(journaled: &[BacklogEntry], mut next: u64) -> Option<Range<u
 /// Whether the damage and the first of the log's trailing valid batches are in the same range of
 /// offsets that bypassed the journal. That range was synced, so leaving the damage in place neither
 /// hides a journaled batch nor keeps a torn write.
-pub(super) fn proves_sync(journaled: &[BacklogEntry], walked: &TailWalk) -> bool {
-    let (stop, tail) = (walked.end.next_offset, walked.valid_tail());
-    let gap = first_synced_gap(journaled, stop).filter(|gap| gap.start == stop);
+pub(super) fn journal_proves_tail_synced(journaled: &[BacklogEntry], walked: &TailWalk) -> bool {
+    let (stop, tail) = (walked.end.next_offset, walked.trailing_valid_batches());
+    let gap = first_range_that_bypassed_journal(journaled, stop).filter(|gap| gap.start == stop);
     gap.zip(tail.first()).is_some_and(|(gap, first)| gap.contains(&first.first_offset))
 }
 
 /// The journal's copies of the damaged batches, if batches that bypassed the journal follow them.
 /// Truncating at the damage would lose those later batches, which the journal does not hold.
-pub(super) fn journal_copies(journaled: &[BacklogEntry], walked: &TailWalk) -> Option<Vec<u8>> {
+pub(super) fn journal_copies_of_damaged_batches(journaled: &[BacklogEntry], walked: &TailWalk) -> Option<Vec<u8>> {
     let stop = walked.end.next_offset;
-    let gap = first_synced_gap(journaled, stop)
-        .filter(|gap| gap.start < walked.possible_end.next_offset)?;
+    let gap = first_range_that_bypassed_journal(journaled, stop)
+        .filter(|gap| gap.start < walked.highest_possible_end.next_offset)?;
     let limit = walked.later_files.first().map_or(gap.start, |later| later.segment.min(gap.start));
     let (mut bytes, mut next) = (Vec::new(), stop);
     for entry in journaled.iter().skip_while(|entry| entry.base_offset < stop) {
@@ -51,7 +51,7 @@ pub(super) fn journal_copies(journaled: &[BacklogEntry], walked: &TailWalk) -> O
 
 /// Whether the journal holds every offset and every byte that may be in use after the point where
 /// the walk stopped. If so, truncating there loses nothing, whether or not those bytes were synced.
-pub(super) fn is_replayable(journaled: &[BacklogEntry], walked: &TailWalk) -> bool {
+pub(super) fn is_rest_of_tail_in_journal(journaled: &[BacklogEntry], walked: &TailWalk) -> bool {
     let (mut next, mut last_us) = (walked.end.next_offset, walked.end.last_timestamp);
     let mut position = walked.end.position;
     for entry in journaled.iter().skip_while(|entry| entry.base_offset < walked.end.next_offset) {
@@ -62,7 +62,7 @@ pub(super) fn is_replayable(journaled: &[BacklogEntry], walked: &TailWalk) -> bo
         position += entry.bytes.len() as u64;
     }
     next > walked.end.next_offset
-        && next >= walked.known_end.max_with(walked.possible_end).next_offset
-        && position >= walked.rest_of_file.used_end
-        && walked.later_files.iter().all(LaterFile::is_blank)
+        && next >= walked.known_end.max_with(walked.highest_possible_end).next_offset
+        && position >= walked.rest_of_file.nonzero_data_end
+        && walked.later_files.iter().all(LaterSegmentFile::is_zero_filled)
 }

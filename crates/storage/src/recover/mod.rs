@@ -19,7 +19,7 @@ mod survey;
 mod decision_table;
 
 pub use report::{OpenDamage, OpenReport};
-pub(crate) use survey::DirRecords;
+pub(crate) use survey::PartitionDirMetadata;
 pub(crate) use survey::bucket::fetch_published_manifest;
 
 use std::io::ErrorKind;
@@ -28,10 +28,10 @@ use std::rc::Rc;
 use corelog_format::{JournalTear, Mark};
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
-use self::execute::Executor;
+use self::execute::StepExecutor;
 use self::plan::closed_log_change::ClosedLogChange;
 use self::plan::{DiskSpace, RecoveryContext};
-use self::step::Step;
+use self::step::RecoveryStep;
 use self::survey::DirSurvey;
 use self::survey::walk::{self, TailWalk};
 use self::decision_table::RecoveryAction;
@@ -40,7 +40,7 @@ use crate::dir::manifest::{MANIFEST_FILE, ManifestState};
 use crate::dir::{DirReader, PartitionDir};
 use crate::error::OpenError;
 use crate::journal::backlog::BacklogEntry;
-use crate::resources::scheduler::close_if_last;
+use crate::resources::scheduler::close_if_last_reference;
 use crate::resources::{FileOf, Shared};
 use crate::segment::index::SparseIndex;
 
@@ -52,13 +52,13 @@ pub(crate) struct OpenedLog<P: Platform> {
     /// The active segment's index. The next field is that segment's locked file, which can be
     /// `None` only if `read_only_cause` is set.
     pub(crate) index: SparseIndex,
-    pub(crate) file: Option<Rc<FileOf<P>>>,
+    pub(crate) active_file: Option<Rc<FileOf<P>>>,
     /// The bytes of the active segment from its last block boundary to its end.
-    pub(crate) last_block: Vec<u8>,
+    pub(crate) partial_last_block: Vec<u8>,
     pub(crate) manifest: ManifestState,
-    pub(crate) records: DirRecords,
+    pub(crate) records: PartitionDirMetadata,
     /// The error that makes the partition refuse appends.
-    pub(crate) fault: Option<IoError>,
+    pub(crate) read_only_cause: Option<IoError>,
     /// The end of the durable data, if that is before `end`. Set only if `read_only_cause` is.
     pub(crate) unsynced_from: Option<Mark>,
 }
@@ -66,12 +66,12 @@ pub(crate) struct OpenedLog<P: Platform> {
 impl<P: Platform> OpenedLog<P> {
     /// True if recovery changed nothing, because the file system is read-only.
     pub(crate) fn is_read_only(&self) -> bool {
-        self.unsynced_from.is_some() && self.fault.as_ref().is_some_and(IoError::is_read_only)
+        self.unsynced_from.is_some() && self.read_only_cause.as_ref().is_some_and(IoError::is_read_only)
     }
 
     /// Releases the active segment's lock, before the log is changed or recovered again.
     pub(crate) async fn close_file(&mut self) -> Result<(), IoError> {
-        close_if_last(self.file.take()).await
+        close_if_last_reference(self.active_file.take()).await
     }
 }
 
@@ -100,69 +100,69 @@ pub(crate) async fn open<P: Platform>(
         progress: plan::RecoveryProgress::default(),
     };
     let (mut report, mut fault) = (OpenReport::default(), None);
-    for round in 0..context.rounds_max() {
+    for round in 0..context.recovery_rounds_max() {
         let reader = DirReader::new(&dir);
         let (mut survey, manifest) = DirSurvey::read(&reader).await?;
-        if survey.has_quarantine && !journaled.is_empty() {
-            survey.read_tears(&reader).await?;
+        if survey.has_quarantine_dir && !journaled.is_empty() {
+            survey.read_recorded_journal_tears(&reader).await?;
         }
         if round == 0 {
-            report.earlier_damage.extend(&survey.records.damaged);
+            report.earlier_damage.extend(&survey.records.damage_marker_offsets);
             // Skip journaled batches whose offsets the log has since assigned to other messages. On
             // a replica, replication decides which batches to keep instead.
             if !context.is_replica
-                && let Some(first) = Box::pin(survey.first_superseded(&reader, &context)).await?
+                && let Some(first) = Box::pin(survey.first_superseded_journal_batch(&reader, &context)).await?
             {
                 context.journaled = &journaled[..first];
             }
         }
-        survey.records.superseded_batches = journaled.len() - context.journaled.len();
-        let mut executor = Executor::new(&dir, config, manifest, &mut report);
-        match run_round(&mut context, survey, &mut executor).await {
+        survey.records.superseded_journal_batch_count = journaled.len() - context.journaled.len();
+        let mut executor = StepExecutor::new(&dir, config, manifest, &mut report);
+        match run_recovery_round(&mut context, survey, &mut executor).await {
             Ok(Some(mut opened)) => {
-                opened.fault = fault.or(opened.fault);
+                opened.read_only_cause = fault.or(opened.read_only_cause);
                 if context.space == DiskSpace::ReadOnly {
                     // If the durable end is unknown, any valid batch may have been acknowledged and is served.
                     opened.unsynced_from.get_or_insert(opened.end);
                     report.replay_errno =
-                        opened.fault.as_ref().and_then(|error| error.source.raw_os_error());
+                        opened.read_only_cause.as_ref().and_then(|error| error.source.raw_os_error());
                 }
                 (report.read_only, report.unsynced) =
-                    (opened.fault.is_some(), opened.unsynced_from.is_some());
-                let is_writable = opened.file.is_some() && !report.unsynced;
+                    (opened.read_only_cause.is_some(), opened.unsynced_from.is_some());
+                let is_writable = opened.active_file.is_some() && !report.unsynced;
                 assert!(report.read_only || is_writable, "a writable log is open and durable");
                 return Ok((opened, report));
             }
             Ok(None) => {}
-            Err(OpenError::Io(error)) if error.is_full() && context.downgrade_space() => {
+            Err(OpenError::Io(error)) if error.is_full() && context.try_fall_back_to_fewer_writes() => {
                 fault = Some(error)
             }
             Err(OpenError::Io(error))
-                if Box::pin(DirReader::new(&dir).confirms_read_only(&error)).await
+                if Box::pin(DirReader::new(&dir).is_file_system_read_only(&error)).await
                     && context.switch_to_read_only() =>
             {
                 fault = Some(error)
             }
             Err(error) => return Err(error),
         }
-        executor.run(vec![Step::CloseActive]).await?;
+        executor.run(vec![RecoveryStep::CloseActiveSegment]).await?;
     }
     unreachable!("every round that asks for another one makes progress")
 }
 
 /// Plans and executes one round. Returns `None` if the directory must be surveyed again.
-async fn run_round<P: Platform>(
+async fn run_recovery_round<P: Platform>(
     context: &mut RecoveryContext<'_>,
     mut survey: DirSurvey,
-    executor: &mut Executor<'_, P>,
+    executor: &mut StepExecutor<'_, P>,
 ) -> Result<Option<OpenedLog<P>>, OpenError> {
     let (shared, dir) = (&executor.dir.shared, &DirReader::new(executor.dir));
-    context.progress.is_creating = survey.is_new;
-    if !context.is_replica && survey.needs_end_from_bucket(context.location) {
+    context.progress.is_creating_log = survey.is_new;
+    if !context.is_replica && survey.needs_log_end_from_bucket(context.location) {
         survey.bucket_manifest =
             Some(Box::pin(fetch_published_manifest(shared, context.location)).await?);
     }
-    let steps = plan::directory::prepare(context, &mut survey, executor.report);
+    let steps = plan::directory::plan_directory_preparation(context, &mut survey, executor.report);
     let is_read_only = context.space == DiskSpace::ReadOnly;
     let needs_write =
         || IoError::new(IoOp::Write, &dir.location.dir, ErrorKind::ReadOnlyFilesystem.into());
@@ -181,7 +181,7 @@ async fn run_round<P: Platform>(
                 return Err(needs_write().into());
             }
             executor.run(steps).await?;
-            context.progress.restored_at = Some(walked.end.next_offset);
+            context.progress.last_journal_restore_offset = Some(walked.end.next_offset);
             return Ok(None);
         }
         let planned = plan::tail::plan_tail_recovery(context, &survey, &walked, executor.report)?;
@@ -193,28 +193,28 @@ async fn run_round<P: Platform>(
     let published_end = survey.records.remote.as_ref().map_or(0, |remote| remote.end());
     if !is_read_only {
         executor.run(steps).await?;
-    } else if outcome.bounds.mark.next_offset < published_end {
+    } else if outcome.bounds.durable_mark.next_offset < published_end {
         // The bucket has offsets beyond the local files, and a read-only file system cannot record
         // that. Polls would mistake the end of the local files for the end of the log.
         return Err(needs_write().into());
     }
     executor.report.cut_bytes += outcome.truncated_bytes;
     if context.space == DiskSpace::Available
-        && executor.commit_error.is_none()
+        && executor.manifest_commit_error.is_none()
         && let Some(steps) =
-            plan::closed_log_change::follow_up_steps(context, &survey, &outcome, executor.report)
+            plan::closed_log_change::plan_pending_truncation_or_bucket_alignment(context, &survey, &outcome, executor.report)
     {
         return executor.run(steps).await.map(|()| None);
     }
     Ok(Some(OpenedLog {
         segments: outcome.segments,
-        end: outcome.bounds.mark,
+        end: outcome.bounds.durable_mark,
         index: continued.index,
-        file: executor.active_segment.take().map(|(_, file)| file),
-        last_block: continued.last_block,
+        active_file: executor.active_segment.take().map(|(_, file)| file),
+        partial_last_block: continued.partial_last_block,
         manifest: executor.manifest.take().unwrap_or(ManifestState::new(outcome.bounds)),
         records: survey.records,
-        fault: executor.commit_error.take().or(executor.dir.check_not_failed().err()),
+        read_only_cause: executor.manifest_commit_error.take().or(executor.dir.check_not_failed().err()),
         unsynced_from: outcome.unsynced_from,
     }))
 }
@@ -229,7 +229,7 @@ pub(crate) async fn apply_change<P: Platform>(
     let lost =
         || IoError::other(IoOp::Read, dir.path(MANIFEST_FILE), "the manifest became unreadable");
     let steps = change.plan(&survey, survey.bounds.ok_or_else(lost)?, dir.shared.tier().is_some());
-    Executor::new(dir, config, manifest, &mut OpenReport::default()).run(steps).await
+    StepExecutor::new(dir, config, manifest, &mut OpenReport::default()).run(steps).await
 }
 
 /// Saves journaled batches that will not be replayed to the quarantine directory.
@@ -240,7 +240,7 @@ pub(crate) async fn quarantine_batches<P: Platform>(
     tear: Option<JournalTear>,
     report: &mut OpenReport,
 ) -> Result<(), OpenError> {
-    Executor::new(dir, config, None, report)
+    StepExecutor::new(dir, config, None, report)
         .run(plan::replay::quarantine_step(batches, tear).into_iter().collect())
         .await
 }

@@ -15,28 +15,28 @@ use crate::dir::manifest::ManifestBounds;
 ///
 /// This intent file covers a truncation or reset: the manifest, the directory, and the last
 /// segment's name and length.
-pub(super) const TRUNCATE_INTENT: &str = "cut.tmp";
-/// Like `TRUNCATE_INTENT`, but also covers the replacement of the last segment by a copy.
-pub(super) const COPY_INTENT: &str = "unlink.tmp";
+pub(super) const TRUNCATE_INTENT_FILE: &str = "cut.tmp";
+/// Like `TRUNCATE_INTENT_FILE`, but also covers the replacement of the last segment by a copy.
+pub(super) const COPY_INTENT_FILE: &str = "unlink.tmp";
 /// The temporary name of a segment's replacement while it is being written.
-pub(super) const COPY_FILE: &str = "segment.tmp";
+pub(super) const SEGMENT_COPY_FILE: &str = "segment.tmp";
 
 /// One operation of a recovery plan. The *active* segment is the one that was last walked or
 /// created, and the executor holds its lock.
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum RecoveryStep {
     /// Records durably that the segment with this offset is damaged.
     RecordDamage(u64),
     /// Quarantines bytes of the active segment whose damage cannot have been caused by a crash.
     /// `offset` is the log's end offset before those bytes.
-    QuarantineAltered {
+    QuarantineNonCrashDamage {
         offset: u64,
         range: Range<u64>,
     },
-    /// Quarantines a byte range of a segment, in a file named `stem` plus a sequence number.
+    /// Quarantines a byte range of a segment, in a file named `file_stem` plus a sequence number.
     QuarantineRange {
         segment: u64,
-        stem: String,
+        file_stem: String,
         range: Range<u64>,
     },
     /// Quarantines journaled batches in a file with the given name.
@@ -61,15 +61,15 @@ pub(super) enum Step {
     /// after a failed sync. The file's name shows which offsets are in use, so the replacement is
     /// atomic.
     RecreateSegment(u64),
-    CloseActive,
+    CloseActiveSegment,
     SyncSegment(u64),
     /// Rewrites the batches in place, sets their file to the given length, and syncs it.
     Rewrite(UnsyncedBatches, u64),
     /// Writes journaled batches over damaged ones in the active segment, which keeps its length `len`.
-    Restore {
+    RestoreFromJournal {
         position: u64,
         bytes: Vec<u8>,
-        len: u64,
+        file_len: u64,
     },
     /// Replaces the active segment, which is hard-linked into a backup, by a copy of the given
     /// length.
@@ -77,20 +77,20 @@ pub(super) enum Step {
     /// Sets the length of the active segment, durably.
     SetLen(u64),
     /// Truncates a segment to `len` if only preallocated space follows.
-    ReleaseSpace {
+    ReleasePreallocatedSpace {
         segment: u64,
         len: u64,
     },
-    /// Durably truncates a segment and its index at `end`. If `must_copy` is set, the file is
+    /// Durably truncates a segment and its index at `end`. If `must_replace_by_copy` is set, the file is
     /// replaced by a shorter copy.
     TruncateSegment {
         end: Mark,
-        must_copy: bool,
+        must_replace_by_copy: bool,
     },
-    /// Moves the first `used` bytes of a segment to quarantine, durably, and removes the zeros after them.
+    /// Moves the first `used_bytes` bytes of a segment to quarantine, durably, and removes the zeros after them.
     QuarantineSegment {
         segment: u64,
-        used: u64,
+        used_bytes: u64,
     },
     /// Removes a segment, durably.
     RemoveSegment(u64),
@@ -100,22 +100,22 @@ pub(super) enum Step {
     RewriteManifest,
     /// Advances the durable mark over synced batches. A failure is ignored, and only leaves the
     /// mark lagging.
-    AdvanceMark(Mark),
+    AdvanceDurableMark(Mark),
     CommitManifest(ManifestBounds),
     /// Commits a durable mark that is after damage. A failure makes the log read-only instead of
     /// failing recovery, so that the damage is still reported.
-    CommitAfterDamage(ManifestBounds),
+    CommitMarkPastDamage(ManifestBounds),
 }
 
-impl Step {
+impl RecoveryStep {
     /// Whether this step saves data that a later step may destroy.
-    pub(super) fn saves_evidence(&self) -> bool {
+    pub(super) fn saves_damage_evidence(&self) -> bool {
         matches!(
             self,
-            Step::RecordDamage(_)
-                | Step::QuarantineAltered { .. }
-                | Step::QuarantineRange { .. }
-                | Step::QuarantineBatches(..)
+            RecoveryStep::RecordDamage(_)
+                | RecoveryStep::QuarantineNonCrashDamage { .. }
+                | RecoveryStep::QuarantineRange { .. }
+                | RecoveryStep::QuarantineBatches(..)
         )
     }
 }

@@ -14,11 +14,11 @@ use corelog_io::SharedBytes;
 
 use super::reader_count::ReaderCount;
 use super::tail_cache::{ChunkUsage, TailCache};
-use super::read_window::Window;
-use super::window_cache::{IDLE_TICKS, WindowCache, WindowStage};
+use super::read_window::ReadWindow;
+use super::window_cache::{READER_IDLE_AFTER_TICKS, WindowCache, WindowStage};
 
 pub(super) struct BufferCache<S> {
-    limit: usize,
+    limit_bytes: usize,
     /// The written chunks of all tails, oldest first. Some may already have been dropped, for
     /// example after a segment roll.
     chunks: VecDeque<CachedChunk<S>>,
@@ -31,30 +31,30 @@ pub(super) struct BufferCache<S> {
 
 struct CachedChunk<S> {
     tail_cache: Weak<RefCell<TailCache<S>>>,
-    number: u64,
+    chunk_number: u64,
 }
 
 impl<S: SharedBytes> CachedChunk<S> {
     fn is_in_memory(&self) -> bool {
         self.tail_cache
             .upgrade()
-            .is_some_and(|tail_cache| tail_cache.borrow().first_chunk() <= self.number)
+            .is_some_and(|tail_cache| tail_cache.borrow().first_chunk_number() <= self.chunk_number)
     }
 }
 
 /// A buffer that was evicted from the cache. Drop it only while the cache is not borrowed.
 pub(super) enum EvictedBuffer<S> {
-    Chunk { tail_cache: Weak<RefCell<TailCache<S>>>, number: u64 },
-    Window(Rc<Window<S>>),
+    Chunk { tail_cache: Weak<RefCell<TailCache<S>>>, chunk_number: u64 },
+    Window(Rc<ReadWindow<S>>),
 }
 
 impl<S: SharedBytes> EvictedBuffer<S> {
     /// Releases the cache's reference to the bytes. Readers that hold the bytes can still use them.
     pub(super) fn drop_bytes(self) {
         match self {
-            EvictedBuffer::Chunk { tail_cache, number } => {
+            EvictedBuffer::Chunk { tail_cache, chunk_number: number } => {
                 if let Some(tail_cache) = tail_cache.upgrade() {
-                    tail_cache.borrow_mut().evict(number);
+                    tail_cache.borrow_mut().evict_through_chunk(number);
                 }
             }
             EvictedBuffer::Window(window) => drop(window),
@@ -65,7 +65,7 @@ impl<S: SharedBytes> EvictedBuffer<S> {
 impl<S: SharedBytes> BufferCache<S> {
     pub(super) fn new(limit: usize) -> Self {
         BufferCache {
-            limit,
+            limit_bytes: limit,
             chunks: VecDeque::new(),
             chunk_usage: Rc::default(),
             windows: WindowCache::new(),
@@ -84,41 +84,41 @@ impl<S: SharedBytes> BufferCache<S> {
         if self.chunks.len() > 2 * self.chunk_usage.chunks.get() {
             self.chunks.retain(CachedChunk::is_in_memory);
         }
-        tail_cache.borrow_mut().charge(number, &self.chunk_usage);
-        self.chunks.push_back(CachedChunk { tail_cache: Rc::downgrade(tail_cache), number });
+        tail_cache.borrow_mut().add_chunk_to_usage(number, &self.chunk_usage);
+        self.chunks.push_back(CachedChunk { tail_cache: Rc::downgrade(tail_cache), chunk_number: number });
     }
 
     /// The number of bytes that windows may use while readers still need them.
-    pub(super) fn window_budget(&self) -> usize {
-        let has_tail_readers = self.readers.tick() <= self.last_tail_read_tick + IDLE_TICKS;
-        self.limit
-            - self.chunk_usage.bytes.get().min(self.limit / if has_tail_readers { 2 } else { 8 })
+    pub(super) fn read_window_budget_bytes(&self) -> usize {
+        let has_tail_readers = self.readers.tick() <= self.last_tail_read_tick + READER_IDLE_AFTER_TICKS;
+        self.limit_bytes
+            - self.chunk_usage.bytes.get().min(self.limit_bytes / if has_tail_readers { 2 } else { 8 })
     }
 
     /// Each sequential reader's share of the window budget, in bytes. Short scans inflate the
     /// reader count, so a minimum share applies while most of the budget is unused.
     pub(super) fn bytes_per_reader(&self) -> usize {
-        let budget = self.window_budget();
+        let budget = self.read_window_budget_bytes();
         let needed = self.windows.bytes() - self.windows.bytes_in(WindowStage::Consumed);
         let floor = if needed < budget / 2 { budget.min(128 << 10) } else { 0 };
         (budget / self.readers.count()).max(floor)
     }
 
     /// True if `window` can be read ahead without evicting a window that is still needed.
-    pub(super) fn can_read_ahead(&self, window: &Window<S>) -> bool {
+    pub(super) fn can_read_ahead(&self, window: &ReadWindow<S>) -> bool {
         let ahead = self.windows.bytes_in(WindowStage::ReadAhead) + window.memory_bytes();
-        ahead <= self.limit / 2
-            && ahead + self.windows.bytes_in(WindowStage::Current) <= self.window_budget()
+        ahead <= self.limit_bytes / 2
+            && ahead + self.windows.bytes_in(WindowStage::InUse) <= self.read_window_budget_bytes()
     }
 
     /// Evicts one buffer, if a budget is exceeded.
     pub(super) fn evict_excess(&mut self) -> Option<EvictedBuffer<S>> {
-        if self.bytes() <= self.limit {
+        if self.bytes() <= self.limit_bytes {
             return None;
         }
         let allowed = match self.windows.bytes_in(WindowStage::Consumed) {
-            0 => self.window_budget(),
-            _ => self.limit / 2,
+            0 => self.read_window_budget_bytes(),
+            _ => self.limit_bytes / 2,
         };
         if self.windows.bytes() > allowed || self.chunk_usage.chunks.get() == 0 {
             return self.windows.evict().map(EvictedBuffer::Window);
@@ -128,8 +128,8 @@ impl<S: SharedBytes> BufferCache<S> {
 
     /// Evicts the oldest written chunk.
     pub(super) fn evict_chunk(&mut self) -> Option<EvictedBuffer<S>> {
-        let CachedChunk { tail_cache, number } = self.chunks.pop_front()?;
-        Some(EvictedBuffer::Chunk { tail_cache, number })
+        let CachedChunk { tail_cache, chunk_number: number } = self.chunks.pop_front()?;
+        Some(EvictedBuffer::Chunk { tail_cache, chunk_number: number })
     }
 }
 
@@ -141,21 +141,21 @@ mod tests {
 
     type TestCache = BufferCache<Rc<[u8]>>;
 
-    fn window(from: u64, blocks: u64) -> Rc<Window<Rc<[u8]>>> {
-        Rc::new(Window::new(
-            WindowBounds { from, to: from + blocks * 4096, ends_at_batch: true },
+    fn window(from: u64, blocks: u64) -> Rc<ReadWindow<Rc<[u8]>>> {
+        Rc::new(ReadWindow::new(
+            WindowBounds { from, to: from + blocks * 4096, ends_at_batch_boundary: true },
             u64::MAX,
         ))
     }
 
-    fn cache_block(cache: &mut TestCache, tail_cache: &Rc<RefCell<TailCache<Rc<[u8]>>>>) {
+    fn cache_one_block_chunk(cache: &mut TestCache, tail_cache: &Rc<RefCell<TailCache<Rc<[u8]>>>>) {
         let chunk = Chunk {
             bytes: [].into(),
-            buffer_start: 0,
-            from: 0,
-            end: 0,
+            buffer_file_position: 0,
+            new_data_start: 0,
+            new_data_end: 0,
             memory_bytes: 4096,
-            charge: None,
+            usage_guard: None,
         };
         let number = tail_cache.borrow_mut().push_chunk(chunk);
         cache.push_chunk(tail_cache, number);
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_and_windows_each_keep_half_of_a_contended_budget() {
+    fn tail_buffers_and_read_windows_each_keep_half_of_an_overfull_cache() {
         // (chunks, windows, expected evictions). Each buffer is one block, and the budget is eight
         // blocks.
         for (chunks, windows, evictions) in [
@@ -188,7 +188,7 @@ mod tests {
         ] {
             let mut cache = TestCache::new(8 * 4096);
             let tail_cache = Rc::new(RefCell::new(TailCache::new(0)));
-            (0..chunks).for_each(|_| cache_block(&mut cache, &tail_cache));
+            (0..chunks).for_each(|_| cache_one_block_chunk(&mut cache, &tail_cache));
             for n in 0..windows {
                 cache.windows.insert(1, 0, &window(n * 4096, 1), WindowStage::Consumed);
             }
@@ -204,15 +204,15 @@ mod tests {
     fn chunks_dropped_by_their_log_are_removed_from_the_cache_accounting() {
         let mut cache = TestCache::new(8 * 4096);
         let [idle, busy] = [(); 2].map(|()| Rc::new(RefCell::new(TailCache::new(0))));
-        cache_block(&mut cache, &idle);
+        cache_one_block_chunk(&mut cache, &idle);
         for _ in 0..100 {
-            (0..3).for_each(|_| cache_block(&mut cache, &busy));
+            (0..3).for_each(|_| cache_one_block_chunk(&mut cache, &busy));
             assert_eq!((evict_all_excess(&mut cache), cache.bytes()), (String::new(), 4 * 4096));
             busy.borrow_mut().start_segment();
             assert_eq!(cache.bytes(), 4096);
             assert!(cache.chunks.len() <= 9, "{}", cache.chunks.len());
         }
-        cache_block(&mut cache, &busy);
+        cache_one_block_chunk(&mut cache, &busy);
         busy.borrow_mut().clear();
         drop(idle);
         assert_eq!(cache.bytes(), 0);
@@ -225,7 +225,7 @@ mod tests {
         let first = window(0, 3);
         cache.windows.insert(1, 0, &first, WindowStage::ReadAhead);
         assert!(!cache.can_read_ahead(&window(4 * 4096, 1)), "three blocks cost four");
-        cache.windows.touch(1, 0, &first, WindowStage::Current);
+        cache.windows.touch(1, 0, &first, WindowStage::InUse);
         assert!(cache.can_read_ahead(&window(4 * 4096, 4)));
     }
 }

@@ -7,16 +7,16 @@ use std::rc::Rc;
 /// not do, because it can refer to a different file once a partition is recreated with the same id.
 pub(super) type SegmentKey = (u64, u64);
 
-/// An LRU cache of at most `limit` values, indexed by [`SegmentKey`].
+/// An LRU cache of at most `entries_max` values, indexed by [`SegmentKey`].
 pub(super) struct SegmentLru<T> {
     entries: HashMap<SegmentKey, (Rc<T>, u64)>,
-    clock: u64,
-    limit: usize,
+    access_counter: u64,
+    entries_max: usize,
 }
 
 impl<T> SegmentLru<T> {
     pub(super) fn new(limit: usize) -> Self {
-        SegmentLru { entries: HashMap::new(), clock: 0, limit: limit.max(1) }
+        SegmentLru { entries: HashMap::new(), access_counter: 0, entries_max: limit.max(1) }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -24,24 +24,24 @@ impl<T> SegmentLru<T> {
     }
 
     pub(super) fn get(&mut self, key: SegmentKey) -> Option<Rc<T>> {
-        self.clock += 1;
+        self.access_counter += 1;
         let (value, used) = self.entries.get_mut(&key)?;
-        *used = self.clock;
+        *used = self.access_counter;
         Some(Rc::clone(value))
     }
 
     pub(super) fn put(&mut self, key: SegmentKey, value: &Rc<T>) {
-        while self.entries.len() >= self.limit && !self.entries.contains_key(&key) {
+        while self.entries.len() >= self.entries_max && !self.entries.contains_key(&key) {
             let oldest = self.entries.iter().min_by_key(|(_, (_, used))| *used);
             let Some(oldest) = oldest.map(|(key, _)| *key) else { break };
             self.entries.remove(&oldest);
         }
-        self.clock += 1;
-        self.entries.insert(key, (Rc::clone(value), self.clock));
+        self.access_counter += 1;
+        self.entries.insert(key, (Rc::clone(value), self.access_counter));
     }
 
     /// Removes and returns the least recently used value that has no other references.
-    pub(super) fn take_idle(&mut self) -> Option<T> {
+    pub(super) fn take_oldest_unreferenced(&mut self) -> Option<T> {
         let idle = self.entries.iter().filter(|(_, (value, _))| Rc::strong_count(value) == 1);
         let key = *idle.min_by_key(|(_, (_, used))| *used)?.0;
         self.entries.remove(&key).and_then(|(value, _)| Rc::into_inner(value))
@@ -72,15 +72,15 @@ mod tests {
     }
 
     #[test]
-    fn take_idle_skips_entries_that_are_still_referenced() {
+    fn taking_the_oldest_unused_entry_skips_entries_that_are_still_referenced() {
         let mut lru = SegmentLru::new(3);
         for n in 0..3 {
             lru.put((1, n), &Rc::new(n));
         }
         let held = lru.get((1, 0));
         assert!(lru.get((1, 1)).is_some(), "used last");
-        assert_eq!((lru.take_idle(), lru.take_idle(), lru.take_idle()), (Some(2), Some(1), None));
+        assert_eq!((lru.take_oldest_unreferenced(), lru.take_oldest_unreferenced(), lru.take_oldest_unreferenced()), (Some(2), Some(1), None));
         drop(held);
-        assert_eq!(lru.take_idle(), Some(0));
+        assert_eq!(lru.take_oldest_unreferenced(), Some(0));
     }
 }

@@ -20,10 +20,10 @@ use std::time::Duration;
 
 use corelog_io::{BLOCK, Clock, Disk, File, IoError, IoOp, Open, Platform, Spawn, align_up};
 
-use self::open_files::ActiveFiles;
+use self::open_files::WriteHandleLimiter;
 use self::scheduler::{Devices, IoClass, IoTicket, Scheduler, Transfer};
 use self::tail_cache::TailCache;
-use self::read_window::Window;
+use self::read_window::ReadWindow;
 use self::window_cache::WindowStage;
 use crate::config::{LogConfig, Place, SharedLimits};
 use crate::coordinator::{Coordinator, CoordinatorSlot};
@@ -67,34 +67,34 @@ struct SharedInner<P: Platform> {
     limits: SharedLimits,
     cache: RefCell<BufferCache<BytesOf<P>>>,
     read_handles: RefCell<SegmentLru<FileOf<P>>>,
-    active_files: Rc<ActiveFiles>,
+    active_files: Rc<WriteHandleLimiter>,
     indexes: RefCell<SegmentLru<SparseIndex>>,
     /// The bytes of buffers held by polls in progress.
-    held_bytes: Cell<usize>,
+    bytes_held_by_polls: Cell<usize>,
     /// Maps the id of each open partition instance to its first segment that is not trimmed.
-    open_instances: RefCell<HashMap<u64, u64>>,
+    first_segment_by_open_instance: RefCell<HashMap<u64, u64>>,
     last_instance_id: Cell<u64>,
     /// The task that rebuilds an index holds a clone, so that only one rebuild runs at a time.
-    reindex_token: Rc<()>,
+    index_rebuild_token: Rc<()>,
     repairs: repair_limits::RepairLimits,
     devices: Devices,
-    schedulers: RefCell<BTreeMap<u64, Rc<Scheduler<P>>>>,
+    schedulers_by_device: RefCell<BTreeMap<u64, Rc<Scheduler<P>>>>,
     /// One block reserved for writes that must make progress, because readers may hold all other
     /// buffers.
     spare_block: RefCell<Option<<P::Disk as Disk>::Buf>>,
     /// Incarnation and last timestamp of each partition that had a fault or was closed.
-    last_timestamps: RefCell<HashMap<PathBuf, (u64, u64)>>,
+    incarnation_and_last_timestamp_by_dir: RefCell<HashMap<PathBuf, (u64, u64)>>,
     /// The counters of all partitions, summed since the shard started.
     counters: Rc<Counters>,
     /// The number of partitions that currently have a fault.
-    poisoned_count: Cell<usize>,
+    poisoned_partitions: Cell<usize>,
     has_replicas: Cell<bool>,
     sync_interval: Cell<Option<Duration>>,
     coordinator: RefCell<CoordinatorSlot>,
     tier: OnceCell<Rc<Tier<P>>>,
-    ownership: RefCell<std::sync::Arc<Ownership>>,
+    bucket_ownership: RefCell<std::sync::Arc<Ownership>>,
     /// The configurations of the most recently opened partitions.
-    recent_configs: RefCell<VecDeque<Rc<LogConfig>>>,
+    interned_configs: RefCell<VecDeque<Rc<LogConfig>>>,
 }
 
 /// One open instance of a partition. Dropping it releases its cached handles, indexes and read
@@ -103,7 +103,7 @@ pub(crate) struct PartitionInstance<P: Platform> {
     shared: Shared<P>,
     id: u64,
     pub(crate) counters: PartitionCounters,
-    count_as_poisoned: Cell<bool>,
+    is_counted_as_poisoned: Cell<bool>,
 }
 
 impl<P: Platform> Shared<P> {
@@ -118,25 +118,25 @@ impl<P: Platform> Shared<P> {
         let inner = SharedInner {
             cache: RefCell::new(BufferCache::new(limits.cache_bytes)),
             read_handles: RefCell::new(SegmentLru::new(limits.open_files)),
-            active_files: ActiveFiles::new(limits.active_files),
+            active_files: WriteHandleLimiter::new(limits.active_files),
             indexes: RefCell::new(SegmentLru::new(limits.loaded_indexes)),
-            held_bytes: Cell::new(0),
-            open_instances: RefCell::default(),
+            bytes_held_by_polls: Cell::new(0),
+            first_segment_by_open_instance: RefCell::default(),
             last_instance_id: Cell::new(0),
-            reindex_token: Rc::default(),
+            index_rebuild_token: Rc::default(),
             repairs: repair_limits::RepairLimits::default(),
             devices,
-            schedulers: RefCell::new([(0, Rc::clone(&scheduler))].into()),
+            schedulers_by_device: RefCell::new([(0, Rc::clone(&scheduler))].into()),
             spare_block: RefCell::default(),
-            last_timestamps: RefCell::default(),
+            incarnation_and_last_timestamp_by_dir: RefCell::default(),
             counters: Rc::default(),
-            poisoned_count: Cell::new(0),
+            poisoned_partitions: Cell::new(0),
             has_replicas: Cell::new(false),
             sync_interval: Cell::new(None),
             coordinator: RefCell::default(),
             tier: OnceCell::new(),
-            ownership: RefCell::default(),
-            recent_configs: RefCell::default(),
+            bucket_ownership: RefCell::default(),
+            interned_configs: RefCell::default(),
             platform,
             limits,
         };
@@ -167,17 +167,17 @@ impl<P: Platform> Shared<P> {
     /// Returns a shared copy of `config`. An equal, recently used configuration is reused to save
     /// memory.
     pub(crate) fn intern_config(&self, config: LogConfig) -> Rc<LogConfig> {
-        const RECENT: usize = 32;
-        let mut recent = self.inner.recent_configs.borrow_mut();
+        const INTERNED_CONFIGS_MAX: usize = 32;
+        let mut recent = self.inner.interned_configs.borrow_mut();
         if let Some(known) = recent.iter().find(|known| ***known == config) {
             return Rc::clone(known);
         }
-        recent.truncate(RECENT - 1);
+        recent.truncate(INTERNED_CONFIGS_MAX - 1);
         recent.push_front(Rc::new(config));
         Rc::clone(&recent[0])
     }
 
-    pub(crate) fn active_files(&self) -> &Rc<ActiveFiles> {
+    pub(crate) fn active_files(&self) -> &Rc<WriteHandleLimiter> {
         &self.inner.active_files
     }
 
@@ -213,12 +213,12 @@ impl<P: Platform> Shared<P> {
 
     /// The number of open partitions, including poisoned ones.
     pub fn open_partitions(&self) -> usize {
-        self.inner.open_instances.borrow().len()
+        self.inner.first_segment_by_open_instance.borrow().len()
     }
 
     /// The number of partitions that refuse appends after a fault.
     pub fn poisoned_partitions(&self) -> usize {
-        self.inner.poisoned_count.get()
+        self.inner.poisoned_partitions.get()
     }
 
     /// The counters of all partitions, including closed ones, summed since the shard started.
@@ -310,33 +310,33 @@ impl<P: Platform> Shared<P> {
         }
         let mut closed = false;
         for _ in 0..HANDLES_TO_RECLAIM {
-            let idle = self.inner.read_handles.borrow_mut().take_idle();
+            let idle = self.inner.read_handles.borrow_mut().take_oldest_unreferenced();
             let Some(idle) = idle else { break };
             // The file was only read, so a close error does not matter. The descriptor is freed
             // either way.
             let _ = idle.close().await;
             closed = true;
         }
-        closed || self.inner.active_files.park_one().await
+        closed || self.inner.active_files.close_one_idle_handle().await
     }
 
     /// Acquires the shard's exclusive token for rebuilding an index. Returns `None` if another task
     /// holds it.
-    pub(crate) fn begin_reindex(&self) -> Option<Rc<()>> {
-        (Rc::strong_count(&self.inner.reindex_token) == 1)
-            .then(|| Rc::clone(&self.inner.reindex_token))
+    pub(crate) fn try_begin_index_rebuild(&self) -> Option<Rc<()>> {
+        (Rc::strong_count(&self.inner.index_rebuild_token) == 1)
+            .then(|| Rc::clone(&self.inner.index_rebuild_token))
     }
 
     /// Advances the cache's clock for a poll that reads from files, and returns the current tick.
-    pub(crate) fn advance_read_tick(&self) -> u64 {
+    pub(crate) fn advance_cache_clock(&self) -> u64 {
         let mut cache = self.inner.cache.borrow_mut();
-        let tick = cache.readers.advance(self.platform().clock().now_us());
-        cache.windows.advance(tick);
+        let tick = cache.readers.advance_clock(self.platform().clock().now_us());
+        cache.windows.advance_clock(tick);
         tick
     }
 
     /// Counts a sequential reader. Call it on the reader's first poll in each tick (second).
-    pub(crate) fn count_reader(&self) {
+    pub(crate) fn count_sequential_reader(&self) {
         self.inner.cache.borrow_mut().readers.add();
     }
 
@@ -366,7 +366,7 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Evicts all read windows. A window with a read in flight is freed when that read completes.
-    fn drop_windows(&self) {
+    fn evict_all_read_windows(&self) {
         loop {
             let evicted = self.inner.cache.borrow_mut().windows.evict();
             if evicted.is_none() {
@@ -380,29 +380,29 @@ impl<P: Platform> Shared<P> {
     /// start above this value.
     pub(crate) fn record_last_timestamp(&self, location: &Place, time_us: u64) {
         let last = (location.incarnation, self.last_timestamp_us(location).max(time_us));
-        self.inner.last_timestamps.borrow_mut().insert(location.dir.clone(), last);
+        self.inner.incarnation_and_last_timestamp_by_dir.borrow_mut().insert(location.dir.clone(), last);
     }
 
     /// The timestamp that new batches must exceed when the partition at `location` is reopened.
     pub(crate) fn last_timestamp_us(&self, location: &Place) -> u64 {
-        match self.inner.last_timestamps.borrow().get(&location.dir) {
+        match self.inner.incarnation_and_last_timestamp_by_dir.borrow().get(&location.dir) {
             Some(&(incarnation, time_us)) if incarnation == location.incarnation => time_us,
             _ => 0,
         }
     }
 
     /// Registers a newly opened partition.
-    pub(crate) fn open_instance(&self) -> PartitionInstance<P> {
+    pub(crate) fn register_partition_instance(&self) -> PartitionInstance<P> {
         let counters = PartitionCounters::with_shard_totals(&self.inner.counters);
         let id = self.inner.last_instance_id.get() + 1;
         self.inner.last_instance_id.set(id);
-        self.inner.open_instances.borrow_mut().insert(id, 0);
+        self.inner.first_segment_by_open_instance.borrow_mut().insert(id, 0);
         self.refill_spare_block();
         PartitionInstance {
             shared: self.clone(),
             id,
             counters,
-            count_as_poisoned: Cell::new(false),
+            is_counted_as_poisoned: Cell::new(false),
         }
     }
 
@@ -435,7 +435,7 @@ pub(crate) struct HeldBuffers<P: Platform> {
 impl<P: Platform> HeldBuffers<P> {
     pub(crate) fn add(&mut self, bytes: usize) {
         self.bytes += bytes;
-        let held = &self.shared.inner.held_bytes;
+        let held = &self.shared.inner.bytes_held_by_polls;
         held.set(held.get() + bytes);
     }
 
@@ -443,13 +443,13 @@ impl<P: Platform> HeldBuffers<P> {
     /// then return instead of waiting, because polls could otherwise deadlock waiting for each
     /// other's buffers.
     pub(crate) fn is_over_limit(&self) -> bool {
-        self.shared.inner.held_bytes.get() > self.shared.limits().held_bytes
+        self.shared.inner.bytes_held_by_polls.get() > self.shared.limits().held_bytes
     }
 }
 
 impl<P: Platform> Drop for HeldBuffers<P> {
     fn drop(&mut self) {
-        let held = &self.shared.inner.held_bytes;
+        let held = &self.shared.inner.bytes_held_by_polls;
         held.set(held.get() - self.bytes);
     }
 }
@@ -457,9 +457,9 @@ impl<P: Platform> Drop for HeldBuffers<P> {
 impl<P: Platform> PartitionInstance<P> {
     /// Counts the partition as poisoned until this instance is released.
     pub(crate) fn count_as_poisoned(&self) {
-        if !self.count_as_poisoned.replace(true) {
+        if !self.is_counted_as_poisoned.replace(true) {
             self.counters.add(|c| &c.faults, 1);
-            self.shared.inner.poisoned_count.update(|count| count + 1);
+            self.shared.inner.poisoned_partitions.update(|count| count + 1);
         }
     }
 
@@ -499,7 +499,7 @@ impl<P: Platform> PartitionInstance<P> {
         &self,
         segment: u64,
         position: u64,
-    ) -> Option<Rc<Window<BytesOf<P>>>> {
+    ) -> Option<Rc<ReadWindow<BytesOf<P>>>> {
         self.shared.inner.cache.borrow().windows.find(self.id, segment, position).cloned()
     }
 
@@ -507,7 +507,7 @@ impl<P: Platform> PartitionInstance<P> {
     pub(crate) fn touch_window(
         &self,
         segment: u64,
-        window: &Rc<Window<BytesOf<P>>>,
+        window: &Rc<ReadWindow<BytesOf<P>>>,
         stage: WindowStage,
     ) {
         self.shared.inner.cache.borrow_mut().windows.touch(self.id, segment, window, stage);
@@ -521,20 +521,20 @@ impl<P: Platform> PartitionInstance<P> {
     pub(crate) fn start_read(
         &self,
         segment: u64,
-        window: &Rc<Window<BytesOf<P>>>,
+        window: &Rc<ReadWindow<BytesOf<P>>>,
         file: &Rc<FileOf<P>>,
         stage: WindowStage,
         is_urgent: bool,
     ) -> bool {
         let has_space = || self.shared.inner.cache.borrow().can_read_ahead(window);
         if stage == WindowStage::ReadAhead
-            && (!self.may_cache(segment) || !has_space() || self.shared.has_read_backlog())
+            && (!self.may_cache(segment) || !has_space() || self.shared.is_read_queue_saturated())
         {
             return false;
         }
         if window.memory_bytes() > self.shared.limits().cache_bytes {
             // A large batch may need all the memory available for reads, so empty the window cache.
-            self.shared.drop_windows();
+            self.shared.evict_all_read_windows();
         } else if self.may_cache(segment) {
             let mut cache = self.shared.inner.cache.borrow_mut();
             let before = cache.windows.insert(self.id, segment, window, stage);
@@ -559,15 +559,15 @@ impl<P: Platform> PartitionInstance<P> {
 
     /// Removes a window from the cache. The caller still holds it, so no memory is freed while the
     /// cache is borrowed.
-    pub(crate) fn remove_window(&self, segment: u64, window: &Rc<Window<BytesOf<P>>>) {
+    pub(crate) fn remove_window(&self, segment: u64, window: &Rc<ReadWindow<BytesOf<P>>>) {
         self.shared.inner.cache.borrow_mut().windows.remove(self.id, segment, window);
     }
 
     /// Releases the handles, indexes and windows of the segments below `first`, which are about to
     /// be deleted. A file's disk space is freed only after its last read has completed and the file
     /// is closed.
-    pub(crate) fn trim(&self, first: u64) {
-        if let Some(kept) = self.shared.inner.open_instances.borrow_mut().get_mut(&self.id) {
+    pub(crate) fn stop_caching_segments_below(&self, first: u64) {
+        if let Some(kept) = self.shared.inner.first_segment_by_open_instance.borrow_mut().get_mut(&self.id) {
             *kept = first;
         }
         self.release_segments_below(first);
@@ -576,9 +576,9 @@ impl<P: Platform> PartitionInstance<P> {
     /// Releases all cached resources of this instance, and stops caching new ones. Each file closes
     /// after its last read.
     pub(crate) fn release_all(&self) {
-        if self.shared.inner.open_instances.borrow_mut().remove(&self.id).is_some() {
-            if self.count_as_poisoned.get() {
-                self.shared.inner.poisoned_count.update(|count| count - 1);
+        if self.shared.inner.first_segment_by_open_instance.borrow_mut().remove(&self.id).is_some() {
+            if self.is_counted_as_poisoned.get() {
+                self.shared.inner.poisoned_partitions.update(|count| count - 1);
             }
             self.release_segments_below(u64::MAX);
         }
@@ -590,14 +590,14 @@ impl<P: Platform> PartitionInstance<P> {
         let is_kept = |(instance, segment)| instance != self.id || segment >= first;
         inner.read_handles.borrow_mut().retain(is_kept);
         inner.indexes.borrow_mut().retain(is_kept);
-        let windows = inner.cache.borrow_mut().windows.trim(self.id, first);
+        let windows = inner.cache.borrow_mut().windows.remove_segments_below(self.id, first);
         drop(windows);
     }
 
     fn may_cache(&self, segment: u64) -> bool {
         self.shared
             .inner
-            .open_instances
+            .first_segment_by_open_instance
             .borrow()
             .get(&self.id)
             .is_some_and(|first| segment >= *first)

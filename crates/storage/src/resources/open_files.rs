@@ -18,29 +18,29 @@ use crate::signal::Promise;
 
 /// A shard's permits for write handles. A partition that is being opened gets a permit at once,
 /// even above the limit, and other partitions' idle handles are then closed to compensate.
-pub(crate) struct ActiveFiles {
-    limit: usize,
+pub(crate) struct WriteHandleLimiter {
+    open_handles_max: usize,
     /// The number of permits in use.
-    issued: Cell<usize>,
+    issued_permits: Cell<usize>,
     /// How many of the issued permits belong to handles that are being closed.
-    parking_count: Cell<usize>,
+    closing_handles: Cell<usize>,
     holders: RefCell<VecDeque<Weak<dyn HandleHolder>>>,
     permit_waiters: RefCell<VecDeque<Promise<HandlePermit>>>,
     /// Tasks that wait for any idle handle to be closed, and do not need its permit.
-    park_waiters: RefCell<VecDeque<Promise<()>>>,
+    handle_close_waiters: RefCell<VecDeque<Promise<()>>>,
     /// Whether a task is already scheduled to look for idle handles to close.
-    is_scan_scheduled: Cell<bool>,
+    is_idle_scan_scheduled: Cell<bool>,
 }
 
 /// A partition that holds a write handle.
 pub(crate) trait HandleHolder {
     /// Starts closing the partition's write handle, if it is idle.
-    fn park(self: Rc<Self>) -> ParkResult;
+    fn try_close_idle_handle(self: Rc<Self>) -> HandleCloseResult;
 }
 
 /// The result of an attempt to close a partition's idle write handle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ParkResult {
+pub(crate) enum HandleCloseResult {
     /// The handle is being closed. The permit is returned when that completes.
     Started,
     /// The handle is busy or was used since the last attempt. It will be tried again.
@@ -51,8 +51,8 @@ pub(crate) enum ParkResult {
 
 /// The right to keep one write handle open. When dropped, it passes to the first waiter.
 pub(crate) struct HandlePermit {
-    active_files: Rc<ActiveFiles>,
-    parking: bool,
+    active_files: Rc<WriteHandleLimiter>,
+    is_closing: bool,
 }
 
 /// The write handle of an active segment, with its permit.
@@ -61,40 +61,40 @@ pub(crate) struct ActiveFile<F> {
     pub(crate) permit: HandlePermit,
 }
 
-impl ActiveFiles {
+impl WriteHandleLimiter {
     pub(crate) fn new(limit: usize) -> Rc<Self> {
-        Rc::new(ActiveFiles {
-            limit: limit.max(1),
-            issued: Cell::new(0),
-            parking_count: Cell::new(0),
+        Rc::new(WriteHandleLimiter {
+            open_handles_max: limit.max(1),
+            issued_permits: Cell::new(0),
+            closing_handles: Cell::new(0),
             holders: RefCell::default(),
             permit_waiters: RefCell::default(),
-            park_waiters: RefCell::default(),
-            is_scan_scheduled: Cell::new(false),
+            handle_close_waiters: RefCell::default(),
+            is_idle_scan_scheduled: Cell::new(false),
         })
     }
 
     /// The number of open handles, including those that are being closed.
     pub(crate) fn len(&self) -> usize {
-        self.issued.get()
+        self.issued_permits.get()
     }
 
     /// Issues a permit regardless of the limit, for a file that is already open. Call
-    /// [`ActiveFiles::park_surplus`] afterwards.
-    pub(crate) fn force_permit(self: &Rc<Self>) -> HandlePermit {
-        self.issued.set(self.issued.get() + 1);
-        HandlePermit { active_files: Rc::clone(self), parking: false }
+    /// [`WriteHandleLimiter::close_surplus_handles`] afterwards.
+    pub(crate) fn issue_permit_ignoring_limit(self: &Rc<Self>) -> HandlePermit {
+        self.issued_permits.set(self.issued_permits.get() + 1);
+        HandlePermit { active_files: Rc::clone(self), is_closing: false }
     }
 
     /// Acquires a permit, waiting if all are in use. Cancel-safe.
     pub(crate) async fn acquire_permit(self: &Rc<Self>) -> HandlePermit {
         loop {
-            if self.issued.get() < self.limit && self.permit_waiters.borrow().is_empty() {
-                return self.force_permit();
+            if self.issued_permits.get() < self.open_handles_max && self.permit_waiters.borrow().is_empty() {
+                return self.issue_permit_ignoring_limit();
             }
             let (promise, reply) = Promise::new();
             self.permit_waiters.borrow_mut().push_back(promise);
-            self.park_surplus();
+            self.close_surplus_handles();
             if let Some(permit) = reply.await {
                 return permit;
             }
@@ -109,23 +109,23 @@ impl ActiveFiles {
 
     /// Whether more handles need to be closed than are being closed. Every partition checks this
     /// whenever it has made progress, so that a handle is closed as soon as it becomes idle.
-    pub(crate) fn needs_parking(&self) -> bool {
-        let over = self.issued.get().saturating_sub(self.limit);
-        self.permit_waiters.borrow().len() + over > self.parking_count.get()
+    pub(crate) fn needs_more_handles_closed(&self) -> bool {
+        let over = self.issued_permits.get().saturating_sub(self.open_handles_max);
+        self.permit_waiters.borrow().len() + over > self.closing_handles.get()
     }
 
     /// Starts closing idle handles until enough are being closed or none is idle.
-    pub(crate) fn park_surplus(&self) {
-        while self.needs_parking() && self.park_next() {}
+    pub(crate) fn close_surplus_handles(&self) {
+        while self.needs_more_handles_closed() && self.start_closing_next_idle_handle() {}
     }
 
     /// Closes one idle handle regardless of the limit, and waits until it is closed. Returns false
     /// if none is idle.
-    pub(crate) async fn park_one(self: &Rc<Self>) -> bool {
+    pub(crate) async fn close_one_idle_handle(self: &Rc<Self>) -> bool {
         let (promise, reply) = Promise::new();
-        self.park_waiters.borrow_mut().push_back(promise);
-        if !self.park_next() {
-            let mine = self.park_waiters.borrow_mut().pop_back();
+        self.handle_close_waiters.borrow_mut().push_back(promise);
+        if !self.start_closing_next_idle_handle() {
+            let mine = self.handle_close_waiters.borrow_mut().pop_back();
             drop(mine);
             return false;
         }
@@ -137,19 +137,19 @@ impl ActiveFiles {
 
     /// Returns true if the caller must schedule a scan for idle handles, and false if one is
     /// already scheduled.
-    pub(crate) fn try_schedule_scan(&self) -> bool {
-        !self.is_scan_scheduled.replace(true)
+    pub(crate) fn try_schedule_idle_scan(&self) -> bool {
+        !self.is_idle_scan_scheduled.replace(true)
     }
 
-    /// Runs the scan that was scheduled with `try_schedule_scan`.
-    pub(crate) fn run_scan(&self) {
-        self.is_scan_scheduled.set(false);
-        self.park_surplus();
+    /// Runs the scan that was scheduled with `try_schedule_idle_scan`.
+    pub(crate) fn run_idle_scan(&self) {
+        self.is_idle_scan_scheduled.set(false);
+        self.close_surplus_handles();
     }
 
     /// Makes up to two passes over the holders, because the first skips recently used handles.
     /// Returns false if none is idle.
-    fn park_next(&self) -> bool {
+    fn start_closing_next_idle_handle(&self) -> bool {
         let holders = self.holders.borrow().len();
         for _ in 0..2 * holders {
             // No borrow is held while the holder closes its handle, because that may re-enter this
@@ -157,10 +157,10 @@ impl ActiveFiles {
             let next = self.holders.borrow_mut().pop_front();
             let Some(next) = next else { return false };
             let Some(holder) = next.upgrade() else { continue };
-            match holder.park() {
-                ParkResult::Started => return true,
-                ParkResult::Busy => self.holders.borrow_mut().push_back(next),
-                ParkResult::NoHandle => {}
+            match holder.try_close_idle_handle() {
+                HandleCloseResult::Started => return true,
+                HandleCloseResult::Busy => self.holders.borrow_mut().push_back(next),
+                HandleCloseResult::NoHandle => {}
             }
         }
         false
@@ -169,9 +169,9 @@ impl ActiveFiles {
 
 impl HandlePermit {
     /// Marks the permit's handle as being closed.
-    pub(crate) fn parking(mut self) -> HandlePermit {
-        self.parking = true;
-        self.active_files.parking_count.set(self.active_files.parking_count.get() + 1);
+    pub(crate) fn into_closing(mut self) -> HandlePermit {
+        self.is_closing = true;
+        self.active_files.closing_handles.set(self.active_files.closing_handles.get() + 1);
         self
     }
 }
@@ -179,22 +179,22 @@ impl HandlePermit {
 impl Drop for HandlePermit {
     fn drop(&mut self) {
         let active_files = &self.active_files;
-        if self.parking {
-            active_files.parking_count.set(active_files.parking_count.get() - 1);
-            let waiter = active_files.park_waiters.borrow_mut().pop_front();
+        if self.is_closing {
+            active_files.closing_handles.set(active_files.closing_handles.get() - 1);
+            let waiter = active_files.handle_close_waiters.borrow_mut().pop_front();
             if let Some(waiter) = waiter {
                 waiter.resolve(());
             }
         }
-        active_files.issued.set(active_files.issued.get() - 1);
-        if active_files.issued.get() >= active_files.limit {
+        active_files.issued_permits.set(active_files.issued_permits.get() - 1);
+        if active_files.issued_permits.get() >= active_files.open_handles_max {
             return;
         }
         let first = active_files.permit_waiters.borrow_mut().pop_front();
         if let Some(first) = first {
             // If that waiter was cancelled, the permit is dropped again and passes to the next
             // waiter.
-            first.resolve(active_files.force_permit());
+            first.resolve(active_files.issue_permit_ignoring_limit());
         }
     }
 }
@@ -213,21 +213,21 @@ mod tests {
     }
 
     impl HandleHolder for FakeHolder {
-        fn park(self: Rc<Self>) -> ParkResult {
+        fn try_close_idle_handle(self: Rc<Self>) -> HandleCloseResult {
             if self.busy.get() {
-                return ParkResult::Busy;
+                return HandleCloseResult::Busy;
             }
             match self.permit.take() {
                 Some(permit) => {
-                    drop(permit.parking());
-                    ParkResult::Started
+                    drop(permit.into_closing());
+                    HandleCloseResult::Started
                 }
-                None => ParkResult::NoHandle,
+                None => HandleCloseResult::NoHandle,
             }
         }
     }
 
-    fn hold(active_files: &Rc<ActiveFiles>, permit: HandlePermit) -> Rc<FakeHolder> {
+    fn register_fake_holder(active_files: &Rc<WriteHandleLimiter>, permit: HandlePermit) -> Rc<FakeHolder> {
         let fake =
             Rc::new(FakeHolder { permit: RefCell::new(Some(permit)), busy: Cell::new(false) });
         let weak: Weak<FakeHolder> = Rc::downgrade(&fake);
@@ -243,34 +243,34 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_idle_holder_is_parked_when_a_permit_is_requested() {
-        let active_files = ActiveFiles::new(2);
-        let first = hold(&active_files, active_files.force_permit());
-        let second = hold(&active_files, active_files.force_permit());
+    fn requesting_a_permit_at_the_limit_closes_the_oldest_idle_handle() {
+        let active_files = WriteHandleLimiter::new(2);
+        let first = register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
+        let second = register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
         first.busy.set(true);
         let got = poll_once(pin!(active_files.acquire_permit())).expect("the idle one made room");
         assert!(first.permit.borrow().is_some() && second.permit.borrow().is_none());
-        let third = hold(&active_files, got);
+        let third = register_fake_holder(&active_files, got);
         third.busy.set(true);
         let mut wanted = pin!(active_files.acquire_permit());
         assert!(poll_once(wanted.as_mut()).is_none(), "both are busy");
-        assert!(active_files.needs_parking());
+        assert!(active_files.needs_more_handles_closed());
         first.busy.set(false);
         assert!(
-            active_files.try_schedule_scan() && !active_files.try_schedule_scan(),
+            active_files.try_schedule_idle_scan() && !active_files.try_schedule_idle_scan(),
             "one looks at a time"
         );
-        active_files.run_scan();
+        active_files.run_idle_scan();
         let got = poll_once(wanted).expect("the first has come to rest");
-        assert_eq!((active_files.len(), active_files.needs_parking()), (2, false));
+        assert_eq!((active_files.len(), active_files.needs_more_handles_closed()), (2, false));
         drop((got, third.permit.take()));
         assert_eq!(active_files.len(), 0);
     }
 
     #[test]
     fn a_cancelled_waiter_passes_its_permit_to_the_next() {
-        let active_files = ActiveFiles::new(1);
-        let only = active_files.force_permit();
+        let active_files = WriteHandleLimiter::new(1);
+        let only = active_files.issue_permit_ignoring_limit();
         let (mut cancelled, mut remaining) =
             (Box::pin(active_files.acquire_permit()), pin!(active_files.acquire_permit()));
         assert!(poll_once(cancelled.as_mut()).is_none() && poll_once(remaining.as_mut()).is_none());
@@ -282,34 +282,34 @@ mod tests {
 
     #[test]
     fn no_permit_is_granted_until_the_count_is_below_the_limit() {
-        let active_files = ActiveFiles::new(1);
-        let opened = hold(&active_files, active_files.force_permit());
-        let above = active_files.force_permit();
+        let active_files = WriteHandleLimiter::new(1);
+        let opened = register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
+        let above = active_files.issue_permit_ignoring_limit();
         let mut wanted = pin!(active_files.acquire_permit());
         opened.busy.set(true);
         assert!(poll_once(wanted.as_mut()).is_none());
         drop(above);
         assert!(poll_once(wanted.as_mut()).is_none(), "one is out, and that is the limit");
         opened.busy.set(false);
-        active_files.park_surplus();
+        active_files.close_surplus_handles();
         assert!(poll_once(wanted).is_some());
     }
 
     #[test]
-    fn park_one_completes_even_when_the_count_is_above_the_limit() {
-        let active_files = ActiveFiles::new(1);
+    fn closing_an_idle_handle_completes_even_with_more_handles_open_than_the_limit() {
+        let active_files = WriteHandleLimiter::new(1);
         let (holder, _above) =
-            (hold(&active_files, active_files.force_permit()), active_files.force_permit());
-        assert_eq!(poll_once(pin!(active_files.park_one())), Some(true));
+            (register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit()), active_files.issue_permit_ignoring_limit());
+        assert_eq!(poll_once(pin!(active_files.close_one_idle_handle())), Some(true));
         assert_eq!((active_files.len(), holder.permit.borrow().is_none()), (1, true));
     }
 
     #[test]
-    fn park_one_frees_a_handle_or_reports_that_there_is_none() {
-        let active_files = ActiveFiles::new(9);
-        assert_eq!(poll_once(pin!(active_files.park_one())), Some(false), "there is none");
-        let holder = hold(&active_files, active_files.force_permit());
-        assert_eq!(poll_once(pin!(active_files.park_one())), Some(true));
+    fn closing_an_idle_handle_frees_its_permit_or_returns_false_if_none_is_open() {
+        let active_files = WriteHandleLimiter::new(9);
+        assert_eq!(poll_once(pin!(active_files.close_one_idle_handle())), Some(false), "there is none");
+        let holder = register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
+        assert_eq!(poll_once(pin!(active_files.close_one_idle_handle())), Some(true));
         assert_eq!((active_files.len(), holder.permit.borrow().is_none()), (0, true));
     }
 }

@@ -18,7 +18,7 @@ pub(crate) struct WindowBounds {
     pub(crate) to: u64,
     /// Whether a batch begins at `to`, according to the index. If not, only the reader can find the
     /// next batch boundary, so nothing is read ahead after this window.
-    pub(crate) ends_at_batch: bool,
+    pub(crate) ends_at_batch_boundary: bool,
 }
 
 /// A range of a segment that starts at a batch, rounded outwards to whole blocks.
@@ -29,7 +29,7 @@ pub(crate) struct WindowBounds {
 /// | `from` | where a batch is expected to begin |
 /// | `to` | where the next window begins |
 /// | `written_end` | the written end of the file when the read was planned; later bytes are never served |
-pub(crate) struct Window<S> {
+pub(crate) struct ReadWindow<S> {
     pub(crate) bounds: WindowBounds,
     written_end: u64,
     /// Set when the read ends. It holds `None` if the read failed or was dropped.
@@ -41,11 +41,11 @@ pub(crate) struct Window<S> {
     verified_range: Cell<(u64, u64)>,
 }
 
-impl<S: SharedBytes> Window<S> {
+impl<S: SharedBytes> ReadWindow<S> {
     /// Creates a window that is about to be read. Bytes at or after `written_end` are not served.
     pub(crate) fn new(bounds: WindowBounds, written_end: u64) -> Self {
         let (bytes, error, read_finished) = Default::default();
-        Window {
+        ReadWindow {
             bounds,
             written_end,
             bytes,
@@ -56,13 +56,13 @@ impl<S: SharedBytes> Window<S> {
     }
 
     /// File position of the buffer's first byte.
-    pub(crate) fn start(&self) -> u64 {
+    pub(crate) fn buffer_file_position(&self) -> u64 {
         align_down(self.bounds.from)
     }
 
     /// The length of the read in bytes, which is a whole number of blocks.
     pub(crate) fn len(&self) -> usize {
-        (align_up(self.bounds.to) - self.start()) as usize
+        (align_up(self.bounds.to) - self.buffer_file_position()) as usize
     }
 
     /// The memory that the window occupies. Buffer sizes are powers of two.
@@ -81,10 +81,10 @@ impl<S: SharedBytes> Window<S> {
 
     /// Returns the range of the window's buffer `bytes` that may be served, starting at file
     /// position `position`.
-    pub(crate) fn range(&self, bytes: &S, position: u64) -> Range<usize> {
-        let end = (self.start() + bytes.as_ref().len() as u64).min(self.written_end);
-        let from = position.clamp(self.start(), end);
-        (from - self.start()) as usize..(end - self.start()) as usize
+    pub(crate) fn buffer_range_from(&self, bytes: &S, position: u64) -> Range<usize> {
+        let end = (self.buffer_file_position() + bytes.as_ref().len() as u64).min(self.written_end);
+        let from = position.clamp(self.buffer_file_position(), end);
+        (from - self.buffer_file_position()) as usize..(end - self.buffer_file_position()) as usize
     }
 
     /// Whether the window will provide `len` bytes from `position`, or all the bytes up to an
@@ -120,8 +120,8 @@ impl<S: SharedBytes> Window<S> {
         file: Rc<F>,
         on_completion: impl FnOnce(),
     ) -> usize {
-        let _reading = ReadGuard(&self);
-        let read = file.read_at(self.start(), self.len()).await;
+        let _reading = WakeReadersOnDrop(&self);
+        let read = file.read_at(self.buffer_file_position(), self.len()).await;
         on_completion();
         let len = read.as_ref().map_or(0, |bytes| bytes.as_ref().len());
         let _ = self.bytes.set(read.map_err(|error| self.error.set(Some(error))).ok());
@@ -142,9 +142,9 @@ impl<S: SharedBytes> Window<S> {
 }
 
 /// Wakes all waiting readers when it is dropped.
-struct ReadGuard<'a, S>(&'a Window<S>);
+struct WakeReadersOnDrop<'a, S>(&'a ReadWindow<S>);
 
-impl<S> Drop for ReadGuard<'_, S> {
+impl<S> Drop for WakeReadersOnDrop<'_, S> {
     fn drop(&mut self) {
         self.0.bytes.get_or_init(|| None);
         self.0.read_finished.raise();
@@ -155,8 +155,8 @@ impl<S> Drop for ReadGuard<'_, S> {
 mod tests {
     use super::*;
 
-    fn window(from: u64, to: u64, written_end: u64, bytes: usize) -> Window<Rc<[u8]>> {
-        let window = Window::new(WindowBounds { from, to, ends_at_batch: true }, written_end);
+    fn window(from: u64, to: u64, written_end: u64, bytes: usize) -> ReadWindow<Rc<[u8]>> {
+        let window = ReadWindow::new(WindowBounds { from, to, ends_at_batch_boundary: true }, written_end);
         window.bytes.set(Some(vec![7; bytes].into())).unwrap();
         window
     }
@@ -164,9 +164,9 @@ mod tests {
     #[test]
     fn a_window_covers_whole_blocks_but_serves_only_written_bytes() {
         let whole = window(5_000, 20_000, u64::MAX, 16 << 10);
-        assert_eq!((whole.start(), whole.len(), whole.memory_bytes()), (4_096, 16 << 10, 16 << 10));
+        assert_eq!((whole.buffer_file_position(), whole.len(), whole.memory_bytes()), (4_096, 16 << 10, 16 << 10));
         let bytes = whole.bytes().unwrap();
-        assert_eq!(whole.range(&bytes, 5_000), 904..16 << 10);
+        assert_eq!(whole.buffer_range_from(&bytes, 5_000), 904..16 << 10);
         // (position, length, whether the window covers that range)
         for (position, len, expected) in [
             (4_999, 1, false),
@@ -179,14 +179,14 @@ mod tests {
         }
         // The last block is written up to 20,000 only.
         let active = window(5_000, 20_000, 20_000, 16 << 10);
-        assert_eq!(active.range(&active.bytes().unwrap(), 19_000), 14_904..15_904);
+        assert_eq!(active.buffer_range_from(&active.bytes().unwrap(), 19_000), 14_904..15_904);
         assert!(active.covers(19_000, 1_000) && !active.covers(19_000, 1_001));
         // The file was shorter than the read. The window still covers longer ranges, and the reader
         // notices the short buffer.
         let short = window(5_000, 20_000, u64::MAX, 5_000);
         assert!(short.covers(6_000, 1_000_000));
-        assert_eq!(short.range(&short.bytes().unwrap(), 6_000), 1_904..5_000);
-        assert_eq!(short.range(&short.bytes().unwrap(), 12_000), 5_000..5_000);
+        assert_eq!(short.buffer_range_from(&short.bytes().unwrap(), 6_000), 1_904..5_000);
+        assert_eq!(short.buffer_range_from(&short.bytes().unwrap(), 12_000), 5_000..5_000);
     }
 
     #[test]

@@ -4,27 +4,27 @@
 /// the wall clock, which may jump in either direction.
 #[derive(Default)]
 pub(super) struct ReaderCount {
-    clock_second: u64,
+    last_wall_clock_second: u64,
     tick: u64,
-    current: usize,
-    previous: usize,
+    readers_this_tick: usize,
+    readers_previous_tick: usize,
 }
 
 impl ReaderCount {
     /// Advances to the time `now_us`, and returns the current tick.
-    pub(super) fn advance(&mut self, now_us: u64) -> u64 {
+    pub(super) fn advance_clock(&mut self, now_us: u64) -> u64 {
         let second = now_us / 1_000_000;
-        let passed = std::mem::replace(&mut self.clock_second, second).abs_diff(second).min(60);
+        let passed = std::mem::replace(&mut self.last_wall_clock_second, second).abs_diff(second).min(60);
         if passed > 0 {
             self.tick += passed;
-            self.previous = std::mem::take(&mut self.current) >> (passed - 1);
+            self.readers_previous_tick = std::mem::take(&mut self.readers_this_tick) >> (passed - 1);
         }
         self.tick
     }
 
     /// Counts a reader's first poll in this tick.
     pub(super) fn add(&mut self) {
-        self.current += 1;
+        self.readers_this_tick += 1;
     }
 
     pub(super) fn tick(&self) -> u64 {
@@ -32,6 +32,6 @@ impl ReaderCount {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.current.max(self.previous).max(1)
+        self.readers_this_tick.max(self.readers_previous_tick).max(1)
     }
 }

@@ -27,11 +27,11 @@ impl<P: Platform> Shared<P> {
 
     /// Applies the restrictions of `ownership`, even without a store. Call it before opening any partition.
     pub fn use_ownership(&self, ownership: Arc<Ownership>) {
-        self.inner.ownership.replace(ownership);
+        self.inner.bucket_ownership.replace(ownership);
     }
 
-    pub(crate) fn ownership(&self) -> Ref<'_, Arc<Ownership>> {
-        self.inner.ownership.borrow()
+    pub(crate) fn bucket_ownership(&self) -> Ref<'_, Arc<Ownership>> {
+        self.inner.bucket_ownership.borrow()
     }
 
     /// The shard's tiering statistics, or `None` without an object store.

@@ -15,7 +15,7 @@ pub(super) struct RepairLimits {
     source_poll_permits: Rc<Semaphore>,
     repair_lock: Rc<Semaphore>,
     /// Each damaged segment holds a clone, so the reference count gives their number.
-    damaged_tokens: Rc<()>,
+    damaged_segment_refcount: Rc<()>,
 }
 
 impl Default for RepairLimits {
@@ -23,7 +23,7 @@ impl Default for RepairLimits {
         RepairLimits {
             source_poll_permits: Semaphore::new(REPAIR_SOURCE_POLLS_MAX),
             repair_lock: Semaphore::new(1),
-            damaged_tokens: Rc::default(),
+            damaged_segment_refcount: Rc::default(),
         }
     }
 }
@@ -31,12 +31,12 @@ impl Default for RepairLimits {
 impl<P: Platform> Shared<P> {
     /// The number of local segments with damage that has been neither repaired nor accepted.
     pub fn damaged_segments(&self) -> usize {
-        Rc::strong_count(&self.inner.repairs.damaged_tokens) - 1
+        Rc::strong_count(&self.inner.repairs.damaged_segment_refcount) - 1
     }
 
     /// Counts a damaged segment until the returned token is dropped.
     pub(crate) fn track_damaged_segment(&self) -> Rc<()> {
-        Rc::clone(&self.inner.repairs.damaged_tokens)
+        Rc::clone(&self.inner.repairs.damaged_segment_refcount)
     }
 
     pub(crate) async fn acquire_source_poll_permits(&self, polls: usize) -> SemaphorePermit {

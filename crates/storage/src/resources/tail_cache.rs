@@ -23,7 +23,7 @@ impl BatchLocation {
         self.base_offset + u64::from(self.message_count)
     }
 
-    pub(crate) fn end(&self) -> u64 {
+    pub(crate) fn end_position(&self) -> u64 {
         self.position + self.len
     }
 }
@@ -32,13 +32,13 @@ impl BatchLocation {
 /// `new_data_start..new_data_end` is the range that it added to the file.
 pub(crate) struct Chunk<S> {
     pub(crate) bytes: S,
-    pub(crate) buffer_start: u64,
-    pub(crate) from: u64,
-    pub(crate) end: u64,
+    pub(crate) buffer_file_position: u64,
+    pub(crate) new_data_start: u64,
+    pub(crate) new_data_end: u64,
     /// The memory that the chunk occupies, in bytes.
     pub(crate) memory_bytes: usize,
     /// Set once the chunk is written and counts against the cache's budget.
-    pub(crate) charge: Option<ChunkCharge>,
+    pub(crate) usage_guard: Option<ChunkUsageGuard>,
 }
 
 /// The number and total size of the chunks that count against a cache's budget.
@@ -49,12 +49,12 @@ pub(super) struct ChunkUsage {
 }
 
 /// One chunk's share of [`ChunkUsage`]. It is subtracted automatically when the chunk is dropped.
-pub(crate) struct ChunkCharge {
+pub(crate) struct ChunkUsageGuard {
     total: Rc<ChunkUsage>,
     bytes: usize,
 }
 
-impl Drop for ChunkCharge {
+impl Drop for ChunkUsageGuard {
     fn drop(&mut self) {
         self.total.chunks.update(|chunks| chunks - 1);
         self.total.bytes.update(|bytes| bytes - self.bytes);
@@ -75,9 +75,9 @@ pub(crate) struct TailCache<S> {
 
 /// Shrinks a list whose capacity is far above its length. A list of steady length is not
 /// reallocated.
-fn shrink<T>(list: &mut VecDeque<T>) {
-    const SHORT: usize = 16;
-    if list.capacity() > SHORT.max(8 * list.len()) {
+fn shrink_if_mostly_empty<T>(list: &mut VecDeque<T>) {
+    const CAPACITY_NOT_WORTH_SHRINKING: usize = 16;
+    if list.capacity() > CAPACITY_NOT_WORTH_SHRINKING.max(8 * list.len()) {
         list.shrink_to(2 * list.len());
     }
 }
@@ -117,7 +117,7 @@ impl<S: SharedBytes> TailCache<S> {
     /// Adds a submitted buffer and returns its sequence number.
     pub(crate) fn push_chunk(&mut self, chunk: Chunk<S>) -> u64 {
         if let Some(last) = self.chunks.back() {
-            assert_eq!(last.end, chunk.from, "chunks must be contiguous");
+            assert_eq!(last.new_data_end, chunk.new_data_start, "chunks must be contiguous");
         }
         self.chunks.push_back(chunk);
         self.first_chunk_number + self.chunks.len() as u64 - 1
@@ -130,15 +130,15 @@ impl<S: SharedBytes> TailCache<S> {
     }
 
     /// Adds chunk `number`, which must be in memory, to `total` for as long as it stays there.
-    pub(super) fn charge(&mut self, number: u64, total: &Rc<ChunkUsage>) {
+    pub(super) fn add_chunk_to_usage(&mut self, number: u64, total: &Rc<ChunkUsage>) {
         let chunk = &mut self.chunks[(number - self.first_chunk_number) as usize];
         total.chunks.update(|chunks| chunks + 1);
         total.bytes.update(|bytes| bytes + chunk.memory_bytes);
-        chunk.charge = Some(ChunkCharge { total: Rc::clone(total), bytes: chunk.memory_bytes });
+        chunk.usage_guard = Some(ChunkUsageGuard { total: Rc::clone(total), bytes: chunk.memory_bytes });
     }
 
     /// The number of the oldest cached chunk or, if there is none, of the next chunk.
-    pub(crate) fn first_chunk(&self) -> u64 {
+    pub(crate) fn first_chunk_number(&self) -> u64 {
         self.first_chunk_number
     }
 
@@ -148,25 +148,25 @@ impl<S: SharedBytes> TailCache<S> {
     }
 
     /// Drops chunk `number` and all before it. Readers that hold their bytes keep them.
-    pub(crate) fn evict(&mut self, number: u64) {
+    pub(crate) fn evict_through_chunk(&mut self, number: u64) {
         while self.first_chunk_number <= number
             && let Some(chunk) = self.chunks.pop_front()
         {
             self.first_chunk_number += 1;
-            self.first_position = chunk.end;
+            self.first_position = chunk.new_data_end;
         }
         while self.batches.front().is_some_and(|batch| batch.position < self.first_position) {
             self.batches.pop_front();
         }
         // The cache's budget does not count the lists' own memory, so release their spare capacity
         // along with the chunks.
-        shrink(&mut self.chunks);
-        shrink(&mut self.batches);
+        shrink_if_mostly_empty(&mut self.chunks);
+        shrink_if_mostly_empty(&mut self.batches);
     }
 
     /// Drops all data of an idle partition, and frees the lists' memory.
     pub(crate) fn clear(&mut self) {
-        self.evict(u64::MAX);
+        self.evict_through_chunk(u64::MAX);
         self.chunks.shrink_to_fit();
         self.batches.shrink_to_fit();
     }
@@ -177,7 +177,7 @@ impl<S: SharedBytes> TailCache<S> {
         while self.batches.back().is_some_and(|batch| batch.position >= position) {
             self.batches.pop_back();
         }
-        while self.chunks.back().is_some_and(|chunk| chunk.from >= position) {
+        while self.chunks.back().is_some_and(|chunk| chunk.new_data_start >= position) {
             self.chunks.pop_back();
         }
     }
@@ -188,7 +188,7 @@ impl<S: SharedBytes> TailCache<S> {
     }
 
     /// Returns the index of the batch that contains `offset`, if that batch is in memory.
-    pub(crate) fn find_offset(&self, offset: u64) -> Option<usize> {
+    pub(crate) fn batch_index_for_offset(&self, offset: u64) -> Option<usize> {
         let first = self.batches.front()?;
         if offset < first.base_offset {
             return None;
@@ -199,7 +199,7 @@ impl<S: SharedBytes> TailCache<S> {
 
     /// Returns the index of the first batch at or after `timestamp`, unless an earlier batch that
     /// is not in memory could match too.
-    pub(crate) fn find_time(&self, timestamp: u64) -> Option<usize> {
+    pub(crate) fn batch_index_for_time(&self, timestamp: u64) -> Option<usize> {
         let first = self.batches.front()?;
         if first.base_timestamp >= timestamp {
             return None;
@@ -218,14 +218,14 @@ impl<S: SharedBytes> TailCache<S> {
         mut visit: impl FnMut(&S, std::ops::Range<usize>),
     ) -> u64 {
         let mut at = from;
-        let mut index = self.chunks.partition_point(|chunk| chunk.end <= at);
+        let mut index = self.chunks.partition_point(|chunk| chunk.new_data_end <= at);
         while at < to
             && let Some(chunk) = self.chunks.get(index)
         {
-            let end = chunk.end.min(to);
+            let end = chunk.new_data_end.min(to);
             visit(
                 &chunk.bytes,
-                (at - chunk.buffer_start) as usize..(end - chunk.buffer_start) as usize,
+                (at - chunk.buffer_file_position) as usize..(end - chunk.buffer_file_position) as usize,
             );
             at = end;
             index += 1;
@@ -240,7 +240,7 @@ mod tests {
 
     fn chunk(buffer_start: u64, from: u64, end: u64) -> Chunk<Rc<[u8]>> {
         let bytes: Rc<[u8]> = (buffer_start..end).map(|i| i as u8).collect();
-        Chunk { bytes, buffer_start, from, end, memory_bytes: 4096, charge: None }
+        Chunk { bytes, buffer_file_position: buffer_start, new_data_start: from, new_data_end: end, memory_bytes: 4096, usage_guard: None }
     }
 
     fn batch_at(base_offset: u64, position: u64, len: u64) -> BatchLocation {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_read_from_the_chunks_up_to_the_unsubmitted_bytes() {
+    fn a_range_read_spans_cached_chunks_and_stops_where_the_last_chunk_ends() {
         let cache = sample_cache();
         let mut got = Vec::new();
         let rest = cache.visit_range(30, 90, |bytes, range| got.extend_from_slice(&bytes[range]));
@@ -271,22 +271,22 @@ mod tests {
     #[test]
     fn evicting_a_chunk_drops_the_batches_that_begin_in_it() {
         let mut cache = sample_cache();
-        cache.evict(0);
+        cache.evict_through_chunk(0);
         assert_eq!(cache.batches().front().map(|b| b.base_offset), Some(4), "30..50 straddled");
-        assert_eq!(cache.find_offset(3), None);
-        assert_eq!(cache.find_offset(5), Some(0));
-        assert_eq!(cache.find_offset(8), None);
-        cache.evict(7);
+        assert_eq!(cache.batch_index_for_offset(3), None);
+        assert_eq!(cache.batch_index_for_offset(5), Some(0));
+        assert_eq!(cache.batch_index_for_offset(8), None);
+        cache.evict_through_chunk(7);
         assert!(cache.batches().is_empty(), "70..90 straddles the chunk and the tail");
         cache.push_batch(batch_at(8, 90, 5));
-        assert_eq!(cache.find_offset(9), Some(0));
+        assert_eq!(cache.batch_index_for_offset(9), Some(0));
     }
 
     #[test]
     fn a_timestamp_lookup_succeeds_only_if_no_evicted_batch_can_match() {
         let cache = sample_cache();
-        assert_eq!(cache.find_time(100), None, "an evicted batch might match too");
-        assert_eq!(cache.find_time(101), Some(1));
-        assert_eq!(cache.find_time(107), None);
+        assert_eq!(cache.batch_index_for_time(100), None, "an evicted batch might match too");
+        assert_eq!(cache.batch_index_for_time(101), Some(1));
+        assert_eq!(cache.batch_index_for_time(107), None);
     }
 }

@@ -1,20 +1,20 @@
 //! A shard's cache of read windows, and their eviction order.
 //!
 //! Windows that a reader still needs are evicted after those that were read to their end. A window
-//! loses that priority once its reader has been idle for [`IDLE_TICKS`].
+//! loses that priority once its reader has been idle for [`READER_IDLE_AFTER_TICKS`].
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use corelog_io::SharedBytes;
 
-use super::read_window::Window;
+use super::read_window::ReadWindow;
 
 /// A reader that has not polled for this many ticks (seconds) is idle.
-pub(crate) const IDLE_TICKS: u64 = 5;
+pub(crate) const READER_IDLE_AFTER_TICKS: u64 = 5;
 /// The number of windows that `find` checks, going backwards from the wanted position. Windows of
 /// one segment overlap only if polls began at unusual positions.
-const FIND_CANDIDATES_MAX: usize = 8;
+const WINDOWS_CHECKED_PER_LOOKUP_MAX: usize = 8;
 
 /// Identifies a window by the partition instance, the segment's first offset, and the window's
 /// start position.
@@ -24,11 +24,11 @@ type WindowKey = (u64, u64, u64);
 pub(crate) struct WindowCache<S> {
     entries: BTreeMap<WindowKey, CachedWindow<S>>,
     /// For each stage, its windows by sequence number, least recently used first.
-    lru_order: [BTreeMap<u64, WindowKey>; 3],
+    lru_order_by_stage: [BTreeMap<u64, WindowKey>; 3],
     /// For each stage, the memory that its windows occupy.
-    bytes: [usize; 3],
-    next_sequence: u64,
-    tick: u64,
+    bytes_by_stage: [usize; 3],
+    next_lru_sequence: u64,
+    current_tick: u64,
 }
 
 /// How much a window is still needed. The variants are in eviction order.
@@ -39,13 +39,13 @@ pub(crate) enum WindowStage {
     /// It was read ahead, and its reader has not reached it.
     ReadAhead,
     /// A sequential reader is currently reading it.
-    Current,
+    InUse,
 }
 
 struct CachedWindow<S> {
-    window: Rc<Window<S>>,
-    sequence: u64,
-    tick: u64,
+    window: Rc<ReadWindow<S>>,
+    lru_sequence: u64,
+    last_used_tick: u64,
     stage: WindowStage,
 }
 
@@ -53,29 +53,29 @@ impl<S: SharedBytes> WindowCache<S> {
     pub(crate) fn new() -> Self {
         WindowCache {
             entries: BTreeMap::new(),
-            lru_order: Default::default(),
-            bytes: [0; 3],
-            next_sequence: 0,
-            tick: 0,
+            lru_order_by_stage: Default::default(),
+            bytes_by_stage: [0; 3],
+            next_lru_sequence: 0,
+            current_tick: 0,
         }
     }
 
     /// The memory that all windows occupy, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes.iter().sum()
+        self.bytes_by_stage.iter().sum()
     }
 
     /// The memory that the windows in `stage` occupy, in bytes.
     pub(crate) fn bytes_in(&self, stage: WindowStage) -> usize {
-        self.bytes[stage as usize]
+        self.bytes_by_stage[stage as usize]
     }
 
     /// Advances the clock to `tick`, and marks the windows of idle readers as consumed.
-    pub(crate) fn advance(&mut self, tick: u64) {
-        self.tick = tick;
-        for stage in [WindowStage::ReadAhead, WindowStage::Current] {
-            while let Some((_, &key)) = self.lru_order[stage as usize].first_key_value()
-                && self.entries[&key].tick + IDLE_TICKS < tick
+    pub(crate) fn advance_clock(&mut self, tick: u64) {
+        self.current_tick = tick;
+        for stage in [WindowStage::ReadAhead, WindowStage::InUse] {
+            while let Some((_, &key)) = self.lru_order_by_stage[stage as usize].first_key_value()
+                && self.entries[&key].last_used_tick + READER_IDLE_AFTER_TICKS < tick
             {
                 let window = Rc::clone(&self.entries[&key].window);
                 self.insert(key.0, key.1, &window, WindowStage::Consumed);
@@ -89,9 +89,9 @@ impl<S: SharedBytes> WindowCache<S> {
         instance: u64,
         segment: u64,
         position: u64,
-    ) -> Option<&Rc<Window<S>>> {
+    ) -> Option<&Rc<ReadWindow<S>>> {
         let before = self.entries.range((instance, segment, 0)..=(instance, segment, position));
-        let mut windows = before.rev().take(FIND_CANDIDATES_MAX).map(|(_, entry)| &entry.window);
+        let mut windows = before.rev().take(WINDOWS_CHECKED_PER_LOOKUP_MAX).map(|(_, entry)| &entry.window);
         windows.find(|window| position < window.bounds.to)
     }
 
@@ -100,13 +100,13 @@ impl<S: SharedBytes> WindowCache<S> {
         &mut self,
         instance: u64,
         segment: u64,
-        window: &Rc<Window<S>>,
+        window: &Rc<ReadWindow<S>>,
         stage: WindowStage,
     ) {
         let Some(entry) = self.entries.get(&(instance, segment, window.bounds.from)) else {
             return;
         };
-        if Rc::ptr_eq(&entry.window, window) && (entry.stage, entry.tick) != (stage, self.tick) {
+        if Rc::ptr_eq(&entry.window, window) && (entry.stage, entry.last_used_tick) != (stage, self.current_tick) {
             self.insert(instance, segment, window, stage);
         }
     }
@@ -116,18 +116,18 @@ impl<S: SharedBytes> WindowCache<S> {
         &mut self,
         instance: u64,
         segment: u64,
-        window: &Rc<Window<S>>,
+        window: &Rc<ReadWindow<S>>,
         stage: WindowStage,
-    ) -> Option<Rc<Window<S>>> {
+    ) -> Option<Rc<ReadWindow<S>>> {
         let key = (instance, segment, window.bounds.from);
         let before = self.take(key);
-        let sequence = self.next_sequence;
-        self.next_sequence += 1;
-        self.bytes[stage as usize] += window.memory_bytes();
-        self.lru_order[stage as usize].insert(sequence, key);
+        let sequence = self.next_lru_sequence;
+        self.next_lru_sequence += 1;
+        self.bytes_by_stage[stage as usize] += window.memory_bytes();
+        self.lru_order_by_stage[stage as usize].insert(sequence, key);
         self.entries.insert(
             key,
-            CachedWindow { window: Rc::clone(window), sequence, tick: self.tick, stage },
+            CachedWindow { window: Rc::clone(window), lru_sequence: sequence, last_used_tick: self.current_tick, stage },
         );
         before
     }
@@ -137,34 +137,34 @@ impl<S: SharedBytes> WindowCache<S> {
         &mut self,
         instance: u64,
         segment: u64,
-        window: &Rc<Window<S>>,
-    ) -> Option<Rc<Window<S>>> {
+        window: &Rc<ReadWindow<S>>,
+    ) -> Option<Rc<ReadWindow<S>>> {
         let key = (instance, segment, window.bounds.from);
         let entry = self.entries.get(&key)?;
         if Rc::ptr_eq(&entry.window, window) { self.take(key) } else { None }
     }
 
     /// Removes and returns the least useful window.
-    pub(crate) fn evict(&mut self) -> Option<Rc<Window<S>>> {
+    pub(crate) fn evict(&mut self) -> Option<Rc<ReadWindow<S>>> {
         // Among windows that are still needed, evict the newest. Readers poll in rotation, so
         // evicting the oldest would make every reader miss as soon as their windows do not all fit.
-        let [consumed, ahead, current] = &self.lru_order;
+        let [consumed, ahead, current] = &self.lru_order_by_stage;
         let least =
             consumed.first_key_value().or(ahead.last_key_value()).or(current.last_key_value());
         self.take(*least?.1)
     }
 
     /// Removes and returns the windows of `instance` in segments below `first`.
-    pub(crate) fn trim(&mut self, instance: u64, first: u64) -> Vec<Rc<Window<S>>> {
+    pub(crate) fn remove_segments_below(&mut self, instance: u64, first: u64) -> Vec<Rc<ReadWindow<S>>> {
         let below = self.entries.range((instance, 0, 0)..(instance, first, 0));
         let keys: Vec<WindowKey> = below.map(|(key, _)| *key).collect();
         keys.into_iter().filter_map(|key| self.take(key)).collect()
     }
 
-    fn take(&mut self, key: WindowKey) -> Option<Rc<Window<S>>> {
-        let CachedWindow { window, sequence, stage, .. } = self.entries.remove(&key)?;
-        self.bytes[stage as usize] -= window.memory_bytes();
-        self.lru_order[stage as usize].remove(&sequence);
+    fn take(&mut self, key: WindowKey) -> Option<Rc<ReadWindow<S>>> {
+        let CachedWindow { window, lru_sequence: sequence, stage, .. } = self.entries.remove(&key)?;
+        self.bytes_by_stage[stage as usize] -= window.memory_bytes();
+        self.lru_order_by_stage[stage as usize].remove(&sequence);
         Some(window)
     }
 }
@@ -176,8 +176,8 @@ mod tests {
 
     type TestWindowCache = WindowCache<Rc<[u8]>>;
 
-    fn add(windows: &mut TestWindowCache, instance: u64, from: u64, to: u64, is_consumed: bool) {
-        let window = Rc::new(Window::new(WindowBounds { from, to, ends_at_batch: true }, u64::MAX));
+    fn insert_window(windows: &mut TestWindowCache, instance: u64, from: u64, to: u64, is_consumed: bool) {
+        let window = Rc::new(ReadWindow::new(WindowBounds { from, to, ends_at_batch_boundary: true }, u64::MAX));
         windows.insert(
             instance,
             0,
@@ -193,9 +193,9 @@ mod tests {
     #[test]
     fn find_returns_the_nearest_window_that_contains_the_position() {
         let mut windows = TestWindowCache::new();
-        add(&mut windows, 1, 0, 100_000, true);
-        add(&mut windows, 1, 10_000, 20_000, true);
-        add(&mut windows, 2, 0, 5_000, true);
+        insert_window(&mut windows, 1, 0, 100_000, true);
+        insert_window(&mut windows, 1, 10_000, 20_000, true);
+        insert_window(&mut windows, 2, 0, 5_000, true);
         // (partition instance, position, expected start of the window)
         for (instance, position, from) in [
             (1, 0, Some(0)),
@@ -214,12 +214,12 @@ mod tests {
     }
 
     #[test]
-    fn eviction_takes_consumed_then_furthest_read_ahead_then_current_windows() {
+    fn consumed_windows_are_evicted_first_then_read_ahead_then_those_in_use() {
         let mut windows = TestWindowCache::new();
-        (0..5).for_each(|n| add(&mut windows, 1, n << 12, (n + 1) << 12, n >= 3));
+        (0..5).for_each(|n| insert_window(&mut windows, 1, n << 12, (n + 1) << 12, n >= 3));
         let first = Rc::clone(windows.find(1, 0, 0).unwrap());
-        windows.touch(1, 0, &first, WindowStage::Current);
-        assert_eq!(windows.bytes, [8_192, 8_192, 4_096]);
+        windows.touch(1, 0, &first, WindowStage::InUse);
+        assert_eq!(windows.bytes_by_stage, [8_192, 8_192, 4_096]);
         assert_eq!(
             [(); 5].map(|()| evict_and_get_start(&mut windows).unwrap() >> 12),
             [3, 4, 2, 1, 0]
@@ -230,32 +230,32 @@ mod tests {
     #[test]
     fn a_read_ahead_window_counts_as_consumed_once_its_reader_is_idle() {
         let mut windows = TestWindowCache::new();
-        add(&mut windows, 9, 0, 4_096, false);
-        windows.advance(IDLE_TICKS);
+        insert_window(&mut windows, 9, 0, 4_096, false);
+        windows.advance_clock(READER_IDLE_AFTER_TICKS);
         assert_eq!(windows.bytes_in(WindowStage::Consumed), 0, "it is waited for");
-        windows.advance(IDLE_TICKS + 1);
+        windows.advance_clock(READER_IDLE_AFTER_TICKS + 1);
         assert_eq!(windows.bytes_in(WindowStage::Consumed), 4_096, "not any longer");
     }
 
     #[test]
-    fn insert_replaces_the_same_key_and_trim_affects_only_one_instance() {
+    fn insert_replaces_a_window_at_the_same_position_and_trim_spares_other_partitions() {
         let mut windows = TestWindowCache::new();
-        let bounds = WindowBounds { from: 0, to: 4_096, ends_at_batch: true };
+        let bounds = WindowBounds { from: 0, to: 4_096, ends_at_batch_boundary: true };
         for (instance, segment) in [(1, 0), (1, 10), (1, 20), (2, 0)] {
             windows.insert(
                 instance,
                 segment,
-                &Rc::new(Window::new(bounds, u64::MAX)),
+                &Rc::new(ReadWindow::new(bounds, u64::MAX)),
                 WindowStage::ReadAhead,
             );
         }
-        let again = Rc::new(Window::new(WindowBounds { to: 8_192, ..bounds }, u64::MAX));
+        let again = Rc::new(ReadWindow::new(WindowBounds { to: 8_192, ..bounds }, u64::MAX));
         let before = windows.insert(2, 0, &again, WindowStage::Consumed).unwrap();
         assert_eq!((before.bounds.to, windows.bytes()), (4_096, 3 * 4_096 + 8_192));
         assert!(windows.remove(2, 0, &before).is_none(), "not the one that is kept");
-        assert_eq!(windows.trim(1, 20).len(), 2);
+        assert_eq!(windows.remove_segments_below(1, 20).len(), 2);
         assert!(windows.find(1, 20, 0).is_some() && windows.find(2, 0, 0).is_some());
-        assert_eq!(windows.trim(1, u64::MAX).len(), 1);
+        assert_eq!(windows.remove_segments_below(1, u64::MAX).len(), 1);
         assert!(windows.remove(2, 0, &again).is_some());
         assert_eq!((windows.bytes(), windows.bytes_in(WindowStage::ReadAhead)), (0, 0));
     }

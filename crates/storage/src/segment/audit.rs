@@ -10,13 +10,13 @@ use corelog_io::{BLOCK, File, IoError, align_up};
 pub(crate) const READ_BYTES: u64 = 256 << 10;
 /// The filler for unreadable bytes. It is not zero, because a batch might really contain zeros
 /// there and pass verification.
-pub(crate) const UNREADABLE_FILL: u8 = 0xa5;
+pub(crate) const UNREADABLE_FILL_BYTE: u8 = 0xa5;
 /// The maximum number of valid runs that are recorded. Later batches count as damaged.
-const RUNS_MAX: usize = 4096;
+const VALID_BATCH_RUNS_MAX: usize = 4096;
 
 /// A sequence of consecutive valid batches.
 #[derive(Debug, Clone)]
-pub(crate) struct ValidRun {
+pub(crate) struct ValidBatchRun {
     pub(crate) offsets: Range<u64>,
     pub(crate) positions: Range<u64>,
     pub(crate) last_header: BatchHeader,
@@ -26,7 +26,7 @@ pub(crate) struct ValidRun {
 #[derive(Debug, Default)]
 pub(crate) struct SegmentAudit {
     /// The runs of valid batches, in ascending order.
-    pub(crate) runs: Vec<ValidRun>,
+    pub(crate) runs: Vec<ValidBatchRun>,
     /// The timestamp of the first valid batch.
     pub(crate) first_timestamp: Option<u64>,
     /// The length of the copy.
@@ -62,7 +62,7 @@ impl SegmentAudit {
             match file.read_at(at, align_up(len) as usize).await {
                 Ok(read) => feed(read.as_ref()),
                 Err(error) if !error.is_unreadable() => return Err(error),
-                Err(_) if at < unreadable_below => feed(&[UNREADABLE_FILL; BLOCK]),
+                Err(_) if at < unreadable_below => feed(&[UNREADABLE_FILL_BYTE; BLOCK]),
                 Err(_) => {
                     unreadable_below = at + len;
                     continue;
@@ -78,7 +78,7 @@ impl SegmentAudit {
     /// Runs `audit`, and runs it again if offsets are missing, so that one bad read does not make a
     /// good copy count as damaged. Returns `None` if the second run misses batches that the first
     /// run found.
-    pub(crate) async fn run_confirmed<E>(
+    pub(crate) async fn run_twice_if_damaged<E>(
         offsets: Range<u64>,
         audit: impl AsyncFn() -> Result<SegmentAudit, E>,
     ) -> Result<Option<SegmentAudit>, E> {
@@ -87,7 +87,7 @@ impl SegmentAudit {
             return Ok(Some(first));
         }
         let second = audit().await?;
-        Ok(second.covers(&first, offsets).then_some(second))
+        Ok(second.has_all_valid_batches_of(&first, offsets).then_some(second))
     }
 
     /// Records the next batch or lost range that a walk has found.
@@ -108,8 +108,8 @@ impl SegmentAudit {
         {
             (run.offsets.end, run.positions.end, run.last_header) =
                 (offsets.end, positions.end, last_header);
-        } else if self.runs.len() < RUNS_MAX {
-            self.runs.push(ValidRun { offsets, positions, last_header });
+        } else if self.runs.len() < VALID_BATCH_RUNS_MAX {
+            self.runs.push(ValidBatchRun { offsets, positions, last_header });
         }
     }
 
@@ -122,7 +122,7 @@ impl SegmentAudit {
     }
 
     /// Whether every batch within `offsets` that is valid in `other` is also valid in this copy.
-    pub(crate) fn covers(&self, other: &SegmentAudit, offsets: Range<u64>) -> bool {
+    pub(crate) fn has_all_valid_batches_of(&self, other: &SegmentAudit, offsets: Range<u64>) -> bool {
         self.lost_offsets(offsets).all(|lost| other.lost_offsets(lost.clone()).next() == Some(lost))
     }
 }

@@ -18,16 +18,16 @@ pub(crate) struct ScannedBatch<S> {
     pub(crate) header: BatchHeader,
     pub(crate) findings: Findings,
     pub(crate) bytes: S,
-    pub(crate) range: Range<usize>,
+    pub(crate) range_in_buffer: Range<usize>,
 }
 
 /// Bytes that are not a batch of this log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Damage {
-    pub(crate) at: u64,
+    pub(crate) position: u64,
     pub(crate) why: FormatError,
     /// Whether the damage is below the durable mark, in bytes that were known to be durable.
-    pub(crate) below_mark: bool,
+    pub(crate) is_below_durable_mark: bool,
 }
 
 /// Why a walk stopped early.
@@ -40,12 +40,12 @@ pub(crate) enum ReadFault {
 impl ReadFault {
     /// Returns the fault for damage in bytes that were durable.
     pub(crate) fn corrupt(at: u64, why: FormatError) -> Self {
-        ReadFault::Damage(Damage { at, why, below_mark: true })
+        ReadFault::Damage(Damage { position: at, why, is_below_durable_mark: true })
     }
 
     /// Whether the fault affects only the requested bytes, so that other parts of the file may
     /// still be readable.
-    pub(crate) fn is_localised(&self) -> bool {
+    pub(crate) fn affects_only_this_range(&self) -> bool {
         match self {
             ReadFault::Io(error) => error.is_unreadable(),
             ReadFault::Damage(_) => true,
@@ -60,7 +60,7 @@ pub(crate) fn truncation_error(at: u64, needed: u64, have: u64) -> FormatError {
 
 /// Returns the scan's expectation that the next batch begins at `offset`. Timestamps are not
 /// checked, because they may go back in a log adopted from another server.
-pub(crate) fn expect_at(partition_id: u32, offset: u64) -> Expect {
+pub(crate) fn expect_batch_at_offset(partition_id: u32, offset: u64) -> Expect {
     let (partition_id, next_offset) = (Some(partition_id.into()), Some(offset));
     Expect { partition_id, next_offset, after_timestamp: None, time_may_go_back: true }
 }
@@ -70,10 +70,10 @@ pub(crate) struct BatchWalker<F: File> {
     file: Rc<F>,
     scan: Scan,
     /// The most recently read buffer, and the file position at which it starts.
-    window: Option<(u64, F::Bytes)>,
+    buffer_position_and_bytes: Option<(u64, F::Bytes)>,
     /// The position at which reading stops, or `u64::MAX` to read to the end of the file.
-    end: u64,
-    read_bytes: usize,
+    end_position: u64,
+    bytes_per_read: usize,
     pub(crate) bytes_read: u64,
 }
 
@@ -89,12 +89,12 @@ impl<F: File> BatchWalker<F> {
         read_bytes: usize,
     ) -> Self {
         let scan = Scan::new(start, end, durable_to, expect);
-        BatchWalker { file, scan, window: None, end, read_bytes, bytes_read: 0 }
+        BatchWalker { file, scan, buffer_position_and_bytes: None, end_position: end, bytes_per_read: read_bytes, bytes_read: 0 }
     }
 
     /// Skips checksum verification, and checks only each batch's layout and that it continues the
     /// log.
-    pub(crate) fn layout_only(mut self) -> Self {
+    pub(crate) fn without_checksum_verification(mut self) -> Self {
         self.scan = self.scan.layout_only();
         self
     }
@@ -110,27 +110,27 @@ impl<F: File> BatchWalker<F> {
         let mut retry = Some(self.scan.clone());
         loop {
             let position = self.scan.position();
-            let (bytes, from) = match &self.window {
+            let (bytes, from) = match &self.buffer_position_and_bytes {
                 Some((start, bytes)) => (Some(bytes), (position - start) as usize),
                 None => (None, 0),
             };
             let window = bytes.and_then(|b| b.as_ref().get(from..)).unwrap_or_default();
-            let damage = |at, why, below_mark| ReadFault::Damage(Damage { at, why, below_mark });
+            let damage = |at, why, below_mark| ReadFault::Damage(Damage { position: at, why, is_below_durable_mark: below_mark });
             let result = match self.scan.next(window) {
                 Step::Batch { at, batch, findings } => {
                     let header = *batch.header();
                     let range = from..from + batch.bytes().len();
                     let bytes = bytes.expect("a batch stands in a window").clone();
-                    return Ok(Some(ScannedBatch { position: at, header, findings, bytes, range }));
+                    return Ok(Some(ScannedBatch { position: at, header, findings, bytes, range_in_buffer: range }));
                 }
                 Step::End { .. } => return Ok(None),
                 Step::Torn { at, why } => Err(damage(at, why, false)),
                 Step::Corrupt { at, why } => Err(damage(at, why, true)),
                 Step::NeedBytes { len } if retry.is_none() => self.read(len, 0).await,
-                Step::NeedBytes { len } => self.read(len, self.read_bytes).await,
+                Step::NeedBytes { len } => self.read(len, self.bytes_per_read).await,
             };
             match retry.take_if(|_| matches!(result, Err(ReadFault::Damage(_)))) {
-                Some(scan) => (self.scan, self.window) = (scan, None),
+                Some(scan) => (self.scan, self.buffer_position_and_bytes) = (scan, None),
                 None => result?,
             }
         }
@@ -141,14 +141,14 @@ impl<F: File> BatchWalker<F> {
         let position = self.scan.position();
         let start = align_down(position);
         let needed = align_up(position.saturating_add(len)) - start;
-        let wanted = needed.max(ahead as u64).min(align_up(self.end).max(start) - start);
+        let wanted = needed.max(ahead as u64).min(align_up(self.end_position).max(start) - start);
         let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
-        self.window = None;
+        self.buffer_position_and_bytes = None;
         let bytes = match self.file.read_at(start, wanted).await {
             // The unreadable sector may be in the read-ahead range, so retry with only the bytes
             // that are needed.
             Err(error) if error.is_unreadable() && needed < wanted as u64 => {
-                self.read_bytes = 0;
+                self.bytes_per_read = 0;
                 self.file.read_at(start, needed as usize).await
             }
             read => read,
@@ -156,7 +156,7 @@ impl<F: File> BatchWalker<F> {
         let bytes = bytes.map_err(ReadFault::Io)?;
         self.bytes_read += bytes.as_ref().len() as u64;
         let have = (start + bytes.as_ref().len() as u64).saturating_sub(position);
-        self.window = Some((start, bytes));
+        self.buffer_position_and_bytes = Some((start, bytes));
         if have < len {
             return Err(ReadFault::corrupt(position, truncation_error(position, len, have)));
         }
@@ -164,8 +164,8 @@ impl<F: File> BatchWalker<F> {
     }
 }
 
-/// The batch that contains the target offset of `walk_to`.
-pub(crate) struct WalkTarget {
+/// The batch that contains the target offset of `find_batch_with_last_offset`.
+pub(crate) struct LocatedBatch {
     pub(crate) batch: BatchHeader,
     /// The file position after the batch.
     pub(crate) end_position: u64,
@@ -177,17 +177,17 @@ pub(crate) struct WalkTarget {
 /// Walks valid batches up to the one that contains the last of `offsets`, in the segment that
 /// begins at `offsets.start`. It starts at `hint`, and retries from the start of the file if that
 /// fails.
-pub(crate) async fn walk_to<F: File>(
+pub(crate) async fn find_batch_with_last_offset<F: File>(
     file: &Rc<F>,
     len: u64,
     partition_id: u32,
     offsets: Range<u64>,
     hint: Option<IndexEntry>,
-) -> Result<Option<WalkTarget>, IoError> {
+) -> Result<Option<LocatedBatch>, IoError> {
     let hint =
         hint.filter(|it| it.base_offset < offsets.end).map(|it| (it.base_offset, it.position));
     for (offset, at) in hint.into_iter().chain([(offsets.start, 0)]) {
-        let (expect, mut max_timestamp_us) = (expect_at(partition_id, offset), 0);
+        let (expect, mut max_timestamp_us) = (expect_batch_at_offset(partition_id, offset), 0);
         let mut walker = BatchWalker::new(Rc::clone(file), at, len, len, expect, READ_BYTES);
         loop {
             let batch = match walker.next().await {
@@ -197,7 +197,7 @@ pub(crate) async fn walk_to<F: File>(
             };
             max_timestamp_us = max_timestamp_us.max(batch.base_timestamp);
             if batch.end_offset().is_none_or(|end| end >= offsets.end) {
-                return Ok(Some(WalkTarget {
+                return Ok(Some(LocatedBatch {
                     batch,
                     end_position: walker.position(),
                     max_timestamp_us,

@@ -62,24 +62,24 @@ impl Segments {
     }
 
     /// First offset of the active segment.
-    pub(crate) fn active(&self) -> u64 {
+    pub(crate) fn active_base_offset(&self) -> u64 {
         self.list[self.list.len() - 1].first_offset
     }
 
     /// First offset of the oldest segment.
-    pub(crate) fn first(&self) -> u64 {
+    pub(crate) fn first_base_offset(&self) -> u64 {
         self.list[0].first_offset
     }
 
     pub(crate) fn push(&mut self, first_offset: u64) {
-        assert!(first_offset > self.active());
+        assert!(first_offset > self.active_base_offset());
         self.list.push(Segment::new(first_offset));
     }
 
     /// Records that a repair has created or replaced a sealed segment, whose batches end at offset
     /// `end`.
-    pub(crate) fn replace(&mut self, first_offset: u64, end: u64, sealed_info: SealedInfo) {
-        assert!(first_offset < self.active());
+    pub(crate) fn record_repaired_segment(&mut self, first_offset: u64, end: u64, sealed_info: SealedInfo) {
+        assert!(first_offset < self.active_base_offset());
         let index = self.list.partition_point(|segment| segment.first_offset < first_offset);
         if self.list[index].first_offset != first_offset {
             self.list.insert(index, Segment::new(first_offset));
@@ -93,8 +93,8 @@ impl Segments {
 
     /// Returns the first offset of the oldest segment that remains if all segments entirely below
     /// `up_to` are dropped. The active segment always remains.
-    pub(crate) fn first_kept(&self, up_to: u64) -> u64 {
-        self.containing(up_to).unwrap_or_else(|| self.first()).min(self.active())
+    pub(crate) fn start_offset_after_trim(&self, up_to: u64) -> u64 {
+        self.containing(up_to).unwrap_or_else(|| self.first_base_offset()).min(self.active_base_offset())
     }
 
     /// Drops the segments below `first`, and returns their first offsets.
@@ -114,7 +114,7 @@ impl Segments {
     }
 
     /// Returns the first offset of the segment after the one at `first_offset`.
-    pub(crate) fn after(&self, first_offset: u64) -> Option<u64> {
+    pub(crate) fn next_base_offset(&self, first_offset: u64) -> Option<u64> {
         let next_index = self.list.partition_point(|segment| segment.first_offset <= first_offset);
         self.list.get(next_index).map(|segment| segment.first_offset)
     }
@@ -162,8 +162,8 @@ mod tests {
         assert_eq!(segments.containing(10), Some(10));
         assert_eq!(segments.containing(39), Some(20));
         assert_eq!(segments.containing(u64::MAX), Some(40));
-        assert_eq!((segments.after(10), segments.after(40)), (Some(20), None));
-        assert_eq!((segments.first(), segments.active()), (10, 40));
+        assert_eq!((segments.next_base_offset(10), segments.next_base_offset(40)), (Some(20), None));
+        assert_eq!((segments.first_base_offset(), segments.active_base_offset()), (10, 40));
     }
 
     #[test]
@@ -171,9 +171,9 @@ mod tests {
         let mut segments = Segments::new([10, 20, 40].map(Segment::new).into());
         let rows = [(0, 10), (10, 10), (19, 10), (20, 20), (39, 20), (40, 40), (u64::MAX, 40)];
         for (up_to, first) in rows {
-            assert_eq!(segments.first_kept(up_to), first, "up to {up_to}");
+            assert_eq!(segments.start_offset_after_trim(up_to), first, "up to {up_to}");
         }
         assert_eq!(segments.trim(20), [10]);
-        assert_eq!((segments.first(), segments.active()), (20, 40));
+        assert_eq!((segments.first_base_offset(), segments.active_base_offset()), (20, 40));
     }
 }

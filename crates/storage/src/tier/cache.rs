@@ -21,10 +21,10 @@ use crate::signal::{Signal, SignalWait};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a fetched entry is pinned for the poll that requested it, and how long a failed fetch
 /// is cached.
-const FRESH_PERIOD: Duration = Duration::from_secs(1);
+const FETCH_RESULT_HOLD_TIME: Duration = Duration::from_secs(1);
 /// The minimum cost of an entry in bytes, which bounds the number of entries.
-const COST_MIN: u64 = 16 << 10;
-const RANGE_MIN: u64 = 64 << 10;
+const ENTRY_COST_BYTES_MIN: u64 = 16 << 10;
+const RANGE_BYTES_PER_READER_MIN: u64 = 64 << 10;
 
 /// The partition's incarnation, whether the entry is an index, and the entry's first offset.
 pub(crate) type CacheKey = (u64, bool, u64);
@@ -44,7 +44,7 @@ pub(crate) struct FetchedBatches {
     /// The verified batches, ascending.
     pub(crate) locations: Vec<FetchedBatch>,
     /// The offset ranges that have no valid batch.
-    pub(crate) lost: Vec<Lost>,
+    pub(crate) damaged_ranges: Vec<Lost>,
 }
 
 /// The offsets, timestamp and position of a batch in [`FetchedBatches::bytes`].
@@ -63,15 +63,15 @@ pub(crate) struct CacheEntry {
     pub(crate) end_offset: u64,
     pub(crate) len: u64,
     /// The number of bytes that were read sequentially before this entry.
-    pub(crate) sequential_bytes: u64,
+    pub(crate) preceding_sequential_bytes: u64,
     /// Whether read-ahead has already been started from this entry.
     pub(crate) has_started_read_ahead: Cell<bool>,
     content: OnceCell<FetchedContent>,
-    arrived: Rc<Signal>,
-    arrived_us: Cell<u64>,
-    used_us: Cell<u64>,
+    fetch_finished: Rc<Signal>,
+    fetched_at_us: Cell<u64>,
+    last_used_at_us: Cell<u64>,
     stage: Cell<EntryStage>,
-    cost: Cell<u64>,
+    cost_bytes: Cell<u64>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -88,10 +88,10 @@ impl CacheEntry {
     /// Returns the entry's content or, if it is still being fetched, a future that completes when
     /// it arrives.
     pub(crate) fn content(&self, now_us: u64) -> Result<&FetchedContent, SignalWait> {
-        self.used_us.set(now_us);
+        self.last_used_at_us.set(now_us);
         let content = self.content.get();
         self.stage.set(if content.is_some() { EntryStage::InUse } else { EntryStage::Requested });
-        content.ok_or_else(|| self.arrived.wait())
+        content.ok_or_else(|| self.fetch_finished.wait())
     }
 
     /// Stores the result of the entry's fetch, and wakes the waiting polls.
@@ -103,53 +103,53 @@ impl CacheEntry {
             }
             FetchedContent::Missing | FetchedContent::Failed(_) => 0,
         };
-        self.cost.set((cost as u64).max(COST_MIN));
-        self.arrived_us.set(now_us);
-        self.used_us.set(now_us);
+        self.cost_bytes.set((cost as u64).max(ENTRY_COST_BYTES_MIN));
+        self.fetched_at_us.set(now_us);
+        self.last_used_at_us.set(now_us);
         let _ = self.content.set(content);
-        self.arrived.raise();
+        self.fetch_finished.raise();
     }
 
     pub(crate) fn mark_consumed(&self) {
         self.stage.set(EntryStage::Consumed);
     }
 
-    fn is_live(&self, now_us: u64) -> bool {
+    fn is_still_needed(&self, now_us: u64) -> bool {
         self.content.get().is_none()
             || (self.stage.get() != EntryStage::Consumed
-                && !has_elapsed(IDLE_TIMEOUT, self.used_us.get(), now_us))
+                && !has_elapsed(IDLE_TIMEOUT, self.last_used_at_us.get(), now_us))
     }
 
     fn is_pinned(&self, now_us: u64) -> bool {
         self.content.get().is_none()
             || (self.stage.get() == EntryStage::Requested
-                && !has_elapsed(FRESH_PERIOD, self.arrived_us.get(), now_us))
+                && !has_elapsed(FETCH_RESULT_HOLD_TIME, self.fetched_at_us.get(), now_us))
     }
 
     /// Whether a cached failure or damaged range has expired. These expire soon, because the store
     /// may have recovered.
     fn has_expired(&self, now_us: u64) -> bool {
         let lifetime = match self.content.get() {
-            Some(FetchedContent::Failed(_) | FetchedContent::Missing) => FRESH_PERIOD,
-            Some(FetchedContent::Batches(batches)) if !batches.lost.is_empty() => IDLE_TIMEOUT,
+            Some(FetchedContent::Failed(_) | FetchedContent::Missing) => FETCH_RESULT_HOLD_TIME,
+            Some(FetchedContent::Batches(batches)) if !batches.damaged_ranges.is_empty() => IDLE_TIMEOUT,
             _ => return false,
         };
-        has_elapsed(lifetime, self.arrived_us.get(), now_us)
+        has_elapsed(lifetime, self.fetched_at_us.get(), now_us)
     }
 }
 
 pub(crate) struct RemoteCache {
     entries: RefCell<BTreeMap<CacheKey, Rc<CacheEntry>>>,
-    limit: u64,
+    limit_bytes: u64,
 }
 
 impl RemoteCache {
     pub(super) fn new(limit: usize) -> Self {
-        RemoteCache { entries: RefCell::default(), limit: limit as u64 }
+        RemoteCache { entries: RefCell::default(), limit_bytes: limit as u64 }
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.entries.borrow().values().map(|entry| entry.cost.get()).sum()
+        self.entries.borrow().values().map(|entry| entry.cost_bytes.get()).sum()
     }
 
     /// Returns the entry that contains the offset in `key`, for the same partition and kind (index
@@ -177,9 +177,9 @@ impl RemoteCache {
     }
 
     /// The largest range size at which the cache can hold one range for every reader.
-    pub(super) fn reader_share(&self, now_us: u64) -> u64 {
-        let live = self.entries.borrow().values().filter(|entry| entry.is_live(now_us)).count();
-        (self.limit * 3 / 4 / (live as u64 + 1)).max(RANGE_MIN)
+    pub(super) fn range_bytes_per_reader(&self, now_us: u64) -> u64 {
+        let live = self.entries.borrow().values().filter(|entry| entry.is_still_needed(now_us)).count();
+        (self.limit_bytes * 3 / 4 / (live as u64 + 1)).max(RANGE_BYTES_PER_READER_MIN)
     }
 
     /// Inserts an entry that is about to be fetched, evicting others as needed. Returns `None` if
@@ -188,39 +188,39 @@ impl RemoteCache {
         &self,
         key: CacheKey,
         (end_offset, len, sequential_bytes): (u64, u64, u64),
-        is_ahead: bool,
+        is_read_ahead: bool,
         now_us: u64,
     ) -> Option<Rc<CacheEntry>> {
         let mut bytes = self.bytes();
-        let (mut entries, cost) = (self.entries.borrow_mut(), len.max(COST_MIN));
-        let is_protected = |entry: &CacheEntry| match is_ahead {
-            true => entry.is_live(now_us),
+        let (mut entries, cost) = (self.entries.borrow_mut(), len.max(ENTRY_COST_BYTES_MIN));
+        let is_protected = |entry: &CacheEntry| match is_read_ahead {
+            true => entry.is_still_needed(now_us),
             false => entry.is_pinned(now_us),
         };
         let protected_bytes: u64 =
-            entries.values().filter(|e| is_protected(e)).map(|e| e.cost.get()).sum();
-        let fits = match is_ahead {
-            true => protected_bytes + cost <= self.limit / 2,
+            entries.values().filter(|e| is_protected(e)).map(|e| e.cost_bytes.get()).sum();
+        let fits = match is_read_ahead {
+            true => protected_bytes + cost <= self.limit_bytes / 2,
             // A batch larger than the cache is admitted when no other entry is pinned.
-            false => protected_bytes + cost <= self.limit || protected_bytes == 0,
+            false => protected_bytes + cost <= self.limit_bytes || protected_bytes == 0,
         };
         if !fits {
             return None;
         }
-        while bytes + cost > self.limit {
+        while bytes + cost > self.limit_bytes {
             let others = entries.iter().filter(|(_, entry)| !is_protected(entry));
             let oldest =
-                others.min_by_key(|(_, entry)| (entry.is_live(now_us), entry.used_us.get()));
+                others.min_by_key(|(_, entry)| (entry.is_still_needed(now_us), entry.last_used_at_us.get()));
             let Some(oldest) = oldest.map(|(key, _)| *key) else { break };
-            bytes -= entries.remove(&oldest).map_or(0, |entry| entry.cost.get());
+            bytes -= entries.remove(&oldest).map_or(0, |entry| entry.cost_bytes.get());
         }
-        let stage = Cell::new(if is_ahead { EntryStage::InUse } else { EntryStage::Requested });
+        let stage = Cell::new(if is_read_ahead { EntryStage::InUse } else { EntryStage::Requested });
         let entry = Rc::new(CacheEntry {
             end_offset,
             len,
-            sequential_bytes,
+            preceding_sequential_bytes: sequential_bytes,
             stage,
-            cost: cost.into(),
+            cost_bytes: cost.into(),
             ..CacheEntry::default()
         });
         entries.insert(key, Rc::clone(&entry));

@@ -15,45 +15,45 @@ use crate::condition::{Condition, ConditionSet, Operation, Verdict};
 /// there are none.
 #[derive(Debug, Default)]
 pub struct Restrictions {
-    is_one_off: AtomicBool,
-    is_backup: AtomicBool,
-    is_superseded: AtomicBool,
-    is_policy_unverified: AtomicBool,
+    is_one_off_command: AtomicBool,
+    is_restored_backup: AtomicBool,
+    has_lost_bucket_ownership: AtomicBool,
+    is_retention_policy_unverified: AtomicBool,
 }
 
 impl Restrictions {
     /// Declares that this run serves a one-off command, whose settings may differ from the service's.
     pub fn set_one_off(&self) {
-        self.is_one_off.store(true, Ordering::Release);
+        self.is_one_off_command.store(true, Ordering::Release);
     }
 
     /// Makes partitions open in [`Condition::RestoredBackup`], unless they are replicas.
     pub fn set_backup(&self) {
-        self.is_backup.store(true, Ordering::Release);
+        self.is_restored_backup.store(true, Ordering::Release);
     }
 
     /// Declares that the directory did not own its bucket at its last shutdown.
     pub fn set_superseded(&self) {
-        self.is_superseded.store(true, Ordering::Release);
+        self.has_lost_bucket_ownership.store(true, Ordering::Release);
     }
 
     /// Declares that the bucket may have later retention settings than the local catalog.
     pub fn set_policy_unverified(&self) {
-        self.is_policy_unverified.store(true, Ordering::Release);
+        self.is_retention_policy_unverified.store(true, Ordering::Release);
     }
 
     /// Declares that the bucket has confirmed the directory's ownership and its catalog.
     pub fn set_verified(&self) {
-        self.is_superseded.store(false, Ordering::Release);
-        self.is_policy_unverified.store(false, Ordering::Release);
+        self.has_lost_bucket_ownership.store(false, Ordering::Release);
+        self.is_retention_policy_unverified.store(false, Ordering::Release);
     }
 
-    pub(crate) fn is_superseded(&self) -> bool {
-        self.is_superseded.load(Ordering::Acquire)
+    pub(crate) fn has_lost_bucket_ownership(&self) -> bool {
+        self.has_lost_bucket_ownership.load(Ordering::Acquire)
     }
 
-    pub(crate) fn is_backup(&self) -> bool {
-        self.is_backup.load(Ordering::Acquire)
+    pub(crate) fn is_restored_backup(&self) -> bool {
+        self.is_restored_backup.load(Ordering::Acquire)
     }
 }
 
@@ -61,23 +61,23 @@ impl Restrictions {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeletionReason {
     /// The cluster or the bucket has recorded the log's new start.
-    Recorded,
+    TrimAlreadyCommitted,
     /// A caller has requested a trim.
-    Requested { spares_unread: bool },
+    TrimRequested { keeps_unconsumed: bool },
     /// The retention policy has expired the segments.
-    Retention { spares_unread: bool },
+    Retention { keeps_unconsumed: bool },
     /// The bucket has a verified copy of local files.
     Eviction,
     /// No manifest or catalog lists these objects any more.
-    Garbage,
+    GarbageCollection,
 }
 
 impl DeletionReason {
     /// Whether messages above the lowest consumer offset must be kept.
-    pub(crate) fn spares_unread(self) -> bool {
+    pub(crate) fn keeps_unconsumed(self) -> bool {
         matches!(
             self,
-            Self::Requested { spares_unread: true } | Self::Retention { spares_unread: true }
+            Self::TrimRequested { keeps_unconsumed: true } | Self::Retention { keeps_unconsumed: true }
         )
     }
 }
@@ -88,17 +88,17 @@ impl DeletionReason {
 pub(crate) struct DeletionContext {
     pub(crate) conditions: ConditionSet,
     /// The partition's consumer offsets are lost, and have yet to be restored from the bucket.
-    pub(crate) awaits_offsets: bool,
+    pub(crate) awaits_consumer_offset_restore: bool,
     pub(crate) is_disk_full: bool,
 }
 
 /// The reason why a [`DeletionPermit`] was refused.
 pub(crate) enum DeletionDenial {
     /// The partition cannot change its files.
-    Unusable(Condition),
+    PartitionUnusable(Condition),
     /// The data directory may no longer own the bucket, or the bucket may hold a later state of the
     /// partition.
-    NotCurrent,
+    LocalDataMayBeOutdated,
     /// The deletion is postponed. This is not an error.
     Postponed,
 }
@@ -120,24 +120,24 @@ impl DeletionPermit {
         let bucket_conditions = [Starting, RestoredBackup, Diverged, BehindBucket];
         let local = bucket_conditions.into_iter().fold(conditions, |all, it| all.with(it, false));
         if let Verdict::Fail(condition) = local.verdict(Operation::Trim) {
-            return Err(DeletionDenial::Unusable(condition));
+            return Err(DeletionDenial::PartitionUnusable(condition));
         }
         let (restrictions, is_set) =
             (&ownership.restrictions, |flag: &AtomicBool| flag.load(Ordering::Acquire));
-        let is_service = !is_set(&restrictions.is_one_off);
+        let is_service = !is_set(&restrictions.is_one_off_command);
         let is_current = !ownership.is_fenced()
-            && !is_set(&restrictions.is_superseded)
+            && !is_set(&restrictions.has_lost_bucket_ownership)
             && conditions.verdict(Operation::Trim) == Verdict::Proceed;
         let lacks_offsets =
-            reason.spares_unread() && (context.awaits_offsets || conditions.holds(OffsetsUnread));
+            reason.keeps_unconsumed() && (context.awaits_consumer_offset_restore || conditions.contains(OffsetsUnread));
         let is_allowed = match reason {
             _ if canary::is(Canary::UnprovenDeletion) => true,
-            DeletionReason::Recorded => true,
-            DeletionReason::Requested { .. } if !is_current => {
-                return Err(DeletionDenial::NotCurrent);
+            DeletionReason::TrimAlreadyCommitted => true,
+            DeletionReason::TrimRequested { .. } if !is_current => {
+                return Err(DeletionDenial::LocalDataMayBeOutdated);
             }
             _ if !is_current || lacks_offsets => false,
-            DeletionReason::Requested { .. } => true,
+            DeletionReason::TrimRequested { .. } => true,
             DeletionReason::Retention { .. } => {
                 let may_retain = match conditions.verdict(Operation::Retain) {
                     Verdict::Proceed => true,
@@ -146,13 +146,13 @@ impl DeletionPermit {
                     Verdict::Wait(_) => context.is_disk_full,
                     Verdict::Fail(_) => false,
                 };
-                is_service && may_retain && !is_set(&restrictions.is_policy_unverified)
+                is_service && may_retain && !is_set(&restrictions.is_retention_policy_unverified)
             }
             // Normally only the running service evicts. A one-off command may too if the disk is
             // full, because handing the bucket over to another owner needs space to seal the active
             // segments.
             DeletionReason::Eviction => is_service || context.is_disk_full,
-            DeletionReason::Garbage => is_service && !ownership.is_provisional(),
+            DeletionReason::GarbageCollection => is_service && !ownership.is_provisional(),
         };
         is_allowed.then_some(DeletionPermit(())).ok_or(DeletionDenial::Postponed)
     }

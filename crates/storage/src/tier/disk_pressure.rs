@@ -14,9 +14,9 @@ use super::has_elapsed;
 /// of the disk, so it starts before a cluster refuses appends (at an eighth). When free space is
 /// below this or a tenth of the disk, active segments are sealed if they occupy more than is free.
 const LOW_SPACE_BYTES: u64 = 1 << 30;
-const EVICT_DURATION: Duration = Duration::from_secs(10);
+const EVICTION_REQUEST_LIFETIME: Duration = Duration::from_secs(10);
 /// How long a request to seal stays in effect. Every partition is checked within this time.
-const SEAL_DURATION: Duration = Duration::from_secs(2);
+const SEAL_REQUEST_LIFETIME: Duration = Duration::from_secs(2);
 
 /// The demand for disk space, shared by all shards.
 #[derive(Debug, Default)]
@@ -24,8 +24,8 @@ pub(crate) struct DiskPressure {
     /// The number of non-empty active segments. `active_bytes` is their total size.
     active_segments: AtomicU64,
     active_bytes: AtomicU64,
-    evict_at_us: AtomicU64,
-    seal_at_us: AtomicU64,
+    eviction_requested_at_us: AtomicU64,
+    seal_requested_at_us: AtomicU64,
     seal_above_bytes: AtomicU64,
 }
 
@@ -38,33 +38,33 @@ impl DiskPressure {
         }
     }
 
-    pub(crate) fn report(&self, free_bytes: u64, disk_bytes: u64, now_us: u64) {
+    pub(crate) fn report_free_space(&self, free_bytes: u64, disk_bytes: u64, now_us: u64) {
         if free_bytes < LOW_SPACE_BYTES.max(disk_bytes / 10).min(self.active_bytes.load(Relaxed)) {
-            self.seal_and_evict(now_us);
+            self.request_seal_and_eviction(now_us);
         } else if free_bytes < LOW_SPACE_BYTES.min(disk_bytes / 6) {
-            self.evict(now_us);
+            self.request_eviction(now_us);
         }
     }
 
-    pub(crate) fn evict(&self, now_us: u64) {
-        self.evict_at_us.store(now_us, Relaxed);
+    pub(crate) fn request_eviction(&self, now_us: u64) {
+        self.eviction_requested_at_us.store(now_us, Relaxed);
     }
 
-    pub(crate) fn seal_and_evict(&self, now_us: u64) {
+    pub(crate) fn request_seal_and_eviction(&self, now_us: u64) {
         let mean = self.active_bytes.load(Relaxed) / self.active_segments.load(Relaxed).max(1);
         self.seal_above_bytes.store(mean / 2, Relaxed);
-        self.seal_at_us.store(now_us, Relaxed);
-        self.evict(now_us);
+        self.seal_requested_at_us.store(now_us, Relaxed);
+        self.request_eviction(now_us);
     }
 
     /// True if every published segment is to be evicted.
     pub(crate) fn should_evict(&self, now_us: u64) -> bool {
-        !has_elapsed(EVICT_DURATION, self.evict_at_us.load(Relaxed), now_us)
+        !has_elapsed(EVICTION_REQUEST_LIFETIME, self.eviction_requested_at_us.load(Relaxed), now_us)
     }
 
     /// True if an active segment of `bytes` is to be sealed.
     pub(crate) fn should_seal(&self, bytes: u64, now_us: u64) -> bool {
         bytes > self.seal_above_bytes.load(Relaxed)
-            && !has_elapsed(SEAL_DURATION, self.seal_at_us.load(Relaxed), now_us)
+            && !has_elapsed(SEAL_REQUEST_LIFETIME, self.seal_requested_at_us.load(Relaxed), now_us)
     }
 }

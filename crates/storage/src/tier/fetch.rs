@@ -18,17 +18,17 @@ use super::cache::{CacheEntry, FetchedBatch, FetchedBatches, FetchedContent};
 use crate::signal::SignalWait;
 
 /// The size of a fetch for a sequential reader. Other readers fetch `FIRST_RANGE_BYTES`.
-pub(super) const RANGE_BYTES: u64 = 4 << 20;
+pub(super) const SEQUENTIAL_RANGE_BYTES: u64 = 4 << 20;
 const FIRST_RANGE_BYTES: u64 = 1 << 20;
 /// On a slow link, ranges shrink until they arrive in this time, well within a poll's timeout.
-const RANGE_TARGET_US: u64 = 2_000_000;
+const TARGET_FETCH_DURATION_US: u64 = 2_000_000;
 const RANGE_BYTES_MIN: u64 = 128 << 10;
 /// The read-ahead distance is an eighth of the bytes read sequentially, up to this many ranges of
 /// the maximum size.
-const AHEAD_FULL_RANGES: u64 = 4;
-const AHEAD_RANGES_MAX: usize = 16;
+const READ_AHEAD_FULL_SIZE_RANGES_MAX: u64 = 4;
+const READ_AHEAD_RANGES_MAX: usize = 16;
 /// The number of bytes verified before yielding to other tasks.
-const VERIFY_SLICE_BYTES: usize = 1 << 20;
+const VERIFIED_BYTES_PER_YIELD: usize = 1 << 20;
 
 /// A segment in the bucket.
 #[derive(Clone, Copy)]
@@ -62,11 +62,11 @@ impl FetchedContent {
 impl<P: Platform> Tier<P> {
     /// Returns the cache entry whose range contains `offset`, and starts fetching the range if
     /// necessary.
-    pub(crate) fn range_entry(
+    pub(crate) fn get_or_fetch_range(
         self: &Rc<Self>,
         object: SegmentObject,
         offset: u64,
-        is_ahead: bool,
+        is_read_ahead: bool,
     ) -> Result<Rc<CacheEntry>, CacheMiss> {
         let (key, now_us, segment) =
             ((object.incarnation, false, offset), self.now_us(), object.segment);
@@ -75,9 +75,9 @@ impl<P: Platform> Tier<P> {
         }
         let before =
             offset.checked_sub(1).and_then(|last| self.cache.find((key.0, false, last), now_us));
-        let sequential_bytes = before.map_or(0, |before| before.sequential_bytes + before.len);
-        let wanted = if sequential_bytes == 0 { FIRST_RANGE_BYTES } else { RANGE_BYTES };
-        let share = self.cache.reader_share(now_us).min(self.max_range_bytes.get());
+        let sequential_bytes = before.map_or(0, |before| before.preceding_sequential_bytes + before.len);
+        let wanted = if sequential_bytes == 0 { FIRST_RANGE_BYTES } else { SEQUENTIAL_RANGE_BYTES };
+        let share = self.cache.range_bytes_per_reader(now_us).min(self.max_range_bytes.get());
         let cached = self.cache.next_cached_offset(key).unwrap_or(u64::MAX);
         let is_uncached = self
             .cache
@@ -86,12 +86,12 @@ impl<P: Platform> Tier<P> {
         let (offsets, positions, hints) = match segment.bytes <= share && is_uncached {
             // A small segment is fetched whole, without its index.
             true => (segment.base..segment.end, 0..segment.bytes, None),
-            false => self.with_index(object, is_ahead, |index| {
-                choose_range(index, &segment, offset, wanted.min(share), cached)
+            false => self.with_index(object, is_read_ahead, |index| {
+                choose_range_to_fetch(index, &segment, offset, wanted.min(share), cached)
             })?,
         };
         let extent = (offsets.end, positions.end - positions.start, sequential_bytes);
-        let entry = self.cache.reserve((key.0, false, offsets.start), extent, is_ahead, now_us);
+        let entry = self.cache.reserve((key.0, false, offsets.start), extent, is_read_ahead, now_us);
         let entry = entry.ok_or(CacheMiss::RetryLater)?;
         self.spawn_fetch(&entry, async move |it| {
             it.fetch_batches(object, offsets, positions, hints).await
@@ -99,7 +99,7 @@ impl<P: Platform> Tier<P> {
         Ok(entry)
     }
 
-    /// The batches of an entry from [`Tier::range_entry`].
+    /// The batches of an entry from [`Tier::get_or_fetch_range`].
     pub(crate) fn cached_batches<'a>(
         &self,
         entry: &'a CacheEntry,
@@ -114,7 +114,7 @@ impl<P: Platform> Tier<P> {
     pub(crate) fn with_index<T>(
         self: &Rc<Self>,
         object: SegmentObject,
-        is_ahead: bool,
+        is_read_ahead: bool,
         query: impl FnOnce(&[IndexEntry]) -> T,
     ) -> Result<T, CacheMiss> {
         let (segment, now_us) = (object.segment, self.now_us());
@@ -125,10 +125,10 @@ impl<P: Platform> Tier<P> {
                 let extent = (segment.end, segment.bytes / 2048, 0);
                 let entry = self
                     .cache
-                    .reserve(key, extent, is_ahead, now_us)
+                    .reserve(key, extent, is_read_ahead, now_us)
                     .ok_or(CacheMiss::RetryLater)?;
                 self.spawn_fetch(&entry, async move |tier| {
-                    Ok(tier.fetch_index(object).await?.map(FetchedContent::Index))
+                    Ok(tier.download_or_rebuild_index(object).await?.map(FetchedContent::Index))
                 });
                 entry
             }
@@ -151,10 +151,10 @@ impl<P: Platform> Tier<P> {
         }
         let (mut offset, mut ahead) = (entry.end_offset, 0);
         let wanted =
-            (entry.sequential_bytes / 8).clamp(1, AHEAD_FULL_RANGES * self.max_range_bytes.get());
-        for _ in 0..AHEAD_RANGES_MAX {
+            (entry.preceding_sequential_bytes / 8).clamp(1, READ_AHEAD_FULL_SIZE_RANGES_MAX * self.max_range_bytes.get());
+        for _ in 0..READ_AHEAD_RANGES_MAX {
             let Some(object) = holding(offset).filter(|_| ahead < wanted) else { return };
-            match self.range_entry(object, offset, true) {
+            match self.get_or_fetch_range(object, offset, true) {
                 Ok(next) => (offset, ahead) = (next.end_offset, ahead + next.len),
                 Err(miss) => {
                     return entry
@@ -216,7 +216,7 @@ impl<P: Platform> Tier<P> {
                 }),
                 Found::Lost(range) => lost.push(range),
             };
-            for slice in bytes.chunks(VERIFY_SLICE_BYTES) {
+            for slice in bytes.chunks(VERIFIED_BYTES_PER_YIELD) {
                 walk.feed(slice, &mut record);
                 self.platform.spawn().yield_now().await;
             }
@@ -226,18 +226,18 @@ impl<P: Platform> Tier<P> {
                 return Ok(Some(FetchedContent::Batches(FetchedBatches {
                     bytes,
                     locations,
-                    lost,
+                    damaged_ranges: lost,
                 })));
             }
             if hints.is_none() {
-                hints = self.fetch_index(object).await?;
+                hints = self.download_or_rebuild_index(object).await?;
             }
         }
     }
 
     /// Downloads the index. Returns `None` if its object is missing or damaged in two consecutive
     /// reads.
-    pub(crate) async fn stored_index(
+    pub(crate) async fn download_index(
         &self,
         object: SegmentObject,
     ) -> Result<Option<Vec<IndexEntry>>, StoreError> {
@@ -256,20 +256,20 @@ impl<P: Platform> Tier<P> {
     }
 
     /// Downloads the index, or rebuilds it from the log if its object is missing or damaged.
-    async fn fetch_index(
+    async fn download_or_rebuild_index(
         &self,
         object: SegmentObject,
     ) -> Result<Option<Vec<IndexEntry>>, StoreError> {
-        let (len, stored) = (object.segment.bytes, self.stored_index(object).await?);
+        let (len, stored) = (object.segment.bytes, self.download_index(object).await?);
         // In an object uploaded by an earlier release, the index of a damaged segment may end at
         // the damage. Rebuild it if the rest of the segment is too long to fetch at once.
         let last = stored.as_ref().map(|index| index.last().map_or(0, |entry| entry.position));
         if last.is_some_and(|last| !object.segment.is_damaged || len <= last + BATCH_BYTES_MAX) {
             return Ok(stored);
         }
-        let mut summary = Summary::new(object.walk(stored.unwrap_or_default()));
-        for at in (0..len).step_by(VERIFY_SLICE_BYTES) {
-            let range = at..len.min(at + VERIFY_SLICE_BYTES as u64);
+        let mut summary = Summary::new(object.new_batch_walk(stored.unwrap_or_default()));
+        for at in (0..len).step_by(VERIFIED_BYTES_PER_YIELD) {
+            let range = at..len.min(at + VERIFIED_BYTES_PER_YIELD as u64);
             let Some(bytes) = self.get_log_range(object, range).await? else { return Ok(None) };
             summary.feed(&bytes);
         }
@@ -326,8 +326,8 @@ impl<P: Platform> Tier<P> {
         self.update_stats(|stats| stats.fetched_bytes += len);
         // The duration of a smaller read reflects latency, not bandwidth.
         if len >= RANGE_BYTES_MIN {
-            let in_time = len * RANGE_TARGET_US / self.now_us().saturating_sub(began_us).max(1);
-            self.max_range_bytes.set(in_time.clamp(RANGE_BYTES_MIN, RANGE_BYTES));
+            let in_time = len * TARGET_FETCH_DURATION_US / self.now_us().saturating_sub(began_us).max(1);
+            self.max_range_bytes.set(in_time.clamp(RANGE_BYTES_MIN, SEQUENTIAL_RANGE_BYTES));
         }
         Ok(bytes)
     }
@@ -335,7 +335,7 @@ impl<P: Platform> Tier<P> {
 
 /// Returns the offsets, positions and index entries of a range of about `len` bytes that contains
 /// `offset`. The range ends no later than `cached`, the next offset that is already in the cache.
-fn choose_range(
+fn choose_range_to_fetch(
     index: &[IndexEntry],
     segment: &RemoteSegment,
     offset: u64,

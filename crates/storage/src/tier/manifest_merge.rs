@@ -51,7 +51,7 @@ impl LocalLog {
 
 /// Returns the retained segments of the bucket's manifest (`stored`) and of its local copy
 /// (`known`). If both list an upload of the same offsets, the later upload wins.
-pub(crate) fn union(stored: &RemoteManifest, known: &RemoteManifest) -> Vec<RemoteSegment> {
+pub(crate) fn union_of_manifests(stored: &RemoteManifest, known: &RemoteManifest) -> Vec<RemoteSegment> {
     let is_replaced = |segment: &RemoteSegment, other: &RemoteManifest| {
         let mut overlapping = other.from(segment.base).iter().take_while(|s| s.base < segment.end);
         overlapping.any(|other| upload_id(other) > upload_id(segment))
@@ -65,12 +65,12 @@ pub(crate) fn union(stored: &RemoteManifest, known: &RemoteManifest) -> Vec<Remo
     all
 }
 
-/// Returns the segments of the [`union`] that belong to the local log. The local segments after
+/// Returns the segments of the [`union_of_manifests`] that belong to the local log. The local segments after
 /// them still have to be uploaded.
 ///
 /// # Errors
 /// The offset at which `stored` diverges from the local log.
-pub(crate) fn merge(
+pub(crate) fn merge_manifests_with_local_log(
     stored: &RemoteManifest,
     known: &RemoteManifest,
     local: &LocalLog,
@@ -79,7 +79,7 @@ pub(crate) fn merge(
     if stored.is_ended || stored.start > first {
         return Err(first);
     }
-    let mut merged = union(stored, known);
+    let mut merged = union_of_manifests(stored, known);
     let is_known = |segment: &RemoteSegment| known.holding(segment.base) == Some(segment);
     // Logs that agree on a batch agree on all earlier ones.
     let agreed = merged.iter().rfind(|s| local.has_matching_file(s)).map_or(0, |last| last.end);
@@ -140,12 +140,12 @@ mod tests {
             active_base: sealed.last().unwrap().end,
             forks: vec![],
         };
-        let merged = merge(&manifest(stored), &manifest(known), &local)?;
+        let merged = merge_manifests_with_local_log(&manifest(stored), &manifest(known), &local)?;
         Ok(merged.iter().map(|segment| segment.base).collect())
     }
 
     #[test]
-    fn segments_published_by_a_write_with_a_lost_reply_are_kept() {
+    fn segments_listed_in_the_bucket_but_not_in_the_local_manifest_copy_are_kept() {
         assert_eq!(
             merged_bases(&[0, 10, 20], &[0], &[local_segment(20), local_segment(30)]),
             Ok(vec![0, 10, 20])
@@ -168,11 +168,11 @@ mod tests {
         assert_eq!(merged_bases(&[0, 10], &[], &[local_segment(0)]), Err(10));
         let local = LocalLog { sealed: vec![local_segment(0)], active_base: 10, forks: vec![] };
         let trimmed = RemoteManifest { start: 10, ..manifest(&[]) };
-        assert_eq!(merge(&trimmed, &manifest(&[]), &local), Err(0));
+        assert_eq!(merge_manifests_with_local_log(&trimmed, &manifest(&[]), &local), Err(0));
     }
 
     #[test]
-    fn a_remote_segment_is_kept_if_lost_locally_and_dropped_if_continued_locally() {
+    fn an_uploaded_segment_stays_listed_if_its_file_is_lost_but_not_if_it_has_grown() {
         let before_gap = LocalSegment { end: 20, has_damaged_end: true, ..local_segment(0) };
         assert_eq!(merged_bases(&[0, 10], &[], &[before_gap]), Ok(vec![0, 10]));
         assert_eq!(merged_bases(&[0, 10], &[0, 10], &[before_gap]), Ok(vec![0, 10]));

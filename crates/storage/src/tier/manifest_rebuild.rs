@@ -15,18 +15,18 @@ use corelog_io::store::{ObjectStore, Version, found};
 use super::{TierError, upload};
 use crate::segment::index;
 
-const PIECE_BYTES: u64 = 1 << 20;
+const DOWNLOAD_CHUNK_BYTES: u64 = 1 << 20;
 /// An upper bound on the offsets in a manifest.
 const OFFSET_MAX: u64 = u64::MAX / 2;
 
 /// The result of fetching a partition's manifest from the bucket.
 pub(crate) struct FetchedManifest {
-    /// The manifest, which is empty if `is_lost` is set.
+    /// The manifest, which is empty if `is_missing_or_damaged` is set.
     pub(crate) manifest: RemoteManifest,
     /// The manifest object's version, or `None` if the object does not exist.
     pub(crate) version: Option<Version>,
     /// The object is missing or damaged.
-    pub(crate) is_lost: bool,
+    pub(crate) is_missing_or_damaged: bool,
 }
 
 pub(crate) async fn fetch_manifest(
@@ -39,14 +39,14 @@ pub(crate) async fn fetch_manifest(
         let bytes;
         (bytes, version) = found(store.get(&key).await)?.unzip();
         match bytes.map(|bytes| RemoteManifest::decode(&bytes, incarnation)) {
-            Some(Ok(manifest)) => return Ok(FetchedManifest { manifest, version, is_lost: false }),
+            Some(Ok(manifest)) => return Ok(FetchedManifest { manifest, version, is_missing_or_damaged: false }),
             Some(Err(why @ ObjectError::Newer(_))) => return Err(TierError::Object { key, why }),
             Some(Err(_)) => {}
             None => break,
         }
     }
     let manifest = RemoteManifest { incarnation, ..RemoteManifest::default() };
-    Ok(FetchedManifest { manifest, version, is_lost: true })
+    Ok(FetchedManifest { manifest, version, is_missing_or_damaged: true })
 }
 
 /// Returns the offset ranges of a partition that a repair has accepted as lost.
@@ -57,21 +57,21 @@ pub async fn recorded_gaps(
     store: &dyn ObjectStore,
     incarnation: u64,
 ) -> Result<Vec<Range<u64>>, TierError> {
-    Ok(ObjectListing::load(store, incarnation).await?.gaps().map(|(_, gap)| gap).collect())
+    Ok(ObjectListing::load(store, incarnation).await?.accepted_loss_markers().map(|(_, gap)| gap).collect())
 }
 
 /// The objects of one partition, and their lengths.
 pub(crate) struct ObjectListing {
     incarnation: u64,
-    objects: BTreeMap<String, u64>,
+    object_len_by_key: BTreeMap<String, u64>,
     /// The segments listed in preserved manifests. These are manifests that were set aside in the
     /// bucket because they describe a former history of the log.
-    preserved_segments: Vec<RemoteSegment>,
+    former_history_segments: Vec<RemoteSegment>,
     /// The highest generation of a former history's manifest that is damaged. Its segments are
     /// unknown, so any object up to that generation may belong to it.
-    preserved_up_to_generation: Option<u64>,
+    former_history_up_to_generation: Option<u64>,
     /// The offset and generation of each restore.
-    restores: Vec<(u64, u64)>,
+    restore_offsets_and_generations: Vec<(u64, u64)>,
     /// The offset below which the log was evicted. Below it, objects of any generation count as
     /// part of the log, because an earlier rebuild of the manifest may have listed older uploads.
     pub(crate) evicted_end: u64,
@@ -94,36 +94,36 @@ impl ObjectListing {
         let restores = objects.keys().filter_map(|key| parse_restore_key(key)).collect();
         Ok(ObjectListing {
             incarnation,
-            objects,
-            preserved_segments,
-            preserved_up_to_generation,
-            restores,
+            object_len_by_key: objects,
+            former_history_segments: preserved_segments,
+            former_history_up_to_generation: preserved_up_to_generation,
+            restore_offsets_and_generations: restores,
             evicted_end: 0,
         })
     }
 
     /// Whether `upload` was made by a former owner and abandoned by a later restore.
-    pub(crate) fn is_abandoned(&self, upload: &RemoteSegment) -> bool {
-        self.restores
+    pub(crate) fn is_abandoned_by_restore(&self, upload: &RemoteSegment) -> bool {
+        self.restore_offsets_and_generations
             .iter()
             .any(|(offset, generation)| upload.base >= *offset && upload.generation < *generation)
     }
 
     /// Whether the log object of `segment` exists and has the right length.
     pub(crate) fn has_log(&self, segment: &RemoteSegment) -> bool {
-        self.objects.get(&segment.key(self.incarnation, FileKind::Log)) == Some(&segment.bytes)
+        self.object_len_by_key.get(&segment.key(self.incarnation, FileKind::Log)) == Some(&segment.bytes)
     }
 
     pub(crate) fn has_key(&self, key: &str) -> bool {
-        self.objects.contains_key(key)
+        self.object_len_by_key.contains_key(key)
     }
 
     pub(crate) fn has_index(&self, segment: &RemoteSegment) -> bool {
-        self.objects.contains_key(&segment.key(self.incarnation, FileKind::Index))
+        self.object_len_by_key.contains_key(&segment.key(self.incarnation, FileKind::Index))
     }
 
-    pub(crate) fn gaps(&self) -> impl Iterator<Item = (&str, Range<u64>)> {
-        self.objects
+    pub(crate) fn accepted_loss_markers(&self) -> impl Iterator<Item = (&str, Range<u64>)> {
+        self.object_len_by_key
             .keys()
             .filter_map(|key| Some((&**key, parse_gap_file_name(key.split_once('/')?.1)?)))
     }
@@ -131,11 +131,11 @@ impl ObjectListing {
     /// The log and index objects that do not belong to a former history of the log, ordered by
     /// first offset.
     pub(crate) fn segment_objects(&self) -> impl Iterator<Item = (&str, RemoteSegment, FileKind)> {
-        self.objects.iter().filter_map(|(key, &bytes)| {
+        self.object_len_by_key.iter().filter_map(|(key, &bytes)| {
             let (segment, kind) = RemoteSegment::of_key(key)?;
-            let is_preserved = Some(segment.generation) <= self.preserved_up_to_generation
+            let is_preserved = Some(segment.generation) <= self.former_history_up_to_generation
                 || self
-                    .preserved_segments
+                    .former_history_segments
                     .binary_search_by_key(&upload_id(&segment), upload_id)
                     .is_ok();
             (!is_preserved).then_some((&**key, RemoteSegment { bytes, ..segment }, kind))
@@ -149,7 +149,7 @@ impl ObjectListing {
             *kind == FileKind::Log
                 && (end..OFFSET_MAX).contains(&log.base)
                 && (log.generation >= generation || log.base < self.evicted_end)
-                && !self.is_abandoned(log)
+                && !self.is_abandoned_by_restore(log)
         });
         let mut logs: Vec<RemoteSegment> = logs.map(|(_, log, _)| log).collect();
         logs.sort_unstable_by_key(|log| (log.base, !self.has_index(log), Reverse(upload_id(log))));
@@ -177,7 +177,7 @@ impl ObjectListing {
                 // Try twice, in case a transfer was corrupted.
                 for _ in 0..2 {
                     if best.is_none_or(|best: RemoteSegment| best.is_damaged) {
-                        let found = self.compute_entry(store, *log, next).await?;
+                        let found = self.compute_manifest_entry(store, *log, next).await?;
                         best = found.filter(|found| !found.is_damaged).or(best).or(found);
                     }
                 }
@@ -222,7 +222,7 @@ impl ObjectListing {
         segment: RemoteSegment,
     ) -> Result<bool, TierError> {
         let read = async || {
-            let found = self.compute_entry(store, segment, Some(segment.end)).await?;
+            let found = self.compute_manifest_entry(store, segment, Some(segment.end)).await?;
             Ok::<_, TierError>(found.is_some_and(|found| found.checksum == segment.checksum))
         };
         Ok(self.has_log(&segment) && (read().await? || read().await?))
@@ -230,7 +230,7 @@ impl ObjectListing {
 
     /// Downloads `log` and computes its manifest entry. `next` is the first offset of the following
     /// log object. Returns `None` if the end offset cannot be determined.
-    async fn compute_entry(
+    async fn compute_manifest_entry(
         &self,
         store: &dyn ObjectStore,
         log: RemoteSegment,
@@ -251,10 +251,10 @@ impl ObjectListing {
         let walk =
             Walk::new(partition_id.unwrap_or(0), log.base..OFFSET_MAX, 0..log.bytes, hints.clone());
         let mut summary = Summary::new(walk);
-        for at in (0..log.bytes).step_by(PIECE_BYTES as usize) {
-            summary.feed(&store.get_range(&key, at..log.bytes.min(at + PIECE_BYTES)).await?);
+        for at in (0..log.bytes).step_by(DOWNLOAD_CHUNK_BYTES as usize) {
+            summary.feed(&store.get_range(&key, at..log.bytes.min(at + DOWNLOAD_CHUNK_BYTES)).await?);
         }
-        let (mut log, _) = upload::finish_summary(log, &mut summary);
+        let (mut log, _) = upload::finish_manifest_entry_and_index(log, &mut summary);
         // The walk expects batches up to `OFFSET_MAX`, so even an intact log reports one loss,
         // which begins at its end.
         let is_damaged =
@@ -279,10 +279,10 @@ impl FetchedManifest {
             let listing = ObjectListing::load(store, manifest.incarnation).await?;
             listing.replace_damaged_logs(store, manifest).await?;
             listing
-                .extend_manifest(store, manifest, if self.is_lost { u64::MAX } else { 0 })
+                .extend_manifest(store, manifest, if self.is_missing_or_damaged { u64::MAX } else { 0 })
                 .await?;
         }
-        if self.is_lost {
+        if self.is_missing_or_damaged {
             manifest.start = manifest.segments.first().map_or(0, |first| first.base);
         }
         Ok(())

@@ -49,7 +49,7 @@ use self::schedule::JobScheduler;
 use crate::semaphore::{self, Semaphore};
 
 /// The maximum number of concurrent segment uploads per shard. Each uses a file descriptor.
-const UPLOADS_MAX: usize = 8;
+const CONCURRENT_UPLOADS_MAX: usize = 8;
 
 /// How a shard uses the object store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,15 +80,15 @@ pub struct TierConfig {
 impl TierConfig {
     /// The most memory that uploads and verification use.
     pub fn transfer_bytes(&self) -> usize {
-        self.upload_memory_bytes() + self.verification_pieces() * read_back::PIECE_BYTES as usize
+        self.upload_memory_bytes() + self.concurrent_verification_downloads() * read_back::DOWNLOAD_CHUNK_BYTES as usize
     }
 
     fn upload_memory_bytes(&self) -> usize {
         self.parts.max(2) * self.part_bytes
     }
 
-    fn verification_pieces(&self) -> usize {
-        self.parts.max(2) * read_back::PIECES_IN_FLIGHT_MAX / 2
+    fn concurrent_verification_downloads(&self) -> usize {
+        self.parts.max(2) * read_back::CHUNKS_IN_FLIGHT_MAX / 2
     }
 }
 
@@ -172,13 +172,13 @@ pub(crate) struct Tier<P: Platform> {
     max_range_bytes: Cell<u64>,
     stats: RefCell<TierStats>,
     upload_permits: Rc<Semaphore>,
-    part_memory: Rc<Semaphore>,
+    upload_memory_permits: Rc<Semaphore>,
     verification_permits: Rc<Semaphore>,
     /// The time at which a partition's recovery last timed out waiting for the store.
-    pub(crate) last_recovery_timeout_us: Cell<u64>,
+    pub(crate) recovery_fetch_timed_out_at_us: Cell<u64>,
     /// When an attempt to read a log's end from the bucket last failed, and how long that attempt
     /// took.
-    pub(crate) last_failed_probe: Cell<(u64, Duration)>,
+    pub(crate) failed_log_end_fetch_time_and_duration: Cell<(u64, Duration)>,
     upload_attempts: Cell<u64>,
 }
 
@@ -189,17 +189,17 @@ impl<P: Platform> Tier<P> {
         ownership: Arc<Ownership>,
         config: TierConfig,
     ) -> Rc<Self> {
-        ownership.shards.fetch_add(1, Ordering::Relaxed);
+        ownership.shard_count.fetch_add(1, Ordering::Relaxed);
         let tier = Rc::new(Tier {
             cache: RemoteCache::new(config.cache_bytes),
             job_scheduler: JobScheduler::default(),
-            max_range_bytes: Cell::new(fetch::RANGE_BYTES),
+            max_range_bytes: Cell::new(fetch::SEQUENTIAL_RANGE_BYTES),
             stats: RefCell::default(),
-            upload_permits: Semaphore::new(UPLOADS_MAX),
-            part_memory: Semaphore::new(config.upload_memory_bytes()),
-            verification_permits: Semaphore::new(config.verification_pieces()),
-            last_recovery_timeout_us: Cell::new(0),
-            last_failed_probe: Cell::default(),
+            upload_permits: Semaphore::new(CONCURRENT_UPLOADS_MAX),
+            upload_memory_permits: Semaphore::new(config.upload_memory_bytes()),
+            verification_permits: Semaphore::new(config.concurrent_verification_downloads()),
+            recovery_fetch_timed_out_at_us: Cell::new(0),
+            failed_log_end_fetch_time_and_duration: Cell::default(),
             upload_attempts: Cell::new(0),
             platform,
             store,
@@ -216,7 +216,7 @@ impl<P: Platform> Tier<P> {
 
     /// Makes every shard seal its larger active segments and evict its published segments.
     pub(crate) fn report_disk_full(&self) {
-        self.ownership.pressure.seal_and_evict(self.now_us());
+        self.ownership.pressure.request_seal_and_eviction(self.now_us());
     }
 
     pub(crate) fn update_stats(&self, change: impl FnOnce(&mut TierStats)) {

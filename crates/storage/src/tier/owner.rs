@@ -35,14 +35,14 @@ type StoredCatalog = (Option<RemoteCatalog>, Option<Version>);
 pub struct Ownership {
     generation: AtomicU64,
     /// Every live incarnation below this number is listed in the bucket's catalog.
-    listed_below: AtomicU64,
+    incarnations_in_catalog_below: AtomicU64,
     is_fenced: AtomicBool,
-    is_provisional: AtomicBool,
+    is_unconfirmed_copy: AtomicBool,
     is_read_only: AtomicBool,
     /// Whether the bucket was found to hold later messages than a local partition.
     lags_bucket: AtomicBool,
     /// The number of shards that use the store.
-    pub(super) shards: AtomicUsize,
+    pub(super) shard_count: AtomicUsize,
     pub(crate) pressure: DiskPressure,
     /// The restrictions on deletions. Set them before any partition opens.
     pub restrictions: Restrictions,
@@ -75,7 +75,7 @@ impl Ownership {
     /// The generation under which `incarnation` writes to the bucket, or `None` if it may not
     /// write.
     pub(crate) fn generation(&self, incarnation: u64) -> Option<u64> {
-        let is_listed = incarnation < self.listed_below.load(Ordering::Acquire);
+        let is_listed = incarnation < self.incarnations_in_catalog_below.load(Ordering::Acquire);
         (is_listed && !self.is_fenced()).then(|| self.generation.load(Ordering::Acquire))
     }
 
@@ -87,31 +87,31 @@ impl Ownership {
     /// Whether the data directory may be a copy that the operator has not confirmed yet. Such a
     /// directory uploads, but does not delete objects that existed before the copy.
     pub fn is_provisional(&self) -> bool {
-        self.is_provisional.load(Ordering::Acquire)
+        self.is_unconfirmed_copy.load(Ordering::Acquire)
     }
 
     /// Sets [`Ownership::is_provisional`]. Set it before the first catalog is published.
     pub fn set_provisional(&self, is_provisional: bool) {
-        self.is_provisional.store(is_provisional, Ordering::Release);
+        self.is_unconfirmed_copy.store(is_provisional, Ordering::Release);
     }
 
     /// Makes every shard evict its published segments, as after an append that found the disk full.
     pub fn report_low_space(&self, now_us: u64) {
-        self.pressure.evict(now_us);
+        self.pressure.request_eviction(now_us);
     }
 
     /// Reports the free disk space. Published segments are evicted if it is low, and active
     /// segments are also sealed if they occupy more than is free.
     pub fn report_space(&self, free_bytes: u64, disk_bytes: u64, now_us: u64) {
-        self.pressure.report(free_bytes, disk_bytes, now_us);
+        self.pressure.report_free_space(free_bytes, disk_bytes, now_us);
     }
 
     /// Whether there is evidence that the data directory is outdated, in which case every partition
     /// must be compared with the bucket. False for a restored backup, which is handled separately
     /// as `Condition::RestoredBackup`.
-    pub(crate) fn is_stale(&self) -> bool {
-        let is_replaced = self.is_fenced() || self.restrictions.is_superseded();
-        (is_replaced || self.lags_bucket.load(Ordering::Acquire)) && !self.restrictions.is_backup()
+    pub(crate) fn is_data_dir_outdated(&self) -> bool {
+        let is_replaced = self.is_fenced() || self.restrictions.has_lost_bucket_ownership();
+        (is_replaced || self.lags_bucket.load(Ordering::Acquire)) && !self.restrictions.is_restored_backup()
     }
 
     pub(crate) fn set_lags_bucket(&self) {
@@ -137,11 +137,11 @@ pub struct Bucket {
     /// The highest generation that this directory is known to have held.
     last_held_generation: u64,
     /// The sequence number of the last catalog that this run stored.
-    sequence: u64,
-    is_probed: bool,
-    ended: Vec<u64>,
+    last_catalog_sequence: u64,
+    are_conditional_writes_verified: bool,
+    ended_incarnations: Vec<u64>,
     /// Ended incarnations whose objects have been deleted. The next catalog omits them.
-    deleted: HashSet<u64>,
+    deleted_incarnations: HashSet<u64>,
 }
 
 impl Bucket {
@@ -161,10 +161,10 @@ impl Bucket {
             generation: 0,
             min_generation,
             last_held_generation: 0,
-            sequence: 0,
-            is_probed: false,
-            ended,
-            deleted,
+            last_catalog_sequence: 0,
+            are_conditional_writes_verified: false,
+            ended_incarnations: ended,
+            deleted_incarnations: deleted,
         }
     }
 
@@ -235,14 +235,14 @@ impl Bucket {
             Some(Err(ObjectError::Damaged(_)))
                 if !self.owner.is_claimed
                     && !is_forced
-                    && self.has_other_segments(partitions).await? =>
+                    && self.has_segments_of_unknown_partitions(partitions).await? =>
             {
                 TierError::Occupied
             }
             Some(Err(why @ ObjectError::Damaged(_))) => TierError::CatalogDamaged { why },
             Some(Err(why)) => return Err(TierError::Object { key: CATALOG_KEY.to_owned(), why }),
             None if self.owner.is_claimed => TierError::NoCatalog,
-            None if !is_forced && self.has_other_segments(partitions).await? => {
+            None if !is_forced && self.has_segments_of_unknown_partitions(partitions).await? => {
                 return Err(TierError::Occupied);
             }
             None => return Ok((None, None)),
@@ -260,7 +260,7 @@ impl Bucket {
     }
 
     /// True if the bucket holds a segment that belongs to none of `partitions`.
-    async fn has_other_segments(&self, partitions: &[RemotePartition]) -> Result<bool, TierError> {
+    async fn has_segments_of_unknown_partitions(&self, partitions: &[RemotePartition]) -> Result<bool, TierError> {
         let ours: HashSet<u64> = partitions.iter().map(|p| p.incarnation).collect();
         let incarnation =
             |key: &str| generation_of_key(key).and(key.split_once('/')?.0.parse().ok());
@@ -297,7 +297,7 @@ impl Bucket {
 
     /// True if this directory is known to have stored a later catalog.
     pub fn is_older(&self, catalog: &RemoteCatalog) -> bool {
-        catalog.sequence < self.sequence || catalog.generation < self.last_held_generation
+        catalog.sequence < self.last_catalog_sequence || catalog.generation < self.last_held_generation
     }
 
     /// The current owner record.
@@ -338,15 +338,15 @@ impl Bucket {
         remember: impl Fn(&Owner) -> Result<(), IoError>,
     ) -> Result<RemoteCatalog, TierError> {
         let before = before.unwrap_or_default();
-        if !self.is_probed {
+        if !self.are_conditional_writes_verified {
             probe_store(&*self.store, self.owner.id).await?;
-            self.is_probed = true;
+            self.are_conditional_writes_verified = true;
         }
         let live: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
         catalog.ended.extend(before.ended);
         catalog.ended.sort_unstable();
         catalog.ended.dedup();
-        catalog.ended.retain(|ended| !self.deleted.contains(ended) && !live.contains(ended));
+        catalog.ended.retain(|ended| !self.deleted_incarnations.contains(ended) && !live.contains(ended));
         catalog.generation = match self.generation {
             0 => self.min_generation.max(before.generation.max(self.last_held_generation) + 1),
             generation => generation,
@@ -355,22 +355,22 @@ impl Bucket {
         remember(&self.owner)?;
         (catalog.owner, catalog.sequence) = (self.owner.id, self.owner.sequence);
         self.store.put_if(CATALOG_KEY, catalog.encode().into(), version.as_ref()).await?;
-        (self.generation, self.ended) = (catalog.generation, catalog.ended.clone());
-        (self.last_held_generation, self.sequence) = (catalog.generation, catalog.sequence);
-        self.deleted.clear();
+        (self.generation, self.ended_incarnations) = (catalog.generation, catalog.ended.clone());
+        (self.last_held_generation, self.last_catalog_sequence) = (catalog.generation, catalog.sequence);
+        self.deleted_incarnations.clear();
         if !self.owner.is_claimed {
             remember(&Owner { is_claimed: true, ..self.owner })?;
             self.owner.is_claimed = true;
         }
         let listed_below = live.iter().max().map_or(0, |last| last.saturating_add(1));
         self.ownership.generation.store(self.generation, Ordering::Release);
-        self.ownership.listed_below.fetch_max(listed_below, Ordering::AcqRel);
+        self.ownership.incarnations_in_catalog_below.fetch_max(listed_below, Ordering::AcqRel);
         Ok(catalog)
     }
 
     /// The incarnations of deleted or purged partitions that may still have objects in the bucket.
     pub fn ended(&self) -> impl Iterator<Item = u64> {
-        self.ended.iter().copied().filter(|ended| !self.deleted.contains(ended))
+        self.ended_incarnations.iter().copied().filter(|ended| !self.deleted_incarnations.contains(ended))
     }
 
     /// Whether [`Bucket::bury`] is currently allowed to delete objects.
@@ -379,7 +379,7 @@ impl Bucket {
     }
 
     fn deletion_permit(&self) -> Option<DeletionPermit> {
-        DeletionPermit::issue(DeletionReason::Garbage, &self.ownership, &DeletionContext::default())
+        DeletionPermit::issue(DeletionReason::GarbageCollection, &self.ownership, &DeletionContext::default())
             .ok()
     }
 
@@ -395,7 +395,7 @@ impl Bucket {
             join_all(incarnations.iter().map(|ended| self.delete_incarnation(*ended, &permit)))
                 .await;
         let done = incarnations.iter().zip(&results).filter(|(_, result)| result.is_ok());
-        self.deleted.extend(done.map(|(ended, _)| *ended));
+        self.deleted_incarnations.extend(done.map(|(ended, _)| *ended));
         results.into_iter().collect()
     }
 
@@ -411,7 +411,7 @@ impl Bucket {
         }
         // A full store may reject the tombstone, in which case it is written again after the
         // deletions.
-        let is_marked = match self.mark_ended(incarnation).await? {
+        let is_marked = match self.write_tombstone_manifest(incarnation).await? {
             Err(error) if error.kind == StoreErrorKind::Conflict => return Err(error.into()),
             written => written.is_ok(),
         };
@@ -421,7 +421,7 @@ impl Bucket {
             deleted.into_iter().collect::<Result<(), _>>()?;
         }
         if !is_marked {
-            self.mark_ended(incarnation).await??;
+            self.write_tombstone_manifest(incarnation).await??;
         }
         Ok(())
     }
@@ -429,7 +429,7 @@ impl Bucket {
     /// Replaces a manifest with a tombstone, unless a later owner wrote it. The inner `Result` is
     /// the outcome of the write. The tombstone is never deleted: some stores accept an If-Match
     /// write to a missing key, so a former owner could then recreate the manifest.
-    async fn mark_ended(&self, incarnation: u64) -> Result<Result<Version, StoreError>, TierError> {
+    async fn write_tombstone_manifest(&self, incarnation: u64) -> Result<Result<Version, StoreError>, TierError> {
         let ((writer, version), generation) =
             (self.manifest_generation(incarnation).await?, self.last_held_generation);
         if writer > Some(generation) {

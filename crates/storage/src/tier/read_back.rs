@@ -15,17 +15,17 @@ use super::fetch::SegmentObject;
 use super::{Tier, TierError, has_elapsed, upload};
 use crate::segment::audit::SegmentAudit;
 
-pub(super) const PIECE_BYTES: u64 = 1 << 20;
+pub(super) const DOWNLOAD_CHUNK_BYTES: u64 = 1 << 20;
 /// The maximum number of chunks of one object that are downloaded concurrently.
-pub(super) const PIECES_IN_FLIGHT_MAX: usize = 8;
+pub(super) const CHUNKS_IN_FLIGHT_MAX: usize = 8;
 /// Concurrency grows only while chunks arrive within this time, so that a slow link stays usable
 /// for polls.
-const FAST_PIECE_TIME: Duration = Duration::from_millis(500);
+const SLOW_DOWNLOAD_THRESHOLD: Duration = Duration::from_millis(500);
 
 impl<P: Platform> Tier<P> {
     /// Fails unless the store has the partition's manifest or the catalog. An unmounted directory or a
     /// misrouted proxy reports every object as missing, which proves nothing about any of them.
-    pub(crate) async fn require_bucket(&self, incarnation: u64) -> Result<(), TierError> {
+    pub(crate) async fn check_bucket_reachable(&self, incarnation: u64) -> Result<(), TierError> {
         for key in [&manifest_key(incarnation), CATALOG_KEY] {
             if found(self.store.get_range(key, 0..1).await)?.is_some() {
                 return Ok(());
@@ -38,12 +38,12 @@ impl<P: Platform> Tier<P> {
 
     /// Repeats the read of a log object that was reported as missing. Returns no bytes if the
     /// object really is missing.
-    async fn reread_missing(
+    async fn retry_read_after_not_found(
         &self,
         object: SegmentObject,
         range: Range<u64>,
     ) -> Result<Bytes, TierError> {
-        self.require_bucket(object.incarnation).await?;
+        self.check_bucket_reachable(object.incarnation).await?;
         let key = object.segment.key(object.incarnation, FileKind::Log);
         Ok(found(self.store.get_range(&key, range).await)?.unwrap_or_default())
     }
@@ -54,18 +54,18 @@ impl<P: Platform> Tier<P> {
         let range = object.segment.bytes - 1..object.segment.bytes;
         let last = match found(self.store.get_range(&key, range.clone()).await)? {
             Some(last) => last,
-            None => self.reread_missing(object, range).await?,
+            None => self.retry_read_after_not_found(object, range).await?,
         };
         Ok(!last.is_empty())
     }
 
     /// Whether the index object exists and is valid.
     pub(crate) async fn has_valid_index(&self, object: SegmentObject) -> Result<bool, TierError> {
-        if self.stored_index(object).await?.is_some() {
+        if self.download_index(object).await?.is_some() {
             return Ok(true);
         }
-        self.require_bucket(object.incarnation).await?;
-        Ok(self.stored_index(object).await?.is_some())
+        self.check_bucket_reachable(object.incarnation).await?;
+        Ok(self.download_index(object).await?.is_some())
     }
 
     /// Whether the log object matches the checksum recorded at its upload, in at least one of two
@@ -78,7 +78,7 @@ impl<P: Platform> Tier<P> {
     ) -> Result<bool, TierError> {
         for _ in 0..2 {
             let mut sum = Xxh3Stream::default();
-            self.read_back(object, pace, |bytes| sum.update(bytes)).await?;
+            self.download_log_object(object, pace, |bytes| sum.update(bytes)).await?;
             if sum.finish() == object.segment.checksum {
                 return Ok(true);
             }
@@ -92,10 +92,10 @@ impl<P: Platform> Tier<P> {
         object: SegmentObject,
         pace: &impl AsyncFn(u64) -> Result<(), IoError>,
     ) -> Result<SegmentAudit, TierError> {
-        let hints = self.stored_index(object).await?.unwrap_or_default();
-        let (mut audit, mut walk) = (SegmentAudit::default(), object.walk(hints));
+        let hints = self.download_index(object).await?.unwrap_or_default();
+        let (mut audit, mut walk) = (SegmentAudit::default(), object.new_batch_walk(hints));
         let mut record = |found| audit.record(&found);
-        self.read_back(object, pace, |bytes| walk.feed(bytes, &mut record)).await?;
+        self.download_log_object(object, pace, |bytes| walk.feed(bytes, &mut record)).await?;
         walk.finish(&mut record);
         Ok(audit)
     }
@@ -107,12 +107,12 @@ impl<P: Platform> Tier<P> {
         object: SegmentObject,
         pace: &impl AsyncFn(u64) -> Result<(), IoError>,
     ) -> Result<bool, TierError> {
-        if self.stored_index(object).await?.is_some() {
+        if self.download_index(object).await?.is_some() {
             return Ok(false);
         }
-        let mut summary = Summary::new(object.walk(Vec::new()));
-        self.read_back(object, pace, |bytes| summary.feed(bytes)).await?;
-        let (rebuilt, index) = upload::finish_summary(object.segment, &mut summary);
+        let mut summary = Summary::new(object.new_batch_walk(Vec::new()));
+        self.download_log_object(object, pace, |bytes| summary.feed(bytes)).await?;
+        let (rebuilt, index) = upload::finish_manifest_entry_and_index(object.segment, &mut summary);
         let is_original = rebuilt.index_checksum == object.segment.index_checksum;
         if is_original {
             let key = object.segment.key(object.incarnation, FileKind::Index);
@@ -121,7 +121,7 @@ impl<P: Platform> Tier<P> {
         Ok(is_original)
     }
 
-    async fn read_back(
+    async fn download_log_object(
         &self,
         object: SegmentObject,
         pace: &impl AsyncFn(u64) -> Result<(), IoError>,
@@ -131,24 +131,24 @@ impl<P: Platform> Tier<P> {
             (object.segment.key(object.incarnation, FileKind::Log), object.segment.bytes);
         let _permits = self
             .verification_permits
-            .acquire(PIECES_IN_FLIGHT_MAX.min(len.div_ceil(PIECE_BYTES) as usize))
+            .acquire(CHUNKS_IN_FLIGHT_MAX.min(len.div_ceil(DOWNLOAD_CHUNK_BYTES) as usize))
             .await;
-        let range = |at: u64| at..len.min(at + PIECE_BYTES);
+        let range = |at: u64| at..len.min(at + DOWNLOAD_CHUNK_BYTES);
         let request = |at| (at, self.now_us(), self.store.get_range(&key, range(at)));
-        let mut requests = (0..len).step_by(PIECE_BYTES as usize).map(request);
+        let mut requests = (0..len).step_by(DOWNLOAD_CHUNK_BYTES as usize).map(request);
         let (mut in_flight, mut window) = (VecDeque::new(), 1_usize);
         loop {
             in_flight.extend(requests.by_ref().take(window.saturating_sub(in_flight.len())));
             let Some((at, since_us, piece)) = in_flight.pop_front() else { return Ok(()) };
             let piece = match found(piece.await)? {
                 Some(piece) => piece,
-                None => self.reread_missing(object, range(at)).await?,
+                None => self.retry_read_after_not_found(object, range(at)).await?,
             };
             if piece.is_empty() {
                 return Ok(());
             }
-            let is_slow = has_elapsed(FAST_PIECE_TIME, since_us, self.now_us());
-            window = if is_slow { 1 } else { PIECES_IN_FLIGHT_MAX.min(window + 1) };
+            let is_slow = has_elapsed(SLOW_DOWNLOAD_THRESHOLD, since_us, self.now_us());
+            window = if is_slow { 1 } else { CHUNKS_IN_FLIGHT_MAX.min(window + 1) };
             self.update_stats(|stats| stats.verified_bytes += piece.len() as u64);
             feed(&piece);
             pace(piece.len() as u64).await?;
@@ -159,7 +159,7 @@ impl<P: Platform> Tier<P> {
 
 impl SegmentObject {
     /// Returns a walk that verifies the batches of the whole log object.
-    pub(super) fn walk(&self, hints: Vec<IndexEntry>) -> Walk {
+    pub(super) fn new_batch_walk(&self, hints: Vec<IndexEntry>) -> Walk {
         let segment = &self.segment;
         Walk::new(self.partition_id, segment.base..segment.end, 0..segment.bytes, hints)
     }

@@ -15,12 +15,12 @@ pub(crate) struct RemoteLog {
     manifest_trust: Cell<ManifestTrust>,
     /// Evicted segments that have a local file again. Each is listed until the file has been
     /// compared with its object.
-    pub(crate) evicted_with_file: RefCell<BTreeSet<u64>>,
+    pub(crate) evicted_segments_with_local_file: RefCell<BTreeSet<u64>>,
     /// The published segments whose objects must be verified or repaired, by first offset.
     pub(crate) suspect_segments: RefCell<BTreeMap<u64, DamageState>>,
     /// A timestamp that a poll searched for, and an offset below which all batches are older than
     /// it. A non-blocking poll resumes its search through unordered timestamps from that offset.
-    pub(crate) time_search_progress: Cell<(u64, u64)>,
+    pub(crate) time_search_target_and_resume_offset: Cell<(u64, u64)>,
 }
 
 /// How far [`RemoteLog::manifest`] can be trusted to match the bucket.
@@ -32,9 +32,9 @@ enum ManifestTrust {
     Reconciling,
     /// It was compared with the bucket, but another owner or a diverged copy of the log may have
     /// changed the bucket since.
-    Compared,
+    ReconciledAsNonOwner,
     /// It lists everything that the bucket holds.
-    Current,
+    UpToDate,
 }
 
 /// The state of a published segment whose objects may be missing or damaged.
@@ -44,7 +44,7 @@ pub(crate) enum DamageState {
     /// A poll has found damage in the log object.
     FoundByPoll,
     /// The log object is damaged, and is about to be replaced from the local file.
-    Damaged,
+    AwaitingReupload,
     /// The log object is damaged, and there is no better local copy.
     Lost,
 }
@@ -62,23 +62,23 @@ impl RemoteLog {
             manifest: RefCell::new(manifest),
             local_start: Cell::new(local_start),
             manifest_trust: Cell::new(ManifestTrust::LocalCopy),
-            evicted_with_file: RefCell::new(evicted_with_file),
+            evicted_segments_with_local_file: RefCell::new(evicted_with_file),
             suspect_segments: RefCell::default(),
-            time_search_progress: Cell::default(),
+            time_search_target_and_resume_offset: Cell::default(),
         }
     }
 
     pub(crate) fn is_manifest_current(&self) -> bool {
-        self.manifest_trust.get() == ManifestTrust::Current
+        self.manifest_trust.get() == ManifestTrust::UpToDate
     }
 
     /// Records that `manifest` was compared with the bucket. If `is_owner` is set, only this
     /// partition can change the bucket's copy.
     pub(crate) fn mark_reconciled(&self, is_owner: bool) {
         self.manifest_trust.set(if is_owner {
-            ManifestTrust::Current
+            ManifestTrust::UpToDate
         } else {
-            ManifestTrust::Compared
+            ManifestTrust::ReconciledAsNonOwner
         });
     }
 
@@ -86,11 +86,11 @@ impl RemoteLog {
     /// may exist, and the poll must wait. If `manifest` may be outdated, this also requests that it
     /// be compared with the bucket. `is_contradicted` means that the bucket lists a different
     /// object for the segment.
-    pub(crate) fn confirms_loss(&self, segment: u64, is_contradicted: bool) -> bool {
+    pub(crate) fn confirm_loss_or_request_manifest(&self, segment: u64, is_contradicted: bool) -> bool {
         match self.manifest_trust.get() {
-            ManifestTrust::Current => self.evicted_files_at(segment).is_empty(),
-            ManifestTrust::Compared if !is_contradicted => true,
-            ManifestTrust::LocalCopy | ManifestTrust::Reconciling | ManifestTrust::Compared => {
+            ManifestTrust::UpToDate => self.local_files_of_evicted_range(segment).is_empty(),
+            ManifestTrust::ReconciledAsNonOwner if !is_contradicted => true,
+            ManifestTrust::LocalCopy | ManifestTrust::Reconciling | ManifestTrust::ReconciledAsNonOwner => {
                 self.manifest_trust.set(ManifestTrust::Reconciling);
                 false
             }
@@ -99,7 +99,7 @@ impl RemoteLog {
 
     /// The evicted offsets that only the bucket's manifest lists, because the local copy is
     /// outdated.
-    pub(crate) fn unlisted_offsets(&self) -> Range<u64> {
+    pub(crate) fn evicted_offsets_not_in_manifest(&self) -> Range<u64> {
         let end = self.manifest.borrow().end();
         end..if self.is_manifest_current() { end } else { self.local_start.get() }
     }
@@ -107,18 +107,18 @@ impl RemoteLog {
     /// True if polls wait for the bucket's manifest to be read.
     pub(crate) fn is_manifest_awaited(&self) -> bool {
         self.manifest_trust.get() == ManifestTrust::Reconciling
-            || !self.unlisted_offsets().is_empty()
+            || !self.evicted_offsets_not_in_manifest().is_empty()
     }
 
     /// Whether polls of `segment` must wait for the bucket's manifest to be read, or for a local
     /// file of that evicted segment to be uploaded.
     pub(crate) fn must_polls_wait(&self, segment: u64) -> bool {
-        self.is_manifest_awaited() || !self.evicted_files_at(segment).is_empty()
+        self.is_manifest_awaited() || !self.local_files_of_evicted_range(segment).is_empty()
     }
 
     /// The offsets of the published segment that contains `offset` or, if there is none, of the
     /// surrounding gap in the evicted range.
-    pub(crate) fn range_at(&self, offset: u64) -> Range<u64> {
+    pub(crate) fn segment_or_gap_offsets_at(&self, offset: u64) -> Range<u64> {
         let (manifest, local_start) = (self.manifest.borrow(), self.local_start.get());
         let start =
             self.evicted_segments(offset).last().map_or(manifest.start, |before| before.end);
@@ -131,9 +131,9 @@ impl RemoteLog {
     /// Returns the first offsets of the evicted segments in `segment_or_gap_offsets_at(offset)`
     /// that have a local file. Such a segment has no object if its file was missing when its upload
     /// was due.
-    pub(crate) fn evicted_files_at(&self, offset: u64) -> Vec<u64> {
-        let offsets = self.range_at(offset);
-        self.evicted_with_file
+    pub(crate) fn local_files_of_evicted_range(&self, offset: u64) -> Vec<u64> {
+        let offsets = self.segment_or_gap_offsets_at(offset);
+        self.evicted_segments_with_local_file
             .borrow()
             .iter()
             .copied()
@@ -162,7 +162,7 @@ impl RemoteLog {
         if let Some(segment) =
             manifest.holding(offset).filter(|s| s.is_damaged || suspects.contains_key(&s.base))
         {
-            suspects.insert(segment.base, DamageState::Damaged);
+            suspects.insert(segment.base, DamageState::AwaitingReupload);
         }
     }
 
@@ -175,7 +175,7 @@ impl RemoteLog {
 
     /// Returns the log's start offset after dropping the evicted segments that are entirely below
     /// `up_to`.
-    pub(crate) fn first_kept(&self, up_to: u64) -> u64 {
+    pub(crate) fn start_offset_after_trim(&self, up_to: u64) -> u64 {
         let manifest = self.manifest.borrow();
         let dropped = self.evicted_segments(up_to).last().map_or(manifest.start, |last| last.end);
         // The manifest may no longer list the segments before the one that contains `up_to`.

@@ -13,7 +13,7 @@ use corelog_io::{Clock, Platform, Spawn};
 use super::{Tier, TierStats};
 
 /// The maximum number of worker tasks per kind of job.
-const WORKERS_PER_JOB: usize = 16;
+const WORKERS_PER_JOB_KIND: usize = 16;
 /// The number of partitions that are checked before yielding to other tasks.
 const PARTITIONS_PER_YIELD: usize = 256;
 
@@ -22,25 +22,25 @@ const PARTITIONS_PER_YIELD: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TierJob {
     /// Uploads segments, publishes the manifest and deletes objects.
-    Remote,
+    UpdateBucket,
     /// Seals the active segment early and evicts published segments.
-    Local,
+    SealAndEvict,
     /// Reads where the log ends in the bucket, before the first append.
-    Probe,
+    FetchLogEnd,
     /// Like `FetchLogEnd`, but for a partition that already has a request waiting for the result.
-    UrgentProbe,
+    FetchLogEndUrgently,
 }
 
 impl TierJob {
     pub(crate) const ALL: [TierJob; 4] =
-        [TierJob::Remote, TierJob::Local, TierJob::Probe, TierJob::UrgentProbe];
+        [TierJob::UpdateBucket, TierJob::SealAndEvict, TierJob::FetchLogEnd, TierJob::FetchLogEndUrgently];
 }
 
 /// An open partition that has background tiering work.
 pub(crate) trait TieredPartition {
     /// Queues the jobs that are due, and adds to the gauges in `stats`. Returns false once the
     /// partition is closed.
-    fn check_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> bool;
+    fn queue_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> bool;
 
     /// Does one bounded round of `job`.
     fn run_job(self: Rc<Self>, job: TierJob) -> Pin<Box<dyn Future<Output = ()>>>;
@@ -82,8 +82,8 @@ impl<P: Platform> Tier<P> {
         // shards, so that connections stay free for urgent fetches and for claiming ownership of
         // the bucket.
         let sharing =
-            if job == TierJob::Probe { self.ownership.shards.load(Ordering::Relaxed) } else { 1 };
-        if queue.workers.get() >= (WORKERS_PER_JOB / sharing).max(1) {
+            if job == TierJob::FetchLogEnd { self.ownership.shard_count.load(Ordering::Relaxed) } else { 1 };
+        if queue.workers.get() >= (WORKERS_PER_JOB_KIND / sharing).max(1) {
             return;
         }
         queue.workers.update(|count| count + 1);
@@ -111,17 +111,17 @@ impl<P: Platform> Tier<P> {
                     .sleep(Duration::from_millis(if partitions > 1024 { 1000 } else { 250 }))
                     .await;
                 let Some(tier) = tier.upgrade() else { return };
-                partitions = tier.check_partitions().await;
+                partitions = tier.queue_due_jobs_and_update_stats().await;
             }
         });
     }
 
-    async fn check_partitions(&self) -> usize {
+    async fn queue_due_jobs_and_update_stats(&self) -> usize {
         let (partitions, mut sum, mut at) =
             (&self.job_scheduler.partitions, TierStats::default(), 0);
         for checked in 1_usize.. {
             let Some(partition) = partitions.borrow().get(at).map(Weak::upgrade) else { break };
-            match partition.is_some_and(|partition| partition.check_due_jobs(&mut sum)) {
+            match partition.is_some_and(|partition| partition.queue_due_jobs(&mut sum)) {
                 true => at += 1,
                 false => drop(partitions.borrow_mut().swap_remove(at)),
             }

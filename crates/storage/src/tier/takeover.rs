@@ -11,7 +11,7 @@ use super::manifest_rebuild::{FetchedManifest, fetch_manifest};
 
 /// The maximum number of attempts at a conditional write that conflicts with a running owner's
 /// writes.
-const ATTEMPTS_MAX: usize = 20;
+const CONDITIONAL_WRITE_ATTEMPTS_MAX: usize = 20;
 
 /// Makes `owner` the owner of the bucket, if `accept` succeeds for its catalog. Returns the stored
 /// catalog and the result of `accept`.
@@ -36,7 +36,7 @@ pub async fn take_over<T, E: From<TierError>>(
         (catalog.owner, catalog.sequence) = (owner, catalog.sequence + 1);
         match store.put_if(CATALOG_KEY, catalog.encode().into(), Some(&version)).await {
             Ok(_) => return Ok((catalog, accepted)),
-            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS_MAX => {}
+            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < CONDITIONAL_WRITE_ATTEMPTS_MAX => {}
             Err(error) => return Err(TierError::from(error).into()),
         }
     }
@@ -73,7 +73,7 @@ pub async fn claim_partition(
                     .await?;
                 return Ok(manifest);
             }
-            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < ATTEMPTS_MAX => {}
+            Err(error) if error.kind == StoreErrorKind::Conflict && attempt < CONDITIONAL_WRITE_ATTEMPTS_MAX => {}
             Err(error) => return Err(error.into()),
         }
     }

@@ -27,9 +27,9 @@ pub(crate) struct UploadSource<'a, F> {
     /// The remote segment to create, with its offsets, its length and the owner's generation.
     pub(crate) object: SegmentObject,
     /// The entries of the local index, which let verification skip past damage.
-    pub(crate) hints: Vec<IndexEntry>,
+    pub(crate) index_entries: Vec<IndexEntry>,
     /// False once the upload is no longer wanted.
-    pub(crate) is_wanted: &'a dyn Fn() -> bool,
+    pub(crate) should_continue: &'a dyn Fn() -> bool,
 }
 
 impl<P: Platform> Tier<P> {
@@ -52,11 +52,11 @@ impl<P: Platform> Tier<P> {
             true => Some(self.store.upload(&key).await?),
             false => None,
         };
-        let (mut summary, mut sent) = (local.summary(), Vec::new());
+        let (mut summary, mut sent) = (local.new_segment_summary(), Vec::new());
         let failure = Rc::new(OnceCell::new());
         while sent.is_empty() || (summary.bytes < segment.bytes && failure.get().is_none()) {
             let len = (segment.bytes - summary.bytes).min(part_bytes as u64) as usize;
-            let permit = self.part_memory.acquire(len).await;
+            let permit = self.upload_memory_permits.acquire(len).await;
             let mut part = Vec::with_capacity(len);
             local.read(&mut summary, len as u64, |bytes| part.extend_from_slice(bytes)).await?;
             let request = match &mut upload {
@@ -65,7 +65,7 @@ impl<P: Platform> Tier<P> {
             };
             sent.push(self.spawn_request(request, permit, Rc::clone(&failure)));
         }
-        let (mut described, index) = finish_summary(segment, &mut summary);
+        let (mut described, index) = finish_manifest_entry_and_index(segment, &mut summary);
         // A batch of a newer format could not be served from the bucket, so the upload fails and
         // the local file stays.
         if let Some(lost) = summary.lost.as_ref().filter(|lost| lost.why.is_newer_format()) {
@@ -92,7 +92,7 @@ impl<P: Platform> Tier<P> {
 
     /// Waits for a permit to hold about `bytes` of memory for [`Tier::upload_from_memory`].
     pub(crate) async fn acquire_buffer_permit(&self, bytes: usize) -> impl Sized + use<P> {
-        self.part_memory.acquire(bytes.min(self.config.part_bytes)).await
+        self.upload_memory_permits.acquire(bytes.min(self.config.part_bytes)).await
     }
 
     /// Like [`Tier::upload`], but for a segment whose bytes are in memory.
@@ -104,12 +104,12 @@ impl<P: Platform> Tier<P> {
         self.upload_attempts.update(|count| count + 1);
         (object.segment.attempt, object.segment.bytes) =
             (self.upload_attempts.get(), log.len() as u64);
-        let mut summary = Summary::new(object.walk(Vec::new()));
+        let mut summary = Summary::new(object.new_batch_walk(Vec::new()));
         for bytes in log.chunks(READ_BYTES) {
             summary.feed(bytes);
             self.platform.spawn().yield_now().await;
         }
-        let (mut segment, index) = finish_summary(object.segment, &mut summary);
+        let (mut segment, index) = finish_manifest_entry_and_index(object.segment, &mut summary);
         segment.last_timestamp = segment.last_timestamp.max(object.segment.last_timestamp);
         self.store.put(&segment.key(object.incarnation, FileKind::Log), log).await?;
         self.store.put(&segment.key(object.incarnation, FileKind::Index), index).await?;
@@ -138,7 +138,7 @@ impl<P: Platform> Tier<P> {
 
 /// Finishes `summary`. Returns `segment` updated with the summary's results, and the content of the
 /// index object.
-pub(super) fn finish_summary(
+pub(super) fn finish_manifest_entry_and_index(
     mut segment: RemoteSegment,
     summary: &mut Summary,
 ) -> (RemoteSegment, Bytes) {
@@ -152,8 +152,8 @@ pub(super) fn finish_summary(
 }
 
 impl<F: File> UploadSource<'_, F> {
-    fn summary(&self) -> Summary {
-        Summary::new(self.object.walk(self.hints.clone()))
+    fn new_segment_summary(&self) -> Summary {
+        Summary::new(self.object.new_batch_walk(self.index_entries.clone()))
     }
 
     /// Reads the next `len` bytes, and passes them to `summary` and `take`.
@@ -165,7 +165,7 @@ impl<F: File> UploadSource<'_, F> {
     ) -> Result<(), TierError> {
         let end = summary.bytes + len;
         while summary.bytes < end {
-            if !(self.is_wanted)() {
+            if !(self.should_continue)() {
                 return Err(TierError::Closed);
             }
             let len = (end - summary.bytes).min(READ_BYTES as u64);
@@ -182,7 +182,7 @@ impl<F: File> UploadSource<'_, F> {
     /// Reads the file again and checks that it has the same `checksum`, so that a bad read of a
     /// good file is never published in its place.
     async fn confirm_checksum(&self, checksum: u64) -> Result<(), TierError> {
-        let mut again = self.summary();
+        let mut again = self.new_segment_summary();
         self.read(&mut again, self.object.segment.bytes, |_| {}).await?;
         let is_same = again.finish() == checksum;
         is_same

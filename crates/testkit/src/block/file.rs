@@ -1,4 +1,4 @@
-//! A FUSE file system with a single file, which passes every request to a [`Medium`].
+//! A FUSE file system with a single file, which passes every request to a [`DeviceBackend`].
 //!
 //! Observed on Linux 6.18, with a loop device that uses direct I/O on the file: each O_DIRECT
 //! write, and each write by the mounted file system, arrives as one FUSE write, or as several if it
@@ -19,15 +19,15 @@ use fuser::{
 
 pub(super) const FILE_NAME: &str = "device";
 const FILE_INO: INodeNo = INodeNo(2);
-const TTL: Duration = Duration::from_secs(3600);
+const ATTR_CACHE_TTL: Duration = Duration::from_secs(3600);
 
 /// The storage of a block device. Requests cover whole sectors within the device.
-pub trait Medium: Send + Sync + 'static {
+pub trait DeviceBackend: Send + Sync + 'static {
     /// The sector size in bytes.
-    const SECTOR: usize = 512;
+    const SECTOR_BYTES: usize = 512;
 
     /// The size of the device.
-    fn bytes(&self) -> u64;
+    fn capacity_bytes(&self) -> u64;
 
     /// Fills `into` from position `at`.
     fn read(&self, at: u64, into: &mut [u8]);
@@ -55,15 +55,15 @@ impl Completion {
 
 pub(super) struct SingleFileFs<M>(pub(super) M);
 
-impl<M: Medium> SingleFileFs<M> {
+impl<M: DeviceBackend> SingleFileFs<M> {
     fn is_valid_range(&self, at: u64, len: usize) -> bool {
-        at.is_multiple_of(M::SECTOR as u64)
-            && len.is_multiple_of(M::SECTOR)
-            && at.saturating_add(len as u64) <= self.0.bytes()
+        at.is_multiple_of(M::SECTOR_BYTES as u64)
+            && len.is_multiple_of(M::SECTOR_BYTES)
+            && at.saturating_add(len as u64) <= self.0.capacity_bytes()
     }
 
     fn attr(&self, ino: INodeNo) -> Option<FileAttr> {
-        let len = self.0.bytes();
+        let len = self.0.capacity_bytes();
         let (kind, perm, size) = match ino {
             INodeNo::ROOT => (FileType::Directory, 0o755, 0),
             FILE_INO => (FileType::RegularFile, 0o600, len),
@@ -89,7 +89,7 @@ impl<M: Medium> SingleFileFs<M> {
     }
 }
 
-impl<M: Medium> Filesystem for SingleFileFs<M> {
+impl<M: DeviceBackend> Filesystem for SingleFileFs<M> {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         config.add_capabilities(InitFlags::FUSE_ASYNC_DIO).map_err(|missing| {
             io::Error::new(io::ErrorKind::Unsupported, format!("this kernel's FUSE: {missing:?}"))
@@ -103,7 +103,7 @@ impl<M: Medium> Filesystem for SingleFileFs<M> {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         match self.attr(FILE_INO) {
             Some(attr) if parent == INodeNo::ROOT && name == FILE_NAME => {
-                reply.entry(&TTL, &attr, Generation(0));
+                reply.entry(&ATTR_CACHE_TTL, &attr, Generation(0));
             }
             _ => reply.error(Errno::ENOENT),
         }
@@ -111,7 +111,7 @@ impl<M: Medium> Filesystem for SingleFileFs<M> {
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         match self.attr(ino) {
-            Some(attr) => reply.attr(&TTL, &attr),
+            Some(attr) => reply.attr(&ATTR_CACHE_TTL, &attr),
             None => reply.error(Errno::ENOENT),
         }
     }

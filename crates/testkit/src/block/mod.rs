@@ -1,4 +1,4 @@
-//! A loop device whose reads, writes and cache flushes are served by a [`Medium`] in this process.
+//! A loop device whose reads, writes and cache flushes are served by a [`DeviceBackend`] in this process.
 //!
 //! Dropping it unmounts and detaches it. If the process is killed the kernel does that, provided that
 //! it has [its own mount namespace](crate::machine::apart).
@@ -13,21 +13,21 @@ use fuser::{BackgroundSession, Config};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
-pub use self::file::{Completion, Medium};
+pub use self::file::{Completion, DeviceBackend};
 use self::file::{FILE_NAME, SingleFileFs};
-use crate::machine::{Trouble, run};
+use crate::machine::{HarnessError, run};
 use crate::wait;
 
 /// An attached loop device, and the file system that is mounted from it.
 #[derive(Debug)]
 pub struct BlockDevice {
-    node: PathBuf,
+    device_path: PathBuf,
     /// Whether the loop device needs no further detach request: the kernel removes it when its last
     /// user closes it.
     detach_requested: bool,
     mount_point: Option<PathBuf>,
     fuse_dir: PathBuf,
-    session: Option<BackgroundSession>,
+    fuse_session: Option<BackgroundSession>,
 }
 
 impl BlockDevice {
@@ -35,42 +35,42 @@ impl BlockDevice {
     ///
     /// # Errors
     /// FUSE or loop devices are not available.
-    pub fn attach<M: Medium>(medium: M, fuse: &Path) -> Result<BlockDevice, Trouble> {
+    pub fn attach<M: DeviceBackend>(medium: M, fuse: &Path) -> Result<BlockDevice, HarnessError> {
         let session = fuser::spawn_mount(SingleFileFs(medium), fuse, &Config::default())
-            .map_err(|error| Trouble::new("mount a FUSE file system on", fuse, &error))?;
+            .map_err(|error| HarnessError::new("mount a FUSE file system on", fuse, &error))?;
         let mut device = BlockDevice {
-            node: PathBuf::new(),
+            device_path: PathBuf::new(),
             detach_requested: true,
             mount_point: None,
             fuse_dir: fuse.to_owned(),
-            session: Some(session),
+            fuse_session: Some(session),
         };
         let mut losetup = Command::new("losetup");
         losetup.args(["--find", "--show", "--direct-io=on", "--sector-size"]);
-        device.node =
-            run(losetup.arg(M::SECTOR.to_string()).arg(fuse.join(FILE_NAME)))?.trim().into();
+        device.device_path =
+            run(losetup.arg(M::SECTOR_BYTES.to_string()).arg(fuse.join(FILE_NAME)))?.trim().into();
         device.detach_requested = false;
-        device.check_settings()?;
+        device.check_direct_io_and_write_cache()?;
         Ok(device)
     }
 
     /// `/dev/loopN`.
-    pub fn node(&self) -> &Path {
-        &self.node
+    pub fn device_path(&self) -> &Path {
+        &self.device_path
     }
 
     /// Checks that the loop device bypasses the page cache and forwards flushes. Otherwise tests on
     /// it would prove nothing.
-    fn check_settings(&self) -> Result<(), Trouble> {
-        let name = self.node.file_name().unwrap_or_default();
+    fn check_direct_io_and_write_cache(&self) -> Result<(), HarnessError> {
+        let name = self.device_path.file_name().unwrap_or_default();
         let sys = Path::new("/sys/block").join(name);
         for (file, wanted) in [("loop/dio", "1"), ("queue/write_cache", "write back")] {
             let path = sys.join(file);
             let setting = fs::read_to_string(&path);
-            let setting = setting.map_err(|error| Trouble::new("read", &path, &error))?;
+            let setting = setting.map_err(|error| HarnessError::new("read", &path, &error))?;
             if setting.trim() != wanted {
                 let what = format!("reports {:?}; the harness needs {wanted:?}", setting.trim());
-                return Err(Trouble { doing: format!("look at {}", path.display()), what });
+                return Err(HarnessError { action: format!("look at {}", path.display()), reason: what });
             }
         }
         Ok(())
@@ -80,17 +80,17 @@ impl BlockDevice {
     ///
     /// # Errors
     /// The kernel rejects the file system, and logs why.
-    pub fn mount(&mut self, arguments: &[&str], point: &Path) -> Result<(), Trouble> {
-        run(Command::new("mount").args(arguments).arg(&self.node).arg(point))?;
+    pub fn mount(&mut self, arguments: &[&str], point: &Path) -> Result<(), HarnessError> {
+        run(Command::new("mount").args(arguments).arg(&self.device_path).arg(point))?;
         self.mount_point = Some(point.to_owned());
         self.request_detach()
     }
 
     /// Requests a lazy detach: the kernel removes the loop device once it is no longer in use.
-    fn request_detach(&mut self) -> Result<(), Trouble> {
+    fn request_detach(&mut self) -> Result<(), HarnessError> {
         if !self.detach_requested {
             self.detach_requested = true;
-            run(Command::new("losetup").arg("--detach").arg(&self.node))?;
+            run(Command::new("losetup").arg("--detach").arg(&self.device_path))?;
         }
         Ok(())
     }
@@ -99,20 +99,20 @@ impl BlockDevice {
     ///
     /// # Errors
     /// A mount stays in use.
-    pub fn detach(&mut self) -> Result<(), Trouble> {
+    pub fn detach(&mut self) -> Result<(), HarnessError> {
         if let Some(point) = &self.mount_point {
             unmount_when_idle(point)?;
             self.mount_point = None;
         }
         self.request_detach()?;
-        let Some(session) = self.session.take() else { return Ok(()) };
+        let Some(session) = self.fuse_session.take() else { return Ok(()) };
         unmount_when_idle(&self.fuse_dir)?;
         match session.join() {
             // This is not a failure: depending on timing, a successful unmount aborts the FUSE
             // session's wait for its next request.
             Err(error) if error.raw_os_error() == Some(Errno::CONNABORTED.raw_os_error()) => Ok(()),
             ended => {
-                ended.map_err(|error| Trouble::new("end the session of", &self.fuse_dir, &error))
+                ended.map_err(|error| HarnessError::new("end the session of", &self.fuse_dir, &error))
             }
         }
     }
@@ -130,8 +130,8 @@ impl Drop for BlockDevice {
 }
 
 /// Unmounts `point` as soon as nothing uses it.
-fn unmount_when_idle(point: &Path) -> Result<(), Trouble> {
+fn unmount_when_idle(point: &Path) -> Result<(), HarnessError> {
     let attempt = || unmount(point, UnmountFlags::empty());
-    let (Ok(last) | Err(last)) = wait::within(wait::LIMIT, attempt, |it| *it != Err(Errno::BUSY));
-    last.map_err(|error| Trouble::new("unmount", point, &error))
+    let (Ok(last) | Err(last)) = wait::poll_with_timeout(wait::WAIT_TIMEOUT, attempt, |it| *it != Err(Errno::BUSY));
+    last.map_err(|error| HarnessError::new("unmount", point, &error))
 }

@@ -4,20 +4,20 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use super::Metrics;
-use crate::wait::{LIMIT, until};
+use crate::wait::{WAIT_TIMEOUT, until};
 
 /// An HTTP client for the `--metrics` address. A failed request panics and is never retried.
 #[derive(Debug, Clone, Copy)]
-pub struct Http(pub SocketAddr);
+pub struct BrokerHttpClient(pub SocketAddr);
 
-impl Http {
+impl BrokerHttpClient {
     /// Sends `request` unchanged and returns the whole response.
     ///
     /// # Errors
     /// If nothing listens, or the connection breaks.
-    pub fn exchange(self, request: &str) -> io::Result<String> {
+    pub fn send_raw_request(self, request: &str) -> io::Result<String> {
         let mut socket = TcpStream::connect(self.0)?;
-        socket.set_read_timeout(Some(LIMIT))?;
+        socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
         socket.write_all(request.as_bytes())?;
         let mut response = String::new();
         socket.read_to_string(&mut response)?;
@@ -27,7 +27,7 @@ impl Http {
     /// Sends a GET request for `path`, and returns the status and the body.
     #[track_caller]
     pub fn get(self, path: &str) -> (u16, String) {
-        let response = self.exchange(&format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n"));
+        let response = self.send_raw_request(&format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n"));
         let response = response.expect("the endpoint responds");
         let (head, body) = response.split_once("\r\n\r\n").expect("a response has a head");
         let length = format!("Content-Length: {}", body.len());
@@ -60,7 +60,7 @@ impl Http {
     }
 
     /// The current [`Metrics::sum`] of `selector`, as a starting value for later comparison.
-    /// Metrics may lag, so assert on them with [`Http::await_metric`].
+    /// Metrics may lag, so assert on them with [`BrokerHttpClient::await_metric`].
     #[track_caller]
     pub fn metric(self, selector: &str) -> f64 {
         self.metrics().sum(selector)
@@ -69,21 +69,21 @@ impl Http {
     /// Waits until `selector` has series and `accept` holds for their sum, and returns the sum.
     #[track_caller]
     pub fn await_metric(self, selector: &str, mut accept: impl FnMut(f64) -> bool) -> f64 {
-        let observe = || self.metrics().find(selector);
+        let observe = || self.metrics().try_sum(selector);
         until(selector, observe, |sum| sum.is_some_and(&mut accept)).expect("it was accepted")
     }
 
     /// Waits until the sum of `selector` is `value`.
     #[track_caller]
-    pub fn await_value(self, selector: &str, value: f64) {
-        let observe = || self.metrics().find(selector);
+    pub fn await_metric_value(self, selector: &str, value: f64) {
+        let observe = || self.metrics().try_sum(selector);
         until(&format!("{selector} {value}"), observe, |sum| *sum == Some(value));
     }
 
-    /// Waits until the counter `selector` has risen by `steps` from its current value.
+    /// Waits until the counter `selector` has risen by `increase` from its current value.
     #[track_caller]
-    pub fn await_rise(self, selector: &str, steps: u32) {
-        let goal = self.metric(selector) + f64::from(steps);
+    pub fn await_metric_increase(self, selector: &str, increase: u32) {
+        let goal = self.metric(selector) + f64::from(increase);
         self.await_metric(selector, |sum| sum >= goal);
     }
 }

@@ -19,7 +19,7 @@ impl Metrics {
     /// The sum of the series that `selector` matches, if there are any. The selector is a name, or
     /// has the form `name{a="b",c="d"}` and then matches the series that have at least these
     /// labels.
-    pub fn find(&self, selector: &str) -> Option<f64> {
+    pub fn try_sum(&self, selector: &str) -> Option<f64> {
         let (name, labels) =
             selector.trim_end_matches('}').split_once('{').unwrap_or((selector, ""));
         let matches = |series: &str| {
@@ -30,10 +30,10 @@ impl Metrics {
         found.map(|(_, value)| *value).reduce(|sum, value| sum + value)
     }
 
-    /// Like [`Metrics::find`], and panics if no series matches.
+    /// Like [`Metrics::try_sum`], and panics if no series matches.
     #[track_caller]
     pub fn sum(&self, selector: &str) -> f64 {
-        let Some(sum) = self.find(selector) else { panic!("no series matches {selector}") };
+        let Some(sum) = self.try_sum(selector) else { panic!("no series matches {selector}") };
         sum
     }
 }

@@ -10,10 +10,10 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-pub use http::Http;
+pub use http::BrokerHttpClient;
 pub use metrics::Metrics;
-use process::Capture;
-pub use process::{Exit, Process};
+use process::CapturedOutput;
+pub use process::{ExitedProcess, Process};
 pub use rustix::process::Signal;
 
 /// A builder for running the broker executable. The process inherits no `CORELOG_*` variable. Its
@@ -27,9 +27,9 @@ pub struct Launcher {
     argv: Vec<OsString>,
     /// Changes to the environment, applied in order. `None` removes the variable.
     env: Vec<(OsString, Option<OsString>)>,
-    dir: Option<PathBuf>,
-    user: Option<u32>,
-    log: Option<PathBuf>,
+    working_dir: Option<PathBuf>,
+    uid: Option<u32>,
+    log_path: Option<PathBuf>,
 }
 
 impl Launcher {
@@ -38,7 +38,7 @@ impl Launcher {
         let names = std::env::vars_os().map(|(name, _)| name);
         let settings = names.filter(|name| name.as_encoded_bytes().starts_with(b"CORELOG_"));
         let env = settings.map(|name| (name, None)).collect();
-        Launcher { argv: vec![program.as_ref().into()], env, dir: None, user: None, log: None }
+        Launcher { argv: vec![program.as_ref().into()], env, working_dir: None, uid: None, log_path: None }
     }
 
     /// Adds an argument.
@@ -75,41 +75,41 @@ impl Launcher {
     }
 
     /// Sets the working directory.
-    pub fn dir(self, dir: impl AsRef<Path>) -> Launcher {
-        Launcher { dir: Some(dir.as_ref().into()), ..self }
+    pub fn working_dir(self, dir: impl AsRef<Path>) -> Launcher {
+        Launcher { working_dir: Some(dir.as_ref().into()), ..self }
     }
 
     /// Sets the user and group id, which requires root.
-    pub fn user(self, id: u32) -> Launcher {
-        Launcher { user: Some(id), ..self }
+    pub fn run_as_uid(self, id: u32) -> Launcher {
+        Launcher { uid: Some(id), ..self }
     }
 
     /// Appends standard error to the file at `path`, which thus holds the log across restarts.
     pub fn log_to(self, path: impl AsRef<Path>) -> Launcher {
-        Launcher { log: Some(path.as_ref().into()), ..self }
+        Launcher { log_path: Some(path.as_ref().into()), ..self }
     }
 
     /// Puts `wrapper` before the command. It must `exec` the rest, so that signals reach the program.
-    pub fn under(mut self, wrapper: &[&str]) -> Launcher {
+    pub fn with_wrapper_command(mut self, wrapper: &[&str]) -> Launcher {
         self.argv.splice(..0, wrapper.iter().map(OsString::from));
         self
     }
 
     /// Runs the shell command `script`, such as `ulimit -n 100`, in the process before the program.
-    pub fn after(self, script: &str) -> Launcher {
-        self.under(&["sh", "-c", &format!("{script} && exec \"$@\""), "sh"])
+    pub fn with_shell_setup(self, script: &str) -> Launcher {
+        self.with_wrapper_command(&["sh", "-c", &format!("{script} && exec \"$@\""), "sh"])
     }
 
     /// Starts the program and does not wait.
     pub fn spawn(&self) -> Process {
-        let log = match &self.log {
+        let log = match &self.log_path {
             Some(path) => {
                 let file = File::options().read(true).append(true).create(true).open(path);
-                Capture::at_end_of(file.expect("the log file opens"))
+                CapturedOutput::at_end_of(file.expect("the log file opens"))
             }
-            None => Capture::in_memory(),
+            None => CapturedOutput::in_memory(),
         };
-        let stdout = Capture::in_memory();
+        let stdout = CapturedOutput::in_memory();
         let mut command = Command::new(&self.argv[0]);
         command.args(&self.argv[1..]);
         command.stdin(Stdio::null()).stdout(stdout.writer()).stderr(log.writer());
@@ -119,10 +119,10 @@ impl Launcher {
                 None => command.env_remove(name),
             };
         }
-        if let Some(dir) = &self.dir {
+        if let Some(dir) = &self.working_dir {
             command.current_dir(dir);
         }
-        if let Some(id) = self.user {
+        if let Some(id) = self.uid {
             command.uid(id).gid(id);
         }
         let child = command.spawn().unwrap_or_else(|error| panic!("cannot run {self}: {error}"));
@@ -146,14 +146,14 @@ impl Launcher {
     /// # Errors
     /// If it exits before it listens.
     #[track_caller]
-    pub fn try_start(&self) -> Result<Process, Exit> {
+    pub fn try_start(&self) -> Result<Process, ExitedProcess> {
         let process = self.spawn();
         if process.await_listening() { Ok(process) } else { Err(process.wait()) }
     }
 
     /// Runs the program and waits for it to exit.
     #[track_caller]
-    pub fn run(&self) -> Exit {
+    pub fn run_to_exit(&self) -> ExitedProcess {
         self.spawn().wait()
     }
 }

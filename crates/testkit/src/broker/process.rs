@@ -9,28 +9,28 @@ use std::process::{Child, ExitStatus};
 use rustix::fs::{MemfdFlags, OFlags, fcntl_setfl, memfd_create};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
-use super::Http;
+use super::BrokerHttpClient;
 use crate::wait::until;
 
 /// How much of the log a failed test shows.
-const TAIL_LINES: usize = 200;
+const LOG_LINES_SHOWN_ON_FAILURE: usize = 200;
 
-/// One process's captured output: the contents of a file from `start` on.
+/// One process's captured output: the contents of a file from `start_position` on.
 #[derive(Debug)]
-pub(super) struct Capture {
+pub(super) struct CapturedOutput {
     file: File,
-    start: u64,
+    start_position: u64,
 }
 
-impl Capture {
-    pub(super) fn in_memory() -> Capture {
+impl CapturedOutput {
+    pub(super) fn in_memory() -> CapturedOutput {
         let file = memfd_create("output", MemfdFlags::CLOEXEC).expect("a memory file opens");
         fcntl_setfl(&file, OFlags::APPEND).expect("a memory file can be appended to");
-        Capture::at_end_of(file.into())
+        CapturedOutput::at_end_of(file.into())
     }
 
-    pub(super) fn at_end_of(file: File) -> Capture {
-        Capture { start: file.metadata().expect("the output has a size").len(), file }
+    pub(super) fn at_end_of(file: File) -> CapturedOutput {
+        CapturedOutput { start_position: file.metadata().expect("the output has a size").len(), file }
     }
 
     pub(super) fn writer(&self) -> File {
@@ -39,8 +39,8 @@ impl Capture {
 
     fn text(&self) -> String {
         let end = self.file.metadata().expect("the output has a size").len();
-        let mut bytes = vec![0; (end - self.start) as usize];
-        self.file.read_exact_at(&mut bytes, self.start).expect("the output is readable");
+        let mut bytes = vec![0; (end - self.start_position) as usize];
+        self.file.read_exact_at(&mut bytes, self.start_position).expect("the output is readable");
         String::from_utf8_lossy(&bytes).into_owned()
     }
 }
@@ -54,12 +54,12 @@ pub struct Process {
     command: String,
     /// Reaped only on drop, so that its id stays valid for signals.
     child: Child,
-    stdout: Capture,
-    log: Capture,
+    stdout: CapturedOutput,
+    log: CapturedOutput,
 }
 
 impl Process {
-    pub(super) fn new(command: String, child: Child, stdout: Capture, log: Capture) -> Process {
+    pub(super) fn new(command: String, child: Child, stdout: CapturedOutput, log: CapturedOutput) -> Process {
         Process { command, child, stdout, log }
     }
 
@@ -70,27 +70,27 @@ impl Process {
 
     /// The address for clients, once the broker has printed it.
     #[track_caller]
-    pub fn listen(&self) -> SocketAddr {
+    pub fn listen_address(&self) -> SocketAddr {
         self.await_listening();
-        self.address("listening on ").expect("the broker has started")
+        self.printed_address("listening on ").expect("the broker has started")
     }
 
     /// The endpoint of `--metrics`, once the broker has printed it.
     #[track_caller]
-    pub fn http(&self) -> Http {
+    pub fn http(&self) -> BrokerHttpClient {
         self.await_listening();
-        Http(self.address("metrics on ").expect("the broker has started with --metrics"))
+        BrokerHttpClient(self.printed_address("metrics on ").expect("the broker has started with --metrics"))
     }
 
     /// Returns false if the program exits without listening.
     #[track_caller]
     pub(super) fn await_listening(&self) -> bool {
-        let observe = || (self.has_exited(), self.address("listening on "));
+        let observe = || (self.has_exited(), self.printed_address("listening on "));
         let seen = until("the broker listens", observe, |(exited, at)| *exited || at.is_some());
         seen.1.is_some()
     }
 
-    fn address(&self, label: &str) -> Option<SocketAddr> {
+    fn printed_address(&self, label: &str) -> Option<SocketAddr> {
         self.stdout.text().split_once(label)?.1.split_once('\n')?.0.parse().ok()
     }
 
@@ -100,7 +100,7 @@ impl Process {
     }
 
     /// Standard error so far. A log line may be written after the reply that it describes, so
-    /// assert its presence with [`Process::await_log`], and its absence on the log of an [`Exit`].
+    /// assert its presence with [`Process::await_log`], and its absence on the log of an [`ExitedProcess`].
     pub fn log(&self) -> String {
         self.log.text()
     }
@@ -130,22 +130,22 @@ impl Process {
 
     /// Waits for the program to exit.
     #[track_caller]
-    pub fn wait(mut self) -> Exit {
+    pub fn wait(mut self) -> ExitedProcess {
         until("the program exits", || self.has_exited(), |exited| *exited);
         let status = self.child.wait().expect("the child has a status");
-        Exit { command: self.command.clone(), status, stdout: self.stdout.text(), log: self.log() }
+        ExitedProcess { command: self.command.clone(), status, stdout: self.stdout.text(), log: self.log() }
     }
 
     /// Sends SIGTERM, asserts a successful exit and returns the whole log.
     #[track_caller]
     pub fn terminate(self) -> String {
         self.signal(Signal::TERM);
-        self.wait().success().log
+        self.wait().assert_success().log
     }
 
     /// Sends SIGKILL and waits for the program to exit.
     #[track_caller]
-    pub fn kill(self) -> Exit {
+    pub fn kill(self) -> ExitedProcess {
         self.signal(Signal::KILL);
         self.wait()
     }
@@ -159,7 +159,7 @@ impl Drop for Process {
         if std::thread::panicking() {
             let log = self.log();
             let lines: Vec<_> = log.lines().collect();
-            let tail = lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n");
+            let tail = lines[lines.len().saturating_sub(LOG_LINES_SHOWN_ON_FAILURE)..].join("\n");
             eprintln!("--- end of the log of {}\n{tail}", self.command);
         }
     }
@@ -167,7 +167,7 @@ impl Drop for Process {
 
 /// How a program ended, and all that it wrote.
 #[derive(Debug, Clone)]
-pub struct Exit {
+pub struct ExitedProcess {
     command: String,
     /// The exit code or the signal.
     pub status: ExitStatus,
@@ -177,29 +177,29 @@ pub struct Exit {
     pub log: String,
 }
 
-impl Exit {
+impl ExitedProcess {
     /// Standard output, then standard error.
-    pub fn text(&self) -> String {
+    pub fn combined_output(&self) -> String {
         [&*self.stdout, &self.log].concat()
     }
 
     /// Asserts the exit code 0.
     #[track_caller]
-    pub fn success(self) -> Exit {
-        self.expect(0, "")
+    pub fn assert_success(self) -> ExitedProcess {
+        self.assert_code_and_output(0, "")
     }
 
-    /// Asserts the exit code, and that [`Exit::text`] contains `part`.
+    /// Asserts the exit code, and that [`ExitedProcess::combined_output`] contains `part`.
     #[track_caller]
-    pub fn expect(self, code: i32, part: &str) -> Exit {
-        let is_expected = self.status.code() == Some(code) && self.text().contains(part);
+    pub fn assert_code_and_output(self, code: i32, part: &str) -> ExitedProcess {
+        let is_expected = self.status.code() == Some(code) && self.combined_output().contains(part);
         assert!(is_expected, "expected exit code {code} and {part:?} from {self}");
         self
     }
 }
 
-impl fmt::Display for Exit {
+impl fmt::Display for ExitedProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})\n{}", self.command, self.status, self.text())
+        write!(f, "{} ({})\n{}", self.command, self.status, self.combined_output())
     }
 }

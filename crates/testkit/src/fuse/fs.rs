@@ -26,8 +26,8 @@ use super::rules::{Action, Delay, Op, Rule, RuleTarget, Rules};
 
 /// How long the kernel may cache names and attributes. Caching is safe because all changes go
 /// through the kernel.
-const TTL: Duration = Duration::from_secs(1);
-const BLOCK: usize = 4096;
+const ATTR_CACHE_TTL: Duration = Duration::from_secs(1);
+const BLOCK_BYTES: usize = 4096;
 /// Bypass the page cache, and send no flush request on close. An exiting process would otherwise
 /// wait for a reply from its own FUSE threads, which may already be gone.
 const DIRECT_OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_NOFLUSH);
@@ -39,13 +39,13 @@ const SERVER_THREADS: usize = 2;
 ///
 /// The FUSE threads share no state with the engine and never wait for it, so both can run in one
 /// process.
-pub struct Disk {
+pub struct FuseDisk {
     rules: Arc<Rules>,
     mount_point: PathBuf,
     _session: BackgroundSession,
 }
 
-impl Disk {
+impl FuseDisk {
     /// Mounts the files of `backing` on `point`, both existing directories. Requires root.
     ///
     /// Direct I/O is asynchronous, as with a real disk, so submission does not block. Without
@@ -56,20 +56,20 @@ impl Disk {
     ///
     /// # Errors
     /// If the caller may not mount, or /dev/fuse is missing.
-    pub fn mount(backing: &Path, point: &Path) -> io::Result<Disk> {
-        Disk::mount_with(backing, point, true)
+    pub fn mount(backing: &Path, point: &Path) -> io::Result<FuseDisk> {
+        FuseDisk::mount_with(backing, point, true)
     }
 
-    /// As [`Disk::mount`], but opening a file with O_DIRECT fails with EINVAL, as on some network
+    /// As [`FuseDisk::mount`], but opening a file with O_DIRECT fails with EINVAL, as on some network
     /// file systems, and other I/O uses the page cache.
     ///
     /// # Errors
-    /// As [`Disk::mount`].
-    pub fn mount_without_direct_io(backing: &Path, point: &Path) -> io::Result<Disk> {
-        Disk::mount_with(backing, point, false)
+    /// As [`FuseDisk::mount`].
+    pub fn mount_without_direct_io(backing: &Path, point: &Path) -> io::Result<FuseDisk> {
+        FuseDisk::mount_with(backing, point, false)
     }
 
-    fn mount_with(backing: &Path, point: &Path, direct_io: bool) -> io::Result<Disk> {
+    fn mount_with(backing: &Path, point: &Path, direct_io: bool) -> io::Result<FuseDisk> {
         let rules = Arc::new(Rules::default());
         let (nodes, own) = (Mutex::new(InodeTable::new(backing)), Arc::clone(&rules));
         let inner = PassthroughState { nodes, rules: own, direct_io };
@@ -82,29 +82,29 @@ impl Disk {
                 format!("mounting the fault-injecting disk needs root and /dev/fuse: {error}");
             io::Error::new(error.kind(), text)
         })?;
-        Ok(Disk { rules, mount_point: point.to_owned(), _session: session })
+        Ok(FuseDisk { rules, mount_point: point.to_owned(), _session: session })
     }
 
     /// Activates `rules`, with lower priority than the rules that are already active.
-    pub fn begin(&self, rules: &[Rule]) {
+    pub fn inject_faults(&self, rules: &[Rule]) {
         self.rules.activate(rules);
     }
 
     /// Deactivates all rules and resumes stalled operations.
-    pub fn end(&self) {
+    pub fn clear_faults(&self) {
         self.rules.deactivate_all();
     }
 
     /// How often each rule has been applied, including rules that are no longer active.
     #[must_use]
-    pub fn hits(&self) -> Vec<(Rule, u64)> {
-        self.rules.hits()
+    pub fn hits_per_rule(&self) -> Vec<(Rule, u64)> {
+        self.rules.hits_per_rule()
     }
 
     /// Starts a watchdog that exits the process with an error unless the returned guard is dropped
     /// within `limit`. The error message starts with `what`. A test that hangs is thus reported,
     /// and leaves no mount behind.
-    pub fn watch(&self, limit: Duration, what: impl Into<String>) -> Watch {
+    pub fn start_watchdog(&self, limit: Duration, what: impl Into<String>) -> WatchdogGuard {
         let (alive, gone) = mpsc::channel();
         let (rules, point, what) = (Arc::clone(&self.rules), self.mount_point.clone(), what.into());
         thread::spawn(move || {
@@ -115,23 +115,23 @@ impl Disk {
                 std::process::exit(101);
             }
         });
-        Watch { _alive: alive }
+        WatchdogGuard { _cancel_on_drop: alive }
     }
 
     /// The number of operations that are currently stalled.
     #[must_use]
-    pub fn held(&self) -> usize {
+    pub fn stalled_op_count(&self) -> usize {
         self.rules.stalled_count()
     }
 }
 
-/// See [`Disk::watch`].
+/// See [`FuseDisk::start_watchdog`].
 #[must_use = "the watchdog stops when dropped"]
-pub struct Watch {
-    _alive: mpsc::Sender<()>,
+pub struct WatchdogGuard {
+    _cancel_on_drop: mpsc::Sender<()>,
 }
 
-impl Drop for Disk {
+impl Drop for FuseDisk {
     fn drop(&mut self) {
         self.rules.deactivate_all();
         // Unmount lazily, because the kernel closes files shortly after their last user has
@@ -211,10 +211,10 @@ impl PassthroughState {
 
 /// How many of `len` bytes to transfer.
 fn transfer_len(len: usize, action: Action) -> usize {
-    let half = len / 2 / BLOCK * BLOCK;
+    let half = len / 2 / BLOCK_BYTES * BLOCK_BYTES;
     match action {
-        Action::Short if half > 0 => half,
-        Action::ShortUnaligned if half > 0 => half + 512,
+        Action::ShortTransfer if half > 0 => half,
+        Action::UnalignedShortTransfer if half > 0 => half + 512,
         _ => len,
     }
 }
@@ -222,7 +222,7 @@ fn transfer_len(len: usize, action: Action) -> usize {
 impl PassthroughFs {
     /// Evaluates the rules for `op` and calls `act` with the resulting action. A delayed operation
     /// runs on a new thread, so that it blocks no other request.
-    fn serve(
+    fn serve_with_faults(
         &self,
         op: Op,
         target: RuleTarget,
@@ -247,15 +247,15 @@ impl PassthroughFs {
         self.0.nodes().target(ino)
     }
 
-    /// Like [`PassthroughFs::serve`], for operations whose reply carries no data.
-    fn serve_without_data(
+    /// Like [`PassthroughFs::serve_with_faults`], for operations whose reply carries no data.
+    fn serve_with_empty_reply(
         &self,
         op: Op,
         target: RuleTarget,
         reply: ReplyEmpty,
         act: impl FnOnce(&PassthroughState) -> Result<(), Errno> + Send + 'static,
     ) {
-        self.serve(op, target, move |inner, action| match action.and_then(|_| act(inner)) {
+        self.serve_with_faults(op, target, move |inner, action| match action.and_then(|_| act(inner)) {
             Ok(()) => reply.ok(),
             Err(error) => reply.error(error),
         });
@@ -283,9 +283,9 @@ impl Filesystem for PassthroughFs {
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let path = path!(self, parent, name, reply);
-        self.serve(Op::Lookup, RuleTarget::file(&path), move |inner, action| {
+        self.serve_with_faults(Op::Lookup, RuleTarget::file(&path), move |inner, action| {
             match action.and_then(|_| inner.nodes().look_up_or_create(path, None)) {
-                Ok(attr) => reply.entry(&TTL, &attr, Generation(0)),
+                Ok(attr) => reply.entry(&ATTR_CACHE_TTL, &attr, Generation(0)),
                 Err(error) => reply.error(error),
             }
         });
@@ -297,7 +297,7 @@ impl Filesystem for PassthroughFs {
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         match self.0.nodes().attr(ino) {
-            Ok(attr) => reply.attr(&TTL, &attr),
+            Ok(attr) => reply.attr(&ATTR_CACHE_TTL, &attr),
             Err(error) => reply.error(error),
         }
     }
@@ -321,11 +321,11 @@ impl Filesystem for PassthroughFs {
         reply: ReplyAttr,
     ) {
         let send_attr = |attr: Result<fuser::FileAttr, Errno>, reply: ReplyAttr| match attr {
-            Ok(attr) => reply.attr(&TTL, &attr),
+            Ok(attr) => reply.attr(&ATTR_CACHE_TTL, &attr),
             Err(error) => reply.error(error),
         };
         let Some(size) = size else { return send_attr(self.0.nodes().attr(ino), reply) };
-        self.serve(Op::Truncate, self.target(ino), move |inner, action| {
+        self.serve_with_faults(Op::Truncate, self.target(ino), move |inner, action| {
             let truncate = |_| {
                 let file = inner.nodes().file(ino)?;
                 file.set_len(size)?;
@@ -337,9 +337,9 @@ impl Filesystem for PassthroughFs {
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
         let path = path!(self, parent, name, reply);
-        self.serve(Op::MakeDir, RuleTarget::dir(&path), move |inner, action| {
+        self.serve_with_faults(Op::MakeDir, RuleTarget::dir(&path), move |inner, action| {
             match action.and_then(|_| inner.make_dir(&path)) {
-                Ok(attr) => reply.entry(&TTL, &attr, Generation(0)),
+                Ok(attr) => reply.entry(&ATTR_CACHE_TTL, &attr, Generation(0)),
                 Err(error) => reply.error(error),
             }
         });
@@ -348,13 +348,13 @@ impl Filesystem for PassthroughFs {
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let path = path!(self, parent, name, reply);
         let target = RuleTarget::file(&path);
-        self.serve_without_data(Op::Unlink, target, reply, move |inner| inner.unlink(&path, false));
+        self.serve_with_empty_reply(Op::Unlink, target, reply, move |inner| inner.unlink(&path, false));
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let path = path!(self, parent, name, reply);
         let target = RuleTarget::dir(&path);
-        self.serve_without_data(Op::Unlink, target, reply, move |inner| inner.unlink(&path, true));
+        self.serve_with_empty_reply(Op::Unlink, target, reply, move |inner| inner.unlink(&path, true));
     }
 
     fn rename(
@@ -370,7 +370,7 @@ impl Filesystem for PassthroughFs {
         let from = path!(self, parent, name, reply);
         let to = path!(self, newparent, newname, reply);
         let target = RuleTarget::file(&to);
-        self.serve_without_data(Op::Rename, target, reply, move |inner| inner.rename(&from, &to));
+        self.serve_with_empty_reply(Op::Rename, target, reply, move |inner| inner.rename(&from, &to));
     }
 
     fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
@@ -378,7 +378,7 @@ impl Filesystem for PassthroughFs {
             Ok(opened) => opened,
             Err(error) => return reply.error(error),
         };
-        self.serve(Op::Open, self.target(ino), move |inner, action| {
+        self.serve_with_faults(Op::Open, self.target(ino), move |inner, action| {
             match action.and_then(|_| inner.nodes().file(ino)) {
                 Ok(_) => reply.opened(FileHandle(0), opened),
                 Err(error) => reply.error(error),
@@ -387,7 +387,7 @@ impl Filesystem for PassthroughFs {
     }
 
     fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.serve(Op::Open, self.target(ino), move |_, action| match action {
+        self.serve_with_faults(Op::Open, self.target(ino), move |_, action| match action {
             Ok(_) => reply.opened(FileHandle(0), FopenFlags::empty()),
             Err(error) => reply.error(error),
         });
@@ -408,12 +408,12 @@ impl Filesystem for PassthroughFs {
             Ok(opened) => opened,
             Err(error) => return reply.error(error),
         };
-        self.serve(Op::Create, RuleTarget::file(&path), move |inner, action| {
+        self.serve_with_faults(Op::Create, RuleTarget::file(&path), move |inner, action| {
             let mut how = OpenOptions::new();
             how.read(true).write(true).create(true).mode(mode);
             how.create_new(flags & libc::O_EXCL != 0);
             match action.and_then(|_| inner.nodes().look_up_or_create(path, Some(&how))) {
-                Ok(attr) => reply.created(&TTL, &attr, Generation(0), FileHandle(0), opened),
+                Ok(attr) => reply.created(&ATTR_CACHE_TTL, &attr, Generation(0), FileHandle(0), opened),
                 Err(error) => reply.error(error),
             }
         });
@@ -430,7 +430,7 @@ impl Filesystem for PassthroughFs {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        self.serve(Op::Read, self.target(ino), move |inner, action| {
+        self.serve_with_faults(Op::Read, self.target(ino), move |inner, action| {
             match action.and_then(|action| inner.read(ino, offset, size as usize, action)) {
                 Ok(bytes) => reply.data(&bytes),
                 Err(error) => reply.error(error),
@@ -451,7 +451,7 @@ impl Filesystem for PassthroughFs {
         reply: ReplyWrite,
     ) {
         let data = data.to_vec();
-        self.serve(Op::Write, self.target(ino), move |inner, action| {
+        self.serve_with_faults(Op::Write, self.target(ino), move |inner, action| {
             match action.and_then(|action| inner.write(ino, offset, &data, action)) {
                 Ok(written) => reply.written(written),
                 Err(error) => reply.error(error),
@@ -469,7 +469,7 @@ impl Filesystem for PassthroughFs {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        self.serve_without_data(Op::Allocate, self.target(ino), reply, move |inner| {
+        self.serve_with_empty_reply(Op::Allocate, self.target(ino), reply, move |inner| {
             let file = inner.nodes().file(ino)?;
             let mode = rustix::fs::FallocateFlags::from_bits_retain(mode.cast_unsigned());
             rustix::fs::fallocate(&file, mode, offset, length).map_err(io::Error::from)?;
@@ -484,11 +484,11 @@ impl Filesystem for PassthroughFs {
     // Tests on this disk never cut the power, so a sync need not reach the backing device.
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, data: bool, reply: ReplyEmpty) {
         let op = if data { Op::Fdatasync } else { Op::Fsync };
-        self.serve_without_data(op, self.target(ino), reply, |_| Ok(()));
+        self.serve_with_empty_reply(op, self.target(ino), reply, |_| Ok(()));
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.serve_without_data(Op::SyncDir, self.target(ino), reply, |_| Ok(()));
+        self.serve_with_empty_reply(Op::SyncDir, self.target(ino), reply, |_| Ok(()));
     }
 
     fn readdir(
@@ -499,7 +499,7 @@ impl Filesystem for PassthroughFs {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        self.serve(Op::List, self.target(ino), move |inner, action| {
+        self.serve_with_faults(Op::List, self.target(ino), move |inner, action| {
             match action.and_then(|_| list_directory(inner, ino)) {
                 Ok(entries) => {
                     let rest = entries.iter().enumerate().skip(offset as usize);
@@ -517,7 +517,7 @@ impl Filesystem for PassthroughFs {
     }
 
     fn statfs(&self, _: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        self.serve(Op::StatFs, self.target(ino), move |inner, action| {
+        self.serve_with_faults(Op::StatFs, self.target(ino), move |inner, action| {
             let root = inner.nodes().backing_path(Path::new(""));
             let query = |_| rustix::fs::statvfs(&root).map_err(|e| Errno::from(io::Error::from(e)));
             match action.and_then(query) {
@@ -527,9 +527,9 @@ impl Filesystem for PassthroughFs {
                     stat.f_bavail,
                     stat.f_files,
                     stat.f_ffree,
-                    BLOCK as u32,
+                    BLOCK_BYTES as u32,
                     255,
-                    BLOCK as u32,
+                    BLOCK_BYTES as u32,
                 ),
                 Err(error) => reply.error(error),
             }
@@ -545,7 +545,7 @@ impl Filesystem for PassthroughFs {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        self.serve(Op::Seek, self.target(ino), move |inner, action| {
+        self.serve_with_faults(Op::Seek, self.target(ino), move |inner, action| {
             let seek = |_| {
                 let file = inner.nodes().file(ino)?;
                 let to = match whence {

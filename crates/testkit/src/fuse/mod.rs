@@ -4,11 +4,11 @@
 //! | --- | --- |
 //! | `fs` | the file system, and mounting it |
 //! | `rules` | which operation on which file fails or is delayed |
-//! | `nodes` | inodes for the files of the backing directory |
+//! | `inodes` | inodes for the files of the backing directory |
 
 mod fs;
 mod inodes;
 mod rules;
 
-pub use fs::{Disk, Watch};
-pub use rules::{Answer, Kind, Op, Rule, When};
+pub use fs::{FuseDisk, WatchdogGuard};
+pub use rules::{FaultResponse, FileRole, Op, Rule, Occurrence};

@@ -45,7 +45,7 @@ pub enum Op {
 
 /// The role of a file in the engine, derived from its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum FileRole {
     /// A segment.
     Log,
     /// The index of a segment.
@@ -68,7 +68,7 @@ pub enum Kind {
 
 /// Which of the matching operations a rule applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum When {
+pub enum Occurrence {
     /// All of them.
     Always,
     /// Only the operation with this index, counted from 0.
@@ -79,7 +79,7 @@ pub enum When {
 
 /// The fault that a rule injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum FaultResponse {
     /// The operation fails with this error number and has no effect.
     Errno(i32),
     /// A read or write of more than a block transfers only its first half, in whole blocks. Other
@@ -103,37 +103,37 @@ pub struct Rule {
     /// The operation.
     pub op: Op,
     /// The kind of file to match, or `None` for all kinds.
-    pub kind: Option<Kind>,
+    pub kind: Option<FileRole>,
     /// The partition whose directory to match, in any topic, or `None` for any path.
     pub partition: Option<u32>,
     /// Which of the matching operations are affected.
-    pub when: When,
+    pub when: Occurrence,
     /// The fault to inject.
-    pub answer: Answer,
+    pub fault: FaultResponse,
 }
 
 impl Rule {
     /// A rule that injects `fault` into every `op` on a file of `kind`.
     #[must_use]
-    pub const fn new(op: Op, kind: Kind, answer: Answer) -> Rule {
-        Rule { op, kind: Some(kind), partition: None, when: When::Always, answer }
+    pub const fn new(op: Op, kind: FileRole, fault: FaultResponse) -> Rule {
+        Rule { op, kind: Some(kind), partition: None, when: Occurrence::Always, fault }
     }
 
     /// A rule that injects `fault` into every `op` on any file.
     #[must_use]
-    pub const fn any(op: Op, answer: Answer) -> Rule {
-        Rule { op, kind: None, partition: None, when: When::Always, answer }
+    pub const fn for_any_file(op: Op, fault: FaultResponse) -> Rule {
+        Rule { op, kind: None, partition: None, when: Occurrence::Always, fault }
     }
 
     /// Restricts the rule to this partition's directory.
     #[must_use]
-    pub const fn of(self, partition: u32) -> Rule {
+    pub const fn in_partition(self, partition: u32) -> Rule {
         Rule { partition: Some(partition), ..self }
     }
 
     /// Restricts the rule to the operations that `when` selects.
     #[must_use]
-    pub const fn when(self, when: When) -> Rule {
+    pub const fn when(self, when: Occurrence) -> Rule {
         Rule { when, ..self }
     }
 
@@ -147,7 +147,7 @@ impl Rule {
 /// The file or directory that an operation acts on, as rules classify it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RuleTarget {
-    pub(super) kind: Kind,
+    pub(super) kind: FileRole,
     pub(super) partition: Option<u32>,
 }
 
@@ -156,21 +156,21 @@ impl RuleTarget {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let quarantined = path.components().any(|part| part.as_os_str() == "quarantine");
         let kind = match name {
-            _ if quarantined => Kind::Other,
-            "LOCK" => Kind::Lock,
-            _ if name.starts_with("manifest") => Kind::Manifest,
-            _ if name.starts_with("catalog") => Kind::Catalog,
-            _ if name.starts_with("clock") => Kind::Clock,
-            _ if name.ends_with(".journal") => Kind::Journal,
-            _ if name.contains(".log") => Kind::Log,
-            _ if name.contains(".index") => Kind::Index,
-            _ => Kind::Other,
+            _ if quarantined => FileRole::Other,
+            "LOCK" => FileRole::Lock,
+            _ if name.starts_with("manifest") => FileRole::Manifest,
+            _ if name.starts_with("catalog") => FileRole::Catalog,
+            _ if name.starts_with("clock") => FileRole::Clock,
+            _ if name.ends_with(".journal") => FileRole::Journal,
+            _ if name.contains(".log") => FileRole::Log,
+            _ if name.contains(".index") => FileRole::Index,
+            _ => FileRole::Other,
         };
         RuleTarget { kind, partition: partition_of(path) }
     }
 
     pub(super) fn dir(path: &Path) -> RuleTarget {
-        RuleTarget { kind: Kind::Dir, partition: partition_of(path) }
+        RuleTarget { kind: FileRole::Dir, partition: partition_of(path) }
     }
 }
 
@@ -183,9 +183,9 @@ fn partition_of(path: &Path) -> Option<u32> {
 /// What the file system does with an operation, after any delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
-    Forward,
-    Short,
-    ShortUnaligned,
+    PassThrough,
+    ShortTransfer,
+    UnalignedShortTransfer,
     Errno(i32),
 }
 
@@ -195,94 +195,94 @@ pub(super) enum Delay {
     Immediate,
     /// For this duration, or until the rules are deactivated if that is sooner. The number is the
     /// `deactivation_count` when the delay began.
-    For(Duration, u64),
+    AtMost(Duration, u64),
     /// Until the rules are deactivated. The number is the `deactivation_count` when the delay
     /// began.
-    UntilEpochEnds(u64),
+    UntilRulesDeactivated(u64),
 }
 
 /// The active rules.
 #[derive(Default)]
 pub(super) struct Rules {
-    state: Mutex<State>,
+    state: Mutex<RuleSetState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct RuleSetState {
     /// Incremented each time the rules are deactivated, which releases delayed operations.
-    epoch: u64,
+    deactivation_count: u64,
     rules: Vec<CountedRule>,
     /// The number of operations that are stalled until the rules are deactivated.
-    stalled: usize,
-    past_rules: Vec<CountedRule>,
+    stalled_op_count: usize,
+    deactivated_rules: Vec<CountedRule>,
 }
 
 struct CountedRule {
     rule: Rule,
-    matched: u64,
-    hits: u64,
+    matching_ops: u64,
+    faults_injected: u64,
 }
 
 impl Rules {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, RuleSetState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn activate(&self, rules: &[Rule]) {
-        let counted = |rule: &Rule| CountedRule { rule: *rule, matched: 0, hits: 0 };
+        let counted = |rule: &Rule| CountedRule { rule: *rule, matching_ops: 0, faults_injected: 0 };
         self.state().rules.extend(rules.iter().map(counted));
     }
 
     pub(super) fn deactivate_all(&self) {
         let mut state = self.state();
-        state.epoch += 1;
+        state.deactivation_count += 1;
         let ended = std::mem::take(&mut state.rules);
-        state.past_rules.extend(ended);
+        state.deactivated_rules.extend(ended);
         self.changed.notify_all();
     }
 
     /// How often each rule has been applied. Deactivated rules come first.
-    pub(super) fn hits(&self) -> Vec<(Rule, u64)> {
+    pub(super) fn hits_per_rule(&self) -> Vec<(Rule, u64)> {
         let state = self.state();
-        state.past_rules.iter().chain(&state.rules).map(|one| (one.rule, one.hits)).collect()
+        state.deactivated_rules.iter().chain(&state.rules).map(|one| (one.rule, one.faults_injected)).collect()
     }
 
     pub(super) fn stalled_count(&self) -> usize {
-        self.state().stalled
+        self.state().stalled_op_count
     }
 
     /// Returns the delay and action for an operation, from the first rule that matches it and whose
     /// `when` selects it.
     pub(super) fn evaluate(&self, op: Op, target: &RuleTarget) -> (Delay, Action) {
         let mut state = self.state();
-        let epoch = state.epoch;
+        let epoch = state.deactivation_count;
         for counted in &mut state.rules {
             if !counted.rule.matches(op, target) {
                 continue;
             }
-            let number = counted.matched;
-            counted.matched += 1;
+            let number = counted.matching_ops;
+            counted.matching_ops += 1;
             let applies = match counted.rule.when {
-                When::Always => true,
-                When::Nth(nth) => number == nth,
-                When::From(first) => number >= first,
+                Occurrence::Always => true,
+                Occurrence::Nth(nth) => number == nth,
+                Occurrence::From(first) => number >= first,
             };
             if applies {
-                counted.hits += 1;
-                return match counted.rule.answer {
-                    Answer::Errno(errno) => (Delay::Immediate, Action::Errno(errno)),
-                    Answer::Short => (Delay::Immediate, Action::Short),
-                    Answer::Ragged => (Delay::Immediate, Action::ShortUnaligned),
-                    Answer::Slow(time) => (Delay::For(time, epoch), Action::Forward),
-                    Answer::Held { then } => {
-                        state.stalled += 1;
-                        (Delay::UntilEpochEnds(epoch), then.map_or(Action::Forward, Action::Errno))
+                counted.faults_injected += 1;
+                return match counted.rule.fault {
+                    FaultResponse::Errno(errno) => (Delay::Immediate, Action::Errno(errno)),
+                    FaultResponse::Short => (Delay::Immediate, Action::ShortTransfer),
+                    FaultResponse::Ragged => (Delay::Immediate, Action::UnalignedShortTransfer),
+                    FaultResponse::Slow(time) => (Delay::AtMost(time, epoch), Action::PassThrough),
+                    FaultResponse::Held { then } => {
+                        state.stalled_op_count += 1;
+                        (Delay::UntilRulesDeactivated(epoch), then.map_or(Action::PassThrough, Action::Errno))
                     }
                 };
             }
         }
-        (Delay::Immediate, Action::Forward)
+        (Delay::Immediate, Action::PassThrough)
     }
 
     /// Blocks for the given delay, but returns as soon as the rules are deactivated.
@@ -290,10 +290,10 @@ impl Rules {
         let mut state = self.state();
         let (epoch, until) = match wait {
             Delay::Immediate => return,
-            Delay::For(time, epoch) => (epoch, Some(Instant::now() + time)),
-            Delay::UntilEpochEnds(epoch) => (epoch, None),
+            Delay::AtMost(time, epoch) => (epoch, Some(Instant::now() + time)),
+            Delay::UntilRulesDeactivated(epoch) => (epoch, None),
         };
-        while state.epoch == epoch {
+        while state.deactivation_count == epoch {
             let left = match until {
                 Some(until) => until.saturating_duration_since(Instant::now()),
                 None => Duration::from_secs(3600),
@@ -305,14 +305,14 @@ impl Rules {
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
         if until.is_none() {
-            state.stalled -= 1;
+            state.stalled_op_count -= 1;
         }
     }
 }
 
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Rule { op, kind, partition, when, answer } = self;
+        let Rule { op, kind, partition, when, fault: answer } = self;
         write!(f, "{op:?}")?;
         if let Some(kind) = kind {
             write!(f, " {kind:?}")?;
@@ -321,11 +321,11 @@ impl fmt::Display for Rule {
             write!(f, " of partition {partition}")?;
         }
         match answer {
-            Answer::Errno(errno) => write!(f, ": {}", std::io::Error::from_raw_os_error(*errno))?,
+            FaultResponse::Errno(errno) => write!(f, ": {}", std::io::Error::from_raw_os_error(*errno))?,
             answer => write!(f, ": {answer:?}")?,
         }
         match when {
-            When::Always => Ok(()),
+            Occurrence::Always => Ok(()),
             when => write!(f, " ({when:?})"),
         }
     }
@@ -342,41 +342,41 @@ mod tests {
             (target.kind, target.partition)
         };
         let partition = "streams/0/topics/1/partitions/7";
-        assert_eq!(of(&format!("{partition}/00000000000000000000.log")), (Kind::Log, Some(7)));
-        assert_eq!(of(&format!("{partition}/00000000000000000000.index")), (Kind::Index, Some(7)));
-        assert_eq!(of(&format!("{partition}/manifest")), (Kind::Manifest, Some(7)));
-        assert_eq!(of(&format!("{partition}/quarantine/0.log.5")), (Kind::Other, Some(7)));
-        assert_eq!(of("journal/2.journal"), (Kind::Journal, None));
-        assert_eq!(of("LOCK"), (Kind::Lock, None));
-        assert_eq!(of("clock.tmp"), (Kind::Clock, None));
-        assert_eq!(of("catalog.redb"), (Kind::Catalog, None));
-        assert_eq!(of(".probe-17"), (Kind::Other, None));
+        assert_eq!(of(&format!("{partition}/00000000000000000000.log")), (FileRole::Log, Some(7)));
+        assert_eq!(of(&format!("{partition}/00000000000000000000.index")), (FileRole::Index, Some(7)));
+        assert_eq!(of(&format!("{partition}/manifest")), (FileRole::Manifest, Some(7)));
+        assert_eq!(of(&format!("{partition}/quarantine/0.log.5")), (FileRole::Other, Some(7)));
+        assert_eq!(of("journal/2.journal"), (FileRole::Journal, None));
+        assert_eq!(of("LOCK"), (FileRole::Lock, None));
+        assert_eq!(of("clock.tmp"), (FileRole::Clock, None));
+        assert_eq!(of("catalog.redb"), (FileRole::Catalog, None));
+        assert_eq!(of(".probe-17"), (FileRole::Other, None));
     }
 
     #[test]
-    fn rules_count_matching_operations_and_are_deactivated_together() {
+    fn rules_inject_faults_into_the_selected_matching_operations_until_deactivated() {
         let rules = Rules::default();
-        let log = RuleTarget { kind: Kind::Log, partition: Some(3) };
-        let answer = Answer::Errno(libc::EIO);
+        let log = RuleTarget { kind: FileRole::Log, partition: Some(3) };
+        let answer = FaultResponse::Errno(libc::EIO);
         rules.activate(&[
-            Rule::new(Op::Write, Kind::Log, answer).of(3).when(When::Nth(1)),
-            Rule::any(Op::Write, Answer::Short).when(When::From(1)),
+            Rule::new(Op::Write, FileRole::Log, answer).in_partition(3).when(Occurrence::Nth(1)),
+            Rule::for_any_file(Op::Write, FaultResponse::Short).when(Occurrence::From(1)),
         ]);
         let next_action = || rules.evaluate(Op::Write, &log).1;
-        let expected = [Action::Forward, Action::Errno(libc::EIO), Action::Short, Action::Short];
+        let expected = [Action::PassThrough, Action::Errno(libc::EIO), Action::ShortTransfer, Action::ShortTransfer];
         assert_eq!([next_action(), next_action(), next_action(), next_action()], expected);
-        assert_eq!(rules.evaluate(Op::Read, &log).1, Action::Forward);
-        let counts = |rules: &Rules| rules.hits().iter().map(|(_, hits)| *hits).collect::<Vec<_>>();
+        assert_eq!(rules.evaluate(Op::Read, &log).1, Action::PassThrough);
+        let counts = |rules: &Rules| rules.hits_per_rule().iter().map(|(_, hits)| *hits).collect::<Vec<_>>();
         assert_eq!(counts(&rules), [1, 2]);
         rules.deactivate_all();
-        assert_eq!((next_action(), counts(&rules)), (Action::Forward, vec![1, 2]));
+        assert_eq!((next_action(), counts(&rules)), (Action::PassThrough, vec![1, 2]));
     }
 
     #[test]
     fn a_stalled_operation_resumes_when_the_rules_are_deactivated() {
         let rules = Rules::default();
-        let target = RuleTarget { kind: Kind::Dir, partition: None };
-        rules.activate(&[Rule::any(Op::SyncDir, Answer::Held { then: Some(libc::EIO) })]);
+        let target = RuleTarget { kind: FileRole::Dir, partition: None };
+        rules.activate(&[Rule::for_any_file(Op::SyncDir, FaultResponse::Held { then: Some(libc::EIO) })]);
         let (wait, action) = rules.evaluate(Op::SyncDir, &target);
         assert_eq!((action, rules.stalled_count()), (Action::Errno(libc::EIO), 1));
         std::thread::scope(|scope| {

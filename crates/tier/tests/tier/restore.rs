@@ -16,8 +16,8 @@ use corelog_tier::{ObjectStore, Store, StoreError, StoreErrorKind};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    Fixture, P, append, assert_messages, create_orders, open_with_client, until_evicted,
-    until_published, until_status,
+    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client, wait_for_evicted_segments,
+    wait_for_catalog_upload, wait_for_tier_status,
 };
 
 const IDLE_PARTITION: PartitionId = PartitionId::new(0, 0, 1);
@@ -27,15 +27,15 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     let fixture = Fixture::new();
     let (_former, old) =
         open_with_client(fixture.builder("old").tier(fixture.tier().file("users")));
-    create_orders(&old, 2, 1 << 20);
+    create_orders_topic(&old, 2, 1 << 20);
     old.catalog().create_group("shop", "orders", "billing").wait().unwrap();
     std::fs::write(fixture.path("old/users"), "alice").unwrap();
-    append(&old, P, 0..10, 1);
+    append(&old, PARTITION, 0..10, 1);
     let [slow, fast] = [1, 2].map(|id| ConsumerKey::consumer(Identifier::Numeric(id)));
-    old.store_offset(P, slow, 3, Ack::Durable).wait().unwrap();
-    old.store_offset(P, fast, 9, Ack::Durable).wait().unwrap();
-    until_evicted(&old, 2);
-    let incarnation = fixture.incarnations()[0];
+    old.store_offset(PARTITION, slow, 3, Ack::Durable).wait().unwrap();
+    old.store_offset(PARTITION, fast, 9, Ack::Durable).wait().unwrap();
+    wait_for_evicted_segments(&old, 2);
+    let incarnation = fixture.incarnations_in_bucket()[0];
     let manifest = || block_on(fixture.store.get(&format!("{incarnation}/manifest"))).unwrap().0;
     let offsets = || RemoteManifest::decode(&manifest(), incarnation).unwrap().offsets;
     until("published", offsets, |offsets| offsets.len() == 2);
@@ -44,35 +44,35 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     let is_whole = |catalog: &Bytes| {
         catalog.ends_with(b"alice") && catalog.windows(7).any(|name| name == b"billing")
     };
-    until("stored", || fixture.catalog().unwrap(), is_whole);
+    until("stored", || fixture.bucket_catalog_bytes().unwrap(), is_whole);
 
     let restored = restore(fixture.path("new"), &fixture.tier()).unwrap();
     let ends: Vec<_> =
         restored.partitions.iter().map(|(id, log)| (*id, log.as_ref().unwrap().end)).collect();
     assert_eq!(
         (ends, restored.files),
-        (vec![(P, 8), (IDLE_PARTITION, 0)], vec!["users".to_owned()])
+        (vec![(PARTITION, 8), (IDLE_PARTITION, 0)], vec!["users".to_owned()])
     );
     assert_eq!(fixture.path("new/users").metadata().unwrap().permissions().mode() & 0o777, 0o600);
-    assert_eq!(fixture.local_segments("new"), 1);
+    assert_eq!(fixture.local_segment_count("new"), 1);
 
-    append(&old, P, 10..20, 1);
+    append(&old, PARTITION, 10..20, 1);
     append(&old, IDLE_PARTITION, 0..5, 1);
     old.catalog().delete_stream("shop").wait().unwrap();
-    until_status(&old, "fenced", |it| it.is_fenced);
+    wait_for_tier_status(&old, "fenced", |it| it.is_fenced);
 
     let (engine, new) = fixture.open("new");
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
     assert!(new.catalog().group("shop", "orders", "billing").is_some());
-    assert_eq!([slow, fast].map(|who| new.offset(P, who).wait().unwrap()), [Some(3), Some(7)]);
-    append(&new, P, 8..17, 2);
+    assert_eq!([slow, fast].map(|who| new.offset(PARTITION, who).wait().unwrap()), [Some(3), Some(7)]);
+    append(&new, PARTITION, 8..17, 2);
     append(&new, IDLE_PARTITION, 0..5, 2);
-    until_evicted(&new, 3);
-    let times = [assert_messages(&new, P, 0..8, 1), assert_messages(&new, P, 8..17, 2)].concat();
+    wait_for_evicted_segments(&new, 3);
+    let times = [assert_messages(&new, PARTITION, 0..8, 1), assert_messages(&new, PARTITION, 8..17, 2)].concat();
     assert!(times.is_sorted_by(|a, b| a < b));
     assert_messages(&new, IDLE_PARTITION, 0..5, 2);
     // Four logs, their indexes, the manifest and the record of the restore.
-    fixture.until_objects(incarnation, 10);
+    fixture.wait_for_object_count(incarnation, 10);
 }
 
 /// A store that fails every request after the given number, and panics on any read of a segment.
@@ -80,7 +80,7 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
 struct FailingStore(Store, AtomicI64);
 
 impl FailingStore {
-    fn forward<T: 'static>(&self, request: impl FnOnce(&Store) -> Request<T>) -> Request<T> {
+    fn forward_or_fail<T: 'static>(&self, request: impl FnOnce(&Store) -> Request<T>) -> Request<T> {
         match self.1.fetch_sub(1, Ordering::Relaxed) {
             1.. => request(&self.0),
             _ => Box::pin(async { Err(StoreError::new(StoreErrorKind::Unavailable, "down")) }),
@@ -95,7 +95,7 @@ impl ObjectStore for FailingStore {
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
         assert!(!key.contains('.'), "a restore downloads {key}");
-        self.forward(|store| store.get(key))
+        self.forward_or_fail(|store| store.get(key))
     }
 
     fn get_range(&self, key: &str, _: Range<u64>) -> Request<Bytes> {
@@ -103,34 +103,34 @@ impl ObjectStore for FailingStore {
     }
 
     fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
-        self.forward(|store| store.put(key, bytes))
+        self.forward_or_fail(|store| store.put(key, bytes))
     }
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
-        self.forward(|store| store.put_if(key, bytes, expected))
+        self.forward_or_fail(|store| store.put_if(key, bytes, expected))
     }
 
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
-        self.forward(|store| store.upload(key))
+        self.forward_or_fail(|store| store.upload(key))
     }
 
     fn delete(&self, key: &str) -> Request<()> {
-        self.forward(|store| store.delete(key))
+        self.forward_or_fail(|store| store.delete(key))
     }
 
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
-        self.forward(|store| store.list(directory))
+        self.forward_or_fail(|store| store.list(directory))
     }
 }
 
-/// Returns a fixture whose bucket holds two segments of `P`, and whose engine has stopped.
+/// Returns a fixture whose bucket holds two segments of `PARTITION`, and whose engine has stopped.
 fn bucket_of_stopped_node() -> Fixture {
     let fixture = Fixture::new();
     let (engine, client) = fixture.open("old");
-    create_orders(&client, 2, 1 << 20);
-    append(&client, P, 0..9, 1);
-    until_evicted(&client, 2);
-    until_published(&client);
+    create_orders_topic(&client, 2, 1 << 20);
+    append(&client, PARTITION, 0..9, 1);
+    wait_for_evicted_segments(&client, 2);
+    wait_for_catalog_upload(&client);
     engine.close_blocking().unwrap();
     fixture
 }
@@ -155,7 +155,7 @@ fn a_restore_that_fails_at_any_request_cannot_be_opened_but_can_be_repeated() {
         assert!(matches!(fixture.builder("new").open(), Err(OpenError::IncompleteRestore { .. })));
     }
     let (_engine, client) = fixture.open("new");
-    assert_messages(&client, P, 0..8, 1);
+    assert_messages(&client, PARTITION, 0..8, 1);
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn a_restore_into_a_used_directory_or_from_an_empty_bucket_is_refused() {
 #[test]
 fn a_damaged_manifest_is_rebuilt_from_its_objects() {
     let fixture = bucket_of_stopped_node();
-    let incarnation = fixture.incarnations()[0];
+    let incarnation = fixture.incarnations_in_bucket()[0];
     block_on(fixture.store.put(&format!("{incarnation}/manifest"), "garbage".into())).unwrap();
     let restored = restore(fixture.path("new"), &fixture.tier()).unwrap();
     let rebuilt =
@@ -182,8 +182,8 @@ fn a_damaged_manifest_is_rebuilt_from_its_objects() {
     assert!(rebuilt.eq([true, false]));
     let (_engine, client) = fixture.open("new");
     append(&client, IDLE_PARTITION, 0..5, 2);
-    until_evicted(&client, 1);
-    assert_messages(&client, P, 0..8, 1);
-    let objects = fixture.objects(incarnation);
+    wait_for_evicted_segments(&client, 1);
+    assert_messages(&client, PARTITION, 0..8, 1);
+    let objects = fixture.object_keys(incarnation);
     assert!(objects.len() == 6 && objects[5].contains("/restored-8-"), "{objects:?}");
 }

@@ -14,11 +14,11 @@ use corelog_io::task::join_all;
 use corelog_tier::{ObjectStore, OpenError, Store, StoreErrorKind};
 use futures_lite::future::block_on;
 
-use crate::support::{Fixture, endpoint};
+use crate::support::{Fixture, s3_test_endpoint};
 
 /// Returns a fixture whose store has had its first conditional write. Until then, a local directory
 /// store refuses other writes, because it may be an empty mount point.
-fn claimed_store() -> Fixture {
+fn fixture_with_initialized_store() -> Fixture {
     let fixture = Fixture::new();
     block_on(fixture.store.put_if("first", "x".into(), None)).unwrap();
     fixture
@@ -26,7 +26,7 @@ fn claimed_store() -> Fixture {
 
 #[test]
 fn objects_are_written_read_in_ranges_listed_and_deleted() {
-    let fixture = claimed_store();
+    let fixture = fixture_with_initialized_store();
     let store = &fixture.store;
     block_on(async {
         assert_eq!(store.get("1/a").await.unwrap_err().kind, StoreErrorKind::NotFound);
@@ -47,7 +47,7 @@ fn objects_are_written_read_in_ranges_listed_and_deleted() {
 
 #[test]
 fn exactly_one_of_several_racing_conditional_writes_wins() {
-    let fixture = claimed_store();
+    let fixture = fixture_with_initialized_store();
     let store = &fixture.store;
     let mut version = None;
     for round in 0..3 {
@@ -67,7 +67,7 @@ fn exactly_one_of_several_racing_conditional_writes_wins() {
 
 #[test]
 fn an_upload_is_visible_only_when_it_is_finished() {
-    let fixture = claimed_store();
+    let fixture = fixture_with_initialized_store();
     let store = &fixture.store;
     let parts = [vec![1; 5 << 20], vec![2; 5 << 20], vec![3; 7]];
     block_on(async {
@@ -122,7 +122,7 @@ fn an_s3_error_shows_its_status_and_no_secret() {
     });
     let keys = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"]
         .map(|name| (name, "hunter2"));
-    for endpoint in [Some(own), endpoint()].into_iter().flatten() {
+    for endpoint in [Some(own), s3_test_endpoint()].into_iter().flatten() {
         let store = Store::open_with(&format!("s3://test/a?endpoint={endpoint}"), keys).unwrap();
         let error = block_on(store.get("catalog")).unwrap_err();
         let text = format!("{error} {error:?} {store:?}");

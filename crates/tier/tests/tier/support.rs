@@ -14,12 +14,12 @@ use corelog_tier::{ObjectStore, Store};
 use futures_lite::future::block_on;
 use tempfile::TempDir;
 
-pub(crate) const P: PartitionId = PartitionId::new(0, 0, 0);
+pub(crate) const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 pub(crate) const CREDENTIALS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "testtest")];
 
 /// The endpoint of the test server, if there is one.
-pub(crate) fn endpoint() -> Option<String> {
+pub(crate) fn s3_test_endpoint() -> Option<String> {
     std::env::var("CORELOG_TEST_S3").ok()
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Fixture {
 impl Fixture {
     pub(crate) fn new() -> Fixture {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let url = match endpoint() {
+        let url = match s3_test_endpoint() {
             Some(endpoint) => format!("s3://test/{:x}/a?endpoint={endpoint}", fastrand::u64(..)),
             None => format!("{}/cold store", dir.path().display()),
         };
@@ -61,25 +61,25 @@ impl Fixture {
         open_with_client(self.builder(name).tier(self.tier()))
     }
 
-    /// Returns a fixture with a closed directory `data`, whose partition `P` has 9 messages, 8 of
+    /// Returns a fixture with a closed directory `data`, whose partition `PARTITION` has 9 messages, 8 of
     /// them evicted.
     pub(crate) fn with_evicted_segments() -> Fixture {
         let fixture = Fixture::new();
         let (engine, client) = fixture.open("data");
-        create_orders(&client, 1, 1 << 20);
-        append(&client, P, 0..9, 1);
-        until_evicted(&client, 2);
-        until_published(&client);
+        create_orders_topic(&client, 1, 1 << 20);
+        append(&client, PARTITION, 0..9, 1);
+        wait_for_evicted_segments(&client, 2);
+        wait_for_catalog_upload(&client);
         engine.close_blocking().unwrap();
         fixture
     }
 
     /// The bytes of the bucket's catalog.
-    pub(crate) fn catalog(&self) -> Option<corelog::Bytes> {
+    pub(crate) fn bucket_catalog_bytes(&self) -> Option<corelog::Bytes> {
         block_on(self.store.get("catalog")).ok().map(|(bytes, _)| bytes)
     }
 
-    pub(crate) fn local_segments(&self, name: &str) -> usize {
+    pub(crate) fn local_segment_count(&self, name: &str) -> usize {
         let files =
             std::fs::read_dir(self.path(name).join("streams/0/topics/0/partitions/0")).unwrap();
         files
@@ -89,7 +89,7 @@ impl Fixture {
             .count()
     }
 
-    pub(crate) fn objects(&self, incarnation: u64) -> Vec<String> {
+    pub(crate) fn object_keys(&self, incarnation: u64) -> Vec<String> {
         let listed = block_on(self.store.list(&incarnation.to_string())).unwrap();
         let mut keys: Vec<String> = listed.into_iter().map(|(key, _)| key).collect();
         keys.sort();
@@ -97,16 +97,16 @@ impl Fixture {
     }
 
     #[track_caller]
-    pub(crate) fn until_objects(&self, incarnation: u64, count: usize) {
+    pub(crate) fn wait_for_object_count(&self, incarnation: u64, count: usize) {
         until(
             &format!("{count} objects"),
-            || self.objects(incarnation),
+            || self.object_keys(incarnation),
             |keys| keys.len() == count,
         );
     }
 
     /// The incarnations in the bucket's catalog.
-    pub(crate) fn incarnations(&self) -> Vec<u64> {
+    pub(crate) fn incarnations_in_bucket(&self) -> Vec<u64> {
         let bytes = block_on(self.store.get("catalog")).unwrap().0;
         let catalog = corelog::format::tier::RemoteCatalog::decode(&bytes).unwrap();
         catalog.partitions.iter().map(|partition| partition.incarnation).collect()
@@ -120,20 +120,20 @@ pub(crate) fn open_with_client(builder: EngineBuilder) -> (Engine, Client) {
 }
 
 /// Creates `shop/orders`.
-pub(crate) fn create_orders(client: &Client, partitions: u32, segment_bytes: u64) {
+pub(crate) fn create_orders_topic(client: &Client, partitions: u32, segment_bytes: u64) {
     client.catalog().create_stream("shop").wait().unwrap();
     let config = TopicConfig { partitions, segment_bytes, ..TopicConfig::default() };
     client.catalog().create_topic("shop", "orders", config).wait().unwrap();
 }
 
 /// Returns a payload that, with its headers, fills a quarter of the smallest segment.
-pub(crate) fn payload(offset: u64, writer: u64) -> Vec<u8> {
-    (offset << 8 | writer).to_le_bytes().repeat(32 << 10)
+pub(crate) fn payload(offset: u64, writer_id: u64) -> Vec<u8> {
+    (offset << 8 | writer_id).to_le_bytes().repeat(32 << 10)
 }
 
-pub(crate) fn append(client: &Client, id: PartitionId, offsets: Range<u64>, writer: u64) {
+pub(crate) fn append(client: &Client, id: PartitionId, offsets: Range<u64>, writer_id: u64) {
     for offset in offsets {
-        let batch = BatchBuilder::build([Message::new(&payload(offset, writer))]).unwrap();
+        let batch = BatchBuilder::build([Message::new(&payload(offset, writer_id))]).unwrap();
         assert_eq!(client.append_blocking(id, batch, Ack::Written).unwrap().base_offset, offset);
     }
 }
@@ -143,7 +143,7 @@ pub(crate) fn assert_messages(
     client: &Client,
     id: PartitionId,
     offsets: Range<u64>,
-    writer: u64,
+    writer_id: u64,
 ) -> Vec<u64> {
     let mut times = Vec::new();
     while let next = offsets.start + times.len() as u64
@@ -155,7 +155,7 @@ pub(crate) fn assert_messages(
         assert!(!records.is_empty(), "nothing at {next}");
         for (offset, record) in (next..).zip(records.iter().map(Result::unwrap)) {
             assert!(
-                record.offset() == offset && record.payload() == payload(offset, writer),
+                record.offset() == offset && record.payload() == payload(offset, writer_id),
                 "{offset}"
             );
             times.push(record.timestamp());
@@ -165,18 +165,18 @@ pub(crate) fn assert_messages(
 }
 
 /// The sum of a counter over the shards.
-pub(crate) fn tier_total(client: &Client, counter: impl Fn(TierStats) -> u64) -> u64 {
+pub(crate) fn sum_tier_counter(client: &Client, counter: impl Fn(TierStats) -> u64) -> u64 {
     client.totals_blocking().unwrap().shards.iter().map(|shard| counter(shard.tier.unwrap())).sum()
 }
 
 #[track_caller]
-pub(crate) fn until_evicted(client: &Client, segments: u64) {
-    let evicted = || tier_total(client, |tier| tier.evicted_segments);
+pub(crate) fn wait_for_evicted_segments(client: &Client, segments: u64) {
+    let evicted = || sum_tier_counter(client, |tier| tier.evicted_segments);
     until(&format!("{segments} evicted segments"), evicted, |evicted| *evicted >= segments);
 }
 
 #[track_caller]
-pub(crate) fn until_status(
+pub(crate) fn wait_for_tier_status(
     client: &Client,
     what: &str,
     accept: impl Fn(&TierStatus) -> bool,
@@ -185,8 +185,8 @@ pub(crate) fn until_status(
 }
 
 #[track_caller]
-pub(crate) fn until_published(client: &Client) {
-    until_status(client, "current", |status| status.is_current);
+pub(crate) fn wait_for_catalog_upload(client: &Client) {
+    wait_for_tier_status(client, "current", |status| status.is_current);
 }
 
 pub(crate) fn tier_status(client: &Client) -> TierStatus {

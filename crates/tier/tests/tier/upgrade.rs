@@ -12,9 +12,9 @@ use corelog::tier::{Tier, restore};
 use corelog::{PartitionId, Poll, TopicConfig};
 use corelog_tier::Store;
 
-use crate::support::{Fixture, P, open_with_client, tier_status, until_published};
+use crate::support::{Fixture, PARTITION, open_with_client, tier_status, wait_for_catalog_upload};
 
-fn extract(archive: &str, bucket: &str) -> (Fixture, Tier) {
+fn extract_fixture(archive: &str, bucket: &str) -> (Fixture, Tier) {
     let mut fixture = Fixture::new();
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     corelog_testkit::archive::extract(
@@ -30,14 +30,14 @@ fn extract(archive: &str, bucket: &str) -> (Fixture, Tier) {
 /// Checks the contents of the data directory `name`. Returns whether it is provisional: the engine
 /// has detected that the directory was copied, and no operator has confirmed it as the bucket's
 /// owner.
-fn check_contents(fixture: &Fixture, name: &str, tier: Tier, messages: u64) -> bool {
+fn verify_and_get_is_provisional(fixture: &Fixture, name: &str, tier: Tier, messages: u64) -> bool {
     let (_engine, client) = open_with_client(fixture.builder(name).tier(tier));
-    until_published(&client);
+    wait_for_catalog_upload(&client);
     assert!(client.catalog().group("shop", "orders", "billing").is_some());
     let consumer = ConsumerKey::consumer(Identifier::Numeric(1));
-    assert_eq!(client.offset(P, consumer).wait().unwrap(), Some(3));
+    assert_eq!(client.offset(PARTITION, consumer).wait().unwrap(), Some(3));
     for partition in 0..2 {
-        let records = client.poll_blocking(PartitionId { partition, ..P }, Poll::first()).unwrap();
+        let records = client.poll_blocking(PartitionId { partition, ..PARTITION }, Poll::first()).unwrap();
         let payloads: Vec<_> =
             records.iter().map(|record| record.unwrap().payload().to_vec()).collect();
         let sent: Vec<_> = (0..messages)
@@ -54,23 +54,23 @@ fn format_4_opens_after_a_close_or_a_kill_and_can_be_restored() {
         [("format-4", 8, false), ("format-4-restored", 10, true)]
     {
         for name in ["closed", "killed"] {
-            let (fixture, tier) = extract(archive, name);
-            assert_eq!(check_contents(&fixture, name, tier, 11), has_origin);
+            let (fixture, tier) = extract_fixture(archive, name);
+            assert_eq!(verify_and_get_is_provisional(&fixture, name, tier, 11), has_origin);
         }
-        let (fixture, tier) = extract(archive, "killed");
+        let (fixture, tier) = extract_fixture(archive, "killed");
         assert_eq!(restore(fixture.path("new"), &tier).unwrap().files, ["root-password"]);
-        assert!(!check_contents(&fixture, "new", tier, published));
+        assert!(!verify_and_get_is_provisional(&fixture, "new", tier, published));
     }
 }
 
 #[test]
-fn origin_fork_and_restore_records_of_format_4_can_be_parsed() {
-    let (fixture, tier) = extract("format-4-restored", "closed");
+fn metadata_files_that_a_bucket_restore_wrote_in_format_4_can_still_be_parsed() {
+    let (fixture, tier) = extract_fixture("format-4-restored", "closed");
     Origin::decode(&fs::read(fixture.path("closed/tier-owner.origin")).unwrap()).unwrap();
     let files = fs::read_dir(fixture.path("closed/streams/0/topics/0/partitions/0")).unwrap();
     let forks = files.filter_map(|file| Fork::parse(file.unwrap().file_name().to_str()?));
     assert_eq!(Vec::from_iter(forks.map(|fork| fork.offset)), [8]);
-    let keys = fixture.objects(fixture.incarnations()[0]);
+    let keys = fixture.object_keys(fixture.incarnations_in_bucket()[0]);
     let restores = keys.iter().filter_map(|key| parse_restore_key(key));
     assert_eq!(Vec::from_iter(restores.map(|(offset, _)| offset)), [8]);
 
@@ -78,5 +78,5 @@ fn origin_fork_and_restore_records_of_format_4_can_be_parsed() {
     assert!(
         rebuild_catalog(fixture.path("closed"), TopicConfig::default()).unwrap().is_from_bucket
     );
-    check_contents(&fixture, "closed", tier, 11);
+    verify_and_get_is_provisional(&fixture, "closed", tier, 11);
 }

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use corelog_interop::{
-    Endpoint, Node, cpu_seconds, directory_for_data, id, memory, program, until_async,
+    Endpoint, Node, cpu_seconds, directory_for_data, id, memory_usage, program_path_from_env, until_async,
 };
 use corelog_io::sim::Rng;
 use iggy::prelude::*;
@@ -24,25 +24,25 @@ use iggy::prelude::*;
 const PARTITIONS: u32 = 8;
 
 /// The fraction of the run that passes before memory and descriptor samples are compared.
-const WARM_UP: f64 = 0.2;
+const WARM_UP_FRACTION: f64 = 0.2;
 
 /// The allowed growth after the warm-up, in bytes of memory and in open descriptors.
-const MEMORY_GROWTH_MAX: u64 = 16 << 20;
-const FILES_GROWTH_MAX: usize = 16;
+const MEMORY_GROWTH_BYTES_MAX: u64 = 16 << 20;
+const DESCRIPTOR_GROWTH_MAX: usize = 16;
 
 /// These options keep the broker's memory usage steady: the prefaulted buffer pool is much larger
 /// than the cache, and the small journal limits the backlog.
-const OPTIONS: &str = "--shards 2 --prefault --engine-registered-bytes 128MiB \
+const BROKER_OPTIONS: &str = "--shards 2 --prefault --engine-registered-bytes 128MiB \
                        --engine-cache-bytes 32MiB --journal-bytes 2MiB";
 
 /// Bytes of buffers that an idle broker may use: the 32 MiB cache of each of its two shards, and a
 /// write buffer per partition.
-const IDLE_BUFFERS_MAX: f64 = ((2 * 32 + PARTITIONS) << 20) as f64 + EMPTY_BUFFERS_MAX;
+const IDLE_BROKER_BUFFER_BYTES_MAX: f64 = ((2 * 32 + PARTITIONS) << 20) as f64 + EMPTY_BROKER_BUFFER_BYTES_MAX;
 /// Bytes of buffers that a broker without messages may use.
-const EMPTY_BUFFERS_MAX: f64 = 1e6;
+const EMPTY_BROKER_BUFFER_BYTES_MAX: f64 = 1e6;
 
 /// A producer waits while its consumer lags by more messages than this, which bounds disk usage.
-const LAG_MAX: u64 = 200_000;
+const CONSUMER_LAG_MESSAGES_MAX: u64 = 200_000;
 
 /// The segment size and the topic's size limit. They are small, so that retention runs
 /// continuously.
@@ -54,9 +54,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The progress of a partition's producer and consumer, in messages.
 #[derive(Default)]
-struct Progress {
-    sent: AtomicU64,
-    consumed: AtomicU64,
+struct PartitionProgress {
+    sent_messages: AtomicU64,
+    consumed_messages: AtomicU64,
     is_producer_done: AtomicBool,
 }
 
@@ -67,8 +67,8 @@ async fn main() {
     let length = Duration::from_secs_f64(60.0 * minutes);
     let directory = tempfile::tempdir_in(directory_for_data()).unwrap().keep();
     println!("the soak's log and data are in {}, and stay if it fails", directory.display());
-    let mut broker = Node::new(&program("CORELOG_BROKER"), &directory, "soak");
-    broker.spawn(&Vec::from_iter(OPTIONS.split(' ')));
+    let mut broker = Node::new(&program_path_from_env("CORELOG_BROKER"), &directory, "soak");
+    broker.spawn(&Vec::from_iter(BROKER_OPTIONS.split(' ')));
     broker.await_listening().unwrap();
     let endpoint = Endpoint { address: broker.client.address(), ca: None };
     let client = endpoint.root_client().await;
@@ -81,7 +81,7 @@ async fn main() {
     };
     client.create_topic(&id("soak"), "topic", &options).await.unwrap();
     let until = Instant::now() + length;
-    let all: Vec<Arc<Progress>> = (0..PARTITIONS).map(|_| Arc::default()).collect();
+    let all: Vec<Arc<PartitionProgress>> = (0..PARTITIONS).map(|_| Arc::default()).collect();
     let mut tasks = Vec::new();
     for (partition, progress) in (0..).zip(&all) {
         let (sends, polls) = (endpoint.root_client().await, endpoint.root_client().await);
@@ -94,7 +94,7 @@ async fn main() {
     }
     for (partition, progress) in all.iter().enumerate() {
         let (sent, consumed) =
-            (progress.sent.load(Ordering::Relaxed), progress.consumed.load(Ordering::Relaxed));
+            (progress.sent_messages.load(Ordering::Relaxed), progress.consumed_messages.load(Ordering::Relaxed));
         assert!(
             sent > 0 && sent == consumed,
             "partition {partition}: {sent} sent, {consumed} polled"
@@ -106,24 +106,24 @@ async fn main() {
     fs::remove_dir_all(directory).unwrap();
 }
 
-/// Sends batches of `fixed` messages, or else of 1 to 200. Each payload has up to 2 KB and is
+/// Sends batches of `fixed_batch_messages` messages, or else of 1 to 200. Each payload has up to 2 KB and is
 /// derived from the message's number.
 async fn produce(
     client: IggyClient,
     partition: u32,
-    progress: Arc<Progress>,
+    progress: Arc<PartitionProgress>,
     until: Instant,
-    fixed: Option<u64>,
+    fixed_batch_messages: Option<u64>,
 ) {
     let to = Partitioning::partition_id(partition);
     let mut rng = Rng::new(partition.into());
     let mut next = 0;
     while Instant::now() < until {
-        if next - progress.consumed.load(Ordering::Relaxed) > LAG_MAX {
+        if next - progress.consumed_messages.load(Ordering::Relaxed) > CONSUMER_LAG_MESSAGES_MAX {
             tokio::time::sleep(Duration::from_millis(1)).await;
             continue;
         }
-        let count = fixed.unwrap_or_else(|| rng.between(1, 200));
+        let count = fixed_batch_messages.unwrap_or_else(|| rng.between(1, 200));
         let message = |number| {
             let payload = payload(partition, number);
             IggyMessage::builder().payload(payload.into()).build().unwrap()
@@ -133,8 +133,8 @@ async fn produce(
         let sent = client.send_messages(&soak, &topic, &to, &mut batch);
         tokio::time::timeout(REQUEST_TIMEOUT, sent).await.expect("a send hangs").unwrap();
         next += count;
-        progress.sent.store(next, Ordering::Relaxed);
-        if fixed.is_none() {
+        progress.sent_messages.store(next, Ordering::Relaxed);
+        if fixed_batch_messages.is_none() {
             tokio::time::sleep(Duration::from_micros(rng.below(8000))).await;
         }
     }
@@ -142,12 +142,12 @@ async fn produce(
 }
 
 /// Polls and checks every message that the partition's producer sends.
-async fn consume(client: IggyClient, partition: u32, progress: Arc<Progress>) {
+async fn consume(client: IggyClient, partition: u32, progress: Arc<PartitionProgress>) {
     let me = Consumer::new(id("me"));
     let mut next = 0;
     // Also wait for a send that was in flight at the deadline.
     while !progress.is_producer_done.load(Ordering::Acquire)
-        || next < progress.sent.load(Ordering::Relaxed)
+        || next < progress.sent_messages.load(Ordering::Relaxed)
     {
         let from = PollingStrategy::next();
         let (soak, topic) = (id("soak"), id("topic"));
@@ -159,7 +159,7 @@ async fn consume(client: IggyClient, partition: u32, progress: Arc<Progress>) {
             assert_eq!(message.payload, payload(partition, next), "{next} of {partition}");
             next += 1;
         }
-        progress.consumed.store(next, Ordering::Relaxed);
+        progress.consumed_messages.store(next, Ordering::Relaxed);
         if polled.messages.is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -174,10 +174,10 @@ fn payload(partition: u32, number: u64) -> Vec<u8> {
 }
 
 /// The broker's resource usage at one point in time.
-struct Sample {
-    at: Duration,
-    memory: u64,
-    files: usize,
+struct ResourceSample {
+    elapsed: Duration,
+    resident_bytes: u64,
+    descriptor_count: usize,
 }
 
 /// Checks for leaks that the samples cannot show: buffers that are never returned to their pool,
@@ -185,9 +185,9 @@ struct Sample {
 async fn await_resources_released(broker: &Node, client: &IggyClient) {
     let buffers = async || buffer_bytes(broker);
     let at_most = |max: f64| move |bytes: &Option<f64>| bytes.is_some_and(|it| it <= max);
-    until_async("only the caches hold buffers", buffers, at_most(IDLE_BUFFERS_MAX)).await;
+    until_async("only the caches hold buffers", buffers, at_most(IDLE_BROKER_BUFFER_BYTES_MAX)).await;
     client.purge_stream(&id("soak")).await.unwrap();
-    until_async("the purge frees all buffers", buffers, at_most(EMPTY_BUFFERS_MAX)).await;
+    until_async("the purge frees all buffers", buffers, at_most(EMPTY_BROKER_BUFFER_BYTES_MAX)).await;
     let data = broker.data.canonicalize().unwrap();
     let is_deleted = |path: &PathBuf| path.starts_with(&data) && !path.exists();
     let deleted = async || Vec::from_iter(open_paths(broker.pid().unwrap()).filter(is_deleted));
@@ -196,7 +196,7 @@ async fn await_resources_released(broker: &Node, client: &IggyClient) {
 
 /// Bytes of read and write buffers that are in use, if the broker reports them.
 fn buffer_bytes(broker: &Node) -> Option<f64> {
-    let reply = broker.get("/metrics")?;
+    let reply = broker.http_get("/metrics")?;
     let sum = |name: &str| {
         let lines = reply.lines().filter(|line| line.starts_with(name));
         lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).reduce(|a, b| a + b)
@@ -212,7 +212,7 @@ fn open_paths(pid: u32) -> impl Iterator<Item = PathBuf> {
 
 /// Counts the open descriptors, except for the first descriptor of each existing file. All
 /// descriptors of deleted files are counted.
-fn count_extra_descriptors(pid: u32) -> usize {
+fn count_descriptors_beyond_one_per_file(pid: u32) -> usize {
     let mut files = HashSet::new();
     open_paths(pid).filter(|path| !(path.is_file() && files.insert(path.clone()))).count()
 }
@@ -220,25 +220,25 @@ fn count_extra_descriptors(pid: u32) -> usize {
 /// Samples the broker about a hundred times.
 async fn sample_broker(
     pid: u32,
-    all: &[Arc<Progress>],
+    all: &[Arc<PartitionProgress>],
     until: Instant,
     length: Duration,
-) -> Vec<Sample> {
+) -> Vec<ResourceSample> {
     let begin = until - length;
     let mut samples = Vec::new();
     println!("minutes, memory MB, files, broker CPU s, messages");
     while Instant::now() < until {
         tokio::time::sleep(length / 100).await;
-        let files = count_extra_descriptors(pid);
-        let sample = Sample { at: begin.elapsed(), memory: memory(pid).resident, files };
+        let files = count_descriptors_beyond_one_per_file(pid);
+        let sample = ResourceSample { elapsed: begin.elapsed(), resident_bytes: memory_usage(pid).resident_bytes, descriptor_count: files };
         let consumed: u64 =
-            all.iter().map(|progress| progress.consumed.load(Ordering::Relaxed)).sum();
+            all.iter().map(|progress| progress.consumed_messages.load(Ordering::Relaxed)).sum();
         if samples.len() % 10 == 9 {
             println!(
                 "{:.1}, {:.1}, {}, {:.0}, {consumed}",
-                sample.at.as_secs_f64() / 60.0,
-                sample.memory as f64 / 1e6,
-                sample.files,
+                sample.elapsed.as_secs_f64() / 60.0,
+                sample.resident_bytes as f64 / 1e6,
+                sample.descriptor_count,
                 cpu_seconds(pid),
             );
         }
@@ -248,12 +248,12 @@ async fn sample_broker(
 }
 
 /// Compares the peaks of the two halves of the time after the warm-up.
-fn assert_no_growth(samples: &[Sample], length: Duration) {
-    let warm: Vec<&Sample> =
-        samples.iter().filter(|sample| sample.at > length.mul_f64(WARM_UP)).collect();
+fn assert_no_growth(samples: &[ResourceSample], length: Duration) {
+    let warm: Vec<&ResourceSample> =
+        samples.iter().filter(|sample| sample.elapsed > length.mul_f64(WARM_UP_FRACTION)).collect();
     let (first, last) = warm.split_at(warm.len() / 2);
-    let memory = |part: &[&Sample]| part.iter().map(|sample| sample.memory).max().unwrap();
-    let files = |part: &[&Sample]| part.iter().map(|sample| sample.files).max().unwrap();
+    let memory = |part: &[&ResourceSample]| part.iter().map(|sample| sample.resident_bytes).max().unwrap();
+    let files = |part: &[&ResourceSample]| part.iter().map(|sample| sample.descriptor_count).max().unwrap();
     let peaks = format!(
         "memory at most {:.1} MB, then {:.1} MB; files at most {}, then {}",
         memory(first) as f64 / 1e6,
@@ -261,7 +261,7 @@ fn assert_no_growth(samples: &[Sample], length: Duration) {
         files(first),
         files(last)
     );
-    assert!(memory(last) <= memory(first) + MEMORY_GROWTH_MAX, "memory leaks: {peaks}");
-    assert!(files(last) <= files(first) + FILES_GROWTH_MAX, "descriptors leak: {peaks}");
+    assert!(memory(last) <= memory(first) + MEMORY_GROWTH_BYTES_MAX, "memory leaks: {peaks}");
+    assert!(files(last) <= files(first) + DESCRIPTOR_GROWTH_MAX, "descriptors leak: {peaks}");
     println!("{peaks}");
 }

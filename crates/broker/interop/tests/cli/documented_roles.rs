@@ -46,7 +46,7 @@ fn a_write_only_producer_must_name_its_partition() {
 }
 
 #[tokio::test]
-async fn a_producer_balances_and_routes_by_key() {
+async fn the_producer_role_may_send_with_balanced_and_keyed_partitioning() {
     let broker = broker_with_role("Producer");
     assert_allowed(&broker, "message send shop orders x");
     assert_denied(&broker, "message poll --first shop bills 0");
@@ -69,7 +69,7 @@ async fn the_documented_grant_lets_a_high_level_producer_send() {
 }
 
 #[test]
-fn a_consumer_polls_and_stores_its_offset() {
+fn the_consumer_role_may_poll_its_topic_and_store_its_offset() {
     let broker = broker_with_role("Consumer");
     assert_allowed(&broker, "message poll --first shop orders 0");
     assert_allowed(&broker, "consumer-offset set me shop orders 0 1");
@@ -77,7 +77,7 @@ fn a_consumer_polls_and_stores_its_offset() {
 }
 
 #[tokio::test]
-async fn a_high_level_consumer_continues_where_an_operator_has_moved_its_group() {
+async fn a_high_level_consumer_resumes_at_the_group_offset_that_an_operator_set() {
     let broker = broker_with_role("High-level consumer");
     assert_denied(&broker, "message send shop orders x");
     broker.run_python("app_consumes", &["first"]);

@@ -4,13 +4,13 @@ mod documented_roles;
 
 use std::process::Command;
 
-use corelog_interop::{Broker, PASSWORD, Transport, USER, program};
+use corelog_interop::{Broker, PASSWORD, Transport, USER, program_path_from_env};
 
 /// Runs the client against `broker` and returns what it printed. It sees none of the caller's
 /// contexts, credentials or keyring.
-fn run(broker: &Broker, args: &str) -> Result<String, String> {
+fn run_cli(broker: &Broker, args: &str) -> Result<String, String> {
     let home = tempfile::tempdir().unwrap();
-    let output = Command::new(program("CORELOG_IGGY_CLI"))
+    let output = Command::new(program_path_from_env("CORELOG_IGGY_CLI"))
         .env_clear()
         .env("HOME", home.path())
         .env("DBUS_SESSION_BUS_ADDRESS", format!("unix:path={}/none", home.path().display()))
@@ -23,14 +23,14 @@ fn run(broker: &Broker, args: &str) -> Result<String, String> {
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 
-/// Like [`run`], logged in as root.
-fn run_as_root(broker: &Broker, args: &str) -> Result<String, String> {
-    run(broker, &format!("-u {USER} -p {PASSWORD} {args}"))
+/// Like [`run_cli`], logged in as root.
+fn run_cli_as_root(broker: &Broker, args: &str) -> Result<String, String> {
+    run_cli(broker, &format!("-u {USER} -p {PASSWORD} {args}"))
 }
 
 /// Asserts that a command fails and prints `expected`. `args` include the credentials.
 fn assert_fails(broker: &Broker, args: &str, expected: &str) {
-    let text = run(broker, args).expect_err(args);
+    let text = run_cli(broker, args).expect_err(args);
     assert!(text.contains(expected), "{args}: no {expected:?} in {text}");
 }
 
@@ -40,7 +40,7 @@ fn assert_ok(broker: &Broker, args: &str, expected: &[&str]) {
 }
 
 fn assert_ok_as(broker: &Broker, credentials: &str, args: &str, expected: &[&str]) {
-    let text = run(broker, &format!("{credentials} {args}"));
+    let text = run_cli(broker, &format!("{credentials} {args}"));
     let text = text.unwrap_or_else(|text| panic!("{args}: {text}"));
     let mut rest = &text[..];
     for part in expected {
@@ -83,7 +83,7 @@ fn stream_topic_partition_and_option_commands_work() {
     assert_ok(&broker, "topic delete store bills", &["deleted"]);
     assert_ok(&broker, "stream purge store", &["purged"]);
     assert_ok(&broker, "stream delete store", &["deleted"]);
-    assert!(run_as_root(&broker, "stream delete store").is_err());
+    assert!(run_cli_as_root(&broker, "stream delete store").is_err());
 }
 
 #[test]
@@ -132,13 +132,13 @@ fn user_commands_work_and_permissions_are_enforced() {
     assert_ok(&broker, "user list", &["inactive", "grace"]);
     assert_fails(&broker, &format!("-u grace -p second {POLL}"), "Invalid credentials");
     assert_ok(&broker, "user delete grace", &["deleted"]);
-    assert!(!run_as_root(&broker, "user list").unwrap().contains("grace"));
+    assert!(!run_cli_as_root(&broker, "user list").unwrap().contains("grace"));
 }
 
 #[test]
 fn a_token_created_by_the_cli_works_until_it_is_deleted() {
     let broker = Broker::start();
-    let created = run_as_root(&broker, "pat create deploy 1day").unwrap();
+    let created = run_cli_as_root(&broker, "pat create deploy 1day").unwrap();
     let token = created.split_whitespace().find(|word| word.len() == 68).expect(&created);
     assert_ok_as(&broker, &format!("-t {token}"), "pat list", &["deploy"]);
     // The client deletes the token at the broker, then fails because it finds no keyring.
@@ -153,7 +153,7 @@ fn a_token_created_by_the_cli_works_until_it_is_deleted() {
 /// `login` can store its token only in a desktop keyring. It sends its requests to the broker
 /// before it tries that.
 #[test]
-fn login_without_a_keyring_fails_only_after_its_requests() {
+fn login_without_a_keyring_fails_but_still_creates_its_token_on_the_broker() {
     let broker = Broker::start();
     // The second login replaces the token of the first.
     for _ in 0..2 {
@@ -172,7 +172,7 @@ fn the_tls_handshake_fails_on_the_unknown_issuer() {
     let broker = Broker::start_with_transport(Transport::Tls);
     let log = tempfile::NamedTempFile::new().unwrap();
     let options = "--tcp-tls-enabled --tcp-reconnection-max-retries 0";
-    run_as_root(&broker, &format!("{options} --debug {} stream list", log.path().display()))
+    run_cli_as_root(&broker, &format!("{options} --debug {} stream list", log.path().display()))
         .unwrap_err();
     let log = std::fs::read_to_string(log).unwrap();
     assert!(log.contains("UnknownIssuer"), "{log}");

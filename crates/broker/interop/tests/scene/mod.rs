@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use corelog_interop::{
     Cluster, Endpoint, PASSWORD, Port, Signal, Transport, USER, directory_for_data, id, messages,
-    program,
+    program_path_from_env,
 };
 use corelog_testkit::wait::until;
 use futures_util::future::join_all;
@@ -53,7 +53,7 @@ impl RequestKind {
     }
 
     /// Repeats the request, and returns the longest time without a success, in seconds.
-    async fn longest_outage(self, client: &IggyClient) -> f64 {
+    async fn longest_outage_seconds(self, client: &IggyClient) -> f64 {
         let began = Instant::now();
         if let RequestKind::LateSend = self {
             sleep(Duration::from_secs(2)).await;
@@ -74,21 +74,21 @@ impl RequestKind {
 type IsolatedNode = Arc<Mutex<Option<(usize, u64)>>>;
 
 /// Starts a proxy for the peer port of `node`, and returns the proxy's address.
-fn relay(node: usize, port: String, isolated: IsolatedNode) -> String {
+fn start_peer_proxy(node: usize, port: String, isolated: IsolatedNode) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let serve = move |mut dialler: TcpStream| -> io::Result<()> {
         // A connection begins with eight magic bytes and the dialling node's id.
         let mut hello = [0; 16];
         dialler.read_exact(&mut hello)?;
-        let is_cut = |(number, id): (usize, u64)| number == node || hello[8..] == id.to_le_bytes();
+        let is_blocked = |(number, id): (usize, u64)| number == node || hello[8..] == id.to_le_bytes();
         let mut target = TcpStream::connect(&port)?;
         target.write_all(&hello)?;
         let copy = |mut from: &TcpStream, mut to: &TcpStream| {
             to.set_nodelay(true)?;
             let mut buffer = [0; 16 << 10];
             while let Ok(len @ 1..) = from.read(&mut buffer) {
-                while isolated.lock().unwrap().is_some_and(is_cut) {
+                while isolated.lock().unwrap().is_some_and(is_blocked) {
                     thread::sleep(Duration::from_millis(50));
                 }
                 to.write_all(&buffer[..len])?;
@@ -111,10 +111,10 @@ fn relay(node: usize, port: String, isolated: IsolatedNode) -> String {
 
 /// How clients reach the cluster. Only `ProxyWithoutReconnectDelay` changes a default of the SDK.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Route {
+pub enum ClientRoute {
     Direct,
     Proxy,
-    ProxyWithoutPacing,
+    ProxyWithoutReconnectDelay,
 }
 
 /// A cluster with one client for each kind of request.
@@ -126,26 +126,26 @@ pub struct FailoverFixture {
     clients: Vec<IggyClient>,
     pub isolated: IsolatedNode,
     proxy: Option<Child>,
-    port: Port,
+    proxy_port: Port,
     directory: TempDir,
 }
 
 impl FailoverFixture {
-    pub async fn new(route: Route) -> FailoverFixture {
-        let is_proxied = route != Route::Direct;
+    pub async fn new(route: ClientRoute) -> FailoverFixture {
+        let is_proxied = route != ClientRoute::Direct;
         let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
         let mut cluster =
-            Cluster::new(&program("CORELOG_BROKER"), directory.path(), Transport::Tcp);
+            Cluster::new(&program_path_from_env("CORELOG_BROKER"), directory.path(), Transport::Tcp);
         let (isolated, port) = (IsolatedNode::default(), Port::reserve());
         for (number, node) in cluster.nodes.iter_mut().enumerate() {
-            node.advertised = relay(number, node.peer.address(), isolated.clone());
-            node.args.extend(["--cluster-advertise".to_owned(), node.advertised.clone()]);
+            node.advertised_peer_address = start_peer_proxy(number, node.peer.address(), isolated.clone());
+            node.args.extend(["--cluster-advertise".to_owned(), node.advertised_peer_address.clone()]);
             if is_proxied {
                 node.args.extend(["--advertise".to_owned(), port.address()]);
             }
         }
-        cluster.form(&["--shards", "1"]).unwrap();
-        let leader = cluster.await_ready().unwrap();
+        cluster.start_and_form(&["--shards", "1"]).unwrap();
+        let leader = cluster.await_ready_leader().unwrap();
         let (seed, clients) = (cluster.endpoint(leader), Vec::new());
         let mut fixture = FailoverFixture {
             cluster,
@@ -154,7 +154,7 @@ impl FailoverFixture {
             clients,
             isolated,
             proxy: None,
-            port,
+            proxy_port: port,
             directory,
         };
         if is_proxied {
@@ -166,7 +166,7 @@ impl FailoverFixture {
         client.create_topic(&id("s"), "t", &options).await.unwrap();
         for kind in RequestKind::ALL {
             let mut builder = fixture.seed.builder();
-            if route == Route::ProxyWithoutPacing {
+            if route == ClientRoute::ProxyWithoutReconnectDelay {
                 builder = builder.with_reestablish_after(IggyDuration::from(0));
             }
             let client = builder.build().unwrap();
@@ -184,7 +184,7 @@ impl FailoverFixture {
 
     /// Runs HAProxy with the shipped configuration.
     fn start_proxy(&mut self) {
-        self.seed.address = self.port.address();
+        self.seed.address = self.proxy_port.address();
         let mut config = include_str!("../../../../../docs/haproxy.cfg")
             .replace("bind :8090", &format!("bind {}", self.seed.address));
         for (number, node) in (1..).zip(&self.cluster.nodes) {
@@ -215,7 +215,7 @@ impl FailoverFixture {
         self.cluster.nodes[self.leader].signal(Signal::STOP);
     }
 
-    pub async fn assert_resumes_within(&self, seconds: u64, what: &str) {
+    pub async fn assert_clients_resume_within(&self, seconds: u64, what: &str) {
         assert!(
             self.measure_outages(seconds + 30, what)
                 .await
@@ -228,7 +228,7 @@ impl FailoverFixture {
     /// is returned as infinity.
     pub async fn measure_outages(&self, seconds: u64, what: &str) -> Vec<f64> {
         let outages = RequestKind::ALL.iter().zip(&self.clients).map(async |(kind, client)| {
-            let outage = timeout(Duration::from_secs(seconds), kind.longest_outage(client)).await;
+            let outage = timeout(Duration::from_secs(seconds), kind.longest_outage_seconds(client)).await;
             (kind, outage.unwrap_or(f64::INFINITY))
         });
         let outages = join_all(outages).await;

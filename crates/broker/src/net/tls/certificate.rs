@@ -19,7 +19,7 @@ use super::validity::Validity;
 use crate::log::Events;
 
 /// The hashes of the certificate file and the key file. `None` for a file that cannot be read.
-pub(super) type Fingerprint = [Option<u64>; 2];
+pub(super) type PemFileHashes = [Option<u64>; 2];
 
 /// The maximum size of a PEM file, far more than any chain needs.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -32,7 +32,7 @@ pub struct TlsError(TlsErrorKind);
 #[derive(Debug, thiserror::Error)]
 enum TlsErrorKind {
     #[error("tls_cert and tls_key must be set together; one PEM file may serve as both")]
-    Incomplete,
+    MissingCertOrKey,
     #[error("{option}: cannot use {}: {why}", path.display())]
     File { option: &'static str, path: PathBuf, why: String },
 }
@@ -48,9 +48,9 @@ struct LoadedCertificate {
     config: Arc<ServerConfig>,
     /// Whether it is a CA certificate, which `openssl req -x509` creates by default. Iggy's clients
     /// reject such a server certificate, but other clients accept it.
-    is_authority: bool,
+    is_ca_certificate: bool,
     validity: Validity,
-    fingerprint: Fingerprint,
+    file_hashes: PemFileHashes,
 }
 
 impl Certificate {
@@ -59,7 +59,7 @@ impl Certificate {
         let (chain, key) = match (chain, key) {
             (None, None) => return Ok(None),
             (Some(chain), Some(key)) => (chain.to_owned(), key.to_owned()),
-            _ => return Err(TlsError(TlsErrorKind::Incomplete)),
+            _ => return Err(TlsError(TlsErrorKind::MissingCertOrKey)),
         };
         let current = ArcSwap::from_pointee(load(&chain, &key)?);
         Ok(Some(Certificate { chain, key, current }))
@@ -82,7 +82,7 @@ impl Certificate {
         Arc::clone(&self.current.load().config)
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    pub(crate) fn chain_path(&self) -> &Path {
         &self.chain
     }
 
@@ -99,26 +99,26 @@ impl Certificate {
         if !validity.is_expired() {
             return Ok(());
         }
-        let why = format!("the certificate or its issuer expired at {}; renew it", validity.date());
+        let why = format!("the certificate or its issuer expired at {}; renew it", validity.expiry_date());
         Err(TlsError(TlsErrorKind::File { option: "tls_cert", path: self.chain.clone(), why }))
     }
 
     /// Returns the files' fingerprint, if they differ from the loaded certificate and key.
-    pub(super) fn changed_fingerprint(&self) -> Option<Fingerprint> {
-        let found = fingerprint([&read(&self.chain), &read(&self.key)]);
-        (found != self.current.load().fingerprint).then_some(found)
+    pub(super) fn file_hashes_if_changed(&self) -> Option<PemFileHashes> {
+        let found = hash_pem_files([&read(&self.chain), &read(&self.key)]);
+        (found != self.current.load().file_hashes).then_some(found)
     }
 
     /// Logs the certificate that is served.
     pub(crate) fn log_loaded(&self, events: &Events) {
-        events.tls_loaded(&self.chain);
-        if self.current.load().is_authority {
-            events.tls_ca_certificate(&self.chain);
+        events.log_tls_loaded(&self.chain);
+        if self.current.load().is_ca_certificate {
+            events.log_server_certificate_is_ca(&self.chain);
         }
     }
 }
 
-fn fingerprint(files: [&Result<Vec<u8>, String>; 2]) -> Fingerprint {
+fn hash_pem_files(files: [&Result<Vec<u8>, String>; 2]) -> PemFileHashes {
     files.map(|file| file.as_deref().ok().map(xxh3))
 }
 
@@ -131,10 +131,10 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<LoadedCertificate, TlsErro
     // Prefer AES-128, the fastest suite on CPUs with AES instructions. Clients list AES-256 first.
     provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     let (chain, key) = (read(chain_path), read(key_path));
-    let fingerprint = fingerprint([&chain, &key]);
+    let file_hashes = hash_pem_files([&chain, &key]);
     let chain =
         chain.and_then(|text| parse_chain(&text)).map_err(failed("tls_cert", chain_path))?;
-    let is_authority = check_leaf(&chain[0], &provider).map_err(failed("tls_cert", chain_path))?;
+    let is_ca_certificate = validate_leaf_and_detect_ca(&chain[0], &provider).map_err(failed("tls_cert", chain_path))?;
     let validity =
         Validity::from_chain(&chain, &provider).map_err(failed("tls_cert", chain_path))?;
     let key = key.and_then(|text| parse_key(&text)).map_err(failed("tls_key", key_path))?;
@@ -154,7 +154,7 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<LoadedCertificate, TlsErro
     config.ignore_client_order = true;
     // Connections are long-lived, and a session cache would be a lock that all shards share.
     (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
-    Ok(LoadedCertificate { config: Arc::new(config), is_authority, validity, fingerprint })
+    Ok(LoadedCertificate { config: Arc::new(config), is_ca_certificate, validity, file_hashes })
 }
 
 /// Parses a PEM chain, which must have at least one certificate.
@@ -211,7 +211,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 
 /// Runs the checks of a client that do not depend on the issuer. Returns true if `certificate` is a
 /// CA certificate.
-fn check_leaf(certificate: &CertificateDer<'_>, provider: &CryptoProvider) -> Result<bool, String> {
+fn validate_leaf_and_detect_ca(certificate: &CertificateDer<'_>, provider: &CryptoProvider) -> Result<bool, String> {
     let parsed = ParsedCertificate::try_from(certificate)
         .map_err(|_| "expected an X.509 version 3 certificate; issue it with a subjectAltName")?;
     let (roots, algorithms) = (RootCertStore::empty(), provider.signature_verification_algorithms);

@@ -9,52 +9,52 @@ use rustls::{AlertDescription, Error, InvalidMessage, ServerConfig, ServerConnec
 use crate::limits::RECEIVE_CHUNK_BYTES;
 
 /// The most ciphertext that is received, or waits to be sent, at a time.
-const CHUNK_BYTES: usize = 64 << 10;
+const CIPHERTEXT_BUFFER_BYTES_MAX: usize = 64 << 10;
 
 pub(in crate::net) struct TlsStream {
     connection: ServerConnection,
-    /// Received ciphertext, which has been processed up to `consumed`.
+    /// Received ciphertext, which has been processed up to `ciphertext_bytes_consumed`.
     ciphertext: Vec<u8>,
-    consumed: usize,
+    ciphertext_bytes_consumed: usize,
 }
 
 impl TlsStream {
     pub(in crate::net) fn new(config: Arc<ServerConfig>) -> io::Result<TlsStream> {
         let mut connection = ServerConnection::new(config).map_err(io::Error::other)?;
-        connection.set_buffer_limit(Some(CHUNK_BYTES));
-        Ok(TlsStream { connection, ciphertext: Vec::new(), consumed: 0 })
+        connection.set_buffer_limit(Some(CIPHERTEXT_BUFFER_BYTES_MAX));
+        Ok(TlsStream { connection, ciphertext: Vec::new(), ciphertext_bytes_consumed: 0 })
     }
 
     pub(in crate::net) fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
     }
 
-    /// Returns an empty buffer for the ciphertext of about `plaintext` bytes. The previous buffer
+    /// Returns an empty buffer for the ciphertext of about `plaintext_len` bytes. The previous buffer
     /// must be fully consumed.
-    pub(in crate::net) fn buffer(&mut self, plaintext: usize) -> &mut Vec<u8> {
-        debug_assert_eq!(self.consumed, self.ciphertext.len());
+    pub(in crate::net) fn prepare_receive_buffer(&mut self, plaintext_len: usize) -> &mut Vec<u8> {
+        debug_assert_eq!(self.ciphertext_bytes_consumed, self.ciphertext.len());
         // TLS records add about 0.2 % overhead. Resize the buffer each time, so that an idle
         // connection does not keep a large one.
         let len =
-            (plaintext + plaintext / 256).next_multiple_of(RECEIVE_CHUNK_BYTES).min(CHUNK_BYTES);
+            (plaintext_len + plaintext_len / 256).next_multiple_of(RECEIVE_CHUNK_BYTES).min(CIPHERTEXT_BUFFER_BYTES_MAX);
         if self.ciphertext.capacity() != len {
             self.ciphertext = Vec::with_capacity(len);
         }
         self.ciphertext.clear();
-        self.consumed = 0;
+        self.ciphertext_bytes_consumed = 0;
         &mut self.ciphertext
     }
 
     /// Processes some of the received ciphertext. False if there is none.
-    pub(in crate::net) fn advance(&mut self) -> io::Result<bool> {
-        let mut rest = &self.ciphertext[self.consumed..];
+    pub(in crate::net) fn process_ciphertext(&mut self) -> io::Result<bool> {
+        let mut rest = &self.ciphertext[self.ciphertext_bytes_consumed..];
         if rest.is_empty() {
             return Ok(false);
         }
         match self.connection.read_tls(&mut rest)? {
             // The client has sent `close_notify`, so discard the rest.
-            0 => self.consumed = self.ciphertext.len(),
-            read => self.consumed += read,
+            0 => self.ciphertext_bytes_consumed = self.ciphertext.len(),
+            read => self.ciphertext_bytes_consumed += read,
         }
         self.connection.process_new_packets().map_err(|error| error_with_hint(&error))?;
         Ok(true)
@@ -80,7 +80,7 @@ impl TlsStream {
                 }
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 Err(_) => {
-                    if !self.advance()? {
+                    if !self.process_ciphertext()? {
                         return Ok((got > 0).then_some(got));
                     }
                 }
@@ -99,7 +99,7 @@ impl TlsStream {
         self.connection.wants_write()
     }
 
-    pub(in crate::net) fn write(&mut self, to: &mut impl Write) -> io::Result<usize> {
+    pub(in crate::net) fn write_ciphertext(&mut self, to: &mut impl Write) -> io::Result<usize> {
         self.connection.write_tls(to)
     }
 

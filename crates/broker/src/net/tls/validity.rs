@@ -10,7 +10,7 @@ use rustls::{CertificateError, Error, RootCertStore};
 
 /// Warnings begin this long before the expiry, or in the last fifth of a shorter lifetime.
 /// Automatic renewal usually happens earlier, when a third of the lifetime is left.
-const WARNING_PERIOD_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
+const EXPIRY_WARNING_PERIOD_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The expiry of a certificate chain, and how long before it warnings begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl Validity {
             Duration::from_secs(end.as_secs() - not_before(&leaf).map_or(0, |it| it.as_secs()));
         let end = issuer_end.map_or(end, |issuer| issuer.min(end));
         let expiry = UNIX_EPOCH + Duration::from_secs(end.as_secs());
-        Ok(Validity { expiry, warning_period: WARNING_PERIOD_MAX.min(lifetime / 5) })
+        Ok(Validity { expiry, warning_period: EXPIRY_WARNING_PERIOD_MAX.min(lifetime / 5) })
     }
 
     pub(super) fn is_expiring(self) -> bool {
@@ -64,22 +64,22 @@ impl Validity {
         SystemTime::now() > self.expiry
     }
 
-    pub(super) fn date(self) -> humantime::Rfc3339Timestamp {
+    pub(super) fn expiry_date(self) -> humantime::Rfc3339Timestamp {
         humantime::format_rfc3339_seconds(self.expiry)
     }
 }
 
 fn not_before(certificate: &ParsedCertificate<'_>) -> Option<UnixTime> {
-    validity_bound(certificate, Duration::ZERO)
+    validity_bound_violated_at(certificate, Duration::ZERO)
 }
 
 fn not_after(certificate: &ParsedCertificate<'_>) -> Option<UnixTime> {
-    validity_bound(certificate, Duration::MAX)
+    validity_bound_violated_at(certificate, Duration::MAX)
 }
 
 /// Returns the start or the end of the validity period, whichever `time` is outside of. rustls
 /// exposes these dates only in its errors.
-fn validity_bound(certificate: &ParsedCertificate<'_>, time: Duration) -> Option<UnixTime> {
+fn validity_bound_violated_at(certificate: &ParsedCertificate<'_>, time: Duration) -> Option<UnixTime> {
     match verify(certificate, &RootCertStore::empty(), &[], UnixTime::since_unix_epoch(time), &[]) {
         Err(Error::InvalidCertificate(
             CertificateError::ExpiredContext { not_after: bound, .. }

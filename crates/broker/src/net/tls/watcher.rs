@@ -8,12 +8,12 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::certificate::{Certificate, Fingerprint};
+use super::certificate::{Certificate, PemFileHashes};
 use super::validity::Validity;
 use crate::log::Events;
 
-const INTERVAL: Duration = Duration::from_secs(1);
-const REMIND_AFTER: Duration = Duration::from_secs(3600);
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The handle of the watcher thread, which runs until this is dropped.
 pub(crate) struct CertificateWatcher {
@@ -24,12 +24,12 @@ pub(crate) struct CertificateWatcher {
 struct WatcherState {
     events: Events,
     /// The fingerprint of the changed files at the previous check.
-    last_fingerprint: Option<Fingerprint>,
+    last_changed_file_hashes: Option<PemFileHashes>,
     /// Whether the failure to load those files has been logged.
-    has_failed: bool,
+    has_logged_reload_failure: bool,
     /// The validity that the last warning was about, whether it had expired, and the time of that
     /// warning.
-    last_warning: Option<((Validity, bool), Instant)>,
+    last_expiry_warning: Option<((Validity, bool), Instant)>,
 }
 
 impl CertificateWatcher {
@@ -37,9 +37,9 @@ impl CertificateWatcher {
         let (stop, stopped) = mpsc::channel();
         thread::Builder::new().name("broker-tls".to_owned()).spawn(move || {
             let mut state = WatcherState::default();
-            while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                state.reload(&certificate);
-                state.warn(&certificate);
+            while stopped.recv_timeout(FILE_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                state.reload_if_changed(&certificate);
+                state.warn_if_expiring(&certificate);
             }
         })?;
         Ok(CertificateWatcher { _stop: stop })
@@ -50,32 +50,32 @@ impl WatcherState {
     /// Reloads changed files once they have been stable for one interval, because they are written
     /// one after the other. A failed reload is retried, because the certificate may become valid
     /// later.
-    fn reload(&mut self, certificate: &Certificate) {
-        let changed = certificate.changed_fingerprint();
-        if changed != self.last_fingerprint {
-            (self.last_fingerprint, self.has_failed) = (changed, false);
+    fn reload_if_changed(&mut self, certificate: &Certificate) {
+        let changed = certificate.file_hashes_if_changed();
+        if changed != self.last_changed_file_hashes {
+            (self.last_changed_file_hashes, self.has_logged_reload_failure) = (changed, false);
         } else if changed.is_some()
             && let Err(error) = certificate.reload(&self.events)
-            && !std::mem::replace(&mut self.has_failed, true)
+            && !std::mem::replace(&mut self.has_logged_reload_failure, true)
         {
-            self.events.tls_not_reloaded(&error);
+            self.events.log_tls_reload_failed(&error);
         }
     }
 
-    fn warn(&mut self, certificate: &Certificate) {
+    fn warn_if_expiring(&mut self, certificate: &Certificate) {
         let validity = certificate.validity();
         let is_expired = validity.is_expired();
         let subject = (validity, is_expired);
         let is_known = self
-            .last_warning
-            .is_some_and(|(was, at)| was == subject && at.elapsed() < REMIND_AFTER);
+            .last_expiry_warning
+            .is_some_and(|(was, at)| was == subject && at.elapsed() < EXPIRY_WARNING_INTERVAL);
         if is_known || !validity.is_expiring() {
             return;
         }
-        self.last_warning = Some((subject, Instant::now()));
+        self.last_expiry_warning = Some((subject, Instant::now()));
         match is_expired {
-            true => self.events.tls_expired(certificate.path(), &validity.date()),
-            false => self.events.tls_expiring(certificate.path(), &validity.date()),
+            true => self.events.log_tls_expired(certificate.chain_path(), &validity.expiry_date()),
+            false => self.events.log_tls_expiring(certificate.chain_path(), &validity.expiry_date()),
         }
     }
 }

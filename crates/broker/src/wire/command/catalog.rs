@@ -19,7 +19,7 @@ pub(crate) struct UpdateStream<'a> {
 /// The request body of CREATE_TOPIC.
 pub(crate) struct CreateTopic<'a> {
     pub(crate) stream: Identifier<'a>,
-    pub(crate) partitions: u32,
+    pub(crate) partition_count: u32,
     pub(crate) name: &'a str,
     pub(crate) options: OptionsBlock<'a>,
 }
@@ -40,7 +40,7 @@ pub(crate) struct TopicPath<'a> {
 }
 
 /// The request body of CREATE_PARTITIONS and DELETE_PARTITIONS.
-pub(crate) struct PartitionsChange<'a> {
+pub(crate) struct CreateOrDeletePartitions<'a> {
     pub(crate) topic: TopicPath<'a>,
     pub(crate) count: u32,
 }
@@ -84,7 +84,7 @@ impl<'a> CreateTopic<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let (stream, partitions, name) = (reader.identifier()?, reader.u32()?, reader.name()?);
-        Ok(CreateTopic { stream, partitions, name, options: reader.options()? })
+        Ok(CreateTopic { stream, partition_count: partitions, name, options: reader.options()? })
     }
 }
 
@@ -106,10 +106,10 @@ impl<'a> TopicPath<'a> {
     }
 }
 
-impl<'a> PartitionsChange<'a> {
+impl<'a> CreateOrDeletePartitions<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        Ok(PartitionsChange { topic: TopicPath::read(&mut reader)?, count: reader.u32()? })
+        Ok(CreateOrDeletePartitions { topic: TopicPath::read(&mut reader)?, count: reader.u32()? })
     }
 }
 

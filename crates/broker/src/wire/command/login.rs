@@ -5,7 +5,7 @@ use super::{MalformedBody, Reader};
 /// The body of a login request.
 pub(crate) struct Login<'a> {
     /// The client's protocol version: `major << 20 | minor << 10 | patch`.
-    pub(crate) version: u32,
+    pub(crate) protocol_version: u32,
     pub(crate) sdk: &'a str,
     pub(crate) sdk_version: &'a str,
     /// `None` if the credentials decode as neither a password nor a token.
@@ -25,7 +25,7 @@ impl<'a> Login<'a> {
         let (sdk, sdk_version) = (reader.name()?, reader.name()?);
         let rest = &body[reader.position()..];
         let secret = decode_password(rest).or_else(|_| decode_token(rest)).ok();
-        Ok(Login { version, sdk, sdk_version, secret })
+        Ok(Login { protocol_version: version, sdk, sdk_version, secret })
     }
 }
 
@@ -34,19 +34,19 @@ impl<'a> Login<'a> {
 fn decode_password(bytes: &[u8]) -> Result<Secret<'_>, MalformedBody> {
     let mut reader = Reader::new(bytes);
     let user = reader.name()?;
-    let password = reader.short_bytes()?;
-    skip_context(&mut reader)?;
+    let password = reader.u8_prefixed_bytes()?;
+    skip_login_context_field(&mut reader)?;
     Ok(Secret::Password { user, password })
 }
 
 fn decode_token(bytes: &[u8]) -> Result<Secret<'_>, MalformedBody> {
     let mut reader = Reader::new(bytes);
-    let token = reader.short_bytes()?;
-    skip_context(&mut reader)?;
+    let token = reader.u8_prefixed_bytes()?;
+    skip_login_context_field(&mut reader)?;
     Ok(Secret::Token(token))
 }
 
-fn skip_context(reader: &mut Reader<'_>) -> Result<(), MalformedBody> {
+fn skip_login_context_field(reader: &mut Reader<'_>) -> Result<(), MalformedBody> {
     let len = reader.u32()?;
     reader.bytes(usize::try_from(len).map_err(|_| MalformedBody)?)?;
     Ok(())

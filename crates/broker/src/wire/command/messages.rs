@@ -10,11 +10,11 @@ pub(crate) struct SendMessages<'a> {
     pub(crate) topic: TopicPath<'a>,
     pub(crate) partitioning: Partitioning<'a>,
     /// The number of messages in the batch, as declared by the client.
-    pub(crate) messages: u32,
+    pub(crate) message_count: u32,
     /// Whether the metadata has exactly its declared length.
-    pub(crate) is_metadata_len_exact: bool,
+    pub(crate) metadata_has_declared_len: bool,
     /// The batch's position in the body.
-    pub(crate) batch: Range<usize>,
+    pub(crate) batch_range: Range<usize>,
 }
 
 /// The request body of POLL_MESSAGES.
@@ -28,7 +28,7 @@ pub(crate) struct PollMessages<'a> {
 }
 
 /// The body of GET_CONSUMER_OFFSET, and the start of the other offset commands.
-pub(crate) struct OffsetPath<'a> {
+pub(crate) struct ConsumerOffsetPath<'a> {
     pub(crate) consumer: Consumer<'a>,
     pub(crate) topic: TopicPath<'a>,
     pub(crate) partition: Option<u32>,
@@ -36,7 +36,7 @@ pub(crate) struct OffsetPath<'a> {
 
 /// The request body of STORE_CONSUMER_OFFSET.
 pub(crate) struct StoreOffset<'a> {
-    pub(crate) path: OffsetPath<'a>,
+    pub(crate) path: ConsumerOffsetPath<'a>,
     pub(crate) offset: u64,
 }
 
@@ -62,9 +62,9 @@ impl<'a> SendMessages<'a> {
         Ok(SendMessages {
             topic,
             partitioning,
-            messages,
-            is_metadata_len_exact,
-            batch: end..body.len(),
+            message_count: messages,
+            metadata_has_declared_len: is_metadata_len_exact,
+            batch_range: end..body.len(),
         })
     }
 }
@@ -72,37 +72,37 @@ impl<'a> SendMessages<'a> {
 impl<'a> PollMessages<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        let OffsetPath { consumer, topic, partition } = OffsetPath::read(&mut reader)?;
+        let ConsumerOffsetPath { consumer, topic, partition } = ConsumerOffsetPath::read(&mut reader)?;
         let strategy = reader.decode_with(PollingStrategy::decode_prefix)?;
         let (count, auto_commit) = (reader.u32()?, reader.flag()?);
         Ok(PollMessages { consumer, topic, partition, strategy, count, auto_commit })
     }
 }
 
-impl<'a> OffsetPath<'a> {
+impl<'a> ConsumerOffsetPath<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
-        OffsetPath::read(&mut Reader::new(body))
+        ConsumerOffsetPath::read(&mut Reader::new(body))
     }
 
     /// Decodes DELETE_CONSUMER_OFFSET, in which the path is followed by an ack flag that must be 0
     /// or 1.
-    pub(crate) fn decode_delete(body: &'a [u8]) -> Result<Self, MalformedBody> {
+    pub(crate) fn decode_delete_request(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        let path = OffsetPath::read(&mut reader)?;
+        let path = ConsumerOffsetPath::read(&mut reader)?;
         reader.flag()?;
         Ok(path)
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, MalformedBody> {
         let (consumer, topic) = (reader.consumer()?, TopicPath::read(reader)?);
-        Ok(OffsetPath { consumer, topic, partition: reader.optional_partition()? })
+        Ok(ConsumerOffsetPath { consumer, topic, partition: reader.optional_partition()? })
     }
 }
 
 impl<'a> StoreOffset<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        let path = OffsetPath::read(&mut reader)?;
+        let path = ConsumerOffsetPath::read(&mut reader)?;
         let offset = reader.u64()?;
         reader.flag()?;
         Ok(StoreOffset { path, offset })

@@ -12,11 +12,11 @@ mod messages;
 mod users;
 
 pub(crate) use catalog::{
-    CreateGroup, CreateStream, CreateTopic, DeleteSegments, GroupPath, PartitionsChange, TopicPath,
+    CreateGroup, CreateStream, CreateTopic, DeleteSegments, GroupPath, CreateOrDeletePartitions, TopicPath,
     UpdateStream, UpdateTopic,
 };
 pub(crate) use login::{Login, Secret};
-pub(crate) use messages::{Flush, OffsetPath, PollMessages, SendMessages, StoreOffset};
+pub(crate) use messages::{Flush, ConsumerOffsetPath, PollMessages, SendMessages, StoreOffset};
 pub(crate) use users::{ChangePassword, CreateToken, CreateUser, UpdatePermissions, UpdateUser};
 
 /// The error for a malformed request body.
@@ -85,7 +85,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads up to 255 arbitrary bytes, preceded by their length.
-    pub(crate) fn short_bytes(&mut self) -> Result<&'a [u8], MalformedBody> {
+    pub(crate) fn u8_prefixed_bytes(&mut self) -> Result<&'a [u8], MalformedBody> {
         let len = self.u8()?;
         self.bytes(usize::from(len))
     }

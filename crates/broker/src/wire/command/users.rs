@@ -8,7 +8,7 @@ use super::{MalformedBody, Reader};
 use crate::users::{Grant, Grants, PermissionFlags, Permissions};
 
 /// The limit on stream and topic grants in one user's permissions.
-const GRANTS_MAX: usize = 16_384;
+const GRANTS_PER_USER_MAX: usize = 16_384;
 
 /// The request body of CREATE_USER.
 pub(crate) struct CreateUser<'a> {
@@ -51,7 +51,7 @@ impl<'a> CreateUser<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let (name, password, is_active) =
-            (reader.name()?, reader.short_bytes()?, read_is_active(&mut reader)?);
+            (reader.name()?, reader.u8_prefixed_bytes()?, read_is_active(&mut reader)?);
         let permissions = read_optional(&mut reader, read_permissions)?;
         Ok(CreateUser { name, password, is_active, permissions, options: reader.options()? })
     }
@@ -70,7 +70,7 @@ impl<'a> ChangePassword<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let user = reader.identifier()?;
-        Ok(ChangePassword { user, current: reader.short_bytes()?, new: reader.short_bytes()? })
+        Ok(ChangePassword { user, current: reader.u8_prefixed_bytes()?, new: reader.u8_prefixed_bytes()? })
     }
 }
 
@@ -109,7 +109,7 @@ fn read_is_active(reader: &mut Reader<'_>) -> Result<bool, MalformedBody> {
 
 fn read_permissions(reader: &mut Reader<'_>) -> Result<Permissions, MalformedBody> {
     let len = reader.u32()? as usize;
-    let (reader, mut remaining) = (&mut Reader::new(reader.bytes(len)?), GRANTS_MAX);
+    let (reader, mut remaining) = (&mut Reader::new(reader.bytes(len)?), GRANTS_PER_USER_MAX);
     let global = read_flags(reader, PermissionFlags::GLOBAL_BITS)?;
     Ok(Permissions {
         global,

@@ -4,11 +4,11 @@ use super::{HEADER_LEN, Request, frame_kind, position};
 
 /// The protocol's reasons for evicting a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Eviction {
+pub(crate) enum ClientEvictionReason {
     /// The client has not logged in.
     NoSession,
     /// Another connection has since logged in with the same client id.
-    Fenced,
+    FencedByNewerLogin,
     /// The password is wrong, or the user does not exist.
     InvalidCredentials,
     /// The token is invalid or has expired.
@@ -16,24 +16,24 @@ pub(crate) enum Eviction {
     /// The token's user is inactive.
     InactiveUser,
     /// The client was a group member, and was silent for too long.
-    Stale,
+    GroupMemberTimedOut,
     /// The client's protocol version is outside this supported range.
     UnsupportedVersion { max: u32, min: u32 },
     /// The login request is malformed.
-    Malformed,
+    MalformedLogin,
 }
 
-impl Eviction {
+impl ClientEvictionReason {
     const fn code(self) -> u8 {
         match self {
-            Eviction::NoSession => 1,
-            Eviction::Fenced => 7,
-            Eviction::InvalidCredentials => 9,
-            Eviction::InvalidToken => 10,
-            Eviction::InactiveUser => 11,
-            Eviction::Stale => 13,
-            Eviction::UnsupportedVersion { .. } => 14,
-            Eviction::Malformed => 15,
+            ClientEvictionReason::NoSession => 1,
+            ClientEvictionReason::FencedByNewerLogin => 7,
+            ClientEvictionReason::InvalidCredentials => 9,
+            ClientEvictionReason::InvalidToken => 10,
+            ClientEvictionReason::InactiveUser => 11,
+            ClientEvictionReason::GroupMemberTimedOut => 13,
+            ClientEvictionReason::UnsupportedVersion { .. } => 14,
+            ClientEvictionReason::MalformedLogin => 15,
         }
     }
 }
@@ -49,37 +49,37 @@ pub(crate) fn encode_reply_header(
     body_len: usize,
 ) -> [u8; HEADER_LEN] {
     let mut header = [0; HEADER_LEN];
-    header[..position::ECHO_END].copy_from_slice(&request.header[..position::ECHO_END]);
+    header[..position::ECHOED_PREFIX_END].copy_from_slice(&request.header[..position::ECHOED_PREFIX_END]);
     // Clear the echoed checksum fields, because replies have no checksums.
     header[..32].fill(0);
     let len = u32::try_from(HEADER_LEN + body_len).expect("bodies are bounded far below 4 GiB");
-    put(&mut header, position::SIZE, &len.to_le_bytes());
-    header[position::COMMAND] = frame_kind::REPLY;
-    put(&mut header, position::REPLY_CLIENT, &request.client.to_le_bytes());
-    put(&mut header, position::REPLY_OP, &session.to_le_bytes());
-    put(&mut header, position::REPLY_COMMIT, &session.to_le_bytes());
-    header[position::REPLY_TIMESTAMP..position::REPLY_TIMESTAMP + 8]
-        .copy_from_slice(&request.header[position::TIMESTAMP..position::TIMESTAMP + 8]);
-    put(&mut header, position::REPLY_REQUEST, &request.request.to_le_bytes());
-    header[position::REPLY_OPERATION] = operation;
-    put(&mut header, position::REPLY_STATUS, &status.to_le_bytes());
+    write_field(&mut header, position::FRAME_SIZE_AT, &len.to_le_bytes());
+    header[position::FRAME_KIND_AT] = frame_kind::REPLY;
+    write_field(&mut header, position::REPLY_CLIENT_ID_AT, &request.client_id.to_le_bytes());
+    write_field(&mut header, position::REPLY_OP_NUMBER_AT, &session.to_le_bytes());
+    write_field(&mut header, position::REPLY_COMMIT_NUMBER_AT, &session.to_le_bytes());
+    header[position::REPLY_TIMESTAMP_AT..position::REPLY_TIMESTAMP_AT + 8]
+        .copy_from_slice(&request.header[position::TIMESTAMP_AT..position::TIMESTAMP_AT + 8]);
+    write_field(&mut header, position::REPLY_REQUEST_NUMBER_AT, &request.request_number.to_le_bytes());
+    header[position::REPLY_OPERATION_CODE_AT] = operation;
+    write_field(&mut header, position::REPLY_STATUS_AT, &status.to_le_bytes());
     header
 }
 
 /// Encodes the frame that evicts `client`. It has no body.
-pub(crate) fn encode_eviction(client: u128, why: Eviction) -> [u8; HEADER_LEN] {
+pub(crate) fn encode_eviction(client: u128, why: ClientEvictionReason) -> [u8; HEADER_LEN] {
     let mut header = [0; HEADER_LEN];
-    put(&mut header, position::SIZE, &(HEADER_LEN as u32).to_le_bytes());
-    header[position::COMMAND] = frame_kind::EVICTION;
-    put(&mut header, position::EVICTION_CLIENT, &client.to_le_bytes());
-    if let Eviction::UnsupportedVersion { max, min } = why {
-        put(&mut header, position::EVICTION_VERSION_MAX, &max.to_le_bytes());
-        put(&mut header, position::EVICTION_VERSION_MIN, &min.to_le_bytes());
+    write_field(&mut header, position::FRAME_SIZE_AT, &(HEADER_LEN as u32).to_le_bytes());
+    header[position::FRAME_KIND_AT] = frame_kind::EVICTION;
+    write_field(&mut header, position::EVICTION_CLIENT_ID_AT, &client.to_le_bytes());
+    if let ClientEvictionReason::UnsupportedVersion { max, min } = why {
+        write_field(&mut header, position::EVICTION_VERSION_MAX_AT, &max.to_le_bytes());
+        write_field(&mut header, position::EVICTION_VERSION_MIN_AT, &min.to_le_bytes());
     }
-    header[position::EVICTION_REASON] = why.code();
+    header[position::EVICTION_REASON_AT] = why.code();
     header
 }
 
-fn put(header: &mut [u8; HEADER_LEN], at: usize, bytes: &[u8]) {
+fn write_field(header: &mut [u8; HEADER_LEN], at: usize, bytes: &[u8]) {
     header[at..at + bytes.len()].copy_from_slice(bytes);
 }

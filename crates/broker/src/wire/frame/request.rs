@@ -1,6 +1,6 @@
 //! Decodes and validates a request header.
 
-use super::{FRAME_MAX, HEADER_LEN, frame_kind, position};
+use super::{FRAME_BYTES_MAX, HEADER_LEN, frame_kind, position};
 use crate::wire::operation::{Operation, Query};
 
 /// A decoded request header.
@@ -10,12 +10,12 @@ pub(crate) struct Request {
     pub(super) header: [u8; HEADER_LEN],
     pub(crate) operation: Operation,
     /// The query code, if the operation is [`Operation::NonReplicated`].
-    pub(crate) code: u32,
+    pub(crate) query_code: u32,
     /// The id that the client chose for itself. It is never 0.
-    pub(crate) client: u128,
-    pub(crate) session: u64,
+    pub(crate) client_id: u128,
+    pub(crate) session_number: u64,
     /// The request number that the client assigned.
-    pub(crate) request: u64,
+    pub(crate) request_number: u64,
     /// The XXH3-64 of the body, or 0 if the client did not compute it.
     pub(crate) checksum: u128,
 }
@@ -26,7 +26,7 @@ pub(crate) enum FrameError {
     /// `size` is below the header's length or above the limit, so the following frames cannot be
     /// delimited.
     #[error("invalid frame size {size}: expected {HEADER_LEN} to {max} bytes")]
-    Size {
+    InvalidSize {
         /// The declared size.
         size: u32,
         /// The maximum size.
@@ -34,17 +34,17 @@ pub(crate) enum FrameError {
     },
     /// The frame is not a request.
     #[error("unexpected command {0}: expected {request} (request)", request = frame_kind::REQUEST)]
-    Command(u8),
+    NotARequest(u8),
     /// The operation code is unknown.
     #[error("unknown operation {0}")]
-    Operation(u8),
+    UnknownOperation(u8),
     /// The client id is 0.
     #[error("invalid client id 0")]
-    NoClient,
+    ZeroClientId,
     /// The session number or the request number does not fit the operation. Both must be zero in a
     /// login, and non-zero in every other operation except a query.
     #[error("invalid session or request number for this operation")]
-    Session,
+    InvalidSessionOrRequestNumber,
 }
 
 /// Returns the length in bytes of the whole frame that begins with `header`.
@@ -52,9 +52,9 @@ pub(crate) enum FrameError {
 /// # Errors
 /// The length is below the header's or above `max`.
 pub(crate) fn frame_len(header: &[u8; HEADER_LEN], max: usize) -> Result<usize, FrameError> {
-    let size = u32_at(header, position::SIZE);
+    let size = u32_at(header, position::FRAME_SIZE_AT);
     let len = size as usize;
-    if (HEADER_LEN..=max).contains(&len) { Ok(len) } else { Err(FrameError::Size { size, max }) }
+    if (HEADER_LEN..=max).contains(&len) { Ok(len) } else { Err(FrameError::InvalidSize { size, max }) }
 }
 
 impl Request {
@@ -63,36 +63,36 @@ impl Request {
     /// # Errors
     /// The header is one that the reference server rejects: see [`FrameError`].
     pub(crate) fn decode(header: &[u8; HEADER_LEN]) -> Result<Request, FrameError> {
-        frame_len(header, FRAME_MAX)?;
-        if header[position::COMMAND] != frame_kind::REQUEST {
-            return Err(FrameError::Command(header[position::COMMAND]));
+        frame_len(header, FRAME_BYTES_MAX)?;
+        if header[position::FRAME_KIND_AT] != frame_kind::REQUEST {
+            return Err(FrameError::NotARequest(header[position::FRAME_KIND_AT]));
         }
-        let operation = Operation::of(header[position::OPERATION])
-            .ok_or(FrameError::Operation(header[position::OPERATION]))?;
+        let operation = Operation::of(header[position::OPERATION_CODE_AT])
+            .ok_or(FrameError::UnknownOperation(header[position::OPERATION_CODE_AT]))?;
         let request = Request {
             header: *header,
             operation,
-            code: u32_at(header, position::CODE),
-            client: u128_at(header, position::CLIENT),
-            session: u64_at(header, position::SESSION),
-            request: u64_at(header, position::REQUEST),
-            checksum: u128_at(header, position::REQUEST_CHECKSUM),
+            query_code: u32_at(header, position::QUERY_CODE_AT),
+            client_id: u128_at(header, position::CLIENT_ID_AT),
+            session_number: u64_at(header, position::SESSION_NUMBER_AT),
+            request_number: u64_at(header, position::REQUEST_NUMBER_AT),
+            checksum: u128_at(header, position::REQUEST_CHECKSUM_AT),
         };
-        if request.client == 0 {
-            return Err(FrameError::NoClient);
+        if request.client_id == 0 {
+            return Err(FrameError::ZeroClientId);
         }
         let is_valid = match operation {
-            Operation::Register => (request.session, request.request) == (0, 0),
+            Operation::Register => (request.session_number, request.request_number) == (0, 0),
             Operation::NonReplicated => true,
-            _ => request.session > 0 && request.request > 0,
+            _ => request.session_number > 0 && request.request_number > 0,
         };
-        if is_valid { Ok(request) } else { Err(FrameError::Session) }
+        if is_valid { Ok(request) } else { Err(FrameError::InvalidSessionOrRequestNumber) }
     }
 
     /// Whether this is a poll, whose response may contain messages.
     pub(crate) fn is_poll(&self) -> bool {
         let polls = [Query::PollMessages as u32, Query::PollMessagesOnPrimary as u32];
-        self.operation == Operation::NonReplicated && polls.contains(&self.code)
+        self.operation == Operation::NonReplicated && polls.contains(&self.query_code)
     }
 }
 
@@ -116,59 +116,59 @@ fn u128_at(header: &[u8; HEADER_LEN], at: usize) -> u128 {
 mod tests {
     use super::*;
 
-    fn header() -> [u8; HEADER_LEN] {
+    fn valid_header() -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
-        header[position::SIZE..position::SIZE + 4].copy_from_slice(&300_u32.to_le_bytes());
-        header[position::COMMAND] = frame_kind::REQUEST;
-        header[position::CLIENT] = 7;
-        header[position::SESSION] = 3;
-        header[position::REQUEST] = 2;
-        header[position::OPERATION] = 128;
+        header[position::FRAME_SIZE_AT..position::FRAME_SIZE_AT + 4].copy_from_slice(&300_u32.to_le_bytes());
+        header[position::FRAME_KIND_AT] = frame_kind::REQUEST;
+        header[position::CLIENT_ID_AT] = 7;
+        header[position::SESSION_NUMBER_AT] = 3;
+        header[position::REQUEST_NUMBER_AT] = 2;
+        header[position::OPERATION_CODE_AT] = 128;
         header
     }
 
     #[test]
     fn header_fields_are_decoded_from_their_positions() {
-        let request = Request::decode(&header()).unwrap();
-        assert_eq!((request.client, request.session, request.request), (7, 3, 2));
+        let request = Request::decode(&valid_header()).unwrap();
+        assert_eq!((request.client_id, request.session_number, request.request_number), (7, 3, 2));
         assert_eq!(request.operation, Operation::CreateStream);
-        assert_eq!(frame_len(&header(), 300), Ok(300));
-        assert_eq!(frame_len(&header(), 299), Err(FrameError::Size { size: 300, max: 299 }));
+        assert_eq!(frame_len(&valid_header(), 300), Ok(300));
+        assert_eq!(frame_len(&valid_header(), 299), Err(FrameError::InvalidSize { size: 300, max: 299 }));
     }
 
     #[test]
     fn an_invalid_header_is_rejected_with_the_error_for_its_field() {
-        type Set = fn(&mut [u8; HEADER_LEN]);
-        let wrong: [(Set, FrameError); 9] = [
+        type HeaderMutation = fn(&mut [u8; HEADER_LEN]);
+        let wrong: [(HeaderMutation, FrameError); 9] = [
             (
-                |h| h[position::SIZE..position::SIZE + 4].fill(0),
-                FrameError::Size { size: 0, max: FRAME_MAX },
+                |h| h[position::FRAME_SIZE_AT..position::FRAME_SIZE_AT + 4].fill(0),
+                FrameError::InvalidSize { size: 0, max: FRAME_BYTES_MAX },
             ),
             (
-                |h| h[position::SIZE + 3] = 4,
-                FrameError::Size { size: (4 << 24) + 300, max: FRAME_MAX },
+                |h| h[position::FRAME_SIZE_AT + 3] = 4,
+                FrameError::InvalidSize { size: (4 << 24) + 300, max: FRAME_BYTES_MAX },
             ),
-            (|h| h[position::COMMAND] = 8, FrameError::Command(8)),
-            (|h| h[position::OPERATION] = 0, FrameError::Operation(0)),
-            (|h| h[position::OPERATION] = 64, FrameError::Operation(64)),
-            (|h| h[position::CLIENT] = 0, FrameError::NoClient),
-            (|h| h[position::SESSION] = 0, FrameError::Session),
-            (|h| h[position::REQUEST] = 0, FrameError::Session),
-            (|h| h[position::OPERATION] = 1, FrameError::Session),
+            (|h| h[position::FRAME_KIND_AT] = 8, FrameError::NotARequest(8)),
+            (|h| h[position::OPERATION_CODE_AT] = 0, FrameError::UnknownOperation(0)),
+            (|h| h[position::OPERATION_CODE_AT] = 64, FrameError::UnknownOperation(64)),
+            (|h| h[position::CLIENT_ID_AT] = 0, FrameError::ZeroClientId),
+            (|h| h[position::SESSION_NUMBER_AT] = 0, FrameError::InvalidSessionOrRequestNumber),
+            (|h| h[position::REQUEST_NUMBER_AT] = 0, FrameError::InvalidSessionOrRequestNumber),
+            (|h| h[position::OPERATION_CODE_AT] = 1, FrameError::InvalidSessionOrRequestNumber),
         ];
         for (number, (set, error)) in wrong.into_iter().enumerate() {
-            let mut header = header();
+            let mut header = valid_header();
             set(&mut header);
             assert_eq!(Request::decode(&header).unwrap_err(), error, "case {number}");
         }
     }
 
     #[test]
-    fn a_query_needs_no_session() {
-        let mut header = header();
-        header[position::OPERATION] = 2;
-        (header[position::SESSION], header[position::REQUEST]) = (0, 0);
-        header[position::CODE] = 100;
-        assert_eq!(Request::decode(&header).unwrap().code, 100);
+    fn a_query_header_without_a_session_number_is_accepted() {
+        let mut header = valid_header();
+        header[position::OPERATION_CODE_AT] = 2;
+        (header[position::SESSION_NUMBER_AT], header[position::REQUEST_NUMBER_AT]) = (0, 0);
+        header[position::QUERY_CODE_AT] = 100;
+        assert_eq!(Request::decode(&header).unwrap().query_code, 100);
     }
 }

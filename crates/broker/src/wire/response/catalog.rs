@@ -77,7 +77,7 @@ pub(crate) fn encode_partition(
 }
 
 /// Encodes the confirmation of a stored batch: its partition and its first offset.
-pub(crate) fn encode_confirmation(partition: PartitionId, base_offset: u64) -> Vec<u8> {
+pub(crate) fn encode_send_confirmation(partition: PartitionId, base_offset: u64) -> Vec<u8> {
     let mut out = Vec::with_capacity(24);
     for number in [1, partition.stream, partition.topic, partition.partition] {
         put_u32(&mut out, number);

@@ -6,16 +6,16 @@ mod users;
 
 use bytes::Bytes;
 
-use crate::wire::frame::Eviction;
+use crate::wire::frame::ClientEvictionReason;
 use crate::wire::status::{Failure, Status};
 
 pub(crate) use catalog::{
-    UsageTotals, encode_assignment, encode_confirmation, encode_group, encode_group_members,
+    UsageTotals, encode_assignment, encode_send_confirmation, encode_group, encode_group_members,
     encode_partition, encode_stream, encode_topic_header,
 };
 pub(crate) use system::{
     ClientInfo, NodeInfo, ServerStats, encode_client, encode_client_groups, encode_cluster,
-    encode_login, encode_node, encode_option, encode_single_node_cluster, encode_stats,
+    encode_login_reply, encode_node, encode_option, encode_single_node_cluster, encode_stats,
 };
 pub(crate) use users::{encode_permissions, encode_secret, encode_token, encode_user};
 
@@ -24,29 +24,29 @@ pub(crate) enum Response {
     /// A reply with this status.
     Reply { status: u32, body: ResponseBody },
     /// An eviction frame, which ends the client's session.
-    Evict(Eviction),
+    EvictClient(ClientEvictionReason),
 }
 
 /// A reply's body: bytes that the broker encoded, followed by views of the engine's buffers.
 #[derive(Default)]
 pub(crate) struct ResponseBody {
-    pub(crate) head: Vec<u8>,
-    pub(crate) views: Vec<Bytes>,
+    pub(crate) encoded_prefix: Vec<u8>,
+    pub(crate) batch_slices: Vec<Bytes>,
     /// The error code in the result section, if that section reports a failure.
-    pub(crate) failure: Option<u32>,
+    pub(crate) error_code: Option<u32>,
 }
 
 impl ResponseBody {
     /// The length in bytes.
     pub(crate) fn len(&self) -> usize {
-        self.head.len() + self.views.iter().map(Bytes::len).sum::<usize>()
+        self.encoded_prefix.len() + self.batch_slices.iter().map(Bytes::len).sum::<usize>()
     }
 }
 
 impl Response {
     /// A successful reply whose whole body is `head`.
     pub(crate) fn success(head: Vec<u8>) -> Response {
-        Response::Reply { status: 0, body: ResponseBody { head, ..ResponseBody::default() } }
+        Response::Reply { status: 0, body: ResponseBody { encoded_prefix: head, ..ResponseBody::default() } }
     }
 
     /// A successful reply with an empty body.
@@ -64,31 +64,31 @@ impl Response {
     }
 
     /// An error reply with `status` in the header.
-    pub(crate) fn refused(status: Status) -> Response {
+    pub(crate) fn error_in_header(status: Status) -> Response {
         Response::Reply { status: status.0, body: ResponseBody::default() }
     }
 
     /// An error reply with `status` in the result section, which is the list of error codes at the
     /// start of the body.
-    pub(crate) fn failed(status: Status) -> Response {
+    pub(crate) fn error_in_body(status: Status) -> Response {
         let mut head = Vec::with_capacity(12);
         for number in [1, 0, status.0] {
             put_u32(&mut head, number);
         }
-        let body = ResponseBody { head, failure: Some(status.0), ..ResponseBody::default() };
+        let body = ResponseBody { encoded_prefix: head, error_code: Some(status.0), ..ResponseBody::default() };
         Response::Reply { status: 0, body }
     }
 
     /// Whether the response reports `wanted`, in the header or in the result section.
     pub(crate) fn has_status(&self, wanted: Status) -> bool {
-        matches!(self, Response::Reply { status, body } if *status == wanted.0 || body.failure == Some(wanted.0))
+        matches!(self, Response::Reply { status, body } if *status == wanted.0 || body.error_code == Some(wanted.0))
     }
 
     /// The bytes of the engine's buffers that the response references.
-    pub(crate) fn views_len(&self) -> usize {
+    pub(crate) fn batch_bytes(&self) -> usize {
         match self {
-            Response::Reply { body, .. } => body.views.iter().map(Bytes::len).sum(),
-            Response::Evict(_) => 0,
+            Response::Reply { body, .. } => body.batch_slices.iter().map(Bytes::len).sum(),
+            Response::EvictClient(_) => 0,
         }
     }
 }
@@ -96,8 +96,8 @@ impl Response {
 impl From<Failure> for Response {
     fn from(failure: Failure) -> Response {
         match failure {
-            Failure::Refused(status) => Response::refused(status),
-            Failure::InResultSection(status) => Response::failed(status),
+            Failure::InReplyHeader(status) => Response::error_in_header(status),
+            Failure::InReplyBody(status) => Response::error_in_body(status),
         }
     }
 }

@@ -21,7 +21,7 @@ pub(crate) struct ClientInfo {
 }
 
 /// Encodes the reply to a successful login.
-pub(crate) fn encode_login(user: u32, session: u64) -> Vec<u8> {
+pub(crate) fn encode_login_reply(user: u32, session: u64) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
     // The body starts with the number of error codes, which is 0 on success.
     put_u32(&mut out, 0);
@@ -60,7 +60,7 @@ pub(crate) fn encode_cluster(name: &str, nodes: &[NodeInfo]) -> Vec<u8> {
 }
 
 pub(crate) fn encode_node(out: &mut Vec<u8>, node: &NodeInfo) {
-    const UNREACHABLE: u8 = 3;
+    const NODE_STATUS_UNREACHABLE: u8 = 3;
     put_length_prefixed(out, node.name.as_bytes());
     put_length_prefixed(out, node.host.as_bytes());
     for port in [node.port, 0, 0, 0] {
@@ -68,7 +68,7 @@ pub(crate) fn encode_node(out: &mut Vec<u8>, node: &NodeInfo) {
     }
     out.extend_from_slice(&[
         u8::from(!node.is_leader),
-        if node.is_healthy { 0 } else { UNREACHABLE },
+        if node.is_healthy { 0 } else { NODE_STATUS_UNREACHABLE },
     ]);
 }
 
@@ -105,11 +105,11 @@ pub(crate) fn encode_client_groups(out: &mut Vec<u8>, groups: &[GroupId]) {
 pub(crate) struct ServerStats {
     pub(crate) pid: u32,
     /// The CPU usage since the broker started, as a percentage of one CPU.
-    pub(crate) cpu: f32,
-    pub(crate) total_cpu: f32,
-    pub(crate) memory: u64,
-    pub(crate) total_memory: u64,
-    pub(crate) available_memory: u64,
+    pub(crate) process_cpu_percent: f32,
+    pub(crate) machine_cpu_percent: f32,
+    pub(crate) process_memory_bytes: u64,
+    pub(crate) total_memory_bytes: u64,
+    pub(crate) available_memory_bytes: u64,
     pub(crate) run_time_us: u64,
     pub(crate) start_time_us: u64,
     pub(crate) read_bytes: u64,
@@ -127,20 +127,20 @@ pub(crate) struct ServerStats {
     pub(crate) os_version: String,
     pub(crate) kernel: String,
     pub(crate) threads: u32,
-    pub(crate) free_disk: u64,
-    pub(crate) total_disk: u64,
+    pub(crate) free_disk_bytes: u64,
+    pub(crate) total_disk_bytes: u64,
 }
 
 /// Encodes the body of the reply to GET_STATS.
 pub(crate) fn encode_stats(stats: &ServerStats) -> Vec<u8> {
     let mut out = Vec::with_capacity(256);
     put_u32(&mut out, stats.pid);
-    out.extend_from_slice(&stats.cpu.to_le_bytes());
-    out.extend_from_slice(&stats.total_cpu.to_le_bytes());
+    out.extend_from_slice(&stats.process_cpu_percent.to_le_bytes());
+    out.extend_from_slice(&stats.machine_cpu_percent.to_le_bytes());
     let sizes = [
-        stats.memory,
-        stats.total_memory,
-        stats.available_memory,
+        stats.process_memory_bytes,
+        stats.total_memory_bytes,
+        stats.available_memory_bytes,
         stats.run_time_us,
         stats.start_time_us,
         stats.read_bytes,
@@ -160,7 +160,7 @@ pub(crate) fn encode_stats(stats: &ServerStats) -> Vec<u8> {
     // The number of cache metrics. Apache Iggy's server also reports none.
     put_u32(&mut out, 0);
     put_u32(&mut out, stats.threads);
-    put_u64(&mut out, stats.free_disk);
-    put_u64(&mut out, stats.total_disk);
+    put_u64(&mut out, stats.free_disk_bytes);
+    put_u64(&mut out, stats.total_disk_bytes);
     out
 }

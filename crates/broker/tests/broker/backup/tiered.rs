@@ -4,15 +4,15 @@ use corelog_broker::{Config, back_up, back_up_self_contained};
 use corelog_testkit::wait::until;
 
 use super::payload;
-use crate::launch::directory;
+use crate::launch::temp_dir;
 use crate::messages::{
-    CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, options_block, parse_poll, encode_poll, send, partition_selector,
 };
 use crate::test_broker::TestBroker;
 
 #[test]
 fn backups_report_or_download_evicted_messages_whether_or_not_the_broker_runs() {
-    let dir = directory();
+    let dir = temp_dir();
     let path = |name: &str| dir.path().join(name);
     let untiered = Config::new(path("data"));
     let mut tiered = untiered.clone();
@@ -25,9 +25,9 @@ fn backups_report_or_download_evicted_messages_whether_or_not_the_broker_runs() 
     };
     let broker = start(tiered.clone());
     let mut client = broker.log_in();
-    create(&mut client, 1, &options_block(&[("segment_size", "1MiB")]));
+    create_test_topic(&mut client, 1, &options_block(&[("segment_size", "1MiB")]));
     for offset in 0..60 {
-        assert_eq!(send(&mut client, &to_partition(0), &[&payload(offset)]).status(), 0);
+        assert_eq!(send(&mut client, &partition_selector(0), &[&payload(offset)]).status(), 0);
     }
     let first = path("data/streams/0/topics/0/partitions/0/00000000000000000000.log");
     until("evicted", || first.exists(), |exists| !exists);
@@ -48,7 +48,7 @@ fn backups_report_or_download_evicted_messages_whether_or_not_the_broker_runs() 
         let copy = start(Config::new(path(name)));
         let mut client = copy.log_in();
         for offset in 0..60 {
-            let body = poll_body(&CONSUMER, Some(0), PollFrom::Offset(offset), 1, false);
+            let body = encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Offset(offset), 1, false);
             assert!(parse_poll(&client.query(100, &body)).messages == [(offset, payload(offset))]);
         }
     }

@@ -4,15 +4,15 @@ use std::fs;
 
 use corelog_testkit::wait::until;
 
-use crate::client::named_id;
-use crate::messages::{CONSUMER, options_block};
-use crate::nodes::Nodes;
-use crate::nodes::segments::{LARGE, segments};
+use crate::client::encode_name_id;
+use crate::messages::{ENCODED_CONSUMER, options_block};
+use crate::nodes::TestCluster;
+use crate::nodes::segments::{LARGE_PAYLOAD_BYTES, segment_paths};
 use crate::test_broker::TestBroker;
 
 #[test]
 fn invalid_cluster_options_are_reported_with_a_hint() {
-    let nodes = Nodes::new();
+    let nodes = TestCluster::new();
     fs::write(nodes.path("short"), "too short\n").unwrap();
     let node = "--cluster-listen 127.0.0.1:1 --cluster-secret-file secret";
     for (args, hint) in [
@@ -29,7 +29,7 @@ fn invalid_cluster_options_are_reported_with_a_hint() {
     ] {
         let only_check = (!args.contains("grow")).then_some("--print-config");
         let args: Vec<&str> = args.split(' ').chain(["--data", "d"]).chain(only_check).collect();
-        let error = nodes.run(&args).unwrap_err();
+        let error = nodes.run_broker_cli(&args).unwrap_err();
         assert!(error.contains(hint) && !error.contains("too short"), "{args:?}: {error}");
     }
     assert!(!nodes.path("d").exists());
@@ -46,12 +46,12 @@ fn a_standalone_broker_rejects_cluster_only_queries() {
 #[test]
 fn format_5_fixtures_open_and_all_cluster_metrics_are_documented() {
     for directory in ["closed", "killed"] {
-        let mut nodes = Nodes::from_fixture("format-5.tar.gz", directory);
+        let mut nodes = TestCluster::from_fixture("format-5.tar.gz", directory);
         nodes.start(0);
-        assert_eq!(nodes.payloads(), ["before", "small", "LLLLLLLL", "last"], "{directory}");
-        assert_eq!(nodes.stored_offset(&CONSUMER), Some(2));
-        assert!(!nodes.query(31, &named_id("late")).body.is_empty());
-        assert!(!nodes.query(200, &named_id("late")).body.is_empty());
+        assert_eq!(nodes.poll_payload_prefixes(), ["before", "small", "LLLLLLLL", "last"], "{directory}");
+        assert_eq!(nodes.stored_offset(&ENCODED_CONSUMER), Some(2));
+        assert!(!nodes.query(31, &encode_name_id("late")).body.is_empty());
+        assert!(!nodes.query(200, &encode_name_id("late")).body.is_empty());
 
         let (manual, metrics) =
             (include_str!("../../../../../docs/cluster.md"), nodes.http(0).scrape());
@@ -65,13 +65,13 @@ fn format_5_fixtures_open_and_all_cluster_metrics_are_documented() {
 }
 
 #[test]
-fn a_format_6_directory_keeps_its_start_offsets_and_suspect_mark() {
+fn format_6_fixtures_keep_their_start_offset_and_one_marked_suspect_needs_force_init() {
     for directory in ["closed", "killed", "suspect"] {
-        let mut nodes = Nodes::from_fixture("format-6.tar.gz", directory);
+        let mut nodes = TestCluster::from_fixture("format-6.tar.gz", directory);
         nodes.start(0);
         if directory == "suspect" {
             nodes.await_unready(0, "suspect");
-            nodes.command(0, &["force-init"]).unwrap();
+            nodes.run_cluster_command(0, &["force-init"]).unwrap();
         }
         nodes.assert_serves(8..11);
         nodes.http(0).await_metric("corelog_broker_cluster_level", |level| level == 2.0);
@@ -79,8 +79,8 @@ fn a_format_6_directory_keeps_its_start_offsets_and_suspect_mark() {
 }
 
 #[test]
-fn fork_records_distinguish_the_current_volume_from_a_stale_one() {
-    let mut nodes = Nodes::from_fixture("forks.tar.gz", "closed");
+fn segments_of_a_stale_copy_of_the_streams_directory_are_detected_and_not_served() {
+    let mut nodes = TestCluster::from_fixture("forks.tar.gz", "closed");
     nodes.start(0);
     nodes.assert_serves(0..2);
     assert!(!nodes.stop(0).contains("file_ignored"));
@@ -88,50 +88,50 @@ fn fork_records_distinguish_the_current_volume_from_a_stale_one() {
     fs::rename(nodes.path("stale-streams"), nodes.path("0/streams")).unwrap();
     nodes.start(0);
     nodes.await_log(0, "00000000000000000001.stale-2-");
-    assert_eq!(nodes.consume(1), (vec![], 4011));
+    assert_eq!(nodes.poll_offsets_and_final_status(1), (vec![], 4011));
 }
 
 #[test]
-fn a_sole_member_accepts_a_lost_directory_and_reuses_no_offset() {
-    let mut nodes = Nodes::new();
-    nodes.form(1);
-    nodes.create(1, &[]);
-    nodes.send_all(0..3, LARGE);
+fn a_single_node_cluster_reuses_no_offset_after_the_loss_of_a_directory_is_accepted() {
+    let mut nodes = TestCluster::new();
+    nodes.start_and_bootstrap(1);
+    nodes.create_test_topic(1, &[]);
+    nodes.send_messages(0..3, LARGE_PAYLOAD_BYTES);
     nodes.stop(0);
     fs::remove_dir_all(nodes.path("0/streams")).unwrap();
     nodes.start(0);
     let accept = ["--data", "0", "--losses", "--accept", "all", "--yes"];
-    assert!(nodes.run(&accept).unwrap().contains("Accepted 0/0/0; restart"));
+    assert!(nodes.run_broker_cli(&accept).unwrap().contains("Accepted 0/0/0; restart"));
     nodes.kill(0);
     nodes.start(0);
-    nodes.send_all(3..4, 10);
-    assert!(nodes.run(&accept).unwrap().contains("Accepted 0/0/0:0-2."));
-    assert_eq!(nodes.consume(0), (vec![3], 0));
+    nodes.send_messages(3..4, 10);
+    assert!(nodes.run_broker_cli(&accept).unwrap().contains("Accepted 0/0/0:0-2."));
+    assert_eq!(nodes.poll_offsets_and_final_status(0), (vec![3], 0));
 }
 
 #[test]
 fn a_poll_of_an_emptied_segment_counts_as_a_corrupt_read() {
-    let mut nodes = Nodes::new();
-    nodes.form(1);
-    nodes.create(1, &options_block(&[("segment_size", "1MiB")]));
-    nodes.send_all(0..10, LARGE);
+    let mut nodes = TestCluster::new();
+    nodes.start_and_bootstrap(1);
+    nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));
+    nodes.send_messages(0..10, LARGE_PAYLOAD_BYTES);
     nodes.stop(0);
     nodes.start(0);
-    assert_eq!(nodes.consume(9), (vec![9], 0));
-    fs::write(&segments(&nodes.data(0))[0], "").unwrap();
-    assert_eq!(nodes.consume(0), (vec![], 4011));
+    assert_eq!(nodes.poll_offsets_and_final_status(9), (vec![9], 0));
+    fs::write(&segment_paths(&nodes.data_dir(0))[0], "").unwrap();
+    assert_eq!(nodes.poll_offsets_and_final_status(0), (vec![], 4011));
     let counted = || nodes.http(0).metric("corelog_corrupt_reads_total");
     until("a corrupt read", counted, |count| *count > 0.0);
 }
 
 #[test]
 fn the_applied_index_includes_every_acknowledged_entry() {
-    let mut nodes = Nodes::new();
-    nodes.form(1);
-    nodes.create(1, &[]);
+    let mut nodes = TestCluster::new();
+    nodes.start_and_bootstrap(1);
+    nodes.create_test_topic(1, &[]);
     for offset in 0..20 {
         let before = nodes.applied_index(0);
-        nodes.send_all(offset..offset + 1, 10);
+        nodes.send_messages(offset..offset + 1, 10);
         assert!(nodes.applied_index(0) > before, "message {offset}");
     }
 }

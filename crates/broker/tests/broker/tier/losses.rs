@@ -7,29 +7,29 @@ use std::path::{Path, PathBuf};
 use corelog_testkit::broker::Signal;
 use corelog_testkit::wait::until;
 
-use super::ownership_transfer::run;
-use super::{CANNOT_READ, RunningBroker, TierFixture, poll_body_from};
+use super::ownership_transfer::run_and_expect;
+use super::{STATUS_CANNOT_READ, RunningBroker, TierFixture, poll_body_from};
 use crate::messages::{
-    CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition,
+    ENCODED_CONSUMER, PollFrom, create_test_topic, options_block, parse_poll, encode_poll, send, partition_selector,
 };
 
-const PARTITION: &str = "data/streams/0/topics/0/partitions/0";
+const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
 
 /// Returns a fixture whose bucket is a directory, even when the other tests use S3.
-fn fixture() -> TierFixture {
+fn fixture_with_directory_bucket() -> TierFixture {
     let fixture = TierFixture::new();
-    TierFixture { url: fixture.path("cold").display().to_string(), ..fixture }
+    TierFixture { bucket_url: fixture.path("cold").display().to_string(), ..fixture }
 }
 
-fn untiered() -> TierFixture {
-    TierFixture { url: "off".to_owned(), ..TierFixture::new() }
+fn fixture_without_tiering() -> TierFixture {
+    TierFixture { bucket_url: "off".to_owned(), ..TierFixture::new() }
 }
 
-fn segment(fixture: &TierFixture, base: u64) -> PathBuf {
-    fixture.path(&format!("{PARTITION}/{base:020}.log"))
+fn segment_path(fixture: &TierFixture, base: u64) -> PathBuf {
+    fixture.path(&format!("{PARTITION_DIR}/{base:020}.log"))
 }
 
-fn objects(fixture: &TierFixture, extension: &str) -> Vec<PathBuf> {
+fn bucket_object_paths(fixture: &TierFixture, extension: &str) -> Vec<PathBuf> {
     let list = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().map(|it| it.unwrap().path());
     let mut all: Vec<_> = list(fixture.path("cold")).flat_map(list).collect();
     all.retain(|path| path.extension().is_some_and(|it| it == extension));
@@ -38,7 +38,7 @@ fn objects(fixture: &TierFixture, extension: &str) -> Vec<PathBuf> {
 }
 
 /// Damages the `nth` message of a segment.
-fn damage(path: &Path, nth: u64) {
+fn corrupt_message(path: &Path, nth: u64) {
     File::options()
         .write(true)
         .open(path)
@@ -48,7 +48,7 @@ fn damage(path: &Path, nth: u64) {
 }
 
 /// Polls until an error or an empty reply. Returns the offsets received and the last status.
-fn consume(broker: &mut RunningBroker) -> (Vec<u64>, u32) {
+fn poll_offsets_and_final_status(broker: &mut RunningBroker) -> (Vec<u64>, u32) {
     let mut offsets = Vec::new();
     loop {
         let reply =
@@ -62,149 +62,149 @@ fn consume(broker: &mut RunningBroker) -> (Vec<u64>, u32) {
 
 #[test]
 fn only_accepted_losses_are_skipped_and_the_damaged_file_is_unchanged() {
-    let fixture = untiered();
-    let mut broker = fixture.start("data", "");
-    create(
+    let fixture = fixture_without_tiering();
+    let mut broker = fixture.start_broker("data", "");
+    create_test_topic(
         &mut broker.client,
         1,
         &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
     );
     broker.send(0..14);
     drop(broker);
-    let mut broker = fixture.start("data", "");
+    let mut broker = fixture.start_broker("data", "");
     [(0, 0), (0, 2), (12, 1)]
         .into_iter()
-        .for_each(|(base, nth)| damage(&segment(&fixture, base), nth));
-    let damaged = fs::read(segment(&fixture, 0)).unwrap();
-    run(&fixture, "data", "--losses", 0, "Add --full");
-    fs::remove_file(segment(&fixture, 4)).unwrap();
-    run(&fixture, "data", "--losses --full", 1, "unresolved losses: 4");
-    run(&fixture, "data", "--losses", 1, "4 to 7 (4 in all)\n  cause:        missing on the disk");
-    run(&fixture, "data", "--losses --accept all", 1, "nothing was accepted");
-    run(&fixture, "data", "--losses --accept 0/0/0:0-0,0/0/0:1-1 --yes", 1, "no loss has the id");
-    assert_eq!(consume(&mut broker), (vec![], CANNOT_READ));
+        .for_each(|(base, nth)| corrupt_message(&segment_path(&fixture, base), nth));
+    let damaged = fs::read(segment_path(&fixture, 0)).unwrap();
+    run_and_expect(&fixture, "data", "--losses", 0, "Add --full");
+    fs::remove_file(segment_path(&fixture, 4)).unwrap();
+    run_and_expect(&fixture, "data", "--losses --full", 1, "unresolved losses: 4");
+    run_and_expect(&fixture, "data", "--losses", 1, "4 to 7 (4 in all)\n  cause:        missing on the disk");
+    run_and_expect(&fixture, "data", "--losses --accept all", 1, "nothing was accepted");
+    run_and_expect(&fixture, "data", "--losses --accept 0/0/0:0-0,0/0/0:1-1 --yes", 1, "no loss has the id");
+    assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![], STATUS_CANNOT_READ));
 
-    run(&fixture, "data", "--losses --accept 0/0/0:0-0 --yes", 0, "Accepted 0/0/0:0-0.");
-    assert_eq!(consume(&mut broker), (vec![1], CANNOT_READ));
-    run(&fixture, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:13-13.");
+    run_and_expect(&fixture, "data", "--losses --accept 0/0/0:0-0 --yes", 0, "Accepted 0/0/0:0-0.");
+    assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![1], STATUS_CANNOT_READ));
+    run_and_expect(&fixture, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:13-13.");
     broker.send(14..15);
     for _ in 0..2 {
-        assert_eq!(consume(&mut broker), (vec![1, 3, 8, 9, 10, 11, 12, 14], 0));
+        assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![1, 3, 8, 9, 10, 11, 12, 14], 0));
         let by_time = broker
             .client
-            .query(100, &poll_body(&CONSUMER, Some(0), PollFrom::Timestamp(1), 1, false));
+            .query(100, &encode_poll(&ENCODED_CONSUMER, Some(0), PollFrom::Timestamp(1), 1, false));
         assert_eq!(parse_poll(&by_time).messages[0].0, 1);
-        broker.http.await_value("corelog_damaged_segments", 0.0);
-        run(&fixture, "data", "--scrub", 0, "damaged: 0");
+        broker.http.await_metric_value("corelog_damaged_segments", 0.0);
+        run_and_expect(&fixture, "data", "--scrub", 0, "damaged: 0");
         drop(broker);
-        broker = fixture.start("data", "");
+        broker = fixture.start_broker("data", "");
     }
-    assert!(fs::read(segment(&fixture, 0)).unwrap() == damaged);
+    assert!(fs::read(segment_path(&fixture, 0)).unwrap() == damaged);
 }
 
 #[test]
 fn a_running_broker_can_accept_the_loss_of_a_directory() {
-    let fixture = untiered();
-    let mut broker = fixture.start("data", "");
-    create(&mut broker.client, 1, &options_block(&[]));
+    let fixture = fixture_without_tiering();
+    let mut broker = fixture.start_broker("data", "");
+    create_test_topic(&mut broker.client, 1, &options_block(&[]));
     broker.send(0..2);
     drop(broker);
-    fs::remove_dir_all(fixture.path(PARTITION)).unwrap();
-    run(&fixture, "data", "--losses", 1, "any from 0 on");
-    assert!(!fixture.path(PARTITION).exists());
-    let mut broker = fixture.start("data", "");
+    fs::remove_dir_all(fixture.path(PARTITION_DIR)).unwrap();
+    run_and_expect(&fixture, "data", "--losses", 1, "any from 0 on");
+    assert!(!fixture.path(PARTITION_DIR).exists());
+    let mut broker = fixture.start_broker("data", "");
     broker.http.await_get("/ready", 503, "corelog-broker losses");
-    run(&fixture, "data", "--losses --accept 0/0/0 --yes", 0, "Accepted 0/0/0.");
+    run_and_expect(&fixture, "data", "--losses --accept 0/0/0 --yes", 0, "Accepted 0/0/0.");
     broker.send(0..1);
-    assert_eq!(broker.verify_from(0), 1);
+    assert_eq!(broker.verify_to_end_offset(0), 1);
 }
 
 #[test]
-fn accepted_losses_of_evicted_objects_reach_backups_and_restores() {
-    let (setup, rest) = (fixture(), (vec![0, 2, 3, 8, 9, 10, 11, 12], 0));
-    drop(setup.start_filled(13));
-    damage(&objects(&setup, "log")[0], 1);
-    fs::remove_file(&objects(&setup, "log")[1]).unwrap();
-    run(&setup, "data", "--backup failed --self-contained", 1, "corelog-broker losses");
+fn accepted_losses_in_evicted_segments_are_also_skipped_in_backups_and_restores() {
+    let (setup, rest) = (fixture_with_directory_bucket(), (vec![0, 2, 3, 8, 9, 10, 11, 12], 0));
+    drop(setup.start_with_evicted_messages(13));
+    corrupt_message(&bucket_object_paths(&setup, "log")[0], 1);
+    fs::remove_file(&bucket_object_paths(&setup, "log")[1]).unwrap();
+    run_and_expect(&setup, "data", "--backup failed --self-contained", 1, "corelog-broker losses");
     fs::create_dir(setup.path("foreign")).unwrap();
     fs::copy(setup.path("cold/catalog"), setup.path("foreign/catalog")).unwrap();
-    run(&setup, "data", "--losses --tier off", 1, "name its bucket");
-    run(&setup, "data", "--losses --full --accept all --yes --tier ./foreign", 1, "restore access");
+    run_and_expect(&setup, "data", "--losses --tier off", 1, "name its bucket");
+    run_and_expect(&setup, "data", "--losses --full --accept all --yes --tier ./foreign", 1, "restore access");
 
     let catalog = fs::read(setup.path("cold/catalog")).unwrap();
-    run(&setup, "data", "--losses --full", 1, "unresolved losses: 2");
-    run(&setup, "data", "--losses --accept 0/0/0:1-1 --yes", 0, "Accepted");
+    run_and_expect(&setup, "data", "--losses --full", 1, "unresolved losses: 2");
+    run_and_expect(&setup, "data", "--losses --accept 0/0/0:1-1 --yes", 0, "Accepted");
     assert!(
         fs::read(setup.path("cold/catalog")).unwrap() == catalog,
         "a stopped directory only reads"
     );
-    let mut broker = setup.start("data", "");
-    assert_eq!(consume(&mut broker), (vec![0, 2, 3], CANNOT_READ));
-    run(&setup, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:4-7.");
-    assert_eq!(consume(&mut broker), rest);
-    until("two gaps", || objects(&setup, "gap"), |gaps| gaps.len() == 2);
-    broker.await_value("damaged_objects", 0);
-    run(&setup, "data", "--backup whole --self-contained", 0, "backup complete");
+    let mut broker = setup.start_broker("data", "");
+    assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![0, 2, 3], STATUS_CANNOT_READ));
+    run_and_expect(&setup, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:4-7.");
+    assert_eq!(poll_offsets_and_final_status(&mut broker), rest);
+    until("two gaps", || bucket_object_paths(&setup, "gap"), |gaps| gaps.len() == 2);
+    broker.await_tier_metric("damaged_objects", 0);
+    run_and_expect(&setup, "data", "--backup whole --self-contained", 0, "backup complete");
     drop(broker);
-    assert_eq!(consume(&mut setup.start("whole", "--tier off")), rest);
+    assert_eq!(poll_offsets_and_final_status(&mut setup.start_broker("whole", "--tier off")), rest);
 
-    run(&setup, "data", "--hand-over", 0, "tier restore");
-    run(&setup, "new", "--restore", 0, "Restored 1");
-    let mut broker = setup.start("new", "");
-    assert_eq!(consume(&mut broker), rest);
-    broker.await_value("catalog_current", 1);
-    run(&setup, "new", "--scrub", 0, "damaged: 0");
-    assert!(!broker.program.terminate().contains("object_lost"));
+    run_and_expect(&setup, "data", "--hand-over", 0, "tier restore");
+    run_and_expect(&setup, "new", "--restore", 0, "Restored 1");
+    let mut broker = setup.start_broker("new", "");
+    assert_eq!(poll_offsets_and_final_status(&mut broker), rest);
+    broker.await_tier_metric("catalog_current", 1);
+    run_and_expect(&setup, "new", "--scrub", 0, "damaged: 0");
+    assert!(!broker.process.terminate().contains("object_lost"));
 }
 
 #[test]
 fn damage_that_the_bucket_can_repair_is_not_a_loss() {
-    let setup = fixture();
-    drop(setup.start_filled(5));
-    let mut broker = setup.start("data", "--tier-local-bytes 1GiB");
+    let setup = fixture_with_directory_bucket();
+    drop(setup.start_with_evicted_messages(5));
+    let mut broker = setup.start_broker("data", "--tier-local-bytes 1GiB");
     broker.send(5..10);
-    broker.await_above("remote_bytes", 2 << 20);
-    damage(&segment(&setup, 4), 1);
-    damage(&segment(&setup, 4), 2);
-    damage(&objects(&setup, "log")[1], 2);
+    broker.await_tier_metric_above("remote_bytes", 2 << 20);
+    corrupt_message(&segment_path(&setup, 4), 1);
+    corrupt_message(&segment_path(&setup, 4), 2);
+    corrupt_message(&bucket_object_paths(&setup, "log")[1], 2);
     let listed = "6 to 6 (1 in all)\n  cause:        corrupt or unreadable on the disk\n  other copies: bucket (damaged too)";
-    run(&setup, "data", "--losses --full --accept all --yes", 0, listed);
+    run_and_expect(&setup, "data", "--losses --full --accept all --yes", 0, listed);
     drop(broker);
-    assert_eq!(consume(&mut setup.start("data", "")), (vec![0, 1, 2, 3, 4, 5, 7, 8, 9], 0));
+    assert_eq!(poll_offsets_and_final_status(&mut setup.start_broker("data", "")), (vec![0, 1, 2, 3, 4, 5, 7, 8, 9], 0));
 }
 
 #[test]
 fn tier_claim_adopts_an_empty_bucket() {
-    let setup = fixture();
-    let broker = setup.start_filled(1);
-    broker.await_value("catalog_current", 1);
+    let setup = fixture_with_directory_bucket();
+    let broker = setup.start_with_evicted_messages(1);
+    broker.await_tier_metric("catalog_current", 1);
     drop(broker);
     fs::remove_dir_all(setup.path("cold")).unwrap();
-    run(&setup, "data", "--tier-discard", 1, "add --yes");
-    run(&setup, "typo", "--tier-claim", 1, "typo");
-    run(&setup, "data", "--tier-claim", 0, "Restart the broker");
-    let broker = setup.start("data", "");
-    broker.await_value("catalog_current", 1);
+    run_and_expect(&setup, "data", "--tier-discard", 1, "add --yes");
+    run_and_expect(&setup, "typo", "--tier-claim", 1, "typo");
+    run_and_expect(&setup, "data", "--tier-claim", 0, "Restart the broker");
+    let broker = setup.start_broker("data", "");
+    broker.await_tier_metric("catalog_current", 1);
 }
 
 #[test]
 fn an_accepted_loss_is_withdrawn_when_the_messages_return() {
-    let setup = fixture();
-    let broker = setup.start_filled(5);
-    let object = objects(&setup, "log").remove(0);
+    let setup = fixture_with_directory_bucket();
+    let broker = setup.start_with_evicted_messages(5);
+    let object = bucket_object_paths(&setup, "log").remove(0);
     let intact = fs::read(&object).unwrap();
     fs::remove_file(&object).unwrap();
-    run(&setup, "data", "--losses --full --accept all --yes", 0, "Accepted 0/0/0:0-3.");
-    until("recorded", || objects(&setup, "gap"), |gaps| gaps.len() == 1);
+    run_and_expect(&setup, "data", "--losses --full --accept all --yes", 0, "Accepted 0/0/0:0-3.");
+    until("recorded", || bucket_object_paths(&setup, "gap"), |gaps| gaps.len() == 1);
     fs::write(&object, intact).unwrap();
-    run(&setup, "data", "--scrub", 0, "damaged: 0");
-    until("withdrawn", || objects(&setup, "gap"), Vec::is_empty);
+    run_and_expect(&setup, "data", "--scrub", 0, "damaged: 0");
+    until("withdrawn", || bucket_object_paths(&setup, "gap"), Vec::is_empty);
     drop(broker);
-    damage(&object, 1);
-    assert_eq!(consume(&mut setup.start("data", "")), (vec![0], CANNOT_READ));
+    corrupt_message(&object, 1);
+    assert_eq!(poll_offsets_and_final_status(&mut setup.start_broker("data", "")), (vec![0], STATUS_CANNOT_READ));
 }
 
-const ACCEPT: &str = "--losses --accept all --yes";
+const ACCEPT_ALL_LOSSES_FLAGS: &str = "--losses --accept all --yes";
 
 fn rename(fixture: &TierFixture, from: &str, to: &str) {
     fs::rename(fixture.path(from), fixture.path(to)).unwrap();
@@ -213,269 +213,269 @@ fn rename(fixture: &TierFixture, from: &str, to: &str) {
 /// Returns a fixture with tiering off, whose partition holds `messages` messages. Its broker is
 /// stopped.
 fn untiered_with_messages(segment_size: &str, messages: u64) -> TierFixture {
-    let fixture = untiered();
-    let mut broker = fixture.start("data", "");
+    let fixture = fixture_without_tiering();
+    let mut broker = fixture.start_broker("data", "");
     let options = [("segment_size", segment_size), ("durability", "persisted")];
-    create(&mut broker.client, 1, &options_block(&options));
+    create_test_topic(&mut broker.client, 1, &options_block(&options));
     broker.send(0..messages);
-    broker.program.terminate();
+    broker.process.terminate();
     fixture
 }
 
 #[test]
-fn a_lost_directory_is_accepted_only_after_its_own_bucket_was_read() {
-    let setup = fixture();
-    drop(setup.start_filled(9));
-    fs::remove_dir_all(setup.path(PARTITION)).unwrap();
+fn accepting_the_loss_of_a_partition_directory_requires_access_to_the_right_bucket() {
+    let setup = fixture_with_directory_bucket();
+    drop(setup.start_with_evicted_messages(9));
+    fs::remove_dir_all(setup.path(PARTITION_DIR)).unwrap();
     fs::create_dir(setup.path("typo")).unwrap();
-    run(&setup, "data", &format!("{ACCEPT} --tier ./typo"), 1, "not this directory's bucket");
-    let broker = setup.start("data", "--tier off");
-    run(&setup, "data", ACCEPT, 1, "restart with --tier");
+    run_and_expect(&setup, "data", &format!("{ACCEPT_ALL_LOSSES_FLAGS} --tier ./typo"), 1, "not this directory's bucket");
+    let broker = setup.start_broker("data", "--tier off");
+    run_and_expect(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "restart with --tier");
     drop(broker);
     rename(&setup, "cold", "unmounted");
     fs::create_dir(setup.path("cold")).unwrap();
-    let mut broker = setup.start("data", "");
-    run(&setup, "data", ACCEPT, 1, "the store is mounted");
-    assert!(!setup.path(PARTITION).exists());
+    let mut broker = setup.start_broker("data", "");
+    run_and_expect(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "the store is mounted");
+    assert!(!setup.path(PARTITION_DIR).exists());
 
     rename(&setup, "unmounted", "cold");
-    run(&setup, "data", ACCEPT, 0, "any from 8 on");
+    run_and_expect(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "any from 8 on");
     broker.send(8..9);
-    assert_eq!(broker.verify_from(0), 9);
+    assert_eq!(broker.verify_to_end_offset(0), 9);
 }
 
 #[test]
-fn a_directory_that_is_lost_with_its_bucket_is_accepted_after_a_claim() {
-    let setup = fixture();
-    drop(setup.start_filled(5));
-    [PARTITION, "cold"].iter().for_each(|it| fs::remove_dir_all(setup.path(it)).unwrap());
-    run(&setup, "data", ACCEPT, 1, "run `corelog-broker tier claim` and restart");
-    run(&setup, "data", "--tier-claim", 0, "Restart");
-    let mut broker = setup.start("data", "");
-    broker.await_value("catalog_current", 1);
-    run(&setup, "data", ACCEPT, 0, "Accepted 0/0/0.");
+fn accepting_the_loss_of_both_a_partition_and_the_bucket_requires_tier_claim_first() {
+    let setup = fixture_with_directory_bucket();
+    drop(setup.start_with_evicted_messages(5));
+    [PARTITION_DIR, "cold"].iter().for_each(|it| fs::remove_dir_all(setup.path(it)).unwrap());
+    run_and_expect(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "run `corelog-broker tier claim` and restart");
+    run_and_expect(&setup, "data", "--tier-claim", 0, "Restart");
+    let mut broker = setup.start_broker("data", "");
+    broker.await_tier_metric("catalog_current", 1);
+    run_and_expect(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0.");
     broker.send(0..1);
 }
 
 #[test]
 fn a_lost_directory_is_recreated_only_with_the_bucket_used_to_accept_the_loss() {
-    let setup = fixture();
-    drop(setup.start_filled(9));
-    fs::remove_dir_all(setup.path(PARTITION)).unwrap();
-    run(&setup, "data", ACCEPT, 0, "any from 8 on");
+    let setup = fixture_with_directory_bucket();
+    drop(setup.start_with_evicted_messages(9));
+    fs::remove_dir_all(setup.path(PARTITION_DIR)).unwrap();
+    run_and_expect(&setup, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "any from 8 on");
     for tier in ["off".to_owned(), setup.path("typo").display().to_string()] {
-        let mut broker = setup.start("data", &format!("--tier {tier}"));
-        assert_ne!(send(&mut broker.client, &to_partition(0), &["refused"]).status(), 0);
+        let mut broker = setup.start_broker("data", &format!("--tier {tier}"));
+        assert_ne!(send(&mut broker.client, &partition_selector(0), &["refused"]).status(), 0);
     }
-    let mut broker = setup.start("data", "");
+    let mut broker = setup.start_broker("data", "");
     broker.send(8..9);
-    assert_eq!(broker.verify_from(0), 9);
-    assert!(!setup.path(PARTITION).join("accept-loss").exists());
+    assert_eq!(broker.verify_to_end_offset(0), 9);
+    assert!(!setup.path(PARTITION_DIR).join("accept-loss").exists());
 }
 
 #[test]
-fn a_truncated_tail_is_listed_until_it_is_accepted() {
+fn a_tail_truncated_by_recovery_is_listed_as_a_loss_until_the_operator_accepts_it() {
     let fixture = untiered_with_messages("16MiB", 2);
-    let manifest = fixture.path(PARTITION).join("manifest");
+    let manifest = fixture.path(PARTITION_DIR).join("manifest");
     let earlier_mark = fs::read(&manifest).unwrap();
     for first in ["--losses --full", "--backup backup"] {
-        fixture.start("data", "").send(2..6);
+        fixture.start_broker("data", "").send(2..6);
         fs::write(&manifest, &earlier_mark).unwrap();
-        damage(&segment(&fixture, 0), 2);
+        corrupt_message(&segment_path(&fixture, 0), 2);
         match first {
-            "--losses --full" => run(&fixture, "data", first, 1, ": truncated"),
-            _ => run(&fixture, "data", first, 0, "tail_altered"),
+            "--losses --full" => run_and_expect(&fixture, "data", first, 1, ": truncated"),
+            _ => run_and_expect(&fixture, "data", first, 0, "tail_altered"),
         }
-        run(&fixture, "data", "--losses", 1, "truncated 4 or more messages");
-        let _broker = fixture.start("data", "");
-        run(&fixture, "data", "--losses --accept 0/0/0:2-end --yes", 0, "Accepted 0/0/0:2-end.");
-        run(&fixture, "data", "--losses", 0, "No unresolved loss");
+        run_and_expect(&fixture, "data", "--losses", 1, "truncated 4 or more messages");
+        let _broker = fixture.start_broker("data", "");
+        run_and_expect(&fixture, "data", "--losses --accept 0/0/0:2-end --yes", 0, "Accepted 0/0/0:2-end.");
+        run_and_expect(&fixture, "data", "--losses", 0, "No unresolved loss");
     }
     // Put a damaged copy of messages that the log still has into the quarantine, as recovery does
     // when it restores a batch from the journal. Such a copy must not count as a loss.
-    let copy = fixture.path(&format!("{PARTITION}/quarantine/{:020}.altered", 0));
+    let copy = fixture.path(&format!("{PARTITION_DIR}/quarantine/{:020}.altered", 0));
     assert!(copy.with_file_name(format!("{:020}.log.accepted.1", 2)).exists());
-    fs::copy(segment(&fixture, 0), &copy).unwrap();
-    damage(&copy, 0);
-    run(&fixture, "data", "--losses", 0, "No unresolved loss");
+    fs::copy(segment_path(&fixture, 0), &copy).unwrap();
+    corrupt_message(&copy, 0);
+    run_and_expect(&fixture, "data", "--losses", 0, "No unresolved loss");
 }
 
 #[test]
-fn a_hand_over_fails_until_a_truncated_tail_is_accepted() {
+fn the_hand_over_command_fails_until_the_loss_of_a_truncated_tail_is_accepted() {
     let mut fixture = untiered_with_messages("16MiB", 2);
-    let manifest = fixture.path(PARTITION).join("manifest");
+    let manifest = fixture.path(PARTITION_DIR).join("manifest");
     let earlier_mark = fs::read(&manifest).unwrap();
-    fixture.start("data", "").send(2..6);
+    fixture.start_broker("data", "").send(2..6);
     fs::write(&manifest, &earlier_mark).unwrap();
-    damage(&segment(&fixture, 0), 2);
-    fixture.url = fixture.path("cold").display().to_string();
+    corrupt_message(&segment_path(&fixture, 0), 2);
+    fixture.bucket_url = fixture.path("cold").display().to_string();
     // The first `--hand-over` runs recovery, which truncates the tail. The second must still fail,
     // because the loss has not been accepted.
     for expected in ["truncated 4 or more messages", "corelog-broker losses"] {
-        run(&fixture, "data", "--hand-over", 1, expected);
+        run_and_expect(&fixture, "data", "--hand-over", 1, expected);
     }
-    run(&fixture, "data", ACCEPT, 0, "Accepted 0/0/0:2-end.");
-    run(&fixture, "data", "--hand-over", 0, "all 1 partitions");
+    run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0:2-end.");
+    run_and_expect(&fixture, "data", "--hand-over", 0, "all 1 partitions");
 }
 
 #[test]
-fn files_that_have_returned_are_not_accepted_as_lost() {
+fn accepting_a_loss_is_refused_once_the_missing_files_are_put_back() {
     let fixture = untiered_with_messages("1MiB", 13);
-    for lost in [segment(&fixture, 4), fixture.path(PARTITION)] {
+    for lost in [segment_path(&fixture, 4), fixture.path(PARTITION_DIR)] {
         fs::rename(&lost, fixture.path("away")).unwrap();
-        let broker = fixture.start("data", "");
-        run(&fixture, "data", "--losses --full", 1, "unresolved losses: 1");
+        let broker = fixture.start_broker("data", "");
+        run_and_expect(&fixture, "data", "--losses --full", 1, "unresolved losses: 1");
         fs::rename(fixture.path("away"), &lost).unwrap();
-        run(&fixture, "data", ACCEPT, 1, "files are back; restart the broker");
+        run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "files are back; restart the broker");
         drop(broker);
-        assert_eq!(fixture.start("data", "").verify_from(0), 13);
-        run(&fixture, "data", "--losses", 0, "No unresolved loss");
+        assert_eq!(fixture.start_broker("data", "").verify_to_end_offset(0), 13);
+        run_and_expect(&fixture, "data", "--losses", 0, "No unresolved loss");
     }
 }
 
 #[test]
-fn a_dangling_symlink_is_named_in_the_remedy() {
-    for link in [PARTITION, "data/streams/0"] {
+fn accepting_a_loss_at_a_dangling_symlink_fails_and_advises_removing_the_link() {
+    for link in [PARTITION_DIR, "data/streams/0"] {
         let fixture = untiered_with_messages("1MiB", 1);
         let link = fixture.path(link);
         fs::remove_dir_all(&link).unwrap();
         std::os::unix::fs::symlink(fixture.path("volume/gone"), &link).unwrap();
-        let mut broker = fixture.start("data", "");
-        run(&fixture, "data", ACCEPT, 1, &format!("remove the link {})", link.display()));
+        let mut broker = fixture.start_broker("data", "");
+        run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, &format!("remove the link {})", link.display()));
         fs::remove_file(&link).unwrap();
-        run(&fixture, "data", ACCEPT, 0, "Accepted 0/0/0.");
+        run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0.");
         broker.send(0..1);
     }
 }
 
 #[test]
-fn the_losses_command_times_out_on_a_silent_store() {
-    let (fixture, _silent) = super::with_silent_store();
-    let command = format!("{ACCEPT} --full --timeout 200ms");
-    run(&fixture, "data", &command, 1, "not verified: the store does not respond");
-    let _broker = fixture.start("data", "");
-    run(&fixture, "data", &command, 1, "not verified: 1");
+fn the_losses_command_times_out_on_an_unresponsive_object_store() {
+    let (fixture, _silent) = super::fixture_with_unresponsive_store();
+    let command = format!("{ACCEPT_ALL_LOSSES_FLAGS} --full --timeout 200ms");
+    run_and_expect(&fixture, "data", &command, 1, "not verified: the store does not respond");
+    let _broker = fixture.start_broker("data", "");
+    run_and_expect(&fixture, "data", &command, 1, "not verified: 1");
 }
 
 #[test]
-fn tier_discard_is_refused_without_a_reported_conflict() {
-    let setup = fixture();
-    drop(setup.start_filled(1));
-    run(&setup, "data", "--tier-discard --yes", 1, "nothing to discard");
+fn the_tier_discard_command_is_refused_unless_the_local_catalog_was_reported_outdated() {
+    let setup = fixture_with_directory_bucket();
+    drop(setup.start_with_evicted_messages(1));
+    run_and_expect(&setup, "data", "--tier-discard --yes", 1, "nothing to discard");
     assert!(!setup.path("data/tier-discard").exists());
     fs::remove_file(setup.path("data/catalog.redb")).unwrap();
     fs::remove_dir_all(setup.path("data/streams")).unwrap();
-    let broker = setup.start("data", "");
-    broker.program.await_log("tier_catalog_outdated");
+    let broker = setup.start_broker("data", "");
+    broker.process.await_log("tier_catalog_outdated");
     drop(broker);
-    run(&setup, "data", "--tier-discard", 1, "only the bucket has: 1");
-    run(&setup, "data", "--tier-discard --yes", 0, "Recorded");
-    setup.start("data", "").await_value("catalog_current", 1);
-    run(&setup, "data", "--tier-discard --yes", 1, "nothing to discard");
+    run_and_expect(&setup, "data", "--tier-discard", 1, "only the bucket has: 1");
+    run_and_expect(&setup, "data", "--tier-discard --yes", 0, "Recorded");
+    setup.start_broker("data", "").await_tier_metric("catalog_current", 1);
+    run_and_expect(&setup, "data", "--tier-discard --yes", 1, "nothing to discard");
 }
 
 #[test]
 fn a_lost_object_is_not_a_loss_if_its_local_file_exists() {
-    let setup = fixture();
-    drop(setup.start_filled(5));
-    fs::rename(&objects(&setup, "log")[0], segment(&setup, 0)).unwrap();
-    run(&setup, "data", &format!("{ACCEPT} --full"), 1, "files are back");
-    assert_eq!(setup.start("data", "").verify_from(0), 5);
+    let setup = fixture_with_directory_bucket();
+    drop(setup.start_with_evicted_messages(5));
+    fs::rename(&bucket_object_paths(&setup, "log")[0], segment_path(&setup, 0)).unwrap();
+    run_and_expect(&setup, "data", &format!("{ACCEPT_ALL_LOSSES_FLAGS} --full"), 1, "files are back");
+    assert_eq!(setup.start_broker("data", "").verify_to_end_offset(0), 5);
 }
 
 #[test]
-fn polls_use_a_replaced_file_once_it_is_verified() {
+fn polls_succeed_after_a_corrupt_segment_is_replaced_and_the_losses_command_verifies_it() {
     let fixture = untiered_with_messages("1MiB", 5);
-    fs::copy(segment(&fixture, 0), fixture.path("sound")).unwrap();
-    damage(&segment(&fixture, 0), 0);
-    let mut broker = fixture.start("data", "");
-    assert_eq!(consume(&mut broker), (vec![], CANNOT_READ));
-    fs::rename(fixture.path("sound"), segment(&fixture, 0)).unwrap();
-    run(&fixture, "data", "--losses", 0, "No unresolved loss");
-    assert_eq!(broker.verify_from(0), 5);
+    fs::copy(segment_path(&fixture, 0), fixture.path("sound")).unwrap();
+    corrupt_message(&segment_path(&fixture, 0), 0);
+    let mut broker = fixture.start_broker("data", "");
+    assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![], STATUS_CANNOT_READ));
+    fs::rename(fixture.path("sound"), segment_path(&fixture, 0)).unwrap();
+    run_and_expect(&fixture, "data", "--losses", 0, "No unresolved loss");
+    assert_eq!(broker.verify_to_end_offset(0), 5);
 }
 
 #[test]
 fn a_second_truncation_at_the_same_offset_keeps_the_first_loss_listed() {
     let fixture = untiered_with_messages("16MiB", 2);
-    let (manifest, mut copies) = (fixture.path(PARTITION).join("manifest"), Vec::new());
+    let (manifest, mut copies) = (fixture.path(PARTITION_DIR).join("manifest"), Vec::new());
     let earlier_mark = fs::read(&manifest).unwrap();
-    let copy = |name| fs::read(fixture.path(&format!("{PARTITION}/quarantine/{:020}.{name}", 2)));
+    let copy = |name| fs::read(fixture.path(&format!("{PARTITION_DIR}/quarantine/{:020}.{name}", 2)));
     for _ in 0..2 {
-        fixture.start("data", "").send(2..3);
+        fixture.start_broker("data", "").send(2..3);
         fs::write(&manifest, &earlier_mark).unwrap();
-        damage(&segment(&fixture, 0), 2);
-        run(&fixture, "data", "--losses", 1, "truncated 1 or more messages");
+        corrupt_message(&segment_path(&fixture, 0), 2);
+        run_and_expect(&fixture, "data", "--losses", 1, "truncated 1 or more messages");
         copies.push(copy("altered").unwrap());
     }
     assert!(copies[0] != copies[1] && copy("log.altered.0").unwrap() == copies[0]);
     // Make the second quarantined file match the log, as if its messages had been restored from the
     // journal. Only the first quarantined file then holds lost messages.
-    fixture.start("data", "").send(2..3);
-    let second = fixture.path(&format!("{PARTITION}/quarantine/{:020}.altered", 2));
-    fs::copy(segment(&fixture, 0), second).unwrap();
-    run(&fixture, "data", "--losses", 1, "log.altered.0");
-    run(&fixture, "data", ACCEPT, 0, "Accepted 0/0/0:2-end.");
-    run(&fixture, "data", "--losses", 0, "No unresolved loss");
+    fixture.start_broker("data", "").send(2..3);
+    let second = fixture.path(&format!("{PARTITION_DIR}/quarantine/{:020}.altered", 2));
+    fs::copy(segment_path(&fixture, 0), second).unwrap();
+    run_and_expect(&fixture, "data", "--losses", 1, "log.altered.0");
+    run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted 0/0/0:2-end.");
+    run_and_expect(&fixture, "data", "--losses", 0, "No unresolved loss");
     assert!(copy("log.accepted.0").unwrap() == copies[0]);
 }
 
 #[test]
-fn a_recorded_discard_is_cancelled_when_another_catalog_is_opened() {
-    let setup = fixture();
-    drop(setup.start_filled(1));
+fn a_pending_tier_discard_command_is_cancelled_if_the_local_catalog_is_replaced() {
+    let setup = fixture_with_directory_bucket();
+    drop(setup.start_with_evicted_messages(1));
     rename(&setup, "data/catalog.redb", "catalog");
     rename(&setup, "data/streams", "streams");
-    setup.start("data", "").program.await_log("tier_catalog_outdated");
-    run(&setup, "data", "--tier-discard --yes", 0, "Recorded");
+    setup.start_broker("data", "").process.await_log("tier_catalog_outdated");
+    run_and_expect(&setup, "data", "--tier-discard --yes", 0, "Recorded");
     rename(&setup, "catalog", "data/catalog.redb");
     rename(&setup, "streams", "data/streams");
-    drop(setup.start("data", "--tier off"));
+    drop(setup.start_broker("data", "--tier off"));
     assert!(!setup.path("data/tier-discard").exists());
 }
 
 /// Removes `path` under a running broker and follows each remedy that `/ready` names. Returns the
 /// offsets that a consumer gets after one more send.
-fn remove_while_running(path: &str, flags: &str) -> Vec<u64> {
+fn offsets_served_after_live_removal(path: &str, flags: &str) -> Vec<u64> {
     let fixture = untiered_with_messages("8MiB", 1);
-    let mut broker = fixture.start("data", flags);
+    let mut broker = fixture.start_broker("data", flags);
     if !flags.is_empty() {
-        broker.http.await_value("corelog_journal_active", 1.0);
+        broker.http.await_metric_value("corelog_journal_active", 1.0);
     }
     rename(&fixture, path, "away");
     broker.http.await_get("/ready", 503, "move the original back");
-    broker.program.await_log("files_removed");
+    broker.process.await_log("files_removed");
     rename(&fixture, "away", path);
     broker.http.await_get("/ready", 200, "");
-    broker.program.await_log("files_returned");
+    broker.process.await_log("files_returned");
     broker.send(1..2);
 
     rename(&fixture, path, "away");
     broker.http.await_get("/ready", 503, "restart and then accept any loss");
-    assert_eq!(send(&mut broker.client, &to_partition(0), &["refused"]).status(), 1);
-    run(&fixture, "data", ACCEPT, 1, "restart and then accept any loss");
-    broker.program.signal(Signal::TERM);
-    broker.program.wait();
-    let broker = fixture.start("data", flags);
-    run(&fixture, "data", ACCEPT, 0, "Accepted");
+    assert_eq!(send(&mut broker.client, &partition_selector(0), &["refused"]).status(), 1);
+    run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 1, "restart and then accept any loss");
+    broker.process.signal(Signal::TERM);
+    broker.process.wait();
+    let broker = fixture.start_broker("data", flags);
+    run_and_expect(&fixture, "data", ACCEPT_ALL_LOSSES_FLAGS, 0, "Accepted");
     drop(broker);
-    let mut broker = fixture.start("data", flags);
+    let mut broker = fixture.start_broker("data", flags);
     broker.http.await_get("/ready", 200, "");
     broker.send(2..3);
-    consume(&mut broker).0
+    poll_offsets_and_final_status(&mut broker).0
 }
 
 #[test]
 fn a_topic_directory_that_is_removed_while_running_is_a_reported_loss() {
-    assert_eq!(remove_while_running("data/streams/0/topics/0", ""), [0]);
+    assert_eq!(offsets_served_after_live_removal("data/streams/0/topics/0", ""), [0]);
 }
 
 #[test]
 fn the_offsets_of_a_segment_that_is_removed_while_running_are_not_reused() {
-    assert_eq!(remove_while_running(&format!("{PARTITION}/{:020}.log", 0), ""), [2]);
+    assert_eq!(offsets_served_after_live_removal(&format!("{PARTITION_DIR}/{:020}.log", 0), ""), [2]);
 }
 
 #[test]
 fn a_journal_that_is_removed_while_running_loses_no_message() {
-    assert_eq!(remove_while_running("data/journal", "--journal --journal-bytes 1MiB"), [0, 1, 2]);
+    assert_eq!(offsets_served_after_live_removal("data/journal", "--journal --journal-bytes 1MiB"), [0, 1, 2]);
 }

@@ -3,78 +3,78 @@
 use std::fs;
 
 use super::{AWS_KEYS, TierFixture};
-use crate::accounts::{SECRET, create_user};
+use crate::accounts::{USER_PASSWORD, create_user};
 use crate::client::Client;
-use crate::launch::program;
-use crate::messages::{create, options_block, send, to_partition};
+use crate::launch::bare_launcher;
+use crate::messages::{create_test_topic, options_block, send, partition_selector};
 
 /// Runs a command on the directory `data`, and checks its exit status and part of its output.
 #[track_caller]
-pub(super) fn run(fixture: &TierFixture, data: &str, flags: &str, status: i32, expected: &str) {
-    let launcher = program().dir(&fixture.dir).args(["--data", data, "--tier", &fixture.url]);
+pub(super) fn run_and_expect(fixture: &TierFixture, data: &str, flags: &str, status: i32, expected: &str) {
+    let launcher = bare_launcher().working_dir(&fixture.dir).args(["--data", data, "--tier", &fixture.bucket_url]);
     let exit =
-        launcher.flags("--shards 1").flags(flags).envs(&AWS_KEYS).run().expect(status, expected);
-    assert!(!exit.text().contains("tier_not_configured"), "{exit}");
+        launcher.flags("--shards 1").flags(flags).envs(&AWS_KEYS).run_to_exit().assert_code_and_output(status, expected);
+    assert!(!exit.combined_output().contains("tier_not_configured"), "{exit}");
 }
 
 #[test]
 fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over() {
     let fixture = TierFixture::new();
-    let mut former = fixture.start_filled(6);
-    run(&fixture, "data", "--backup backup", 0, "backup");
+    let mut former = fixture.start_with_evicted_messages(6);
+    run_and_expect(&fixture, "data", "--backup backup", 0, "backup");
     for command in ["--hand-over", "--take-over"] {
-        run(&fixture, "data", command, 1, "stop the broker");
+        run_and_expect(&fixture, "data", command, 1, "stop the broker");
     }
     former.send(6..10);
     create_user(&mut former.client, "alice", &[0]).expect_ok();
     drop(former);
-    run(&fixture, "data", "--hand-over", 0, "0 of 1 partitions verified");
-    run(&fixture, "drill", "--restore --read-only", 0, "next offset 10");
-    assert_eq!(fixture.start("drill", "").verify_from(0), 10);
-    run(&fixture, "data", "--hand-over", 0, "all 1 partitions");
+    run_and_expect(&fixture, "data", "--hand-over", 0, "0 of 1 partitions verified");
+    run_and_expect(&fixture, "drill", "--restore --read-only", 0, "next offset 10");
+    assert_eq!(fixture.start_broker("drill", "").verify_to_end_offset(0), 10);
+    run_and_expect(&fixture, "data", "--hand-over", 0, "all 1 partitions");
 
-    run(&fixture, "backup", "--hand-over", 1, "tier take-over");
-    run(&fixture, "backup", "--take-over", 0, "at offset 6, next offset 10");
+    run_and_expect(&fixture, "backup", "--hand-over", 1, "tier take-over");
+    run_and_expect(&fixture, "backup", "--take-over", 0, "at offset 6, next offset 10");
     assert!(
         fixture.path(&format!("backup/streams/0/topics/0/partitions/0/{:020}.log", 10)).exists()
     );
-    let mut owner = fixture.start("backup", "");
-    Client::connect(owner.listen).log_in_with("1.0", &["alice", SECRET]).expect_ok();
+    let mut owner = fixture.start_broker("backup", "");
+    Client::connect(owner.listen).log_in_with("1.0", &["alice", USER_PASSWORD]).expect_ok();
     owner.send(10..15);
-    owner.await_above("uploaded_segments_total", 0);
+    owner.await_tier_metric_above("uploaded_segments_total", 0);
     owner.http.await_get("/ready", 200, "");
-    assert_eq!(owner.verify_from(0), 15);
+    assert_eq!(owner.verify_to_end_offset(0), 15);
     drop(owner);
 
     // Make the former owner diverge by writing offset 10, which the new owner has already used. It
     // accepts that send only with tiering off.
-    fixture.start("data", "--tier off").send(10..11);
-    run(&fixture, "data", "--take-over", 1, "differs from offset 10");
-    run(&fixture, "data", "--take-over --keep-local", 0, "kept the local messages from offset 10");
-    assert_eq!(fixture.start("data", "").verify_from(0), 11);
+    fixture.start_broker("data", "--tier off").send(10..11);
+    run_and_expect(&fixture, "data", "--take-over", 1, "differs from offset 10");
+    run_and_expect(&fixture, "data", "--take-over --keep-local", 0, "kept the local messages from offset 10");
+    assert_eq!(fixture.start_broker("data", "").verify_to_end_offset(0), 11);
 }
 
 #[test]
-fn an_older_directory_refuses_sends_until_it_takes_the_bucket_over() {
+fn a_backup_older_than_the_bucket_refuses_sends_until_it_takes_the_bucket_over() {
     let fixture = TierFixture::new();
-    let mut former = fixture.start_filled(5);
-    run(&fixture, "data", "--backup backup", 0, "backup");
+    let mut former = fixture.start_with_evicted_messages(5);
+    run_and_expect(&fixture, "data", "--backup backup", 0, "backup");
     former.send(5..9);
-    former.await_value("evicted_segments_total", 2);
+    former.await_tier_metric("evicted_segments_total", 2);
     drop(former);
-    let mut older = fixture.start("backup", "");
-    older.await_value("fenced", 1);
-    assert_ne!(send(&mut older.client, &to_partition(0), &["refused"]).status(), 0);
+    let mut older = fixture.start_broker("backup", "");
+    older.await_tier_metric("fenced", 1);
+    assert_ne!(send(&mut older.client, &partition_selector(0), &["refused"]).status(), 0);
     older.http.await_get("/ready", 503, "the bucket holds later messages");
     drop(older);
-    run(&fixture, "backup", "--take-over", 0, "next offset 8");
-    let mut owner = fixture.start("backup", "");
+    run_and_expect(&fixture, "backup", "--take-over", 0, "next offset 8");
+    let mut owner = fixture.start_broker("backup", "");
     owner.send(8..9);
-    assert_eq!(owner.verify_from(0), 9);
+    assert_eq!(owner.verify_to_end_offset(0), 9);
 }
 
 #[test]
-fn a_misplaced_flag_or_a_wrong_path_changes_nothing() {
+fn tier_commands_with_invalid_flags_or_no_data_directory_fail_and_create_no_files() {
     let fixture = TierFixture::new();
     for flags in [
         "--read-only",
@@ -84,10 +84,10 @@ fn a_misplaced_flag_or_a_wrong_path_changes_nothing() {
         "--restore --keep-local",
         "--hand-over --take-over",
     ] {
-        run(&fixture, "data", &format!("{flags} --print-config"), 2, "Usage");
+        run_and_expect(&fixture, "data", &format!("{flags} --print-config"), 2, "Usage");
     }
     for command in ["--hand-over", "--take-over"] {
-        run(&fixture, "data", command, 1, "check --data");
+        run_and_expect(&fixture, "data", command, 1, "check --data");
     }
     assert_eq!(fs::read_dir(fixture.path("")).unwrap().count(), 0);
 }
@@ -95,39 +95,39 @@ fn a_misplaced_flag_or_a_wrong_path_changes_nothing() {
 #[test]
 fn a_self_contained_backup_needs_no_bucket() {
     let mut fixture = TierFixture::new();
-    drop(fixture.start_filled(6));
-    run(&fixture, "data", "--backup backup --self-contained", 0, "backup");
+    drop(fixture.start_with_evicted_messages(6));
+    run_and_expect(&fixture, "data", "--backup backup --self-contained", 0, "backup");
     assert!(fixture.path("data/catalog.tier").exists());
-    fixture.url = fixture.path("empty").display().to_string();
-    assert_eq!(fixture.start("backup", "").verify_from(0), 6);
+    fixture.bucket_url = fixture.path("empty").display().to_string();
+    assert_eq!(fixture.start_broker("backup", "").verify_to_end_offset(0), 6);
 }
 
 #[test]
-fn a_new_volume_refuses_sends_until_it_is_restored() {
-    const NOT_ACCEPTED: u32 = 58;
+fn a_new_data_directory_with_a_non_empty_bucket_refuses_sends_until_it_is_restored() {
+    const STATUS_NOT_ACCEPTED: u32 = 58;
     let mut fixture = TierFixture::new();
-    drop(fixture.start_filled(6));
+    drop(fixture.start_with_evicted_messages(6));
     // A store whose catalog cannot be read.
     fs::create_dir(fixture.path("broken")).unwrap();
     fs::write(fixture.path("broken/catalog"), "junk").unwrap();
     let broken = fixture.path("broken").display().to_string();
-    let url = std::mem::replace(&mut fixture.url, broken);
-    let mut new = fixture.start("new", "--journal");
-    create(&mut new.client, 1, &options_block(&[]));
+    let url = std::mem::replace(&mut fixture.bucket_url, broken);
+    let mut new = fixture.start_broker("new", "--journal");
+    create_test_topic(&mut new.client, 1, &options_block(&[]));
     create_user(&mut new.client, "alice", &[0]).expect_ok();
-    assert_eq!(send(&mut new.client, &to_partition(0), &["early"]).status(), NOT_ACCEPTED);
+    assert_eq!(send(&mut new.client, &partition_selector(0), &["early"]).status(), STATUS_NOT_ACCEPTED);
     drop(new);
 
-    fixture.url = url;
-    let mut new = fixture.start("new", "--journal");
-    assert_eq!(send(&mut new.client, &to_partition(0), &["early"]).status(), NOT_ACCEPTED);
-    new.program.await_log("run `corelog-broker tier restore` with the same --data");
+    fixture.bucket_url = url;
+    let mut new = fixture.start_broker("new", "--journal");
+    assert_eq!(send(&mut new.client, &partition_selector(0), &["early"]).status(), STATUS_NOT_ACCEPTED);
+    new.process.await_log("run `corelog-broker tier restore` with the same --data");
     new.http.await_get("/ready", 503, "tier restore");
     drop(new);
-    run(&fixture, "new", "--restore", 0, "next offset 4");
+    run_and_expect(&fixture, "new", "--restore", 0, "next offset 4");
     assert!(!fixture.path("new/users").exists() && fixture.path("new/users.old-1").exists());
-    run(&fixture, "new", "--restore", 1, "is not empty");
-    let mut new = fixture.start("new", "");
+    run_and_expect(&fixture, "new", "--restore", 1, "is not empty");
+    let mut new = fixture.start_broker("new", "");
     new.send(4..5);
-    assert_eq!(new.verify_from(0), 5);
+    assert_eq!(new.verify_to_end_offset(0), 5);
 }

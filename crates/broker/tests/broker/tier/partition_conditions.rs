@@ -8,40 +8,40 @@ use std::os::unix::fs::symlink;
 use corelog_storage::Condition;
 use corelog_testkit::wait::until;
 
-use super::ownership_transfer::run;
+use super::ownership_transfer::run_and_expect;
 use super::{AWS_KEYS, RunningBroker, TierFixture, payload, poll_body_from};
-use crate::launch::program;
-use crate::messages::{send, to_partition};
+use crate::launch::bare_launcher;
+use crate::messages::{send, partition_selector};
 
-const PARTITION: &str = "data/streams/0/topics/0/partitions/0";
-const JOURNAL: &str = "--journal --journal-bytes 1MiB";
+const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
+const JOURNAL_FLAGS: &str = "--journal --journal-bytes 1MiB";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Command {
-    Ready,
+enum CommandUnderTest {
+    ProbeReadiness,
     PollEvicted,
     Backup,
     Scrub,
-    Losses,
+    ListLosses,
     Send,
-    HandOver,
+    HandOverBucket,
 }
-use Command::*;
+use CommandUnderTest::*;
 
-const COMMANDS: [Command; 7] = [Ready, PollEvicted, Backup, Scrub, Losses, Send, HandOver];
+const COMMANDS: [CommandUnderTest; 7] = [ProbeReadiness, PollEvicted, Backup, Scrub, ListLosses, Send, HandOverBucket];
 
 /// Returns the commands that fail in `condition`, and the remedy that their messages name. Returns
 /// `None` if the condition is transient.
-fn expected_failures(condition: Condition) -> Option<(&'static [Command], &'static str)> {
+fn failing_commands_and_remedy(condition: Condition) -> Option<(&'static [CommandUnderTest], &'static str)> {
     use Condition::*;
     Some(match condition {
         Serving => (&[], ""),
-        NoStore => (&[PollEvicted, Scrub, Losses, HandOver], "--tier"),
-        OffsetsUnread => (&[Ready, Backup, Scrub, Send, HandOver], "consumer_offsets"),
-        Diverged => (&[Ready, HandOver], "tier take-over"),
-        RestoredBackup | BehindBucket => (&[Ready, Send, HandOver], "tier take-over"),
-        JournalLost => (&[Ready, Backup, Losses, Send, HandOver], "corelog-broker losses"),
-        DirectoryLost => (&[Ready, Backup, Scrub, Losses, Send, HandOver], "corelog-broker losses"),
+        NoStore => (&[PollEvicted, Scrub, ListLosses, HandOverBucket], "--tier"),
+        OffsetsUnread => (&[ProbeReadiness, Backup, Scrub, Send, HandOverBucket], "consumer_offsets"),
+        Diverged => (&[ProbeReadiness, HandOverBucket], "tier take-over"),
+        RestoredBackup | BehindBucket => (&[ProbeReadiness, Send, HandOverBucket], "tier take-over"),
+        JournalLost => (&[ProbeReadiness, Backup, ListLosses, Send, HandOverBucket], "corelog-broker losses"),
+        DirectoryLost => (&[ProbeReadiness, Backup, Scrub, ListLosses, Send, HandOverBucket], "corelog-broker losses"),
         // This condition does not survive a restart. `losses.rs` tests its remedy.
         FilesRemoved => return None,
         Reconciling | Starting | Refilling | Stopping | Closed | Poisoned => return None,
@@ -49,23 +49,23 @@ fn expected_failures(condition: Condition) -> Option<(&'static [Command], &'stat
 }
 
 /// Prepares a data directory whose partition opens in `condition`. No broker is left running.
-fn induce_condition(fixture: &TierFixture, condition: Condition) {
-    let (mut broker, partition) = (fixture.start_filled(5), fixture.path(PARTITION));
+fn put_partition_in_condition(fixture: &TierFixture, condition: Condition) {
+    let (mut broker, partition) = (fixture.start_with_evicted_messages(5), fixture.path(PARTITION_DIR));
     if let Condition::RestoredBackup | Condition::Diverged | Condition::BehindBucket = condition {
-        run(fixture, "data", "--backup older", 0, "backup complete");
+        run_and_expect(fixture, "data", "--backup older", 0, "backup complete");
         broker.send(5..9);
-        broker.await_value("evicted_segments_total", 2);
+        broker.await_tier_metric("evicted_segments_total", 2);
     }
-    broker.program.terminate();
+    broker.process.terminate();
     match condition {
         Condition::OffsetsUnread => {
             symlink("consumer_offsets", partition.join("consumer_offsets")).unwrap();
         }
         Condition::Diverged | Condition::BehindBucket => {
             fs::remove_dir_all(&partition).unwrap();
-            fs::rename(fixture.path(&PARTITION.replace("data", "older")), &partition).unwrap();
+            fs::rename(fixture.path(&PARTITION_DIR.replace("data", "older")), &partition).unwrap();
             if condition == Condition::Diverged {
-                fixture.start("data", "--tier off").send(5..9);
+                fixture.start_broker("data", "--tier off").send(5..9);
             }
         }
         Condition::RestoredBackup => {
@@ -73,7 +73,7 @@ fn induce_condition(fixture: &TierFixture, condition: Condition) {
             fs::rename(fixture.path("older"), fixture.path("data")).unwrap();
         }
         Condition::JournalLost => {
-            fixture.start("data", JOURNAL).http.await_value("corelog_journal_active", 1.0);
+            fixture.start_broker("data", JOURNAL_FLAGS).http.await_metric_value("corelog_journal_active", 1.0);
             fs::remove_file(fixture.path("data/journal/0.journal")).unwrap();
         }
         Condition::DirectoryLost => fs::remove_dir_all(&partition).unwrap(),
@@ -83,14 +83,14 @@ fn induce_condition(fixture: &TierFixture, condition: Condition) {
 
 fn apply_remedy(fixture: &TierFixture, condition: Condition, remedy: &str) {
     match remedy {
-        "consumer_offsets" => fs::remove_file(fixture.path(PARTITION).join(remedy)).unwrap(),
+        "consumer_offsets" => fs::remove_file(fixture.path(PARTITION_DIR).join(remedy)).unwrap(),
         "tier take-over" if condition == Condition::Diverged => {
-            run(fixture, "data", remedy, 1, "--keep-local");
-            run(fixture, "data", "--take-over --keep-local", 0, "kept the local messages");
+            run_and_expect(fixture, "data", remedy, 1, "--keep-local");
+            run_and_expect(fixture, "data", "--take-over --keep-local", 0, "kept the local messages");
         }
-        "tier take-over" => run(fixture, "data", remedy, 0, "next offset 8"),
+        "tier take-over" => run_and_expect(fixture, "data", remedy, 0, "next offset 8"),
         "corelog-broker losses" => {
-            run(fixture, "data", "--losses --accept all --yes", 0, "Accepted")
+            run_and_expect(fixture, "data", "--losses --accept all --yes", 0, "Accepted")
         }
         _ => {}
     }
@@ -98,24 +98,24 @@ fn apply_remedy(fixture: &TierFixture, condition: Condition, remedy: &str) {
 
 /// Runs all commands and returns the unexpected results. Polls, sends and scrubs need not name the
 /// remedy, because protocol replies have no text and a scrub only prints counts.
-fn check_commands(
+fn run_commands_and_collect_mismatches(
     fixture: &TierFixture,
     tier: &str,
-    failing: &[Command],
+    failing: &[CommandUnderTest],
     remedy: &str,
 ) -> Vec<String> {
-    let RunningBroker { program: process, mut client, http, .. } =
-        fixture.start("data", &format!("--tier {tier}"));
+    let RunningBroker { process, mut client, http, .. } =
+        fixture.start_broker("data", &format!("--tier {tier}"));
     let (mut process, mut unexpected) = (Some(process), Vec::new());
     let cli = |flags: &str| {
-        let launcher = program().dir(&fixture.dir).args(["--data", "data", "--tier", tier]);
-        let exit = launcher.flags("--shards 1").flags(flags).envs(&AWS_KEYS).run();
-        (exit.status.success(), Some(exit.text()))
+        let launcher = bare_launcher().working_dir(&fixture.dir).args(["--data", "data", "--tier", tier]);
+        let exit = launcher.flags("--shards 1").flags(flags).envs(&AWS_KEYS).run_to_exit();
+        (exit.status.success(), Some(exit.combined_output()))
     };
     for command in COMMANDS {
         let must_fail = failing.contains(&command);
         let (has_succeeded, text) = match command {
-            Ready => {
+            ProbeReadiness => {
                 let starting = Condition::Starting.to_string();
                 let is_settled =
                     |it: &(u16, String)| (it.0 == 503) == must_fail && !it.1.contains(&starting);
@@ -123,17 +123,17 @@ fn check_commands(
                 (status == 200, Some(text))
             }
             PollEvicted => (client.query(100, &poll_body_from(0)).status() == 0, None),
-            Send => (send(&mut client, &to_partition(0), &[&payload(0)]).status() == 0, None),
+            Send => (send(&mut client, &partition_selector(0), &[&payload(0)]).status() == 0, None),
             Backup => cli(&format!("--backup backup-{}", failing.len())),
             Scrub if must_fail => (cli("--scrub").0, None),
             Scrub => cli("--scrub"),
-            Losses => cli("--losses"),
-            HandOver => {
+            ListLosses => cli("--losses"),
+            HandOverBucket => {
                 drop(process.take());
                 cli("--hand-over")
             }
         };
-        let remedy = if (command, remedy) == (Losses, "corelog-broker losses") {
+        let remedy = if (command, remedy) == (ListLosses, "corelog-broker losses") {
             "--accept all"
         } else {
             remedy
@@ -148,19 +148,19 @@ fn check_commands(
 }
 
 #[test]
-fn every_command_succeeds_or_names_a_remedy_that_works() {
+fn in_each_persistent_partition_state_commands_succeed_or_name_a_remedy_that_works() {
     let mut unexpected = Vec::new();
     for &condition in Condition::ALL {
-        let (fixture, Some((failing, remedy))) = (TierFixture::new(), expected_failures(condition))
+        let (fixture, Some((failing, remedy))) = (TierFixture::new(), failing_commands_and_remedy(condition))
         else {
             continue;
         };
-        induce_condition(&fixture, condition);
-        let tier = if condition == Condition::NoStore { "off" } else { &fixture.url };
-        unexpected.push((condition, "before", check_commands(&fixture, tier, failing, remedy)));
+        put_partition_in_condition(&fixture, condition);
+        let tier = if condition == Condition::NoStore { "off" } else { &fixture.bucket_url };
+        unexpected.push((condition, "before", run_commands_and_collect_mismatches(&fixture, tier, failing, remedy)));
         if !failing.is_empty() {
             apply_remedy(&fixture, condition, remedy);
-            unexpected.push((condition, "after", check_commands(&fixture, &fixture.url, &[], "")));
+            unexpected.push((condition, "after", run_commands_and_collect_mismatches(&fixture, &fixture.bucket_url, &[], "")));
         }
     }
     unexpected.retain(|(.., commands)| !commands.is_empty());

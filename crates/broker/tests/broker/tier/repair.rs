@@ -4,52 +4,52 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
 use super::TierFixture;
-use super::ownership_transfer::run;
-use crate::messages::{send, to_partition};
+use super::ownership_transfer::run_and_expect;
+use crate::messages::{send, partition_selector};
 
-const PARTITION: &str = "data/streams/0/topics/0/partitions/0";
+const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
 
 #[test]
 fn a_scrub_repairs_a_published_segment_and_fails_on_one_without_a_copy() {
     let fixture = TierFixture::new();
-    drop(fixture.start_filled(5));
-    run(&fixture, "data", "--scrub", 1, "no broker is running");
-    let mut broker = fixture.start("data", "--tier-local-bytes 1GiB");
+    drop(fixture.start_with_evicted_messages(5));
+    run_and_expect(&fixture, "data", "--scrub", 1, "no broker is running");
+    let mut broker = fixture.start_broker("data", "--tier-local-bytes 1GiB");
     broker.send(5..10);
-    broker.await_above("remote_bytes", 2 << 20);
-    run(&fixture, "data", "--scrub", 0, "damaged: 0");
+    broker.await_tier_metric_above("remote_bytes", 2 << 20);
+    run_and_expect(&fixture, "data", "--scrub", 0, "damaged: 0");
     let damage = |segment: u64| {
-        let path = fixture.path(&format!("{PARTITION}/{segment:020}.log"));
+        let path = fixture.path(&format!("{PARTITION_DIR}/{segment:020}.log"));
         File::options().write(true).open(path).unwrap().write_all_at(b"x", 1_000).unwrap();
     };
     damage(4);
-    run(&fixture, "data", "--scrub", 0, "damaged: 1, repaired: 1");
-    assert_eq!(broker.verify_from(0), 10);
+    run_and_expect(&fixture, "data", "--scrub", 0, "damaged: 1, repaired: 1");
+    assert_eq!(broker.verify_to_end_offset(0), 10);
     damage(8);
-    run(&fixture, "data", "--scrub", 1, "damaged: 1, repaired: 0");
-    broker.http.await_value("corelog_scrub_damaged_total", 2.0);
-    broker.http.await_value("corelog_damaged_segments", 1.0);
+    run_and_expect(&fixture, "data", "--scrub", 1, "damaged: 1, repaired: 0");
+    broker.http.await_metric_value("corelog_scrub_damaged_total", 2.0);
+    broker.http.await_metric_value("corelog_damaged_segments", 1.0);
 }
 
 #[test]
 fn a_lost_directory_is_served_from_the_bucket_and_readiness_names_the_remedy() {
     for flags in ["", "--journal"] {
         let fixture = TierFixture::new();
-        drop(fixture.start_filled(10));
-        fs::remove_dir_all(fixture.path(PARTITION)).unwrap();
-        let mut broker = fixture.start("data", flags);
-        assert_eq!(broker.verify_from(0), 8);
-        assert_ne!(send(&mut broker.client, &to_partition(0), &["refused"]).status(), 0);
+        drop(fixture.start_with_evicted_messages(10));
+        fs::remove_dir_all(fixture.path(PARTITION_DIR)).unwrap();
+        let mut broker = fixture.start_broker("data", flags);
+        assert_eq!(broker.verify_to_end_offset(0), 8);
+        assert_ne!(send(&mut broker.client, &partition_selector(0), &["refused"]).status(), 0);
         let advice = "corelog-broker losses` to continue at offset 8";
         broker.http.await_get("/ready", 503, advice);
-        run(&fixture, "data", "--losses", 1, "any from 8 on");
-        assert!(!fixture.path(PARTITION).exists());
+        run_and_expect(&fixture, "data", "--losses", 1, "any from 8 on");
+        assert!(!fixture.path(PARTITION_DIR).exists());
 
-        run(&fixture, "data", "--losses --accept all --yes", 0, "restart the broker");
+        run_and_expect(&fixture, "data", "--losses --accept all --yes", 0, "restart the broker");
         drop(broker);
-        let mut broker = fixture.start("data", flags);
+        let mut broker = fixture.start_broker("data", flags);
         broker.send(8..13);
-        broker.await_value("evicted_segments_total", 1);
-        assert_eq!(broker.verify_from(0), 13);
+        broker.await_tier_metric("evicted_segments_total", 1);
+        assert_eq!(broker.verify_to_end_offset(0), 13);
     }
 }

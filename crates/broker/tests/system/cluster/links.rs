@@ -8,89 +8,89 @@ use std::time::{Duration, Instant};
 
 use corelog_testkit::wait::until;
 
-use crate::nodes::Nodes;
+use crate::nodes::TestCluster;
 
 /// The maximum length of a control message, such as a heartbeat. Anything longer is treated as a
 /// batch.
-const CONTROL_BYTES: usize = 4096;
+const CONTROL_MESSAGE_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Default)]
-pub(super) struct Conditions {
+pub(super) struct NetworkConditions {
     /// The added latency in each direction.
     pub(super) delay: Duration,
     /// The node, if any, whose incoming connections are each limited to about 2 MB/s.
-    pub(super) throttled: Option<usize>,
+    pub(super) throttled_node: Option<usize>,
     /// If set, the remaining byte budget for batches to the throttled node. Batches wait when it is
     /// used up.
-    pub(super) credit: Option<usize>,
+    pub(super) throttle_budget_bytes: Option<usize>,
     /// Pairs of nodes that cannot reach each other.
-    pub(super) cut: Vec<(usize, usize)>,
+    pub(super) disconnected_node_pairs: Vec<(usize, usize)>,
     /// Whether the proxy closes a connection as soon as it carries a large batch.
     pub(super) drops_batches: bool,
-    ids: Vec<u64>,
-    connections: usize,
+    member_ids: Vec<u64>,
+    connections_opened: usize,
 }
 
-impl Conditions {
+impl NetworkConditions {
     /// Whether `len` bytes may pass to node `to` now.
-    fn take_credit(&mut self, to: usize, len: usize) -> bool {
-        match &mut self.credit {
-            Some(credit) if self.throttled == Some(to) && len > CONTROL_BYTES => {
+    fn try_consume_throttle_budget(&mut self, to: usize, len: usize) -> bool {
+        match &mut self.throttle_budget_bytes {
+            Some(credit) if self.throttled_node == Some(to) && len > CONTROL_MESSAGE_BYTES_MAX => {
                 credit.checked_sub(len).map(|rest| *credit = rest).is_some()
             }
             _ => true,
         }
     }
 
-    fn is_cut(&self, dialler: u64, to: usize) -> bool {
-        let from = self.ids.iter().position(|id| *id == dialler).unwrap_or(to);
-        self.cut.contains(&(from, to)) || self.cut.contains(&(to, from))
+    fn is_link_disconnected(&self, dialler: u64, to: usize) -> bool {
+        let from = self.member_ids.iter().position(|id| *id == dialler).unwrap_or(to);
+        self.disconnected_node_pairs.contains(&(from, to)) || self.disconnected_node_pairs.contains(&(to, from))
     }
 }
 
-pub(super) struct Links(Arc<Mutex<Conditions>>);
+pub(super) struct NetworkProxies(Arc<Mutex<NetworkConditions>>);
 
-impl Links {
+impl NetworkProxies {
     /// Forms a cluster of `count` nodes.
-    pub(super) fn form(nodes: &mut Nodes, count: usize) -> Links {
-        let links = Links(Arc::default());
+    pub(super) fn start_cluster_behind_proxies(nodes: &mut TestCluster, count: usize) -> NetworkProxies {
+        let links = NetworkProxies(Arc::default());
         for node in 0..count {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-            nodes.proxies.push(listener.local_addr().unwrap().to_string());
-            let (conditions, target) = (Arc::clone(&links.0), nodes.peer(node));
+            nodes.proxy_addresses.push(listener.local_addr().unwrap().to_string());
+            let (conditions, target) = (Arc::clone(&links.0), nodes.peer_listen_address(node));
             spawn(move || {
                 for client in listener.incoming().flatten() {
-                    conditions.lock().unwrap().connections += 1;
+                    conditions.lock().unwrap().connections_opened += 1;
                     let (conditions, target) = (Arc::clone(&conditions), target.clone());
-                    spawn(move || connect(&client, &target, node, &conditions));
+                    spawn(move || proxy_connection(&client, &target, node, &conditions));
                 }
             });
         }
-        nodes.form(count);
-        nodes.settle();
-        let status = nodes.command(0, &["status"]).unwrap();
+        nodes.start_and_bootstrap(count);
+        nodes.await_all_caught_up();
+        let status = nodes.run_cluster_command(0, &["status"]).unwrap();
         let id = |proxy: &String| {
             let row = status.lines().find(|row| row.contains(&format!("{proxy} "))).unwrap();
             row[..12].trim().parse().unwrap()
         };
-        links.change(|conditions| conditions.ids = nodes.proxies.iter().map(id).collect());
+        links.change_conditions(|conditions| conditions.member_ids = nodes.proxy_addresses.iter().map(id).collect());
         links
     }
 
-    pub(super) fn change(&self, change: impl FnOnce(&mut Conditions)) {
+    pub(super) fn change_conditions(&self, change: impl FnOnce(&mut NetworkConditions)) {
         change(&mut self.0.lock().unwrap());
     }
 
-    pub(super) fn connections(&self) -> usize {
-        self.0.lock().unwrap().connections
+    pub(super) fn connections_opened(&self) -> usize {
+        self.0.lock().unwrap().connections_opened
     }
 }
 
-fn connect(
+fn proxy_connection(
     client: &TcpStream,
     target: &str,
     to: usize,
-    conditions: &Mutex<Conditions>,
+    conditions: &Mutex<NetworkConditions>,
 ) -> io::Result<()> {
     // A connection begins with eight magic bytes and the dialling node's id.
     let (server, mut hello) = (TcpStream::connect(target)?, [0; 16]);
@@ -109,13 +109,13 @@ fn connect(
             scope.spawn(move || {
                 let _ = sink.set_nodelay(true);
                 for (at, bytes) in queued {
-                    let take_credit = || conditions.lock().unwrap().take_credit(to, bytes.len());
+                    let take_credit = || conditions.lock().unwrap().try_consume_throttle_budget(to, bytes.len());
                     until("credit", take_credit, |is_taken| *is_taken);
                     let now = conditions.lock().unwrap().clone();
-                    let micros = if now.throttled == Some(to) { bytes.len() as u64 / 2 } else { 0 };
+                    let micros = if now.throttled_node == Some(to) { bytes.len() as u64 / 2 } else { 0 };
                     sleep(now.delay.saturating_sub(at.elapsed()) + Duration::from_micros(micros));
-                    let is_dropped = now.drops_batches && bytes.len() > CONTROL_BYTES;
-                    if is_dropped || now.is_cut(dialler, to) || sink.write_all(&bytes).is_err() {
+                    let is_dropped = now.drops_batches && bytes.len() > CONTROL_MESSAGE_BYTES_MAX;
+                    if is_dropped || now.is_link_disconnected(dialler, to) || sink.write_all(&bytes).is_err() {
                         break;
                     }
                 }

@@ -8,84 +8,84 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use corelog_testkit::broker::Signal;
-use corelog_testkit::small_disk::{self, Mounted};
+use corelog_testkit::small_disk::{self, MountGuard};
 use corelog_testkit::wait::until;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::process::{WaitOptions, waitpid};
 use tempfile::TempDir;
 
-use crate::client::{join, named_id};
-use crate::launch::directory;
-use crate::messages::{CONSUMER, STREAM, options_block, topic};
-use crate::nodes::Nodes;
-use crate::nodes::leader_client::{Refusal, store_body, try_send};
+use crate::client::{join, encode_name_id};
+use crate::launch::temp_dir;
+use crate::messages::{ENCODED_CONSUMER, STREAM, options_block, encode_topic_path};
+use crate::nodes::TestCluster;
+use crate::nodes::leader_client::{RetryableError, encode_store_offset, try_send};
 use crate::nodes::segments::base_offsets;
 
 const DISK_MIB: usize = 64;
 /// A small batch is stored both in the Raft log and in its partition. A large one is stored only in
 /// its partition.
-const SMALL: usize = 60_000;
-const LARGE: usize = 500_000;
+const SMALL_PAYLOAD_BYTES: usize = 60_000;
+const LARGE_PAYLOAD_BYTES: usize = 500_000;
 
-type Disk = ((PathBuf, Mounted), TempDir);
+type MountedDisk = ((PathBuf, MountGuard), TempDir);
 
-fn disk() -> Disk {
-    let dir = directory();
-    (small_disk::ext4(dir.path(), DISK_MIB as u64), dir)
+fn mount_small_disk() -> MountedDisk {
+    let dir = temp_dir();
+    (small_disk::mount_ext4(dir.path(), DISK_MIB as u64), dir)
 }
 
 /// Fills `disk` until only `thousandths` of it are free. The broker tries to keep 125 thousandths
 /// free as a reserve.
-fn leave_free(disk: &Path, thousandths: u64) {
+fn fill_disk_leaving_free(disk: &Path, thousandths: u64) {
     let (space, filler) = (statvfs(disk).unwrap(), File::create(disk.join("taken")).unwrap());
     let bytes = (space.f_bavail - space.f_blocks * thousandths / 1000) * space.f_frsize;
     fallocate(filler, FallocateFlags::empty(), 0, bytes).unwrap();
 }
 
 /// Puts a directory of node 0 on `disk`.
-fn link(nodes: &Nodes, name: &str, disk: &Path) {
-    let link = nodes.data(0).join(name);
+fn symlink_dir_to_disk(nodes: &TestCluster, name: &str, disk: &Path) {
+    let link = nodes.data_dir(0).join(name);
     fs::create_dir_all(link.parent().unwrap()).unwrap();
     symlink(disk, link).unwrap();
 }
 
 /// Forms a cluster in which nodes 1, 2 and 0 get the `disks`, in that order.
-fn form_on_disks(disks: &[Disk], checkpoint: &'static str) -> Nodes {
-    let mut nodes = Nodes::new();
-    nodes.options = vec!["--cluster-checkpoint", checkpoint];
+fn form_cluster_on_disks(disks: &[MountedDisk], checkpoint: &'static str) -> TestCluster {
+    let mut nodes = TestCluster::new();
+    nodes.extra_args = vec!["--cluster-checkpoint", checkpoint];
     for (((disk, _), _), node) in disks.iter().zip([1, 2, 0]) {
-        symlink(disk, nodes.data(node)).unwrap();
+        symlink(disk, nodes.data_dir(node)).unwrap();
     }
-    nodes.form(3);
+    nodes.start_and_bootstrap(3);
     nodes
 }
 
 #[test]
-fn sends_are_refused_while_a_majority_can_still_commit_a_deletion() {
-    let disks = [disk(), disk()];
-    let nodes = form_on_disks(&disks, "1s");
-    let is_full = || nodes.ready(0).1.contains("no reachable majority has disk space");
-    for (partitions, len) in [(1, LARGE), (16, SMALL)] {
-        nodes.create(partitions, &[]);
+fn sends_are_refused_early_enough_that_nearly_full_nodes_can_still_commit_a_deletion() {
+    let disks = [mount_small_disk(), mount_small_disk()];
+    let nodes = form_cluster_on_disks(&disks, "1s");
+    let is_full = || nodes.probe_readiness(0).1.contains("no reachable majority has disk space");
+    for (partitions, len) in [(1, LARGE_PAYLOAD_BYTES), (16, SMALL_PAYLOAD_BYTES)] {
+        nodes.create_test_topic(partitions, &[]);
         let (payload, mut sent) = ("x".repeat(len), 0);
-        while nodes.with_client(|client| match try_send(client, sent % partitions, &payload) {
-            Err(Refusal::NotAccepted) if sent > 0 && is_full() => Ok(false),
+        while nodes.retry_with_leader_client(|client| match try_send(client, sent % partitions, &payload) {
+            Err(RetryableError::NotAccepted) if sent > 0 && is_full() => Ok(false),
             result => result.map(|()| true),
         }) {
             sent += 1;
         }
-        nodes.change(130, &named_id(STREAM));
-        nodes.settle();
+        nodes.execute_on_leader(130, &encode_name_id(STREAM));
+        nodes.await_all_caught_up();
     }
 }
 
 #[test]
 fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
-    let disks = [disk(), disk()];
-    let nodes = form_on_disks(&disks, "1s");
-    nodes.create(1, &[]);
-    nodes.send_all(0..24, LARGE);
-    nodes.settle();
+    let disks = [mount_small_disk(), mount_small_disk()];
+    let nodes = form_cluster_on_disks(&disks, "1s");
+    nodes.create_test_topic(1, &[]);
+    nodes.send_messages(0..24, LARGE_PAYLOAD_BYTES);
+    nodes.await_all_caught_up();
     for (node, ((disk, _), _)) in (1..).zip(&disks) {
         let (filler, process) = (File::create(disk.join("taken")).unwrap(), nodes.process(node));
         // Freeze the node while its disk is filled. A running node would react by freeing its
@@ -101,104 +101,104 @@ fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
         // it reports a nearly full disk instead.
         nodes.await_unready(node, "nearly full");
     }
-    nodes.change(130, &named_id(STREAM));
-    nodes.settle();
+    nodes.execute_on_leader(130, &encode_name_id(STREAM));
+    nodes.await_all_caught_up();
 }
 
 /// Fills the disk of node 1 with batches of `len` bytes, each of which it stores `copies` times.
 /// Then deletes them with the given request, and waits for the node to catch up.
-fn assert_resumes_after((operation, body): (u8, &[u8]), len: usize, copies: usize) {
-    let disks = [disk()];
-    let nodes = form_on_disks(&disks, "1h");
-    nodes.create(1, &options_block(&[("segment_size", "4MiB")]));
-    nodes.send_all(0..((DISK_MIB << 20) / (len * copies)) as u64, len);
+fn assert_full_follower_resumes_after((operation, body): (u8, &[u8]), len: usize, copies: usize) {
+    let disks = [mount_small_disk()];
+    let nodes = form_cluster_on_disks(&disks, "1h");
+    nodes.create_test_topic(1, &options_block(&[("segment_size", "4MiB")]));
+    nodes.send_messages(0..((DISK_MIB << 20) / (len * copies)) as u64, len);
     nodes.await_unready(1, "full");
-    nodes.change(operation, body);
-    nodes.settle();
+    nodes.execute_on_leader(operation, body);
+    nodes.await_all_caught_up();
 }
 
 #[test]
 fn a_full_follower_resumes_in_an_idle_cluster_after_a_topic_is_deleted() {
-    assert_resumes_after((134, &topic()), SMALL, 2);
+    assert_full_follower_resumes_after((134, &encode_topic_path()), SMALL_PAYLOAD_BYTES, 2);
 }
 
 #[test]
 fn a_full_follower_resumes_in_an_idle_cluster_after_segments_are_deleted() {
-    assert_resumes_after(
-        (138, &join([&topic(), &0_u32.to_le_bytes(), &1000_u32.to_le_bytes()])),
-        LARGE,
+    assert_full_follower_resumes_after(
+        (138, &join([&encode_topic_path(), &0_u32.to_le_bytes(), &1000_u32.to_le_bytes()])),
+        LARGE_PAYLOAD_BYTES,
         1,
     );
 }
 
 #[test]
-fn a_tiered_node_evicts_before_it_refuses_sends() {
-    let ((disk, _mounted), _dir) = &disk();
-    let mut nodes = Nodes::new();
-    nodes.options = vec!["--tier", nodes.path("bucket").display().to_string().leak()];
-    link(&nodes, "streams", disk);
-    nodes.form(1);
-    nodes.create(1, &options_block(&[("segment_size", "1MiB")]));
-    nodes.send_all(0..20, LARGE);
-    leave_free(disk, 117);
-    until("an evicted segment", || base_offsets(&nodes.data(0)), |bases| !bases.contains(&0));
-    nodes.send_all(20..21, LARGE);
+fn a_tiered_node_low_on_disk_space_evicts_segments_and_keeps_accepting_sends() {
+    let ((disk, _mounted), _dir) = &mount_small_disk();
+    let mut nodes = TestCluster::new();
+    nodes.extra_args = vec!["--tier", nodes.path("bucket").display().to_string().leak()];
+    symlink_dir_to_disk(&nodes, "streams", disk);
+    nodes.start_and_bootstrap(1);
+    nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));
+    nodes.send_messages(0..20, LARGE_PAYLOAD_BYTES);
+    fill_disk_leaving_free(disk, 117);
+    until("an evicted segment", || base_offsets(&nodes.data_dir(0)), |bases| !bases.contains(&0));
+    nodes.send_messages(20..21, LARGE_PAYLOAD_BYTES);
 }
 
 #[test]
 fn free_space_is_monitored_on_every_volume_of_a_node() {
     for name in ["streams", "streams/0/topics/0/partitions/0", "cluster"] {
-        let (((disk, _mounted), _dir), mut nodes) = (&disk(), Nodes::new());
-        link(&nodes, name, disk);
-        nodes.form(1);
-        nodes.create(1, &[]);
-        leave_free(disk, 100);
+        let (((disk, _mounted), _dir), mut nodes) = (&mount_small_disk(), TestCluster::new());
+        symlink_dir_to_disk(&nodes, name, disk);
+        nodes.start_and_bootstrap(1);
+        nodes.create_test_topic(1, &[]);
+        fill_disk_leaving_free(disk, 100);
         nodes.await_unready(0, &format!("add space to 0/{name}"));
-        assert_eq!(try_send(&mut nodes.log_in(0), 0, "x"), Err(Refusal::NotAccepted));
+        assert_eq!(try_send(&mut nodes.log_in(0), 0, "x"), Err(RetryableError::NotAccepted));
     }
 }
 
 /// Returns a cluster whose node 1 has a full disk, so that only nodes 0 and 2 have the messages 1
 /// to 20. Node 0 is killed before it has checkpointed them. Nodes 1 and 2 checkpoint every 100 ms,
 /// so they soon purge their Raft entries.
-fn cluster_with_full_follower(disk: &Path, len: usize) -> Nodes {
-    let mut nodes = Nodes::new();
-    symlink(disk, nodes.data(1)).unwrap();
+fn cluster_with_full_follower(disk: &Path, len: usize) -> TestCluster {
+    let mut nodes = TestCluster::new();
+    symlink(disk, nodes.data_dir(1)).unwrap();
     for (node, checkpoint) in [(0, "1h"), (1, "100ms"), (2, "100ms")] {
-        nodes.options = vec!["--cluster-checkpoint", checkpoint];
+        nodes.extra_args = vec!["--cluster-checkpoint", checkpoint];
         nodes.start(node);
     }
-    nodes.join(3);
-    nodes.create(1, &options_block(&[("segment_size", "1MiB")]));
-    nodes.send_all(0..1, len);
-    nodes.settle();
-    leave_free(disk, 55);
+    nodes.bootstrap_running_nodes(3);
+    nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));
+    nodes.send_messages(0..1, len);
+    nodes.await_all_caught_up();
+    fill_disk_leaving_free(disk, 55);
     nodes.await_unready(1, "full");
-    nodes.send_all(1..21, len);
+    nodes.send_messages(1..21, len);
     nodes.kill(0);
     nodes
 }
 
 #[test]
 fn losing_a_disk_while_another_is_full_loses_no_small_send() {
-    let ((disk, _mounted), _dir) = &disk();
+    let ((disk, _mounted), _dir) = &mount_small_disk();
     let mut nodes = cluster_with_full_follower(disk, 100);
     // The small batches fit into the disk space that node 1 keeps in reserve, so it can catch up
     // and form a majority with node 2.
-    assert_eq!(nodes.consume(0), ((0..21).collect(), 0));
-    nodes.await_checkpoint(1, || nodes.change(161, &store_body(&CONSUMER, 20)));
+    assert_eq!(nodes.poll_offsets_and_final_status(0), ((0..21).collect(), 0));
+    nodes.await_checkpoint(1, || nodes.execute_on_leader(161, &encode_store_offset(&ENCODED_CONSUMER, 20)));
     nodes.kill(2);
     nodes.start(0);
-    assert_eq!(nodes.consume(0), ((0..21).collect(), 0));
-    assert_eq!(nodes.stored_offset(&CONSUMER), Some(20));
+    assert_eq!(nodes.poll_offsets_and_final_status(0), ((0..21).collect(), 0));
+    assert_eq!(nodes.stored_offset(&ENCODED_CONSUMER), Some(20));
 }
 
 #[test]
 fn losing_a_disk_while_another_is_full_loses_no_large_send() {
-    let ((disk, _mounted), _dir) = &disk();
-    let mut nodes = cluster_with_full_follower(disk, LARGE);
+    let ((disk, _mounted), _dir) = &mount_small_disk();
+    let mut nodes = cluster_with_full_follower(disk, LARGE_PAYLOAD_BYTES);
     nodes.await_unready(2, "sends are refused");
-    let transfers = || nodes.log(1).matches("snapshot_started").count();
+    let transfers = || nodes.process_log(1).matches("snapshot_started").count();
     let before = transfers();
     until("a repeated transfer to node 1", transfers, |count| *count > before);
     assert!(
@@ -213,112 +213,112 @@ fn losing_a_disk_while_another_is_full_loses_no_large_send() {
 
 /// Fills the `disk` of node 1, which is down, and restarts the cluster without node 2. The new leader
 /// does not know where the log of node 1 ends, and searches for that with requests that carry batches.
-fn restart_with_full_follower(nodes: &mut Nodes, disk: &Path) {
-    nodes.settle();
-    leave_free(disk, 55);
+fn restart_with_full_follower(nodes: &mut TestCluster, disk: &Path) {
+    nodes.await_all_caught_up();
+    fill_disk_leaving_free(disk, 55);
     nodes.kill(2);
     nodes.kill(0);
     nodes.start_all(0..2);
 }
 
 /// Restarts node 0 with another interval between checkpoints.
-fn set_checkpoint_interval(nodes: &mut Nodes, interval: &'static str) {
+fn set_checkpoint_interval(nodes: &mut TestCluster, interval: &'static str) {
     nodes.kill(0);
-    nodes.options = vec!["--cluster-checkpoint", interval];
+    nodes.extra_args = vec!["--cluster-checkpoint", interval];
     nodes.start(0);
 }
 
 /// Waits until node 0 has checkpointed and purged the entries that its Raft log has now.
-fn await_purge(nodes: &Nodes) {
-    nodes.settle();
+fn await_raft_log_purge(nodes: &TestCluster) {
+    nodes.await_all_caught_up();
     // Three checkpoints are needed: the first may have begun before this call, and each one purges
     // only the entries that the previous checkpoint covers.
-    (0..3).for_each(|_| nodes.await_checkpoint(0, || nodes.commit_entry()));
+    (0..3).for_each(|_| nodes.await_checkpoint(0, || nodes.commit_dummy_entry()));
 }
 
 /// Returns a cluster whose node 1 is down. That node has a large batch but no checkpoint of it, and
 /// lacks a later entry.
-fn cluster_with_lagging_follower(disks: &[Disk]) -> Nodes {
-    let mut nodes = form_on_disks(disks, "1h");
-    nodes.create(1, &options_block(&[("segment_size", "1MiB")]));
+fn cluster_with_lagging_follower(disks: &[MountedDisk]) -> TestCluster {
+    let mut nodes = form_cluster_on_disks(disks, "1h");
+    nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));
     // Wait until every node has created the partition. Only then is a large batch written directly
     // to the partition, bypassing the Raft log.
-    nodes.settle();
-    nodes.send_all(0..1, 8 * LARGE);
-    nodes.settle();
+    nodes.await_all_caught_up();
+    nodes.send_messages(0..1, 8 * LARGE_PAYLOAD_BYTES);
+    nodes.await_all_caught_up();
     nodes.kill(1);
-    nodes.commit_entry();
+    nodes.commit_dummy_entry();
     nodes
 }
 
 #[test]
-fn a_full_follower_needs_no_space_for_entries_that_it_has() {
-    let disks = [disk()];
+fn a_follower_with_a_full_disk_accepts_resent_entries_that_it_already_stores() {
+    let disks = [mount_small_disk()];
     let mut nodes = cluster_with_lagging_follower(&disks);
     restart_with_full_follower(&mut nodes, &disks[0].0.0);
-    assert_eq!(nodes.consume(0), (vec![0], 0));
+    assert_eq!(nodes.poll_offsets_and_final_status(0), (vec![0], 0));
 }
 
 #[test]
-fn a_full_follower_needs_no_space_for_a_snapshot_of_batches_that_it_has() {
-    let disks = [disk()];
+fn a_follower_with_a_full_disk_installs_a_snapshot_of_batches_that_it_already_stores() {
+    let disks = [mount_small_disk()];
     let mut nodes = cluster_with_lagging_follower(&disks);
     set_checkpoint_interval(&mut nodes, "100ms");
-    await_purge(&nodes);
-    leave_free(&disks[0].0.0, 55);
+    await_raft_log_purge(&nodes);
+    fill_disk_leaving_free(&disks[0].0.0, 55);
     nodes.kill(2);
     nodes.start(1);
-    nodes.commit_entry();
-    assert_eq!(nodes.consume(0), (vec![0], 0));
+    nodes.commit_dummy_entry();
+    assert_eq!(nodes.poll_offsets_and_final_status(0), (vec![0], 0));
 }
 
 #[test]
 fn a_full_follower_gets_the_deletions_that_it_missed_from_a_new_leader() {
-    let (disks, options) = ([disk()], options_block(&[("segment_size", "1MiB")]));
-    let mut nodes = form_on_disks(&disks, "100ms");
-    nodes.create(1, &options);
-    nodes.send_all(0..20, LARGE);
-    nodes.settle();
+    let (disks, options) = ([mount_small_disk()], options_block(&[("segment_size", "1MiB")]));
+    let mut nodes = form_cluster_on_disks(&disks, "100ms");
+    nodes.create_test_topic(1, &options);
+    nodes.send_messages(0..20, LARGE_PAYLOAD_BYTES);
+    nodes.await_all_caught_up();
     nodes.kill(1);
-    nodes.change(130, &named_id(STREAM));
-    nodes.create(1, &options);
-    await_purge(&nodes);
+    nodes.execute_on_leader(130, &encode_name_id(STREAM));
+    nodes.create_test_topic(1, &options);
+    await_raft_log_purge(&nodes);
     set_checkpoint_interval(&mut nodes, "1h");
-    nodes.send_all(0..1, 8 * LARGE);
+    nodes.send_messages(0..1, 8 * LARGE_PAYLOAD_BYTES);
     restart_with_full_follower(&mut nodes, &disks[0].0.0);
-    assert_eq!(nodes.consume(0), (vec![0], 0));
+    assert_eq!(nodes.poll_offsets_and_final_status(0), (vec![0], 0));
 }
 
 #[test]
-fn a_send_that_fits_on_no_majority_does_not_block_a_deletion() {
-    let disks = [disk(), disk(), disk()];
-    let nodes = form_on_disks(&disks, "1s");
-    nodes.create(1, &[]);
-    nodes.settle();
-    leave_free(&disks[0].0.0, 40);
+fn a_pending_send_for_which_both_followers_lack_space_does_not_block_a_stream_deletion() {
+    let disks = [mount_small_disk(), mount_small_disk(), mount_small_disk()];
+    let nodes = form_cluster_on_disks(&disks, "1s");
+    nodes.create_test_topic(1, &[]);
+    nodes.await_all_caught_up();
+    fill_disk_leaving_free(&disks[0].0.0, 40);
     nodes.await_unready(1, "full");
-    let leader = until("a leader with space", || nodes.leader(), |leader| *leader != 1);
+    let leader = until("a leader with space", || nodes.await_leader(), |leader| *leader != 1);
     let (client, follower) = (nodes.try_log_in(leader), nodes.process(2 - leader));
     // The leader admits the send based on the free space that this follower last reported.
     follower.signal(Signal::STOP);
     waitpid(Some(follower.pid()), WaitOptions::UNTRACED).unwrap();
-    client.and_then(|mut client| try_send(&mut client, 0, &"x".repeat(8 * LARGE))).unwrap_err();
-    leave_free(&nodes.data(2 - leader), 40);
+    client.and_then(|mut client| try_send(&mut client, 0, &"x".repeat(8 * LARGE_PAYLOAD_BYTES))).unwrap_err();
+    fill_disk_leaving_free(&nodes.data_dir(2 - leader), 40);
     follower.signal(Signal::CONT);
-    nodes.change(130, &named_id(STREAM));
-    assert!(nodes.query(200, &named_id(STREAM)).body.is_empty());
+    nodes.execute_on_leader(130, &encode_name_id(STREAM));
+    assert!(nodes.query(200, &encode_name_id(STREAM)).body.is_empty());
 }
 
 #[test]
 fn adding_a_node_whose_disk_is_too_small_fails_and_names_the_remedy() {
-    let (((disk, _mounted), _dir), mut nodes) = (&disk(), Nodes::new());
-    symlink(disk, nodes.data(1)).unwrap();
-    leave_free(disk, 300);
-    nodes.form(1);
-    nodes.create(1, &options_block(&[("segment_size", "1MiB")]));
-    nodes.send_all(0..40, LARGE);
+    let (((disk, _mounted), _dir), mut nodes) = (&mount_small_disk(), TestCluster::new());
+    symlink(disk, nodes.data_dir(1)).unwrap();
+    fill_disk_leaving_free(disk, 300);
+    nodes.start_and_bootstrap(1);
+    nodes.create_test_topic(1, &options_block(&[("segment_size", "1MiB")]));
+    nodes.send_messages(0..40, LARGE_PAYLOAD_BYTES);
     nodes.start(1);
-    let replace = || nodes.command(0, &["replace", &nodes.peer(0), &nodes.peer(1)]);
+    let replace = || nodes.run_cluster_command(0, &["replace", &nodes.peer_listen_address(0), &nodes.peer_listen_address(1)]);
     let refusal = replace().unwrap_err();
     assert!(refusal.contains("add space to 1"), "{refusal}");
     fs::remove_file(disk.join("taken")).unwrap();

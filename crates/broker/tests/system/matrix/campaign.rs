@@ -8,18 +8,18 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 use std::thread;
 
-use super::case::{Case, Mode};
-use super::node::{JOURNAL, Node};
+use super::case::{DamageCase, BrokerMode};
+use super::node::{JOURNAL_FLAGS, Node};
 use super::remedy::Remedy;
-use super::settings::{scratch_dir, setting};
-use super::snapshot::{Snapshot, clear};
-use super::specimen::Specimen;
-use super::trial::Trial;
-use corelog_testkit::campaign_seeds;
+use super::settings::{scratch_dir, parse_env_var};
+use super::snapshot::{DirSnapshot, clear_dir};
+use super::specimen::HealthyBaseline;
+use super::trial::RecoveryTrial;
+use corelog_testkit::sampled_or_all_seeds;
 
-const FAILED: &str = "failed";
+const FAILED_OUTCOME_LABEL: &str = "failed";
 /// Pairs of faults that every sample includes, as regression tests.
-const REGRESSIONS: [&str; 6] = [
+const REGRESSION_CASE_NAMES: [&str; 6] = [
     "journal+manifest.older+tier-manifest.older",
     "journal+data.older+journal.lost",
     "journal+catalog.lost+streams.lost",
@@ -28,54 +28,54 @@ const REGRESSIONS: [&str; 6] = [
     "evicting+catalog.older+bucket-sealed-log.truncated",
 ];
 
-struct Campaign {
+struct DamageCampaign {
     seed: u64,
-    plain: Specimen,
-    journaled: Specimen,
-    queue: Mutex<Vec<(Case, Option<Remedy>)>>,
-    outcomes: Mutex<BTreeMap<String, usize>>,
+    baseline_without_journal: HealthyBaseline,
+    baseline_with_journal: HealthyBaseline,
+    pending_trials: Mutex<Vec<(DamageCase, Option<Remedy>)>>,
+    trial_counts_by_outcome: Mutex<BTreeMap<String, usize>>,
 }
 
 #[test]
 fn every_message_with_an_intact_copy_survives_damage_and_its_remedies() {
-    let seed = setting("CORELOG_MATRIX_SEED").unwrap_or(1);
-    let cases = select(&setting("CORELOG_MATRIX").unwrap_or("sample".to_owned()), seed);
+    let seed = parse_env_var("CORELOG_MATRIX_SEED").unwrap_or(1);
+    let cases = select_cases(&parse_env_var("CORELOG_MATRIX").unwrap_or("sample".to_owned()), seed);
     // Run many cases at once, because each spends most of its time waiting for the broker's timers.
-    let jobs = setting("CORELOG_MATRIX_JOBS").unwrap_or(16).clamp(1, cases.len());
+    let jobs = parse_env_var("CORELOG_MATRIX_JOBS").unwrap_or(16).clamp(1, cases.len());
     println!("{} cases, seed {seed}", cases.len());
     let mut dir = scratch_dir();
     dir.disable_cleanup(true);
     let root = dir.path();
-    let build = |name, flags| Specimen::build(&Node { flags, ..Node::new(root.join(name)) });
+    let build = |name, flags| HealthyBaseline::build(&Node { flags, ..Node::new(root.join(name)) });
     let (plain, journaled) = thread::scope(|scope| {
-        let journaled = scope.spawn(|| build("journaled", vec![JOURNAL]));
+        let journaled = scope.spawn(|| build("journaled", vec![JOURNAL_FLAGS]));
         (build("unjournaled", vec![]), journaled.join().unwrap())
     });
     let queue = Mutex::new(cases.into_iter().map(|case| (case, None)).collect());
-    let campaign = &Campaign { seed, plain, journaled, queue, outcomes: Mutex::default() };
+    let campaign = &DamageCampaign { seed, baseline_without_journal: plain, baseline_with_journal: journaled, pending_trials: queue, trial_counts_by_outcome: Mutex::default() };
     thread::scope(|scope| {
         for job in 0..jobs {
-            scope.spawn(move || campaign.work(root.join(job.to_string())));
+            scope.spawn(move || campaign.run_worker(root.join(job.to_string())));
         }
     });
-    let outcomes = campaign.outcomes.lock().unwrap();
+    let outcomes = campaign.trial_counts_by_outcome.lock().unwrap();
     outcomes.iter().for_each(|(outcome, count)| println!("{count:6} {outcome}"));
-    assert!(!outcomes.contains_key(FAILED), "the transcripts are in {}", root.display());
+    assert!(!outcomes.contains_key(FAILED_OUTCOME_LABEL), "the transcripts are in {}", root.display());
     dir.disable_cleanup(false);
 }
 
-fn select(selection: &str, seed: u64) -> Vec<Case> {
+fn select_cases(selection: &str, seed: u64) -> Vec<DamageCase> {
     let mut rng = fastrand::Rng::with_seed(seed);
-    let (mut singles, mut pairs) = (Case::singles(), Case::pairs(&mut rng));
+    let (mut singles, mut pairs) = (DamageCase::single_fault_cases(), DamageCase::fault_pair_cases(&mut rng));
     rng.shuffle(&mut singles);
     rng.shuffle(&mut pairs);
-    let regressions = REGRESSIONS.map(|name| Case::parse(name).unwrap());
+    let regressions = REGRESSION_CASE_NAMES.map(|name| DamageCase::parse(name).unwrap());
     match (selection, selection.parse::<usize>()) {
         ("all", _) => {}
         ("singles", _) => pairs.clear(),
         ("pairs", _) => singles.clear(),
         ("sample", _) => {
-            let part = campaign_seeds(12, 30);
+            let part = sampled_or_all_seeds(12, 30);
             let part = part.start as usize..part.end as usize;
             (singles, pairs) = (singles[part.clone()].to_vec(), pairs[part].to_vec());
             pairs.extend(regressions);
@@ -86,15 +86,15 @@ fn select(selection: &str, seed: u64) -> Vec<Case> {
             pairs.extend(regressions);
         }
         (names, _) => {
-            let parse = |name| Case::parse(name).unwrap_or_else(|| panic!("no case {name:?}"));
+            let parse = |name| DamageCase::parse(name).unwrap_or_else(|| panic!("no case {name:?}"));
             return names.split(',').map(parse).collect();
         }
     }
-    [pairs, singles, Case::controls()].concat()
+    [pairs, singles, DamageCase::undamaged_cases()].concat()
 }
 
-impl Campaign {
-    fn work(&self, root: PathBuf) {
+impl DamageCampaign {
+    fn run_worker(&self, root: PathBuf) {
         let node = Node::new(root);
         // A broker deletes no objects from the bucket if its data directory is a copy, which it
         // detects by comparing the directory's inode with `tier-owner.origin`. So start a broker
@@ -102,27 +102,27 @@ impl Campaign {
         let broker = node.start(&[]).unwrap();
         broker.await_ready();
         broker.stop().unwrap();
-        let origin = Snapshot::take(&node.root).subtree("data/tier-owner.origin");
-        let next = || self.queue.lock().unwrap().pop();
+        let origin = DirSnapshot::take(&node.root).subtree("data/tier-owner.origin");
+        let next = || self.pending_trials.lock().unwrap().pop();
         while let Some((case, alternative)) = next() {
-            let outcome = self.run(&node, &origin, &case, alternative);
-            let mut outcomes = self.outcomes.lock().unwrap();
+            let outcome = self.run_trial(&node, &origin, &case, alternative);
+            let mut outcomes = self.trial_counts_by_outcome.lock().unwrap();
             *outcomes.entry(outcome).or_default() += 1;
             let done: usize = outcomes.values().sum();
             if done.is_multiple_of(100) {
-                println!("{done} trials done, {} queued", self.queue.lock().unwrap().len());
+                println!("{done} trials done, {} queued", self.pending_trials.lock().unwrap().len());
             }
         }
     }
 
-    fn run(
+    fn run_trial(
         &self,
         node: &Node,
-        origin: &Snapshot,
-        case: &Case,
+        origin: &DirSnapshot,
+        case: &DamageCase,
         alternative: Option<Remedy>,
     ) -> String {
-        let specimen = if case.mode == Mode::Journal { &self.journaled } else { &self.plain };
+        let specimen = if case.mode == BrokerMode::Journal { &self.baseline_with_journal } else { &self.baseline_without_journal };
         let mut files = specimen.files.clone();
         files.0.extend(origin.0.clone());
         if !case.faults.iter().all(|fault| fault.apply(&mut files, specimen, self.seed)) {
@@ -131,15 +131,15 @@ impl Campaign {
                 _ => "skipped: one fault of the pair changes nothing".to_owned(),
             };
         }
-        fs::read_dir(&node.root).unwrap().for_each(|dir| clear(&dir.unwrap().path()));
-        fs::write(node.transcript(), "").unwrap();
+        fs::read_dir(&node.root).unwrap().for_each(|dir| clear_dir(&dir.unwrap().path()));
+        fs::write(node.transcript_path(), "").unwrap();
         files.write(&node.root);
 
-        let mut trial = Trial::new(node.clone(), case, specimen, &files, alternative);
+        let mut trial = RecoveryTrial::new(node.clone(), case, specimen, &files, alternative);
         let result = catch_unwind(AssertUnwindSafe(|| trial.run()));
         if alternative.is_none() {
-            let others = trial.alternatives.iter().map(|remedy| (case.clone(), Some(*remedy)));
-            self.queue.lock().unwrap().extend(others);
+            let others = trial.other_recommended_remedies.iter().map(|remedy| (case.clone(), Some(*remedy)));
+            self.pending_trials.lock().unwrap().extend(others);
         }
         let Err(panic) = result else {
             return format!("passed with remedies {:?}", trial.applied_remedies);
@@ -150,14 +150,14 @@ impl Campaign {
         let kept = node.root.with_file_name(format!("{case}{suffix}"));
         fs::create_dir_all(&kept).unwrap();
         files.write(&kept.join("damaged"));
-        Snapshot::take(&node.root).write(&kept.join("final"));
-        fs::copy(node.transcript(), kept.join("transcript")).unwrap();
+        DirSnapshot::take(&node.root).write(&kept.join("final"));
+        fs::copy(node.transcript_path(), kept.join("transcript")).unwrap();
         println!(
             "FAILED {case} after {:?}: {}\n  replay: scripts/rot.sh matrix {case} {}",
             trial.applied_remedies,
             violation.trim().replace('\n', " | "),
             self.seed
         );
-        FAILED.to_owned()
+        FAILED_OUTCOME_LABEL.to_owned()
     }
 }

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::checksum::xxh3;
 
-use super::snapshot::{Snapshot, first_offset};
-use super::specimen::{SUBJECT, Specimen};
-use Damage::{Flipped, Lost, Older, Truncated};
-use Location::{Node, Object, Partition, Prefix};
+use super::snapshot::{DirSnapshot, base_offset_from_file_name};
+use super::specimen::{TARGET_PARTITION, HealthyBaseline};
+use FileDamage::{Flipped, Lost, Older, Truncated};
+use TargetLocation::{InNodeRoot, BucketSegmentObject, InLocalPartitionDir, InBucketPartitionDir};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Damage {
+pub(crate) enum FileDamage {
     Lost,
     Truncated,
     Flipped,
@@ -20,7 +20,7 @@ pub(crate) enum Damage {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Mode {
+pub(crate) enum BrokerMode {
     Plain,
     /// The broker evicts every published segment as soon as it starts.
     Evicting,
@@ -28,91 +28,91 @@ pub(crate) enum Mode {
 }
 
 #[derive(Clone, Copy)]
-enum Location {
+enum TargetLocation {
     /// A path relative to the node's root directory.
-    Node(&'static str),
+    InNodeRoot(&'static str),
     /// A file in the local directory of `TARGET_PARTITION`.
-    Partition(&'static str),
+    InLocalPartitionDir(&'static str),
     /// A file in the bucket directory of `TARGET_PARTITION`.
-    Prefix(&'static str),
+    InBucketPartitionDir(&'static str),
     /// The bucket object of `TARGET_PARTITION` with this first offset and extension.
-    Object(u64, &'static str),
+    BucketSegmentObject(u64, &'static str),
 }
 
-const MODES: [Mode; 3] = [Mode::Plain, Mode::Evicting, Mode::Journal];
-const MUTABLE: &[Damage] = &[Lost, Truncated, Flipped, Older];
-const WRITTEN_ONCE: &[Damage] = &[Lost, Truncated, Flipped];
-const DIRECTORY: &[Damage] = &[Lost, Older];
+const MODES: [BrokerMode; 3] = [BrokerMode::Plain, BrokerMode::Evicting, BrokerMode::Journal];
+const MUTABLE_FILE_DAMAGES: &[FileDamage] = &[Lost, Truncated, Flipped, Older];
+const IMMUTABLE_FILE_DAMAGES: &[FileDamage] = &[Lost, Truncated, Flipped];
+const DIRECTORY_DAMAGES: &[FileDamage] = &[Lost, Older];
 
 /// The files and directories to damage. A directory precedes its contents, so that a pair of faults
 /// can damage a file in a rolled-back directory.
-const TARGETS: &[(&str, Location, &[Damage])] = &[
-    ("data", Node("data"), DIRECTORY),
-    ("catalog", Node("data/catalog.redb"), MUTABLE),
-    ("saved-catalog", Node("data/catalog.tier"), MUTABLE),
-    ("owner", Node("data/tier-owner"), MUTABLE),
-    ("origin", Node("data/tier-owner.origin"), WRITTEN_ONCE),
-    ("users", Node("data/users"), MUTABLE),
-    ("password", Node("data/root-password"), WRITTEN_ONCE),
-    ("journal", Node("data/journal/0.journal"), MUTABLE),
-    ("streams", Node("data/streams"), DIRECTORY),
-    ("partition", Partition(""), DIRECTORY),
-    ("manifest", Partition("manifest"), MUTABLE),
-    ("tier-manifest", Partition("tier-manifest"), MUTABLE),
-    ("offsets", Partition("consumer_offsets"), MUTABLE),
-    ("sealed-log", Partition("00000000000000000006.log"), MUTABLE),
-    ("sealed-index", Partition("00000000000000000006.index"), WRITTEN_ONCE),
-    ("last-sealed-log", Partition("00000000000000000009.log"), &[Lost, Truncated]),
-    ("active-log", Partition("00000000000000000012.log"), MUTABLE),
-    ("active-index", Partition("00000000000000000012.index"), WRITTEN_ONCE),
-    ("bucket", Node("bucket"), DIRECTORY),
-    ("bucket-lock", Node("bucket/lock#0"), &[Lost]),
-    ("bucket-catalog", Node("bucket/catalog"), MUTABLE),
-    ("bucket-partition", Prefix(""), DIRECTORY),
-    ("bucket-manifest", Prefix("manifest"), MUTABLE),
-    ("bucket-evicted-log", Object(3, "log"), WRITTEN_ONCE),
-    ("bucket-evicted-index", Object(3, "index"), WRITTEN_ONCE),
-    ("bucket-sealed-log", Object(6, "log"), WRITTEN_ONCE),
-    ("bucket-sealed-index", Object(6, "index"), WRITTEN_ONCE),
+const DAMAGE_TARGETS: &[(&str, TargetLocation, &[FileDamage])] = &[
+    ("data", InNodeRoot("data"), DIRECTORY_DAMAGES),
+    ("catalog", InNodeRoot("data/catalog.redb"), MUTABLE_FILE_DAMAGES),
+    ("saved-catalog", InNodeRoot("data/catalog.tier"), MUTABLE_FILE_DAMAGES),
+    ("owner", InNodeRoot("data/tier-owner"), MUTABLE_FILE_DAMAGES),
+    ("origin", InNodeRoot("data/tier-owner.origin"), IMMUTABLE_FILE_DAMAGES),
+    ("users", InNodeRoot("data/users"), MUTABLE_FILE_DAMAGES),
+    ("password", InNodeRoot("data/root-password"), IMMUTABLE_FILE_DAMAGES),
+    ("journal", InNodeRoot("data/journal/0.journal"), MUTABLE_FILE_DAMAGES),
+    ("streams", InNodeRoot("data/streams"), DIRECTORY_DAMAGES),
+    ("partition", InLocalPartitionDir(""), DIRECTORY_DAMAGES),
+    ("manifest", InLocalPartitionDir("manifest"), MUTABLE_FILE_DAMAGES),
+    ("tier-manifest", InLocalPartitionDir("tier-manifest"), MUTABLE_FILE_DAMAGES),
+    ("offsets", InLocalPartitionDir("consumer_offsets"), MUTABLE_FILE_DAMAGES),
+    ("sealed-log", InLocalPartitionDir("00000000000000000006.log"), MUTABLE_FILE_DAMAGES),
+    ("sealed-index", InLocalPartitionDir("00000000000000000006.index"), IMMUTABLE_FILE_DAMAGES),
+    ("last-sealed-log", InLocalPartitionDir("00000000000000000009.log"), &[Lost, Truncated]),
+    ("active-log", InLocalPartitionDir("00000000000000000012.log"), MUTABLE_FILE_DAMAGES),
+    ("active-index", InLocalPartitionDir("00000000000000000012.index"), IMMUTABLE_FILE_DAMAGES),
+    ("bucket", InNodeRoot("bucket"), DIRECTORY_DAMAGES),
+    ("bucket-lock", InNodeRoot("bucket/lock#0"), &[Lost]),
+    ("bucket-catalog", InNodeRoot("bucket/catalog"), MUTABLE_FILE_DAMAGES),
+    ("bucket-partition", InBucketPartitionDir(""), DIRECTORY_DAMAGES),
+    ("bucket-manifest", InBucketPartitionDir("manifest"), MUTABLE_FILE_DAMAGES),
+    ("bucket-evicted-log", BucketSegmentObject(3, "log"), IMMUTABLE_FILE_DAMAGES),
+    ("bucket-evicted-index", BucketSegmentObject(3, "index"), IMMUTABLE_FILE_DAMAGES),
+    ("bucket-sealed-log", BucketSegmentObject(6, "log"), IMMUTABLE_FILE_DAMAGES),
+    ("bucket-sealed-index", BucketSegmentObject(6, "index"), IMMUTABLE_FILE_DAMAGES),
 ];
 
 #[derive(Clone, Copy)]
 pub(crate) struct Fault {
-    pub(crate) target: &'static str,
-    pub(crate) damage: Damage,
-    location: Location,
+    pub(crate) target_name: &'static str,
+    pub(crate) damage: FileDamage,
+    location: TargetLocation,
 }
 
 #[derive(Clone)]
-pub(crate) struct Case {
-    pub(crate) mode: Mode,
+pub(crate) struct DamageCase {
+    pub(crate) mode: BrokerMode,
     pub(crate) faults: Vec<Fault>,
 }
 
-fn faults() -> Vec<Fault> {
-    let each = TARGETS.iter().flat_map(|&(target, location, damages)| {
-        damages.iter().map(move |&damage| Fault { target, damage, location })
+fn all_faults() -> Vec<Fault> {
+    let each = DAMAGE_TARGETS.iter().flat_map(|&(target, location, damages)| {
+        damages.iter().map(move |&damage| Fault { target_name: target, damage, location })
     });
     each.collect()
 }
 
 /// The path of the file or directory that `DAMAGE_TARGETS` lists as `target`, relative to the
 /// node's root directory.
-pub(crate) fn path_of(target: &str, specimen: &Specimen) -> PathBuf {
-    faults().iter().find(|fault| fault.target == target).unwrap().path(specimen)
+pub(crate) fn damage_target_path(target: &str, specimen: &HealthyBaseline) -> PathBuf {
+    all_faults().iter().find(|fault| fault.target_name == target).unwrap().path(specimen)
 }
 
 impl Fault {
-    pub(crate) fn path(&self, specimen: &Specimen) -> PathBuf {
+    pub(crate) fn path(&self, specimen: &HealthyBaseline) -> PathBuf {
         match self.location {
-            Node(path) => path.into(),
-            Partition(name) => Path::new("data/streams/0/topics/0/partitions/0").join(name),
-            Prefix(name) => specimen.bucket_prefix(SUBJECT).join(name),
-            Object(base, extension) => {
+            InNodeRoot(path) => path.into(),
+            InLocalPartitionDir(name) => Path::new("data/streams/0/topics/0/partitions/0").join(name),
+            InBucketPartitionDir(name) => specimen.bucket_prefix(TARGET_PARTITION).join(name),
+            BucketSegmentObject(base, extension) => {
                 let mut objects =
-                    specimen.files.subtree(specimen.bucket_prefix(SUBJECT)).0.into_keys();
+                    specimen.files.subtree(specimen.bucket_prefix(TARGET_PARTITION)).0.into_keys();
                 let is_it = |path: &PathBuf| {
-                    first_offset(path) == Some(base) && path.extension().unwrap() == extension
+                    base_offset_from_file_name(path) == Some(base) && path.extension().unwrap() == extension
                 };
                 objects.find(is_it).unwrap()
             }
@@ -121,17 +121,17 @@ impl Fault {
 
     /// Applies the fault to `files`. Returns false if that changes nothing, as for a file in a lost
     /// directory.
-    pub(crate) fn apply(&self, files: &mut Snapshot, specimen: &Specimen, seed: u64) -> bool {
+    pub(crate) fn apply(&self, files: &mut DirSnapshot, specimen: &HealthyBaseline, seed: u64) -> bool {
         let path = self.path(specimen);
         let before = files.subtree(&path);
         if before.0.is_empty() {
             return false;
         }
         match self.damage {
-            Lost => files.replace(&path, Snapshot::default()),
+            Lost => files.replace_subtree(&path, DirSnapshot::default()),
             Older => {
-                let mut versions = specimen.history.iter().map(|older| older.subtree(&path));
-                files.replace(&path, versions.find(|older| !older.0.is_empty()).unwrap());
+                let mut versions = specimen.earlier_snapshots.iter().map(|older| older.subtree(&path));
+                files.replace_subtree(&path, versions.find(|older| !older.0.is_empty()).unwrap());
             }
             Truncated | Flipped => {
                 let mut rng = fastrand::Rng::with_seed(seed ^ xxh3(self.to_string().as_bytes()));
@@ -145,7 +145,7 @@ impl Fault {
                     file.bytes[at] ^= 1 << rng.u8(..8);
                 } else {
                     file.bytes.truncate(at);
-                    file.len = at as u64;
+                    file.len_with_trailing_zeros = at as u64;
                 }
             }
         }
@@ -153,49 +153,49 @@ impl Fault {
     }
 }
 
-impl Case {
-    fn in_each_mode(faults: &[Fault]) -> Vec<Case> {
-        let needs_journal = faults.iter().any(|fault| fault.target == "journal");
-        let modes = MODES.into_iter().filter(|mode| !needs_journal || *mode == Mode::Journal);
-        modes.map(|mode| Case { mode, faults: faults.to_vec() }).collect()
+impl DamageCase {
+    fn in_each_mode(faults: &[Fault]) -> Vec<DamageCase> {
+        let needs_journal = faults.iter().any(|fault| fault.target_name == "journal");
+        let modes = MODES.into_iter().filter(|mode| !needs_journal || *mode == BrokerMode::Journal);
+        modes.map(|mode| DamageCase { mode, faults: faults.to_vec() }).collect()
     }
 
     /// The control cases: one without any fault for each broker mode.
-    pub(crate) fn controls() -> Vec<Case> {
-        Case::in_each_mode(&[])
+    pub(crate) fn undamaged_cases() -> Vec<DamageCase> {
+        DamageCase::in_each_mode(&[])
     }
 
     /// One case for each combination of a single fault and a broker mode.
-    pub(crate) fn singles() -> Vec<Case> {
-        faults().chunks(1).flat_map(Case::in_each_mode).collect()
+    pub(crate) fn single_fault_cases() -> Vec<DamageCase> {
+        all_faults().chunks(1).flat_map(DamageCase::in_each_mode).collect()
     }
 
     /// One case for each pair of faults with different targets, in a randomly chosen broker mode.
-    pub(crate) fn pairs(rng: &mut fastrand::Rng) -> Vec<Case> {
-        let (faults, mut cases) = (faults(), Vec::new());
+    pub(crate) fn fault_pair_cases(rng: &mut fastrand::Rng) -> Vec<DamageCase> {
+        let (faults, mut cases) = (all_faults(), Vec::new());
         for (at, first) in faults.iter().enumerate() {
-            for second in faults[at..].iter().filter(|second| second.target != first.target) {
-                cases.extend(rng.choice(Case::in_each_mode(&[*first, *second])));
+            for second in faults[at..].iter().filter(|second| second.target_name != first.target_name) {
+                cases.extend(rng.choice(DamageCase::in_each_mode(&[*first, *second])));
             }
         }
         cases
     }
 
     /// The inverse of `to_string`.
-    pub(crate) fn parse(name: &str) -> Option<Case> {
-        let fault = |name| faults().into_iter().find(|fault| fault.to_string() == name);
+    pub(crate) fn parse(name: &str) -> Option<DamageCase> {
+        let fault = |name| all_faults().into_iter().find(|fault| fault.to_string() == name);
         let faults: Vec<Fault> = name.split('+').skip(1).map(fault).collect::<Option<_>>()?;
-        Case::in_each_mode(&faults).into_iter().find(|case| case.to_string() == name)
+        DamageCase::in_each_mode(&faults).into_iter().find(|case| case.to_string() == name)
     }
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&format!("{}.{:?}", self.target, self.damage).to_lowercase())
+        f.write_str(&format!("{}.{:?}", self.target_name, self.damage).to_lowercase())
     }
 }
 
-impl fmt::Display for Case {
+impl fmt::Display for DamageCase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&format!("{:?}", self.mode).to_lowercase())?;
         self.faults.iter().try_for_each(|fault| write!(f, "+{fault}"))

@@ -4,38 +4,38 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;
 
-use super::requests::Log;
-use super::snapshot::Snapshot;
+use super::requests::TopicPartition;
+use super::snapshot::DirSnapshot;
 use crate::client::Client;
 
 /// A set of messages, each identified by its partition and offset.
-pub(crate) type Messages = BTreeSet<(Log, u64)>;
+pub(crate) type MessageIds = BTreeSet<(TopicPartition, u64)>;
 
 /// The last byte of every payload, and so of every batch.
-const END_MARKER: u8 = b'$';
+const PAYLOAD_END_MARKER: u8 = b'$';
 
 #[derive(Clone, Default)]
-pub(crate) struct Ledger(BTreeMap<(Log, u64), Vec<u8>>);
+pub(crate) struct AcknowledgedMessages(BTreeMap<(TopicPartition, u64), Vec<u8>>);
 
 /// The result of polling every log.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct ReadResult {
+pub(crate) struct PollFailures {
     /// Required messages that were not served.
-    pub(crate) missing: Messages,
+    pub(crate) required_but_not_served: MessageIds,
     /// Lost messages at which a poll fails, so that a consumer cannot reach the intact messages
     /// after them.
-    pub(crate) blocking: Messages,
+    pub(crate) lost_and_blocking_consumers: MessageIds,
 }
 
-impl Ledger {
-    pub(crate) fn all(&self) -> Messages {
+impl AcknowledgedMessages {
+    pub(crate) fn all_ids(&self) -> MessageIds {
         self.0.keys().copied().collect()
     }
 
     /// Sends and records a message. Returns its offset, or the error status.
-    pub(crate) fn append(&mut self, client: &mut Client, log: Log) -> Result<u64, u32> {
+    pub(crate) fn send_and_record(&mut self, client: &mut Client, log: TopicPartition) -> Result<u64, u32> {
         let payload = format!("message {:04} in {log:?};", self.0.len()).repeat(4);
-        let payload = format!("{payload}{}", char::from(END_MARKER));
+        let payload = format!("{payload}{}", char::from(PAYLOAD_END_MARKER));
         let offset = client.send(log, &payload)?;
         let polled = client.poll(log, offset).ok().and_then(|mut batches| batches.pop());
         let (_, batch) = polled.expect("an acknowledged message is not served");
@@ -46,18 +46,18 @@ impl Ledger {
 
     /// Reassigns the messages of partition `from` to partition `to`, both in `self` and in
     /// `required`.
-    pub(crate) fn rename(&mut self, from: Log, to: Log, required: &mut Messages) {
+    pub(crate) fn reassign_partition(&mut self, from: TopicPartition, to: TopicPartition, required: &mut MessageIds) {
         let renamed = |(log, offset)| (if log == from { to } else { log }, offset);
         self.0 = self.0.iter().map(|(message, batch)| (renamed(*message), batch.clone())).collect();
         *required = required.iter().copied().map(renamed).collect();
     }
 
     /// The messages whose whole batch is in any of the files.
-    pub(crate) fn messages_in(&self, files: &Snapshot) -> Messages {
-        let mut found = Messages::new();
+    pub(crate) fn intact_messages_in(&self, files: &DirSnapshot) -> MessageIds {
+        let mut found = MessageIds::new();
         for content in files.0.values() {
             let mut rest = &content.bytes[..];
-            while rest.skip_until(END_MARKER).unwrap() > 0 {
+            while rest.skip_until(PAYLOAD_END_MARKER).unwrap() > 0 {
                 let passed = &content.bytes[..content.bytes.len() - rest.len()];
                 let here = self.0.iter().find(|(_, batch)| passed.ends_with(batch));
                 found.extend(here.map(|(message, _)| *message));
@@ -67,16 +67,16 @@ impl Ledger {
     }
 
     /// Polls every log. Panics if a reply has wrong bytes or skips a required message.
-    pub(crate) fn read(&self, client: &mut Client, required: &Messages) -> ReadResult {
-        let mut reading = ReadResult { missing: required.clone(), blocking: Messages::new() };
-        let last_offsets: BTreeMap<Log, u64> = self.0.keys().copied().collect();
+    pub(crate) fn poll_and_verify(&self, client: &mut Client, required: &MessageIds) -> PollFailures {
+        let mut failures = PollFailures { required_but_not_served: required.clone(), lost_and_blocking_consumers: MessageIds::new() };
+        let last_offsets: BTreeMap<TopicPartition, u64> = self.0.keys().copied().collect();
         for (log, last) in last_offsets {
             let first_required = |from, to| required.range((log, from)..(log, to)).next();
             let mut next = 0;
             while next <= last {
                 let batches = client.poll(log, next).unwrap_or_else(|_| {
                     if first_required(next, u64::MAX).is_some_and(|(_, at)| *at > next) {
-                        reading.blocking.insert((log, next));
+                        failures.lost_and_blocking_consumers.insert((log, next));
                     }
                     Vec::new()
                 });
@@ -88,18 +88,18 @@ impl Ledger {
                         first_required(next, offset).is_none(),
                         "a poll skipped sound messages: {log:?} from {next} to {offset}"
                     );
-                    reading.missing.remove(&(log, offset));
+                    failures.required_but_not_served.remove(&(log, offset));
                     next = offset + 1;
                 }
             }
         }
-        reading
+        failures
     }
 }
 
 /// Formats messages as offsets by log.
-pub(crate) fn describe(messages: &Messages) -> String {
-    let mut logs = BTreeMap::<Log, Vec<u64>>::new();
+pub(crate) fn format_message_ids(messages: &MessageIds) -> String {
+    let mut logs = BTreeMap::<TopicPartition, Vec<u64>>::new();
     for (log, offset) in messages {
         logs.entry(*log).or_default().push(*offset);
     }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use super::node::Node;
-use super::snapshot::{Snapshot, clear};
+use super::snapshot::{DirSnapshot, clear_dir};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Remedy {
@@ -40,7 +40,7 @@ const REMEDY_PHRASES: &[(Remedy, &[&str])] = &[
 ];
 
 impl Remedy {
-    pub(crate) fn named_in(text: &str) -> Vec<Remedy> {
+    pub(crate) fn recommended_in(text: &str) -> Vec<Remedy> {
         let text = text.replace("tier take-over --keep-local", "--keep-local");
         let named = REMEDY_PHRASES.iter().filter(|(_, any)| any.iter().any(|it| text.contains(it)));
         named.map(|(remedy, _)| *remedy).collect()
@@ -50,33 +50,33 @@ impl Remedy {
     pub(crate) fn apply(
         self,
         node: &mut Node,
-        unmounted: Option<(&Path, Snapshot)>,
+        unmounted: Option<(&Path, DirSnapshot)>,
     ) -> Result<(), String> {
-        node.note(&format!("remedy: {self:?}"));
+        node.append_to_transcript(&format!("remedy: {self:?}"));
         match self {
-            Remedy::RebuildCatalog => node.run("--rebuild-catalog")?,
-            Remedy::Claim => node.run("--tier-claim")?,
-            Remedy::TakeOver => node.run("--take-over")?,
-            Remedy::KeepLocal => node.run("--take-over --keep-local")?,
+            Remedy::RebuildCatalog => node.run_broker_command("--rebuild-catalog")?,
+            Remedy::Claim => node.run_broker_command("--tier-claim")?,
+            Remedy::TakeOver => node.run_broker_command("--take-over")?,
+            Remedy::KeepLocal => node.run_broker_command("--take-over --keep-local")?,
             // The command may refuse, with the advice to start the broker and to try again.
-            Remedy::AcceptLoss => node.run("--losses --accept all --yes").or_else(|output| {
+            Remedy::AcceptLoss => node.run_broker_command("--losses --accept all --yes").or_else(|output| {
                 if output.contains("Run this again once") { Ok(()) } else { Err(output) }
             })?,
-            Remedy::Confirm => node.run("--tier-confirm")?,
+            Remedy::Confirm => node.run_broker_command("--tier-confirm")?,
             Remedy::Restore => {
-                let new = Node { data: node.root.join("replacement"), ..node.clone() };
-                new.run("--restore")?;
+                let new = Node { data_dir: node.root.join("replacement"), ..node.clone() };
+                new.run_broker_command("--restore")?;
                 *node = new;
             }
-            Remedy::RemoveUsers => fs::remove_file(node.data.join("users")).unwrap(),
-            Remedy::SetPassword => node.sets_password = true,
+            Remedy::RemoveUsers => fs::remove_file(node.data_dir.join("users")).unwrap(),
+            Remedy::SetPassword => node.sets_root_password_variable = true,
             Remedy::Remount => {
                 let (path, files) = unmounted.unwrap();
-                clear(&node.root.join(path));
+                clear_dir(&node.root.join(path));
                 files.write(&node.root);
             }
             // The repair exits with 1 if a gap remains. The next polls show whether it has worked.
-            Remedy::Repair => drop(node.dump("repair --apply", &node.data)),
+            Remedy::Repair => drop(node.run_dump_command("repair --apply", &node.data_dir)),
         }
         Ok(())
     }

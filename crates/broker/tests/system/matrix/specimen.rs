@@ -14,75 +14,75 @@ use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteCatalog, RemoteManifest};
 use corelog_format::{JOURNAL_RING_AT, JournalHead, scan_journal};
 use corelog_testkit::wait::until;
 
-use super::ledger::Ledger;
-use super::node::{Broker, EVICT, JOURNAL, Node, SEAL};
-use super::requests::{Log, TOPICS_PER_STREAM};
-use super::snapshot::{Snapshot, segments};
+use super::ledger::AcknowledgedMessages;
+use super::node::{BrokerProcess, EVICT_ALL_FLAGS, JOURNAL_FLAGS, Node, SEAL_IMMEDIATELY_FLAGS};
+use super::requests::{TopicPartition, TOPICS_PER_STREAM};
+use super::snapshot::{DirSnapshot, segment_base_offsets};
 use crate::client::Client;
 
 /// The partition whose files are damaged.
-pub(crate) const SUBJECT: Log = (0, 0);
+pub(crate) const TARGET_PARTITION: TopicPartition = (0, 0);
 /// A partition whose topic each trial deletes. The removal of its objects from the bucket shows
 /// that the `--tier-delete-after` delay has passed.
-pub(crate) const SPARE: Log = (1, 0);
+pub(crate) const PARTITION_TO_DELETE: TopicPartition = (1, 0);
 /// A partition whose topic is newer than the first snapshot.
-const LATE: Log = (2, 0);
+const LATE_CREATED_PARTITION: TopicPartition = (2, 0);
 /// Enough partitions for a shard to use its journal.
-const JOURNAL_PARTITIONS: u32 = 10;
+const PARTITIONS_TO_ACTIVATE_JOURNAL: u32 = 10;
 
 /// The consumer offset that `TARGET_PARTITION` has in the first snapshot.
-pub(crate) const OLD_OFFSET: u64 = 1;
-pub(crate) const OFFSET: u64 = 4;
+pub(crate) const OLD_CONSUMER_OFFSET: u64 = 1;
+pub(crate) const FINAL_CONSUMER_OFFSET: u64 = 4;
 
 #[derive(Default)]
-pub(crate) struct Specimen {
-    pub(crate) files: Snapshot,
+pub(crate) struct HealthyBaseline {
+    pub(crate) files: DirSnapshot,
     /// Snapshots of earlier states, oldest first.
-    pub(crate) history: Vec<Snapshot>,
-    pub(crate) ledger: Ledger,
+    pub(crate) earlier_snapshots: Vec<DirSnapshot>,
+    pub(crate) acknowledged: AcknowledgedMessages,
     /// Root's token, which logs in without the cost of a password hash.
     pub(crate) root_token: String,
     /// The token of a user who was created after the first snapshot.
     pub(crate) user_token: String,
 }
 
-impl Specimen {
-    pub(crate) fn build(node: &Node) -> Specimen {
-        let has_journal = node.flags.contains(&JOURNAL);
-        let late_partitions = if has_journal { JOURNAL_PARTITIONS } else { 1 };
-        let mut it = Specimen::default();
+impl HealthyBaseline {
+    pub(crate) fn build(node: &Node) -> HealthyBaseline {
+        let has_journal = node.flags.contains(&JOURNAL_FLAGS);
+        let late_partitions = if has_journal { PARTITIONS_TO_ACTIVATE_JOURNAL } else { 1 };
+        let mut it = HealthyBaseline::default();
 
-        let broker = Node { sets_password: true, ..node.clone() }.start(&[]).unwrap();
-        let mut client = broker.root().unwrap();
+        let broker = Node { sets_root_password_variable: true, ..node.clone() }.start(&[]).unwrap();
+        let mut client = broker.log_in_as_root().unwrap();
         it.root_token = client.create_token();
         client.create_stream();
         client.create_topic("subject", 1);
         client.create_topic("spare", 1);
-        it.append(&mut client, &[SUBJECT, SUBJECT, SUBJECT, SPARE]);
-        client.store_offset(SUBJECT, OLD_OFFSET);
-        stop(broker);
-        publish(node, &[SEAL, EVICT], &[(SUBJECT, 3), (SPARE, 1)]);
+        it.append(&mut client, &[TARGET_PARTITION, TARGET_PARTITION, TARGET_PARTITION, PARTITION_TO_DELETE]);
+        client.store_offset(TARGET_PARTITION, OLD_CONSUMER_OFFSET);
+        stop_when_ready(broker);
+        run_until_published(node, &[SEAL_IMMEDIATELY_FLAGS, EVICT_ALL_FLAGS], &[(TARGET_PARTITION, 3), (PARTITION_TO_DELETE, 1)]);
 
-        let (broker, mut client) = it.begin_segment(node);
-        it.user_token = broker.root().unwrap().create_user("alice");
+        let (broker, mut client) = it.append_before_and_after_snapshot(node);
+        it.user_token = broker.log_in_as_root().unwrap().create_user_and_token("alice");
         client.create_topic("late", late_partitions);
-        it.append(&mut client, &[SUBJECT, LATE]);
-        client.store_offset(SUBJECT, OFFSET);
-        stop(broker);
-        publish(node, &[SEAL, EVICT], &[(SUBJECT, 6), (LATE, 1)]);
+        it.append(&mut client, &[TARGET_PARTITION, LATE_CREATED_PARTITION]);
+        client.store_offset(TARGET_PARTITION, FINAL_CONSUMER_OFFSET);
+        stop_when_ready(broker);
+        run_until_published(node, &[SEAL_IMMEDIATELY_FLAGS, EVICT_ALL_FLAGS], &[(TARGET_PARTITION, 6), (LATE_CREATED_PARTITION, 1)]);
 
         for end in [9, 12] {
-            let (broker, mut client) = it.begin_segment(node);
-            it.append(&mut client, &[SUBJECT]);
-            stop(broker);
-            publish(node, &[SEAL], &[(SUBJECT, end)]);
+            let (broker, mut client) = it.append_before_and_after_snapshot(node);
+            it.append(&mut client, &[TARGET_PARTITION]);
+            stop_when_ready(broker);
+            run_until_published(node, &[SEAL_IMMEDIATELY_FLAGS], &[(TARGET_PARTITION, end)]);
         }
 
-        let (broker, mut client) = it.begin_segment(node);
+        let (broker, mut client) = it.append_before_and_after_snapshot(node);
         if has_journal {
-            broker.process.http().await_value("corelog_journal_active", 1.0);
+            broker.process.http().await_metric_value("corelog_journal_active", 1.0);
         }
-        let late: Vec<Log> = (0..late_partitions).map(|partition| (LATE.0, partition)).collect();
+        let late: Vec<TopicPartition> = (0..late_partitions).map(|partition| (LATE_CREATED_PARTITION.0, partition)).collect();
         // Poll first to create the directories, which would otherwise slow the sends down.
         late.iter().for_each(|log| assert!(client.poll(*log, 0).is_ok()));
         // A shard uses its journal once enough partitions are written within the same wall-clock
@@ -95,36 +95,36 @@ impl Specimen {
             second() - began
         };
         until("sent within one second of the clock", send, |passed| !has_journal || *passed == 0);
-        it.append(&mut client, &[SUBJECT]);
+        it.append(&mut client, &[TARGET_PARTITION]);
         if has_journal {
             // Wait until the journal's head records all records as synced. Recovery would treat
             // damage to a later record as a torn write and not as corruption.
-            until("no record beyond the head", || uncovered_records(node), |count| *count == 0);
+            until("no record beyond the head", || journal_records_past_synced_position(node), |count| *count == 0);
             drop(broker);
         } else {
-            stop(broker);
+            stop_when_ready(broker);
         }
 
-        it.files = Snapshot::take(&node.root);
-        assert_eq!(it.ledger.messages_in(&it.files), it.ledger.all());
-        let local = it.ledger.messages_in(&it.files.subtree("data/streams/0/topics/0"));
+        it.files = DirSnapshot::take(&node.root);
+        assert_eq!(it.acknowledged.intact_messages_in(&it.files), it.acknowledged.all_ids());
+        let local = it.acknowledged.intact_messages_in(&it.files.subtree("data/streams/0/topics/0"));
         let local_end = if has_journal { 14 } else { 15 };
-        assert_eq!(local, (6..local_end).map(|offset| (SUBJECT, offset)).collect());
+        assert_eq!(local, (6..local_end).map(|offset| (TARGET_PARTITION, offset)).collect());
         it
     }
 
     /// The directory of a partition's objects, relative to the node.
-    pub(crate) fn bucket_prefix(&self, log: Log) -> PathBuf {
+    pub(crate) fn bucket_prefix(&self, log: TopicPartition) -> PathBuf {
         let catalog = &self.files.0[Path::new("bucket/catalog")].bytes;
-        let key = corelog_format::tier::manifest_key(incarnations(catalog)[&log]);
+        let key = corelog_format::tier::manifest_key(incarnations_by_partition(catalog)[&log]);
         Path::new("bucket").join(key).parent().unwrap().to_owned()
     }
 
     /// Maps the old ids of partitions to their new ones. If the bucket's catalog is damaged, `tier
     /// take-over` and `tier restore` may put partitions into a newly created stream.
-    pub(crate) fn moved_logs(&self, node: &Node) -> BTreeMap<Log, Log> {
-        let before = incarnations(&self.files.0[Path::new("bucket/catalog")].bytes);
-        let now = incarnations(&fs::read(node.bucket().join("catalog")).unwrap());
+    pub(crate) fn renumbered_partitions(&self, node: &Node) -> BTreeMap<TopicPartition, TopicPartition> {
+        let before = incarnations_by_partition(&self.files.0[Path::new("bucket/catalog")].bytes);
+        let now = incarnations_by_partition(&fs::read(node.bucket_dir().join("catalog")).unwrap());
         let moved = now.range((TOPICS_PER_STREAM, 0)..).filter_map(|(to, incarnation)| {
             Some((*before.iter().find(|(_, it)| *it == incarnation)?.0, *to))
         });
@@ -132,35 +132,35 @@ impl Specimen {
     }
 
     /// Appends two messages to `TARGET_PARTITION`, with a snapshot and a restart between them.
-    fn begin_segment(&mut self, node: &Node) -> (Broker, Client) {
-        stop(self.start_and_append(node).0);
-        self.history.push(Snapshot::take(&node.root));
+    fn append_before_and_after_snapshot(&mut self, node: &Node) -> (BrokerProcess, Client) {
+        stop_when_ready(self.start_and_append(node).0);
+        self.earlier_snapshots.push(DirSnapshot::take(&node.root));
         self.start_and_append(node)
     }
 
-    fn start_and_append(&mut self, node: &Node) -> (Broker, Client) {
+    fn start_and_append(&mut self, node: &Node) -> (BrokerProcess, Client) {
         let broker = node.start(&[]).unwrap();
         broker.await_ready();
         let mut client = broker.log_in(&[&self.root_token]).unwrap();
-        self.append(&mut client, &[SUBJECT]);
+        self.append(&mut client, &[TARGET_PARTITION]);
         (broker, client)
     }
 
-    fn append(&mut self, client: &mut Client, logs: &[Log]) {
+    fn append(&mut self, client: &mut Client, logs: &[TopicPartition]) {
         for log in logs {
-            self.ledger.append(client, *log).unwrap();
+            self.acknowledged.send_and_record(client, *log).unwrap();
         }
     }
 }
 
-fn stop(broker: Broker) {
+fn stop_when_ready(broker: BrokerProcess) {
     broker.await_ready();
     broker.stop().unwrap();
 }
 
 /// The number of journal records beyond the position that the head records as synced.
-fn uncovered_records(node: &Node) -> usize {
-    let file = fs::read(node.data.join("journal/0.journal")).unwrap();
+fn journal_records_past_synced_position(node: &Node) -> usize {
+    let file = fs::read(node.data_dir.join("journal/0.journal")).unwrap();
     let (slots, ring) = file.split_at(JOURNAL_RING_AT as usize);
     let (first, second) = slots.split_at(slots.len() / 2);
     let (head, _) = JournalHead::pick(first, second).unwrap().unwrap();
@@ -168,7 +168,7 @@ fn uncovered_records(node: &Node) -> usize {
     records.iter().filter(|record| record.position >= head.synced).count()
 }
 
-fn incarnations(catalog: &[u8]) -> BTreeMap<Log, u64> {
+fn incarnations_by_partition(catalog: &[u8]) -> BTreeMap<TopicPartition, u64> {
     let partitions = RemoteCatalog::decode(catalog).unwrap_or_default().partitions.into_iter();
     partitions
         .map(|it| ((it.stream * TOPICS_PER_STREAM + it.topic, it.partition), it.incarnation))
@@ -176,21 +176,21 @@ fn incarnations(catalog: &[u8]) -> BTreeMap<Log, u64> {
 }
 
 /// The offset up to which the node has published a log.
-pub(crate) fn published_end(node: &Node, log: Log) -> Option<u64> {
-    let incarnation = *incarnations(&fs::read(node.bucket().join("catalog")).ok()?).get(&log)?;
-    let manifest = fs::read(node.partition(log).join(MANIFEST_COPY_FILE)).ok()?;
+pub(crate) fn published_end_offset(node: &Node, log: TopicPartition) -> Option<u64> {
+    let incarnation = *incarnations_by_partition(&fs::read(node.bucket_dir().join("catalog")).ok()?).get(&log)?;
+    let manifest = fs::read(node.partition_dir(log).join(MANIFEST_COPY_FILE)).ok()?;
     Some(RemoteManifest::decode(&manifest, incarnation).ok()?.end())
 }
 
 /// Runs the broker until each partition is published up to its offset in `ends`. With
 /// [`EVICT_ALL_FLAGS`], also waits until the published segments are evicted.
-pub(crate) fn publish(node: &Node, flags: &[&str], ends: &[(Log, u64)]) {
+pub(crate) fn run_until_published(node: &Node, flags: &[&str], ends: &[(TopicPartition, u64)]) {
     let broker = node.start(flags).unwrap();
     for &(log, end) in ends {
-        until("published", || published_end(node, log), |published| *published == Some(end));
-        if flags.contains(&EVICT) {
-            until("evicted", || segments(&node.partition(log)), |local| *local == [end]);
+        until("published", || published_end_offset(node, log), |published| *published == Some(end));
+        if flags.contains(&EVICT_ALL_FLAGS) {
+            until("evicted", || segment_base_offsets(&node.partition_dir(log)), |local| *local == [end]);
         }
     }
-    stop(broker);
+    stop_when_ready(broker);
 }

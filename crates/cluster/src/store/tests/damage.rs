@@ -6,9 +6,9 @@ use corelog::Ack;
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 
-use super::harness::{LARGE, PARTITION_ID, SMALL, TestNode};
+use super::harness::{LARGE_PAYLOAD_BYTES, PARTITION_ID, SMALL_PAYLOAD_BYTES, TestNode};
 use crate::Addresses;
-use crate::entry::{ClusterLevel, Vote};
+use crate::entry::{FeatureLevel, Vote};
 use crate::store::wal::{ReplayItem, Wal, WalRecord};
 
 const WAL_DIR: &str = "cluster/log";
@@ -25,7 +25,7 @@ async fn leader_and_follower() -> (TestNode, TestNode) {
     let mut leader = TestNode::bootstrapped().await;
     let mut follower = leader.new_follower().await;
     follower.store.save_vote(&Vote::new(1, 1)).await.unwrap();
-    leader.send(1, &[(1, SMALL), (2, 5000), (3, LARGE), (4, SMALL)]).await;
+    leader.propose_batches(1, &[(1, SMALL_PAYLOAD_BYTES), (2, 5000), (3, LARGE_PAYLOAD_BYTES), (4, SMALL_PAYLOAD_BYTES)]).await;
     for index in 1..5 {
         follower.replicate_from(&leader, index..index + 1).await;
     }
@@ -33,10 +33,10 @@ async fn leader_and_follower() -> (TestNode, TestNode) {
 }
 
 #[tokio::test]
-async fn a_node_that_lost_entries_is_suspect_and_keeps_their_batches() {
+async fn a_node_detects_lost_raft_entries_and_keeps_their_batches_in_the_partition() {
     let (leader, follower) = leader_and_follower().await;
     let zeroed = follower.disk_image();
-    zeroed.damage(WAL_DIR, 2, |bytes, at| bytes[at.next_multiple_of(512)..][..512].fill(0));
+    zeroed.damage_tagged_payload(WAL_DIR, 2, |bytes, at| bytes[at.next_multiple_of(512)..][..512].fill(0));
     let removed = follower.disk_image();
     fs::remove_dir_all(removed.path(WAL_DIR)).unwrap();
     for (image, next) in [
@@ -47,15 +47,15 @@ async fn a_node_that_lost_entries_is_suspect_and_keeps_their_batches() {
     ] {
         let mut node = image.open().await.disk_image().open().await;
         assert_eq!(
-            (node.store.is_suspect(), node.next_index(), node.stored_batches().await.len()),
+            (node.store.may_have_lost_entries(), node.next_index(), node.stored_batches().await.len()),
             (true, next, 3)
         );
         assert_eq!(node.store.read_vote().await.unwrap(), Some(Vote::new(1, 1)));
         node.replicate_from(&leader, next..5).await;
-        node.store.clear_suspect().await.unwrap();
+        node.store.clear_lost_entries_flag().await.unwrap();
         let mut node = node.disk_image().open().await;
-        node.apply().await;
-        assert_eq!((node.store.is_suspect(), node.visible_tags().await), (false, vec![1, 2, 3, 4]));
+        node.apply_all_entries().await;
+        assert_eq!((node.store.may_have_lost_entries(), node.visible_payload_tags().await), (false, vec![1, 2, 3, 4]));
     }
 }
 
@@ -65,38 +65,38 @@ async fn batches_whose_entries_were_lost_are_replaced_by_conflicting_entries() {
     for is_trusted_first in [false, true] {
         let mut node = image.open().await;
         if is_trusted_first {
-            node.store.clear_suspect().await.unwrap();
+            node.store.clear_lost_entries_flag().await.unwrap();
         }
-        node.send(2, &[(8, SMALL)]).await;
+        node.propose_batches(2, &[(8, SMALL_PAYLOAD_BYTES)]).await;
         let mut node = node.disk_image().open().await;
-        node.send(2, &[(9, LARGE)]).await;
-        node.apply().await;
-        assert_eq!(node.visible_tags().await, [1, 8, 9]);
+        node.propose_batches(2, &[(9, LARGE_PAYLOAD_BYTES)]).await;
+        node.apply_all_entries().await;
+        assert_eq!(node.visible_payload_tags().await, [1, 8, 9]);
     }
 }
 
 #[tokio::test]
-async fn clearing_the_suspect_mark_at_level_one_removes_it_from_the_entry_log() {
+async fn at_feature_level_one_clearing_the_lost_entries_flag_removes_its_wal_records() {
     let node = leader_and_follower().await.1.disk_image().flip_bit(WAL_DIR, 2).open().await;
     let has_mark = async || {
         let mut has_mark = false;
         let visit = |found| {
             has_mark |= matches!(
                 found,
-                ReplayItem::Damage(_) | ReplayItem::WalRecord(_, WalRecord::Suspect)
+                ReplayItem::DamagedUpTo(_) | ReplayItem::WalRecord(_, WalRecord::Suspect)
             )
         };
         Wal::replay(node.store.wal_client.clone(), visit).await.unwrap();
         has_mark
     };
     assert!(has_mark().await);
-    node.store.state().level = ClusterLevel::One;
-    node.store.clear_suspect().await.unwrap();
+    node.store.state().level = FeatureLevel::One;
+    node.store.clear_lost_entries_flag().await.unwrap();
     assert!(!has_mark().await);
 }
 
 #[tokio::test]
-async fn damage_that_loses_no_entry_is_repaired_without_marking_the_node_suspect() {
+async fn damage_to_redundant_data_is_repaired_without_reporting_lost_raft_entries() {
     let (_, mut node) = leader_and_follower().await;
     node.apply_below(3).await;
     node.checkpoint().await;
@@ -113,15 +113,15 @@ async fn damage_that_loses_no_entry_is_repaired_without_marking_the_node_suspect
         fs::remove_file(image.path(name)).unwrap();
     }
     let mut node = image.open().await;
-    node.apply().await;
-    assert_eq!((node.store.is_suspect(), node.visible_tags().await), (false, vec![1, 2, 3, 4]));
+    node.apply_all_entries().await;
+    assert_eq!((node.store.may_have_lost_entries(), node.visible_payload_tags().await), (false, vec![1, 2, 3, 4]));
     assert_eq!(node.store.state().hard_state.id, id);
 }
 
 #[tokio::test]
 async fn either_checkpoint_file_alone_marks_a_directory_as_a_cluster_member() {
     let (_, mut node) = leader_and_follower().await;
-    node.apply().await;
+    node.apply_all_entries().await;
     node.checkpoint().await;
     for name in ["cluster/checkpoint", "cluster/checkpoint.copy"] {
         let image = node.disk_image();
@@ -137,41 +137,41 @@ async fn a_node_that_lost_its_cluster_directory_keeps_its_id_and_installs_a_snap
     fs::remove_dir_all(image.path("cluster")).unwrap();
     fs::create_dir(image.path("cluster")).unwrap();
     let mut node = image.open().await;
-    assert!(node.store.is_suspect());
+    assert!(node.store.may_have_lost_entries());
     assert_eq!(node.store.state().hard_state.id, follower.store.state().hard_state.id);
-    leader.apply().await;
+    leader.apply_all_entries().await;
     leader.checkpoint().await;
     node.install_snapshot_from(&leader).await;
-    assert_eq!(node.visible_tags().await, [1, 2, 3, 4]);
+    assert_eq!(node.visible_payload_tags().await, [1, 2, 3, 4]);
 }
 
 #[tokio::test]
-async fn force_init_on_a_suspect_node_keeps_batches_whose_entries_were_lost() {
+async fn force_init_keeps_batches_whose_raft_entries_were_lost() {
     let (_, mut node) = leader_and_follower().await;
-    node.apply().await;
+    node.apply_all_entries().await;
     node.store.client.flush(PARTITION_ID, Ack::Durable).await.unwrap();
     let node = node.disk_image().flip_bit(WAL_DIR, 2).open().await;
     node.store.force_new_cluster(Addresses::default()).await.unwrap();
     let mut node = node.disk_image().open().await;
-    node.send(2, &[(5, SMALL)]).await;
-    node.apply().await;
-    assert_eq!((node.store.is_suspect(), node.visible_tags().await), (false, vec![1, 2, 3, 4, 5]));
+    node.propose_batches(2, &[(5, SMALL_PAYLOAD_BYTES)]).await;
+    node.apply_all_entries().await;
+    assert_eq!((node.store.may_have_lost_entries(), node.visible_payload_tags().await), (false, vec![1, 2, 3, 4, 5]));
 }
 
 #[tokio::test]
-async fn an_entry_whose_batch_is_lost_is_kept_and_leaves_a_hole() {
+async fn a_raft_entry_whose_batch_is_lost_is_kept_and_its_offsets_are_marked_missing() {
     let mut node = TestNode::bootstrapped().await;
     let empty = node.disk_image();
-    node.send(1, &[(1, LARGE)]).await;
+    node.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES)]).await;
     let flipped = node.disk_image().flip_bit("", 1).open().await;
-    node.send(1, &[(2, SMALL)]).await;
-    let lost = node.disk_image().open_with(&empty).await.unwrap();
-    node.apply().await;
+    node.propose_batches(1, &[(2, SMALL_PAYLOAD_BYTES)]).await;
+    let lost = node.disk_image().open_with_engine_files_from(&empty).await.unwrap();
+    node.apply_all_entries().await;
     node.checkpoint().await;
-    let checkpointed = node.disk_image().open_with(&empty).await.unwrap();
+    let checkpointed = node.disk_image().open_with_engine_files_from(&empty).await.unwrap();
     for (mut node, tags) in [(flipped, &[0][..]), (lost, &[0, 2]), (checkpointed, &[0, 0])] {
-        node.apply().await;
-        assert_eq!((node.store.is_suspect(), &node.tags_by_offset().await[..]), (false, tags));
+        node.apply_all_entries().await;
+        assert_eq!((node.store.may_have_lost_entries(), &node.payload_tags_by_offset().await[..]), (false, tags));
     }
 }
 
@@ -182,12 +182,12 @@ async fn a_node_without_its_vote_or_its_catalog_must_be_replaced() {
     for name in ["cluster/node", "cluster-node"] {
         fs::remove_file(image.path(name)).unwrap();
     }
-    assert!(expect_unrepairable(image.open_with(&image)).await.contains("vote is lost"));
+    assert!(expect_unrepairable(image.open_with_engine_files_from(&image)).await.contains("vote is lost"));
     let before = leader.disk_image();
     leader.change_catalog(1, |catalog| catalog.create_stream("other")).await;
     leader.checkpoint().await;
     assert!(
-        expect_unrepairable(leader.disk_image().open_with(&before))
+        expect_unrepairable(leader.disk_image().open_with_engine_files_from(&before))
             .await
             .contains("catalog is older")
     );

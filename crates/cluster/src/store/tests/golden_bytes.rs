@@ -15,15 +15,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::harness::log_id;
-use crate::admin_action::AttemptOutcome;
-use crate::codec::Coded;
+use crate::admin_action::AdminAttemptOutcome;
+use crate::codec::ViaCodec;
 use crate::entry::{
-    Batch, Command, Consumer, Entry, LogEnd, PartitionIncarnation, SnapshotMeta, Types, Vote,
+    Batch, Command, Consumer, Entry, PartitionLogEnd, PartitionIncarnation, SnapshotMeta, Types, Vote,
 };
 use crate::net::peers::{
-    ApplyReport, NodeReport, ProgressReport, Query, ReportDetails, Response, StoredRange,
+    ApplyReport, NodeReport, ProgressReport, PeerQuery, NodeReportDetails, QueryResponse, StoredOffsetRange,
 };
-use crate::net::{LevelInfo, RaftCall, Reply, Request};
+use crate::net::{FeatureLevelInfo, RaftCall, Reply, Request};
 use crate::replicate::snapshot::{ResumeOffsets, SnapshotMessage};
 use crate::store::Checkpoint;
 use crate::store::identity::Identity;
@@ -31,8 +31,8 @@ use crate::store::state::HardState;
 use crate::store::wal::WalRecord;
 use crate::{Action, Addresses, Member, Role, Status};
 
-const END: LogEnd = LogEnd { offset: 310, timestamp: 1 << 50 };
-const GROUP: Consumer = Consumer { is_group: true, id: 9 };
+const SAMPLE_LOG_END: PartitionLogEnd = PartitionLogEnd { offset: 310, timestamp: 1 << 50 };
+const SAMPLE_GROUP: Consumer = Consumer { is_group: true, id: 9 };
 
 #[derive(Default)]
 struct HexLines(String);
@@ -71,7 +71,7 @@ fn entries() -> Vec<Entry> {
     let batch = Batch {
         partition: sample_partition(),
         base: 300,
-        end: END,
+        end: SAMPLE_LOG_END,
         len: 999,
         checksum: 77,
         lacks_payload: false,
@@ -83,8 +83,8 @@ fn entries() -> Vec<Entry> {
         Command::Dropped,
         Command::Catalog("rows".into()),
         Command::Offsets(vec![
-            (sample_partition(), GROUP, Some(8)),
-            (sample_partition(), GROUP, None),
+            (sample_partition(), SAMPLE_GROUP, Some(8)),
+            (sample_partition(), SAMPLE_GROUP, None),
         ]),
         Command::Trim(sample_partition(), 200),
         Command::Record(6, "users".into()),
@@ -130,7 +130,7 @@ fn add_stored_types(lines: &mut HexLines) {
             meta,
             catalog: (Some(30), "rows".into()),
             record: (6, "users".into()),
-            partitions: vec![(sample_partition(), END, BTreeMap::from([(GROUP, 8)]))],
+            partitions: vec![(sample_partition(), SAMPLE_LOG_END, BTreeMap::from([(SAMPLE_GROUP, 8)]))],
             starts: None,
         }),
     );
@@ -172,20 +172,20 @@ fn add_raft_messages(lines: &mut HexLines) {
         entries: entries(),
         leader_commit: Some(log_id(6, 20)),
     };
-    lines.add("append", [Coded(append)]);
+    lines.add("append", [ViaCodec(append)]);
     let results: [AppendResult<Types>; 4] = [
         Ok(None),
         Ok(last),
         Err(AppendError::Conflict { log_id: log_id(6, 20), hint: None }),
         Err(AppendError::HigherVote(other)),
     ];
-    lines.add("appended", results.map(Coded));
-    lines.add("wanted", [ResumeOffsets::Ok(vec![1, 300]), ResumeOffsets::Err(Coded(other))]);
+    lines.add("appended", results.map(ViaCodec));
+    lines.add("wanted", [ResumeOffsets::Ok(vec![1, 300]), ResumeOffsets::Err(ViaCodec(other))]);
     lines.add(
         "sent",
         [SnapshotMessage::Batches(sample_partition(), vec![999, 304]), SnapshotMessage::End],
     );
-    lines.add("installed", [Coded(vote)]);
+    lines.add("installed", [ViaCodec(vote)]);
 }
 
 fn add_admin_messages(lines: &mut HexLines) {
@@ -215,16 +215,16 @@ fn add_admin_messages(lines: &mut HexLines) {
         ..Status::default()
     };
     let steps = [
-        AttemptOutcome::Done(status),
-        AttemptOutcome::Redirect(text("a")),
-        AttemptOutcome::Progress(text("b")),
-        AttemptOutcome::Blocked(text("c")),
-        AttemptOutcome::Outside(Status::default()),
+        AdminAttemptOutcome::Done(status),
+        AdminAttemptOutcome::Redirect(text("a")),
+        AdminAttemptOutcome::Progress(text("b")),
+        AdminAttemptOutcome::Blocked(text("c")),
+        AdminAttemptOutcome::Outside(Status::default()),
     ];
     lines.add("step", steps.map(Reply::Admin));
 }
 
-fn add_level_two_types(lines: &mut HexLines) {
+fn add_feature_level_two_types(lines: &mut HexLines) {
     let starts = vec![(sample_partition(), 200)];
     lines.add("starts", [Command::Upgrade(starts.clone()), Command::Starts(starts)]);
     lines.add("suspect", [WalRecord::Suspect]);
@@ -247,15 +247,15 @@ fn add_level_two_types(lines: &mut HexLines) {
         ],
     );
     lines.add("operation", [Action::Upgrade, Action::Amend(vec![8])]);
-    let levels = |missing_messages| LevelInfo { current: 1, supported: 2, missing_messages };
+    let levels = |missing_messages| FeatureLevelInfo { current: 1, supported: 2, missing_messages };
     lines.add("levels", [(Request::Levels, Reply::Levels(levels(None)))]);
     let batch = crate::entry::batch_of(&entries()[2]).unwrap().clone();
     lines.add(
         "query",
-        [Query::Report(4), Query::Committed(sample_partition(), 5), Query::Batch(6, batch)],
+        [PeerQuery::Report(4), PeerQuery::Committed(sample_partition(), 5), PeerQuery::Batch(6, batch)],
     );
-    let range = StoredRange { partition: sample_partition(), committed_start: 5, stored: 6..7 };
-    lines.add("holdings", [(Query::StoredRanges, Response::StoredRanges(vec![range]))]);
+    let range = StoredOffsetRange { partition: sample_partition(), committed_start: 5, stored: 6..7 };
+    lines.add("holdings", [(PeerQuery::StoredRanges, QueryResponse::StoredRanges(vec![range]))]);
     let report = NodeReport {
         supported_level: 2,
         clock_us: 3,
@@ -268,28 +268,28 @@ fn add_level_two_types(lines: &mut HexLines) {
     lines.add(
         "response",
         [
-            Response::Report(report, None),
-            Response::Batches("b".into()),
-            Response::Deleted,
-            Response::Damaged,
-            Response::Behind,
-            Response::Failed("why".to_owned()),
+            QueryResponse::Report(report, None),
+            QueryResponse::Batches("b".into()),
+            QueryResponse::Deleted,
+            QueryResponse::Damaged,
+            QueryResponse::Behind,
+            QueryResponse::Failed("why".to_owned()),
         ],
     );
-    let details = |progress| ReportDetails {
+    let details = |progress| NodeReportDetails {
         spare_bytes: 6,
         is_exhausted: true,
         client: "c:2".into(),
         progress,
     };
-    lines.add("details", [Response::Report(report, Some(details(None)))]);
+    lines.add("details", [QueryResponse::Report(report, Some(details(None)))]);
     lines.add("locate", [Request::Locate(vec!["p:1".to_owned()])]);
     lines.add("catalog", [(Request::Catalog { cluster: 3 }, Reply::Catalog(vec![8]))]);
     lines.add(
         "loss",
-        [(Query::AcceptedLoss(sample_partition(), 5), Response::AcceptedLoss(Some(5..9)))],
+        [(PeerQuery::AcceptedLoss(sample_partition(), 5), QueryResponse::AcceptedLoss(Some(5..9)))],
     );
-    lines.add("adopt", [Query::AdoptLoss(sample_partition(), 5..9)]);
+    lines.add("adopt", [PeerQuery::AdoptLoss(sample_partition(), 5..9)]);
     let progress = ProgressReport {
         position: (7, 8),
         missing_messages: 9,
@@ -311,7 +311,7 @@ fn an_unknown_variant_or_version_is_reported_as_from_a_newer_release() {
 }
 
 #[test]
-fn an_older_nodes_request_for_a_snapshot_without_batches_is_ignored() {
+fn decoding_resume_offsets_ignores_the_trailing_field_that_older_releases_send() {
     let wanted: ResumeOffsets = crate::codec::decode("the message", &[0, 1, 1, 1, 9]).unwrap();
     assert_eq!(wanted.ok(), Some(vec![1]));
 }
@@ -322,6 +322,6 @@ fn every_variant_encodes_to_its_golden_bytes() {
     add_stored_types(&mut lines);
     add_raft_messages(&mut lines);
     add_admin_messages(&mut lines);
-    add_level_two_types(&mut lines);
+    add_feature_level_two_types(&mut lines);
     assert!(lines.0 == include_str!("bytes.txt"), "the bytes are now:\n{}", lines.0);
 }

@@ -18,20 +18,20 @@ use tempfile::TempDir;
 
 use crate::entry::{Command, Entry, LeaderId, LogId, PartitionIncarnation, UnstampedBatch};
 use crate::net::peers::Peers;
-use crate::shared_state::{RunningNode, Shared};
+use crate::shared_state::{RunningNode, SharedNodeState};
 use crate::store::{Checkpoint, ReadOutcome, Store, open_wal};
-use crate::timing::Timing;
+use crate::timing::ElectionTimeout;
 use crate::{Addresses, Credentials, DIRECTORY, Options, Record};
 
 pub(super) const PARTITION_ID: PartitionId = PartitionId::new(0, 0, 0);
-/// Payload lengths. Four `LARGE` payloads fill a segment.
-pub(super) const SMALL: usize = 100;
-pub(super) const LARGE: usize = 300_000;
+/// Payload lengths. Four `LARGE_PAYLOAD_BYTES` payloads fill a segment.
+pub(super) const SMALL_PAYLOAD_BYTES: usize = 100;
+pub(super) const LARGE_PAYLOAD_BYTES: usize = 300_000;
 
 #[derive(Default)]
-pub(super) struct MemoryRecord(pub(super) Mutex<Vec<u8>>);
+pub(super) struct InMemoryEmbedderState(pub(super) Mutex<Vec<u8>>);
 
-impl Record for MemoryRecord {
+impl Record for InMemoryEmbedderState {
     fn current(&self) -> Vec<u8> {
         self.0.lock().unwrap().clone()
     }
@@ -44,7 +44,7 @@ impl Record for MemoryRecord {
 
 pub(super) struct TestNode {
     pub(super) store: Store,
-    pub(super) record: Arc<MemoryRecord>,
+    pub(super) embedder_state: Arc<InMemoryEmbedderState>,
     _engines: [Engine; 2],
     dir: TempDir,
 }
@@ -80,7 +80,7 @@ impl DiskImage {
 
     /// Applies `change` to the first file under `dir` that has a payload filled with `tag`.
     /// `change` gets the payload's position.
-    pub(super) fn damage(&self, dir: &str, tag: u8, change: impl FnOnce(&mut Vec<u8>, usize)) {
+    pub(super) fn damage_tagged_payload(&self, dir: &str, tag: u8, change: impl FnOnce(&mut Vec<u8>, usize)) {
         let dir = self.path(dir).join("streams/0/topics/0/partitions/0");
         for path in fs::read_dir(dir)
             .unwrap()
@@ -97,13 +97,13 @@ impl DiskImage {
     }
 
     pub(super) fn flip_bit(self, dir: &str, tag: u8) -> DiskImage {
-        self.damage(dir, tag, |bytes, at| bytes[at] ^= 0x80);
+        self.damage_tagged_payload(dir, tag, |bytes, at| bytes[at] ^= 0x80);
         self
     }
 
     /// Opens a node as after a crash, with the cluster's directory from this image and all other
     /// files from `engine`.
-    pub(super) async fn open_with(&self, engine: &DiskImage) -> io::Result<TestNode> {
+    pub(super) async fn open_with_engine_files_from(&self, engine: &DiskImage) -> io::Result<TestNode> {
         let dir = temp_dir();
         copy_dir(engine.0.path(), dir.path());
         fs::remove_dir_all(dir.path().join(DIRECTORY)).unwrap();
@@ -112,7 +112,7 @@ impl DiskImage {
     }
 
     pub(super) async fn open(&self) -> TestNode {
-        self.open_with(self).await.unwrap()
+        self.open_with_engine_files_from(self).await.unwrap()
     }
 
     /// Starts a node, aborts the startup after polling it `steps` times, and returns the resulting
@@ -174,27 +174,27 @@ impl TestNode {
         let builder = builder.sync_interval(None);
         let engine = builder.state_machine(true).strict_directories(true).open().unwrap();
         let (options, cluster) = (options(dir.path()), dir.path().join(DIRECTORY));
-        let record = MemoryRecord(fs::read(dir.path().join("record")).unwrap_or_default().into());
+        let record = InMemoryEmbedderState(fs::read(dir.path().join("record")).unwrap_or_default().into());
         let (wal, record) = (open_wal(&cluster, &options)?, Arc::new(record));
-        let peers = Peers::new(options.credentials, Timing::DEFAULT);
+        let peers = Peers::new(options.credentials, ElectionTimeout::DEFAULT);
         let store =
             Store::open(engine.client(), wal.client(), &cluster, record.clone(), peers, false)
                 .await?;
-        Ok(TestNode { store, record, _engines: [engine, wal], dir })
+        Ok(TestNode { store, embedder_state: record, _engines: [engine, wal], dir })
     }
 
     /// Starts openraft on the store, with elections disabled.
     pub(super) async fn start_raft(&self) -> RunningNode {
         let (store, proposals) = (self.store.clone(), tokio::sync::mpsc::channel(1).0);
         let shared =
-            Arc::new(Shared::new(options(self.dir.path()), store.client.clone(), proposals));
+            Arc::new(SharedNodeState::new(options(self.dir.path()), store.client.clone(), proposals));
         crate::node::start_raft(shared, store).await.unwrap()
     }
 
     pub(super) fn disk_image(&self) -> DiskImage {
         let image = temp_dir();
-        corelog_testkit::copy_at_one_moment(self.dir.path(), image.path());
-        fs::write(image.path().join("record"), self.record.current()).unwrap();
+        corelog_testkit::copy_consistent_snapshot(self.dir.path(), image.path());
+        fs::write(image.path().join("record"), self.embedder_state.current()).unwrap();
         DiskImage(image)
     }
 
@@ -221,13 +221,13 @@ impl TestNode {
 
     /// Proposes one batch for each tag and length. Each batch has one message, whose payload is
     /// filled with the tag byte.
-    pub(super) async fn send(&mut self, term: u64, batches: &[(u8, usize)]) {
+    pub(super) async fn propose_batches(&mut self, term: u64, batches: &[(u8, usize)]) {
         let partition = self.partition();
         let send = |&(tag, len): &(u8, usize)| {
             let bytes = BatchBuilder::build([Message::new(&vec![tag; len])]).unwrap();
             Command::Send(Box::new(UnstampedBatch {
                 partition,
-                admitted: admit(&bytes).unwrap(),
+                validation_proof: admit(&bytes).unwrap(),
                 bytes,
             }))
         };
@@ -237,13 +237,13 @@ impl TestNode {
     /// Commits the start offset `start`, and waits until the segments below it are deleted.
     pub(super) async fn trim(&mut self, term: u64, start: u64) {
         self.propose(term, [Command::Trim(self.partition(), start)]).await;
-        self.apply().await;
+        self.apply_all_entries().await;
         self.store.client.trim_to(PARTITION_ID, start).await.unwrap();
     }
 
     /// Returns the tag (the byte that fills the payload) of the message at each visible offset, or
     /// 0 where the message is damaged or missing.
-    pub(super) async fn tags_by_offset(&self) -> Vec<u8> {
+    pub(super) async fn payload_tags_by_offset(&self) -> Vec<u8> {
         let mut tags = Vec::new();
         for offset in 0..self.store.client.log(PARTITION_ID).bounds().await.unwrap().visible {
             tags.push(
@@ -255,7 +255,7 @@ impl TestNode {
                 {
                     Ok(records) => records.iter().next().unwrap().unwrap().payload()[0],
                     Err(error) => {
-                        crate::store::engine_calls::damage_end(&error).map(|_| 0).unwrap()
+                        crate::store::engine_calls::offset_after_damage(&error).map(|_| 0).unwrap()
                     }
                 },
             );
@@ -273,7 +273,7 @@ impl TestNode {
         let _response = change(&self.store.catalog.proposing(move |it| proposer.send(it).unwrap()));
         let rows = Bytes::copy_from_slice(proposals.recv().unwrap().plan().unwrap().rows());
         self.propose(term, [Command::Catalog(rows)]).await;
-        self.apply().await;
+        self.apply_all_entries().await;
     }
 
     /// Replicates the entries at `indexes` from `leader`, which has to read their batches from
@@ -293,7 +293,7 @@ impl TestNode {
         }
     }
 
-    pub(super) async fn apply(&mut self) {
+    pub(super) async fn apply_all_entries(&mut self) {
         self.apply_below(u64::MAX).await;
     }
 
@@ -331,11 +331,11 @@ impl TestNode {
                         sent += 1;
                         batches[0].0.end_offset().unwrap()
                     }
-                    ReadOutcome::Deleted(start) => {
+                    ReadOutcome::DeletedBelow(start) => {
                         self.store.stage_start_offset(*partition, start);
                         start
                     }
-                    ReadOutcome::Missing(resume) => resume,
+                    ReadOutcome::MissingUpTo(resume) => resume,
                 };
             }
         }
@@ -353,7 +353,7 @@ impl TestNode {
 
     /// Returns the tag (the byte that fills the payload) of each message that is visible to
     /// consumers.
-    pub(super) async fn visible_tags(&self) -> Vec<u8> {
+    pub(super) async fn visible_payload_tags(&self) -> Vec<u8> {
         let records = self
             .store
             .client

@@ -5,31 +5,31 @@ use corelog_testkit::wait::until;
 use futures_lite::future::block_on;
 use openraft::storage::RaftLogStorage;
 
-use super::harness::{LARGE, SMALL, TestNode, log_id};
-use crate::entry::{ClusterLevel, Command};
+use super::harness::{LARGE_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES, TestNode, log_id};
+use crate::entry::{FeatureLevel, Command};
 
 #[tokio::test]
 async fn a_large_batch_is_written_once_and_nothing_is_visible_before_it_is_applied() {
     let mut node = TestNode::bootstrapped().await;
-    node.send(1, &[(1, SMALL), (2, LARGE), (3, SMALL)]).await;
-    assert_eq!((node.stored_batches().await.len(), node.visible_tags().await), (2, vec![]));
-    assert!(node.store.state().logged_bytes < 2000);
+    node.propose_batches(1, &[(1, SMALL_PAYLOAD_BYTES), (2, LARGE_PAYLOAD_BYTES), (3, SMALL_PAYLOAD_BYTES)]).await;
+    assert_eq!((node.stored_batches().await.len(), node.visible_payload_tags().await), (2, vec![]));
+    assert!(node.store.state().wal_bytes_since_checkpoint < 2000);
     node.apply_below(2).await;
-    assert_eq!(node.visible_tags().await, [1]);
-    node.apply().await;
-    assert_eq!(node.visible_tags().await, [1, 2, 3]);
+    assert_eq!(node.visible_payload_tags().await, [1]);
+    node.apply_all_entries().await;
+    assert_eq!(node.visible_payload_tags().await, [1, 2, 3]);
 }
 
 #[tokio::test]
 async fn a_log_truncation_truncates_the_partition_and_its_offsets_are_reused() {
     let mut node = TestNode::bootstrapped().await;
-    node.send(1, &[(1, LARGE), (2, SMALL), (3, LARGE), (4, SMALL)]).await;
+    node.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES), (2, SMALL_PAYLOAD_BYTES), (3, LARGE_PAYLOAD_BYTES), (4, SMALL_PAYLOAD_BYTES)]).await;
     node.store.truncate_after(Some(log_id(1, 1))).await.unwrap();
     assert_eq!(node.stored_batches().await.len(), 1);
-    node.send(2, &[(5, SMALL), (6, LARGE)]).await;
+    node.propose_batches(2, &[(5, SMALL_PAYLOAD_BYTES), (6, LARGE_PAYLOAD_BYTES)]).await;
     for mut node in [node.disk_image().open().await, node] {
-        node.apply().await;
-        assert_eq!(node.visible_tags().await, [1, 5, 6]);
+        node.apply_all_entries().await;
+        assert_eq!(node.visible_payload_tags().await, [1, 5, 6]);
     }
 }
 
@@ -41,39 +41,39 @@ async fn a_follower_accepts_batches_for_a_partition_that_it_has_not_created_yet(
     leader
         .change_catalog(1, |catalog| catalog.create_topic("shop", "other", TopicConfig::default()))
         .await;
-    leader.send(1, &[(1, LARGE), (2, 5 << 20), (3, LARGE)]).await;
+    leader.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES), (2, 5 << 20), (3, LARGE_PAYLOAD_BYTES)]).await;
     follower.replicate_from(&leader, 1..5).await;
     let mut follower = follower.disk_image().open().await;
     follower.apply_below(3).await;
     follower.replicate_from(&leader, 5..6).await;
-    assert!(follower.store.state().logged_bytes < LARGE, "the last one is stored by reference");
-    follower.apply().await;
-    assert_eq!(follower.visible_tags().await, [1, 2, 3]);
+    assert!(follower.store.state().wal_bytes_since_checkpoint < LARGE_PAYLOAD_BYTES, "the last one is stored by reference");
+    follower.apply_all_entries().await;
+    assert_eq!(follower.visible_payload_tags().await, [1, 2, 3]);
     assert!(follower.stored_batches().await == leader.stored_batches().await);
 }
 
 #[tokio::test]
 async fn a_follower_continues_after_batches_that_retention_has_deleted() {
-    for level in [ClusterLevel::One, ClusterLevel::Two] {
+    for level in [FeatureLevel::One, FeatureLevel::Two] {
         let mut leader = TestNode::bootstrapped().await;
         leader.store.state().level = level;
         leader.checkpoint().await;
         let mut follower = leader.new_follower().await;
-        leader.send(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE))).await;
+        leader.propose_batches(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE_PAYLOAD_BYTES))).await;
         follower.replicate_from(&leader, 1..2).await;
         leader.trim(1, 4).await;
         follower.replicate_from(&leader, 2..8).await;
         for mut follower in [follower.disk_image().open().await, follower] {
             follower.apply_below(7).await;
-            if level == ClusterLevel::Two {
+            if level == FeatureLevel::Two {
                 assert_eq!(
-                    follower.tags_by_offset().await,
+                    follower.payload_tags_by_offset().await,
                     [1, 0, 0, 0, 5, 6],
                     "only the start deletes"
                 );
             }
-            follower.apply().await;
-            assert_eq!(follower.visible_tags().await, [5, 6]);
+            follower.apply_all_entries().await;
+            assert_eq!(follower.visible_payload_tags().await, [5, 6]);
             // Files below the start offset are removed in the background.
             let expected = leader.stored_batches().await;
             let count = || block_on(follower.stored_batches()).len();
@@ -87,27 +87,27 @@ async fn a_follower_continues_after_batches_that_retention_has_deleted() {
 async fn a_purged_topics_batches_are_sent_without_payload_and_do_not_reappear() {
     let mut leader = TestNode::bootstrapped().await;
     let mut follower = leader.new_follower().await;
-    leader.send(1, &[(1, LARGE), (2, LARGE)]).await;
+    leader.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES), (2, LARGE_PAYLOAD_BYTES)]).await;
     leader.change_catalog(1, |catalog| catalog.purge_topic("shop", "orders")).await;
-    leader.send(1, &[(3, LARGE)]).await;
+    leader.propose_batches(1, &[(3, LARGE_PAYLOAD_BYTES)]).await;
     follower.replicate_from(&leader, 1..3).await;
-    follower.apply().await;
-    assert_eq!(follower.tags_by_offset().await, [0, 0]);
+    follower.apply_all_entries().await;
+    assert_eq!(follower.payload_tags_by_offset().await, [0, 0]);
     follower.replicate_from(&leader, 3..5).await;
-    follower.apply().await;
-    assert_eq!(follower.visible_tags().await, [3]);
+    follower.apply_all_entries().await;
+    assert_eq!(follower.visible_payload_tags().await, [3]);
 }
 
 #[tokio::test]
-async fn a_record_update_based_on_an_outdated_version_is_not_applied() {
+async fn an_application_state_update_based_on_an_outdated_version_is_not_applied() {
     let mut node = TestNode::bootstrapped().await;
     let record = |base, text: &'static str| Command::Record(base, text.into());
     node.propose(1, [record(0, "first"), record(0, "late")]).await;
-    node.apply().await;
-    assert_eq!(*node.record.0.lock().unwrap(), b"first");
+    node.apply_all_entries().await;
+    assert_eq!(*node.embedder_state.0.lock().unwrap(), b"first");
     node.propose(1, [record(1, "second")]).await;
-    node.apply().await;
-    assert_eq!(*node.record.0.lock().unwrap(), b"second");
+    node.apply_all_entries().await;
+    assert_eq!(*node.embedder_state.0.lock().unwrap(), b"second");
 }
 
 #[tokio::test]
@@ -119,22 +119,22 @@ async fn a_deletion_that_waits_for_a_backup_does_not_block_appends_or_votes() {
     };
     let deletion = store.change_catalog(store.write_lock.lock().await, delete);
     let ((_, result), ()) = tokio::join!(deletion, async {
-        node.send(1, &[(1, LARGE)]).await;
+        node.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES)]).await;
         node.store.save_vote(&crate::entry::Vote::new(2, 1)).await.unwrap();
-        assert!(node.store.state().awaits_backup);
+        assert!(node.store.state().is_deletion_blocked_by_backup);
         is_running.set(false);
     });
-    assert!(result.is_ok() && !store.state().awaits_backup);
+    assert!(result.is_ok() && !store.state().is_deletion_blocked_by_backup);
 }
 
 #[tokio::test]
-async fn the_entry_log_stores_no_record_after_a_refused_record() {
+async fn after_the_engine_refuses_a_wal_write_later_wal_writes_fail_too() {
     let mut node = TestNode::bootstrapped().await;
-    node.send(1, &[(1, SMALL)]).await;
+    node.propose_batches(1, &[(1, SMALL_PAYLOAD_BYTES)]).await;
     // Simulate a refused record, which advances the writer's offset but not the engine's.
     node.store.write_lock.lock().await.next_offset += 1;
     node.store.truncate_log(1).await.unwrap_err();
     let mut node = node.disk_image().open().await;
-    node.apply().await;
-    assert_eq!((node.visible_tags().await, node.store.is_suspect()), (vec![1], false));
+    node.apply_all_entries().await;
+    assert_eq!((node.visible_payload_tags().await, node.store.may_have_lost_entries()), (vec![1], false));
 }

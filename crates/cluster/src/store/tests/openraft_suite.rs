@@ -7,9 +7,9 @@ use super::harness::TestNode;
 use crate::entry::Types;
 use crate::store::Store;
 
-struct Builder;
+struct TestStoreBuilder;
 
-impl StoreBuilder<Types, Store, Store, TestNode> for Builder {
+impl StoreBuilder<Types, Store, Store, TestNode> for TestStoreBuilder {
     async fn build(&self) -> Result<(TestNode, Store, Store), StorageError<Types>> {
         let node = TestNode::empty().await;
         let (log, machine) = (node.store.clone(), node.store.clone());
@@ -19,5 +19,5 @@ impl StoreBuilder<Types, Store, Store, TestNode> for Builder {
 
 #[tokio::test]
 async fn the_store_passes_the_openraft_storage_test_suite() {
-    Suite::test_all(Builder).await.unwrap();
+    Suite::test_all(TestStoreBuilder).await.unwrap();
 }

@@ -1,12 +1,12 @@
 //! Tests of snapshots with uncommitted batches on the receiver, deletions and interruptions.
 
-use corelog_testkit::wait::LIMIT;
+use corelog_testkit::wait::WAIT_TIMEOUT;
 use openraft::RaftLogReader;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftLogStorage;
 
-use super::harness::{LARGE, PARTITION_ID, SMALL, TestNode, log_id};
-use crate::entry::{ClusterLevel, Vote};
+use super::harness::{LARGE_PAYLOAD_BYTES, PARTITION_ID, SMALL_PAYLOAD_BYTES, TestNode, log_id};
+use crate::entry::{FeatureLevel, Vote};
 use crate::net::frame::Connection;
 use crate::replicate::snapshot;
 
@@ -15,11 +15,11 @@ use crate::replicate::snapshot;
 async fn leader_and_diverged_follower() -> (TestNode, TestNode) {
     let mut leader = TestNode::bootstrapped().await;
     let mut follower = leader.new_follower().await;
-    leader.send(1, &[(1, LARGE)]).await;
+    leader.propose_batches(1, &[(1, LARGE_PAYLOAD_BYTES)]).await;
     follower.replicate_from(&leader, 1..2).await;
-    follower.send(1, &[(90, LARGE), (91, SMALL), (92, LARGE), (93, LARGE)]).await;
-    leader.send(2, &[(2, SMALL), (3, LARGE), (4, LARGE), (5, LARGE), (6, SMALL)]).await;
-    leader.apply().await;
+    follower.propose_batches(1, &[(90, LARGE_PAYLOAD_BYTES), (91, SMALL_PAYLOAD_BYTES), (92, LARGE_PAYLOAD_BYTES), (93, LARGE_PAYLOAD_BYTES)]).await;
+    leader.propose_batches(2, &[(2, SMALL_PAYLOAD_BYTES), (3, LARGE_PAYLOAD_BYTES), (4, LARGE_PAYLOAD_BYTES), (5, LARGE_PAYLOAD_BYTES), (6, SMALL_PAYLOAD_BYTES)]).await;
+    leader.apply_all_entries().await;
     (leader, follower)
 }
 
@@ -28,11 +28,11 @@ async fn a_snapshot_replaces_uncommitted_batches_on_a_diverged_follower() {
     let (mut leader, mut follower) = leader_and_diverged_follower().await;
     leader.checkpoint().await;
     follower.install_snapshot_from(&leader).await;
-    leader.send(2, &[(7, LARGE)]).await;
+    leader.propose_batches(2, &[(7, LARGE_PAYLOAD_BYTES)]).await;
     follower.replicate_from(&leader, 7..8).await;
     let mut follower = follower.disk_image().open().await;
-    follower.apply().await;
-    assert_eq!(follower.visible_tags().await, [1, 2, 3, 4, 5, 6, 7]);
+    follower.apply_all_entries().await;
+    assert_eq!(follower.visible_payload_tags().await, [1, 2, 3, 4, 5, 6, 7]);
     assert!(follower.stored_batches().await == leader.stored_batches().await);
 }
 
@@ -40,19 +40,19 @@ async fn a_snapshot_replaces_uncommitted_batches_on_a_diverged_follower() {
 async fn uncommitted_batches_beyond_a_snapshot_are_dropped_unless_the_log_matches_it() {
     let mut leader = TestNode::bootstrapped().await;
     let (mut agrees, mut differs) = (leader.new_follower().await, leader.new_follower().await);
-    differs.send(1, &[(90, LARGE)]).await;
+    differs.propose_batches(1, &[(90, LARGE_PAYLOAD_BYTES)]).await;
     leader.change_catalog(2, |catalog| catalog.create_stream("one")).await;
     leader.change_catalog(2, |catalog| catalog.create_stream("two")).await;
-    leader.send(2, &[(1, LARGE)]).await;
+    leader.propose_batches(2, &[(1, LARGE_PAYLOAD_BYTES)]).await;
     agrees.replicate_from(&leader, 1..4).await;
     leader.checkpoint().await;
     agrees.install_snapshot_from(&leader).await;
     differs.install_snapshot_from(&leader).await;
     differs.replicate_from(&leader, 3..4).await;
     for mut follower in [agrees, differs] {
-        follower.apply().await;
+        follower.apply_all_entries().await;
         assert_eq!(
-            (follower.visible_tags().await, follower.store.catalog.streams().len()),
+            (follower.visible_payload_tags().await, follower.store.catalog.streams().len()),
             (vec![1], 3)
         );
     }
@@ -63,7 +63,7 @@ async fn entries_beyond_a_snapshot_from_the_same_leader_are_kept_and_applied() {
     let mut leader = TestNode::bootstrapped().await;
     let (follower, bootstrap_log_id) =
         (leader.new_follower().await, leader.store.state().last_log_id());
-    leader.send(2, &[1, 2, 3, 4].map(|tag| (tag, SMALL))).await;
+    leader.propose_batches(2, &[1, 2, 3, 4].map(|tag| (tag, SMALL_PAYLOAD_BYTES))).await;
     leader.store.evict_cached_batches(u64::MAX);
     let entries = leader.store.limited_get_log_entries(1, 5).await.unwrap();
     assert_eq!(entries.len(), 4);
@@ -81,13 +81,13 @@ async fn entries_beyond_a_snapshot_from_the_same_leader_are_kept_and_applied() {
     let (ours, theirs) = tokio::io::duplex(1 << 16);
     let [ours, theirs] = [ours, theirs].map(|it| Connection::new(Box::new(it)));
     tokio::try_join!(
-        snapshot::send(ours, &leader.store, vote, &checkpoint, ClusterLevel::Two),
-        snapshot::receive(theirs, &node, ClusterLevel::Two),
+        snapshot::send(ours, &leader.store, vote, &checkpoint, FeatureLevel::Two),
+        snapshot::receive(theirs, &node, FeatureLevel::Two),
     )
     .unwrap();
     append(Some(log_id(2, 4)), Vec::new(), Some(log_id(2, 4))).await;
-    node.raft.wait(Some(LIMIT)).applied_index(Some(4), "all entries").await.unwrap();
-    assert_eq!(follower.visible_tags().await, [1, 2, 3, 4]);
+    node.raft.wait(Some(WAIT_TIMEOUT)).applied_index(Some(4), "all entries").await.unwrap();
+    assert_eq!(follower.visible_payload_tags().await, [1, 2, 3, 4]);
 }
 
 #[tokio::test]
@@ -96,12 +96,12 @@ async fn a_snapshot_transfer_resumes_after_a_crash_from_the_last_synced_batch() 
     leader.checkpoint().await;
     follower.stage_snapshot_from(&leader, 3).await;
     let early = follower.disk_image();
-    follower.store.sync_staged().await.unwrap();
+    follower.store.sync_staged_batches().await.unwrap();
     for (image, sent) in [(early, 6), (follower.disk_image(), 3)] {
         let mut follower = image.open().await;
         assert!(follower.next_index() > 1, "it keeps the entry that it has acknowledged");
         assert_eq!(follower.install_snapshot_from(&leader).await, sent);
-        assert_eq!(follower.visible_tags().await, [1, 2, 3, 4, 5, 6]);
+        assert_eq!(follower.visible_payload_tags().await, [1, 2, 3, 4, 5, 6]);
     }
 }
 
@@ -111,11 +111,11 @@ async fn another_leader_can_send_entries_after_an_interrupted_transfer() {
     let other = leader.disk_image().open().await;
     leader.checkpoint().await;
     follower.stage_snapshot_from(&leader, 4).await;
-    follower.store.sync_staged().await.unwrap();
+    follower.store.sync_staged_batches().await.unwrap();
     follower.store.truncate_after(Some(log_id(1, 1))).await.unwrap();
     follower.replicate_from(&other, 2..7).await;
-    follower.apply().await;
-    assert_eq!(follower.visible_tags().await, [1, 2, 3, 4, 5, 6]);
+    follower.apply_all_entries().await;
+    assert_eq!(follower.visible_payload_tags().await, [1, 2, 3, 4, 5, 6]);
     assert!(follower.stored_batches().await == leader.stored_batches().await);
 }
 
@@ -125,20 +125,20 @@ async fn a_snapshot_transfer_begins_at_the_leaders_start_offset() {
     leader.trim(2, 5).await;
     leader.checkpoint().await;
     assert_eq!(follower.install_snapshot_from(&leader).await, 1);
-    assert_eq!(follower.disk_image().open().await.visible_tags().await, [6]);
+    assert_eq!(follower.disk_image().open().await.visible_payload_tags().await, [6]);
 }
 
 #[tokio::test]
 async fn batches_missing_from_a_snapshot_leave_holes_and_delete_nothing() {
     let mut leader = TestNode::bootstrapped().await;
     let mut follower = leader.new_follower().await;
-    leader.send(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE))).await;
+    leader.propose_batches(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE_PAYLOAD_BYTES))).await;
     follower.replicate_from(&leader, 1..3).await;
-    leader.apply().await;
+    leader.apply_all_entries().await;
     leader.checkpoint().await;
     let damaged = leader.disk_image().flip_bit("", 2).flip_bit("", 6).open().await;
-    assert_eq!(damaged.new_follower().await.tags_by_offset().await, [1, 0, 3, 4, 5, 0]);
+    assert_eq!(damaged.new_follower().await.payload_tags_by_offset().await, [1, 0, 3, 4, 5, 0]);
     leader.store.client.trim_to(PARTITION_ID, 4).await.unwrap();
     follower.install_snapshot_from(&leader).await;
-    assert_eq!(follower.tags_by_offset().await, [1, 2, 0, 0, 5, 6]);
+    assert_eq!(follower.payload_tags_by_offset().await, [1, 2, 0, 0, 5, 6]);
 }

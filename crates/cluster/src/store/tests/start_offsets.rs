@@ -3,14 +3,14 @@
 use corelog::Poll;
 use corelog::replication::Deletion;
 
-use super::harness::{LARGE, PARTITION_ID, TestNode};
-use crate::entry::{ClusterLevel, Command, Consumer};
+use super::harness::{LARGE_PAYLOAD_BYTES, PARTITION_ID, TestNode};
+use crate::entry::{FeatureLevel, Command, Consumer};
 
 /// Returns a node with six applied batches. Its first segment ends at offset 4.
 async fn node_with_six_batches() -> TestNode {
     let mut node = TestNode::bootstrapped().await;
-    node.send(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE))).await;
-    node.apply().await;
+    node.propose_batches(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE_PAYLOAD_BYTES))).await;
+    node.apply_all_entries().await;
     node
 }
 
@@ -22,7 +22,7 @@ async fn plan_deletion(node: &TestNode) -> Command {
 
 #[tokio::test]
 async fn a_planned_deletion_is_dropped_if_the_catalog_or_consumer_offsets_change_first() {
-    for level in [ClusterLevel::One, ClusterLevel::Two] {
+    for level in [FeatureLevel::One, FeatureLevel::Two] {
         let mut node = node_with_six_batches().await;
         node.store.state().level = level;
         let (partition, consumer) = (node.partition(), Consumer { is_group: false, id: 1 });
@@ -30,19 +30,19 @@ async fn a_planned_deletion_is_dropped_if_the_catalog_or_consumer_offsets_change
         let outdated = plan_deletion(&node).await;
         node.change_catalog(1, |catalog| catalog.create_stream("other")).await;
         node.propose(1, [outdated, offset(2), plan_deletion(&node).await]).await;
-        node.apply().await;
+        node.apply_all_entries().await;
         node.propose(1, [plan_deletion(&node).await, offset(3)]).await;
-        node.apply().await;
-        assert_eq!(node.visible_tags().await, [1, 2, 3, 4, 5, 6]);
+        node.apply_all_entries().await;
+        assert_eq!(node.visible_payload_tags().await, [1, 2, 3, 4, 5, 6]);
         node.propose(1, [plan_deletion(&node).await]).await;
-        node.apply().await;
-        assert_eq!(node.visible_tags().await, [5, 6]);
+        node.apply_all_entries().await;
+        assert_eq!(node.visible_payload_tags().await, [5, 6]);
         assert_eq!(
             node.store
                 .state()
-                .slots
+                .entries_by_index
                 .values()
-                .map(|slot| ClusterLevel::required_by(&slot.entry))
+                .map(|slot| FeatureLevel::required_by(&slot.entry))
                 .max(),
             Some(level)
         );
@@ -59,7 +59,7 @@ async fn a_start_offset_inside_a_segment_survives_a_restart_and_a_snapshot() {
     follower.install_snapshot_from(&node).await;
     for node in [node.disk_image().open().await, follower] {
         assert_eq!(
-            (node.visible_tags().await, node.stored_batches().await.len()),
+            (node.visible_payload_tags().await, node.stored_batches().await.len()),
             (vec![3, 4, 5, 6], 6)
         );
         for poll in [Poll::offset(0), Poll::timestamp(1)] {
@@ -72,22 +72,22 @@ async fn a_start_offset_inside_a_segment_survives_a_restart_and_a_snapshot() {
 }
 
 #[tokio::test]
-async fn a_snapshot_can_skip_past_batches_that_became_visible_after_the_last_checkpoint() {
+async fn a_snapshot_with_a_later_start_offset_installs_over_visible_but_unapplied_batches() {
     for visible in [2, 3] {
         let mut leader = TestNode::bootstrapped().await;
         leader.checkpoint().await;
         let (mut follower, first) = (leader.new_follower().await, leader.next_index());
-        leader.send(1, &[1, 2, 3].map(|tag| (tag, LARGE))).await;
+        leader.propose_batches(1, &[1, 2, 3].map(|tag| (tag, LARGE_PAYLOAD_BYTES))).await;
         follower.replicate_from(&leader, first..first + 3).await;
         // Make the batches visible without applying them. As with evicted batches after a restart,
         // only the partition then records that they are committed.
         follower.store.client.log(PARTITION_ID).set_visible(visible).await.unwrap();
-        leader.send(2, &[4, 5, 6].map(|tag| (tag, LARGE))).await;
-        leader.apply().await;
+        leader.propose_batches(2, &[4, 5, 6].map(|tag| (tag, LARGE_PAYLOAD_BYTES))).await;
+        leader.apply_all_entries().await;
         leader.trim(2, 4).await;
         leader.checkpoint().await;
         follower.install_snapshot_from(&leader).await;
-        assert_eq!(follower.visible_tags().await, [5, 6]);
+        assert_eq!(follower.visible_payload_tags().await, [5, 6]);
     }
 }
 
@@ -95,9 +95,9 @@ async fn a_snapshot_can_skip_past_batches_that_became_visible_after_the_last_che
 async fn a_prefix_deleted_without_a_committed_entry_is_treated_as_damage() {
     let node = node_with_six_batches().await;
     node.store.client.trim_to(PARTITION_ID, 4).await.unwrap();
-    node.store.state().all_offsets_stale_until = None;
-    node.store.check_start_offsets().await.unwrap();
-    assert_eq!(node.tags_by_offset().await, [0, 0, 0, 0, 5, 6]);
+    node.store.state().resync_consumer_offsets_at_index = None;
+    node.store.request_repair_of_missing_prefixes().await.unwrap();
+    assert_eq!(node.payload_tags_by_offset().await, [0, 0, 0, 0, 5, 6]);
 }
 
 #[tokio::test]

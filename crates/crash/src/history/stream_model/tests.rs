@@ -3,8 +3,8 @@
 
 use super::*;
 
-const P: PartitionId = PartitionId::new(STREAM, 0, 0);
-const CREATE_PLAIN_TOPIC: Change =
+const PARTITION: PartitionId = PartitionId::new(OPERATOR_STREAM_ID, 0, 0);
+const CREATE_NO_FSYNC_TOPIC: Change =
     Change::CreateTopic { topic: 0, name: 1, partitions: 1, enforce_fsync: false };
 
 fn key(nth: u32) -> BatchKey {
@@ -15,49 +15,49 @@ fn key(nth: u32) -> BatchKey {
 #[derive(Clone, Default)]
 struct Fixture {
     model: StreamModel,
-    next_batch: u32,
+    next_batch_number: u32,
 }
 
 impl Fixture {
     /// Creates a model with one topic of one partition.
     fn new() -> Fixture {
         let mut fixture = Fixture::default();
-        fixture.apply(CREATE_PLAIN_TOPIC, 0);
+        fixture.request_and_acknowledge(CREATE_NO_FSYNC_TOPIC, 0);
         fixture
     }
 
     fn request(&mut self, change: Change) {
-        self.model.record_event(&Event::Changing(change)).expect("it may ask");
+        self.model.record_event(&Event::ChangeRequested(change)).expect("it may ask");
     }
 
-    fn apply(&mut self, change: Change, start: u64) {
+    fn request_and_acknowledge(&mut self, change: Change, start: u64) {
         self.request(change.clone());
-        self.model.record_event(&Event::Changed { change, start }).expect("it is true");
+        self.model.record_event(&Event::ChangeAcked { change, start_offset_after_trim: start }).expect("it is true");
     }
 
     fn submit(&mut self, level: Ack) -> BatchKey {
-        let key = key(self.next_batch);
-        self.next_batch += 1;
-        self.model.record_event(&Event::Submitted { partition: P, key, level }).expect("it is new");
+        let key = key(self.next_batch_number);
+        self.next_batch_number += 1;
+        self.model.record_event(&Event::Submitted { partition: PARTITION, key, level }).expect("it is new");
         key
     }
 
     fn acknowledge(&mut self, key: BatchKey, level: Ack, base: u64) -> Result<(), StreamViolation> {
         let appended = Appended { base_offset: base, base_timestamp: 100 + base, message_count: 2 };
-        self.model.record_event(&Event::Acked { partition: P, key, level, appended })
+        self.model.record_event(&Event::Acked { partition: PARTITION, key, level, appended })
     }
 
     /// Submits and acknowledges `count` batches of two messages each.
     fn append(&mut self, count: u32, level: Ack) {
         for _ in 0..count {
             let key = self.submit(level);
-            let base = self.first_partition().end;
+            let base = self.first_partition().end_offset;
             self.acknowledge(key, level, base).expect("it is true");
         }
     }
 
     fn store_offset(&mut self, offset: Option<u64>, level: Ack) {
-        self.apply(Change::StoreOffset { partition: P, consumer_id: 0, offset, level }, 0);
+        self.request_and_acknowledge(Change::StoreOffset { partition: PARTITION, consumer_id: 0, offset, level }, 0);
     }
 
     /// Returns the snapshot of the first partition.
@@ -66,17 +66,17 @@ impl Fixture {
     }
 
     /// Whether the model accepts this snapshot after `crash`.
-    fn allows(&self, crash: Crash, found: &StreamSnapshot) -> bool {
+    fn accepts_snapshot_after(&self, crash: Crash, snapshot: &StreamSnapshot) -> bool {
         let mut after = self.model.clone();
         after.record_crash(crash);
-        after.check_snapshot(found).is_ok()
+        after.check_snapshot(snapshot).is_ok()
     }
 
     /// Returns the model's snapshot with `change` applied to its first partition.
     fn snapshot_with(&self, change: impl FnOnce(&mut PartitionSnapshot)) -> StreamSnapshot {
-        let mut found = self.model.snapshot();
-        change(&mut found.topics.get_mut(&0).expect("it is there").partitions[0]);
-        found
+        let mut snapshot = self.model.snapshot();
+        change(&mut snapshot.topics.get_mut(&0).expect("it is there").partitions[0]);
+        snapshot
     }
 }
 
@@ -84,14 +84,14 @@ impl Fixture {
 fn drop_last_batches(count: usize) -> impl FnOnce(&mut PartitionSnapshot) {
     move |part| {
         part.batches.truncate(part.batches.len() - count);
-        part.end = part.batches.last().map_or(part.start, |last| last.end);
+        part.end_offset = part.batches.last().map_or(part.start_offset, |last| last.end);
     }
 }
 
 #[test]
 fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
     let mut fixture = Fixture::new();
-    fixture.apply(Change::CreateTopic { topic: 1, name: 2, partitions: 2, enforce_fsync: true }, 0);
+    fixture.request_and_acknowledge(Change::CreateTopic { topic: 1, name: 2, partitions: 2, enforce_fsync: true }, 0);
     fixture.append(2, Ack::Durable);
     let changes = [
         Change::CreateTopic { topic: 2, name: 3, partitions: 3, enforce_fsync: false },
@@ -105,23 +105,23 @@ fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
         let before = fixture.model.snapshot();
         let (mut requested, mut done) = (fixture.clone(), fixture.clone());
         requested.request(change.clone());
-        done.apply(change.clone(), 0);
+        done.request_and_acknowledge(change.clone(), 0);
         let after = done.model.snapshot();
         for crash in [Crash::Kill, Crash::PowerCut] {
             assert!(
-                requested.allows(crash, &before) && requested.allows(crash, &after),
+                requested.accepts_snapshot_after(crash, &before) && requested.accepts_snapshot_after(crash, &after),
                 "{change}"
             );
-            assert!(done.allows(crash, &after) && !done.allows(crash, &before), "{change} undone");
-            assert!(!fixture.allows(crash, &after), "{change}, which nobody asked for");
+            assert!(done.accepts_snapshot_after(crash, &after) && !done.accepts_snapshot_after(crash, &before), "{change} undone");
+            assert!(!fixture.accepts_snapshot_after(crash, &after), "{change}, which nobody asked for");
         }
     }
     // A partly applied change is rejected.
     fixture.request(Change::CreateTopic { topic: 2, name: 3, partitions: 3, enforce_fsync: false });
     let mut half = fixture.clone();
     half.model.unacknowledged.clear();
-    half.apply(Change::CreateTopic { topic: 2, name: 3, partitions: 2, enforce_fsync: false }, 0);
-    assert!(!fixture.allows(Crash::Kill, &half.model.snapshot()));
+    half.request_and_acknowledge(Change::CreateTopic { topic: 2, name: 3, partitions: 2, enforce_fsync: false }, 0);
+    assert!(!fixture.accepts_snapshot_after(Crash::Kill, &half.model.snapshot()));
 }
 
 #[test]
@@ -133,13 +133,13 @@ fn only_a_prefix_of_the_unacknowledged_changes_may_take_effect() {
     let mut all = fixture.clone();
     for change in &changes {
         fixture.request(change.clone());
-        all.apply(change.clone(), 0);
+        all.request_and_acknowledge(change.clone(), 0);
         states.push(all.model.snapshot());
     }
-    assert!(states.iter().all(|state| fixture.allows(Crash::PowerCut, state)));
+    assert!(states.iter().all(|state| fixture.accepts_snapshot_after(Crash::PowerCut, state)));
     let mut only_second = Fixture::new();
-    only_second.apply(changes[1].clone(), 0);
-    assert!(!fixture.allows(Crash::PowerCut, &only_second.model.snapshot()));
+    only_second.request_and_acknowledge(changes[1].clone(), 0);
+    assert!(!fixture.accepts_snapshot_after(Crash::PowerCut, &only_second.model.snapshot()));
 }
 
 #[test]
@@ -148,8 +148,8 @@ fn a_log_must_keep_guaranteed_batches_and_contain_no_unexpected_ones() {
     fixture.append(2, Ack::Durable);
     fixture.append(1, Ack::Written);
     fixture.append(2, Ack::Appended);
-    let open = fixture.submit(Ack::Durable);
-    let allowed = |crash, found: &StreamSnapshot| fixture.allows(crash, found);
+    let unacked_key = fixture.submit(Ack::Durable);
+    let allowed = |crash, found: &StreamSnapshot| fixture.accepts_snapshot_after(crash, found);
     for lost in 0..=5 {
         let found = fixture.snapshot_with(drop_last_batches(lost));
         assert_eq!(allowed(Crash::Kill, &found), lost <= 2, "{lost} were lost");
@@ -158,19 +158,19 @@ fn a_log_must_keep_guaranteed_batches_and_contain_no_unexpected_ones() {
     let add = |key, base, time| {
         fixture.snapshot_with(|part| {
             part.batches.push(BatchLocation { key, base, end: base + 1, time });
-            part.end = base + 1;
+            part.end_offset = base + 1;
         })
     };
-    assert!(allowed(Crash::Kill, &add(open, 10, 200)));
+    assert!(allowed(Crash::Kill, &add(unacked_key, 10, 200)));
     let invalid_snapshots = [
         ("of no offer", add(key(99), 10, 200)),
-        ("a time that went back", add(open, 10, 100)),
-        ("a gap", add(open, 11, 200)),
+        ("a time that went back", add(unacked_key, 10, 100)),
+        ("a gap", add(unacked_key, 11, 200)),
         ("one from the middle", fixture.snapshot_with(|part| _ = part.batches.remove(1))),
-        ("another in its place", fixture.snapshot_with(|part| part.batches[1].key = open)),
+        ("another in its place", fixture.snapshot_with(|part| part.batches[1].key = unacked_key)),
         ("another time", fixture.snapshot_with(|part| part.batches[4].time += 1)),
-        ("less than it says", fixture.snapshot_with(|part| part.end += 1)),
-        ("a start that moved", fixture.snapshot_with(|part| part.start = 2)),
+        ("less than it says", fixture.snapshot_with(|part| part.end_offset += 1)),
+        ("a start that moved", fixture.snapshot_with(|part| part.start_offset = 2)),
     ];
     for (what, found) in invalid_snapshots {
         assert!(!allowed(Crash::Kill, &found), "{what}");
@@ -180,12 +180,12 @@ fn a_log_must_keep_guaranteed_batches_and_contain_no_unexpected_ones() {
 #[test]
 fn an_enforce_fsync_topic_must_keep_every_acknowledged_batch_and_offset() {
     let mut fixture = Fixture::default();
-    fixture.apply(Change::CreateTopic { topic: 0, name: 1, partitions: 1, enforce_fsync: true }, 0);
+    fixture.request_and_acknowledge(Change::CreateTopic { topic: 0, name: 1, partitions: 1, enforce_fsync: true }, 0);
     fixture.append(2, Ack::Appended);
     fixture.store_offset(Some(1), Ack::Appended);
-    assert!(fixture.allows(Crash::PowerCut, &fixture.model.snapshot()));
-    assert!(!fixture.allows(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1))));
-    assert!(!fixture.allows(Crash::PowerCut, &fixture.snapshot_with(|part| part.offsets.clear())));
+    assert!(fixture.accepts_snapshot_after(Crash::PowerCut, &fixture.model.snapshot()));
+    assert!(!fixture.accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1))));
+    assert!(!fixture.accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(|part| part.offsets_by_consumer.clear())));
 }
 
 #[test]
@@ -193,12 +193,12 @@ fn purged_or_deleted_batches_must_not_reappear() {
     let mut fixture = Fixture::new();
     fixture.append(3, Ack::Durable);
     let before = fixture.first_partition();
-    fixture.apply(Change::PurgeTopic { topic: 0 }, 0);
-    assert!(fixture.allows(Crash::Kill, &fixture.model.snapshot()));
-    assert!(!fixture.allows(Crash::Kill, &fixture.snapshot_with(|part| *part = before.clone())));
-    fixture.apply(Change::DeleteTopic { topic: 0 }, 0);
-    fixture.apply(CREATE_PLAIN_TOPIC, 0);
-    assert!(!fixture.allows(Crash::Kill, &fixture.snapshot_with(|part| *part = before)));
+    fixture.request_and_acknowledge(Change::PurgeTopic { topic: 0 }, 0);
+    assert!(fixture.accepts_snapshot_after(Crash::Kill, &fixture.model.snapshot()));
+    assert!(!fixture.accepts_snapshot_after(Crash::Kill, &fixture.snapshot_with(|part| *part = before.clone())));
+    fixture.request_and_acknowledge(Change::DeleteTopic { topic: 0 }, 0);
+    fixture.request_and_acknowledge(CREATE_NO_FSYNC_TOPIC, 0);
+    assert!(!fixture.accepts_snapshot_after(Crash::Kill, &fixture.snapshot_with(|part| *part = before)));
 }
 
 #[test]
@@ -209,22 +209,22 @@ fn a_stored_offset_must_not_be_older_than_its_last_durable_value() {
     fixture.store_offset(Some(4), Ack::Written);
     fixture.store_offset(Some(6), Ack::Appended);
     fixture.request(Change::StoreOffset {
-        partition: P,
+        partition: PARTITION,
         consumer_id: 0,
         offset: Some(8),
         level: Ack::Durable,
     });
     let at = |fixture: &Fixture, offset: Option<u64>| {
         let found = fixture.snapshot_with(|part| {
-            part.offsets = offset.map(|offset| (0, offset)).into_iter().collect();
+            part.offsets_by_consumer = offset.map(|offset| (0, offset)).into_iter().collect();
         });
-        fixture.allows(Crash::PowerCut, &found)
+        fixture.accepts_snapshot_after(Crash::PowerCut, &found)
     };
     let allowed: Vec<_> = (0..10).filter(|offset| at(&fixture, Some(*offset))).collect();
     assert_eq!((allowed, at(&fixture, None)), (vec![4, 6, 8], false));
     assert!(
         !fixture
-            .allows(Crash::PowerCut, &fixture.snapshot_with(|part| _ = part.offsets.insert(1, 4)))
+            .accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(|part| _ = part.offsets_by_consumer.insert(1, 4)))
     );
     // A deleted offset must not reappear.
     fixture.model.unacknowledged.clear();
@@ -238,13 +238,13 @@ fn a_stored_offset_must_not_be_older_than_its_last_durable_value() {
     let clamped_to = |offset: u64| {
         fixture.snapshot_with(|part| {
             drop_last_batches(1)(part);
-            part.offsets.insert(0, offset);
+            part.offsets_by_consumer.insert(0, offset);
         })
     };
-    assert!(fixture.allows(Crash::Kill, &clamped_to(1)));
+    assert!(fixture.accepts_snapshot_after(Crash::Kill, &clamped_to(1)));
     assert!(
-        !fixture.allows(Crash::Kill, &clamped_to(3))
-            && !fixture.allows(Crash::Kill, &clamped_to(0))
+        !fixture.accepts_snapshot_after(Crash::Kill, &clamped_to(3))
+            && !fixture.accepts_snapshot_after(Crash::Kill, &clamped_to(0))
     );
 }
 
@@ -254,28 +254,28 @@ fn a_trim_must_end_at_a_batch_boundary_and_keep_unconsumed_messages() {
     fixture.append(4, Ack::Durable);
     let trimmed_to = |fixture: &Fixture, start: u64| {
         fixture.snapshot_with(|part| {
-            part.start = start;
+            part.start_offset = start;
             part.batches.retain(|other| other.base >= start);
         })
     };
-    let trim = Change::Trim { partition: P, count: 1 };
+    let trim = Change::Trim { partition: PARTITION, count: 1 };
     fixture.request(trim.clone());
     let allowed: Vec<_> =
-        (0..9).filter(|at| fixture.allows(Crash::Kill, &trimmed_to(&fixture, *at))).collect();
+        (0..9).filter(|at| fixture.accepts_snapshot_after(Crash::Kill, &trimmed_to(&fixture, *at))).collect();
     assert_eq!(allowed, [0, 2, 4, 6, 8], "not answered, so it may begin with any batch");
     fixture
         .model
-        .record_event(&Event::Changed { change: trim.clone(), start: 4 })
+        .record_event(&Event::ChangeAcked { change: trim.clone(), start_offset_after_trim: 4 })
         .expect("it is true");
-    assert!(fixture.allows(Crash::Kill, &trimmed_to(&fixture, 4)));
+    assert!(fixture.accepts_snapshot_after(Crash::Kill, &trimmed_to(&fixture, 4)));
     let mut before = trimmed_to(&fixture, 4);
-    before.topics.get_mut(&0).expect("it is there").partitions[0].start = 2;
-    assert!(!fixture.allows(Crash::Kill, &before));
+    before.topics.get_mut(&0).expect("it is there").partitions[0].start_offset = 2;
+    assert!(!fixture.accepts_snapshot_after(Crash::Kill, &before));
     fixture.store_offset(Some(5), Ack::Durable);
     fixture.request(trim.clone());
     let mut other = fixture.clone();
-    assert!(fixture.model.record_event(&Event::Changed { change: trim.clone(), start: 6 }).is_ok());
-    assert!(other.model.record_event(&Event::Changed { change: trim, start: 8 }).is_err());
+    assert!(fixture.model.record_event(&Event::ChangeAcked { change: trim.clone(), start_offset_after_trim: 6 }).is_ok());
+    assert!(other.model.record_event(&Event::ChangeAcked { change: trim, start_offset_after_trim: 8 }).is_err());
 }
 
 #[test]
@@ -300,9 +300,9 @@ fn an_accepted_snapshot_becomes_durable_and_can_be_imported_into_another_model()
     assert!(
         fixture.model.snapshot() == found && fixture.model.clone().check_snapshot(&found).is_ok()
     );
-    assert!(!fixture.allows(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1))));
+    assert!(!fixture.accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1))));
     let mut other = Fixture::default();
     other.model.import_snapshot(&found);
-    assert!(other.allows(Crash::PowerCut, &found));
-    assert!(!other.allows(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1))));
+    assert!(other.accepts_snapshot_after(Crash::PowerCut, &found));
+    assert!(!other.accepts_snapshot_after(Crash::PowerCut, &fixture.snapshot_with(drop_last_batches(1))));
 }

@@ -5,27 +5,27 @@ use bytes::Bytes;
 use super::*;
 use crate::power::trace::TraceEntry;
 
-const BLOCK: usize = 4096;
+const BLOCK_BYTES: usize = 4096;
 /// Blocks filled with this byte are not torn into sectors.
-const UNTEARABLE_BYTE: u8 = 0xee;
+const ATOMIC_BLOCK_FILL_BYTE: u8 = 0xee;
 
 /// Builds a short device trace.
 #[derive(Default)]
 struct TraceBuilder(DeviceTrace);
 
 impl TraceBuilder {
-    /// Submits a write of `blocks` blocks filled with the byte `with`, starting at block `block`.
-    fn submit(&mut self, block: u64, blocks: usize, with: u8) -> usize {
-        let bytes = Bytes::from(vec![with; blocks * BLOCK]);
-        self.0.push(TraceEntry::Write { at: block * BLOCK as u64, bytes })
+    /// Submits a write of `blocks` blocks filled with the byte `fill_byte`, starting at block `block`.
+    fn submit(&mut self, block: u64, blocks: usize, fill_byte: u8) -> usize {
+        let bytes = Bytes::from(vec![fill_byte; blocks * BLOCK_BYTES]);
+        self.0.push(TraceEntry::Write { device_position: block * BLOCK_BYTES as u64, bytes })
     }
 
     fn complete(&mut self, write: usize) {
-        self.0.push(TraceEntry::Completed { write });
+        self.0.push(TraceEntry::WriteCompleted { write_entry_index: write });
     }
 
-    fn write(&mut self, block: u64, blocks: usize, with: u8) {
-        let write = self.submit(block, blocks, with);
+    fn write(&mut self, block: u64, blocks: usize, fill_byte: u8) {
+        let write = self.submit(block, blocks, fill_byte);
         self.complete(write);
     }
 
@@ -33,7 +33,7 @@ impl TraceBuilder {
         self.0.push(TraceEntry::Flush);
     }
 
-    fn end(&self) -> usize {
+    fn end_position(&self) -> usize {
         self.0.entries().len()
     }
 
@@ -46,11 +46,11 @@ impl TraceBuilder {
         seed: u64,
         blocks: usize,
     ) -> Vec<u8> {
-        let cut = PowerCut { position, pattern, seed, ignored_flushes: 0 };
-        let image = cut.build_image(&Image::new(64 * BLOCK as u64), &self.0, |_, bytes| {
-            bytes[0] != UNTEARABLE_BYTE
+        let cut = PowerCut { trace_position: position, pattern, seed, ignored_flushes: 0 };
+        let image = cut.build_image(&Image::new(64 * BLOCK_BYTES as u64), &self.0, |_, bytes| {
+            bytes[0] != ATOMIC_BLOCK_FILL_BYTE
         });
-        let mut bytes = vec![0; blocks * BLOCK];
+        let mut bytes = vec![0; blocks * BLOCK_BYTES];
         image.read(0, &mut bytes);
         assert!(bytes.chunks(512).all(|sector| sector.iter().all(|byte| *byte == sector[0])));
         bytes.chunks(512).map(|sector| sector[0]).collect()
@@ -72,7 +72,7 @@ impl TraceBuilder {
     /// Returns the distinct states of the first `blocks` blocks after many cuts at the trace's end.
     fn possible_outcomes(&self, pattern: LossPattern, blocks: usize) -> Vec<Vec<u8>> {
         let mut all: Vec<_> =
-            (0..400).map(|seed| self.blocks_after_cut(self.end(), pattern, seed, blocks)).collect();
+            (0..400).map(|seed| self.blocks_after_cut(self.end_position(), pattern, seed, blocks)).collect();
         all.sort();
         all.dedup();
         all
@@ -89,14 +89,14 @@ fn flushed_writes_survive_every_loss_pattern() {
     for (pattern, name) in LOSS_PATTERNS {
         for seed in 0..50 {
             assert_eq!(
-                trace.sectors_after_cut(trace.end(), pattern, seed, 2)[..16],
+                trace.sectors_after_cut(trace.end_position(), pattern, seed, 2)[..16],
                 [1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 2, 2, 2, 2, 2, 2],
                 "{name}"
             );
         }
     }
     // If the power is cut before the flush, the earlier writes can still be lost.
-    assert_eq!(trace.blocks_after_cut(4, LossPattern::None, 0, 2), [0, 0]);
+    assert_eq!(trace.blocks_after_cut(4, LossPattern::KeepNone, 0, 2), [0, 0]);
 }
 
 #[test]
@@ -106,9 +106,9 @@ fn a_flush_covers_only_writes_that_completed_before_it() {
     trace.write(1, 1, 2);
     trace.flush();
     trace.complete(late);
-    assert_eq!(trace.blocks_after_cut(trace.end(), LossPattern::None, 0, 2), [0, 2]);
+    assert_eq!(trace.blocks_after_cut(trace.end_position(), LossPattern::KeepNone, 0, 2), [0, 2]);
     trace.flush();
-    assert_eq!(trace.blocks_after_cut(trace.end(), LossPattern::None, 0, 2), [1, 2]);
+    assert_eq!(trace.blocks_after_cut(trace.end_position(), LossPattern::KeepNone, 0, 2), [1, 2]);
 }
 
 #[test]
@@ -119,21 +119,21 @@ fn each_loss_pattern_keeps_the_expected_unflushed_writes() {
     for block in 0..3 {
         trace.write(block, 1, block as u8 + 1);
     }
-    assert_eq!(trace.possible_outcomes(LossPattern::None, 4), [[0, 0, 0, 9]]);
-    assert_eq!(trace.possible_outcomes(LossPattern::All, 4), [[1, 2, 3, 9]]);
+    assert_eq!(trace.possible_outcomes(LossPattern::KeepNone, 4), [[0, 0, 0, 9]]);
+    assert_eq!(trace.possible_outcomes(LossPattern::KeepAll, 4), [[1, 2, 3, 9]]);
     assert_eq!(
-        trace.possible_outcomes(LossPattern::Prefix, 4),
+        trace.possible_outcomes(LossPattern::KeepPrefix, 4),
         [[0, 0, 0, 9], [1, 0, 0, 9], [1, 2, 0, 9], [1, 2, 3, 9]]
     );
     assert_eq!(
-        trace.possible_outcomes(LossPattern::AllButOne, 4),
+        trace.possible_outcomes(LossPattern::KeepAllButOne, 4),
         [[0, 2, 3, 9], [1, 0, 3, 9], [1, 2, 0, 9], [1, 2, 3, 9]]
     );
     assert_eq!(
-        trace.possible_outcomes(LossPattern::One, 4),
+        trace.possible_outcomes(LossPattern::KeepOne, 4),
         [[0, 0, 0, 9], [0, 0, 3, 9], [0, 2, 0, 9], [1, 0, 0, 9]]
     );
-    assert_eq!(trace.possible_outcomes(LossPattern::RandomSubset, 4).len(), 8, "every subset");
+    assert_eq!(trace.possible_outcomes(LossPattern::KeepRandomSubset, 4).len(), 8, "every subset");
 }
 
 #[test]
@@ -141,15 +141,15 @@ fn writes_are_torn_at_aligned_boundaries() {
     let mut trace = TraceBuilder::default();
     trace.write(0, 2, 1);
     let torn: Vec<_> = (0..200)
-        .map(|seed| trace.sectors_after_cut(trace.end(), LossPattern::Torn512, seed, 2))
+        .map(|seed| trace.sectors_after_cut(trace.end_position(), LossPattern::Torn512, seed, 2))
         .collect();
     assert!(torn.iter().any(|sectors| sectors[..8].contains(&0) && sectors[..8].contains(&1)));
     assert_eq!(trace.possible_outcomes(LossPattern::Torn4096, 2), [[0, 0], [0, 1], [1, 0], [1, 1]]);
 
     let mut trace = TraceBuilder::default();
-    trace.write(0, 2, UNTEARABLE_BYTE);
+    trace.write(0, 2, ATOMIC_BLOCK_FILL_BYTE);
     let halves =
-        [[0, 0], [0, UNTEARABLE_BYTE], [UNTEARABLE_BYTE, 0], [UNTEARABLE_BYTE, UNTEARABLE_BYTE]];
+        [[0, 0], [0, ATOMIC_BLOCK_FILL_BYTE], [ATOMIC_BLOCK_FILL_BYTE, 0], [ATOMIC_BLOCK_FILL_BYTE, ATOMIC_BLOCK_FILL_BYTE]];
     assert_eq!(
         trace.possible_outcomes(LossPattern::Torn512, 2),
         halves,
@@ -158,11 +158,11 @@ fn writes_are_torn_at_aligned_boundaries() {
 
     // An unaligned write's first piece ends at the block boundary.
     let mut trace = TraceBuilder::default();
-    let bytes = Bytes::from(vec![1; BLOCK]);
-    let write = trace.0.push(TraceEntry::Write { at: 512, bytes });
+    let bytes = Bytes::from(vec![1; BLOCK_BYTES]);
+    let write = trace.0.push(TraceEntry::Write { device_position: 512, bytes });
     trace.complete(write);
     let torn: Vec<_> = (0..200)
-        .map(|seed| trace.sectors_after_cut(trace.end(), LossPattern::Torn4096, seed, 2))
+        .map(|seed| trace.sectors_after_cut(trace.end_position(), LossPattern::Torn4096, seed, 2))
         .collect();
     let halves = [[0; 16], [0, 1, 1, 1, 1, 1, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0]];
     assert!(halves.iter().all(|half| torn.iter().any(|sectors| sectors[..] == half[..])));
@@ -174,7 +174,7 @@ fn only_concurrent_writes_are_reordered() {
     let (first, second) = (trace.submit(0, 1, 1), trace.submit(0, 1, 2));
     trace.complete(first);
     trace.complete(second);
-    assert_eq!(trace.possible_outcomes(LossPattern::RandomSubset, 1), [[0], [1], [2]]);
+    assert_eq!(trace.possible_outcomes(LossPattern::KeepRandomSubset, 1), [[0], [1], [2]]);
     let mut both_kept = TraceBuilder::default();
     both_kept.write(0, 1, 1);
     both_kept.write(0, 1, 2);
@@ -186,7 +186,7 @@ fn only_concurrent_writes_are_reordered() {
     );
     trace.flush();
     assert_eq!(trace.possible_outcomes(LossPattern::Reordered, 1), [[1], [2]], "side by side");
-    assert_eq!(trace.possible_outcomes(LossPattern::None, 1), [[2]]);
+    assert_eq!(trace.possible_outcomes(LossPattern::KeepNone, 1), [[2]]);
 }
 
 #[test]
@@ -198,14 +198,14 @@ fn ignored_flushes_leave_their_writes_unflushed() {
     trace.flush();
     let left = |ignored_flushes| {
         let cut = PowerCut {
-            position: trace.end(),
-            pattern: LossPattern::None,
+            trace_position: trace.end_position(),
+            pattern: LossPattern::KeepNone,
             seed: 0,
             ignored_flushes,
         };
-        let mut bytes = vec![0; 2 * BLOCK];
-        cut.build_image(&Image::new(64 * BLOCK as u64), &trace.0, |_, _| true).read(0, &mut bytes);
-        (bytes[0], bytes[BLOCK], trace.0.count_unflushed_before(trace.end(), ignored_flushes))
+        let mut bytes = vec![0; 2 * BLOCK_BYTES];
+        cut.build_image(&Image::new(64 * BLOCK_BYTES as u64), &trace.0, |_, _| true).read(0, &mut bytes);
+        (bytes[0], bytes[BLOCK_BYTES], trace.0.count_unflushed_before(trace.end_position(), ignored_flushes))
     };
     assert_eq!([left(0), left(1), left(2)], [(1, 2, 0), (1, 0, 1), (0, 0, 2)]);
 }

@@ -13,5 +13,5 @@ mod process;
 mod round;
 mod script;
 
-pub use process::{verify, write};
-pub use round::{ReplicaStats, has_saved_image, replay, round};
+pub use process::{verify, run_recorded_replica};
+pub use round::{ReplicaStats, has_saved_image, replay_saved_failure, run_round};

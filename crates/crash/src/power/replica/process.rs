@@ -7,7 +7,7 @@ use std::{fs, io};
 use corelog::error::OpenError;
 use corelog::{Ack, Client, Engine, Poll, TopicConfig};
 
-use super::script::{LogState, PARTITION, SEGMENT_BYTES, Script, Step, batch};
+use super::script::{LogState, PARTITION, SEGMENT_BYTES, Script, ReplicaStep, batch};
 use crate::checker::small_engine;
 use crate::topics::create_topic;
 
@@ -26,17 +26,17 @@ fn open(dir: &Path) -> Result<Engine, OpenError> {
 ///
 /// # Errors
 /// A step fails.
-pub fn write(seed: u64, dir: &Path) -> Result<(), String> {
-    run(&Script::generate(seed), dir).map_err(|error| error.to_string())
+pub fn run_recorded_replica(seed: u64, dir: &Path) -> Result<(), String> {
+    run_script(&Script::generate(seed), dir).map_err(|error| error.to_string())
 }
 
-fn run(script: &Script, dir: &Path) -> BoxResult {
+fn run_script(script: &Script, dir: &Path) -> BoxResult {
     let engine = open(&dir.join("data"))?;
     let client = engine.client();
     for (number, (step, after)) in script.steps.iter().enumerate() {
         let log = client.log(PARTITION);
         match *step {
-            Step::Create => {
+            ReplicaStep::Create => {
                 let config = TopicConfig {
                     partitions: 1,
                     segment_bytes: SEGMENT_BYTES,
@@ -45,16 +45,16 @@ fn run(script: &Script, dir: &Path) -> BoxResult {
                 };
                 create_topic(&client, 0, 0, config)?;
             }
-            Step::Append(ack) => {
-                log.append_stamped(batch(number as u128, after.end() - 1), ack).wait()?;
+            ReplicaStep::Append(ack) => {
+                log.append_stamped(batch(number as u128, after.end_offset() - 1), ack).wait()?;
             }
-            Step::Truncate(end) => _ = log.truncate_to(end).wait()?,
-            Step::Reset(offset) => _ = log.reset_to(offset).wait()?,
-            Step::Trim(offset) => {
+            ReplicaStep::Truncate(end) => _ = log.truncate_to(end).wait()?,
+            ReplicaStep::Reset(offset) => _ = log.reset_to(offset).wait()?,
+            ReplicaStep::Trim(offset) => {
                 log.set_visible(offset).wait()?;
                 client.trim_to(PARTITION, offset).wait()?;
             }
-            Step::Backup => _ = client.backup(dir.join("backup")).wait()?,
+            ReplicaStep::Backup => _ = client.backup(dir.join("backup")).wait()?,
         }
         println!("{step:?}");
         io::stdin().read_line(&mut String::new())?;
@@ -67,17 +67,17 @@ fn run(script: &Script, dir: &Path) -> BoxResult {
 ///
 /// # Errors
 /// The first violated guarantee.
-pub fn verify(seed: u64, dir: &Path, done: usize, begun: usize) -> Result<(), String> {
+pub fn verify(seed: u64, dir: &Path, steps_acked: usize, steps_started: usize) -> Result<(), String> {
     let script = Script::generate(seed);
-    let checked = check_log(&script, &dir.join("data"), done, begun)
-        .and_then(|()| check_backup(&script, &dir.join("backup"), done, begun));
+    let checked = check_log(&script, &dir.join("data"), steps_acked, steps_started)
+        .and_then(|()| check_backup(&script, &dir.join("backup"), steps_acked, steps_started));
     checked.map_err(|error| {
-        let steps: Vec<Step> = script.steps[..begun].iter().map(|(step, _)| *step).collect();
-        format!("guarantee violated: {error}\n  {done} of these were acknowledged: {steps:?}")
+        let steps: Vec<ReplicaStep> = script.steps[..steps_started].iter().map(|(step, _)| *step).collect();
+        format!("guarantee violated: {error}\n  {steps_acked} of these were acknowledged: {steps:?}")
     })
 }
 
-fn check_log(script: &Script, dir: &Path, done: usize, begun: usize) -> BoxResult {
+fn check_log(script: &Script, dir: &Path, steps_acked: usize, steps_started: usize) -> BoxResult {
     let engine = open(dir)?;
     for (_, opened) in &engine.opened().not_clean {
         if !opened.as_ref().is_ok_and(|report| {
@@ -88,30 +88,30 @@ fn check_log(script: &Script, dir: &Path, done: usize, begun: usize) -> BoxResul
     }
     let client = engine.client();
     let found = read_log(&client)?;
-    let (mut before, (step, after)) = (script.steps[done - 1].1.clone(), &script.steps[begun - 1]);
+    let (mut before, (step, after)) = (script.steps[steps_acked - 1].1.clone(), &script.steps[steps_started - 1]);
     match *step {
-        Step::Truncate(end) if begun > done => before.durable = before.durable.min(end),
-        Step::Reset(_) if begun > done => before.durable = before.start,
+        ReplicaStep::Truncate(end) if steps_started > steps_acked => before.durable = before.durable.min(end),
+        ReplicaStep::Reset(_) if steps_started > steps_acked => before.durable = before.start,
         _ => {}
     }
     let fits = |log: &LogState| {
-        found.start == log.start && log.ids.starts_with(&found.ids) && found.end() >= log.durable
+        found.start == log.start && log.ids.starts_with(&found.ids) && found.end_offset() >= log.durable
     };
     if !fits(&before) && !fits(after) {
         return Err(format!("found {found:?}, expected a prefix of {before:?} or {after:?}").into());
     }
     // The recovered log must accept an append and a truncation. `check_backup` runs afterwards, so
     // it also verifies that they leave the backup unchanged.
-    let (log, end) = (client.log(PARTITION), found.end());
+    let (log, end) = (client.log(PARTITION), found.end_offset());
     log.append_stamped(batch(u128::MAX, end), Ack::Durable).wait()?;
     log.truncate_to(found.start + 1).wait()?;
     Ok(engine.close_blocking()?)
 }
 
-fn check_backup(script: &Script, dir: &Path, done: usize, begun: usize) -> BoxResult {
-    let number = script.steps[..begun].iter().position(|(step, _)| *step == Step::Backup);
+fn check_backup(script: &Script, dir: &Path, steps_acked: usize, steps_started: usize) -> BoxResult {
+    let number = script.steps[..steps_started].iter().position(|(step, _)| *step == ReplicaStep::Backup);
     let Some(number) = number else { return Ok(()) };
-    let was_running = number == done;
+    let was_running = number == steps_acked;
     if fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none()) {
         return if was_running { Ok(()) } else { Err("the completed backup is lost".into()) };
     }
@@ -142,16 +142,16 @@ fn read_log(client: &Client) -> BoxResult<LogState> {
         return Err("a poll sees messages that were not made visible".into());
     }
     let mut found = LogState { start: bounds.start, ids: Vec::new(), durable: bounds.end };
-    while found.end() < bounds.end {
-        let records = log.read_batches(Poll::offset(found.end())).wait()?;
+    while found.end_offset() < bounds.end {
+        let records = log.read_batches(Poll::offset(found.end_offset())).wait()?;
         if records.is_empty() {
-            return Err(format!("nothing can be read at {} of {bounds:?}", found.end()).into());
+            return Err(format!("nothing can be read at {} of {bounds:?}", found.end_offset()).into());
         }
         for stored in records.batches() {
             let stored = stored?;
             let id = stored.verify()?.frames().next().map_or(0, |frame| frame.id());
-            if stored.bytes() != batch(id, found.end()) {
-                return Err(format!("the batch at {} is not as appended", found.end()).into());
+            if stored.bytes() != batch(id, found.end_offset()) {
+                return Err(format!("the batch at {} is not as appended", found.end_offset()).into());
             }
             found.ids.push(id);
         }

@@ -11,33 +11,33 @@ use clap::ValueEnum;
 use corelog_io::sim::Rng;
 
 use super::process::{COMPLETE_BACKUP_LINE, INCOMPLETE_BACKUP_LINE};
-use super::script::{Script, Step};
+use super::script::{Script, ReplicaStep};
 use crate::power::cut::{LOSS_PATTERNS, LossPattern, PowerCut};
 use crate::power::device::{Device, FileSystem};
 use crate::power::image::Image;
-use crate::power::machine::Trouble;
+use crate::power::machine::HarnessError;
 use crate::power::recorder::Recording;
 use crate::power::round::{Harness, PROCESS_TIMEOUT, RoundError};
 use crate::power::supervisor::{KillLimits, supervise};
 use crate::power::trace::DeviceTrace;
 use crate::runtime;
 
-/// The file that describes a saved image. It holds the fields of [`ReplicaCase`].
-const CASE_FILE: &str = "replica";
+/// The file that describes a saved image. It holds the fields of [`ImageCheckParams`].
+const CHECK_PARAMS_FILE: &str = "replica";
 
 /// Counts of the images that were checked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ReplicaStats {
-    images: u64,
-    in_truncation: u64,
-    in_reset: u64,
+    images_checked: u64,
+    cuts_during_truncation: u64,
+    cuts_during_reset: u64,
     incomplete_backups: u64,
     complete_backups: u64,
 }
 
 impl fmt::Display for ReplicaStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ReplicaStats { images, in_truncation, in_reset, incomplete_backups, complete_backups } =
+        let ReplicaStats { images_checked: images, cuts_during_truncation: in_truncation, cuts_during_reset: in_reset, incomplete_backups, complete_backups } =
             self;
         write!(
             f,
@@ -49,59 +49,59 @@ impl fmt::Display for ReplicaStats {
 }
 
 /// The parameters needed to check an image.
-struct ReplicaCase {
+struct ImageCheckParams {
     fs: FileSystem,
     seed: u64,
     /// Steps that were acknowledged before the cut.
-    done: usize,
+    steps_acked: usize,
     /// Steps that had started before the power cut: `steps_acked`, or one more.
-    begun: usize,
+    steps_started: usize,
 }
 
 /// Runs the round of `seed` and adds its counts to `stats`.
 ///
 /// # Errors
 /// A violated guarantee, or a failure of the harness.
-pub fn round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Result<(), RoundError> {
-    let steps: Vec<Step> = Script::generate(seed).steps.iter().map(|(step, _)| *step).collect();
-    let (trace, acknowledged) = record(harness, seed, steps.len())?;
-    let is_append = |number: &usize| matches!(steps[*number], Step::Append(_));
+pub fn run_round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Result<(), RoundError> {
+    let steps: Vec<ReplicaStep> = Script::generate(seed).steps.iter().map(|(step, _)| *step).collect();
+    let (trace, acknowledged) = record_workload(harness, seed, steps.len())?;
+    let is_append = |number: &usize| matches!(steps[*number], ReplicaStep::Append(_));
     let (appends, others): (Vec<usize>, Vec<usize>) = (1..steps.len()).partition(is_append);
     let mut random = Rng::from_words(&[seed, 5]);
     // The power cuts cycle through the steps. One pass has two cuts, one during the step and one
     // after it, for each step that is not an append and for one random append.
     let per_pass = 2 * (others.len() + 1);
-    for nth in 0..harness.cuts {
+    for nth in 0..harness.cuts_per_recording {
         let number =
             others.get(nth % per_pass / 2).copied().unwrap_or_else(|| random.pick(&appends));
         let (from, to) = (acknowledged[number - 1], acknowledged[number]);
         let flushes: Vec<usize> = trace.flushes_before(to).filter(|at| *at >= from).collect();
         let (position, pattern) = match (nth % 2, nth / per_pass) {
-            (1, 0) => (to, LossPattern::None),
+            (1, 0) => (to, LossPattern::KeepNone),
             (1, _) => (to, random.pick(&LOSS_PATTERNS).0),
             _ if flushes.is_empty() => (from.midpoint(to), random.pick(&LOSS_PATTERNS).0),
             (_, 0) => (flushes[flushes.len() / 2], random.pick(&LOSS_PATTERNS).0),
             _ => (random.pick(&flushes) + random.below(2) as usize, random.pick(&LOSS_PATTERNS).0),
         };
         let cut = PowerCut {
-            position,
+            trace_position: position,
             pattern,
             seed: random.next_u64(),
             ignored_flushes: harness.ignored_flushes,
         };
         let image =
-            cut.build_image(&harness.pristine, &trace, |at, b| harness.fs.survives_tearing(at, b));
+            cut.build_image(&harness.empty_fs_image, &trace, |at, b| harness.fs.tolerates_torn_write(at, b));
         let done = acknowledged.partition_point(|at| *at <= position);
         let is_running = done < steps.len() && acknowledged[done - 1] < position;
         let case =
-            ReplicaCase { fs: harness.fs, seed, done, begun: done + usize::from(is_running) };
+            ImageCheckParams { fs: harness.fs, seed, steps_acked: done, steps_started: done + usize::from(is_running) };
         let lines = match case.check(&harness.program, &harness.work_dir, &image) {
             Ok(lines) => lines,
             Err(failed) => return Err(case.save_failure(harness, &image, cut, failed)),
         };
-        stats.images += 1;
-        stats.in_truncation += u64::from(is_running && matches!(steps[done], Step::Truncate(_)));
-        stats.in_reset += u64::from(is_running && matches!(steps[done], Step::Reset(_)));
+        stats.images_checked += 1;
+        stats.cuts_during_truncation += u64::from(is_running && matches!(steps[done], ReplicaStep::Truncate(_)));
+        stats.cuts_during_reset += u64::from(is_running && matches!(steps[done], ReplicaStep::Reset(_)));
         stats.incomplete_backups +=
             u64::from(lines.iter().any(|line| line == INCOMPLETE_BACKUP_LINE));
         stats.complete_backups += u64::from(lines.iter().any(|line| line == COMPLETE_BACKUP_LINE));
@@ -111,23 +111,23 @@ pub fn round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Result<(
 
 /// Records the script. Returns the device's trace, and the trace position of each step's
 /// acknowledgement.
-fn record(
+fn record_workload(
     harness: &Harness,
     seed: u64,
     steps: usize,
 ) -> Result<(DeviceTrace, Vec<usize>), RoundError> {
-    let mut device = Device::attach(harness.pristine.clone(), &harness.work_dir, seed)?;
+    let mut device = Device::attach(harness.empty_fs_image.clone(), &harness.work_dir, seed)?;
     let (point, recording) = (device.mount(harness.fs)?, device.recording());
     let mut command = Command::new(&harness.program);
-    command.arg(runtime::flag()).arg("write-replica").arg(seed.to_string()).arg(point);
-    let ran = run_in_lockstep(command, &recording);
+    command.arg(runtime::command_line_flag()).arg("write-replica").arg(seed.to_string()).arg(point);
+    let result = run_noting_step_positions(command, &recording);
     let (positions, error_output) =
-        ran.map_err(|error| Trouble::new("run", &harness.program, &error))?;
+        result.map_err(|error| HarnessError::new("run", &harness.program, &error))?;
     if positions.len() != steps || !error_output.is_empty() {
         let (fs, done) = (harness.fs.name(), positions.len());
         let report =
             format!("seed {seed} on {fs}: the replica failed after {done} steps\n{error_output}");
-        return Err(RoundError::Engine { report });
+        return Err(RoundError::Violation { report });
     }
     device.detach()?;
     Ok((recording.trace(), positions))
@@ -136,7 +136,7 @@ fn record(
 /// Runs `command`, which prints a line after each step and waits for a reply. Notes the device's
 /// trace position before each reply. Returns those positions, and the process's error output if it
 /// fails.
-fn run_in_lockstep(
+fn run_noting_step_positions(
     mut command: Command,
     recording: &Recording,
 ) -> io::Result<(Vec<usize>, String)> {
@@ -148,7 +148,7 @@ fn run_in_lockstep(
     drop(command);
     let mut positions = Vec::new();
     for line in BufReader::new(&ours).lines() {
-        let position = recording.position();
+        let position = recording.trace_position();
         if line.and_then(|_| (&ours).write_all(b"\n")).is_err() {
             child.kill()?;
             break;
@@ -160,26 +160,26 @@ fn run_in_lockstep(
     Ok((positions, if ended.status.success() { String::new() } else { error_output }))
 }
 
-impl ReplicaCase {
+impl ImageCheckParams {
     /// Mounts `image` and runs the checker on it. Returns the lines that it printed.
     fn check(&self, program: &Path, work: &Path, image: &Image) -> Result<Vec<String>, RoundError> {
-        let ReplicaCase { fs, seed, done, begun } = *self;
+        let ImageCheckParams { fs, seed, steps_acked: done, steps_started: begun } = *self;
         let mut device = Device::attach(image.clone(), work, seed)?;
         let mut command = Command::new(program);
-        command.arg(runtime::flag()).arg("verify-replica").arg(seed.to_string());
+        command.arg(runtime::command_line_flag()).arg("verify-replica").arg(seed.to_string());
         command.arg(device.mount(fs)?).args([done.to_string(), begun.to_string()]);
         let limits =
-            KillLimits { timeout: PROCESS_TIMEOUT, time_after_open: None, max_bytes: u64::MAX };
+            KillLimits { timeout: PROCESS_TIMEOUT, max_time_after_open: None, max_bytes_written: u64::MAX };
         let ended = supervise(&mut command, &device.recording(), limits)
-            .map_err(|error| Trouble::new("run", program, &error))?;
+            .map_err(|error| HarnessError::new("run", program, &error))?;
         if !ended.status.is_some_and(|status| status.success()) {
             let how = if ended.hung { "hung" } else { "failed" };
             let (fs, error_output) = (fs.name(), ended.stderr.trim_end());
             let report = format!("seed {seed} on {fs}: the check {how}\n{error_output}");
-            return Err(RoundError::Engine { report });
+            return Err(RoundError::Violation { report });
         }
         device.detach()?;
-        Ok(ended.output.other_lines)
+        Ok(ended.output.non_ledger_lines)
     }
 
     /// Saves the image whose check `failed`, and adds to the report how to replay it.
@@ -190,15 +190,15 @@ impl ReplicaCase {
         cut: PowerCut,
         mut failed: RoundError,
     ) -> RoundError {
-        let ReplicaCase { fs, seed, done, begun } = *self;
-        let dir = harness.keep.join(format!("{}-replica-{seed}", fs.name()));
+        let ImageCheckParams { fs, seed, steps_acked: done, steps_started: begun } = *self;
+        let dir = harness.saved_failures_dir.join(format!("{}-replica-{seed}", fs.name()));
         let kept = fs::create_dir_all(&dir).and_then(|()| {
             image.save(&dir.join("image"))?;
-            fs::write(dir.join(CASE_FILE), format!("{} {seed} {done} {begun}\n", fs.name()))
+            fs::write(dir.join(CHECK_PARAMS_FILE), format!("{} {seed} {done} {begun}\n", fs.name()))
         });
-        let (RoundError::Engine { report } | RoundError::Harness(Trouble { what: report, .. })) =
+        let (RoundError::Violation { report } | RoundError::Harness(HarnessError { reason: report, .. })) =
             &mut failed;
-        *report += &format!("\n  cut at (place:shape:seed) {cut}, with {}\n  ", runtime::flag());
+        *report += &format!("\n  cut at (place:shape:seed) {cut}, with {}\n  ", runtime::command_line_flag());
         *report += &match kept {
             Ok(()) => format!("replay this image: corelog-powercut replay {}", dir.display()),
             Err(error) => format!("cannot save the image in {}: {error}", dir.display()),
@@ -206,30 +206,30 @@ impl ReplicaCase {
         failed
     }
 
-    fn parse(text: &str) -> Option<ReplicaCase> {
+    fn parse(text: &str) -> Option<ImageCheckParams> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let [fs, seed, done, begun] = words[..] else { return None };
         let (fs, seed) = (FileSystem::from_str(fs, false).ok()?, seed.parse().ok()?);
         let (done, begun) = (done.parse().ok()?, begun.parse().ok()?);
         let is_valid = 0 < done && done <= begun && begun <= Script::generate(seed).steps.len();
-        is_valid.then_some(ReplicaCase { fs, seed, done, begun })
+        is_valid.then_some(ImageCheckParams { fs, seed, steps_acked: done, steps_started: begun })
     }
 }
 
 /// Whether `dir` holds an image that a failed [`round`] has saved.
 pub fn has_saved_image(dir: &Path) -> bool {
-    dir.join(CASE_FILE).exists()
+    dir.join(CHECK_PARAMS_FILE).exists()
 }
 
 /// Checks the image saved in `dir` again.
 ///
 /// # Errors
 /// The errors of [`round`].
-pub fn replay(program: &Path, work: &Path, dir: &Path) -> Result<(), RoundError> {
-    let unreadable = |error: &dyn fmt::Display| Trouble::new("read what was kept in", dir, error);
-    let text = fs::read_to_string(dir.join(CASE_FILE)).map_err(|error| unreadable(&error))?;
+pub fn replay_saved_failure(program: &Path, work: &Path, dir: &Path) -> Result<(), RoundError> {
+    let unreadable = |error: &dyn fmt::Display| HarnessError::new("read what was kept in", dir, error);
+    let text = fs::read_to_string(dir.join(CHECK_PARAMS_FILE)).map_err(|error| unreadable(&error))?;
     let case =
-        ReplicaCase::parse(&text).ok_or_else(|| unreadable(&format!("invalid case {text:?}")))?;
+        ImageCheckParams::parse(&text).ok_or_else(|| unreadable(&format!("invalid case {text:?}")))?;
     let image = Image::load(&dir.join("image")).map_err(|error| unreadable(&error))?;
     case.check(program, work, &image).map(drop)
 }

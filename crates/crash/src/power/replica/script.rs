@@ -11,7 +11,7 @@ const BATCHES_PER_SEGMENT: u64 = 4;
 const PAYLOAD_BYTES: usize = 270_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum ReplicaStep {
     /// Opens the engine and creates the topic.
     Create,
     Append(Ack),
@@ -32,7 +32,7 @@ pub(super) struct LogState {
 }
 
 impl LogState {
-    pub(super) fn end(&self) -> u64 {
+    pub(super) fn end_offset(&self) -> u64 {
         self.start + self.ids.len() as u64
     }
 }
@@ -40,60 +40,60 @@ impl LogState {
 pub(super) struct Script {
     pub(super) enforce_fsync: bool,
     /// Each step, with the expected log after it.
-    pub(super) steps: Vec<(Step, LogState)>,
-    log: LogState,
+    pub(super) steps: Vec<(ReplicaStep, LogState)>,
+    expected_log: LogState,
 }
 
 impl Script {
     pub(super) fn generate(seed: u64) -> Script {
         let random = &mut Rng::from_words(&[seed, 4]);
         let enforce_fsync = random.once_in(3);
-        let mut script = Script { enforce_fsync, steps: Vec::new(), log: LogState::default() };
-        script.push(Step::Create);
-        script.append_until(2 * BATCHES_PER_SEGMENT + 1, random);
-        script.push(Step::Backup);
+        let mut script = Script { enforce_fsync, steps: Vec::new(), expected_log: LogState::default() };
+        script.push(ReplicaStep::Create);
+        script.append_until_batch_count(2 * BATCHES_PER_SEGMENT + 1, random);
+        script.push(ReplicaStep::Backup);
         // Truncate within a segment that the backup has hard-linked.
         script
-            .push(Step::Truncate(BATCHES_PER_SEGMENT + random.between(1, BATCHES_PER_SEGMENT - 1)));
+            .push(ReplicaStep::Truncate(BATCHES_PER_SEGMENT + random.between(1, BATCHES_PER_SEGMENT - 1)));
         let mut kinds: Vec<u8> = (0..5).collect();
         while !kinds.is_empty() {
-            script.append_until(BATCHES_PER_SEGMENT + 1, random);
-            let (start, end) = (script.log.start, script.log.end());
+            script.append_until_batch_count(BATCHES_PER_SEGMENT + 1, random);
+            let (start, end) = (script.expected_log.start, script.expected_log.end_offset());
             script.push(match kinds.swap_remove(random.below(kinds.len() as u64) as usize) {
-                0 => Step::Truncate(start + random.below(2) * BATCHES_PER_SEGMENT),
-                1 => Step::Truncate(random.between(start + 1, end - 1)),
-                2 => Step::Trim(start + BATCHES_PER_SEGMENT),
-                3 => Step::Reset(start + random.between(0, BATCHES_PER_SEGMENT)),
-                _ => Step::Reset(end + random.below(100)),
+                0 => ReplicaStep::Truncate(start + random.below(2) * BATCHES_PER_SEGMENT),
+                1 => ReplicaStep::Truncate(random.between(start + 1, end - 1)),
+                2 => ReplicaStep::Trim(start + BATCHES_PER_SEGMENT),
+                3 => ReplicaStep::Reset(start + random.between(0, BATCHES_PER_SEGMENT)),
+                _ => ReplicaStep::Reset(end + random.below(100)),
             });
         }
-        script.append_until(0, random);
+        script.append_until_batch_count(0, random);
         script
     }
 
     /// Appends at least one batch, until the log has `len` batches or slightly more.
-    fn append_until(&mut self, len: u64, random: &mut Rng) {
-        let missing = len.saturating_sub(self.log.ids.len() as u64).max(1);
+    fn append_until_batch_count(&mut self, len: u64, random: &mut Rng) {
+        let missing = len.saturating_sub(self.expected_log.ids.len() as u64).max(1);
         for _ in 0..missing + random.below(2) {
-            self.push(Step::Append(random.pick(&[Ack::Written, Ack::Durable])));
+            self.push(ReplicaStep::Append(random.pick(&[Ack::Written, Ack::Durable])));
         }
     }
 
-    fn push(&mut self, step: Step) {
-        let log = &mut self.log;
+    fn push(&mut self, step: ReplicaStep) {
+        let log = &mut self.expected_log;
         match step {
-            Step::Create | Step::Backup => {}
-            Step::Append(_) => log.ids.push(self.steps.len() as u128),
-            Step::Truncate(end) => log.ids.truncate((end - log.start) as usize),
-            Step::Reset(start) => *log = LogState { start, ..LogState::default() },
-            Step::Trim(start) => {
+            ReplicaStep::Create | ReplicaStep::Backup => {}
+            ReplicaStep::Append(_) => log.ids.push(self.steps.len() as u128),
+            ReplicaStep::Truncate(end) => log.ids.truncate((end - log.start) as usize),
+            ReplicaStep::Reset(start) => *log = LogState { start, ..LogState::default() },
+            ReplicaStep::Trim(start) => {
                 log.ids.drain(..(start - log.start) as usize);
                 log.start = start;
             }
         }
         log.durable = match step {
-            Step::Append(Ack::Written) | Step::Trim(_) if !self.enforce_fsync => log.durable,
-            _ => log.end(),
+            ReplicaStep::Append(Ack::Written) | ReplicaStep::Trim(_) if !self.enforce_fsync => log.durable,
+            _ => log.end_offset(),
         };
         self.steps.push((step, log.clone()));
     }

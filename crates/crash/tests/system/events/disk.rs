@@ -4,48 +4,48 @@ use std::time::Duration;
 
 use corelog::error::{AppendError, CloseError, storage};
 use corelog::{Ack, Client, TopicConfig};
-use corelog_crash::hostile::{Answer, Kind, Op, Rule};
+use corelog_crash::hostile::{FaultResponse, FileRole, Op, Rule};
 use corelog_crash::ledger;
 use corelog_format::{HeaderValue, OptionsBuilder};
 use corelog_testkit::wait::until;
 
 use super::subscriber::{await_event, await_event_matching, events_named};
-use super::support::{P, batch, builder, open_with_topic, segment_path};
+use super::support::{PARTITION, batch, builder, open_with_topic, segment_path};
 use crate::mounted_disk::mount_disk;
 
-fn errno_rule(op: Op, kind: Kind, errno: i32) -> Rule {
-    Rule::new(op, kind, Answer::Errno(errno))
+fn fail_with_errno_rule(op: Op, kind: FileRole, errno: i32) -> Rule {
+    Rule::new(op, kind, FaultResponse::Errno(errno))
 }
 
 fn append(client: &Client, len: usize, ack: Ack) -> Result<(), AppendError> {
-    client.append_blocking(P, batch(len), ack).map(drop)
+    client.append_blocking(PARTITION, batch(len), ack).map(drop)
 }
 
 /// The failure is logged at once, although no caller waits for the write.
 #[test]
 fn a_failed_write_is_logged_even_if_no_caller_waits_for_it() {
     let mounted = mount_disk();
-    let (engine, client) = open_with_topic(builder(&mounted.data));
+    let (engine, client) = open_with_topic(builder(&mounted.data_dir));
     append(&client, 100, Ack::Durable).expect("a healthy disk");
-    mounted.disk.begin(&[errno_rule(Op::Write, Kind::Log, libc::EIO)]);
+    mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Write, FileRole::Log, libc::EIO)]);
     append(&client, 100, Ack::Appended).expect("it is in memory");
-    let poisoned = await_event(&mounted.data, "partition_poisoned");
+    let poisoned = await_event(&mounted.data_dir, "partition_poisoned");
     assert!(
         poisoned.field_is("op", "write") && poisoned.field_contains("error", "os error 5"),
         "{poisoned:?}"
     );
-    let ago = i128::from(ledger::now_us()) - i128::from(poisoned.number("since_us"));
+    let ago = i128::from(ledger::now_us()) - i128::from(poisoned.numeric_field("since_us"));
     assert!(Duration::from_secs(60).as_micros() as i128 > ago.abs(), "{ago} us ago");
     assert!(
-        poisoned.field_is("path", segment_path(&mounted.data, 0).to_str().expect("UTF-8")),
+        poisoned.field_is("path", segment_path(&mounted.data_dir, 0).to_str().expect("UTF-8")),
         "{poisoned:?}"
     );
     let totals = client.totals_blocking().expect("it lives");
     assert_eq!((totals.shards[0].poisoned, totals.shards[0].counts.faults), (1, 1));
-    mounted.disk.end();
+    mounted.disk.clear_faults();
 
-    client.reopen_partition_blocking(P).expect("writes work again");
-    let recovered = await_event(&mounted.data, "partition_recovered");
+    client.reopen_partition_blocking(PARTITION).expect("writes work again");
+    let recovered = await_event(&mounted.data_dir, "partition_recovered");
     assert!(recovered.field_is("reopened", "true") && recovered.field_is("read_only", "false"));
     let totals = client.totals_blocking().expect("it lives");
     assert_eq!((totals.shards[0].poisoned, totals.shards[0].counts.faults), (0, 1));
@@ -55,29 +55,29 @@ fn a_failed_write_is_logged_even_if_no_caller_waits_for_it() {
 #[test]
 fn a_failed_sync_and_the_following_unclean_shutdown_are_logged() {
     let mounted = mount_disk();
-    let (engine, client) = open_with_topic(builder(&mounted.data));
-    mounted.disk.begin(&[errno_rule(Op::Fdatasync, Kind::Log, libc::EIO)]);
+    let (engine, client) = open_with_topic(builder(&mounted.data_dir));
+    mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Fdatasync, FileRole::Log, libc::EIO)]);
     append(&client, 100, Ack::Durable).expect_err("nothing says that it is durable");
-    let poisoned = await_event(&mounted.data, "partition_poisoned");
+    let poisoned = await_event(&mounted.data_dir, "partition_poisoned");
     assert!(poisoned.field_is("op", "sync"), "{poisoned:?}");
     assert_eq!(client.totals_blocking().expect("it lives").shards[0].counts.append_errors, 1);
-    mounted.disk.end();
+    mounted.disk.clear_faults();
     let closed = engine.close_blocking();
     let Err(closed @ CloseError::Incomplete { .. }) = closed else { panic!("{closed:?}") };
-    let badly = await_event(&mounted.data, "engine_closed_badly");
+    let badly = await_event(&mounted.data_dir, "engine_closed_badly");
     assert!(
         badly.field_is("error", &closed.to_string()) && badly.has_plausible_duration(),
         "{badly:?}"
     );
-    assert!(events_named(&mounted.data, "engine_closed").is_empty());
+    assert!(events_named(&mounted.data_dir, "engine_closed").is_empty());
 }
 
 #[test]
 fn a_full_disk_and_its_recovery_are_each_logged_once() {
     let mounted = mount_disk();
-    let (engine, client) = open_with_topic(builder(&mounted.data));
+    let (engine, client) = open_with_topic(builder(&mounted.data_dir));
     append(&client, 100, Ack::Written).expect("a healthy disk");
-    mounted.disk.begin(&[errno_rule(Op::Allocate, Kind::Log, libc::ENOSPC)]);
+    mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Allocate, FileRole::Log, libc::ENOSPC)]);
     for _ in 0..3 {
         let refused = append(&client, 900_000, Ack::Written).expect_err("there is no room");
         assert!(
@@ -85,17 +85,17 @@ fn a_full_disk_and_its_recovery_are_each_logged_once() {
             "{refused}"
         );
     }
-    let full = await_event(&mounted.data, "storage_full");
-    assert_eq!(events_named(&mounted.data, "storage_full").len(), 1);
+    let full = await_event(&mounted.data_dir, "storage_full");
+    assert_eq!(events_named(&mounted.data_dir, "storage_full").len(), 1);
     assert!(
         full.field_contains("path", "streams") && full.field_contains("error", "os error 28"),
         "{full:?}"
     );
-    assert!(events_named(&mounted.data, "storage_back").is_empty());
-    mounted.disk.end();
+    assert!(events_named(&mounted.data_dir, "storage_back").is_empty());
+    mounted.disk.clear_faults();
     append(&client, 900_000, Ack::Written).expect("there is room again");
-    await_event(&mounted.data, "storage_back");
-    assert_eq!(events_named(&mounted.data, "storage_back").len(), 1);
+    await_event(&mounted.data_dir, "storage_back");
+    assert_eq!(events_named(&mounted.data_dir, "storage_back").len(), 1);
     let totals = client.totals_blocking().expect("it lives");
     let counts = totals.shards[0].counts;
     assert_eq!((counts.batches, counts.append_errors, counts.faults), (2, 3, 0));
@@ -105,22 +105,22 @@ fn a_full_disk_and_its_recovery_are_each_logged_once() {
 #[test]
 fn a_failed_segment_creation_is_logged_and_succeeds_later() {
     let mounted = mount_disk();
-    let (engine, client) = open_with_topic(builder(&mounted.data));
+    let (engine, client) = open_with_topic(builder(&mounted.data_dir));
     append(&client, 900_000, Ack::Written).expect("a healthy disk");
     append(&client, 900_000, Ack::Written).expect("the segment's last one");
-    mounted.disk.begin(&[errno_rule(Op::Create, Kind::Log, libc::EMFILE)]);
+    mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Create, FileRole::Log, libc::EMFILE)]);
     let refused = append(&client, 100, Ack::Written).expect_err("there is no file for it");
     assert!(
         matches!(refused, AppendError::Storage(storage::AppendError::NoSegment(_))),
         "{refused}"
     );
-    let event = await_event(&mounted.data, "no_file");
+    let event = await_event(&mounted.data_dir, "no_file");
     assert!(
-        event.field_is("path", &segment_path(&mounted.data, 2).display().to_string()),
+        event.field_is("path", &segment_path(&mounted.data_dir, 2).display().to_string()),
         "{event:?}"
     );
     assert!(event.field_contains("error", "os error 24"), "{event:?}");
-    mounted.disk.end();
+    mounted.disk.clear_faults();
     append(&client, 100, Ack::Written).expect("now there is one");
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -130,35 +130,35 @@ fn slow_and_hung_writes_are_logged() {
     let mounted = mount_disk();
     let slow = Duration::from_millis(100);
     let (engine, client) =
-        open_with_topic(builder(&mounted.data).slow_io(slow).sync_interval(None));
+        open_with_topic(builder(&mounted.data_dir).slow_io(slow).sync_interval(None));
     append(&client, 100, Ack::Written).expect("a healthy disk");
-    mounted.disk.begin(&[Rule::new(Op::Write, Kind::Log, Answer::Slow(slow * 2))]);
+    mounted.disk.inject_faults(&[Rule::new(Op::Write, FileRole::Log, FaultResponse::Slow(slow * 2))]);
     append(&client, 100, Ack::Written).expect("slowly");
-    mounted.disk.end();
+    mounted.disk.clear_faults();
     // Filter the events, because other operations may be slow too on a busy machine.
-    let found = await_event_matching(&mounted.data, "io_slow", |it| {
+    let found = await_event_matching(&mounted.data_dir, "io_slow", |it| {
         it.field_contains("path", "0.log")
             && it.field_is("op", "write")
-            && it.number("took_ms") >= 200
+            && it.numeric_field("took_ms") >= 200
     });
     assert!(found.field_is("hung", "false"), "{found:?}");
     assert!(found.has_plausible_duration(), "{found:?}");
     assert!(found.field_is("position", "0") && found.field_is("shard", "0"), "{found:?}");
     assert!(client.totals_blocking().expect("it lives").io[0].slow >= 1);
 
-    mounted.disk.begin(&[Rule::new(Op::Write, Kind::Log, Answer::Held { then: None })]);
-    let held = client.append(P, batch(100), Ack::Written);
-    let hangs = await_event(&mounted.data, "io_hangs");
+    mounted.disk.inject_faults(&[Rule::new(Op::Write, FileRole::Log, FaultResponse::Held { then: None })]);
+    let held = client.append(PARTITION, batch(100), Ack::Written);
+    let hangs = await_event(&mounted.data_dir, "io_hangs");
     assert!(hangs.field_is("op", "write") && hangs.field_contains("path", "0.log"), "{hangs:?}");
-    assert!((1000..60_000).contains(&hangs.number("since_ms")), "{hangs:?}");
+    assert!((1000..60_000).contains(&hangs.numeric_field("since_ms")), "{hangs:?}");
     assert!(hangs.field_is("position", "0") && hangs.field_is("shard", "0"), "{hangs:?}");
     let io = || client.totals_blocking().expect("it lives").io[0];
     until("only the held write is in flight", io, |io| (io.hanging, io.under_way) == (1, 1));
-    mounted.disk.end();
+    mounted.disk.clear_faults();
     held.wait().expect("it was held only");
     let ended =
-        await_event_matching(&mounted.data, "io_slow", |event| event.field_is("hung", "true"));
-    assert!(ended.number("took_ms") >= 1000, "{ended:?}");
+        await_event_matching(&mounted.data_dir, "io_slow", |event| event.field_is("hung", "true"));
+    assert!(ended.numeric_field("took_ms") >= 1000, "{ended:?}");
     until("nothing hangs", io, |io| io.hanging == 0);
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -166,34 +166,34 @@ fn slow_and_hung_writes_are_logged() {
 #[test]
 fn a_catalog_failure_and_the_rewrite_of_its_file_are_logged() {
     let mounted = mount_disk();
-    let (engine, client) = open_with_topic(builder(&mounted.data));
+    let (engine, client) = open_with_topic(builder(&mounted.data_dir));
     let catalog = client.catalog();
-    let path = mounted.data.join("catalog.redb").display().to_string();
+    let path = mounted.data_dir.join("catalog.redb").display().to_string();
     let create = |name: &str| catalog.create_topic(0, name, TopicConfig::default()).wait();
-    mounted.disk.begin(&[
-        errno_rule(Op::Fsync, Kind::Catalog, libc::EIO),
-        errno_rule(Op::Fdatasync, Kind::Catalog, libc::EIO),
-        errno_rule(Op::Rename, Kind::Other, libc::EIO),
-        errno_rule(Op::Create, Kind::Other, libc::EIO),
+    mounted.disk.inject_faults(&[
+        fail_with_errno_rule(Op::Fsync, FileRole::Catalog, libc::EIO),
+        fail_with_errno_rule(Op::Fdatasync, FileRole::Catalog, libc::EIO),
+        fail_with_errno_rule(Op::Rename, FileRole::Other, libc::EIO),
+        fail_with_errno_rule(Op::Create, FileRole::Other, libc::EIO),
     ]);
     create("lost").expect_err("it cannot be written");
     // After the failure, the engine tries to replace the catalog with a new file, `catalog.tmp`.
     // `catalog_not_renewed` reports that this failed too.
     for (name, renews) in [("catalog_failed", false), ("catalog_not_renewed", true)] {
-        let event = await_event(&mounted.data, name);
+        let event = await_event(&mounted.data_dir, name);
         assert!(
             event.field_is("path", &path) && event.field_contains("error", "os error 5"),
             "{event:?}"
         );
         assert_eq!(event.field_contains("error", "catalog.tmp"), renews, "{event:?}");
     }
-    assert!(events_named(&mounted.data, "catalog_renewed").is_empty());
-    mounted.disk.end();
+    assert!(events_named(&mounted.data_dir, "catalog_renewed").is_empty());
+    mounted.disk.clear_faults();
     create("kept").expect("the trouble is over");
-    assert!(await_event(&mounted.data, "catalog_renewed").field_is("path", &path));
+    assert!(await_event(&mounted.data_dir, "catalog_renewed").field_is("path", &path));
     engine.close_blocking().expect("nothing is wrong");
     for name in ["catalog_failed", "catalog_not_renewed", "catalog_renewed"] {
-        assert_eq!(events_named(&mounted.data, name).len(), 1, "{name}");
+        assert_eq!(events_named(&mounted.data_dir, name).len(), 1, "{name}");
     }
 }
 
@@ -201,20 +201,20 @@ fn a_catalog_failure_and_the_rewrite_of_its_file_are_logged() {
 #[test]
 fn failures_to_store_the_durable_mark_or_delete_segments_are_logged() {
     let mounted = mount_disk();
-    let (engine, client) = open_with_topic(builder(&mounted.data));
-    mounted.disk.begin(&[errno_rule(Op::Write, Kind::Manifest, libc::EIO)]);
+    let (engine, client) = open_with_topic(builder(&mounted.data_dir));
+    mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Write, FileRole::Manifest, libc::EIO)]);
     append(&client, 100, Ack::Durable).expect("the log is well");
-    assert!(await_event(&mounted.data, "mark_lags").fields["error"].contains("manifest"));
-    mounted.disk.end();
+    assert!(await_event(&mounted.data_dir, "mark_lags").fields["error"].contains("manifest"));
+    mounted.disk.clear_faults();
 
     for _ in 0..3 {
         append(&client, 600_000, Ack::Durable).expect("it fits");
     }
-    mounted.disk.begin(&[errno_rule(Op::Unlink, Kind::Log, libc::EIO)]);
+    mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Unlink, FileRole::Log, libc::EIO)]);
     let mut patch = OptionsBuilder::new();
     patch.push("message_expiry", HeaderValue::String("1us")).expect("it fits");
     client.catalog().update_topic(0, 0, "topic", &patch.block()).wait().expect("it may be changed");
-    assert!(await_event(&mounted.data, "segments_stay").field_contains("error", "os error 5"));
-    mounted.disk.end();
+    assert!(await_event(&mounted.data_dir, "segments_stay").field_contains("error", "os error 5"));
+    mounted.disk.clear_faults();
     engine.close_blocking().expect("the mark is stored by now");
 }

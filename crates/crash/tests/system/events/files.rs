@@ -7,16 +7,16 @@ use std::os::unix::fs::FileExt;
 
 use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::{Ack, Engine, Poll};
-use corelog_crash::hostile::{Answer, Kind, Op, Rule};
+use corelog_crash::hostile::{FaultResponse, FileRole, Op, Rule};
 
 use super::subscriber::{LoggedEvent, await_event, events_named};
-use super::support::{P, batch, builder, open_with_topic, partition_dir, segment_path};
+use super::support::{PARTITION, batch, builder, open_with_topic, partition_dir, segment_path};
 use crate::mounted_disk::{mount_disk, temp_dir};
 
 /// Asserts that the `partition_recovered` event agrees with the engine's report on its only
 /// partition.
 fn assert_matches_open_report(recovered: &LoggedEvent, engine: &Engine) {
-    let [(P, Ok(report))] = &engine.opened().not_clean[..] else { panic!("{:?}", engine.opened()) };
+    let [(PARTITION, Ok(report))] = &engine.opened().not_clean[..] else { panic!("{:?}", engine.opened()) };
     assert!(recovered.field_is("row", report.row), "{recovered:?}, {report:?}");
     for (field, value) in [
         ("recovered_batches", report.recovered_batches),
@@ -24,7 +24,7 @@ fn assert_matches_open_report(recovered: &LoggedEvent, engine: &Engine) {
         ("cut_bytes", report.cut_bytes),
         ("bytes_read", report.bytes_read),
     ] {
-        assert_eq!(recovered.number(field), value, "{field}: {report:?}");
+        assert_eq!(recovered.numeric_field(field), value, "{field}: {report:?}");
     }
 }
 
@@ -34,17 +34,17 @@ fn recovery_of_an_unclosed_log_is_logged_with_its_statistics() {
     let dir = temp_dir();
     let data = dir.path().join("data");
     let (engine, client) = open_with_topic(builder(&data));
-    client.append_blocking(P, batch(100), Ack::Durable).expect("it fits");
+    client.append_blocking(PARTITION, batch(100), Ack::Durable).expect("it fits");
     let (manifest, older) = (partition_dir(&data).join("manifest"), dir.path().join("older"));
     fs::copy(&manifest, &older).expect("it is there");
-    client.append_blocking(P, batch(5_000), Ack::Durable).expect("it fits");
+    client.append_blocking(PARTITION, batch(5_000), Ack::Durable).expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
     fs::copy(&older, &manifest).expect("a copy");
     let engine = builder(&data).open().expect("that stops no opening");
     let recovered = await_event(&data, "partition_recovered");
     assert_matches_open_report(&recovered, &engine);
-    assert!(recovered.number("recovered_batches") >= 1 && recovered.field_is("cut_bytes", "0"));
-    assert!(recovered.number("rewritten_bytes") > 5_000, "{recovered:?}");
+    assert!(recovered.numeric_field("recovered_batches") >= 1 && recovered.field_is("cut_bytes", "0"));
+    assert!(recovered.numeric_field("rewritten_bytes") > 5_000, "{recovered:?}");
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -55,7 +55,7 @@ fn damage_below_the_durable_mark_is_logged_with_its_position() {
     let data = dir.path().join("data");
     let (engine, client) = open_with_topic(builder(&data));
     for _ in 0..2 {
-        client.append_blocking(P, batch(5_000), Ack::Durable).expect("it fits");
+        client.append_blocking(PARTITION, batch(5_000), Ack::Durable).expect("it fits");
     }
     engine.close_blocking().expect("nothing is wrong");
     let file = OpenOptions::new().write(true).open(segment_path(&data, 0)).expect("it is there");
@@ -64,7 +64,7 @@ fn damage_below_the_durable_mark_is_logged_with_its_position() {
     let engine = builder(&data).open().expect("damage stops no opening");
     let found = await_event(&data, "damage_found");
     assert!(found.field_is("what", "corrupt") && found.field_is("segment", "0"), "{found:?}");
-    assert_eq!(found.number("position"), last, "{found:?}");
+    assert_eq!(found.numeric_field("position"), last, "{found:?}");
     assert_matches_open_report(&await_event(&data, "partition_recovered"), &engine);
     drop(engine);
 }
@@ -75,7 +75,7 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
     let data = dir.path().join("data");
     let (engine, client) = open_with_topic(builder(&data));
     for _ in 0..5 {
-        client.append_blocking(P, batch(300_000), Ack::Durable).expect("it fits");
+        client.append_blocking(PARTITION, batch(300_000), Ack::Durable).expect("it fits");
     }
     engine.close_blocking().expect("nothing is wrong");
     // Damage the second batch of the sealed segment, and both slots of the manifest.
@@ -93,11 +93,11 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
     assert!(recovered.field_is("reopened", "false"));
     assert_matches_open_report(&recovered, &engine);
     let client = engine.client();
-    client.poll_blocking(P, Poll::offset(1)).expect_err("it is damaged");
+    client.poll_blocking(PARTITION, Poll::offset(1)).expect_err("it is damaged");
     let read = await_event(&data, "damage_read");
     assert!(read.field_is("what", "corrupt") && read.field_is("segment", "0"), "{read:?}");
     let position = batch(300_000).len() as u64;
-    assert!(read.number("position") == position && read.field_is("resume_offset", "2"), "{read:?}");
+    assert!(read.numeric_field("position") == position && read.field_is("resume_offset", "2"), "{read:?}");
     assert!(read.field_contains("error", &position.to_string()), "{read:?}");
     let counts = client.totals_blocking().expect("it lives").shards[0].counts;
     assert_eq!((counts.poll_errors, counts.corrupt_reads), (1, 1));
@@ -113,7 +113,7 @@ fn intact_batches_after_a_torn_one_are_quarantined_and_logged() {
         let data = dir.path().join(name);
         let (engine, client) = open_with_topic(builder(&data));
         for _ in 0..batches {
-            client.append_blocking(P, batch(5_000), Ack::Durable).expect("it fits");
+            client.append_blocking(PARTITION, batch(5_000), Ack::Durable).expect("it fits");
         }
         engine.close_blocking().expect("nothing is wrong");
         data
@@ -134,7 +134,7 @@ fn intact_batches_after_a_torn_one_are_quarantined_and_logged() {
     let kept = await_event(&data, "quarantined");
     assert!(fs::metadata(&kept.fields["path"]).expect("the copy is there").len() > 5_000);
     let recovered = await_event(&data, "partition_recovered");
-    assert_eq!(recovered.number("cut_bytes"), (torn.len() + last.len()) as u64);
+    assert_eq!(recovered.numeric_field("cut_bytes"), (torn.len() + last.len()) as u64);
     assert_matches_open_report(&recovered, &engine);
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -142,22 +142,22 @@ fn intact_batches_after_a_torn_one_are_quarantined_and_logged() {
 #[test]
 fn a_partition_that_fails_to_open_is_logged() {
     let mounted = mount_disk();
-    let (engine, client) = open_with_topic(builder(&mounted.data));
-    client.append_blocking(P, batch(100), Ack::Durable).expect("it fits");
+    let (engine, client) = open_with_topic(builder(&mounted.data_dir));
+    client.append_blocking(PARTITION, batch(100), Ack::Durable).expect("it fits");
     drop(client);
     engine.close_blocking().expect("nothing is wrong");
-    let refused = Rule::new(Op::Open, Kind::Log, Answer::Errno(libc::EACCES));
-    mounted.disk.begin(&[refused]);
-    let engine = builder(&mounted.data).open().expect("a partition stops no engine");
+    let refused = Rule::new(Op::Open, FileRole::Log, FaultResponse::Errno(libc::EACCES));
+    mounted.disk.inject_faults(&[refused]);
+    let engine = builder(&mounted.data_dir).open().expect("a partition stops no engine");
     assert!(
-        await_event(&mounted.data, "partition_not_opened").fields["error"].contains("os error")
+        await_event(&mounted.data_dir, "partition_not_opened").fields["error"].contains("os error")
     );
-    assert_eq!(await_event(&mounted.data, "engine_opened").number("not_clean"), 0);
-    assert_eq!(events_named(&mounted.data, "engine_opened")[1].number("not_clean"), 1);
-    assert_eq!(events_named(&mounted.data, "engine_opened")[1].number("partitions"), 0);
+    assert_eq!(await_event(&mounted.data_dir, "engine_opened").numeric_field("not_clean"), 0);
+    assert_eq!(events_named(&mounted.data_dir, "engine_opened")[1].numeric_field("not_clean"), 1);
+    assert_eq!(events_named(&mounted.data_dir, "engine_opened")[1].numeric_field("partitions"), 0);
     assert_eq!(engine.client().totals_blocking().expect("it lives").shards[0].failed.len(), 1);
-    mounted.disk.end();
-    engine.client().reopen_partition_blocking(P).expect("it can be opened now");
+    mounted.disk.clear_faults();
+    engine.client().reopen_partition_blocking(PARTITION).expect("it can be opened now");
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -192,26 +192,26 @@ fn a_locked_segment_is_reported_only_if_it_stays_locked() {
 #[test]
 fn unreadable_consumer_offsets_and_their_recovery_are_logged() {
     let mounted = mount_disk();
-    let (engine, client) = open_with_topic(builder(&mounted.data));
-    client.append_blocking(P, batch(100), Ack::Durable).expect("it fits");
+    let (engine, client) = open_with_topic(builder(&mounted.data_dir));
+    client.append_blocking(PARTITION, batch(100), Ack::Durable).expect("it fits");
     let me = ConsumerKey { kind: ConsumerKind::Consumer, id: 7 };
-    client.store_offset(P, me, 0, Ack::Durable).wait().expect("it is there");
+    client.store_offset(PARTITION, me, 0, Ack::Durable).wait().expect("it is there");
     drop(client);
     engine.close_blocking().expect("nothing is wrong");
-    let refused = Rule::new(Op::Open, Kind::Other, Answer::Errno(libc::EIO));
-    mounted.disk.begin(&[Rule { partition: Some(0), ..refused }]);
-    let engine = builder(&mounted.data).open().expect("that stops no opening");
-    let unread = await_event(&mounted.data, "offsets_unread");
+    let refused = Rule::new(Op::Open, FileRole::Other, FaultResponse::Errno(libc::EIO));
+    mounted.disk.inject_faults(&[Rule { partition: Some(0), ..refused }]);
+    let engine = builder(&mounted.data_dir).open().expect("that stops no opening");
+    let unread = await_event(&mounted.data_dir, "offsets_unread");
     assert!(
         unread.field_contains("path", "consumer_offsets")
             && unread.field_contains("error", "os error 5"),
         "{unread:?}"
     );
-    assert!(events_named(&mounted.data, "offsets_read").is_empty());
+    assert!(events_named(&mounted.data_dir, "offsets_read").is_empty());
     let client = engine.client();
-    client.append_blocking(P, batch(100), Ack::Durable).expect_err("it might count as consumed");
-    mounted.disk.end();
-    assert!(await_event(&mounted.data, "offsets_read").field_is("damaged", "false"));
-    client.append_blocking(P, batch(100), Ack::Durable).expect("they are known");
+    client.append_blocking(PARTITION, batch(100), Ack::Durable).expect_err("it might count as consumed");
+    mounted.disk.clear_faults();
+    assert!(await_event(&mounted.data_dir, "offsets_read").field_is("damaged", "false"));
+    client.append_blocking(PARTITION, batch(100), Ack::Durable).expect("they are known");
     engine.close_blocking().expect("nothing is wrong");
 }

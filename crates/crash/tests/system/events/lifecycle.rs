@@ -9,7 +9,7 @@ use corelog_crash::runtime;
 use corelog_testkit::wait::until;
 
 use super::subscriber::{LoggedEvent, await_event, events_named};
-use super::support::{P, batch, builder, open_with_topic, segment_path};
+use super::support::{PARTITION, batch, builder, open_with_topic, segment_path};
 use crate::mounted_disk::temp_dir;
 
 #[test]
@@ -37,13 +37,13 @@ fn a_healthy_engine_logs_its_lifecycle_events() {
     }
 
     for _ in 0..3 {
-        client.append_blocking(P, batch(600_000), Ack::Durable).expect("it fits");
+        client.append_blocking(PARTITION, batch(600_000), Ack::Durable).expect("it fits");
     }
     let sealed = await_event(&data, "segment_sealed");
     assert!(sealed.field_is("segment", "0") && sealed.field_is("next", "2"), "{sealed:?}");
     let sealed_bytes = fs::metadata(segment_path(&data, 0)).expect("it is there").len();
-    assert!(sealed_bytes > 1_200_000 && sealed.number("bytes") == sealed_bytes, "{sealed:?}");
-    client.delete_segments(P, 1).wait().expect("there is one");
+    assert!(sealed_bytes > 1_200_000 && sealed.numeric_field("bytes") == sealed_bytes, "{sealed:?}");
+    client.delete_segments(PARTITION, 1).wait().expect("there is one");
     let dropped = await_event(&data, "segments_dropped");
     assert!(dropped.field_is("segments", "1") && dropped.field_is("start", "2"), "{dropped:?}");
 
@@ -56,9 +56,9 @@ fn a_healthy_engine_logs_its_lifecycle_events() {
     let opened = await_event(&data, "partition_opened");
     assert!(opened.field_is("row", "whole"), "{opened:?}");
     // Startup reads the active segment, which holds one batch.
-    assert!((600_000..2_000_000).contains(&opened.number("bytes_read")), "{opened:?}");
+    assert!((600_000..2_000_000).contains(&opened.numeric_field("bytes_read")), "{opened:?}");
     assert!(events_named(&data, "partition_recovered").is_empty());
-    assert_eq!(events_named(&data, "engine_opened")[1].number("partitions"), 1);
+    assert_eq!(events_named(&data, "engine_opened")[1].numeric_field("partitions"), 1);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -76,7 +76,7 @@ fn partition_events_carry_the_stream_topic_and_partition_ids() {
     }
     let created = events_named(&data, "partition_created");
     let numbers =
-        |event: &LoggedEvent| ["stream", "topic", "partition"].map(|field| event.number(field));
+        |event: &LoggedEvent| ["stream", "topic", "partition"].map(|field| event.numeric_field(field));
     let last = created.iter().find(|event| numbers(event) == [1, 2, 3]);
     assert!(last.expect("it was created").field_is("shard", "0"), "{created:?}");
     assert_eq!(created.len(), 7, "{created:?}");

@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
-use corelog_testkit::wait::{LIMIT, until};
+use corelog_testkit::wait::{WAIT_TIMEOUT, until};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
@@ -20,7 +20,7 @@ pub(crate) struct LoggedEvent {
 
 static EVENTS: Mutex<Vec<LoggedEvent>> = Mutex::new(Vec::new());
 /// Descriptions of the events that do not match docs/operations.md.
-static DOC_MISMATCHES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static EVENTS_NOT_AS_DOCUMENTED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 fn lock_events() -> MutexGuard<'static, Vec<LoggedEvent>> {
     EVENTS.lock().unwrap_or_else(PoisonError::into_inner)
@@ -47,10 +47,10 @@ impl LoggedEvent {
 
     /// Whether the `took_ms` field is short enough to have elapsed within a test.
     pub(crate) fn has_plausible_duration(&self) -> bool {
-        self.number("took_ms") < LIMIT.as_millis() as u64 * 2
+        self.numeric_field("took_ms") < WAIT_TIMEOUT.as_millis() as u64 * 2
     }
 
-    pub(crate) fn number(&self, field: &str) -> u64 {
+    pub(crate) fn numeric_field(&self, field: &str) -> u64 {
         let value = self.fields.get(field).unwrap_or_else(|| panic!("no {field} in {self:?}"));
         value.parse().unwrap_or_else(|_| panic!("{field} is no number in {self:?}"))
     }
@@ -62,7 +62,7 @@ pub(crate) fn events_named(dir: &Path, name: &str) -> Vec<LoggedEvent> {
 }
 
 fn engine_events(dir: &Path) -> Vec<LoggedEvent> {
-    let mismatch = DOC_MISMATCHES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mismatch = EVENTS_NOT_AS_DOCUMENTED.lock().unwrap_or_else(PoisonError::into_inner);
     assert!(mismatch.is_empty(), "docs/operations.md says otherwise: {mismatch:?}");
     let engine = dir.display().to_string();
     lock_events().iter().filter(|event| event.field_is("engine", &engine)).cloned().collect()
@@ -106,7 +106,7 @@ impl Subscriber for RecordingSubscriber {
     fn event(&self, event: &Event<'_>) {
         let metadata = event.metadata();
         if let Err(mismatch) = check_documented(metadata) {
-            DOC_MISMATCHES.lock().unwrap_or_else(PoisonError::into_inner).push(mismatch);
+            EVENTS_NOT_AS_DOCUMENTED.lock().unwrap_or_else(PoisonError::into_inner).push(mismatch);
         }
         let mut fields = FieldCollector(BTreeMap::new());
         event.record(&mut fields);

@@ -11,7 +11,7 @@ use corelog_crash::runtime;
 use super::subscriber;
 
 /// The partition that all tests use.
-pub(crate) const P: PartitionId = PartitionId::new(0, 0, 0);
+pub(crate) const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 
 /// Returns a builder for one shard. I/O only counts as slow after a minute, because other tests
 /// load the machine.
@@ -43,12 +43,12 @@ pub(crate) fn batch(len: usize) -> Bytes {
     builder.finish().expect("there is a message").into()
 }
 
-/// Returns the path of a segment's log file in [`P`].
+/// Returns the path of a segment's log file in [`PARTITION`].
 pub(crate) fn segment_path(data: &Path, segment: u64) -> PathBuf {
     partition_dir(data).join(format!("{segment:020}.log"))
 }
 
-/// Returns the directory of [`P`].
+/// Returns the directory of [`PARTITION`].
 pub(crate) fn partition_dir(data: &Path) -> PathBuf {
     data.join("streams/0/topics/0/partitions/0")
 }

@@ -6,37 +6,37 @@ use crate::mounted_disk::temp_dir;
 
 #[test]
 fn random_disk_faults_lose_no_acknowledged_data_and_traffic_resumes() {
-    campaign("glommio");
+    check_disk_fault_campaign("glommio");
 }
 
 #[test]
 fn random_disk_faults_lose_no_acknowledged_data_on_the_ring_runtime() {
-    campaign("ring");
+    check_disk_fault_campaign("ring");
 }
 
 #[test]
 fn random_disk_faults_lose_no_acknowledged_data_with_journals() {
-    campaign_with_journals("glommio", "--seed=2000");
+    check_disk_fault_campaign_with_journals("glommio", "--seed=2000");
 }
 
 #[test]
 fn random_disk_faults_lose_no_acknowledged_data_with_journals_on_the_ring_runtime() {
-    campaign_with_journals("ring", "--seed=3000");
+    check_disk_fault_campaign_with_journals("ring", "--seed=3000");
 }
 
-fn campaign(runtime: &str) {
-    let stdout = run(&["--rounds=5", "--seed=1000", "--runtime", runtime]);
+fn check_disk_fault_campaign(runtime: &str) {
+    let stdout = run_corelog_hostile(&["--rounds=5", "--seed=1000", "--runtime", runtime]);
     assert!(stdout.starts_with("5 rounds"), "{stdout}");
 }
 
-fn campaign_with_journals(runtime: &str, seed: &str) {
-    let stdout = run(&["--journal", "--rounds=3", seed, "--runtime", runtime]);
+fn check_disk_fault_campaign_with_journals(runtime: &str, seed: &str) {
+    let stdout = run_corelog_hostile(&["--journal", "--rounds=3", seed, "--runtime", runtime]);
     for what in ["batches journaled", "laps", "batches replayed", "journal operations affected"] {
         assert!(stdout.contains(what) && !stdout.contains(&format!(" 0 {what}")), "{stdout}");
     }
 }
 
-fn run(options: &[&str]) -> String {
+fn run_corelog_hostile(options: &[&str]) -> String {
     let dir = temp_dir();
     let output = Command::new(env!("CARGO_BIN_EXE_corelog-hostile"))
         .arg("--dir")

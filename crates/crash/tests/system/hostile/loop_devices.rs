@@ -7,7 +7,7 @@ use std::process::Command;
 
 use corelog_crash::history::Crash;
 use corelog_crash::hostile::verify_partition;
-use corelog_testkit::small_disk::{on_sectors, run};
+use corelog_testkit::small_disk::{mount_with_sector_size, run};
 
 use super::support::{RunningEngine, builder, has_progressed};
 use crate::mounted_disk::temp_dir;
@@ -27,21 +27,21 @@ fn fill_file_system(path: &Path) {
 
 fn check_full_file_system(kind: &str, mib: u64) {
     let dir = temp_dir();
-    let (point, _mounted) = on_sectors(dir.path(), kind, &[], mib, 512);
+    let (point, _mounted) = mount_with_sector_size(dir.path(), kind, &[], mib, 512);
     let (data, filler) = (point.join("data"), point.join("filler"));
     let running = RunningEngine::start(&data, 3);
     let start = running.counts();
-    let outcome = running.wait(&start, |_, new| has_progressed(new, 4)).and_then(|()| {
+    let outcome = running.wait_for_counts(&start, |_, new| has_progressed(new, 4)).and_then(|()| {
         fill_file_system(&filler);
         let full = running.counts();
-        running.wait(&full, |_, new| new.refused >= 3 && new.polls >= 3)?;
+        running.wait_for_counts(&full, |_, new| new.refused >= 3 && new.polls >= 3)?;
         fs::remove_file(&filler).expect("it is there");
         let space = running.counts();
-        running.wait(&space, |_, new| has_progressed(new, 4))
+        running.wait_for_counts(&space, |_, new| has_progressed(new, 4))
     });
     outcome.unwrap_or_else(|stalled| panic!("{kind}: {stalled}"));
     for (id, counters) in &running.counters {
-        let (counts, messages) = (counters.counts(), counters.messages());
+        let (counts, messages) = (counters.counts(), counters.error_messages());
         assert_eq!((counts.poisoned, counts.poll_errors), (0, 0), "{kind}: {id}: {messages:?}");
         let partition_path = format!("partitions/{}/", id.partition);
         assert!(messages.iter().all(|text| text.contains(&partition_path)), "{messages:?}");
@@ -63,21 +63,21 @@ fn appends_fail_on_a_full_xfs_and_resume_when_space_is_freed() {
 /// then on all reads and writes fail, and unsynced data is lost.
 fn check_file_system_shutdown(kind: &str, mib: u64) {
     let dir = temp_dir();
-    let (point, mounted) = on_sectors(dir.path(), kind, &[], mib, 512);
+    let (point, mounted) = mount_with_sector_size(dir.path(), kind, &[], mib, 512);
     let data = point.join("data");
     let running = RunningEngine::start(&data, 4);
     running.traffic.allow_reopen(false);
     let start = running.counts();
-    let outcome = running.wait(&start, |_, new| has_progressed(new, 6)).and_then(|()| {
+    let outcome = running.wait_for_counts(&start, |_, new| has_progressed(new, 6)).and_then(|()| {
         // A read-only remount must fail while files are open for writing.
         let mut remount = Command::new("mount");
         remount.args(["-o", "remount,ro"]).arg(&point);
         assert!(!remount.output().expect("there is mount").status.success());
         let before = running.counts();
-        running.wait(&before, |_, new| has_progressed(new, 3))?;
+        running.wait_for_counts(&before, |_, new| has_progressed(new, 3))?;
         let lost = running.counts();
         run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&point));
-        running.wait(&lost, |_, new| new.poisoned >= 1)
+        running.wait_for_counts(&lost, |_, new| new.poisoned >= 1)
     });
     outcome.unwrap_or_else(|stalled| panic!("{kind}: {stalled}"));
     let RunningEngine { engine, traffic, counters } = running;
@@ -87,7 +87,7 @@ fn check_file_system_shutdown(kind: &str, mib: u64) {
         let names_it = |text: &String| {
             text.contains(&partition_path('/')) || text.contains(&partition_path(':'))
         };
-        let messages = counters.messages();
+        let messages = counters.error_messages();
         assert!(messages.iter().any(names_it), "{id}: {messages:?}");
     }
     let histories = traffic.stop();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use corelog::error::AppendError;
 use corelog::{Ack, Client, Limits, PartitionId, TopicConfig};
 use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
-use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
+use corelog_crash::hostile::{FaultResponse, FileRole, Op, Rule, Occurrence};
 
 use super::support::{RunningEngine, builder, create_topics, has_progressed, small_limits};
 use crate::mounted_disk::mount_disk;
@@ -18,13 +18,13 @@ use crate::mounted_disk::mount_disk;
 #[test]
 fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
     let mounted = mount_disk();
-    let _watch = mounted.disk.watch(Duration::from_secs(100), "appends without end");
+    let _watch = mounted.disk.start_watchdog(Duration::from_secs(100), "appends without end");
     let limits = Limits { client_bytes_in_flight: 8 << 20, ..small_limits() };
     let engine =
         builder(&mounted.mount_point).limits(limits.clone()).open().expect("a healthy disk");
     let client = engine.client();
     create_topics(&client);
-    mounted.disk.begin(&[Rule::new(Op::Write, Kind::Log, Answer::Held { then: None }).of(0)]);
+    mounted.disk.inject_faults(&[Rule::new(Op::Write, FileRole::Log, FaultResponse::Held { then: None }).in_partition(0)]);
     let (stuck, free) = (PartitionId::new(0, 0, 0), PartitionId::new(0, 0, 2));
     let generator = BatchGenerator::new(5);
     let mut calls = Vec::new();
@@ -49,7 +49,7 @@ fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
     }
     let memory = client.stats_blocking().expect("shards answer").memory;
     assert!(memory.iter().all(|shard| shard.write_bytes <= limits.write_bytes), "{memory:?}");
-    mounted.disk.end();
+    mounted.disk.clear_faults();
     let (mut stored, mut busy) = (0, 0);
     for call in calls {
         match call.wait() {
@@ -68,11 +68,11 @@ fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
 #[test]
 fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
     let mounted = mount_disk();
-    let _watch = mounted.disk.watch(Duration::from_secs(100), "a catalog that fails");
+    let _watch = mounted.disk.start_watchdog(Duration::from_secs(100), "a catalog that fails");
     let running = RunningEngine::start(&mounted.mount_point, 6);
     let client = running.engine.client();
     let (catalog, name) = (client.catalog(), |nth: usize, what: &str| format!("{what} {nth}"));
-    let on = |op, errno| Rule::new(op, Kind::Catalog, Answer::Errno(errno));
+    let on = |op, errno| Rule::new(op, FileRole::Catalog, FaultResponse::Errno(errno));
     let rule_sets = [
         vec![on(Op::Write, libc::EIO)],
         vec![on(Op::Write, libc::ENOSPC)],
@@ -80,9 +80,9 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
         vec![on(Op::Fsync, libc::EIO), on(Op::Fdatasync, libc::EIO)],
         // A single failed write. The engine then rewrites the catalog to a new file, which the last
         // two rule sets make fail too.
-        vec![on(Op::Write, libc::EIO).when(When::Nth(0))],
-        vec![on(Op::Write, libc::EIO).when(When::Nth(0)), on(Op::Rename, libc::EIO)],
-        vec![on(Op::Write, libc::EIO).when(When::Nth(0)), on(Op::Create, libc::EMFILE)],
+        vec![on(Op::Write, libc::EIO).when(Occurrence::Nth(0))],
+        vec![on(Op::Write, libc::EIO).when(Occurrence::Nth(0)), on(Op::Rename, libc::EIO)],
+        vec![on(Op::Write, libc::EIO).when(Occurrence::Nth(0)), on(Op::Create, libc::EMFILE)],
     ];
     let create = |name: &str| catalog.create_topic(0, name, TopicConfig::default()).wait();
     // Deleting a topic ends with a catalog commit in the background. A fault that is injected only
@@ -90,10 +90,10 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
     // faults run first, and their topics are deleted later.
     let mut to_delete = Vec::new();
     for (nth, rules) in rule_sets.iter().enumerate().rev() {
-        let is_lasting = rules.iter().any(|rule| rule.when == When::Always);
+        let is_lasting = rules.iter().any(|rule| rule.when == Occurrence::Always);
         let (kept, doomed, lost) = (name(nth, "kept"), name(nth, "goes"), name(nth, "lost"));
         create(&doomed).expect("the disk is healthy");
-        mounted.disk.begin(rules);
+        mounted.disk.inject_faults(rules);
         let text = create(&lost).expect_err("it cannot be written").to_string();
         assert!(text.contains("catalog") && text.contains("os error"), "{rules:?}: {text}");
         if is_lasting {
@@ -103,12 +103,12 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
         assert!(catalog.topic(0, &*doomed).is_some() && catalog.topic(0, &*lost).is_none());
         let start = running.counts();
         running
-            .wait(&start, |_, new| has_progressed(new, 2))
+            .wait_for_counts(&start, |_, new| has_progressed(new, 2))
             .unwrap_or_else(|stalled| panic!("{stalled}"));
-        mounted.disk.end();
+        mounted.disk.clear_faults();
         create(&kept).unwrap_or_else(|error| panic!("the trouble is over: {rules:?}: {error}"));
         to_delete.push((doomed, lost));
-        for (doomed, lost) in to_delete.extract_if(.., |_| rules[0].when == When::Always) {
+        for (doomed, lost) in to_delete.extract_if(.., |_| rules[0].when == Occurrence::Always) {
             catalog.delete_topic(0, &*doomed).wait().expect("and this works again");
             assert!(catalog.topic(0, &*doomed).is_none() && catalog.topic(0, &*lost).is_none());
         }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use corelog::consumers::ConsumerKey;
 use corelog::{Ack, Client, PartitionId, Poll};
 use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
-use corelog_crash::hostile::{Answer, Op, Rule};
+use corelog_crash::hostile::{FaultResponse, Op, Rule};
 
-use super::support::{builder, create_topics, unused_rules};
+use super::support::{builder, create_topics, untriggered_fault_rules};
 use crate::mounted_disk::mount_disk;
 
 /// A purge fails if its directory operations fail. The old messages and stored offsets must stay
@@ -16,7 +16,7 @@ use crate::mounted_disk::mount_disk;
 fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
     for op in [Op::SyncDir, Op::Rename, Op::MakeDir] {
         let mounted = mount_disk();
-        let _watch = mounted.disk.watch(Duration::from_secs(100), format!("a purge, {op:?} fails"));
+        let _watch = mounted.disk.start_watchdog(Duration::from_secs(100), format!("a purge, {op:?} fails"));
         let engine = builder(&mounted.mount_point).open().expect("a healthy disk");
         let client = engine.client();
         create_topics(&client);
@@ -30,7 +30,7 @@ fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
             (0..20).map(|nth| append(&client, nth).expect("it fits").base_offset).collect();
         let offset = offsets[19];
         client.store_offset(id, consumer, offset, Ack::Durable).wait().expect("it is there");
-        mounted.disk.begin(&[Rule::any(op, Answer::Errno(libc::EIO))]);
+        mounted.disk.inject_faults(&[Rule::for_any_file(op, FaultResponse::Errno(libc::EIO))]);
         let failed = client.catalog().purge_topic(0, 0).wait();
         let text = failed.expect_err("its directories cannot be kept").to_string();
         assert!(
@@ -44,8 +44,8 @@ fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
             assert!(served.is_err() || served.is_ok_and(|got| got.is_empty()), "{op:?}, {what}");
         };
         assert_purged(&client, "in trouble");
-        assert_eq!(unused_rules(&mounted.disk), []);
-        mounted.disk.end();
+        assert_eq!(untriggered_fault_rules(&mounted.disk), []);
+        mounted.disk.clear_faults();
         assert_purged(&client, "behind it");
         engine.close_blocking().expect("what is open closes in order");
         for round in 0..2 {

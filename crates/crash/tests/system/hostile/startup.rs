@@ -9,9 +9,9 @@ use corelog::error::PollError;
 use corelog::error::storage::PollError::Corrupt;
 use corelog::{Client, Engine, PartitionId, Poll};
 use corelog_crash::history::{Crash, History};
-use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
+use corelog_crash::hostile::{FaultResponse, FileRole, Op, Rule, Occurrence};
 
-use super::support::{RunningEngine, builder, has_progressed, unused_rules};
+use super::support::{RunningEngine, builder, has_progressed, untriggered_fault_rules};
 use crate::mounted_disk::{MountedDisk, mount_disk, temp_dir};
 
 /// The files that a killed engine has left, and their histories.
@@ -22,10 +22,10 @@ struct CrashImage {
 
 /// Returns a crash image whose recovery must write to a topic's partition 0. This may take several
 /// attempts: on a busy machine, the durable mark may reach the log's end before the copy is made.
-fn crash_image_needing_rewrite() -> CrashImage {
+fn crash_image_needing_tail_rewrite() -> CrashImage {
     let needs_a_write = |image: &CrashImage| {
         let trial = temp_dir();
-        copy_files(&image.mounted.backing, trial.path());
+        copy_files(&image.mounted.backing_dir, trial.path());
         let engine = builder(trial.path()).open().expect("a healthy disk");
         engine.opened().not_clean.iter().any(|(id, report)| {
             id.partition == 0 && report.as_ref().expect("it recovers").rewritten_bytes > 0
@@ -41,11 +41,11 @@ fn simulate_kill() -> CrashImage {
     let running = RunningEngine::start(&mounted.mount_point, 2);
     let start = running.counts();
     running
-        .wait(&start, |_, new| has_progressed(new, 25))
+        .wait_for_counts(&start, |_, new| has_progressed(new, 25))
         .unwrap_or_else(|stalled| panic!("{stalled}"));
     let RunningEngine { engine, traffic, .. } = running;
     let histories = traffic.stop().unwrap_or_else(|violation| panic!("{violation}"));
-    copy_files(&mounted.backing, &copy.backing);
+    copy_files(&mounted.backing_dir, &copy.backing_dir);
     engine.close_blocking().expect("nothing is wrong");
     CrashImage { mounted: copy, histories }
 }
@@ -111,31 +111,31 @@ fn assert_other_partitions_are_served(
 
 /// Opens a copy of the crash image with `rule` active, and then again without it. `must_open` is
 /// whether the first startup must succeed or must fail.
-fn check_startup_with_fault(image: &CrashImage, rule: Rule, opens: bool) {
+fn check_startup_with_fault(image: &CrashImage, rule: Rule, must_open: bool) {
     println!("{rule}");
     let mounted = mount_disk();
-    let _watch = mounted.disk.watch(Duration::from_secs(60), format!("opening with {rule}"));
-    copy_files(&image.mounted.backing, &mounted.backing);
-    let error = match rule.answer {
-        Answer::Errno(errno) => std::io::Error::from_raw_os_error(errno).to_string(),
+    let _watch = mounted.disk.start_watchdog(Duration::from_secs(60), format!("opening with {rule}"));
+    copy_files(&image.mounted.backing_dir, &mounted.backing_dir);
+    let error = match rule.fault {
+        FaultResponse::Errno(errno) => std::io::Error::from_raw_os_error(errno).to_string(),
         _ => String::new(),
     };
-    mounted.disk.begin(&[rule]);
+    mounted.disk.inject_faults(&[rule]);
     match builder(&mounted.mount_point).open() {
         Ok(engine) => {
-            assert!(opens, "{rule}: it opens");
+            assert!(must_open, "{rule}: it opens");
             assert_other_partitions_are_served(&engine, &rule, image, &error);
-            mounted.disk.end();
+            mounted.disk.clear_faults();
             // The close returns an error if partitions are poisoned.
             let _ = engine.close_blocking();
         }
         Err(why) => {
-            assert!(!opens, "{rule}: {why}");
+            assert!(!must_open, "{rule}: {why}");
             assert!(why.to_string().contains(&error), "{rule}: {why}");
-            mounted.disk.end();
+            mounted.disk.clear_faults();
         }
     }
-    assert_eq!(unused_rules(&mounted.disk), []);
+    assert_eq!(untriggered_fault_rules(&mounted.disk), []);
     let engine = builder(&mounted.mount_point).open().unwrap_or_else(|why| panic!("{rule}: {why}"));
     for (id, history) in &image.histories {
         let served = verify_log(&engine.client(), *id, &mut history.clone());
@@ -144,46 +144,46 @@ fn check_startup_with_fault(image: &CrashImage, rule: Rule, opens: bool) {
     engine.close_blocking().unwrap_or_else(|why| panic!("{rule}, and gone: {why}"));
 }
 
-const fn errno_rule(op: Op, kind: Kind, errno: i32) -> Rule {
-    Rule::new(op, kind, Answer::Errno(errno))
+const fn fail_with_errno_rule(op: Op, kind: FileRole, errno: i32) -> Rule {
+    Rule::new(op, kind, FaultResponse::Errno(errno))
 }
 
 #[test]
 fn a_startup_fault_in_one_partition_does_not_affect_the_others() {
-    let image = crash_image_needing_rewrite();
+    let image = crash_image_needing_tail_rewrite();
     let rules = [
-        errno_rule(Op::Read, Kind::Log, libc::EIO),
-        errno_rule(Op::Read, Kind::Log, libc::EIO).when(When::Nth(0)),
-        errno_rule(Op::Write, Kind::Log, libc::EIO),
-        errno_rule(Op::Write, Kind::Log, libc::ENOSPC),
-        errno_rule(Op::Open, Kind::Log, libc::EMFILE),
-        errno_rule(Op::Open, Kind::Log, libc::EIO),
-        errno_rule(Op::Truncate, Kind::Log, libc::EIO),
-        Rule::new(Op::Read, Kind::Log, Answer::Ragged),
-        errno_rule(Op::Read, Kind::Manifest, libc::EIO),
-        errno_rule(Op::Write, Kind::Manifest, libc::EROFS),
-        errno_rule(Op::List, Kind::Dir, libc::EIO),
+        fail_with_errno_rule(Op::Read, FileRole::Log, libc::EIO),
+        fail_with_errno_rule(Op::Read, FileRole::Log, libc::EIO).when(Occurrence::Nth(0)),
+        fail_with_errno_rule(Op::Write, FileRole::Log, libc::EIO),
+        fail_with_errno_rule(Op::Write, FileRole::Log, libc::ENOSPC),
+        fail_with_errno_rule(Op::Open, FileRole::Log, libc::EMFILE),
+        fail_with_errno_rule(Op::Open, FileRole::Log, libc::EIO),
+        fail_with_errno_rule(Op::Truncate, FileRole::Log, libc::EIO),
+        Rule::new(Op::Read, FileRole::Log, FaultResponse::Ragged),
+        fail_with_errno_rule(Op::Read, FileRole::Manifest, libc::EIO),
+        fail_with_errno_rule(Op::Write, FileRole::Manifest, libc::EROFS),
+        fail_with_errno_rule(Op::List, FileRole::Dir, libc::EIO),
     ];
     for rule in rules {
-        check_startup_with_fault(&image, rule.of(0), true);
+        check_startup_with_fault(&image, rule.in_partition(0), true);
     }
 }
 
 #[test]
 fn a_fault_in_a_file_that_the_engine_needs_fails_startup_with_a_clear_error() {
-    let image = crash_image_needing_rewrite();
-    check_startup_with_fault(&image, errno_rule(Op::Write, Kind::Lock, libc::ENOSPC), true);
-    check_startup_with_fault(&image, errno_rule(Op::Write, Kind::Other, libc::ENOSPC), true);
-    std::fs::write(image.mounted.backing.join("clock"), [0; 8192]).unwrap();
+    let image = crash_image_needing_tail_rewrite();
+    check_startup_with_fault(&image, fail_with_errno_rule(Op::Write, FileRole::Lock, libc::ENOSPC), true);
+    check_startup_with_fault(&image, fail_with_errno_rule(Op::Write, FileRole::Other, libc::ENOSPC), true);
+    std::fs::write(image.mounted.backing_dir.join("clock"), [0; 8192]).unwrap();
     let rules = [
-        errno_rule(Op::Open, Kind::Lock, libc::EIO),
-        errno_rule(Op::Write, Kind::Lock, libc::EIO),
-        errno_rule(Op::Create, Kind::Other, libc::EROFS),
-        errno_rule(Op::Write, Kind::Other, libc::EIO),
-        errno_rule(Op::Open, Kind::Clock, libc::EMFILE),
-        errno_rule(Op::Read, Kind::Clock, libc::EIO),
-        errno_rule(Op::Open, Kind::Catalog, libc::EMFILE),
-        errno_rule(Op::Read, Kind::Catalog, libc::EIO),
+        fail_with_errno_rule(Op::Open, FileRole::Lock, libc::EIO),
+        fail_with_errno_rule(Op::Write, FileRole::Lock, libc::EIO),
+        fail_with_errno_rule(Op::Create, FileRole::Other, libc::EROFS),
+        fail_with_errno_rule(Op::Write, FileRole::Other, libc::EIO),
+        fail_with_errno_rule(Op::Open, FileRole::Clock, libc::EMFILE),
+        fail_with_errno_rule(Op::Read, FileRole::Clock, libc::EIO),
+        fail_with_errno_rule(Op::Open, FileRole::Catalog, libc::EMFILE),
+        fail_with_errno_rule(Op::Read, FileRole::Catalog, libc::EIO),
     ];
     for rule in rules {
         check_startup_with_fault(&image, rule, false);

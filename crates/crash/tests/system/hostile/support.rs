@@ -5,11 +5,11 @@ use std::sync::Arc;
 use corelog::{Client, Engine, Limits, PartitionId};
 use corelog_crash::history::{Crash, History};
 use corelog_crash::hostile::{
-    Disk, Rule, Traffic, TrafficCounters, TrafficCounts, verify_partition,
+    FuseDisk, Rule, Traffic, TrafficCounters, TrafficCounts, verify_partition,
 };
-use corelog_testkit::wait::{LIMIT, within};
+use corelog_testkit::wait::{WAIT_TIMEOUT, poll_with_timeout};
 
-pub(crate) use corelog_crash::hostile::{FSYNC_TOPIC, PLAIN_TOPIC, builder};
+pub(crate) use corelog_crash::hostile::{FSYNC_TOPIC, NO_FSYNC_TOPIC, builder};
 
 /// Returns limits small enough for many engines to run on one machine.
 pub(crate) fn small_limits() -> Limits {
@@ -17,8 +17,8 @@ pub(crate) fn small_limits() -> Limits {
 }
 
 /// Returns an empty history for each partition.
-pub(crate) fn histories(seed: u64) -> Vec<(PartitionId, History)> {
-    corelog_crash::hostile::histories(seed, "cargo test -p corelog-crash --test system hostile::")
+pub(crate) fn empty_histories(seed: u64) -> Vec<(PartitionId, History)> {
+    corelog_crash::hostile::empty_histories(seed, "cargo test -p corelog-crash --test system hostile::")
 }
 
 /// Creates both topics with the smallest segment size.
@@ -38,7 +38,7 @@ impl RunningEngine {
         let engine = builder(dir).open().expect("a healthy disk");
         let client = engine.client();
         create_topics(&client);
-        let traffic = Traffic::start(&client, 0, histories(seed));
+        let traffic = Traffic::start(&client, 0, empty_histories(seed));
         let counters = traffic.counters();
         RunningEngine { engine, traffic, counters }
     }
@@ -49,7 +49,7 @@ impl RunningEngine {
 
     /// Waits until `reached` is true for every partition, given its id and the increase of its
     /// counts since `since`. On a timeout, the error lists the partitions for which it is not.
-    pub(crate) fn wait(
+    pub(crate) fn wait_for_counts(
         &self,
         since: &[TrafficCounts],
         reached: impl Fn(PartitionId, &TrafficCounts) -> bool,
@@ -61,25 +61,25 @@ impl RunningEngine {
                 .iter()
                 .zip(new)
                 .filter(|((id, _), new)| !reached(*id, new))
-                .map(|((id, counters), new)| format!("{id}: {new:?} {:?}", counters.messages()))
+                .map(|((id, counters), new)| format!("{id}: {new:?} {:?}", counters.error_messages()))
                 .collect()
         };
         let (Ok(stalled) | Err(stalled)) =
-            within(LIMIT, stalled, |stalled| stalled.is_empty() || !self.traffic.is_running());
+            poll_with_timeout(WAIT_TIMEOUT, stalled, |stalled| stalled.is_empty() || !self.traffic.is_running());
         if stalled.is_empty() { Ok(()) } else { Err(stalled.join("\n")) }
     }
 
     /// Stops the traffic, closes the engine, reopens it and verifies all data. With
     /// `expect_clean_restart`, the shutdown must succeed and the startup must need no recovery.
-    pub(crate) fn stop_and_verify(self, dir: &std::path::Path, clean: bool) {
+    pub(crate) fn stop_and_verify(self, dir: &std::path::Path, expect_clean_restart: bool) {
         let RunningEngine { engine, traffic, .. } = self;
         let histories = traffic.stop().unwrap_or_else(|violation| panic!("{violation}"));
         let stats = engine.client().stats_blocking().expect("shards answer");
         assert_eq!((stats.panics, stats.panic), (0, None));
         let closed = engine.close_blocking();
-        assert!(closed.is_ok() || !clean, "{closed:?}");
+        assert!(closed.is_ok() || !expect_clean_restart, "{closed:?}");
         let engine = builder(dir).open().expect("a healthy disk");
-        assert!(engine.opened().not_clean.is_empty() || !clean, "{:?}", engine.opened());
+        assert!(engine.opened().not_clean.is_empty() || !expect_clean_restart, "{:?}", engine.opened());
         assert_serves_all(&engine, histories);
         engine.close_blocking().expect("nothing is wrong");
     }
@@ -96,11 +96,11 @@ pub(crate) fn assert_serves_all(engine: &Engine, histories: Vec<(PartitionId, Hi
 
 /// Whether polls, and appends of each acknowledgement level, have each succeeded at least
 /// `min_successes` times.
-pub(crate) fn has_progressed(new: &TrafficCounts, times: u64) -> bool {
-    new.shows_progress(times)
+pub(crate) fn has_progressed(new: &TrafficCounts, min_successes: u64) -> bool {
+    new.shows_progress(min_successes)
 }
 
 /// Returns the fault rules that never matched an operation.
-pub(crate) fn unused_rules(disk: &Disk) -> Vec<Rule> {
-    disk.hits().into_iter().filter(|(_, hits)| *hits == 0).map(|(rule, _)| rule).collect()
+pub(crate) fn untriggered_fault_rules(disk: &FuseDisk) -> Vec<Rule> {
+    disk.hits_per_rule().into_iter().filter(|(_, hits)| *hits == 0).map(|(rule, _)| rule).collect()
 }

@@ -12,20 +12,20 @@ use corelog_io::store::{ObjectStore, found};
 use corelog_tier::Store;
 
 use super::args::BucketArgs;
-use super::report::{Fault, KeptManifest, Report, Segment};
+use super::report::{ObjectFault, DivergedManifest, RemotePartitionReport, RemoteSegmentReport};
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::Failure;
 
-const RANGE_BYTES: u64 = 4 << 20;
-const CONCURRENT_RANGES: usize = 4;
+const RANGE_REQUEST_BYTES: u64 = 4 << 20;
+const CONCURRENT_RANGE_REQUESTS: usize = 4;
 
 pub(super) async fn check_partition(
     store: &Store,
     remote_partition: RemotePartition,
     args: &BucketArgs,
-) -> Result<Report, Failure> {
+) -> Result<RemotePartitionReport, Failure> {
     let RemotePartition { stream, topic, partition, incarnation } = remote_partition;
-    let mut report = Report { stream, topic, partition, incarnation, ..Report::default() };
+    let mut report = RemotePartitionReport { stream, topic, partition, incarnation, ..RemotePartitionReport::default() };
     let key = manifest_key(incarnation);
     // Read the manifest before listing the objects, because an object is uploaded before the
     // manifest refers to it.
@@ -33,7 +33,7 @@ pub(super) async fn check_partition(
     let mut objects: HashMap<String, u64> =
         store.list(&incarnation.to_string()).await?.into_iter().collect();
     let has_manifest = objects.remove(&key).is_some();
-    let kept = take_gaps_and_kept_manifests(store, &mut objects, &mut report).await?;
+    let kept = report_gaps_and_diverged_manifests(store, &mut objects, &mut report).await?;
     let listed = match stored {
         Some(Ok(listed)) => Ok(listed),
         Some(Err(why)) => Err(why.to_string()),
@@ -41,14 +41,14 @@ pub(super) async fn check_partition(
         None => Err("is missing".to_owned()),
     };
     let listed = listed.unwrap_or_else(|detail| {
-        report.faults.push(Fault { key: key.clone(), detail });
+        report.faults.push(ObjectFault { key: key.clone(), detail });
         RemoteManifest::default()
     });
     let (mut next, mut faults) = (listed.start, Vec::new());
     for segment in &listed.segments {
         if segment.base > next {
             let detail = format!("lists no segment for offsets {next} to {}", segment.base - 1);
-            faults.push((segment, Fault { key: key.clone(), detail }));
+            faults.push((segment, ObjectFault { key: key.clone(), detail }));
         }
         next = segment.end;
         let found =
@@ -63,14 +63,14 @@ pub(super) async fn check_partition(
         report.faults.extend(faults.into_iter().map(|(_, fault)| fault));
     }
     kept.iter().for_each(|key| _ = objects.remove(key));
-    let describe = |segment: &RemoteSegment| Segment {
+    let describe = |segment: &RemoteSegment| RemoteSegmentReport {
         key: segment.key(incarnation, FileKind::Log),
         first_offset: segment.base,
         next_offset: segment.end,
         bytes: segment.bytes,
         last_timestamp: segment.last_timestamp,
     };
-    Ok(Report {
+    Ok(RemotePartitionReport {
         verdict: match (report.faults.is_empty(), args.verify) {
             (false, _) => "corrupt",
             (true, true) => "clean",
@@ -89,10 +89,10 @@ pub(super) async fn check_partition(
 
 /// Moves the gap markers, and the manifests that `tier take-over` has set aside, from `objects` to
 /// `report`. Returns the keys of the objects that these manifests list.
-async fn take_gaps_and_kept_manifests(
+async fn report_gaps_and_diverged_manifests(
     store: &Store,
     objects: &mut HashMap<String, u64>,
-    report: &mut Report,
+    report: &mut RemotePartitionReport,
 ) -> Result<Vec<String>, Failure> {
     objects.retain(|key, _| parse_restore_key(key).is_none());
     objects.remove(&garbage_key(report.incarnation));
@@ -111,9 +111,9 @@ async fn take_gaps_and_kept_manifests(
                     listed.extend(kept.segments.iter().map(|it| it.key(kept.incarnation, kind)));
                 }
                 let first_offset = kept.segments.first().map_or(kept.start, |first| first.base);
-                report.kept.push(KeptManifest { key, first_offset, next_offset: kept.end() });
+                report.kept.push(DivergedManifest { key, first_offset, next_offset: kept.end() });
             }
-            Err(why) => report.faults.push(Fault { key, detail: why.to_string() }),
+            Err(why) => report.faults.push(ObjectFault { key, detail: why.to_string() }),
         }
     }
     Ok(listed)
@@ -127,7 +127,7 @@ async fn fetch_manifest(
     match found(store.get(&key).await)?
         .map(|(bytes, _)| RemoteManifest::decode(&bytes, incarnation))
     {
-        Some(Err(why @ ObjectError::Newer(_))) => Err(Failure::Store(format!("{key} {why}"))),
+        Some(Err(why @ ObjectError::Newer(_))) => Err(Failure::ObjectStore(format!("{key} {why}"))),
         decoded => Ok(decoded),
     }
 }
@@ -139,11 +139,11 @@ async fn check_segment(
     segment: &RemoteSegment,
     objects: &mut HashMap<String, u64>,
     verify_contents: bool,
-) -> Result<Vec<Fault>, Failure> {
+) -> Result<Vec<ObjectFault>, Failure> {
     let [log, index] = [FileKind::Log, FileKind::Index]
         .map(|kind| segment.key(remote_partition.incarnation, kind));
     let (mut faults, mut hints) = (Vec::new(), Vec::new());
-    let mut fault = |key: &str, detail: String| faults.push(Fault { key: key.to_owned(), detail });
+    let mut fault = |key: &str, detail: String| faults.push(ObjectFault { key: key.to_owned(), detail });
     if objects.remove(&index).is_none() {
         fault(&index, "is missing; polls rebuild it".to_owned());
     } else if verify_contents {
@@ -172,7 +172,7 @@ async fn check_segment(
                 hints,
             );
             let mut summary = Summary::new(walk);
-            download(store, &log, segment.bytes, &mut summary).await?;
+            download_and_summarize(store, &log, segment.bytes, &mut summary).await?;
             let checksum = summary.finish();
             if let Some(lost) = summary.lost {
                 let (count, first, why) = (summary.lost_messages, lost.offsets.start, lost.why);
@@ -185,10 +185,10 @@ async fn check_segment(
     Ok(faults)
 }
 
-async fn download(store: &Store, key: &str, len: u64, into: &mut Summary) -> Result<(), Failure> {
-    let starts = (0..len).step_by(RANGE_BYTES as usize);
-    let mut requests = starts.map(|at| store.get_range(key, at..len.min(at + RANGE_BYTES)));
-    let mut in_flight: VecDeque<_> = requests.by_ref().take(CONCURRENT_RANGES).collect();
+async fn download_and_summarize(store: &Store, key: &str, len: u64, into: &mut Summary) -> Result<(), Failure> {
+    let starts = (0..len).step_by(RANGE_REQUEST_BYTES as usize);
+    let mut requests = starts.map(|at| store.get_range(key, at..len.min(at + RANGE_REQUEST_BYTES)));
+    let mut in_flight: VecDeque<_> = requests.by_ref().take(CONCURRENT_RANGE_REQUESTS).collect();
     while let Some(request) = in_flight.pop_front() {
         let Some(bytes) = found(request.await)? else { break };
         in_flight.extend(requests.next());

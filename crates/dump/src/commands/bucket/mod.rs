@@ -23,14 +23,14 @@ const CONCURRENT_PARTITIONS: usize = 4;
 
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Failure {
-        Failure::Store(error.message)
+        Failure::ObjectStore(error.message)
     }
 }
 
 pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failure> {
     let is_directory = Path::new(&args.url).is_dir() && !args.url.starts_with(['/', '.']);
     let url = if is_directory { format!("./{}", args.url) } else { args.url.clone() };
-    let store = Store::open_retrying(&url).map_err(|error| Failure::Store(error.to_string()))?;
+    let store = Store::open_retrying(&url).map_err(|error| Failure::ObjectStore(error.to_string()))?;
     let location = Path::new(store.location());
     let Some((catalog, _)) = found(block_on(store.get(CATALOG_KEY)))? else {
         let why = format!("no object `{CATALOG_KEY}` found; check the bucket's name and prefix");
@@ -39,8 +39,8 @@ pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failur
     let mut catalog = match RemoteCatalog::decode(&catalog) {
         Ok(catalog) => catalog,
         Err(why @ ObjectError::Damaged(_)) => {
-            session.damage_found();
-            return session.report(format_args!("{}/{CATALOG_KEY} {why}", EscapedPath(location)));
+            session.record_damage();
+            return session.print_diagnostic(format_args!("{}/{CATALOG_KEY} {why}", EscapedPath(location)));
         }
         Err(why) => {
             return Err(Failure::unusable_path(&location.join(CATALOG_KEY), why.to_string()));
@@ -69,16 +69,16 @@ pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failur
             let report = match checked {
                 Ok(report) => report,
                 Err(failure) => {
-                    session.fail(failure)?;
+                    session.report_failure(failure)?;
                     continue;
                 }
             };
             if !report.faults.is_empty() {
-                session.damage_found();
+                session.record_damage();
             }
             match &mut list {
                 Some(list) => {
-                    list.before_item(&mut session.out)?;
+                    list.write_item_separator(&mut session.out)?;
                     json::write(&mut session.out, &report)?;
                 }
                 None => write!(session.out, "{report}")?,

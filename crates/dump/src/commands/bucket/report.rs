@@ -6,10 +6,10 @@ use serde::Serialize;
 
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::output::line_wrap::WrappedLine;
-use crate::output::units::Bytes;
+use crate::output::units::HumanBytes;
 
 #[derive(Default, Serialize)]
-pub(super) struct Report {
+pub(super) struct RemotePartitionReport {
     pub(super) stream: u32,
     pub(super) topic: u32,
     pub(super) partition: u32,
@@ -24,32 +24,32 @@ pub(super) struct Report {
     pub(super) consumer_offsets: usize,
     /// Objects that the manifest does not list: uploads in progress, and garbage.
     pub(super) unlisted_objects: usize,
-    pub(super) faults: Vec<Fault>,
+    pub(super) faults: Vec<ObjectFault>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) segments: Option<Vec<Segment>>,
+    pub(super) segments: Option<Vec<RemoteSegmentReport>>,
     /// Offsets that a repair has recorded as lost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) gaps: Vec<OffsetRange>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) kept: Vec<KeptManifest>,
+    pub(super) kept: Vec<DivergedManifest>,
 }
 
 /// The manifest of a diverging history of the partition, which `tier take-over` has set aside.
 #[derive(Serialize)]
-pub(super) struct KeptManifest {
+pub(super) struct DivergedManifest {
     pub(super) key: String,
     pub(super) first_offset: u64,
     pub(super) next_offset: u64,
 }
 
 #[derive(Serialize)]
-pub(super) struct Fault {
+pub(super) struct ObjectFault {
     pub(super) key: String,
     pub(super) detail: String,
 }
 
 #[derive(Serialize)]
-pub(super) struct Segment {
+pub(super) struct RemoteSegmentReport {
     pub(super) key: String,
     pub(super) first_offset: u64,
     pub(super) next_offset: u64,
@@ -57,25 +57,25 @@ pub(super) struct Segment {
     pub(super) last_timestamp: u64,
 }
 
-impl Display for Report {
+impl Display for RemotePartitionReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { stream, topic, partition, incarnation, verdict, .. } = self;
-        let Report { first_offset, next_offset, segment_count, .. } = self;
+        let RemotePartitionReport { stream, topic, partition, incarnation, verdict, .. } = self;
+        let RemotePartitionReport { first_offset, next_offset, segment_count, .. } = self;
         let subject = format!(
             "{verdict:<9} stream {stream}, topic {topic}, partition {partition} (incarnation \
              {incarnation})"
         );
         let mut details = format!(
             "first offset {first_offset}, next offset {next_offset}, {segment_count} segments, {}",
-            Bytes(self.bytes)
+            HumanBytes(self.bytes)
         );
         if self.unlisted_objects > 0 {
             details += &format!(", {} unlisted objects", self.unlisted_objects);
         }
         writeln!(f, "{}", WrappedLine(subject, details))?;
-        for Segment { key, first_offset, next_offset, bytes, .. } in self.segments.iter().flatten()
+        for RemoteSegmentReport { key, first_offset, next_offset, bytes, .. } in self.segments.iter().flatten()
         {
-            let (last, bytes) = (next_offset - 1, Bytes(*bytes));
+            let (last, bytes) = (next_offset - 1, HumanBytes(*bytes));
             writeln!(f, "          {key}: offsets {first_offset} to {last}, {bytes}")?;
         }
         for (from, to) in self.gaps.iter().filter_map(|gap| Some((gap.from, gap.to?))) {
@@ -85,7 +85,7 @@ impl Display for Report {
                 to.saturating_sub(1)
             )?;
         }
-        for KeptManifest { key, first_offset, next_offset } in &self.kept {
+        for DivergedManifest { key, first_offset, next_offset } in &self.kept {
             writeln!(
                 f,
                 "          {key} keeps another history: first offset {first_offset}, next offset {next_offset}"

@@ -15,8 +15,8 @@ use serde_json::json;
 
 use crate::commands::decode::args::WireType;
 use crate::failure::Failure;
-use crate::output::json::{self, LazySeq, Out};
-use crate::output::render::{self, BatchFields};
+use crate::output::json::{self, LazySeq, DynWriter};
+use crate::output::render::{self, BatchHeaderJson};
 use crate::session::Session;
 
 /// The maximum length of an input line: the largest batch in hex, plus a little white space.
@@ -30,7 +30,7 @@ pub(crate) fn decode_argument(
     hex: String,
 ) -> Result<(), Failure> {
     if !decode_line(&mut session.out, wire_type, hex.as_bytes())? {
-        session.damage_found();
+        session.record_damage();
     }
     Ok(())
 }
@@ -41,7 +41,7 @@ pub(crate) fn decode_stdin(session: &mut Session, wire_type: WireType) -> Result
     let mut line = Vec::new();
     loop {
         match next_line(&mut input, &mut line, LINE_BYTES_MAX).map_err(Failure::Stdin)? {
-            LineStatus::End => return Ok(()),
+            LineStatus::EndOfInput => return Ok(()),
             LineStatus::Complete => {
                 decode_line(&mut session.out, wire_type, &line)?;
             }
@@ -56,7 +56,7 @@ pub(crate) fn decode_stdin(session: &mut Session, wire_type: WireType) -> Result
 
 /// Decodes one line of hex, and prints its value or an error object. Returns whether the input was
 /// valid.
-fn decode_line(out: Out<'_>, wire_type: WireType, line: &[u8]) -> io::Result<bool> {
+fn decode_line(out: DynWriter<'_>, wire_type: WireType, line: &[u8]) -> io::Result<bool> {
     let error = match unhex::unhex(line) {
         Err(position) => format!("invalid hex at character {position}"),
         Ok(bytes) => match write_value(out, wire_type, &bytes) {
@@ -70,26 +70,26 @@ fn decode_line(out: Out<'_>, wire_type: WireType, line: &[u8]) -> io::Result<boo
     write_error(out, error).map(|()| false)
 }
 
-fn write_error(out: Out<'_>, why: String) -> io::Result<()> {
+fn write_error(out: DynWriter<'_>, why: String) -> io::Result<()> {
     json::write_line(out, &json!({"error": why}))
 }
 
 /// Decodes `bytes` and writes the value. The outer result is the decoder's, and the inner one the
 /// writer's. Nothing is written if decoding fails.
 fn write_value(
-    out: Out<'_>,
+    out: DynWriter<'_>,
     wire_type: WireType,
     bytes: &[u8],
 ) -> Result<io::Result<()>, FormatError> {
     let value = match wire_type {
         WireType::Name => json!({"name": Name::decode(bytes)?.as_str()}),
-        WireType::Identifier => render::identifier(&Identifier::decode(bytes)?),
-        WireType::Consumer => render::consumer(&Consumer::decode(bytes)?),
+        WireType::Identifier => render::identifier_json(&Identifier::decode(bytes)?),
+        WireType::Consumer => render::consumer_json(&Consumer::decode(bytes)?),
         WireType::OptionalPartition => json!({"partition_id": OptionalPartition::decode(bytes)?.0}),
-        WireType::Partitioning => render::partitioning(&Partitioning::decode(bytes)?),
-        WireType::PollingStrategy => render::polling_strategy(PollingStrategy::decode(bytes)?),
+        WireType::Partitioning => render::partitioning_json(&Partitioning::decode(bytes)?),
+        WireType::PollingStrategy => render::polling_strategy_json(PollingStrategy::decode(bytes)?),
         WireType::UserHeaders => {
-            return Ok(json::write(out, &render::stored_headers(UserHeaders::decode(bytes)?)));
+            return Ok(json::write(out, &render::user_headers_json(UserHeaders::decode(bytes)?)));
         }
         WireType::OptionsBlock => return Ok(write_options(out, OptionsBlock::decode(bytes)?)),
         WireType::Batch => return Ok(write_batch(out, verify_batch(bytes)?)),
@@ -97,8 +97,8 @@ fn write_value(
     Ok(json::write(out, &value))
 }
 
-fn write_options(out: Out<'_>, block: OptionsBlock<'_>) -> io::Result<()> {
-    json::write(out, &LazySeq(|| block.iter().map(|(key, value)| render::header(key, value))))
+fn write_options(out: DynWriter<'_>, block: OptionsBlock<'_>) -> io::Result<()> {
+    json::write(out, &LazySeq(|| block.iter().map(|(key, value)| render::user_header_json(key, value))))
 }
 
 /// Verifies a batch, and checks that all keys of its user headers are strings.
@@ -113,16 +113,16 @@ fn verify_batch(bytes: &[u8]) -> Result<Batch<'_>, FormatError> {
     Ok(batch)
 }
 
-fn write_batch(out: Out<'_>, batch: Batch<'_>) -> io::Result<()> {
+fn write_batch(out: DynWriter<'_>, batch: Batch<'_>) -> io::Result<()> {
     #[derive(Serialize)]
-    struct Decoded<M> {
+    struct DecodedBatch<M> {
         #[serde(flatten)]
-        header: BatchFields,
+        header: BatchHeaderJson,
         messages: M,
     }
     let header = batch.header();
-    let messages = LazySeq(|| batch.frames().map(|frame| render::message(header, &frame)));
-    json::write(out, &Decoded { header: header.into(), messages })
+    let messages = LazySeq(|| batch.frames().map(|frame| render::message_json(header, &frame)));
+    json::write(out, &DecodedBatch { header: header.into(), messages })
 }
 
 /// The result of reading a line.
@@ -133,7 +133,7 @@ enum LineStatus {
     /// The line was skipped because it exceeds the maximum length.
     TooLong,
     /// The end of the input.
-    End,
+    EndOfInput,
 }
 
 /// Reads the next line into `line`, storing at most `max` bytes.
@@ -157,7 +157,7 @@ fn next_line(input: &mut impl BufRead, line: &mut Vec<u8>, max: usize) -> io::Re
         input.consume(taken + usize::from(newline.is_some()));
         if newline.is_some() || at_end {
             return Ok(match (any, too_long) {
-                (false, _) => LineStatus::End,
+                (false, _) => LineStatus::EndOfInput,
                 (true, false) => LineStatus::Complete,
                 (true, true) => LineStatus::TooLong,
             });
@@ -182,6 +182,6 @@ mod tests {
         assert_eq!(next(), (LineStatus::Complete, String::new()));
         assert_eq!(next().0, LineStatus::TooLong);
         assert_eq!(next(), (LineStatus::Complete, "xyz".to_string()));
-        assert_eq!(next().0, LineStatus::End);
+        assert_eq!(next().0, LineStatus::EndOfInput);
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn unhex(text: &[u8]) -> Result<Vec<u8>, usize> {
                     len.filter(|len| (bytes.len() + 1..=BATCH_BYTES_MAX as usize).contains(len));
                 bytes.resize(len.ok_or(position)?, byte);
             }
-            [b'0', b'x' | b'X', one] => bytes.push(digit(*one).ok_or(position + 2)?),
+            [b'0', b'x' | b'X', one] => bytes.push(hex_digit_value(*one).ok_or(position + 2)?),
             [b'0', b'x' | b'X', digits @ ..] if !digits.is_empty() => {
                 decode_digit_pairs(digits, position + 2, &mut bytes)?;
             }
@@ -42,15 +42,15 @@ fn decode_digit_pairs(
     bytes: &mut Vec<u8>,
 ) -> Result<(), usize> {
     for (pair, position) in digits.chunks(2).zip((first_position..).step_by(2)) {
-        let high = digit(pair[0]).ok_or(position)?;
+        let high = hex_digit_value(pair[0]).ok_or(position)?;
         // With an odd number of digits, the last digit is reported as the invalid character.
-        let low = digit(*pair.get(1).ok_or(position)?).ok_or(position + 1)?;
+        let low = hex_digit_value(*pair.get(1).ok_or(position)?).ok_or(position + 1)?;
         bytes.push(high << 4 | low);
     }
     Ok(())
 }
 
-fn digit(byte: u8) -> Option<u8> {
+fn hex_digit_value(byte: u8) -> Option<u8> {
     char::from(byte).to_digit(16).map(|digit| digit as u8)
 }
 

@@ -7,23 +7,23 @@ use corelog_format::{BATCH_HEADER_LEN, Batch, BatchHeader, first_nonzero};
 use serde_json::{Value, json};
 
 use crate::failure::{EscapedPath, Failure};
-use crate::output::annotate::{self, Part, Piece};
+use crate::output::annotate::{self, EnclosingStructure, AnnotatedSpan};
 use crate::output::json::Hex;
 use crate::output::style::Colour;
 use crate::scan::durable_mark;
 use crate::scan::seek::Index;
-use crate::scan::walk::{BatchBoundary, Flow, SegmentFacts, WalkEvent, walk_from};
+use crate::scan::walk::{BatchBoundary, Flow, SegmentExpectations, WalkEvent, walk_from};
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{Partition, Segment};
 
-const SCHEMA: u64 = 1;
+const JSON_SCHEMA_VERSION: u64 = 1;
 
 /// The number of bytes that are compared at a time.
-const WINDOW_BYTES: u64 = 1 << 20;
+const COMPARISON_WINDOW_BYTES: u64 = 1 << 20;
 
 /// The number of bytes that are shown for each side, starting at the first difference.
-const SHOWN_BYTES: usize = 16;
+const BYTES_SHOWN_AT_DIFFERENCE: usize = 16;
 
 /// The number of identical bytes, and what follows them on each side if the logs differ.
 pub(super) type ByteComparison = (u64, Option<(DifferenceSide, DifferenceSide)>);
@@ -46,7 +46,7 @@ pub(super) fn compare(
 
 /// Whether the segments start at the same offset, so that their bytes line up.
 pub(super) fn have_same_first_offset(a: &Partition, b: &Partition) -> bool {
-    let first_base = |it: &Partition| it.segments.first()?.named_offset;
+    let first_base = |it: &Partition| it.segments.first()?.offset_in_name;
     first_base(a) == first_base(b)
 }
 
@@ -76,9 +76,9 @@ fn first_difference(
         }
         // After damage the rest of the file is compared, which may be large and sparse. Skip the
         // range in which both files have a hole.
-        let holes = left.hole_len().min(right.hole_len());
-        left.at += holes;
-        right.at += holes;
+        let holes = left.sparse_hole_len().min(right.sparse_hole_len());
+        left.position += holes;
+        right.position += holes;
     };
     if same {
         return Ok((left.matched_bytes, None));
@@ -95,9 +95,9 @@ struct LogReader<'a> {
     partition: &'a Partition,
     segments: std::slice::Iter<'a, Segment>,
     current_segment: Option<(&'a Segment, Source)>,
-    at: u64,
+    position: u64,
     /// The end of the batch that contains `position`, or `u64::MAX` after an invalid header.
-    batch_end: u64,
+    batch_end_position: u64,
     /// The number of bytes that have matched so far.
     matched_bytes: u64,
 }
@@ -109,8 +109,8 @@ impl<'a> LogReader<'a> {
             partition,
             segments,
             current_segment: None,
-            at: 0,
-            batch_end: 0,
+            position: 0,
+            batch_end_position: 0,
             matched_bytes: 0,
         }
     }
@@ -120,10 +120,10 @@ impl<'a> LogReader<'a> {
         while !self.is_in_batch()? {
             let Some(segment) = self.segments.next() else { return Ok(None) };
             let source = segment.open(session.access)?;
-            (self.current_segment, self.at, self.batch_end) = (Some((segment, source)), 0, 0);
+            (self.current_segment, self.position, self.batch_end_position) = (Some((segment, source)), 0, 0);
         }
         let Some((_, source)) = &mut self.current_segment else { return Ok(None) };
-        let (at, len) = (self.at, WINDOW_BYTES.min(self.batch_end - self.at));
+        let (at, len) = (self.position, COMPARISON_WINDOW_BYTES.min(self.batch_end_position - self.position));
         source.retry_if_truncated(|source| source.window(at, len).map(|_| ()))?;
         let window = source.window(at, len)?;
         Ok(Some(&window[..window.len().min(len as usize)]))
@@ -133,10 +133,10 @@ impl<'a> LogReader<'a> {
     /// segment.
     fn is_in_batch(&mut self) -> Result<bool, Failure> {
         let Some((_, source)) = &mut self.current_segment else { return Ok(false) };
-        if self.at < self.batch_end {
-            return Ok(self.at < source.len());
+        if self.position < self.batch_end_position {
+            return Ok(self.position < source.len());
         }
-        let at = self.at;
+        let at = self.position;
         let end = source.retry_if_truncated(|source| {
             let window = source.window(at, BATCH_HEADER_LEN as u64)?;
             let header = &window[..window.len().min(BATCH_HEADER_LEN)];
@@ -146,22 +146,22 @@ impl<'a> LogReader<'a> {
             }
             Ok(Some(length.map_or(u64::MAX, |length| at + length)))
         })?;
-        self.batch_end = end.unwrap_or(self.batch_end);
+        self.batch_end_position = end.unwrap_or(self.batch_end_position);
         Ok(end.is_some())
     }
 
     /// Returns the length of the sparse-file hole at the current position. Returns 0 unless an
     /// invalid batch header was found in this segment, because holes are skipped only in damaged
     /// data.
-    fn hole_len(&self) -> u64 {
+    fn sparse_hole_len(&self) -> u64 {
         match &self.current_segment {
-            Some((_, source)) if self.batch_end == u64::MAX => source.next_data(self.at) - self.at,
+            Some((_, source)) if self.batch_end_position == u64::MAX => source.position_after_hole(self.position) - self.position,
             _ => 0,
         }
     }
 
     fn advance(&mut self, len: usize) {
-        self.at += len as u64;
+        self.position += len as u64;
         self.matched_bytes += len as u64;
     }
 
@@ -171,34 +171,34 @@ impl<'a> LogReader<'a> {
         if self.next_bytes(session)?.is_none() {
             return Ok(DifferenceSide { path: dir, location: None });
         }
-        let (partition, at) = (self.partition, self.at);
+        let (partition, at) = (self.partition, self.position);
         let Some((segment, source)) = &mut self.current_segment else {
             return Ok(DifferenceSide { path: dir, location: None });
         };
         let durable = durable_mark::DurableState::unknown();
-        let facts = durable_mark::segment_facts(partition, segment, &durable);
-        let index = Index::open(&segment.path, segment.links, session.access);
+        let expectations = durable_mark::segment_expectations(partition, segment, &durable);
+        let index = Index::open(&segment.path, segment.symlink_policy, session.access);
         let start = match index {
-            Some(mut index) => index.seek_at_or_before(source, facts, at, u64::MAX)?,
+            Some(mut index) => index.seek_at_or_before(source, expectations, at, u64::MAX)?,
             None => None,
         };
-        let start = start.unwrap_or(BatchBoundary::segment_start(facts));
+        let start = start.unwrap_or(BatchBoundary::segment_start(expectations));
         let byte_location =
-            source.retry_if_truncated(|source| location(source, facts, start, at))?;
+            source.retry_if_truncated(|source| locate_byte(source, expectations, start, at))?;
         Ok(DifferenceSide { path: segment.path.clone(), location: Some(byte_location) })
     }
 }
 
 /// Finds the message and the field that the byte at `at` belongs to.
-fn location(
+fn locate_byte(
     source: &mut Source,
-    facts: SegmentFacts,
+    expectations: SegmentExpectations,
     start: BatchBoundary,
     at: u64,
 ) -> Result<ByteLocation, Failure> {
     let mut location = ByteLocation::outside_batch(at);
-    walk_from(source, facts, start, &mut |event| {
-        let WalkEvent::Batch { at: batch_start, batch, .. } = event else {
+    walk_from(source, expectations, start, &mut |event| {
+        let WalkEvent::Batch { position: batch_start, batch, .. } = event else {
             return Ok(Flow::Continue);
         };
         if batch_start + batch.header().batch_length <= at {
@@ -209,8 +209,8 @@ fn location(
         }
         Ok(Flow::Stop)
     })?;
-    let window = source.window(at, SHOWN_BYTES as u64)?;
-    location.bytes = window[..window.len().min(SHOWN_BYTES)].to_vec();
+    let window = source.window(at, BYTES_SHOWN_AT_DIFFERENCE as u64)?;
+    location.bytes_at_position = window[..window.len().min(BYTES_SHOWN_AT_DIFFERENCE)].to_vec();
     source.check_not_truncated()?;
     Ok(location)
 }
@@ -223,7 +223,7 @@ pub(super) struct DifferenceSide {
 }
 
 impl DifferenceSide {
-    pub(super) fn has_ended(&self) -> bool {
+    pub(super) fn is_at_end_of_log(&self) -> bool {
         self.location.is_none()
     }
 }
@@ -234,34 +234,34 @@ struct ByteLocation {
     /// The offset of the message. For a byte in a batch header, the batch's base offset.
     offset: Option<u64>,
     /// The name of the field, if the byte is in a valid batch.
-    field: Option<&'static str>,
+    field_name: Option<&'static str>,
     /// The field's value, as text.
-    value: String,
+    field_value: String,
     /// The bytes that start at `position`.
-    bytes: Vec<u8>,
+    bytes_at_position: Vec<u8>,
 }
 
 impl ByteLocation {
     fn outside_batch(position: u64) -> ByteLocation {
         let (value, bytes) = ("not in a valid batch".to_string(), Vec::new());
-        ByteLocation { position, offset: None, field: None, value, bytes }
+        ByteLocation { position, offset: None, field_name: None, field_value: value, bytes_at_position: bytes }
     }
 
     /// Fills in the offset, field and value from `batch`, which contains the byte and starts at
     /// file position `batch_start`.
     fn locate_in_batch(&mut self, batch: &Batch<'_>, batch_start: u64) {
         let at = (self.position - batch_start) as usize;
-        let holds = |piece: &Piece| piece.at <= at && at < piece.at + piece.len;
+        let holds = |span: &AnnotatedSpan| span.start <= at && at < span.start + span.len;
         let base = batch.header().base_offset;
         self.offset = Some(base);
         let mut delta = None;
-        annotate::annotate_batch(batch.bytes(), &mut |piece| {
-            if holds(&piece) {
-                self.field = Some(piece.name);
-                if let Part::Frame(index) = piece.part {
+        annotate::annotate_batch(batch.bytes(), &mut |span| {
+            if holds(&span) {
+                self.field_name = Some(span.name);
+                if let EnclosingStructure::Frame(index) = span.structure {
                     delta = Some(index);
                 }
-                self.value = piece.value;
+                self.field_value = span.value;
             }
         });
         if let Some(index) = delta {
@@ -279,7 +279,7 @@ pub(super) fn print_difference(
 ) -> Result<(), Failure> {
     let style = session.style;
     let named = [a, b].into_iter().filter_map(|side| side.location.as_ref());
-    let what = named.clone().find_map(|location| location.field.zip(location.offset));
+    let what = named.clone().find_map(|location| location.field_name.zip(location.offset));
     let what = match what {
         Some((field, offset)) => format!("logs differ in {field} at offset {offset}"),
         None => "logs differ".to_string(),
@@ -291,10 +291,10 @@ pub(super) fn print_difference(
         match &side.location {
             None => writeln!(out, "  {name} {path}: end of log")?,
             Some(location) => {
-                let hex: Vec<String> = location.bytes.iter().map(|b| format!("{b:02x}")).collect();
+                let hex: Vec<String> = location.bytes_at_position.iter().map(|b| format!("{b:02x}")).collect();
                 let (position, hex) = (location.position, hex.join(" "));
-                let field = location.field.map_or(String::new(), |field| format!("{field} "));
-                writeln!(out, "  {name} {path} at {position}: {field}{}", location.value)?;
+                let field = location.field_name.map_or(String::new(), |field| format!("{field} "));
+                writeln!(out, "  {name} {path} at {position}: {field}{}", location.field_value)?;
                 writeln!(out, "    {hex}")?;
             }
         }
@@ -305,7 +305,7 @@ pub(super) fn print_difference(
 pub(super) fn json_document((compared, sides): &ByteComparison) -> Value {
     let sides = sides.as_ref();
     json!({
-        "schema": SCHEMA,
+        "schema": JSON_SCHEMA_VERSION,
         "equal": sides.is_none(),
         "bytes": compared,
         "a": sides.map(|(a, _)| side_json(a)),
@@ -320,8 +320,8 @@ fn side_json(side: &DifferenceSide) -> Value {
         "ended": location.is_none(),
         "position": location.map(|location| location.position),
         "offset": location.and_then(|location| location.offset),
-        "field": location.and_then(|location| location.field),
-        "value": location.map_or("", |location| &location.value),
-        "hex": Hex(location.map_or(&[], |location| &location.bytes)),
+        "field": location.and_then(|location| location.field_name),
+        "value": location.map_or("", |location| &location.field_value),
+        "hex": Hex(location.map_or(&[], |location| &location.bytes_at_position)),
     })
 }

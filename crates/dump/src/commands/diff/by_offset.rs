@@ -7,11 +7,11 @@ use std::ops::Range;
 
 use serde::Serialize;
 
-use super::unavailable_offsets::{EvictedRange, compare_gaps, start_offsets};
+use super::unavailable_offsets::{EvictedRange, flag_unexplained_gaps_as_damage, bucket_only_range};
 use crate::commands::topic_args::CATALOG_FILE;
 use crate::failure::Failure;
-use crate::scan::cursor::{BatchEntry, Cursor};
-use crate::scan::metadata_files::data_dir;
+use crate::scan::cursor::{BatchEntry, BatchCursor};
+use crate::scan::metadata_files::data_dir_of_partition;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
 use crate::scan::partition_watcher::PartitionSnapshot;
@@ -19,7 +19,7 @@ use crate::session::Session;
 use crate::source::discover::Partition;
 
 /// The maximum number of differing ranges that are listed per partition.
-const LISTED_MAX: usize = 1_000;
+const LISTED_DIFFERENCES_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -31,7 +31,7 @@ pub(super) enum DifferenceKind {
 
 /// A reason, other than data loss, why one of the compared logs lacks offsets that the other has.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OutOfRange {
+pub(super) enum OutOfRangeReason {
     BeforeStart,
     AfterEnd,
     /// The other side has no such partition. If its catalog requires the directory, partition
@@ -40,19 +40,19 @@ pub(super) enum OutOfRange {
 }
 
 #[derive(Serialize)]
-pub(super) struct Difference {
+pub(super) struct DifferingRange {
     pub(super) kind: DifferenceKind,
     pub(super) from: u64,
     pub(super) to: u64,
     #[serde(skip)]
-    pub(super) outside: Option<OutOfRange>,
+    pub(super) outside: Option<OutOfRangeReason>,
 }
 
 #[derive(Default, Serialize)]
-pub(super) struct Comparison {
+pub(super) struct OffsetComparison {
     pub(super) identical_messages: u64,
     pub(super) identical_bytes: u64,
-    pub(super) differences: Vec<Difference>,
+    pub(super) differences: Vec<DifferingRange>,
     pub(super) more_differences: bool,
     pub(super) not_compared: Vec<EvictedRange>,
     /// Whether the logs differ at an offset that both should have.
@@ -63,16 +63,16 @@ pub(super) struct Comparison {
 /// The read position in one of the two logs that are compared.
 struct LogCursor<'a> {
     partition: &'a Partition,
-    cursor: Cursor<'a>,
+    cursor: BatchCursor<'a>,
     next_batch: Option<BatchEntry>,
     /// If the log ends before this offset, it has lost messages.
-    min_end: u64,
+    min_expected_end_offset: u64,
     /// The first offset of the log, if it cannot be derived from a manifest or a file name.
-    fixed_start: Option<u64>,
-    /// The cached result of [`start_offsets`]. It is cleared whenever `next_batch` advances.
+    start_offset_override: Option<u64>,
+    /// The cached result of [`bucket_only_range`]. It is cleared whenever `next_batch` advances.
     bucket_only_offsets: Option<Range<u64>>,
     /// The first offset that was skipped because this side had it only in its bucket.
-    first_skipped: u64,
+    first_skipped_evicted_offset: u64,
 }
 
 impl<'a> LogCursor<'a> {
@@ -85,17 +85,17 @@ impl<'a> LogCursor<'a> {
             let why = "an export may repeat offsets, so it can only be compared with another file";
             return Err(Failure::unusable_path(&export.path, why));
         }
-        let mut cursor = Cursor::new(partition, everything, Order::Forwards, 2);
+        let mut cursor = BatchCursor::new(partition, everything, Order::Forwards, 2);
         let next_batch = cursor.next(session)?;
         let has_catalog =
-            || data_dir(&partition.dir).is_some_and(|it| it.join(CATALOG_FILE).exists());
+            || data_dir_of_partition(&partition.dir).is_some_and(|it| it.join(CATALOG_FILE).exists());
         let (fixed_start, min_end) = match (manifest, partition.segments.first()) {
             (Some(manifest), _) => (None, manifest.local.mark.next_offset),
             // The partition is in a data directory but its manifest is missing, so its true start
             // and end are unknown. Assume the widest range, so that every absent offset counts as a
             // conflict.
-            (None, Some(_)) if partition.is_whole_dir && has_catalog() => (Some(0), u64::MAX),
-            (None, Some(file)) if file.named_offset.is_none() => {
+            (None, Some(_)) if partition.has_all_segments && has_catalog() => (Some(0), u64::MAX),
+            (None, Some(file)) if file.offset_in_name.is_none() => {
                 (next_batch.as_ref().map(|it| it.offsets().start), 0)
             }
             (None, _) => (None, 0),
@@ -104,10 +104,10 @@ impl<'a> LogCursor<'a> {
             partition,
             cursor,
             next_batch,
-            min_end,
-            fixed_start,
+            min_expected_end_offset: min_end,
+            start_offset_override: fixed_start,
             bucket_only_offsets: None,
-            first_skipped: u64::MAX,
+            first_skipped_evicted_offset: u64::MAX,
         })
     }
 
@@ -119,19 +119,19 @@ impl<'a> LogCursor<'a> {
     /// Returns why this side lacks the first of `offsets`, and shortens the range to the offsets
     /// that are absent for that same reason.
     fn explain_absence(&mut self, offsets: &mut Range<u64>) -> AbsenceReason {
-        let starts = self.bucket_only_offsets.get_or_insert_with(|| match self.fixed_start {
+        let starts = self.bucket_only_offsets.get_or_insert_with(|| match self.start_offset_override {
             Some(start) => start..start,
-            None => start_offsets(self.partition),
+            None => bucket_only_range(self.partition),
         });
         if offsets.start < starts.start {
             offsets.end = offsets.end.min(starts.start);
-            AbsenceReason::OutOfRange(OutOfRange::BeforeStart)
+            AbsenceReason::OutOfRange(OutOfRangeReason::BeforeStart)
         } else if offsets.start < starts.end {
             offsets.end = offsets.end.min(starts.end);
-            self.first_skipped = self.first_skipped.min(offsets.start);
-            AbsenceReason::InBucket
-        } else if self.next_batch.is_none() && offsets.start >= self.min_end {
-            AbsenceReason::OutOfRange(OutOfRange::AfterEnd)
+            self.first_skipped_evicted_offset = self.first_skipped_evicted_offset.min(offsets.start);
+            AbsenceReason::OnlyInBucket
+        } else if self.next_batch.is_none() && offsets.start >= self.min_expected_end_offset {
+            AbsenceReason::OutOfRange(OutOfRangeReason::AfterEnd)
         } else {
             AbsenceReason::Unexplained
         }
@@ -139,15 +139,15 @@ impl<'a> LogCursor<'a> {
 
     /// Returns the offsets that are only in the bucket now, or that were skipped for that reason
     /// during the comparison.
-    fn evicted(&self) -> Range<u64> {
-        let now = start_offsets(self.partition);
-        now.start.min(self.first_skipped)..now.end
+    fn evicted_offsets(&self) -> Range<u64> {
+        let now = bucket_only_range(self.partition);
+        now.start.min(self.first_skipped_evicted_offset)..now.end
     }
 }
 
 enum AbsenceReason {
-    OutOfRange(OutOfRange),
-    InBucket,
+    OutOfRange(OutOfRangeReason),
+    OnlyInBucket,
     Unexplained,
 }
 
@@ -157,15 +157,15 @@ enum AbsenceReason {
 pub(super) fn compare(
     session: &mut Session,
     pair: [Option<&PartitionSnapshot>; 2],
-) -> Result<Comparison, Failure> {
-    session.gaps = Some(Default::default());
-    let (mut result, everything) = (Comparison::default(), Selection::everything());
+) -> Result<OffsetComparison, Failure> {
+    session.offset_gaps_by_partition = Some(Default::default());
+    let (mut result, everything) = (OffsetComparison::default(), Selection::everything());
     let mut open =
         |side: usize| pair[side].map(|it| LogCursor::open(session, it, &everything)).transpose();
     let mut sides = [open(0)?, open(1)?];
     // The offsets below `compared_to` have been compared. That offset may be inside a batch,
     // because the two sides may have different batch boundaries.
-    let mut done = 0;
+    let mut compared_to = 0;
     loop {
         let heads = sides.each_ref().map(|side| side.as_ref()?.next_batch.as_ref());
         let identical = match heads {
@@ -175,7 +175,7 @@ pub(super) fn compare(
         };
         let [a, b] = heads.map(|head| {
             let offsets = head.map_or(u64::MAX..u64::MAX, BatchEntry::offsets);
-            offsets.start.max(done)..offsets.end
+            offsets.start.max(compared_to)..offsets.end
         });
         let (kind, mut offsets) = match a.start.cmp(&b.start) {
             Ordering::Less => (DifferenceKind::OnlyInA, a.start..a.end.min(b.start)),
@@ -189,48 +189,48 @@ pub(super) fn compare(
             let absence = match &mut sides[usize::from(kind == DifferenceKind::OnlyInA)] {
                 _ if kind == DifferenceKind::Different => AbsenceReason::Unexplained,
                 Some(other) => other.explain_absence(&mut offsets),
-                None => AbsenceReason::OutOfRange(OutOfRange::NoPartition),
+                None => AbsenceReason::OutOfRange(OutOfRangeReason::NoPartition),
             };
             match absence {
-                AbsenceReason::OutOfRange(outside) => result.add(kind, &offsets, Some(outside)),
-                AbsenceReason::Unexplained => result.add(kind, &offsets, None),
-                AbsenceReason::InBucket => {}
+                AbsenceReason::OutOfRange(outside) => result.add_difference(kind, &offsets, Some(outside)),
+                AbsenceReason::Unexplained => result.add_difference(kind, &offsets, None),
+                AbsenceReason::OnlyInBucket => {}
             }
         }
-        done = done.max(offsets.end);
+        compared_to = compared_to.max(offsets.end);
         for side in sides.iter_mut().flatten() {
-            if side.next_batch.as_ref().is_some_and(|it| it.offsets().end <= done) {
+            if side.next_batch.as_ref().is_some_and(|it| it.offsets().end <= compared_to) {
                 side.advance(session)?;
             }
         }
     }
     if result.has_conflict {
-        session.damage_found();
+        session.record_damage();
     }
-    compare_gaps(session, pair.map(|side| Some(&side?.partition)));
+    flag_unexplained_gaps_as_damage(session, pair.map(|side| Some(&side?.partition)));
     let named = sides.iter().zip(['A', 'B']);
     result.not_compared = named
-        .filter_map(|(side, name)| EvictedRange::new(name, side.as_ref()?.evicted()))
+        .filter_map(|(side, name)| EvictedRange::new(name, side.as_ref()?.evicted_offsets()))
         .collect();
     Ok(result)
 }
 
-impl Comparison {
-    fn add(&mut self, kind: DifferenceKind, offsets: &Range<u64>, outside: Option<OutOfRange>) {
+impl OffsetComparison {
+    fn add_difference(&mut self, kind: DifferenceKind, offsets: &Range<u64>, outside: Option<OutOfRangeReason>) {
         let Range { start: from, end: to } = *offsets;
         self.has_conflict |= outside.is_none();
-        let is_full = self.differences.len() == LISTED_MAX;
+        let is_full = self.differences.len() == LISTED_DIFFERENCES_MAX;
         match self.differences.last_mut() {
             Some(last) if (last.kind, last.to, last.outside) == (kind, from, outside) => {
                 last.to = to
             }
             _ if is_full => self.more_differences = true,
-            _ => self.differences.push(Difference { kind, from, to, outside }),
+            _ => self.differences.push(DifferingRange { kind, from, to, outside }),
         }
     }
 
     /// Merges the results of two logs that were each read alone.
-    pub(super) fn join(mut self, other: Comparison) -> Comparison {
+    pub(super) fn merge(mut self, other: OffsetComparison) -> OffsetComparison {
         self.differences.extend(other.differences);
         self.more_differences |= other.more_differences;
         self.not_compared.extend(other.not_compared);

@@ -10,24 +10,24 @@ use serde_json::json;
 
 use super::args::DiffArgs;
 use super::by_bytes::{self, ByteComparison};
-use super::by_offset::{self, Comparison, Difference, DifferenceKind, OutOfRange};
+use super::by_offset::{self, OffsetComparison, DifferingRange, DifferenceKind, OutOfRangeReason};
 use crate::failure::{EscapedPath, Failure};
 use crate::output::line_wrap::WrappedLine;
 use crate::output::json;
 use crate::output::topic_names::TopicNames;
 use crate::output::style::{Colour, Style};
-use crate::output::units::Count;
-use crate::scan::partition_identity::Replacement;
+use crate::output::units::PluralizedCount;
+use crate::scan::partition_identity::ReplacementCause;
 use crate::scan::journal::directory::Journals;
-use crate::scan::partition_watcher::{PartitionWatcher, WatchedRead};
+use crate::scan::partition_watcher::{PartitionWatcher, PartitionReadOutcome};
 use crate::session::Session;
 use crate::source::discover::Partition;
 
 /// A partition of A and the corresponding partition of B.
-type Pair<'a> = [Option<&'a Partition>; 2];
+type PartitionPair<'a> = [Option<&'a Partition>; 2];
 
 /// The partitions of A and B by their relative path.
-pub(super) type Pairs<'a> = BTreeMap<&'a Path, Pair<'a>>;
+pub(super) type PartitionPairsByPath<'a> = BTreeMap<&'a Path, PartitionPair<'a>>;
 
 /// Why the messages of a pair were not compared with each other.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -41,22 +41,22 @@ enum SkipReason {
 }
 
 #[derive(Serialize)]
-struct Report<'a> {
+struct PartitionPairReport<'a> {
     path: String,
     #[serde(flatten)]
     names: Option<&'a TopicNames>,
     #[serde(flatten)]
-    comparison: Comparison,
+    comparison: OffsetComparison,
     #[serde(skip_serializing_if = "Option::is_none")]
     skipped: Option<SkipReason>,
     #[serde(skip)]
-    pair: Pair<'a>,
+    pair: PartitionPair<'a>,
 }
 
 /// Pairs the partitions of both sides by their relative paths. Returns `None` unless all partitions
 /// are at the same depth below the two paths.
-pub(super) fn pair_partitions<'a>(sides: [(&Path, &'a [Partition]); 2]) -> Option<Pairs<'a>> {
-    let mut pairs = Pairs::new();
+pub(super) fn pair_partitions<'a>(sides: [(&Path, &'a [Partition]); 2]) -> Option<PartitionPairsByPath<'a>> {
+    let mut pairs = PartitionPairsByPath::new();
     for (side, (root, partitions)) in sides.into_iter().enumerate() {
         for partition in partitions {
             let path = partition.dir.strip_prefix(root).ok()?;
@@ -68,15 +68,15 @@ pub(super) fn pair_partitions<'a>(sides: [(&Path, &'a [Partition]); 2]) -> Optio
     (depth != Some(0) && depths.all(|other| Some(other) == depth)).then_some(pairs)
 }
 
-pub(super) fn run(
+pub(super) fn compare_and_print(
     session: &mut Session,
     watcher: &mut PartitionWatcher<'_>,
-    pairs: &Pairs<'_>,
+    pairs: &PartitionPairsByPath<'_>,
     args: &DiffArgs,
 ) -> Result<(), Failure> {
     let (mut all, mut first) = (Vec::new(), None);
     for (path, pair) in pairs {
-        let report = compare(session, watcher, path, *pair)?;
+        let report = compare_partition_pair(session, watcher, path, *pair)?;
         if args.json {
             if first.is_none() && !report.comparison.differences.is_empty() {
                 first = first_difference(session, watcher, *pair, false)?;
@@ -99,9 +99,9 @@ pub(super) fn run(
     let is_clean = session.is_clean();
     let unequal = comparisons().filter(|it| !it.differences.is_empty()).count();
     if unequal > 0 && !args.shared {
-        session.damage_found();
+        session.record_damage();
     }
-    let is_equal = is_clean && unequal == 0 && all.iter().all(Report::is_complete);
+    let is_equal = is_clean && unequal == 0 && all.iter().all(PartitionPairReport::were_all_messages_read);
     let differing = match args.shared {
         true => comparisons().filter(|it| it.has_conflict).count(),
         false => unequal,
@@ -124,7 +124,7 @@ pub(super) fn run(
         return Ok(writeln!(session.out, "identical, {bytes} bytes")?);
     }
     let messages: u64 = comparisons().map(|it| it.identical_messages).sum();
-    let partitions = Count(all.len() as u64, "partition");
+    let partitions = PluralizedCount(all.len() as u64, "partition");
     let matching = format!("{partitions}; {messages} messages match");
     let mut verdict = match differing {
         0 if is_equal => format!("identical logs in {matching}"),
@@ -135,52 +135,52 @@ pub(super) fn run(
     };
     let skipped = all.iter().filter(|it| it.skipped.is_some()).count() as u64;
     if skipped > 0 && !is_equal {
-        verdict += &format!("; {} not compared", Count(skipped, "partition"));
+        verdict += &format!("; {} not compared", PluralizedCount(skipped, "partition"));
     }
     let style = if is_clean { Style::default() } else { session.style };
     writeln!(session.out, "{}", style.paint(Colour::Error, verdict))?;
     if is_clean && !session.is_clean() {
         session
-            .report("the logs cover different offsets; with --shared, that is not a difference")?;
+            .print_diagnostic("the logs cover different offsets; with --shared, that is not a difference")?;
     }
     Ok(())
 }
 
-fn compare<'a>(
+fn compare_partition_pair<'a>(
     session: &mut Session,
     watcher: &mut PartitionWatcher<'_>,
     path: &Path,
-    pair: Pair<'a>,
-) -> Result<Report<'a>, Failure> {
+    pair: PartitionPair<'a>,
+) -> Result<PartitionPairReport<'a>, Failure> {
     for partition in pair.into_iter().flatten() {
         Journals::for_partition(session, partition)?.report_losses(session)?;
     }
-    let replacement = pair[0].zip(pair[1]).and_then(|(a, b)| watcher.replacement(a, b));
+    let replacement = pair[0].zip(pair[1]).and_then(|(a, b)| watcher.replacement_cause(a, b));
     let mut skipped = replacement.map(|it| match it {
-        Replacement::Topic => SkipReason::DifferentTopics,
-        Replacement::Partition => SkipReason::DifferentPartitions,
-        Replacement::Purge => SkipReason::Purged,
-        Replacement::UnknownCause => SkipReason::DifferentIncarnations,
+        ReplacementCause::TopicRecreated => SkipReason::DifferentTopics,
+        ReplacementCause::PartitionRecreated => SkipReason::DifferentPartitions,
+        ReplacementCause::Purged => SkipReason::Purged,
+        ReplacementCause::Unknown => SkipReason::DifferentIncarnations,
     });
     // If one side's partition is created, purged or deleted during the read, retry with only the
     // other side.
     let mut remaining = pair;
     let comparison = loop {
         let outcome =
-            watcher.read(session, remaining, |session, [a, b]| match replacement {
+            watcher.read_unless_replaced(session, remaining, |session, [a, b]| match replacement {
                 Some(_) => Ok(by_offset::compare(session, [a, None])?
-                    .join(by_offset::compare(session, [None, b])?)),
+                    .merge(by_offset::compare(session, [None, b])?)),
                 None => by_offset::compare(session, [a, b]),
             })?;
         match outcome {
-            WatchedRead::Read(comparison) => break comparison,
-            WatchedRead::Replaced(side) => {
+            PartitionReadOutcome::Completed(comparison) => break comparison,
+            PartitionReadOutcome::PartitionReplaced(side) => {
                 (remaining[side], skipped) = (None, Some(SkipReason::ReplacedDuringRun))
             }
         }
     };
     let names = pair.into_iter().find_map(|side| side?.names.as_deref());
-    Ok(Report { path: path.to_string_lossy().into(), names, comparison, skipped, pair })
+    Ok(PartitionPairReport { path: path.to_string_lossy().into(), names, comparison, skipped, pair })
 }
 
 /// Finds the first byte in which the segments of `pair` differ. Returns `None` if a side is absent
@@ -189,10 +189,10 @@ fn compare<'a>(
 fn first_difference(
     session: &mut Session,
     watcher: &mut PartitionWatcher<'_>,
-    pair: Pair<'_>,
+    pair: PartitionPair<'_>,
     only_if_aligned: bool,
 ) -> Result<Option<ByteComparison>, Failure> {
-    let outcome = watcher.read(session, pair, |session, pair| match pair {
+    let outcome = watcher.read_unless_replaced(session, pair, |session, pair| match pair {
         [Some(a), Some(b)]
             if !only_if_aligned || by_bytes::have_same_first_offset(&a.partition, &b.partition) =>
         {
@@ -200,11 +200,11 @@ fn first_difference(
         }
         _ => Ok(None),
     })?;
-    Ok(if let WatchedRead::Read(compared) = outcome { compared } else { None })
+    Ok(if let PartitionReadOutcome::Completed(compared) = outcome { compared } else { None })
 }
 
-impl Report<'_> {
-    fn is_complete(&self) -> bool {
+impl PartitionPairReport<'_> {
+    fn were_all_messages_read(&self) -> bool {
         self.comparison.not_compared.is_empty()
             && self.skipped != Some(SkipReason::ReplacedDuringRun)
     }
@@ -217,9 +217,9 @@ impl Report<'_> {
             false => writeln!(session.out, "{}", WrappedLine(subject.clone(), details)),
         };
         if let Some(skipped) = self.skipped {
-            print(format!("not compared: {}", self.describe(skipped)))?;
+            print(format!("not compared: {}", self.describe_skip_reason(skipped)))?;
         }
-        for Difference { kind, from, to, outside } in &self.comparison.differences {
+        for DifferingRange { kind, from, to, outside } in &self.comparison.differences {
             let (what, other) = match kind {
                 DifferenceKind::OnlyInA => ("are only in A", "B"),
                 DifferenceKind::OnlyInB => ("are only in B", "A"),
@@ -227,9 +227,9 @@ impl Report<'_> {
             };
             let why = match outside {
                 _ if self.skipped.is_some() => format!(" ({other} does not have this log)"),
-                Some(OutOfRange::BeforeStart) => format!(" ({other} no longer retains them)"),
-                Some(OutOfRange::AfterEnd) => format!(" ({other} ends before them)"),
-                Some(OutOfRange::NoPartition) => format!(" ({other} has no such partition)"),
+                Some(OutOfRangeReason::BeforeStart) => format!(" ({other} no longer retains them)"),
+                Some(OutOfRangeReason::AfterEnd) => format!(" ({other} ends before them)"),
+                Some(OutOfRangeReason::NoPartition) => format!(" ({other} has no such partition)"),
                 None => String::new(),
             };
             print(format!("offsets {from} to {} {what}{why}", to - 1))?;
@@ -243,7 +243,7 @@ impl Report<'_> {
         Ok(())
     }
 
-    fn describe(&self, skipped: SkipReason) -> String {
+    fn describe_skip_reason(&self, skipped: SkipReason) -> String {
         let text = match (skipped, self.pair.map(|side| side?.names.as_ref())) {
             (SkipReason::DifferentTopics, [Some(a), Some(b)]) if a.to_string() != b.to_string() => {
                 return format!("different topics with the same id, {a} in A and {b} in B");

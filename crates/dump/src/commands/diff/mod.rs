@@ -1,7 +1,7 @@
 //! `diff`: compares two logs, or all logs in two directories.
 //!
 //! Two single logs are compared byte by byte (module `by_bytes`) if their bytes line up. Otherwise
-//! logs are compared by offset (module `by_offset`), and module `directories` reports the result.
+//! logs are compared by offset (module `batches_by_base_offset`), and module `directories` reports the result.
 
 pub(crate) mod args;
 mod by_bytes;
@@ -16,24 +16,24 @@ use serde_json::json;
 
 use self::args::DiffArgs;
 use self::by_bytes::ByteComparison;
-use self::unavailable_offsets::{EvictedRange, compare_gaps};
+use self::unavailable_offsets::{EvictedRange, flag_unexplained_gaps_as_damage};
 use crate::commands::job::report_discovery;
 use crate::commands::topic_args::{CATALOG_FILE, TopicArgs};
 use crate::failure::Failure;
 use crate::output::json;
-use crate::scan::gap_detection::Coverage;
-use crate::scan::headers::each_header;
+use crate::scan::gap_detection::GapDetector;
+use crate::scan::headers::for_each_header;
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::partition_watcher::{PartitionSnapshot, PartitionWatcher, WatchedRead};
+use crate::scan::partition_watcher::{PartitionSnapshot, PartitionWatcher, PartitionReadOutcome};
 use crate::session::Session;
 use crate::source::discover::{AcceptedInputs, Partition};
 
 /// Runs the comparison. A difference makes the exit code 1.
 pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure> {
     let find = |path| {
-        TopicArgs::default().discover(std::slice::from_ref(path), AcceptedInputs::AnySegments)
+        TopicArgs::default().discover(std::slice::from_ref(path), AcceptedInputs::SegmentsFromAnySource)
     };
     let (a, b) =
         (report_discovery(session, find(&args.a))?, report_discovery(session, find(&args.b))?);
@@ -43,7 +43,7 @@ pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure>
     let watcher = &mut PartitionWatcher::new(a.iter().chain(&b));
     match (&a[..], &b[..], directories::pair_partitions([(&args.a, &a), (&args.b, &b)])) {
         (.., Some(pairs)) if pairs.len() == 1 || !is_single_log_comparison(&a, &b, args) => {
-            directories::run(session, watcher, &pairs, args)?
+            directories::compare_and_print(session, watcher, &pairs, args)?
         }
         ([a], [b], _) => compare_two_logs(session, watcher, a, b, args)?,
         _ => {
@@ -54,7 +54,7 @@ pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure>
     }
     if args.a.is_dir() && args.b.is_dir() {
         session
-            .report("not compared: names, settings, users, consumer groups and consumer offsets")?;
+            .print_diagnostic("not compared: names, settings, users, consumer groups and consumer offsets")?;
     }
     Ok(())
 }
@@ -75,14 +75,14 @@ fn compare_two_logs(
     args: &DiffArgs,
 ) -> Result<(), Failure> {
     let pair = [Some(a), Some(b)];
-    let outcome = match watcher.replacement(a, b) {
-        Some(_) => WatchedRead::Read(None),
+    let outcome = match watcher.replacement_cause(a, b) {
+        Some(_) => PartitionReadOutcome::Completed(None),
         None => {
-            watcher.read(session, pair, |session, pair| compare_by_bytes(session, pair, args))?
+            watcher.read_unless_replaced(session, pair, |session, pair| compare_by_bytes(session, pair, args))?
         }
     };
-    let WatchedRead::Read(Some((compared, not_compared))) = outcome else {
-        return directories::run(session, watcher, &[(Path::new(""), pair)].into(), args);
+    let PartitionReadOutcome::Completed(Some((compared, not_compared))) = outcome else {
+        return directories::compare_and_print(session, watcher, &[(Path::new(""), pair)].into(), args);
     };
     let is_equal = session.is_clean() && not_compared.is_empty();
     if args.json {
@@ -120,38 +120,38 @@ fn compare_by_bytes(
     if let Some((left, right)) = &compared.1 {
         // Retention, eviction and journals change which batches are in an engine's segments, so
         // segments that start or end at different offsets are compared by offset.
-        let has_ended = left.has_ended() || right.has_ended();
+        let has_ended = left.is_at_end_of_log() || right.is_at_end_of_log();
         if a.has_export() || b.has_export() {
             if args.shared {
                 session
-                    .report("warning: --shared has no effect on an export; compare its sources")?;
+                    .print_diagnostic("warning: --shared has no effect on an export; compare its sources")?;
             }
         } else if args.shared
             || both_have_manifests && (has_ended || !by_bytes::have_same_first_offset(a, b))
         {
             return Ok(None);
         }
-        session.damage_found();
+        session.record_damage();
     }
-    session.gaps = Some(Default::default());
-    report_omissions(session, a)?;
-    report_omissions(session, b)?;
-    compare_gaps(session, pair);
+    session.offset_gaps_by_partition = Some(Default::default());
+    report_offsets_not_in_segments(session, a)?;
+    report_offsets_not_in_segments(session, b)?;
+    flag_unexplained_gaps_as_damage(session, pair);
     Ok(Some((compared, EvictedRange::of_pair(pair))))
 }
 
-fn report_omissions(session: &mut Session, partition: &Partition) -> Result<(), Failure> {
-    if !partition.is_whole_dir {
+fn report_offsets_not_in_segments(session: &mut Session, partition: &Partition) -> Result<(), Failure> {
+    if !partition.has_all_segments {
         return Ok(());
     }
-    let backlog = Backlog::of(session, partition)?;
-    backlog.report_omitted(session, partition, "diff")?;
+    let backlog = Backlog::read(session, partition)?;
+    backlog.report_omitted_by_command(session, partition, "diff")?;
     let mut coverage =
-        Coverage::new(partition, &backlog, &Selection::everything(), Order::Forwards);
+        GapDetector::new(partition, &backlog, &Selection::everything(), Order::Forwards);
     for segment in &partition.segments {
         let mut messages = 0;
         let walked = segment.open(session.access).and_then(|mut source| {
-            each_header(&mut source, |_, header| messages += u64::from(header.message_count))
+            for_each_header(&mut source, |_, header| messages += u64::from(header.message_count))
         });
         let is_counted = walked.is_ok_and(|it| it.format_error.is_none());
         coverage.record_segment(session, segment, is_counted.then_some(messages))?;

@@ -22,7 +22,7 @@ impl EvictedRange {
     pub(super) fn of_pair(pair: [Option<&Partition>; 2]) -> Vec<EvictedRange> {
         let sides = pair.into_iter().zip(['A', 'B']);
         sides
-            .filter_map(|(partition, side)| EvictedRange::new(side, start_offsets(partition?)))
+            .filter_map(|(partition, side)| EvictedRange::new(side, bucket_only_range(partition?)))
             .collect()
     }
 
@@ -45,26 +45,26 @@ impl fmt::Display for EvictedRange {
 /// An engine updates both offsets in the manifest before it deletes a segment. If this is called
 /// after reading the log, the result therefore reflects every segment that retention or eviction
 /// removed during the read.
-pub(super) fn start_offsets(partition: &Partition) -> Range<u64> {
-    if let Some(manifest) = partition_watcher::manifest(partition) {
+pub(super) fn bucket_only_range(partition: &Partition) -> Range<u64> {
+    if let Some(manifest) = partition_watcher::current_manifest(partition) {
         return manifest.log_start..manifest.local.first_offset;
     }
-    let now = partition.is_whole_dir.then(|| discover::relist(&partition.dir)).flatten();
+    let now = partition.has_all_segments.then(|| discover::relist_partition(&partition.dir)).flatten();
     let first = now.as_ref().unwrap_or(partition).segments.first();
-    let start = first.and_then(|it| it.named_offset).unwrap_or(0);
+    let start = first.and_then(|it| it.offset_in_name).unwrap_or(0);
     start..start
 }
 
 /// Counts the gaps that were found in `pair` as damage, unless both sides have the same gap or
 /// retention explains it.
-pub(super) fn compare_gaps(session: &mut Session, pair: [Option<&Partition>; 2]) {
-    let all = session.gaps.take().unwrap_or_default();
+pub(super) fn flag_unexplained_gaps_as_damage(session: &mut Session, pair: [Option<&Partition>; 2]) {
+    let all = session.offset_gaps_by_partition.take().unwrap_or_default();
     let gaps = pair.map(|side| all.get(&side?.dir));
     for (own, other) in [(0, 1), (1, 0)] {
         let (Some(partition), Some(found)) = (pair[own], gaps[own]) else { continue };
         let (start, other_start) = (
-            start_offsets(partition).end,
-            pair[other].map_or(u64::MAX, |it| start_offsets(it).end),
+            bucket_only_range(partition).end,
+            pair[other].map_or(u64::MAX, |it| bucket_only_range(it).end),
         );
         let accepted = AcceptedLosses::read(&partition.dir);
         let is_explained = |gap: &Range<u64>| {
@@ -79,7 +79,7 @@ pub(super) fn compare_gaps(session: &mut Session, pair: [Option<&Partition>; 2])
             is_deleted || was_shared || gaps[other].is_some_and(|it| it.contains(gap))
         };
         if !found.iter().all(is_explained) {
-            session.damage_found();
+            session.record_damage();
         }
     }
 }

@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 
 use crate::commands::select_args::SelectArgs;
 use crate::commands::topic_args::TopicArgs;
-use crate::output::rows::Payload;
+use crate::output::rows::PayloadEncoding;
 
 /// Export the selection as raw batches or NDJSON messages, or pipe its payloads to a command.
 ///
@@ -31,7 +31,7 @@ pub(crate) struct ExtractArgs {
     pub(crate) tail: Option<u64>,
     /// Output format: raw (batches) or ndjson (messages).
     #[arg(long, value_enum, default_value = "raw", hide_possible_values = true)]
-    pub(crate) format: Format,
+    pub(crate) format: ExtractFormat,
     /// Write to this new file; - is standard output, the default. Given a directory, raw batches are
     /// written to a file in it that is named like a segment. That directory must be outside of
     /// every input, partition and data directory.
@@ -40,7 +40,7 @@ pub(crate) struct ExtractArgs {
     /// Payload encoding for --format ndjson: text, hex, base64 or none.
     #[arg(long, value_enum, value_name = "AS", default_value = "base64")]
     #[arg(hide_possible_values = true)]
-    pub(crate) payload: Payload,
+    pub(crate) payload: PayloadEncoding,
     /// Write message payloads to the standard input of this shell command.
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["output", "format", "payload"])]
     pub(crate) pipe: Option<String>,
@@ -53,12 +53,12 @@ pub(crate) struct ExtractArgs {
         hide_possible_values = true,
         requires = "pipe"
     )]
-    pub(crate) framing: Framing,
+    pub(crate) framing: PayloadFraming,
 }
 
 /// What is copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
+pub(crate) enum ExtractFormat {
     /// Batches exactly as stored.
     Raw,
     /// One line of JSON per message.
@@ -67,7 +67,7 @@ pub(crate) enum Format {
 
 /// What divides payloads on their way into a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Framing {
+pub(crate) enum PayloadFraming {
     /// A newline after each payload.
     Line,
     /// A four-byte length before each payload.

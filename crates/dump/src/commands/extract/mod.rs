@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::segment_file_name;
 
-use crate::commands::extract::args::{Format, Framing};
-use crate::commands::show::last_messages::oldest_first;
+use crate::commands::extract::args::{ExtractFormat, PayloadFraming};
+use crate::commands::show::last_messages::visit_oldest_first;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::rows::{self, Payload, RowFormat};
+use crate::output::rows::{self, PayloadEncoding, RowFormat};
 use crate::output::style::Style;
 use crate::output::destination;
-use crate::output::units::Count;
+use crate::output::units::PluralizedCount;
 use crate::scan::select::Selection;
 use crate::scan::walk::Flow;
 use crate::session::Session;
@@ -25,11 +25,11 @@ use crate::source::export;
 
 /// The destination of the selected data.
 #[derive(Debug)]
-pub(crate) enum Target {
+pub(crate) enum ExtractDestination {
     /// Copy the data to a file, a directory or standard output.
-    Copy { format: Format, payload: Payload, output: Option<PathBuf> },
+    FileOrStdout { format: ExtractFormat, payload_encoding: PayloadEncoding, output: Option<PathBuf> },
     /// Write the payloads to a command's standard input.
-    Pipe { command: String, framing: Framing },
+    Pipe { command: String, framing: PayloadFraming },
 }
 
 /// Extracts the selection. Memory use does not grow with its size.
@@ -37,22 +37,22 @@ pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
-    target: Target,
+    target: ExtractDestination,
 ) -> Result<(), Failure> {
     match target {
-        Target::Pipe { command, framing } => {
+        ExtractDestination::Pipe { command, framing } => {
             pipe::pipe_payloads(session, partitions, selection, &command, framing)
         }
-        Target::Copy { format: Format::Raw, output: None, .. } if io::stdout().is_terminal() => {
+        ExtractDestination::FileOrStdout { format: ExtractFormat::Raw, output: None, .. } if io::stdout().is_terminal() => {
             let why =
                 "refusing to write binary batches to a terminal; use --output or --format ndjson";
             Err(Failure::unusable_path(Path::new("standard output"), why))
         }
-        Target::Copy { format: Format::Raw, output, .. } => {
-            copy_batches(session, partitions, selection, Output::new(output))
+        ExtractDestination::FileOrStdout { format: ExtractFormat::Raw, output, .. } => {
+            copy_batches(session, partitions, selection, OutputWriter::new(output))
         }
-        Target::Copy { format: Format::Ndjson, payload, output } => {
-            copy_messages(session, partitions, selection, payload, Output::new(output))
+        ExtractDestination::FileOrStdout { format: ExtractFormat::Ndjson, payload_encoding: payload, output } => {
+            write_messages_as_ndjson(session, partitions, selection, payload, OutputWriter::new(output))
         }
     }
 }
@@ -63,17 +63,17 @@ fn copy_batches(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
-    mut output: Output,
+    mut output: OutputWriter,
 ) -> Result<(), Failure> {
     let mut previous = None;
     let (mut gaps, mut unselected) = (0u64, 0u64);
-    oldest_first(session, partitions, selection, &mut |session, _, batch, from| {
+    visit_oldest_first(session, partitions, selection, &mut |session, _, batch, from| {
         let (header, selected) = (batch.header(), selection.messages(&batch, from).count() as u64);
         if selected > 0 {
-            if previous.replace(*header).is_some_and(|it| !export::continues(&it, header)) {
+            if previous.replace(*header).is_some_and(|it| !export::are_consecutive(&it, header)) {
                 gaps += 1;
                 if gaps == 1 {
-                    output.mark_as_export()?;
+                    output.create_export_marker_file()?;
                 }
             }
             unselected += u64::from(header.message_count).saturating_sub(selected);
@@ -82,14 +82,14 @@ fn copy_batches(
         Ok(Flow::Continue)
     })?;
     if unselected > 0 {
-        session.report(format_args!(
+        session.print_diagnostic(format_args!(
             "warning: whole batches are copied, so the output includes {} outside the selection; \
              use --format ndjson for an exact one",
-            Count(unselected, "message")
+            PluralizedCount(unselected, "message")
         ))?;
     }
     if gaps > 0 {
-        session.report(format_args!(
+        session.print_diagnostic(format_args!(
             "{gaps} of the batches do not follow the previous one, so the output is not a valid \
              segment; corelog-dump can read it, but a broker cannot"
         ))?;
@@ -98,23 +98,23 @@ fn copy_batches(
 }
 
 /// Writes one line of JSON per selected message.
-fn copy_messages(
+fn write_messages_as_ndjson(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
-    payload: Payload,
-    mut output: Output,
+    payload: PayloadEncoding,
+    mut output: OutputWriter,
 ) -> Result<(), Failure> {
     let mut line = Vec::new();
-    oldest_first(session, partitions, selection, &mut |session, at, batch, from| {
-        let (header, journal, names) = (batch.header(), at.journal, at.names);
+    visit_oldest_first(session, partitions, selection, &mut |session, at, batch, from| {
+        let (header, journal, names) = (batch.header(), at.journal_record_incarnation, at.names);
         let row_format = RowFormat {
-            messages: true,
+            one_row_per_message: true,
             show_partition: false,
             ndjson: true,
-            in_list: false,
-            payload,
-            journal,
+            is_in_json_array: false,
+            payload_encoding: payload,
+            journal_record_incarnation: journal,
             names,
         };
         for frame in selection.messages(&batch, from) {
@@ -128,7 +128,7 @@ fn copy_messages(
                 Style::default(),
             )?;
             output.write(session, header.base_offset, &line)?;
-            session.warn_if_lossy(row)?;
+            session.warn_if_payload_is_not_utf8(row)?;
         }
         Ok(Flow::Continue)
     })?;
@@ -137,15 +137,15 @@ fn copy_messages(
 
 /// The destination of a copy. A file is created on the first write, so an empty selection creates
 /// no file.
-enum Output {
+enum OutputWriter {
     Stdout,
-    Unopened(PathBuf),
-    Open(PathBuf, BufWriter<File>),
+    UnopenedFile(PathBuf),
+    OpenFile(PathBuf, BufWriter<File>),
 }
 
-impl Output {
-    fn new(path: Option<PathBuf>) -> Output {
-        path.map_or(Output::Stdout, Output::Unopened)
+impl OutputWriter {
+    fn new(path: Option<PathBuf>) -> OutputWriter {
+        path.map_or(OutputWriter::Stdout, OutputWriter::UnopenedFile)
     }
 
     /// Appends `bytes`. If the destination is a directory, the first call's `base_offset`
@@ -156,27 +156,27 @@ impl Output {
         base_offset: u64,
         bytes: &[u8],
     ) -> Result<(), Failure> {
-        if let Output::Unopened(path) = self {
+        if let OutputWriter::UnopenedFile(path) = self {
             let path = match path.is_dir() {
                 true => path.join(segment_file_name(base_offset)),
                 false => path.clone(),
             };
             let file = destination::create(&path)?;
-            *self = Output::Open(path, BufWriter::with_capacity(1 << 18, file));
+            *self = OutputWriter::OpenFile(path, BufWriter::with_capacity(1 << 18, file));
         }
         match self {
-            Output::Open(path, file) => {
+            OutputWriter::OpenFile(path, file) => {
                 file.write_all(bytes).map_err(|error| Failure::io(path, "write")(error))
             }
-            Output::Stdout | Output::Unopened(_) => Ok(session.out.write_all(bytes)?),
+            OutputWriter::Stdout | OutputWriter::UnopenedFile(_) => Ok(session.out.write_all(bytes)?),
         }
     }
 
     /// Creates a marker file that identifies the output as an export. Otherwise an output with a
     /// segment's name would be read as a segment.
-    fn mark_as_export(&self) -> Result<(), Failure> {
-        let Output::Open(path, _) = self else { return Ok(()) };
-        match export::marker_of(path) {
+    fn create_export_marker_file(&self) -> Result<(), Failure> {
+        let OutputWriter::OpenFile(path, _) = self else { return Ok(()) };
+        match export::marker_path_for(path) {
             Some(marker) if !marker.exists() => destination::create(&marker).map(drop),
             _ => Ok(()),
         }
@@ -184,14 +184,14 @@ impl Output {
 
     fn finish(self, session: &mut Session) -> Result<(), Failure> {
         match self {
-            Output::Stdout => Ok(()),
-            Output::Unopened(path) => session.report(format_args!(
+            OutputWriter::Stdout => Ok(()),
+            OutputWriter::UnopenedFile(path) => session.print_diagnostic(format_args!(
                 "{}: not written because nothing matched the selection",
                 EscapedPath(&path)
             )),
-            Output::Open(path, mut file) => {
+            OutputWriter::OpenFile(path, mut file) => {
                 file.flush().map_err(|error| Failure::io(&path, "write")(error))?;
-                session.report(format_args!("{}: written", EscapedPath(&path)))
+                session.print_diagnostic(format_args!("{}: written", EscapedPath(&path)))
             }
         }
     }

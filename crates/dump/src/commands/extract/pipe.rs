@@ -5,8 +5,8 @@ use std::io::{self, BufWriter, ErrorKind, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ChildStdin, Command, ExitStatus, Stdio};
 
-use crate::commands::extract::args::Framing;
-use crate::commands::show::last_messages::oldest_first;
+use crate::commands::extract::args::PayloadFraming;
+use crate::commands::show::last_messages::visit_oldest_first;
 use crate::failure::Failure;
 use crate::scan::select::Selection;
 use crate::scan::walk::Flow;
@@ -20,7 +20,7 @@ pub(super) fn pipe_payloads(
     partitions: &[Partition],
     selection: &Selection,
     command: &str,
-    framing: Framing,
+    framing: PayloadFraming,
 ) -> Result<(), Failure> {
     let failed = |operation: &str, error: io::Error| Failure::PipeCommand {
         command: command.to_string(),
@@ -36,7 +36,7 @@ pub(super) fn pipe_payloads(
         return Err(failed("write to the command", io::Error::other("no pipe")));
     };
     let mut command_stdin = Some(BufWriter::with_capacity(1 << 16, stdin));
-    let walked = oldest_first(session, partitions, selection, &mut |_, _, batch, from| {
+    let walked = visit_oldest_first(session, partitions, selection, &mut |_, _, batch, from| {
         for frame in selection.messages(&batch, from) {
             let Some(pipe) = &mut command_stdin else { return Ok(Flow::Stop) };
             match write_payload(pipe, frame.payload(), framing) {
@@ -63,19 +63,19 @@ pub(super) fn pipe_payloads(
     flushed?;
     match describe_failure(status) {
         None => Ok(()),
-        Some(why) => session.fail(Failure::PipeCommand { command: command.to_string(), why }),
+        Some(why) => session.report_failure(Failure::PipeCommand { command: command.to_string(), why }),
     }
 }
 
-fn write_payload(pipe: &mut impl Write, payload: &[u8], framing: Framing) -> io::Result<()> {
+fn write_payload(pipe: &mut impl Write, payload: &[u8], framing: PayloadFraming) -> io::Result<()> {
     match framing {
-        Framing::Length => {
+        PayloadFraming::Length => {
             // A payload's length is a u32 in its frame.
             let len = u32::try_from(payload.len()).map_err(io::Error::other)?;
             pipe.write_all(&len.to_le_bytes())?;
             pipe.write_all(payload)
         }
-        Framing::Line => {
+        PayloadFraming::Line => {
             pipe.write_all(payload)?;
             pipe.write_all(b"\n")
         }

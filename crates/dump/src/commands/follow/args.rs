@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::commands::follow::StartFrom;
 use crate::commands::select_args::SelectArgs;
-use crate::commands::show::args::RowArgs;
+use crate::commands::show::args::RowFormatArgs;
 use crate::commands::topic_args::TopicArgs;
 
 /// Print new batches or messages as they are appended. Ctrl-C exits successfully.
@@ -34,7 +34,7 @@ pub(crate) struct FollowArgs {
     #[arg(long, value_name = "N", conflicts_with = "from")]
     pub(crate) tail: Option<u64>,
     #[command(flatten)]
-    pub(crate) rows: RowArgs,
+    pub(crate) rows: RowFormatArgs,
     /// The same as --ndjson, because the output has no end.
     #[arg(long)]
     pub(crate) json: bool,

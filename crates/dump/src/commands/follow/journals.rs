@@ -12,20 +12,20 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::JOURNAL_DIR;
 
-use super::segment::unmapped_access;
-use super::partition::PartitionTail;
+use super::segment::access_options_without_mmap;
+use super::partition::FollowedPartition;
 use crate::commands::show::RowPrinter;
 use crate::failure::Failure;
-use crate::scan::journal::follower::{JournalFeed, Record};
+use crate::scan::journal::follower::{JournalFollower, VerifiedRecord};
 use crate::scan::journal::directory::files_in;
-use crate::scan::metadata_files::data_dir;
+use crate::scan::metadata_files::data_dir_of_partition;
 use crate::session::Session;
 
 /// The maximum number of bytes that one poll reads from a journal, so that a busy journal does not
 /// starve the others.
 const BYTES_PER_POLL: u64 = 8 << 20;
 
-pub(super) type TailsByIncarnation<'a> = HashMap<u64, &'a mut PartitionTail>;
+pub(super) type FollowedByIncarnation<'a> = HashMap<u64, &'a mut FollowedPartition>;
 
 /// The journals that may hold batches of the followed partitions.
 #[derive(Default)]
@@ -35,27 +35,27 @@ pub(super) struct FollowedJournals {
 }
 
 struct JournalReader {
-    feed: JournalFeed,
-    deferred: HashMap<u64, DeferredRecords>,
+    feed: JournalFollower,
+    deferred_by_incarnation: HashMap<u64, DeferredRecords>,
 }
 
 /// The range of one partition's records that were skipped and must be read again.
 struct DeferredRecords {
-    first_group: u64,
-    last_group: u64,
+    first_group_position: u64,
+    last_group_position: u64,
     offsets: Range<u64>,
 }
 
 impl FollowedJournals {
     /// Watches the journal directory that belongs to `partition`, even if it does not exist yet.
-    pub(super) fn watch(&mut self, partition: &Path) {
-        self.dirs.extend(data_dir(partition).map(|home| home.join(JOURNAL_DIR)));
+    pub(super) fn watch_journal_dir_of(&mut self, partition: &Path) {
+        self.dirs.extend(data_dir_of_partition(partition).map(|home| home.join(JOURNAL_DIR)));
     }
 
     /// Finds where each journal ends now, for [`FollowedJournals::skip_to`].
     pub(super) fn end_positions(&mut self, session: &mut Session) -> Result<Vec<u64>, Failure> {
         self.refresh_readers(session)?;
-        self.readers.values_mut().map(|it| it.feed.end(session)).collect()
+        self.readers.values_mut().map(|it| it.feed.find_end_position(session)).collect()
     }
 
     /// Skips each journal up to its position in `ends`, so that each partition starts printing
@@ -64,13 +64,13 @@ impl FollowedJournals {
         &mut self,
         session: &mut Session,
         ends: &[u64],
-        mut tails: TailsByIncarnation<'_>,
+        mut tails: FollowedByIncarnation<'_>,
     ) -> Result<(), Failure> {
-        for (JournalReader { feed, deferred }, end) in self.readers.values_mut().zip(ends) {
-            let mut skip = |_: &mut Session, record: Record<'_>| {
-                match tails.get_mut(&record.incarnation).filter(|tail| tail.is_whole_partition()) {
-                    Some(tail) => tail.start_at(offsets(&record).end),
-                    None => defer(deferred, &record),
+        for (JournalReader { feed, deferred_by_incarnation: deferred }, end) in self.readers.values_mut().zip(ends) {
+            let mut skip = |_: &mut Session, record: VerifiedRecord<'_>| {
+                match tails.get_mut(&record.incarnation).filter(|tail| tail.is_whole_dir_selected()) {
+                    Some(tail) => tail.start_at(record_offset_range(&record).end),
+                    None => defer_record(deferred, &record),
                 }
                 Ok(())
             };
@@ -83,21 +83,21 @@ impl FollowedJournals {
     pub(super) fn poll(
         &mut self,
         session: &mut Session,
-        mut tails: TailsByIncarnation<'_>,
+        mut tails: FollowedByIncarnation<'_>,
         rows: &mut RowPrinter,
     ) -> Result<bool, Failure> {
         self.refresh_readers(session)?;
         let mut has_more = false;
         for reader in self.readers.values_mut() {
-            reader.resume_deferred(&mut tails);
-            let JournalReader { feed, deferred } = reader;
+            reader.rewind_to_deferred_records(&mut tails);
+            let JournalReader { feed, deferred_by_incarnation: deferred } = reader;
             let limit = feed.position() + BYTES_PER_POLL;
             has_more |= feed.read_to(session, limit, &mut |session, record| {
                 match tails.get_mut(&record.incarnation) {
-                    Some(tail) if offsets(&record).start <= tail.next_offset() => {
-                        tail.print(session, rows, record.at, &record.batch)?;
+                    Some(tail) if record_offset_range(&record).start <= tail.next_offset() => {
+                        tail.print(session, rows, record.location, &record.batch)?;
                     }
-                    _ => defer(deferred, &record),
+                    _ => defer_record(deferred, &record),
                 }
                 Ok(())
             })?;
@@ -107,14 +107,14 @@ impl FollowedJournals {
 
     /// Opens the journals that an engine has created, and closes the ones that it has removed.
     fn refresh_readers(&mut self, session: &Session) -> Result<(), Failure> {
-        self.readers.retain(|_, reader| reader.feed.is_current());
+        self.readers.retain(|_, reader| reader.feed.is_file_still_at_path());
         for dir in &self.dirs {
             for file in files_in(dir)? {
                 let Entry::Vacant(entry) = self.readers.entry(file.path.clone()) else { continue };
-                match JournalFeed::open(file, unmapped_access(session)) {
+                match JournalFollower::open(file, access_options_without_mmap(session)) {
                     Err(failure) if failure.is_not_found() => {}
                     feed => {
-                        _ = entry.insert(JournalReader { feed: feed?, deferred: HashMap::new() })
+                        _ = entry.insert(JournalReader { feed: feed?, deferred_by_incarnation: HashMap::new() })
                     }
                 }
             }
@@ -126,17 +126,17 @@ impl FollowedJournals {
 impl JournalReader {
     /// Rewinds to the deferred records that can be printed now, and forgets deferred records that
     /// were drained to segments.
-    fn resume_deferred(&mut self, tails: &mut TailsByIncarnation<'_>) {
-        self.deferred.retain(|incarnation, deferred| match tails.get_mut(incarnation) {
-            _ if deferred.last_group < self.feed.start() => false,
+    fn rewind_to_deferred_records(&mut self, tails: &mut FollowedByIncarnation<'_>) {
+        self.deferred_by_incarnation.retain(|incarnation, deferred| match tails.get_mut(incarnation) {
+            _ if deferred.last_group_position < self.feed.oldest_position() => false,
             None => true,
             Some(tail) if tail.next_offset() < deferred.offsets.start => {
-                tail.journal_resumes_at(deferred.offsets.start);
+                tail.set_journal_resume_offset(deferred.offsets.start);
                 true
             }
             Some(tail) => {
                 if tail.next_offset() < deferred.offsets.end {
-                    self.feed.rewind(deferred.first_group);
+                    self.feed.rewind(deferred.first_group_position);
                 }
                 false
             }
@@ -144,15 +144,15 @@ impl JournalReader {
     }
 }
 
-fn offsets(record: &Record<'_>) -> Range<u64> {
+fn record_offset_range(record: &VerifiedRecord<'_>) -> Range<u64> {
     let header = record.batch.header();
     header.base_offset..header.end_offset().unwrap_or(u64::MAX)
 }
 
-fn defer(deferred: &mut HashMap<u64, DeferredRecords>, record: &Record<'_>) {
-    let (group, offsets) = (record.group, offsets(record));
-    let first = DeferredRecords { first_group: group, last_group: group, offsets: offsets.clone() };
+fn defer_record(deferred: &mut HashMap<u64, DeferredRecords>, record: &VerifiedRecord<'_>) {
+    let (group, offsets) = (record.group_position, record_offset_range(record));
+    let first = DeferredRecords { first_group_position: group, last_group_position: group, offsets: offsets.clone() };
     let all = deferred.entry(record.incarnation).or_insert(first);
-    all.last_group = all.last_group.max(group);
+    all.last_group_position = all.last_group_position.max(group);
     all.offsets.end = all.offsets.end.max(offsets.end);
 }

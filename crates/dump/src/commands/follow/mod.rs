@@ -19,11 +19,11 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
-use self::journals::{FollowedJournals, TailsByIncarnation};
-use self::partition::PartitionTail;
+use self::journals::{FollowedJournals, FollowedByIncarnation};
+use self::partition::FollowedPartition;
 use crate::commands::job::report_discovery;
 use crate::commands::show::RowPrinter;
-use crate::commands::show::last_messages::oldest_first;
+use crate::commands::show::last_messages::visit_oldest_first;
 use crate::commands::topic_args::TopicArgs;
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::offset_parsing;
@@ -32,11 +32,11 @@ use crate::session::Session;
 use crate::source::discover::{AcceptedInputs, Partition};
 
 /// The shortest intervals between polls of idle partitions, and between searches for new ones.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-const SEARCH_INTERVAL: Duration = Duration::from_millis(400);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const PARTITION_DISCOVERY_INTERVAL: Duration = Duration::from_millis(400);
 /// The wait after a poll or a partition search is this multiple of the time that it took, within
 /// the interval limits. This bounds the load when there are many partitions.
-const BACKOFF_FACTOR: u32 = 4;
+const WAIT_TO_WORK_TIME_RATIO: u32 = 4;
 /// The longest interval between polls. A message may need two polls, and should appear within a second.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(150);
 
@@ -57,7 +57,7 @@ impl StartFrom {
         match text {
             "start" => Ok(StartFrom::Start),
             "end" => Ok(StartFrom::End),
-            text => offset_parsing::offset(text)
+            text => offset_parsing::parse_offset(text)
                 .map(StartFrom::Offset)
                 .map_err(|_| format!("expected start, end or an offset, found \"{text}\"")),
         }
@@ -73,59 +73,59 @@ pub(crate) fn run(
     from: StartFrom,
     mut rows: RowPrinter,
 ) -> Result<(), Failure> {
-    let stop = stop_on_signal();
-    rows.format.messages |= rows.selection.tail_count.is_some();
-    let search = || topics.discover(&[dir.to_owned()], AcceptedInputs::PlainSegments);
+    let stop = register_stop_signals();
+    rows.format.one_row_per_message |= rows.selection.last_messages_count.is_some();
+    let search = || topics.discover(&[dir.to_owned()], AcceptedInputs::PlainFileSegments);
     let partitions = report_discovery(session, search())?;
     if session.has_failed() {
         return Ok(());
     }
     if partitions.iter().any(Partition::has_export) {
         session
-            .report("warning: follow reads only the consecutive batches of an export; use show")?;
+            .print_diagnostic("warning: follow reads only the consecutive batches of an export; use show")?;
     }
     // A new data directory or topic may have no partition directories yet.
-    if partitions.is_empty() && !topics.selects_topics() && !topics.selects_all() {
+    if partitions.is_empty() && !topics.has_stream_or_topic_filter() && !topics.selects_all() {
         return Err(Failure::unusable_path(dir, "no partition to follow"));
     }
     rows.format.show_partition = partitions.len() > 1;
     // Do not search for new partitions if the input is a copied file or an export: each search
     // would only read the file again to identify it.
     let is_copy =
-        |it: &Partition| !it.is_whole_dir && it.segments.iter().all(|it| it.named_offset.is_none());
+        |it: &Partition| !it.has_all_segments && it.segments.iter().all(|it| it.offset_in_name.is_none());
     let is_searching = !partitions.first().is_some_and(is_copy);
     // Each partition needs an open file. If the limit cannot be raised, the failing open reports
     // the error.
     let limit = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
     let (mut tails, mut journals) = (BTreeMap::new(), FollowedJournals::default());
-    partitions.iter().for_each(|partition| journals.watch(&partition.dir));
+    partitions.iter().for_each(|partition| journals.watch_journal_dir_of(&partition.dir));
     // Find the ends of the journals first, so that nothing is skipped that is written while the
     // partitions are opened.
     let ends = if from == StartFrom::End { journals.end_positions(session)? } else { Vec::new() };
     add_partitions(session, &mut tails, &mut journals, partitions.clone(), Some(from), &rows)?;
     journals.skip_to(session, &ends, by_incarnation(tails.values_mut()))?;
-    if rows.selection.tail_count.is_some() {
+    if rows.selection.last_messages_count.is_some() {
         print_last_messages(session, partitions, &tails, &mut rows)?;
     }
     if tails.is_empty() {
-        session.report(format_args!(
+        session.print_diagnostic(format_args!(
             "{}: no selected partition has segments yet; waiting",
             EscapedPath(dir)
         ))?;
     }
-    let is_done = |rows: &RowPrinter| rows.limit == 0 || stop.load(Ordering::Relaxed);
+    let is_done = |rows: &RowPrinter| rows.rows_remaining == 0 || stop.load(Ordering::Relaxed);
     // Skip a directory whose partition was purged or recreated until its topic is looked up again,
     // because it may now belong to a topic that is not selected.
-    let is_selected = |tail: &&mut PartitionTail| !(tail.is_replaced && topics.selects_topics());
-    let mut next_search = Instant::now() + SEARCH_INTERVAL;
+    let is_selected = |tail: &&mut FollowedPartition| !(tail.needs_topic_lookup && topics.has_stream_or_topic_filter());
+    let mut next_search = Instant::now() + PARTITION_DISCOVERY_INTERVAL;
     let mut search_times = [Duration::ZERO; 3];
     while !is_done(&rows) {
         let (began, mut has_advanced) = (Instant::now(), false);
         for tail in tails.values_mut().filter(is_selected) {
-            let was_replaced = tail.is_replaced;
+            let was_replaced = tail.needs_topic_lookup;
             has_advanced |= tail.poll(session, &mut rows, &is_done)?;
-            if tail.is_replaced && !was_replaced {
+            if tail.needs_topic_lookup && !was_replaced {
                 next_search = began;
             }
         }
@@ -136,7 +136,7 @@ pub(crate) fn run(
         has_advanced |= journals.poll(session, selected, &mut rows)?;
         session.out.flush()?;
         if !has_advanced && !is_done(&rows) {
-            wait((began.elapsed() * BACKOFF_FACTOR).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX))?;
+            sleep_unless_stdout_closes((began.elapsed() * WAIT_TO_WORK_TIME_RATIO).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX))?;
         }
         let began = Instant::now();
         if is_searching && began >= next_search {
@@ -145,7 +145,7 @@ pub(crate) fn run(
             // busy disk does not delay the next.
             search_times = [search_times[1], search_times[2], began.elapsed()];
             let usual = search_times.into_iter().fold(Duration::MAX, Duration::min);
-            next_search = Instant::now() + SEARCH_INTERVAL.max(usual * BACKOFF_FACTOR);
+            next_search = Instant::now() + PARTITION_DISCOVERY_INTERVAL.max(usual * WAIT_TO_WORK_TIME_RATIO);
             add_partitions(session, &mut tails, &mut journals, found, None, &rows)?;
             rows.format.show_partition |= tails.len() > 1;
         }
@@ -157,7 +157,7 @@ pub(crate) fn run(
 /// `None` for partitions that have appeared since the command began.
 fn add_partitions(
     session: &mut Session,
-    tails: &mut BTreeMap<PathBuf, PartitionTail>,
+    tails: &mut BTreeMap<PathBuf, FollowedPartition>,
     journals: &mut FollowedJournals,
     partitions: Vec<Partition>,
     from: Option<StartFrom>,
@@ -168,13 +168,13 @@ fn add_partitions(
         match tails.get_mut(&dir) {
             Some(tail) => tail.update_names(partition),
             None => {
-                journals.watch(&dir);
+                journals.watch_journal_dir_of(&dir);
                 let start = from.unwrap_or(StartFrom::Start);
                 if let Some(mut tail) =
-                    PartitionTail::open(session, partition, start, &rows.selection)?
+                    FollowedPartition::open(session, partition, start, &rows.selection)?
                 {
                     if from.is_none() {
-                        tail.expect_all_offsets();
+                        tail.expect_offsets_from_zero();
                     }
                     tails.insert(dir, tail);
                 }
@@ -185,8 +185,8 @@ fn add_partitions(
 }
 
 fn by_incarnation<'a>(
-    tails: impl Iterator<Item = &'a mut PartitionTail>,
-) -> TailsByIncarnation<'a> {
+    tails: impl Iterator<Item = &'a mut FollowedPartition>,
+) -> FollowedByIncarnation<'a> {
     tails.filter_map(|tail| Some((tail.incarnation()?, tail))).collect()
 }
 
@@ -194,26 +194,26 @@ fn by_incarnation<'a>(
 fn print_last_messages(
     session: &mut Session,
     mut partitions: Vec<Partition>,
-    tails: &BTreeMap<PathBuf, PartitionTail>,
+    tails: &BTreeMap<PathBuf, FollowedPartition>,
     rows: &mut RowPrinter,
 ) -> Result<(), Failure> {
-    for partition in partitions.iter_mut().filter(|it| it.is_whole_dir) {
-        if let Some(now) = tails.get(&partition.dir).and_then(PartitionTail::relist) {
+    for partition in partitions.iter_mut().filter(|it| it.has_all_segments) {
+        if let Some(now) = tails.get(&partition.dir).and_then(FollowedPartition::relist_segments) {
             *partition = now;
         }
     }
     let ends = tails.iter().map(|(dir, tail)| (dir.clone(), tail.next_offset())).collect();
     let selection = Selection { partition_end_offsets: Arc::new(ends), ..rows.selection.clone() };
-    oldest_first(session, &partitions, &selection, &mut |session, at, batch, from| {
+    visit_oldest_first(session, &partitions, &selection, &mut |session, at, batch, from| {
         rows.print(session, at, &batch, from)
     })?;
     // Free the cached journal records, which were needed only to print the last messages.
-    session.journals.clear();
+    session.journal_cache.clear();
     Ok(())
 }
 
 /// Returns a flag that the first SIGINT or SIGTERM sets. A second one terminates the process.
-fn stop_on_signal() -> Arc<AtomicBool> {
+fn register_stop_signals() -> Arc<AtomicBool> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         // Handlers run in registration order. The first one terminates the process only if an
@@ -227,7 +227,7 @@ fn stop_on_signal() -> Arc<AtomicBool> {
 
 /// Waits for `interval`. Fails immediately with a broken pipe if the reader closes standard output,
 /// so that `follow` also exits while its partitions are idle.
-fn wait(interval: Duration) -> Result<(), Failure> {
+fn sleep_unless_stdout_closes(interval: Duration) -> Result<(), Failure> {
     let out = std::io::stdout();
     // No events are requested, so only an error or a hang-up ends the wait early.
     let mut watched = [PollFd::new(&out, PollFlags::empty())];

@@ -15,7 +15,7 @@ use super::StartFrom;
 use super::segment::SegmentReader;
 use crate::commands::show::RowPrinter;
 use crate::failure::{EscapedPath, Failure};
-use crate::scan::gap_detection::{Coverage, listed_offsets};
+use crate::scan::gap_detection::{GapDetector, segment_base_offset_range};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::tiered::local_manifest;
@@ -26,25 +26,25 @@ use crate::source::mmap::AccessPattern;
 
 /// Bytes that stay invalid for this long count as damage, because no write is expected to take that
 /// long.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+const PARTIAL_WRITE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The maximum number of batches that one poll prints, so that a busy partition does not starve the
 /// others.
 const BATCHES_PER_POLL: usize = 4096;
 /// Read-ahead begins after this many batches, so that an idle partition costs one small read.
-const READ_AHEAD_AFTER: usize = 8;
+const BATCHES_BEFORE_READ_AHEAD: usize = 8;
 
-pub(super) struct PartitionTail {
+pub(super) struct FollowedPartition {
     progress: PrintProgress,
     /// `None` until the partition has a segment.
     reader: Option<SegmentReader>,
     idle_since: Option<Instant>,
     /// The first offset of a journal record that is deferred until the batches before it are
     /// printed.
-    journal_offset: u64,
+    journal_resume_offset: u64,
     was_deletion_reported: bool,
     /// Whether the directory holds a new partition whose topic has not been looked up yet.
-    pub(super) is_replaced: bool,
+    pub(super) needs_topic_lookup: bool,
 }
 
 /// Tracks how far a partition has been printed.
@@ -52,14 +52,14 @@ struct PrintProgress {
     partition: Partition,
     /// Every offset below this one was printed, reported as missing or not requested.
     next_offset: u64,
-    coverage: Coverage,
+    coverage: GapDetector,
 }
 
 impl PrintProgress {
     fn new(partition: Partition, selection: &Selection) -> PrintProgress {
         let mut coverage =
-            Coverage::new(&partition, &Backlog::default(), selection, Order::Forwards);
-        let offsets = listed_offsets(&partition).unwrap_or_else(|| {
+            GapDetector::new(&partition, &Backlog::default(), selection, Order::Forwards);
+        let offsets = segment_base_offset_range(&partition).unwrap_or_else(|| {
             let start = local_manifest(&partition.dir).map_or(0, |it| it.local.first_offset);
             start..start
         });
@@ -95,8 +95,8 @@ impl PrintProgress {
     ) -> Result<(), Failure> {
         // If the user named a single segment file, gaps were not checked so far. Following is about
         // to move past that file, so switch to checking the whole partition for gaps.
-        if !self.partition.is_whole_dir {
-            let whole = Partition { is_whole_dir: true, ..self.partition.clone() };
+        if !self.partition.has_all_segments {
+            let whole = Partition { has_all_segments: true, ..self.partition.clone() };
             *self = PrintProgress {
                 next_offset: self.next_offset,
                 ..PrintProgress::new(whole, selection)
@@ -108,23 +108,23 @@ impl PrintProgress {
     }
 }
 
-impl PartitionTail {
+impl FollowedPartition {
     /// Opens the partition at `from`. Returns `None` if it was deleted since it was listed.
     pub(super) fn open(
         session: &mut Session,
         partition: Partition,
         from: StartFrom,
         selection: &Selection,
-    ) -> Result<Option<PartitionTail>, Failure> {
+    ) -> Result<Option<FollowedPartition>, Failure> {
         let mut selection = selection.clone();
         if let StartFrom::Offset(offset) = from {
             selection.offsets.start = selection.offsets.start.max(offset);
-            selection.is_range_explicit = true;
+            selection.has_explicit_offset_range = true;
         }
-        let mut tail = PartitionTail::new(partition, &selection);
+        let mut tail = FollowedPartition::new(partition, &selection);
         let partition = &tail.progress.partition;
         let segments = &partition.segments;
-        let starts_at = |s: &Segment| s.named_offset.is_none_or(|at| at <= selection.offsets.start);
+        let starts_at = |s: &Segment| s.offset_in_name.is_none_or(|at| at <= selection.offsets.start);
         let segment = match from {
             StartFrom::Start => segments.first(),
             StartFrom::End => segments.last(),
@@ -136,8 +136,8 @@ impl PartitionTail {
             Some(segment) => {
                 match SegmentReader::open(session, partition, segment, from, &selection) {
                     Err(failure) if segment.has_vanished(&failure) => {
-                        let Some(now) = tail.relist() else { return Ok(None) };
-                        return PartitionTail::open(session, now, from, &selection);
+                        let Some(now) = tail.relist_segments() else { return Ok(None) };
+                        return FollowedPartition::open(session, now, from, &selection);
                     }
                     reader => tail.reader = Some(reader?),
                 }
@@ -146,26 +146,26 @@ impl PartitionTail {
         }
         match from {
             StartFrom::Start => {}
-            StartFrom::End => tail.start_at(tail.segments_end().unwrap_or(0)),
+            StartFrom::End => tail.start_at(tail.segment_reader_offset().unwrap_or(0)),
             StartFrom::Offset(offset) => tail.start_at(offset),
         }
         Ok(Some(tail))
     }
 
-    fn new(partition: Partition, selection: &Selection) -> PartitionTail {
-        PartitionTail {
+    fn new(partition: Partition, selection: &Selection) -> FollowedPartition {
+        FollowedPartition {
             progress: PrintProgress::new(partition, selection),
             reader: None,
             idle_since: None,
-            journal_offset: 0,
+            journal_resume_offset: 0,
             was_deletion_reported: false,
-            is_replaced: false,
+            needs_topic_lookup: false,
         }
     }
 
     /// Updates the stream and topic names from a new listing of the partition.
     pub(super) fn update_names(&mut self, listed: Partition) {
-        (self.progress.partition.names, self.is_replaced) = (listed.names, false);
+        (self.progress.partition.names, self.needs_topic_lookup) = (listed.names, false);
     }
 
     /// The number that identifies the partition's records in a journal.
@@ -174,8 +174,8 @@ impl PartitionTail {
     }
 
     /// Whether the user named the partition's directory, and not just a file in it.
-    pub(super) fn is_whole_partition(&self) -> bool {
-        self.progress.partition.is_whole_dir
+    pub(super) fn is_whole_dir_selected(&self) -> bool {
+        self.progress.partition.has_all_segments
     }
 
     pub(super) fn next_offset(&self) -> u64 {
@@ -190,7 +190,7 @@ impl PartitionTail {
 
     /// Notes that the partition was created or purged after `follow` began. All of its messages are
     /// then expected, including any that were deleted before the partition was found.
-    pub(super) fn expect_all_offsets(&mut self) {
+    pub(super) fn expect_offsets_from_zero(&mut self) {
         // Files without a manifest may be the output of `extract`, which can begin at any offset.
         if self.incarnation().is_some() {
             self.progress.coverage.expect_offsets(0..0);
@@ -199,8 +199,8 @@ impl PartitionTail {
 
     /// Notes that a journal continues at `offset`. An engine journals a batch only after its
     /// predecessors are stored, so earlier offsets that the segments do not supply are missing.
-    pub(super) fn journal_resumes_at(&mut self, offset: u64) {
-        self.journal_offset = offset;
+    pub(super) fn set_journal_resume_offset(&mut self, offset: u64) {
+        self.journal_resume_offset = offset;
     }
 
     /// Prints the selected messages of `batch` that were not printed before.
@@ -223,9 +223,9 @@ impl PartitionTail {
     ) -> Result<bool, Failure> {
         // List the segments before reading: a segment that already has a successor is complete when
         // it is read.
-        let listed = self.relist();
-        let polled = self.read(session, rows, is_done).and_then(|has_more| {
-            Ok(has_more || self.try_advance(session, listed, &rows.selection)?)
+        let listed = self.relist_segments();
+        let polled = self.print_new_batches(session, rows, is_done).and_then(|has_more| {
+            Ok(has_more || self.try_advance_when_idle(session, listed, &rows.selection)?)
         });
         if let Some(reader) = &mut self.reader {
             // Refreshing frees the read buffer between polls.
@@ -233,25 +233,25 @@ impl PartitionTail {
         }
         match polled {
             // Sealing truncates a segment's preallocated space, perhaps during the read.
-            Err(Failure::Shrank { .. }) => Ok(true),
+            Err(Failure::FileShrank { .. }) => Ok(true),
             polled => polled,
         }
     }
 
     /// Lists the partition's segments again. Returns `None` if the partition was deleted.
-    pub(super) fn relist(&self) -> Option<Partition> {
+    pub(super) fn relist_segments(&self) -> Option<Partition> {
         let Partition { dir, names, .. } = &self.progress.partition;
-        Some(Partition { names: names.clone(), ..discover::relist(dir)? })
+        Some(Partition { names: names.clone(), ..discover::relist_partition(dir)? })
     }
 
     /// The offset after the last batch that was read from a segment.
-    fn segments_end(&self) -> Option<u64> {
+    fn segment_reader_offset(&self) -> Option<u64> {
         self.reader.as_ref()?.position.next_offset
     }
 
     /// Prints batches of the open segment. Returns true if it stopped because of `BATCHES_PER_POLL`
     /// or `is_done`, so that more batches may remain.
-    fn read(
+    fn print_new_batches(
         &mut self,
         session: &mut Session,
         rows: &mut RowPrinter,
@@ -267,12 +267,12 @@ impl PartitionTail {
         {
             count += 1;
             self.idle_since = None;
-            if count == READ_AHEAD_AFTER {
+            if count == BATCHES_BEFORE_READ_AHEAD {
                 reader.source.set_pattern(AccessPattern::Sequential);
             }
         }
         // Invalid bytes that have just appeared may be a write in flight, so restart
-        // `WRITE_TIMEOUT`.
+        // `PARTIAL_WRITE_GRACE_PERIOD`.
         if reader.is_at_invalid_bytes() && !was_invalid {
             self.idle_since = None;
         }
@@ -282,14 +282,14 @@ impl PartitionTail {
 
     /// Called when no batch is readable at the current position. Tries to continue after persistent
     /// damage, in another segment or in the journal, and returns whether the position moved.
-    fn try_advance(
+    fn try_advance_when_idle(
         &mut self,
         session: &mut Session,
         listed: Option<Partition>,
         selection: &Selection,
     ) -> Result<bool, Failure> {
         let is_overdue =
-            self.idle_since.get_or_insert_with(Instant::now).elapsed() >= WRITE_TIMEOUT;
+            self.idle_since.get_or_insert_with(Instant::now).elapsed() >= PARTIAL_WRITE_GRACE_PERIOD;
         if is_overdue {
             self.idle_since = None;
         }
@@ -300,26 +300,26 @@ impl PartitionTail {
             return Ok(true);
         }
         let has_moved = match (&mut self.reader, listed) {
-            (Some(reader), Some(listed)) if reader.is_current() => {
-                match successor(&listed, &reader.segment) {
+            (Some(reader), Some(listed)) if reader.is_open_file_still_valid() => {
+                match segment_after(&listed, &reader.segment) {
                     Some(_) if is_overdue && reader.skip_damage_in_sealed(session)? => true,
                     Some(next)
                         if is_overdue
-                            || next.named_offset == reader.position.next_offset
-                                && reader.source.is_zero_to_end(reader.position.at)? =>
+                            || next.offset_in_name == reader.position.next_offset
+                                && reader.source.is_zero_to_end(reader.position.position)? =>
                     {
-                        self.roll_to(session, &listed, next, selection)?
+                        self.switch_to_segment(session, &listed, next, selection)?
                     }
                     _ => false,
                 }
             }
-            _ => self.reopen(session, selection, is_overdue)?,
+            _ => self.find_and_open_segment(session, selection, is_overdue)?,
         };
         if has_moved || !is_overdue {
             return Ok(has_moved);
         }
-        if self.progress.next_offset < self.journal_offset {
-            self.progress.resume_at(session, selection, self.journal_offset)?;
+        if self.progress.next_offset < self.journal_resume_offset {
+            self.progress.resume_at(session, selection, self.journal_resume_offset)?;
             return Ok(true);
         }
         self.progress.coverage.finish(session).map(|()| false)
@@ -327,17 +327,17 @@ impl PartitionTail {
 
     /// Finds a segment to open if the partition had none, or if retention or a purge has removed
     /// the open one.
-    fn reopen(
+    fn find_and_open_segment(
         &mut self,
         session: &mut Session,
         selection: &Selection,
         is_overdue: bool,
     ) -> Result<bool, Failure> {
-        let (listed, dir) = (self.relist(), &self.progress.partition.dir);
+        let (listed, dir) = (self.relist_segments(), &self.progress.partition.dir);
         let (was, now) = (self.incarnation(), local_manifest(dir).map(|it| it.local.incarnation));
         let Some(listed) = listed.filter(|_| now.is_some() || was.is_none()) else {
             if is_overdue && !std::mem::replace(&mut self.was_deletion_reported, true) {
-                session.report(format_args!(
+                session.print_diagnostic(format_args!(
                     "{}: deleted; waiting for a new partition",
                     EscapedPath(dir)
                 ))?;
@@ -347,22 +347,22 @@ impl PartitionTail {
         if now != was {
             // The incarnation has changed, so the partition was purged or recreated. List the
             // segments again, because `listed` may be from before that change.
-            let Some(listed) = self.relist() else { return Ok(false) };
-            self.restart(session, listed, selection)?;
-            self.expect_all_offsets();
-            self.is_replaced = true;
+            let Some(listed) = self.relist_segments() else { return Ok(false) };
+            self.restart_after_replacement(session, listed, selection)?;
+            self.expect_offsets_from_zero();
+            self.needs_topic_lookup = true;
             return Ok(true);
         }
         let next = match &self.reader {
-            Some(reader) if reader.is_current() => None,
-            Some(reader) => successor(&listed, &reader.segment).or(listed.segments.last()),
+            Some(reader) if reader.is_open_file_still_valid() => None,
+            Some(reader) => segment_after(&listed, &reader.segment).or(listed.segments.last()),
             None => listed.segments.first(),
         };
-        next.map_or(Ok(false), |next| self.roll_to(session, &listed, next, selection))
+        next.map_or(Ok(false), |next| self.switch_to_segment(session, &listed, next, selection))
     }
 
     /// Continues with `next`, unless it was deleted since it was listed. Returns whether to poll again.
-    fn roll_to(
+    fn switch_to_segment(
         &mut self,
         session: &mut Session,
         listed: &Partition,
@@ -373,10 +373,10 @@ impl PartitionTail {
             Err(failure) if failure.is_not_found() => return Ok(true),
             reader => reader?,
         };
-        let starts_at = next.named_offset.unwrap_or(0);
-        if self.segments_end() > Some(starts_at) {
+        let starts_at = next.offset_in_name.unwrap_or(0);
+        if self.segment_reader_offset() > Some(starts_at) {
             let rest = Partition { segments: vec![next.clone()], ..listed.clone() };
-            self.restart(session, rest, selection)?;
+            self.restart_after_replacement(session, rest, selection)?;
             self.start_at(starts_at);
         }
         self.progress.resume_at(session, selection, starts_at)?;
@@ -386,24 +386,24 @@ impl PartitionTail {
 
     /// Resets the progress and starts again with `listed`. After a partition was purged or
     /// replaced, new messages reuse the offsets that were already printed.
-    fn restart(
+    fn restart_after_replacement(
         &mut self,
         session: &mut Session,
         listed: Partition,
         selection: &Selection,
     ) -> Result<(), Failure> {
         let was_created = self.reader.is_some() || self.incarnation().is_some();
-        *self = PartitionTail::new(listed, selection);
+        *self = FollowedPartition::new(listed, selection);
         if was_created {
             let (dir, next) =
                 (EscapedPath(&self.progress.partition.dir), self.progress.next_offset);
             session
-                .report(format_args!("{dir}: purged or replaced; restarting at offset {next}"))?;
+                .print_diagnostic(format_args!("{dir}: purged or replaced; restarting at offset {next}"))?;
         }
         Ok(())
     }
 }
 
-fn successor<'a>(partition: &'a Partition, segment: &Segment) -> Option<&'a Segment> {
-    partition.segments.iter().find(|it| it.named_offset > segment.named_offset)
+fn segment_after<'a>(partition: &'a Partition, segment: &Segment) -> Option<&'a Segment> {
+    partition.segments.iter().find(|it| it.offset_in_name > segment.offset_in_name)
 }

@@ -9,7 +9,7 @@ use crate::scan::resync::{self, ResyncBudget, ResyncResult};
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
 use crate::scan::visit::BatchLocation;
-use crate::scan::walk::{BatchBoundary, Flow, SegmentFacts, WalkEvent, walk_from};
+use crate::scan::walk::{BatchBoundary, Flow, SegmentExpectations, WalkEvent, walk_from};
 use crate::session::Session;
 use crate::source::discover::{Partition, Segment};
 use crate::source::{AccessOptions, Source};
@@ -37,15 +37,15 @@ impl SegmentReader {
         // Looking up a file's lock can take milliseconds, and only `StartFrom::End` needs to know
         // whether the file is locked.
         let access =
-            AccessOptions { ignore_locks: from != StartFrom::End, ..unmapped_access(session) };
-        let mut source = Source::open(&segment.path, segment.links, access)?;
+            AccessOptions { ignore_locks: from != StartFrom::End, ..access_options_without_mmap(session) };
+        let mut source = Source::open(&segment.path, segment.symlink_policy, access)?;
         // Bypass the page cache even if the file is not locked: its engine may be about to lock it.
         source.bypass_page_cache();
-        let facts = durable_mark::segment_facts(partition, segment, &DurableState::unknown());
-        let mut position = BatchBoundary::segment_start(facts);
+        let expectations = durable_mark::segment_expectations(partition, segment, &DurableState::unknown());
+        let mut position = BatchBoundary::segment_start(expectations);
         let mut index = Index::open(
             &segment.path,
-            segment.links,
+            segment.symlink_policy,
             AccessOptions { ignore_locks: true, ..access },
         );
         match (from, &mut index) {
@@ -53,17 +53,17 @@ impl SegmentReader {
             (StartFrom::Offset(_), None) => {}
             (StartFrom::Offset(_), Some(index)) => {
                 position = index
-                    .seek_to_selection(&mut source, facts, selection, false)?
+                    .seek_to_selection(&mut source, expectations, selection, false)?
                     .unwrap_or(position);
             }
             (StartFrom::End, index) => {
                 if let Some(index) = index {
                     let end = source.len();
                     position = index
-                        .seek_at_or_before(&mut source, facts, end, u64::MAX)?
+                        .seek_at_or_before(&mut source, expectations, end, u64::MAX)?
                         .unwrap_or(position);
                 }
-                position = source.retry_if_truncated(|source| find_end(source, facts, position))?;
+                position = source.retry_if_truncated(|source| find_end_of_last_batch(source, expectations, position))?;
             }
         }
         source.refresh()?;
@@ -82,8 +82,8 @@ impl SegmentReader {
     }
 
     /// False if the file was deleted, replaced, or truncated to before the read position.
-    pub(super) fn is_current(&self) -> bool {
-        self.source.is_at(&self.segment.path) && self.position.at <= self.source.len()
+    pub(super) fn is_open_file_still_valid(&self) -> bool {
+        self.source.is_same_file_as(&self.segment.path) && self.position.position <= self.source.len()
     }
 
     /// Calls `on` with the next batch and moves past it. Returns false if there is none yet.
@@ -92,7 +92,7 @@ impl SegmentReader {
         on: impl FnOnce(BatchLocation<'_>, &Batch<'_>) -> Result<(), Failure>,
     ) -> Result<bool, Failure> {
         self.invalid_reason.clear();
-        let (at, len) = (self.position.at, self.source.len());
+        let (at, len) = (self.position.position, self.source.len());
         let expect = Expect {
             partition_id: self.position.partition_id,
             next_offset: self.position.next_offset,
@@ -129,7 +129,7 @@ impl SegmentReader {
 
     /// Reports the invalid bytes at this position and moves to the next batch, if there is one.
     pub(super) fn skip_damage(&mut self, session: &mut Session) -> Result<bool, Failure> {
-        let at = self.position.at;
+        let at = self.position.position;
         if self.invalid_reason.is_empty() {
             return Ok(false);
         }
@@ -137,14 +137,14 @@ impl SegmentReader {
             (Some(partition_id), Some(next_offset)) => Some(Anchor { partition_id, next_offset }),
             _ => None,
         };
-        let mut budget = ResyncBudget::of_file(self.source.len());
+        let mut budget = ResyncBudget::for_file_len(self.source.len());
         let ResyncResult::FoundAt(next) =
             resync::find_next_batch(&mut self.source, at, anchor, &mut budget)?
         else {
             return Ok(false);
         };
         self.report_damage(session, &format!("resuming at {next}"))?;
-        self.position = BatchBoundary { at: next, next_offset: None, ..self.position };
+        self.position = BatchBoundary { position: next, next_offset: None, ..self.position };
         self.invalid_reason.clear();
         Ok(true)
     }
@@ -152,7 +152,7 @@ impl SegmentReader {
     /// Like [`SegmentReader::skip_damage`], but for a sealed segment, in which only zeros may
     /// follow the last batch. Other bytes are reported even if no batch comes after them.
     pub(super) fn skip_damage_in_sealed(&mut self, session: &mut Session) -> Result<bool, Failure> {
-        if self.source.is_zero_to_end(self.position.at)? {
+        if self.source.is_zero_to_end(self.position.position)? {
             return Ok(false);
         }
         if self.invalid_reason.is_empty() {
@@ -165,27 +165,27 @@ impl SegmentReader {
     }
 
     fn report_damage(&self, session: &mut Session, outcome: &str) -> Result<(), Failure> {
-        session.damage_found();
+        session.record_damage();
         let (path, at, why) =
-            (EscapedPath(&self.segment.path), self.position.at, &self.invalid_reason);
-        session.report(format_args!("{path}: damage at {at}: {why}; {outcome}"))
+            (EscapedPath(&self.segment.path), self.position.position, &self.invalid_reason);
+        session.print_diagnostic(format_args!("{path}: damage at {at}: {why}; {outcome}"))
     }
 }
 
 /// Returns the access options for growing files, which are read with `pread` and never mapped.
-pub(super) fn unmapped_access(session: &Session) -> AccessOptions {
-    AccessOptions { map: false, progress: false, ..session.access }
+pub(super) fn access_options_without_mmap(session: &Session) -> AccessOptions {
+    AccessOptions { use_mmap: false, show_progress: false, ..session.access }
 }
 
 /// Finds the end of the last batch that is readable now.
-fn find_end(
+fn find_end_of_last_batch(
     source: &mut Source,
-    facts: SegmentFacts,
+    expectations: SegmentExpectations,
     from: BatchBoundary,
 ) -> Result<BatchBoundary, Failure> {
     let mut here = from;
-    walk_from(source, facts, from, &mut |event| {
-        if let WalkEvent::Batch { at, batch, .. } = event {
+    walk_from(source, expectations, from, &mut |event| {
+        if let WalkEvent::Batch { position: at, batch, .. } = event {
             here = BatchBoundary::after_batch(at, batch.header());
         }
         Ok(Flow::Continue)

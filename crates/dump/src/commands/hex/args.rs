@@ -21,10 +21,10 @@ pub(crate) struct HexArgs {
     #[arg(required = true, value_name = "FILE")]
     pub(crate) path: PathBuf,
     /// Show the message with this offset.
-    #[arg(long, value_name = "N", value_parser = offset_parsing::offset)]
+    #[arg(long, value_name = "N", value_parser = offset_parsing::parse_offset)]
     pub(crate) offset: Option<u64>,
     /// Show the batch or record that contains this byte position (256 or 0x100).
-    #[arg(long, value_name = "POS", value_parser = offset_parsing::position)]
+    #[arg(long, value_name = "POS", value_parser = offset_parsing::parse_position)]
     pub(crate) at: Option<u64>,
     /// Show every frame and complete payloads.
     #[arg(long)]

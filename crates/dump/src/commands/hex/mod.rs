@@ -16,16 +16,16 @@ use crate::scan::durable_mark;
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
 use crate::scan::visit::selected_segments;
-use crate::scan::walk::{BatchBoundary, Flow, SegmentFacts, WalkEvent, walk_from};
+use crate::scan::walk::{BatchBoundary, Flow, SegmentExpectations, WalkEvent, walk_from};
 use crate::session::Session;
 use crate::source::discover::{Partition, Segment};
 use crate::source::{AccessOptions, Source, SymlinkPolicy, input, kind};
 
-use print::{FrameSelection, Printer};
+use print::{FrameSelection, HexPrinter};
 
 /// The message or byte to look for.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Target {
+pub(crate) enum SearchTarget {
     /// The message with this offset.
     Offset(u64),
     /// The batch that holds this byte of the file.
@@ -36,7 +36,7 @@ pub(crate) enum Target {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HexOptions {
     /// Whether to show every frame and complete payloads.
-    pub(crate) all: bool,
+    pub(crate) show_all_frames: bool,
     /// Whether to print one JSON document instead of text.
     pub(crate) json: bool,
 }
@@ -45,19 +45,19 @@ pub(crate) struct HexOptions {
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
-    target: Target,
+    target: SearchTarget,
     options: HexOptions,
 ) -> Result<(), Failure> {
     let selection = match target {
-        Target::Offset(offset) => {
+        SearchTarget::Offset(offset) => {
             Selection { offsets: offset..offset.saturating_add(1), ..Selection::everything() }
         }
-        Target::Position(_) => Selection::everything(),
+        SearchTarget::Position(_) => Selection::everything(),
     };
     for partition in partitions {
-        let durable = durable_mark::load(session, &partition.dir)?;
+        let durable = durable_mark::read_and_report_problems(session, &partition.dir)?;
         let segments = selected_segments(partition, &selection);
-        if let (Target::Position(_), [_, _, ..]) = (target, &segments[..]) {
+        if let (SearchTarget::Position(_), [_, _, ..]) = (target, &segments[..]) {
             let why = "contains several segments; --at needs a single segment file";
             return Err(Failure::unusable_path(&partition.dir, why));
         }
@@ -65,15 +65,15 @@ pub(crate) fn run(
             let mut source = match segment.open(session.access) {
                 Ok(source) => source,
                 Err(failure) if segment.has_vanished(&failure) => {
-                    session.fail_segment(segment, failure)?;
+                    session.report_segment_failure(segment, failure)?;
                     continue;
                 }
                 Err(failure) => return Err(failure),
             };
-            let facts = durable_mark::segment_facts(partition, segment, &durable);
+            let expectations = durable_mark::segment_expectations(partition, segment, &durable);
             let finder = BatchFinder { access: session.access, segment, target };
             let found =
-                source.retry_if_truncated(|source| finder.find(source, facts, &selection))?;
+                source.retry_if_truncated(|source| finder.find(source, expectations, &selection))?;
             if let Some(found) = found {
                 return found.show(session, &segment.path, target, options);
             }
@@ -83,19 +83,19 @@ pub(crate) fn run(
     Err(Failure::unusable_path(
         path,
         match target {
-            Target::Offset(offset) => {
+            SearchTarget::Offset(offset) => {
                 format!(
                     "no batch contains offset {offset}; run corelog-dump ls to see the offset \
                      ranges"
                 )
             }
-            Target::Position(at) => format!("byte {at} is after the last batch"),
+            SearchTarget::Position(at) => format!("byte {at} is after the last batch"),
         },
     ))
 }
 
 /// Shows the record of an index or a manifest that holds byte `at`.
-pub(crate) fn show_record(
+pub(crate) fn show_index_or_manifest_record(
     session: &mut Session,
     path: &Path,
     at: u64,
@@ -106,10 +106,10 @@ pub(crate) fn show_record(
         true => (&index_entry::FIELDS, index_entry::LEN),
         false => (&manifest::FIELDS, manifest::LEN),
     };
-    let access = AccessOptions { map: false, ..session.access };
+    let access = AccessOptions { use_mmap: false, ..session.access };
     let input = input::open(path, false)?;
     if let Some(failure) = input.read_error {
-        session.fail(failure)?;
+        session.report_failure(failure)?;
     }
     let mut source = match input.spool {
         Some(spool) => spool.open(path, access)?,
@@ -122,44 +122,44 @@ pub(crate) fn show_record(
     let record_start = at - at % len as u64;
     let window = source.window(record_start, len as u64)?;
     let bytes = &window[..window.len().min(len)];
-    let mut printer = Printer::new(session, path, record_start, None, options, None)?;
-    annotate::annotate_records(bytes, fields, len, &mut |piece| printer.add_piece(bytes, piece));
-    printer.end()
+    let mut printer = HexPrinter::new(session, path, record_start, None, options, None)?;
+    annotate::annotate_fixed_size_records(bytes, fields, len, &mut |span| printer.add_span(bytes, span));
+    printer.finish()
 }
 
 /// Searches one segment for the batch that contains a target.
 struct BatchFinder<'a> {
     access: AccessOptions,
     segment: &'a Segment,
-    target: Target,
+    target: SearchTarget,
 }
 
 /// The batch that contains the target. The bytes are copied, because the file may be truncated
 /// while they are printed.
 struct FoundBatch {
-    at: u64,
+    position: u64,
     bytes: Vec<u8>,
     state: BatchState,
 }
 
 /// Whether the found bytes are a valid batch or damage.
 enum BatchState {
-    Batch {
+    Valid {
         base_offset: u64,
     },
-    Damage {
-        from: u64,
+    Damaged {
+        start_position: u64,
         why: FormatError,
     },
 }
 
 /// A range of bytes that should hold a batch but does not verify.
 struct DamagedRange {
-    at: u64,
-    offset: Option<u64>,
+    start_position: u64,
+    first_offset: Option<u64>,
     why: FormatError,
     /// The position of the next valid batch, or the end of the file if there is none.
-    end: u64,
+    end_position: u64,
 }
 
 impl BatchFinder<'_> {
@@ -167,38 +167,38 @@ impl BatchFinder<'_> {
     fn find(
         &self,
         source: &mut Source,
-        facts: SegmentFacts,
+        expectations: SegmentExpectations,
         selection: &Selection,
     ) -> Result<Option<FoundBatch>, Failure> {
-        let start = self.scan_start(source, facts, selection)?;
+        let start = self.find_scan_start(source, expectations, selection)?;
         let len = source.len();
         let (mut found, mut damaged) = (None, None);
-        walk_from(source, facts, start, &mut |event| match event {
-            WalkEvent::Damage { at, offset, why } => {
-                damaged = Some(DamagedRange { at, offset, why, end: len });
+        walk_from(source, expectations, start, &mut |event| match event {
+            WalkEvent::Damage { position: at, expected_offset: offset, why } => {
+                damaged = Some(DamagedRange { start_position: at, first_offset: offset, why, end_position: len });
                 Ok(Flow::Continue)
             }
-            WalkEvent::Batch { at, batch, .. } => {
+            WalkEvent::Batch { position: at, batch, .. } => {
                 let header = batch.header();
                 let is_past_target = match self.target {
-                    Target::Offset(offset) => !facts.is_export && header.base_offset > offset,
-                    Target::Position(position) => at > position,
+                    SearchTarget::Offset(offset) => !expectations.is_export_file && header.base_offset > offset,
+                    SearchTarget::Position(position) => at > position,
                 };
                 if is_past_target {
                     if let Some(damaged) = &mut damaged {
-                        damaged.end = at;
+                        damaged.end_position = at;
                     }
                     return Ok(Flow::Stop);
                 }
                 damaged = None;
-                if self.is_target_in(
+                if self.is_target_in_batch(
                     at,
                     header.base_offset,
                     header.end_offset(),
                     header.batch_length,
                 ) {
-                    let state = BatchState::Batch { base_offset: header.base_offset };
-                    found = Some(FoundBatch { at, bytes: batch.bytes().to_vec(), state });
+                    let state = BatchState::Valid { base_offset: header.base_offset };
+                    found = Some(FoundBatch { position: at, bytes: batch.bytes().to_vec(), state });
                     return Ok(Flow::Stop);
                 }
                 Ok(Flow::Continue)
@@ -212,36 +212,36 @@ impl BatchFinder<'_> {
         Ok(found)
     }
 
-    fn scan_start(
+    fn find_scan_start(
         &self,
         source: &mut Source,
-        facts: SegmentFacts,
+        expectations: SegmentExpectations,
         selection: &Selection,
     ) -> Result<BatchBoundary, Failure> {
-        let index = Index::open(&self.segment.path, self.segment.links, self.access);
+        let index = Index::open(&self.segment.path, self.segment.symlink_policy, self.access);
         let start = match (index, self.target) {
             (None, _) => None,
-            (Some(mut index), Target::Offset(_)) => {
-                index.seek_to_selection(source, facts, selection, false)?
+            (Some(mut index), SearchTarget::Offset(_)) => {
+                index.seek_to_selection(source, expectations, selection, false)?
             }
-            (Some(mut index), Target::Position(at)) => {
-                index.seek_at_or_before(source, facts, at, u64::MAX)?
+            (Some(mut index), SearchTarget::Position(at)) => {
+                index.seek_at_or_before(source, expectations, at, u64::MAX)?
             }
         };
-        Ok(start.unwrap_or(BatchBoundary::segment_start(facts)))
+        Ok(start.unwrap_or(BatchBoundary::segment_start(expectations)))
     }
 
-    fn is_target_in(&self, at: u64, base: u64, end: Option<u64>, len: u64) -> bool {
+    fn is_target_in_batch(&self, at: u64, base: u64, end: Option<u64>, len: u64) -> bool {
         match self.target {
-            Target::Offset(offset) => base <= offset && end.is_none_or(|end| offset < end),
-            Target::Position(position) => at <= position && position < at + len,
+            SearchTarget::Offset(offset) => base <= offset && end.is_none_or(|end| offset < end),
+            SearchTarget::Position(position) => at <= position && position < at + len,
         }
     }
 
     fn may_contain_target(&self, damaged: &DamagedRange) -> bool {
         match self.target {
-            Target::Offset(offset) => damaged.offset.is_none_or(|first| first <= offset),
-            Target::Position(position) => damaged.at <= position && position < damaged.end,
+            SearchTarget::Offset(offset) => damaged.first_offset.is_none_or(|first| first <= offset),
+            SearchTarget::Position(position) => damaged.start_position <= position && position < damaged.end_position,
         }
     }
 }
@@ -249,16 +249,16 @@ impl BatchFinder<'_> {
 impl DamagedRange {
     /// Copies the damaged batch that contains the target. If the range holds several batches,
     /// follows their length fields for as long as these are plausible.
-    fn read_target_batch(self, source: &mut Source, target: Target) -> Result<FoundBatch, Failure> {
-        let mut at = self.at;
+    fn read_target_batch(self, source: &mut Source, target: SearchTarget) -> Result<FoundBatch, Failure> {
+        let mut at = self.start_position;
         while let Some(next) = self.next_batch_start(source, at, target)? {
             at = next;
         }
-        let available = (self.end - at).min(BATCH_BYTES_MAX);
-        let length = self.stated_length(source, at)?.unwrap_or(available);
+        let available = (self.end_position - at).min(BATCH_BYTES_MAX);
+        let length = self.batch_length_from_header(source, at)?.unwrap_or(available);
         let window = source.window(at, length)?;
         let bytes = window[..window.len().min(length as usize)].to_vec();
-        Ok(FoundBatch { at, bytes, state: BatchState::Damage { from: self.at, why: self.why } })
+        Ok(FoundBatch { position: at, bytes, state: BatchState::Damaged { start_position: self.start_position, why: self.why } })
     }
 
     /// Returns the start of the next batch, if the target is after the batch at `at`.
@@ -266,28 +266,28 @@ impl DamagedRange {
         &self,
         source: &mut Source,
         at: u64,
-        target: Target,
+        target: SearchTarget,
     ) -> Result<Option<u64>, Failure> {
-        let Some(length) = self.stated_length(source, at)? else { return Ok(None) };
+        let Some(length) = self.batch_length_from_header(source, at)? else { return Ok(None) };
         let header = BatchHeader::parse(source.window(at, batch_header::LEN as u64)?).ok();
         let is_target_after = match target {
-            Target::Position(position) => position >= at + length,
-            Target::Offset(offset) => {
+            SearchTarget::Position(position) => position >= at + length,
+            SearchTarget::Offset(offset) => {
                 header.and_then(|header| header.end_offset()).is_some_and(|end| end <= offset)
             }
         };
-        Ok(Some(at + length).filter(|next| is_target_after && *next < self.end))
+        Ok(Some(at + length).filter(|next| is_target_after && *next < self.end_position))
     }
 
     /// Returns the length field of the batch header at `at`, or `None` if that length is too small
     /// for a batch or does not fit into the damaged range.
-    fn stated_length(&self, source: &mut Source, at: u64) -> Result<Option<u64>, Failure> {
+    fn batch_length_from_header(&self, source: &mut Source, at: u64) -> Result<Option<u64>, Failure> {
         let field = batch_header::BATCH_LENGTH;
         let header = source.window(at, batch_header::LEN as u64)?;
         let length = header.get(field.at..field.end()).map_or(0, |bytes| {
             bytes.iter().rev().fold(0u64, |number, byte| number << 8 | u64::from(*byte))
         });
-        let longest = (self.end - at).min(BATCH_BYTES_MAX);
+        let longest = (self.end_position - at).min(BATCH_BYTES_MAX);
         Ok(Some(length).filter(|length| (BATCH_BYTES_MIN as u64..=longest).contains(length)))
     }
 }
@@ -297,30 +297,30 @@ impl FoundBatch {
         &self,
         session: &mut Session,
         path: &Path,
-        target: Target,
+        target: SearchTarget,
         options: HexOptions,
     ) -> Result<(), Failure> {
-        let FoundBatch { at, bytes, state } = self;
+        let FoundBatch { position: at, bytes, state } = self;
         let (wanted, why) = match (target, state) {
-            (Target::Offset(offset), BatchState::Batch { base_offset }) => {
-                (FrameSelection::Delta(offset - base_offset), None)
+            (SearchTarget::Offset(offset), BatchState::Valid { base_offset }) => {
+                (FrameSelection::WithOffsetDelta(offset - base_offset), None)
             }
-            (Target::Position(position), BatchState::Batch { .. }) => {
-                (FrameSelection::Byte(position - at), None)
+            (SearchTarget::Position(position), BatchState::Valid { .. }) => {
+                (FrameSelection::ContainingByte(position - at), None)
             }
-            (Target::Offset(_), BatchState::Damage { why, .. }) => {
+            (SearchTarget::Offset(_), BatchState::Damaged { why, .. }) => {
                 (FrameSelection::Nothing, Some(*why))
             }
-            (Target::Position(position), BatchState::Damage { why, .. }) => {
-                (FrameSelection::Byte(position - at), Some(*why))
+            (SearchTarget::Position(position), BatchState::Damaged { why, .. }) => {
+                (FrameSelection::ContainingByte(position - at), Some(*why))
             }
         };
-        if let BatchState::Damage { from, why } = state {
-            session.damage_found();
-            session.report(format_args!("{}: damage at {from}: {why}", EscapedPath(path)))?;
+        if let BatchState::Damaged { start_position: from, why } = state {
+            session.record_damage();
+            session.print_diagnostic(format_args!("{}: damage at {from}: {why}", EscapedPath(path)))?;
         }
-        let mut printer = Printer::new(session, path, *at, Some(wanted), options, why)?;
-        annotate::annotate_batch(bytes, &mut |piece| printer.add_piece(bytes, piece));
-        printer.end()
+        let mut printer = HexPrinter::new(session, path, *at, Some(wanted), options, why)?;
+        annotate::annotate_batch(bytes, &mut |span| printer.add_span(bytes, span));
+        printer.finish()
     }
 }

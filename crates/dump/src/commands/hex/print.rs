@@ -9,13 +9,13 @@ use serde::Serialize;
 
 use super::HexOptions;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::annotate::{Part, Piece};
+use crate::output::annotate::{EnclosingStructure, AnnotatedSpan};
 use crate::output::line_wrap;
 use crate::output::json::{self, Hex};
 use crate::output::style::Colour;
 use crate::session::Session;
 
-const SCHEMA: u64 = 1;
+const JSON_SCHEMA_VERSION: u64 = 1;
 
 const ROW_BYTES: usize = 16;
 
@@ -23,52 +23,52 @@ const ROW_BYTES: usize = 16;
 const VALUE_COLUMN: usize = 81;
 
 /// The maximum number of bytes of one field that are printed without --all.
-const PIECE_BYTES_MAX: usize = 256;
+const SHOWN_FIELD_BYTES_MAX: usize = 256;
 
 /// The frame that the user has selected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FrameSelection {
     /// The frame with this `offset_delta`.
-    Delta(u64),
+    WithOffsetDelta(u64),
     /// The frame that holds this byte, counted from the start of the batch.
-    Byte(u64),
+    ContainingByte(u64),
     /// No frame is selected.
     Nothing,
 }
 
 /// Prints the annotated fields of a batch, an index entry or a manifest.
-pub(crate) struct Printer<'s> {
+pub(crate) struct HexPrinter<'s> {
     session: &'s mut Session,
     options: HexOptions,
     selected_frame: Option<FrameSelection>,
     /// File position of the first byte.
-    base: u64,
+    start_position: u64,
     /// An error that the scan found and that the bytes alone may not show, such as a base offset
     /// that does not continue the log.
     scan_error: Option<FormatError>,
     frame: Option<CurrentFrame>,
     hidden_frames: Option<HiddenFrames>,
-    current_part: Option<Part>,
-    separator: &'static str,
-    result: io::Result<()>,
+    current_part: Option<EnclosingStructure>,
+    next_json_separator: &'static str,
+    write_result: io::Result<()>,
 }
 
 /// The frame whose fields are currently being passed to the printer.
 struct CurrentFrame {
     index: u32,
     /// The fields that were received before it was known whether the frame is shown.
-    pending: Vec<Piece>,
-    shown: Option<bool>,
+    buffered_spans: Vec<AnnotatedSpan>,
+    is_shown: Option<bool>,
 }
 
 /// A range of consecutive frames that are not shown.
 struct HiddenFrames {
-    first: u32,
-    last: u32,
-    bytes: usize,
+    first_index: u32,
+    last_index: u32,
+    total_bytes: usize,
 }
 
-impl<'s> Printer<'s> {
+impl<'s> HexPrinter<'s> {
     /// Begins the output for the bytes that start at file position `base` in `path`.
     /// `selected_frame` selects a frame of a batch, and is `None` for an index entry or a manifest.
     pub(crate) fn new(
@@ -78,10 +78,10 @@ impl<'s> Printer<'s> {
         selected_frame: Option<FrameSelection>,
         options: HexOptions,
         scan_error: Option<FormatError>,
-    ) -> Result<Printer<'s>, Failure> {
+    ) -> Result<HexPrinter<'s>, Failure> {
         let out = &mut session.out;
         if options.json {
-            write!(out, "{{\"schema\":{SCHEMA},\"path\":")?;
+            write!(out, "{{\"schema\":{JSON_SCHEMA_VERSION},\"path\":")?;
             json::write(out, &path.to_string_lossy())?;
             write!(out, ",\"position\":{base},\"fields\":[")?;
         } else {
@@ -91,76 +91,76 @@ impl<'s> Printer<'s> {
         }
         let (frame, hidden_frames, current_part) = (None, None, None);
         let (separator, result) = ("\n", Ok(()));
-        Ok(Printer {
+        Ok(HexPrinter {
             session,
             options,
             selected_frame,
-            base,
+            start_position: base,
             scan_error,
             frame,
             hidden_frames,
             current_part,
-            separator,
-            result,
+            next_json_separator: separator,
+            write_result: result,
         })
     }
 
     /// Prints, buffers or hides the next annotated span of `bytes`.
-    pub(crate) fn add_piece(&mut self, bytes: &[u8], mut piece: Piece) {
-        if self.result.is_err() {
+    pub(crate) fn add_span(&mut self, bytes: &[u8], mut span: AnnotatedSpan) {
+        if self.write_result.is_err() {
             return;
         }
-        let at = self.base + piece.at as u64;
+        let at = self.start_position + span.start as u64;
         if let Some(why) =
-            self.scan_error.filter(|why| at <= why.at && why.at < at + piece.len as u64)
+            self.scan_error.filter(|why| at <= why.at && why.at < at + span.len as u64)
         {
-            piece.error.get_or_insert_with(|| why.to_string());
+            span.error.get_or_insert_with(|| why.to_string());
         }
-        self.result = match piece.part {
-            Part::Frame(index) => self.add_frame_piece(bytes, index, piece),
+        self.write_result = match span.structure {
+            EnclosingStructure::Frame(index) => self.add_frame_span(bytes, index, span),
             _ => {
                 self.frame = None;
-                self.summarise_hidden().and_then(|()| self.print(bytes, &piece))
+                self.print_hidden_frames_summary().and_then(|()| self.print(bytes, &span))
             }
         };
     }
 
-    pub(crate) fn end(mut self) -> Result<(), Failure> {
-        self.result?;
-        self.result = Ok(());
-        self.summarise_hidden()?;
+    pub(crate) fn finish(mut self) -> Result<(), Failure> {
+        self.write_result?;
+        self.write_result = Ok(());
+        self.print_hidden_frames_summary()?;
         if self.options.json {
             writeln!(self.session.out, "\n]}}")?;
         }
         Ok(())
     }
 
-    fn add_frame_piece(&mut self, bytes: &[u8], index: u32, piece: Piece) -> io::Result<()> {
+    fn add_frame_span(&mut self, bytes: &[u8], index: u32, span: AnnotatedSpan) -> io::Result<()> {
         let mut frame = match self.frame.take() {
             Some(frame) if frame.index == index => frame,
             _ => {
-                CurrentFrame { index, pending: Vec::new(), shown: self.options.all.then_some(true) }
+                CurrentFrame { index, buffered_spans: Vec::new(), is_shown: self.options.show_all_frames.then_some(true) }
             }
         };
-        if frame.shown != Some(true) {
-            let decided = self.is_shown(bytes, &frame, &piece);
-            frame.shown = decided.or(frame.shown);
+        if frame.is_shown != Some(true) {
+            let decided = self.should_show_frame(bytes, &frame, &span);
+            frame.is_shown = decided.or(frame.is_shown);
         }
-        match frame.shown {
-            None => frame.pending.push(piece),
+        match frame.is_shown {
+            None => frame.buffered_spans.push(span),
             Some(true) => {
-                self.summarise_hidden()?;
-                for earlier in frame.pending.drain(..) {
+                self.print_hidden_frames_summary()?;
+                for earlier in frame.buffered_spans.drain(..) {
                     self.print(bytes, &earlier)?;
                 }
-                self.print(bytes, &piece)?;
+                self.print(bytes, &span)?;
             }
             Some(false) => {
-                let len = piece.len + frame.pending.drain(..).map(|piece| piece.len).sum::<usize>();
-                let first = HiddenFrames { first: index, last: index, bytes: 0 };
+                let len = span.len + frame.buffered_spans.drain(..).map(|piece| piece.len).sum::<usize>();
+                let first = HiddenFrames { first_index: index, last_index: index, total_bytes: 0 };
                 let hidden = self.hidden_frames.get_or_insert(first);
-                hidden.last = index;
-                hidden.bytes += len;
+                hidden.last_index = index;
+                hidden.total_bytes += len;
             }
         }
         self.frame = Some(frame);
@@ -170,17 +170,17 @@ impl<'s> Printer<'s> {
     /// Decides whether the frame is shown, which is known once its `offset_delta` field arrives. An
     /// invalid field in a hidden frame causes that field and the rest of the frame to be shown.
     /// Returns `None` if this field decides nothing.
-    fn is_shown(&self, bytes: &[u8], frame: &CurrentFrame, piece: &Piece) -> Option<bool> {
-        if piece.error.is_some() {
+    fn should_show_frame(&self, bytes: &[u8], frame: &CurrentFrame, span: &AnnotatedSpan) -> Option<bool> {
+        if span.error.is_some() {
             return Some(true);
         }
-        if frame.shown.is_some() || piece.name != "offset_delta" {
+        if frame.is_shown.is_some() || span.name != "offset_delta" {
             return None;
         }
-        let frame_start = frame.pending.first().map_or(piece.at, |first| first.at);
+        let frame_start = frame.buffered_spans.first().map_or(span.start, |first| first.start);
         Some(match self.selected_frame {
-            Some(FrameSelection::Delta(delta)) => piece.value == delta.to_string(),
-            Some(FrameSelection::Byte(byte)) => {
+            Some(FrameSelection::WithOffsetDelta(delta)) => span.value == delta.to_string(),
+            Some(FrameSelection::ContainingByte(byte)) => {
                 let end = crate::output::annotate::frame_len(&bytes[frame_start..])
                     .map(|len| frame_start + len);
                 frame_start as u64 <= byte && end.is_some_and(|end| byte < end as u64)
@@ -190,8 +190,8 @@ impl<'s> Printer<'s> {
     }
 
     /// Prints a summary line for the preceding hidden frames, if there are any.
-    fn summarise_hidden(&mut self) -> io::Result<()> {
-        let Some(HiddenFrames { first, last, bytes }) = self.hidden_frames.take() else {
+    fn print_hidden_frames_summary(&mut self) -> io::Result<()> {
+        let Some(HiddenFrames { first_index: first, last_index: last, total_bytes: bytes }) = self.hidden_frames.take() else {
             return Ok(());
         };
         if self.options.json {
@@ -205,28 +205,28 @@ impl<'s> Printer<'s> {
         writeln!(self.session.out, "{}", self.session.style.paint(Colour::Dim, line))
     }
 
-    fn print(&mut self, bytes: &[u8], piece: &Piece) -> io::Result<()> {
-        let all = &bytes[piece.at..piece.at + piece.len];
-        let max = if self.options.all { usize::MAX } else { PIECE_BYTES_MAX };
+    fn print(&mut self, bytes: &[u8], span: &AnnotatedSpan) -> io::Result<()> {
+        let all = &bytes[span.start..span.start + span.len];
+        let max = if self.options.show_all_frames { usize::MAX } else { SHOWN_FIELD_BYTES_MAX };
         let shown_bytes = &all[..all.len().min(max)];
         if self.options.json {
-            return self.print_json(piece, shown_bytes);
+            return self.print_json(span, shown_bytes);
         }
-        self.print_heading(bytes, piece)?;
+        self.print_heading(bytes, span)?;
         let style = self.session.style;
-        let colour = if piece.error.is_some() { Colour::Error } else { piece.colour };
-        let is_text = piece.name == "payload" || piece.part == Part::Unparsed;
-        let zeros = piece.value == "zero" && all.len() > ROW_BYTES;
+        let colour = if span.error.is_some() { Colour::Error } else { span.colour };
+        let is_text = span.name == "payload" || span.structure == EnclosingStructure::Unparsed;
+        let zeros = span.value == "zero" && all.len() > ROW_BYTES;
         let rows: Vec<&[u8]> =
             if zeros { vec![&[]] } else { shown_bytes.chunks(ROW_BYTES).collect() };
         let out = &mut self.session.out;
-        let mut value = line_wrap::wrap_lines(&piece.value, line_wrap::COLUMNS - VALUE_COLUMN);
+        let mut value = line_wrap::wrap_lines(&span.value, line_wrap::LINE_WIDTH_MAX - VALUE_COLUMN);
         for (row, number) in rows.into_iter().zip(0..) {
-            let at = self.base + (piece.at + number * ROW_BYTES) as u64;
+            let at = self.start_position + (span.start + number * ROW_BYTES) as u64;
             let digits = if zeros { format!("00 x {}", all.len()) } else { hex_row(row) };
             write!(out, "{at:>10}  {}", style.paint(colour, format!("{digits:<47}")))?;
             if number == 0 {
-                let name = style.paint(Colour::Name, format!("{:<19}", piece.name));
+                let name = style.paint(Colour::FieldName, format!("{:<19}", span.name));
                 write!(out, "  {name} {}", value.next().unwrap_or_default())?;
             } else if is_text {
                 write!(out, "  {:<19}", "")?;
@@ -247,7 +247,7 @@ impl<'s> Printer<'s> {
                 all.len() - shown_bytes.len()
             )?;
         }
-        if let Some(why) = &piece.error {
+        if let Some(why) = &span.error {
             let mark = "^^ ".repeat(all.len().min(ROW_BYTES));
             let line = format!("{}  invalid: {why}", mark.trim_end());
             writeln!(out, "{:>10}  {}", "", style.paint(Colour::Error, line))?;
@@ -255,44 +255,44 @@ impl<'s> Printer<'s> {
         Ok(())
     }
 
-    /// Prints a heading if `piece` is the first of its header, frame or unparsed range.
-    fn print_heading(&mut self, bytes: &[u8], piece: &Piece) -> io::Result<()> {
-        if self.current_part == Some(piece.part) {
+    /// Prints a heading if `span` is the first of its header, frame or unparsed range.
+    fn print_heading(&mut self, bytes: &[u8], span: &AnnotatedSpan) -> io::Result<()> {
+        if self.current_part == Some(span.structure) {
             return Ok(());
         }
-        self.current_part = Some(piece.part);
-        let title = match piece.part {
-            Part::Frame(index) => {
-                let len = crate::output::annotate::frame_len(&bytes[piece.at..]);
+        self.current_part = Some(span.structure);
+        let title = match span.structure {
+            EnclosingStructure::Frame(index) => {
+                let len = crate::output::annotate::frame_len(&bytes[span.start..]);
                 let bytes = len.map_or(String::new(), |len| format!(", {len} bytes"));
                 format!("frame {index}{bytes}")
             }
-            Part::Batch => "header".to_string(),
-            Part::Record(_) => return Ok(()),
-            Part::Unparsed => "unparsed bytes".to_string(),
+            EnclosingStructure::BatchHeader => "header".to_string(),
+            EnclosingStructure::FixedSizeRecord(_) => return Ok(()),
+            EnclosingStructure::Unparsed => "unparsed bytes".to_string(),
         };
         writeln!(self.session.out, "{}", self.session.style.paint(Colour::Title, title))
     }
 
-    fn print_json(&mut self, piece: &Piece, shown_bytes: &[u8]) -> io::Result<()> {
+    fn print_json(&mut self, span: &AnnotatedSpan, shown_bytes: &[u8]) -> io::Result<()> {
         let out = &mut self.session.out;
-        write!(out, "{}", self.separator)?;
-        self.separator = ",\n";
-        let (part, frame) = match piece.part {
-            Part::Batch => ("batch", None),
-            Part::Frame(index) => ("frame", Some(u64::from(index))),
-            Part::Record(_) => ("record", None),
-            Part::Unparsed => ("rest", None),
+        write!(out, "{}", self.next_json_separator)?;
+        self.next_json_separator = ",\n";
+        let (part, frame) = match span.structure {
+            EnclosingStructure::BatchHeader => ("batch", None),
+            EnclosingStructure::Frame(index) => ("frame", Some(u64::from(index))),
+            EnclosingStructure::FixedSizeRecord(_) => ("record", None),
+            EnclosingStructure::Unparsed => ("rest", None),
         };
-        let field = Field {
-            position: self.base + piece.at as u64,
-            size: piece.len,
+        let field = FieldJson {
+            position: self.start_position + span.start as u64,
+            size: span.len,
             part,
             frame,
-            field: piece.name,
-            value: &piece.value,
+            field: span.name,
+            value: &span.value,
             hex: Hex(shown_bytes),
-            wrong: piece.error.as_deref(),
+            wrong: span.error.as_deref(),
         };
         json::write(out, &field)
     }
@@ -300,7 +300,7 @@ impl<'s> Printer<'s> {
 
 /// One element of the `fields` array in the JSON output.
 #[derive(Serialize)]
-struct Field<'a> {
+struct FieldJson<'a> {
     position: u64,
     size: usize,
     part: &'static str,

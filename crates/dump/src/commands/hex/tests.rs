@@ -4,72 +4,72 @@
 use std::fs::File;
 
 use super::*;
-use crate::testing::{TemporaryFile, batch};
+use crate::testing::{TemporaryFile, stored_batch};
 
 /// Builds a log of partition 0 that starts at offset 0 and has one message per batch.
-fn log(payloads: &[&[u8]]) -> Vec<u8> {
-    payloads.iter().zip(0..).flat_map(|(payload, offset)| batch(offset, &[payload])).collect()
+fn encode_log(payloads: &[&[u8]]) -> Vec<u8> {
+    payloads.iter().zip(0..).flat_map(|(payload, offset)| stored_batch(offset, &[payload])).collect()
 }
 
 /// Opens a file that holds `bytes`, truncates it to `len`, and then searches it as `hex --offset`
 /// does.
-fn find_after_truncation(
+fn find_batch_after_truncation(
     bytes: &[u8],
     len: usize,
     map: bool,
     offset: u64,
 ) -> Result<Option<FoundBatch>, Failure> {
     let file = TemporaryFile::create(&format!("hex-{len}-{map}-{offset}"), bytes);
-    let access = AccessOptions { map, ..AccessOptions::default() };
+    let access = AccessOptions { use_mmap: map, ..AccessOptions::default() };
     let path = file.0.clone();
-    let segment = Segment::listed(path, 0);
-    let mut source = Source::open(&segment.path, segment.links, access).expect("opened");
+    let segment = Segment::from_dir_listing(path, 0);
+    let mut source = Source::open(&segment.path, segment.symlink_policy, access).expect("opened");
     File::options().write(true).open(&file.0).and_then(|f| f.set_len(len as u64)).expect("cut");
     let selection = Selection { offsets: offset..offset + 1, ..Selection::everything() };
-    let facts = SegmentFacts {
+    let expectations = SegmentExpectations {
         partition_id: Some(0),
         first_offset: Some(0),
-        durable_to: 0,
-        time_rises_from: u64::MAX,
-        is_export: false,
+        durable_len: 0,
+        monotonic_time_from_position: u64::MAX,
+        is_export_file: false,
     };
-    let finder = BatchFinder { access, segment: &segment, target: Target::Offset(offset) };
-    source.retry_if_truncated(|source| finder.find(source, facts, &selection))
+    let finder = BatchFinder { access, segment: &segment, target: SearchTarget::Offset(offset) };
+    source.retry_if_truncated(|source| finder.find(source, expectations, &selection))
 }
 
 #[test]
-fn a_search_in_a_truncated_file_finds_only_the_remaining_bytes() {
+fn a_batch_search_never_returns_bytes_that_were_truncated_after_the_file_was_opened() {
     // Truncation invalidates the mapped pages after the new end. The second batch spans several
     // pages.
-    let bytes = log(&[b"first", &[7; 20_000], &[8; 20_000]]);
+    let bytes = encode_log(&[b"first", &[7; 20_000], &[8; 20_000]]);
     let second = 256 + 48 + 5;
     let third = second + 256 + 48 + 20_000;
     for map in [true, false] {
         // The file is truncated after the requested batch, which is still found.
         for len in [third, third + 9_000] {
-            let found = find_after_truncation(&bytes, len, map, 1)
+            let found = find_batch_after_truncation(&bytes, len, map, 1)
                 .expect("it is there")
                 .expect("it is found");
-            assert!(matches!(found.state, BatchState::Batch { base_offset: 1 }), "{map} {len}");
-            assert_eq!((found.at, &found.bytes[..]), (second as u64, &bytes[second..third]));
+            assert!(matches!(found.state, BatchState::Valid { base_offset: 1 }), "{map} {len}");
+            assert_eq!((found.position, &found.bytes[..]), (second as u64, &bytes[second..third]));
         }
         // The file is truncated inside the batch. With `pread`, the search finds half a batch. With
-        // mmap, the rest reads as zeros, so the search fails with `Shrank`.
-        let half = find_after_truncation(&bytes, second + 9_000, map, 1);
+        // mmap, the rest reads as zeros, so the search fails with `FileShrank`.
+        let half = find_batch_after_truncation(&bytes, second + 9_000, map, 1);
         match (map, half) {
-            (true, Err(Failure::Shrank { old_len, .. })) => assert_eq!(old_len, bytes.len() as u64),
+            (true, Err(Failure::FileShrank { old_len, .. })) => assert_eq!(old_len, bytes.len() as u64),
             (false, Ok(Some(half))) => {
                 assert!(
-                    matches!(half.state, BatchState::Damage { from, .. } if from == second as u64)
+                    matches!(half.state, BatchState::Damaged { start_position: from, .. } if from == second as u64)
                 );
                 assert_eq!(half.bytes, &bytes[second..second + 9_000]);
             }
-            (_, half) => panic!("{map}: {:?}", half.map(|found| found.map(|found| found.at))),
+            (_, half) => panic!("{map}: {:?}", half.map(|found| found.map(|found| found.position))),
         }
         // The truncation removes the whole batch.
-        let gone = find_after_truncation(&bytes, second, map, 1);
+        let gone = find_batch_after_truncation(&bytes, second, map, 1);
         let is_gone =
-            matches!((map, &gone), (true, Err(Failure::Shrank { .. })) | (false, Ok(None)));
-        assert!(is_gone, "{map}: {:?}", gone.map(|found| found.map(|found| found.at)));
+            matches!((map, &gone), (true, Err(Failure::FileShrank { .. })) | (false, Ok(None)));
+        assert!(is_gone, "{map}: {:?}", gone.map(|found| found.map(|found| found.position)));
     }
 }

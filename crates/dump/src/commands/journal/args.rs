@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 
-use crate::output::rows::Payload;
+use crate::output::rows::PayloadEncoding;
 
 /// List and verify the records in journals, and compare them with their partitions' segments.
 ///
@@ -39,7 +39,7 @@ pub(crate) struct JournalArgs {
         group = "rows",
         conflicts_with = "records"
     )]
-    pub(crate) payload: Option<Payload>,
+    pub(crate) payload: Option<PayloadEncoding>,
     /// Print one JSON document instead of text.
     #[arg(long, conflicts_with = "ndjson")]
     pub(crate) json: bool,

@@ -10,13 +10,13 @@ use serde_json::{Value, json};
 
 use super::args::JournalArgs;
 use super::report;
-use crate::commands::topic_args::add_names;
+use crate::commands::topic_args::add_names_from_catalogs;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::line_wrap::WrappedLine;
 use crate::output::json::LazySeq;
-use crate::output::time::Utc;
+use crate::output::time::UtcTimestamp;
 use crate::scan::durable_mark::{self, DurableState};
-use crate::scan::journal::backlog::{RecordState, RecordSummary, Replay, end_offset};
+use crate::scan::journal::backlog::{RecordState, RecordSummary, ReplaySimulation, end_offset};
 use crate::scan::journal::file::Journal;
 use crate::session::Session;
 use crate::source::discover::{self, Partition};
@@ -30,14 +30,14 @@ impl PartitionsByIncarnation {
         data_dir: &Path,
     ) -> Result<PartitionsByIncarnation, Failure> {
         let mut found = discover::discover(&[data_dir.to_path_buf()]);
-        add_names(&mut found);
+        add_names_from_catalogs(&mut found);
         // A running engine may delete a partition during the listing.
         for failure in found.failures.into_iter().filter(|failure| !failure.is_not_found()) {
-            session.fail(failure)?;
+            session.report_failure(failure)?;
         }
         let mut directories = HashMap::new();
         for partition in found.partitions {
-            let durable = durable_mark::load(session, &partition.dir)?;
+            let durable = durable_mark::read_and_report_problems(session, &partition.dir)?;
             if let Some(incarnation) = durable.manifest().map(|manifest| manifest.incarnation) {
                 directories.insert(incarnation, (partition, durable));
             }
@@ -56,20 +56,20 @@ pub(super) struct PartitionRecords<'a> {
 }
 
 /// One journal and its partitions.
-pub(super) struct Listing<'a> {
+pub(super) struct JournalListing<'a> {
     pub(super) journal: &'a Journal,
     /// The records of each partition, sorted by incarnation.
     pub(super) partitions: Vec<PartitionRecords<'a>>,
-    with_records: bool,
+    lists_each_record: bool,
 }
 
-impl<'a> Listing<'a> {
+impl<'a> JournalListing<'a> {
     pub(super) fn new(
         session: &mut Session,
         journal: &'a Journal,
         directories: Option<&'a PartitionsByIncarnation>,
         args: &JournalArgs,
-    ) -> Result<Listing<'a>, Failure> {
+    ) -> Result<JournalListing<'a>, Failure> {
         let wanted = args.incarnation.map_or(&journal.ring.records[..], |n| journal.records_of(n));
         let mut partitions = Vec::new();
         for records in wanted.chunk_by(|a, b| a.incarnation == b.incarnation) {
@@ -78,7 +78,7 @@ impl<'a> Listing<'a> {
                 None => vec![RecordState::Unknown; records.len()],
                 Some(None) => vec![RecordState::NoPartition; records.len()],
                 Some(Some((Partition { dir, .. }, durable))) => {
-                    let mut replay = Replay::begin(session, dir, durable, records)?;
+                    let mut replay = ReplaySimulation::begin(session, dir, durable, records)?;
                     records.iter().map(|record| replay.classify_next(journal, record)).collect()
                 }
             };
@@ -88,7 +88,7 @@ impl<'a> Listing<'a> {
                 partition: directory.flatten().map(|(partition, _)| partition),
             });
         }
-        Ok(Listing { journal, partitions, with_records: args.records })
+        Ok(JournalListing { journal, partitions, lists_each_record: args.records })
     }
 
     /// The records in the order in which they were written.
@@ -102,7 +102,7 @@ impl<'a> Listing<'a> {
     /// The listing as one element of the `journals` array in the JSON output.
     pub(super) fn json(&self) -> impl Serialize {
         #[derive(Serialize)]
-        struct Element<P, R> {
+        struct JournalJson<P, R> {
             #[serde(flatten)]
             report: Value,
             partitions: P,
@@ -119,42 +119,42 @@ impl<'a> Listing<'a> {
                 "message_count": record.message_count,
                 "batch_length": record.batch.len(),
                 "intact": record.is_intact,
-                "synced": record.position < self.journal.ring.synced,
+                "synced": record.position < self.journal.ring.synced_position,
                 "state": state.as_str(),
             })
         };
-        Element {
+        JournalJson {
             report: report::json(self.journal),
             partitions: LazySeq(move || self.partitions.iter().map(PartitionRecords::json)),
             records: self
-                .with_records
+                .lists_each_record
                 .then_some(LazySeq(move || self.records().into_iter().map(record))),
         }
     }
 }
 
-impl Display for Listing<'_> {
+impl Display for JournalListing<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (journal, ring) = (self.journal, &self.journal.ring);
         write!(f, "{journal}")?;
-        if let Some(head) = journal.valid_head() {
+        if let Some(head) = journal.valid_file_header() {
             let details = format!(
                 "sequence {}, shards {}, start {}, synced {}; ring: synced {}, end {}",
-                head.sequence, head.shards, head.start, head.synced, ring.synced, ring.end
+                head.sequence, head.shards, head.start, head.synced, ring.synced_position, ring.end_position
             );
             writeln!(f, "{}", WrappedLine("          head".to_owned(), details))?;
         }
         for part in &self.partitions {
             writeln!(f, "{}", part.summary("          "))?;
         }
-        if self.with_records && !self.partitions.is_empty() {
+        if self.lists_each_record && !self.partitions.is_empty() {
             writeln!(
                 f,
                 "{:<10} {:>12} {:>16} {:>22} {:<27} {:>6} STATE",
                 "BYTE", "POSITION", "INCARNATION", "OFFSETS", "TIME", "BYTES"
             )?;
         }
-        for (record, state) in if self.with_records { self.records() } else { Vec::new() } {
+        for (record, state) in if self.lists_each_record { self.records() } else { Vec::new() } {
             let condition = match (record.is_intact, journal.may_be_torn(record)) {
                 (true, _) => "intact",
                 (false, true) => "torn",
@@ -167,7 +167,7 @@ impl Display for Listing<'_> {
                 journal.file_position_of(record.position),
                 record.position,
                 record.incarnation,
-                Utc(record.base_timestamp),
+                UtcTimestamp(record.base_timestamp),
                 record.batch.len(),
                 state.as_str(),
             )?;
@@ -185,7 +185,7 @@ impl PartitionRecords<'_> {
         self.records.iter().zip(self.states.iter().copied())
     }
 
-    fn extent_in_state(&self, wanted: RecordState) -> Option<RecordSummary> {
+    fn summarize_records_in_state(&self, wanted: RecordState) -> Option<RecordSummary> {
         RecordSummary::of(
             self.records_with_states()
                 .filter(|(_, state)| *state == wanted)
@@ -205,7 +205,7 @@ impl PartitionRecords<'_> {
             RecordState::Lost,
             RecordState::NotReplayed,
         ] {
-            object[state.as_str()] = json!(self.extent_in_state(state));
+            object[state.as_str()] = json!(self.summarize_records_in_state(state));
         }
         object
     }
@@ -225,7 +225,7 @@ impl PartitionRecords<'_> {
             ),
             (RecordState::Unknown, ""),
         ] {
-            details.extend(self.extent_in_state(state).map(|extent| format!("{extent}{label}")));
+            details.extend(self.summarize_records_in_state(state).map(|extent| format!("{extent}{label}")));
         }
         WrappedLine(format!("{indent}incarnation {}{dir}", self.incarnation()), details.join("; "))
     }

@@ -11,10 +11,10 @@ use std::rc::Rc;
 use corelog_format::JOURNAL_DIR;
 
 use self::args::JournalArgs;
-use self::listing::{Listing, PartitionsByIncarnation};
+use self::listing::{JournalListing, PartitionsByIncarnation};
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, ListWriter};
-use crate::output::rows::{self, Payload, RowFormat};
+use crate::output::rows::{self, PayloadEncoding, RowFormat};
 use crate::scan::journal::file::Journal;
 use crate::scan::journal::directory::{Journals, data_dir_of_journals};
 use crate::scan::metadata_files;
@@ -26,7 +26,7 @@ use crate::source::input::{self, Input};
 use crate::source::kind::{self, ContentKind};
 
 /// The journals under one path, and the data directory that they belong to.
-type FoundJournals = (Vec<Rc<Journal>>, Option<PathBuf>);
+type JournalsAndDataDir = (Vec<Rc<Journal>>, Option<PathBuf>);
 
 /// Reports on the journals under each path.
 pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failure> {
@@ -40,7 +40,7 @@ pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failu
         let (journals, data_dir) = match named {
             Ok(named) => named,
             Err(failure) => {
-                session.fail(failure)?;
+                session.report_failure(failure)?;
                 continue;
             }
         };
@@ -52,13 +52,13 @@ pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failu
         for journal in &journals {
             report::report_unreadable(session, journal)?;
             if journal.verdict() != Verdict::Clean {
-                session.damage_found();
+                session.record_damage();
             }
-            let listing = Listing::new(session, journal, directories.as_ref(), args)?;
+            let listing = JournalListing::new(session, journal, directories.as_ref(), args)?;
             if args.prints_messages() {
                 print_messages(session, &listing, args, &mut list)?;
             } else if let Some(list) = &mut list {
-                list.before_item(&mut session.out)?;
+                list.write_item_separator(&mut session.out)?;
                 json::write(&mut session.out, &listing.json())?;
             } else {
                 write!(session.out, "{listing}")?;
@@ -68,7 +68,7 @@ pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failu
     Ok(list.map_or(Ok(()), |list| list.end(&mut session.out))?)
 }
 
-fn read_directory(session: &mut Session, path: &Path) -> Result<FoundJournals, Failure> {
+fn read_directory(session: &mut Session, path: &Path) -> Result<JournalsAndDataDir, Failure> {
     let (dir, data_dir) = match discover::is_data_dir(path) {
         true => (path.join(JOURNAL_DIR), Some(path.to_path_buf())),
         false => (path.to_path_buf(), data_dir_of_journals(path)),
@@ -78,18 +78,18 @@ fn read_directory(session: &mut Session, path: &Path) -> Result<FoundJournals, F
         .as_deref()
         .and_then(metadata_files::read_data_dir_files)
         .map_or(0, |data_dir| data_dir.catalog.journal_count);
-    let journals = found.including_missing(expected);
-    let is_empty = journals.is_empty() && !found.has_failed;
+    let journals = found.all_with_placeholders_for_missing(expected);
+    let is_empty = journals.is_empty() && !found.has_read_error;
     if is_empty && data_dir.is_none() {
         let why = "no journal files (a shard number plus .journal) found; pass a data directory, \
                    its journal directory or a journal file";
         return Err(Failure::unusable_path(path, why));
     }
-    for line in &found.ignored {
-        session.report(line)?;
+    for line in &found.ignored_entry_messages {
+        session.print_diagnostic(line)?;
     }
     if is_empty {
-        session.report(format_args!(
+        session.print_diagnostic(format_args!(
             "{}: no journals; all batches are in segments",
             EscapedPath(path)
         ))?;
@@ -97,49 +97,49 @@ fn read_directory(session: &mut Session, path: &Path) -> Result<FoundJournals, F
     Ok((journals, data_dir))
 }
 
-fn read_file(session: &mut Session, path: &Path) -> Result<FoundJournals, Failure> {
+fn read_file(session: &mut Session, path: &Path) -> Result<JournalsAndDataDir, Failure> {
     let Input { kind, spool, read_error } = input::open(path, false)?;
     let refusal = match kind {
         ContentKind::Journal => None,
         ContentKind::Segment => Some("it is a segment or holds no data; use show or verify"),
         ContentKind::Index => Some("it is an index; use index show"),
-        ContentKind::Gzip => Some(kind::COMPRESSED_TWICE),
-        ContentKind::Other(kind::NO_HEADER) => Some("no journal head found"),
+        ContentKind::Gzip => Some(kind::COMPRESSED_TWICE_MESSAGE),
+        ContentKind::Other(kind::NO_HEADER_MESSAGE) => Some("no journal head found"),
         ContentKind::Other(what) => Some(what),
     };
     if let Some(why) = refusal {
         return Err(Failure::unusable_path(path, format!("not a journal: {why}")));
     }
     if let Some(failure) = read_error {
-        session.fail(failure)?;
+        session.report_failure(failure)?;
     }
     let dir = std::path::absolute(path).ok().filter(|_| !input::is_stdin(path));
     let data_dir = dir.and_then(|path| data_dir_of_journals(path.parent()?));
-    let file = Segment { spool, ..Segment::unnamed(path.to_path_buf(), SymlinkPolicy::Follow) };
+    let file = Segment { spool, ..Segment::without_offset(path.to_path_buf(), SymlinkPolicy::Follow) };
     Ok((vec![Rc::new(Journal::read(&file, session.access)?)], data_dir))
 }
 
 /// Prints the messages of the intact records; damage goes to standard error.
 fn print_messages(
     session: &mut Session,
-    listing: &Listing<'_>,
+    listing: &JournalListing<'_>,
     args: &JournalArgs,
     list: &mut Option<ListWriter>,
 ) -> Result<(), Failure> {
     let (journal, style) = (listing.journal, session.style);
     let path = EscapedPath(&journal.file.path);
-    for fault in report::faults(journal).take(report::LISTED_MAX) {
-        session.report(format_args!("{path}: {fault}"))?;
+    for fault in report::faults(journal).take(report::LISTED_FAULTS_MAX) {
+        session.print_diagnostic(format_args!("{path}: {fault}"))?;
     }
     let mut reused = 0;
     for part in &listing.partitions {
         let row_format = RowFormat {
-            messages: true,
+            one_row_per_message: true,
             show_partition: listing.partitions.len() > 1,
             ndjson: args.json || args.ndjson,
-            in_list: args.json,
-            payload: args.payload.unwrap_or(Payload::None),
-            journal: Some(part.incarnation()),
+            is_in_json_array: args.json,
+            payload_encoding: args.payload.unwrap_or(PayloadEncoding::None),
+            journal_record_incarnation: Some(part.incarnation()),
             names: part.partition.and_then(|partition| partition.names.as_deref()),
         };
         if !row_format.ndjson {
@@ -149,7 +149,7 @@ fn print_messages(
             let printed = journal.with_batch(record, session.access, |at, batch| {
                 for frame in batch.frames() {
                     if let Some(list) = list {
-                        list.before_item(&mut session.out)?;
+                        list.write_item_separator(&mut session.out)?;
                     }
                     let row = rows::write_message_row(
                         &mut session.out,
@@ -159,7 +159,7 @@ fn print_messages(
                         row_format,
                         style,
                     )?;
-                    session.warn_if_lossy(row)?;
+                    session.warn_if_payload_is_not_utf8(row)?;
                 }
                 Ok(())
             })?;
@@ -167,7 +167,7 @@ fn print_messages(
         }
     }
     if reused > 0 {
-        session.report(format_args!(
+        session.print_diagnostic(format_args!(
             "{path}: {reused} batches are left out because the engine has moved them to their \
              segments meanwhile; use corelog-dump show"
         ))?;

@@ -11,17 +11,17 @@ use serde_json::{Value, json};
 use crate::failure::{EscapedPath, Failure};
 use crate::output::line_wrap::WrappedLine;
 use crate::scan::journal::backlog::end_offset;
-use crate::scan::journal::file::{HeadState, Journal};
+use crate::scan::journal::file::{FileHeaderState, Journal};
 use crate::scan::journal::directory::Journals;
 use crate::session::Session;
 
 /// The maximum number of faults that are listed per journal. Further faults are only counted.
-pub(crate) const LISTED_MAX: usize = 1_000;
+pub(crate) const LISTED_FAULTS_MAX: usize = 1_000;
 
 /// A part of a journal that does not verify.
 #[derive(Debug, Serialize)]
-pub(crate) struct Fault {
-    /// `head`, `unidentified` or `record`.
+pub(crate) struct JournalFault {
+    /// `file_header`, `unidentified` or `record`.
     what: &'static str,
     /// Whether the bytes were not yet synced, so that a crash explains the fault.
     torn: bool,
@@ -32,7 +32,7 @@ pub(crate) struct Fault {
     detail: String,
 }
 
-impl Display for Fault {
+impl Display for JournalFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = if self.torn { "torn write" } else { "damage" };
         write!(f, "{kind} at {}: {}", self.byte, self.detail)
@@ -41,36 +41,36 @@ impl Display for Fault {
 
 /// Returns the faults of a journal: first a lost file header, then the byte ranges in which no
 /// record can be identified, then the invalid records, ordered by partition.
-pub(crate) fn faults(journal: &Journal) -> impl Iterator<Item = Fault> {
-    let head = match &journal.head {
-        HeadState::Lost(why) => Some(Fault {
+pub(crate) fn faults(journal: &Journal) -> impl Iterator<Item = JournalFault> {
+    let head = match &journal.file_header {
+        FileHeaderState::Unusable(why) => Some(JournalFault {
             what: "head",
             torn: false,
             byte: 0,
             incarnation: None,
             detail: why.clone(),
         }),
-        HeadState::Valid(_) | HeadState::Blank => None,
+        FileHeaderState::Valid(_) | FileHeaderState::Blank => None,
     };
     let ring = &journal.ring;
-    let unidentified = |position, torn, detail| Fault {
+    let unidentified = |position, torn, detail| JournalFault {
         what: "unidentified",
         torn,
         byte: journal.file_position_of(position),
         incarnation: None,
         detail,
     };
-    let lost = ring.lost.iter().map(move |Range { start, end }| {
+    let lost = ring.lost_position_ranges.iter().map(move |Range { start, end }| {
         unidentified(
             *start,
             false,
             format!("the records in {} bytes cannot be identified", end - start),
         )
     });
-    let is_in_record = ring.records.iter().any(|record| record.position == ring.torn_from);
-    let torn = (ring.torn_from < ring.end && !is_in_record)
-        .then(|| unidentified(ring.torn_from, true, "no valid header".to_owned()));
-    let records = ring.records.iter().filter(|record| !record.is_intact).map(|record| Fault {
+    let is_in_record = ring.records.iter().any(|record| record.position == ring.torn_start_position);
+    let torn = (ring.torn_start_position < ring.end_position && !is_in_record)
+        .then(|| unidentified(ring.torn_start_position, true, "no valid header".to_owned()));
+    let records = ring.records.iter().filter(|record| !record.is_intact).map(|record| JournalFault {
         what: "record",
         torn: journal.may_be_torn(record),
         byte: journal.file_position_of(record.position) + journal_record::LEN as u64,
@@ -86,43 +86,43 @@ pub(crate) fn faults(journal: &Journal) -> impl Iterator<Item = Fault> {
 }
 
 fn unlisted_fault_count(journal: &Journal) -> usize {
-    faults(journal).skip(LISTED_MAX).count()
+    faults(journal).skip(LISTED_FAULTS_MAX).count()
 }
 
 /// Returns the anomalies that are not damage, each as a stable identifier and a description.
-fn findings(journal: &Journal) -> impl Iterator<Item = (&'static str, String)> {
-    let bytes = journal.bytes;
-    let stated = journal.valid_head().map(|head| JOURNAL_RING_AT + head.size);
+fn non_damage_findings(journal: &Journal) -> impl Iterator<Item = (&'static str, String)> {
+    let bytes = journal.file_bytes;
+    let stated = journal.valid_file_header().map(|head| JOURNAL_RING_AT + head.size);
     let truncated = stated.filter(|stated| bytes < *stated).map(|stated| {
         ("truncated", format!("the file has {bytes} bytes, but its head states {stated}"))
     });
     let slot =
         ("head_slot_damaged", "one slot of the head is damaged; the other is used".to_owned());
-    truncated.into_iter().chain(journal.has_damaged_slot.then_some(slot))
+    truncated.into_iter().chain(journal.has_damaged_header_slot.then_some(slot))
 }
 
 fn state_name(journal: &Journal) -> &'static str {
-    match &journal.head {
-        HeadState::Lost(_) => "lost",
-        HeadState::Blank => "blank",
-        HeadState::Valid(_) if journal.is_live => "live",
-        HeadState::Valid(head) if head.is_closed => "closed",
-        HeadState::Valid(_) => "not_closed",
+    match &journal.file_header {
+        FileHeaderState::Unusable(_) => "lost",
+        FileHeaderState::Blank => "blank",
+        FileHeaderState::Valid(_) if journal.is_in_use => "live",
+        FileHeaderState::Valid(head) if head.is_closed => "closed",
+        FileHeaderState::Valid(_) => "not_closed",
     }
 }
 
 /// Returns the number of bytes in use in the journal's ring, from the oldest record group that is
 /// still needed to the end of the last group.
 fn used_bytes(journal: &Journal) -> u64 {
-    let end = journal.ring.end.max(journal.ring.synced);
-    journal.valid_head().map_or(0, |head| head.size.min(end - head.start))
+    let end = journal.ring.end_position.max(journal.ring.synced_position);
+    journal.valid_file_header().map_or(0, |head| head.size.min(end - head.start))
 }
 
 /// Reports unreadable bytes as a failure (exit code 2), as for a segment.
 pub(crate) fn report_unreadable(session: &mut Session, journal: &Journal) -> Result<(), Failure> {
     match journal.unreadable_bytes {
         0 => Ok(()),
-        bytes => session.fail(Failure::unusable_path(
+        bytes => session.report_failure(Failure::unusable_path(
             &journal.file.path,
             format!("{bytes} bytes could not be read"),
         )),
@@ -131,7 +131,7 @@ pub(crate) fn report_unreadable(session: &mut Session, journal: &Journal) -> Res
 
 /// The report as a JSON object.
 pub(crate) fn json(journal: &Journal) -> Value {
-    let head = journal.valid_head().map(|head| {
+    let head = journal.valid_file_header().map(|head| {
         json!({
             "sequence": head.sequence,
             "size": head.size,
@@ -141,18 +141,18 @@ pub(crate) fn json(journal: &Journal) -> Value {
             "closed": head.is_closed,
         })
     });
-    let findings = findings(journal).map(|(what, why)| json!({"finding": what, "detail": why}));
+    let findings = non_damage_findings(journal).map(|(what, why)| json!({"finding": what, "detail": why}));
     json!({
         "path": journal.file.path.to_string_lossy(),
         "verdict": journal.verdict().as_str(),
         "state": state_name(journal),
-        "bytes": journal.bytes,
+        "bytes": journal.file_bytes,
         "head": head,
-        "synced": journal.ring.synced,
-        "end": journal.ring.end,
+        "synced": journal.ring.synced_position,
+        "end": journal.ring.end_position,
         "used_bytes": used_bytes(journal),
         "record_count": journal.ring.records.len(),
-        "faults": Vec::from_iter(faults(journal).take(LISTED_MAX)),
+        "faults": Vec::from_iter(faults(journal).take(LISTED_FAULTS_MAX)),
         "more_faults": unlisted_fault_count(journal),
         "findings": Vec::from_iter(findings),
     })
@@ -163,22 +163,22 @@ impl Display for Journal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (verdict, path) = (self.verdict().as_str(), EscapedPath(&self.file.path));
         let mut details = format!("journal, {}", state_name(self).replace('_', " "));
-        if let Some(head) = self.valid_head() {
+        if let Some(head) = self.valid_file_header() {
             let (records, used, size) = (self.ring.records.len(), used_bytes(self), head.size);
             let percent = 100 * used / size;
             details += &format!(", {records} records, {used} of {size} bytes used ({percent}%)");
         }
         writeln!(f, "{}", WrappedLine(format!("{verdict:<9} {path}"), details))?;
-        for fault in faults(self).take(LISTED_MAX) {
+        for fault in faults(self).take(LISTED_FAULTS_MAX) {
             writeln!(f, "          {fault}")?;
         }
         if let more @ 1.. = unlisted_fault_count(self) {
             writeln!(f, "          and {more} more faults")?;
         }
-        for (_, detail) in findings(self) {
+        for (_, detail) in non_damage_findings(self) {
             writeln!(f, "          finding: {detail}")?;
         }
-        if self.has_loss() {
+        if self.has_lost_synced_records() {
             let remedy = Journals::loss_remedy();
             writeln!(f, "          its partitions may have lost their last batches; {remedy}")?;
         }

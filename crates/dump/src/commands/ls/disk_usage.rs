@@ -14,7 +14,7 @@ use crate::session::Session;
 use crate::source::discover;
 
 /// The unit of `st_blocks`.
-const BLOCK_BYTES: u64 = 512;
+const STAT_BLOCK_BYTES: u64 = 512;
 
 /// The allocated bytes of `path` and everything below it, as `du` counts them. A symbolic link is
 /// followed only if it is `path` itself. A missing file counts as 0 bytes.
@@ -22,13 +22,13 @@ pub(super) fn bytes_on_disk(session: &mut Session, path: &Path) -> Result<u64, F
     let (mut bytes, mut pending) = (0, vec![(path.to_owned(), fs::metadata(path))]);
     while let Some((path, metadata)) = pending.pop() {
         let entries = metadata.map_err(Failure::io(&path, "stat")).and_then(|it: Metadata| {
-            bytes += it.blocks() * BLOCK_BYTES;
+            bytes += it.blocks() * STAT_BLOCK_BYTES;
             if it.is_dir() { discover::list(&path) } else { Ok(Vec::new()) }
         });
         match entries {
             Ok(entries) => pending.extend(entries.iter().map(|(it, _)| (it.path(), it.metadata()))),
             Err(failure) if failure.is_not_found() => {}
-            Err(failure) => session.fail(failure)?,
+            Err(failure) => session.report_failure(failure)?,
         }
     }
     Ok(bytes)
@@ -36,7 +36,7 @@ pub(super) fn bytes_on_disk(session: &mut Session, path: &Path) -> Result<u64, F
 
 /// The messages and bytes that the partition in `dir` has only in its bucket. The bytes are unknown
 /// without a current copy of the bucket's manifest.
-pub(super) fn evicted_totals(dir: &Path, manifest: &TieredManifest) -> (u64, Option<u64>) {
+pub(super) fn evicted_messages_and_bytes(dir: &Path, manifest: &TieredManifest) -> (u64, Option<u64>) {
     let offsets = manifest.log_start..manifest.local.first_offset;
     if offsets.is_empty() {
         return (0, Some(0));

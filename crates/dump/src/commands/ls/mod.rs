@@ -12,25 +12,25 @@ use corelog_format::{BatchHeader, FileKind, FormatError, parse_file_name};
 use serde_json::{Value, json};
 
 use self::args::LsArgs;
-use self::summary::Summary;
-use self::table::Table;
+use self::summary::UsageSummary;
+use self::table::SegmentTable;
 use crate::commands::job::report_discovery;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json::{self, Out};
-use crate::scan::gap_detection::Coverage;
+use crate::output::json::{self, DynWriter};
+use crate::scan::gap_detection::GapDetector;
 use crate::scan::durable_mark::DurableState;
-use crate::scan::headers::{HeaderScanEnd, each_header};
+use crate::scan::headers::{HeaderScanEnd, for_each_header};
 use crate::scan::index_check::{IndexCheck, IndexState};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::directory::Journals;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::partition_watcher::{PartitionSnapshot, PartitionWatcher, WatchedRead};
+use crate::scan::partition_watcher::{PartitionSnapshot, PartitionWatcher, PartitionReadOutcome};
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{AcceptedInputs, Partition, Segment};
 
-const SCHEMA: u64 = 1;
+const JSON_SCHEMA_VERSION: u64 = 1;
 
 /// The totals of one segment's batch headers.
 #[derive(Debug)]
@@ -38,45 +38,45 @@ struct SegmentSummary {
     segment: Segment,
     sealed: bool,
     is_locked: bool,
-    bytes: u64,
+    file_bytes: u64,
     batches: u64,
     messages: u64,
-    first: Option<BatchHeader>,
-    last: Option<BatchHeader>,
+    first_header: Option<BatchHeader>,
+    last_header: Option<BatchHeader>,
     index: IndexState,
     /// The file position after the last valid batch.
-    end: u64,
+    valid_end_position: u64,
     format_error: Option<FormatError>,
 }
 
 /// The segments and the journal backlog of one partition.
 #[derive(Default)]
-struct Listing {
+struct PartitionListing {
     segments: Vec<SegmentSummary>,
     backlog: Backlog,
 }
 
 /// Lists the selected partitions.
 pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<(), Failure> {
-    let found = args.topics.discover(&args.paths, AcceptedInputs::AnySegments);
+    let found = args.topics.discover(&args.paths, AcceptedInputs::SegmentsFromAnySource);
     let data_dirs = found.data_dirs.clone();
     let partitions = report_discovery(session, found)?;
     let mut watcher = PartitionWatcher::new(&partitions);
-    let mut summary = args.summary.then(Summary::default);
+    let mut summary = args.summary.then(UsageSummary::default);
     let mut output = match args.json {
-        true => Output::Json { is_empty: true, backlogs: Vec::new() },
-        false if args.summary => Output::SummaryOnly,
-        false => Output::Table(Table::new(&partitions, wide, session.style)),
+        true => ListingPrinter::Json { is_first_segment: true, backlogs: Vec::new() },
+        false if args.summary => ListingPrinter::SummaryOnly,
+        false => ListingPrinter::Table(SegmentTable::new(&partitions, wide, session.style)),
     };
     output.begin(&mut session.out, &partitions)?;
     for partition in &partitions {
         Journals::for_partition(session, partition)?.report_losses(session)?;
-        let outcome = watcher.read(session, [Some(partition)], |session, [snapshot]| {
-            snapshot.map_or(Ok(Listing::default()), |it| read_partition(session, it))
+        let outcome = watcher.read_unless_replaced(session, [Some(partition)], |session, [snapshot]| {
+            snapshot.map_or(Ok(PartitionListing::default()), |it| read_partition(session, it))
         })?;
-        let WatchedRead::Read(listing) = outcome else {
+        let PartitionReadOutcome::Completed(listing) = outcome else {
             let dir = EscapedPath(&partition.dir);
-            session.report(format_args!(
+            session.print_diagnostic(format_args!(
                 "{dir}: not listed; it was just created, purged or deleted"
             ))?;
             continue;
@@ -87,8 +87,8 @@ pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<()
         }
     }
     if let Some(summary) = &mut summary {
-        for partition in args.topics.unused_partitions(&args.paths, &partitions) {
-            summary.add(session, &partition, &Listing::default())?;
+        for partition in args.topics.never_used_partitions(&args.paths, &partitions) {
+            summary.add(session, &partition, &PartitionListing::default())?;
         }
         summary.finish(session, &data_dirs)?;
     }
@@ -96,17 +96,17 @@ pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<()
 }
 
 /// The output format for the segment rows.
-enum Output {
-    Table(Table),
-    Json { is_empty: bool, backlogs: Vec<Value> },
+enum ListingPrinter {
+    Table(SegmentTable),
+    Json { is_first_segment: bool, backlogs: Vec<Value> },
     SummaryOnly,
 }
 
-impl Output {
-    fn begin(&self, out: Out<'_>, partitions: &[Partition]) -> io::Result<()> {
+impl ListingPrinter {
+    fn begin(&self, out: DynWriter<'_>, partitions: &[Partition]) -> io::Result<()> {
         match self {
-            Output::Json { .. } => write!(out, "{{\"schema\":{SCHEMA},\"segments\":["),
-            Output::Table(table) if partitions.iter().any(|it| !it.segments.is_empty()) => {
+            ListingPrinter::Json { .. } => write!(out, "{{\"schema\":{JSON_SCHEMA_VERSION},\"segments\":["),
+            ListingPrinter::Table(table) if partitions.iter().any(|it| !it.segments.is_empty()) => {
                 table.print_titles(out)
             }
             _ => Ok(()),
@@ -115,12 +115,12 @@ impl Output {
 
     fn print_partition(
         &mut self,
-        out: Out<'_>,
+        out: DynWriter<'_>,
         partition: &Partition,
-        listing: &Listing,
+        listing: &PartitionListing,
     ) -> io::Result<()> {
         match self {
-            Output::Table(table) => {
+            ListingPrinter::Table(table) => {
                 listing
                     .segments
                     .iter()
@@ -129,10 +129,10 @@ impl Output {
                     table.print_backlog(out, partition, journal, extent)?;
                 }
             }
-            Output::Json { is_empty, backlogs } => {
+            ListingPrinter::Json { is_first_segment: is_empty, backlogs } => {
                 for listed in &listing.segments {
                     write!(out, "{}", if std::mem::take(is_empty) { "\n" } else { ",\n" })?;
-                    json::write(out, &with_names(listed.json(partition), partition))?;
+                    json::write(out, &with_stream_and_topic_names(listed.json(partition), partition))?;
                 }
                 backlogs.extend(listing.backlog.summary().map(|(journal, extent)| {
                     let element = json!({
@@ -141,17 +141,17 @@ impl Output {
                         "journal": journal.to_string_lossy(),
                         "journal_only": extent,
                     });
-                    with_names(element, partition)
+                    with_stream_and_topic_names(element, partition)
                 }));
             }
-            Output::SummaryOnly => {}
+            ListingPrinter::SummaryOnly => {}
         }
         Ok(())
     }
 
-    fn end(self, session: &mut Session, summary: Option<Summary>, wide: bool) -> io::Result<()> {
+    fn end(self, session: &mut Session, summary: Option<UsageSummary>, wide: bool) -> io::Result<()> {
         let out = &mut session.out;
-        let Output::Json { backlogs, .. } = self else {
+        let ListingPrinter::Json { backlogs, .. } = self else {
             return summary.map_or(Ok(()), |it| it.print(out, session.style, wide));
         };
         for (index, backlog) in backlogs.iter().enumerate() {
@@ -167,7 +167,7 @@ impl Output {
     }
 }
 
-fn with_names(mut object: Value, partition: &Partition) -> Value {
+fn with_stream_and_topic_names(mut object: Value, partition: &Partition) -> Value {
     if let Some(names) = &partition.names {
         object["stream_name"] = json!(names.stream_name);
         object["topic_name"] = json!(names.topic_name);
@@ -176,37 +176,37 @@ fn with_names(mut object: Value, partition: &Partition) -> Value {
 }
 
 /// Reads the headers of all segments, and reports the offsets that are missing.
-fn read_partition(session: &mut Session, snapshot: &PartitionSnapshot) -> Result<Listing, Failure> {
+fn read_partition(session: &mut Session, snapshot: &PartitionSnapshot) -> Result<PartitionListing, Failure> {
     let partition = &snapshot.partition;
     let mut backlog = Backlog::read_and_report_damage(session, partition, &(0..u64::MAX))?;
     let mut coverage =
-        Coverage::new(partition, &backlog, &Selection::everything(), Order::Forwards);
+        GapDetector::new(partition, &backlog, &Selection::everything(), Order::Forwards);
     let durable = DurableState::read(&partition.dir).map_or(DurableState::unknown(), |(it, _)| it);
     let mut segments = Vec::new();
     for segment in &partition.segments {
         let listed = read_segment(session, partition, segment, &durable);
         let counted = listed.as_ref().ok().filter(|it| it.format_error.is_none());
         coverage.record_segment(session, segment, counted.map(|it| it.messages))?;
-        if let Ok(SegmentSummary { format_error: Some(why), end, .. }) = &listed {
-            session.damage_found();
-            session.report(format_args!(
+        if let Ok(SegmentSummary { format_error: Some(why), valid_end_position: end, .. }) = &listed {
+            session.record_damage();
+            session.print_diagnostic(format_args!(
                 "{}: invalid batch at {end}: {why}; run corelog-dump verify for details",
                 EscapedPath(&segment.path)
             ))?;
         }
         match listed {
             Ok(listed) => segments.push(listed),
-            Err(failure) => session.fail_segment(segment, failure)?,
+            Err(failure) => session.report_segment_failure(segment, failure)?,
         }
     }
     coverage.finish(session)?;
     // A running engine may have drained batches from the journal to a segment during the listing.
     // Count them only in the segment.
-    if backlog.is_live {
+    if backlog.is_journal_in_use {
         let last = segments.iter().rev().find_map(SegmentSummary::last_offset);
         backlog.records.retain(|(_, record)| Some(record.base_offset) > last);
     }
-    Ok(Listing { segments, backlog })
+    Ok(PartitionListing { segments, backlog })
 }
 
 /// Reads the headers of one segment.
@@ -226,7 +226,7 @@ fn read_segment(
         summarise_headers(source, partition, segment, index.take().unwrap_or_else(reopen_index))
     })?;
     if let Some(failure) = unreadable {
-        session.report(failure)?;
+        session.print_diagnostic(failure)?;
     }
     Ok(listed)
 }
@@ -241,39 +241,39 @@ fn summarise_headers(
     let mut listed = SegmentSummary {
         segment: segment.clone(),
         sealed: is_sealed(partition, segment),
-        is_locked: source.is_live(),
-        bytes: 0,
+        is_locked: source.is_locked(),
+        file_bytes: 0,
         batches: 0,
         messages: 0,
-        first: None,
-        last: None,
+        first_header: None,
+        last_header: None,
         index: IndexState::Missing,
-        end: 0,
+        valid_end_position: 0,
         format_error: None,
     };
-    let HeaderScanEnd { end, format_error } = each_header(source, |at, header| {
+    let HeaderScanEnd { end_position: end, format_error } = for_each_header(source, |at, header| {
         index.check_batch(at, header);
         listed.batches += 1;
         listed.messages += u64::from(header.message_count);
-        listed.first.get_or_insert(*header);
-        listed.last = Some(*header);
+        listed.first_header.get_or_insert(*header);
+        listed.last_header = Some(*header);
     })?;
     source.check_not_truncated()?;
     let (index, unreadable) = index.finish(end);
-    listed.bytes = source.len();
-    (listed.index, listed.end, listed.format_error) = (index, end, format_error);
+    listed.file_bytes = source.len();
+    (listed.index, listed.valid_end_position, listed.format_error) = (index, end, format_error);
     Ok((listed, unreadable))
 }
 
 /// Whether the segment's directory has a later segment. If the user passed individual files,
 /// `partition` holds only those, so the directory is listed to find the others.
 fn is_sealed(partition: &Partition, segment: &Segment) -> bool {
-    let Some(own) = segment.named_offset else { return false };
+    let Some(own) = segment.offset_in_name else { return false };
     let later = |offset: Option<u64>| offset.is_some_and(|offset| offset > own);
-    if partition.segments.iter().any(|other| later(other.named_offset)) {
+    if partition.segments.iter().any(|other| later(other.offset_in_name)) {
         return true;
     }
-    !partition.is_whole_dir && segment_base_offsets(&partition.dir).any(|name| later(Some(name)))
+    !partition.has_all_segments && segment_base_offsets(&partition.dir).any(|name| later(Some(name)))
 }
 
 /// Returns the base offsets in the names of the segment files in `dir`.
@@ -289,42 +289,42 @@ fn segment_base_offsets(dir: &Path) -> impl Iterator<Item = u64> {
 impl SegmentSummary {
     /// Returns the base offset. For an empty segment it comes from the file name.
     fn base_offset(&self) -> Option<u64> {
-        self.first.map(|header| header.base_offset).or(self.segment.named_offset)
+        self.first_header.map(|header| header.base_offset).or(self.segment.offset_in_name)
     }
 
     fn last_offset(&self) -> Option<u64> {
-        self.last.and_then(|header| header.end_offset()).map(|end| end - 1)
+        self.last_header.and_then(|header| header.end_offset()).map(|end| end - 1)
     }
 
     /// Returns the number of zero bytes after the last batch.
     fn preallocated_bytes(&self) -> u64 {
-        if self.format_error.is_some() { 0 } else { self.bytes - self.end }
+        if self.format_error.is_some() { 0 } else { self.file_bytes - self.valid_end_position }
     }
 
-    fn state(&self) -> &'static str {
+    fn state_name(&self) -> &'static str {
         if self.sealed { "sealed" } else { "active" }
     }
 
     fn json(&self, partition: &Partition) -> Value {
         let broken = self.format_error.map(
-            |why| json!({"position": self.end, "field": why.field, "detail": why.to_string()}),
+            |why| json!({"position": self.valid_end_position, "field": why.field, "detail": why.to_string()}),
         );
-        self.index.add_pending_flag(json!({
+        self.index.add_pending_flag_to_json(json!({
             "path": self.segment.path.to_string_lossy(),
             "partition_id": partition.id,
             "base_offset": self.base_offset(),
             "last_offset": self.last_offset(),
-            "first_timestamp": self.first.map(|header| header.base_timestamp),
-            "last_timestamp": self.last.map(|header| header.base_timestamp),
-            "bytes": self.bytes,
+            "first_timestamp": self.first_header.map(|header| header.base_timestamp),
+            "last_timestamp": self.last_header.map(|header| header.base_timestamp),
+            "bytes": self.file_bytes,
             "batches": self.batches,
             "messages": self.messages,
-            "state": self.state(),
+            "state": self.state_name(),
             "held": self.is_locked,
-            "index": self.index.file_state().as_str(),
+            "index": self.index.on_disk_state().as_str(),
             "zero_tail": self.preallocated_bytes(),
             "broken": broken,
-            "message_bytes": self.end,
+            "message_bytes": self.valid_end_position,
         }))
     }
 }

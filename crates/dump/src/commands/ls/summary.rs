@@ -9,23 +9,23 @@ use std::sync::Arc;
 use corelog_format::JOURNAL_DIR;
 use serde::{Serialize, Serializer};
 
-use super::{Listing, disk_usage};
+use super::{PartitionListing, disk_usage};
 use crate::commands::topic_args::CATALOG_FILE;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::line_wrap::WrappedLine;
-use crate::output::json::Out;
+use crate::output::json::DynWriter;
 use crate::output::topic_names::TopicNames;
 use crate::output::style::{Colour, Style};
-use crate::output::units::Bytes;
+use crate::output::units::HumanBytes;
 use crate::scan::tiered::local_manifest;
 use crate::session::Session;
 use crate::source::discover::Partition;
 use crate::source::input::is_stdin;
 
 /// The entries of a data directory that can be large and belong to no topic.
-const SHARED_ENTRIES: [&str; 4] = [JOURNAL_DIR, "cluster", "trash", CATALOG_FILE];
+const NON_TOPIC_DIR_ENTRIES: [&str; 4] = [JOURNAL_DIR, "cluster", "trash", CATALOG_FILE];
 
-const TITLES: [&str; 8] = [
+const COLUMN_TITLES: [&str; 8] = [
     "PARTITIONS",
     "SEGMENTS",
     "MESSAGES",
@@ -38,7 +38,7 @@ const TITLES: [&str; 8] = [
 
 /// The totals over a set of partitions. `schemas/ls.json` describes the fields.
 #[derive(Clone, Copy, Serialize)]
-struct Totals {
+struct UsageTotals {
     partitions: u64,
     segments: u64,
     messages: u64,
@@ -58,21 +58,21 @@ struct TopicTotals {
     #[serde(flatten, serialize_with = "serialize_names")]
     names: Option<Arc<TopicNames>>,
     #[serde(flatten)]
-    sums: Totals,
+    sums: UsageTotals,
 }
 
 #[derive(Serialize)]
-struct SharedEntry {
+struct NonTopicDiskUsage {
     #[serde(serialize_with = "serialize_path_lossily")]
     path: PathBuf,
     disk_bytes: u64,
 }
 
 #[derive(Default, Serialize)]
-pub(super) struct Summary {
+pub(super) struct UsageSummary {
     topics: Vec<TopicTotals>,
-    total: Totals,
-    shared: Vec<SharedEntry>,
+    total: UsageTotals,
+    shared: Vec<NonTopicDiskUsage>,
     /// The index in `topics` for each key (topic directory, whether its names are known from the
     /// catalog).
     #[serde(skip)]
@@ -83,20 +83,20 @@ pub(super) struct Summary {
     added: HashSet<PathBuf>,
 }
 
-impl Summary {
+impl UsageSummary {
     pub(super) fn add(
         &mut self,
         session: &mut Session,
         partition: &Partition,
-        listing: &Listing,
+        listing: &PartitionListing,
     ) -> Result<(), Failure> {
         let Partition { dir, names, .. } = partition;
-        if partition.is_whole_dir && !self.added.insert(canonical_path(dir)) {
+        if partition.has_all_segments && !self.added.insert(canonical_path(dir)) {
             return Ok(());
         }
-        let (path, sums) = (topic_dir(dir), Totals::of_partition(session, partition, listing)?);
+        let (path, sums) = (topic_dir(dir), UsageTotals::of_partition(session, partition, listing)?);
         let row = *self.rows.entry((canonical_path(&path), names.is_some())).or_insert_with(|| {
-            self.topics.push(TopicTotals { path, names: names.clone(), sums: Totals::default() });
+            self.topics.push(TopicTotals { path, names: names.clone(), sums: UsageTotals::default() });
             self.topics.len() - 1
         });
         self.topics[row].sums.add(sums);
@@ -112,33 +112,33 @@ impl Summary {
     ) -> Result<(), Failure> {
         self.topics.sort_by_key(|it| Reverse((it.sums.disk_bytes, it.sums.message_bytes)));
         for path in
-            data_dirs.iter().flat_map(|data_dir| SHARED_ENTRIES.map(|name| data_dir.join(name)))
+            data_dirs.iter().flat_map(|data_dir| NON_TOPIC_DIR_ENTRIES.map(|name| data_dir.join(name)))
         {
             // Empty directories are not listed.
             if path.read_dir().map_or(path.exists(), |mut entries| entries.next().is_some()) {
                 self.shared
-                    .push(SharedEntry { disk_bytes: disk_usage::bytes_on_disk(session, &path)?, path });
+                    .push(NonTopicDiskUsage { disk_bytes: disk_usage::bytes_on_disk(session, &path)?, path });
             }
         }
         Ok(())
     }
 
-    pub(super) fn print(&self, out: Out<'_>, style: Style, is_wide: bool) -> io::Result<()> {
-        let size = |bytes: u64| if is_wide { bytes.to_string() } else { Bytes(bytes).to_string() };
+    pub(super) fn print(&self, out: DynWriter<'_>, style: Style, is_wide: bool) -> io::Result<()> {
+        let size = |bytes: u64| if is_wide { bytes.to_string() } else { HumanBytes(bytes).to_string() };
         let mut uses = HashMap::new();
         for names in self.topics.iter().filter_map(|it| it.names.as_ref()) {
             *uses.entry(names.to_string()).or_insert(0) += 1;
         }
-        let mut rows = vec![(TITLES.map(String::from), "STREAM/TOPIC".to_owned())];
+        let mut rows = vec![(COLUMN_TITLES.map(String::from), "STREAM/TOPIC".to_owned())];
         rows.extend(self.topics.iter().map(|TopicTotals { path, names, sums }| {
             let label = match names.as_ref().map(ToString::to_string) {
                 Some(names) if !is_wide && uses[&names] == 1 => names,
                 Some(names) => format!("{names} {}", EscapedPath(path)),
                 None => EscapedPath(path).to_string(),
             };
-            (sums.cells(size), label)
+            (sums.table_cells(size), label)
         }));
-        rows.push((self.total.cells(size), "total".to_owned()));
+        rows.push((self.total.table_cells(size), "total".to_owned()));
         let widths: [usize; 8] = std::array::from_fn(|column| {
             rows.iter().map(|(cells, _)| cells[column].len()).max().unwrap_or(0)
         });
@@ -149,7 +149,7 @@ impl Summary {
             writeln!(out, "{}", style.paint(Colour::Title, String::from_iter(cells) + label))?;
         }
         for data_dir in self.shared.chunk_by(|a, b| a.path.parent() == b.path.parent()) {
-            let entries = data_dir.iter().map(|SharedEntry { path, disk_bytes }| {
+            let entries = data_dir.iter().map(|NonTopicDiskUsage { path, disk_bytes }| {
                 format!("{} {}", path.file_name().unwrap_or_default().display(), size(*disk_bytes))
             });
             let subject = "on disk for all topics, not in the total".to_owned();
@@ -168,9 +168,9 @@ impl Summary {
     }
 }
 
-impl Default for Totals {
-    fn default() -> Totals {
-        Totals {
+impl Default for UsageTotals {
+    fn default() -> UsageTotals {
+        UsageTotals {
             partitions: 0,
             segments: 0,
             messages: 0,
@@ -185,13 +185,13 @@ impl Default for Totals {
     }
 }
 
-impl Totals {
+impl UsageTotals {
     fn of_partition(
         session: &mut Session,
         partition: &Partition,
-        listing: &Listing,
-    ) -> Result<Totals, Failure> {
-        let mut sums = Totals { partitions: 1, ..Totals::default() };
+        listing: &PartitionListing,
+    ) -> Result<UsageTotals, Failure> {
+        let mut sums = UsageTotals { partitions: 1, ..UsageTotals::default() };
         if let Some((_, extent)) = listing.backlog.summary() {
             (sums.journaled_messages, sums.journaled_bytes) = (extent.messages, extent.bytes);
             (sums.messages, sums.message_bytes) = (extent.messages, extent.bytes);
@@ -199,28 +199,28 @@ impl Totals {
         for listed in &listing.segments {
             sums.segments += 1;
             sums.messages += listed.messages;
-            sums.message_bytes += listed.end;
+            sums.message_bytes += listed.valid_end_position;
             sums.preallocated_bytes =
                 sums.preallocated_bytes.saturating_add(listed.preallocated_bytes());
-            if !partition.is_whole_dir && !is_stdin(&listed.segment.path) {
+            if !partition.has_all_segments && !is_stdin(&listed.segment.path) {
                 sums.disk_bytes += disk_usage::bytes_on_disk(session, &listed.segment.path)?;
             }
         }
-        if partition.is_whole_dir {
+        if partition.has_all_segments {
             sums.disk_bytes = disk_usage::bytes_on_disk(session, &partition.dir)?;
             if let Some(mut manifest) = local_manifest(&partition.dir) {
                 // A segment that was listed and is being evicted counts as local.
-                let first_listed = listing.segments.first().and_then(|it| it.segment.named_offset);
+                let first_listed = listing.segments.first().and_then(|it| it.segment.offset_in_name);
                 let first_local = &mut manifest.local.first_offset;
                 *first_local = first_listed.map_or(*first_local, |it| it.min(*first_local));
                 (sums.evicted_messages, sums.evicted_bytes) =
-                    disk_usage::evicted_totals(&partition.dir, &manifest);
+                    disk_usage::evicted_messages_and_bytes(&partition.dir, &manifest);
             }
         }
         Ok(sums)
     }
 
-    fn add(&mut self, other: Totals) {
+    fn add(&mut self, other: UsageTotals) {
         for (sum, value) in [
             (&mut self.partitions, other.partitions),
             (&mut self.segments, other.segments),
@@ -240,7 +240,7 @@ impl Totals {
             .map(|(sum, value)| sum.saturating_add(value));
     }
 
-    fn cells(&self, size: impl Fn(u64) -> String) -> [String; 8] {
+    fn table_cells(&self, size: impl Fn(u64) -> String) -> [String; 8] {
         [
             self.partitions.to_string(),
             self.segments.to_string(),

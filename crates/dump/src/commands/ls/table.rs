@@ -11,14 +11,14 @@ use corelog_format::segment_file_name;
 use super::SegmentSummary;
 use crate::failure::EscapedPath;
 use crate::output::line_wrap::WrappedLine;
-use crate::output::json::Out;
+use crate::output::json::DynWriter;
 use crate::output::style::{Colour, Style};
-use crate::output::time::Utc;
-use crate::output::units::Bytes;
+use crate::output::time::UtcTimestamp;
+use crate::output::units::HumanBytes;
 use crate::scan::journal::backlog::RecordSummary;
 use crate::source::discover::Partition;
 
-const TITLES: [&str; 10] = [
+const COLUMN_TITLES: [&str; 10] = [
     "BASE",
     "LAST",
     "FIRST TIME",
@@ -32,62 +32,62 @@ const TITLES: [&str; 10] = [
 ];
 /// The largest preallocated size that the narrow table prints exactly. Larger sizes are rounded to
 /// fit.
-const EXACT_PREALLOC_MAX: u64 = 99_999_999;
+const UNROUNDED_PREALLOC_BYTES_MAX: u64 = 99_999_999;
 const TOPIC_TITLE: &str = "STREAM/TOPIC";
 /// The maximum width of the topic column. A longer name shifts only its own row.
 const TOPIC_WIDTH_MAX: usize = 40;
 
-pub(super) struct Table {
+pub(super) struct SegmentTable {
     is_wide: bool,
     style: Style,
     /// The width of the topic column. `None` if no partition has names, which omits the column.
     topic_width: Option<usize>,
-    heading: Option<PathBuf>,
+    last_heading_path: Option<PathBuf>,
 }
 
-impl Table {
-    pub(super) fn new(partitions: &[Partition], is_wide: bool, style: Style) -> Table {
+impl SegmentTable {
+    pub(super) fn new(partitions: &[Partition], is_wide: bool, style: Style) -> SegmentTable {
         let names = partitions.iter().filter_map(|partition| partition.names.as_ref());
         let longest = names.map(|names| names.to_string().chars().count()).max();
         let topic_width = longest.map(|it| it.clamp(TOPIC_TITLE.len(), TOPIC_WIDTH_MAX));
-        Table { is_wide, style, topic_width, heading: None }
+        SegmentTable { is_wide, style, topic_width, last_heading_path: None }
     }
 
-    pub(super) fn print_titles(&self, out: Out<'_>) -> io::Result<()> {
+    pub(super) fn print_titles(&self, out: DynWriter<'_>) -> io::Result<()> {
         let row =
-            self.format_row(TITLES.map(String::from), [false; 2], TOPIC_TITLE, Path::new("FILE"));
+            self.format_row(COLUMN_TITLES.map(String::from), [false; 2], TOPIC_TITLE, Path::new("FILE"));
         writeln!(out, "{}", self.style.paint(Colour::Title, row))
     }
 
     pub(super) fn print_segment(
         &mut self,
-        out: Out<'_>,
+        out: DynWriter<'_>,
         partition: &Partition,
         listed: &SegmentSummary,
     ) -> io::Result<()> {
         let file = &listed.segment.path;
         // A file gets its own heading unless its name can be derived from the base offset in its
         // row.
-        let is_implied = partition.is_whole_dir
+        let is_implied = partition.has_all_segments
             && listed.base_offset().is_some_and(|base| file.ends_with(segment_file_name(base)));
-        self.heading(out, partition, if is_implied { &partition.dir } else { file })?;
+        self.print_heading_if_changed(out, partition, if is_implied { &partition.dir } else { file })?;
         let tail = match listed.preallocated_bytes() {
-            _ if listed.format_error.is_some() => format!("broken@{}", listed.end),
+            _ if listed.format_error.is_some() => format!("broken@{}", listed.valid_end_position),
             0 => "-".to_owned(),
-            bytes if self.is_wide || bytes <= EXACT_PREALLOC_MAX => bytes.to_string(),
-            bytes => Bytes(bytes).to_string().replace(' ', ""),
+            bytes if self.is_wide || bytes <= UNROUNDED_PREALLOC_BYTES_MAX => bytes.to_string(),
+            bytes => HumanBytes(bytes).to_string().replace(' ', ""),
         };
         let cells = [
             or_dash(listed.base_offset()),
             or_dash(listed.last_offset()),
-            or_dash(listed.first.map(|header| self.format_time(header.base_timestamp))),
-            or_dash(listed.last.map(|header| self.format_time(header.base_timestamp))),
-            listed.end.to_string(),
+            or_dash(listed.first_header.map(|header| self.format_time(header.base_timestamp))),
+            or_dash(listed.last_header.map(|header| self.format_time(header.base_timestamp))),
+            listed.valid_end_position.to_string(),
             listed.batches.to_string(),
             listed.messages.to_string(),
             listed.index.as_str().to_owned(),
             tail,
-            format!("{}{}", listed.state(), if listed.is_locked { "*" } else { "" }),
+            format!("{}{}", listed.state_name(), if listed.is_locked { "*" } else { "" }),
         ];
         let faults = [listed.index.is_faulty(), listed.format_error.is_some()];
         writeln!(
@@ -100,12 +100,12 @@ impl Table {
     /// Prints the row for the batches of a partition that are only in `journal`.
     pub(super) fn print_backlog(
         &mut self,
-        out: Out<'_>,
+        out: DynWriter<'_>,
         partition: &Partition,
         journal: &Path,
         extent: RecordSummary,
     ) -> io::Result<()> {
-        self.heading(out, partition, &partition.dir)?;
+        self.print_heading_if_changed(out, partition, &partition.dir)?;
         let cells = [
             extent.first_offset.to_string(),
             extent.last_offset.to_string(),
@@ -122,22 +122,22 @@ impl Table {
         writeln!(out, "{}", self.format_row(cells, [false; 2], &topic, journal))
     }
 
-    fn heading(&mut self, out: Out<'_>, partition: &Partition, path: &Path) -> io::Result<()> {
-        if self.is_wide || self.heading.as_deref() == Some(path) {
+    fn print_heading_if_changed(&mut self, out: DynWriter<'_>, partition: &Partition, path: &Path) -> io::Result<()> {
+        if self.is_wide || self.last_heading_path.as_deref() == Some(path) {
             return Ok(());
         }
-        self.heading = Some(path.to_owned());
+        self.last_heading_path = Some(path.to_owned());
         let text = match &partition.names {
             Some(names) => {
                 WrappedLine(EscapedPath(path).to_string(), names.to_string()).to_string()
             }
             None => format!("{}:", EscapedPath(path)),
         };
-        writeln!(out, "{}", self.style.paint(Colour::Name, text))
+        writeln!(out, "{}", self.style.paint(Colour::FieldName, text))
     }
 
     fn format_time(&self, timestamp: u64) -> String {
-        let text = Utc(timestamp).to_string();
+        let text = UtcTimestamp(timestamp).to_string();
         match text.split_once('.') {
             Some((seconds, _)) if !self.is_wide => format!("{seconds}Z"),
             _ => text,

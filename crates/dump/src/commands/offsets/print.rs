@@ -11,7 +11,7 @@ use super::args::OffsetsArgs;
 use super::{ConsumerKey, PartitionOffsets};
 use crate::failure::EscapedPath;
 use crate::output::line_wrap::WrappedLine;
-use crate::output::json::{self, ListWriter, Out};
+use crate::output::json::{self, ListWriter, DynWriter};
 use crate::output::topic_names::TopicNames;
 use crate::output::style::{Colour, Style};
 use crate::source::discover::Partition;
@@ -53,9 +53,9 @@ impl ConsumerPosition {
     fn new(log: &PartitionOffsets<'_>, key: ConsumerKey) -> Option<ConsumerPosition> {
         Some(ConsumerPosition {
             partition_id: log.partition.id,
-            stored_offset: log.stored.get(&key).copied(),
-            first_offset: log.retained.start,
-            next_offset: log.retained.end,
+            stored_offset: log.stored_offsets.get(&key).copied(),
+            first_offset: log.retained_offsets.start,
+            next_offset: log.retained_offsets.end,
             lag: log.lag(key)?,
         })
     }
@@ -91,7 +91,7 @@ fn topic_dir(partition: &Path) -> Option<PathBuf> {
 
 /// Returns the total lag of each consumer or group in each topic. A directory outside any topic is
 /// treated as a topic of its own.
-fn totals<'a>(
+fn lag_per_topic<'a>(
     args: &'a OffsetsArgs,
     logs: &'a [PartitionOffsets<'a>],
 ) -> impl Iterator<Item = TopicLag<'a>> {
@@ -114,29 +114,29 @@ fn totals<'a>(
     })
 }
 
-pub(super) fn json(
-    out: Out<'_>,
+pub(super) fn print_json(
+    out: DynWriter<'_>,
     args: &OffsetsArgs,
     logs: &[PartitionOffsets<'_>],
 ) -> io::Result<()> {
     let mut list = ListWriter::begin(out, "offsets")?;
     for log in logs {
-        for &key in log.stored.keys() {
+        for &key in log.stored_offsets.keys() {
             let reader = ConsumerInfo::new(args, &log.partition.dir, log.partition, key);
-            list.before_item(out)?;
+            list.write_item_separator(out)?;
             json::write(out, &StoredOffset { reader, position: ConsumerPosition::new(log, key) })?;
         }
     }
-    list.begin_next(out, "totals")?;
-    for total in totals(args, logs) {
-        list.before_item(out)?;
+    list.begin_next_list(out, "totals")?;
+    for total in lag_per_topic(args, logs) {
+        list.write_item_separator(out)?;
         json::write(out, &total)?;
     }
     list.end(out)
 }
 
-pub(super) fn table(
-    out: Out<'_>,
+pub(super) fn print_table(
+    out: DynWriter<'_>,
     style: Style,
     args: &OffsetsArgs,
     logs: &[PartitionOffsets<'_>],
@@ -146,12 +146,12 @@ pub(super) fn table(
         let title = row(["PARTITION", "STORED", "NEXT", "LAG"]);
         writeln!(out, "{}", style.paint(Colour::Title, title))?;
     }
-    for TopicLag { reader, lag, partitions } in totals(args, logs) {
+    for TopicLag { reader, lag, partitions } in lag_per_topic(args, logs) {
         let topic = reader.names.map(|names| format!("{names}, ")).unwrap_or_default();
         let name = reader.name.map(|name| format!(" {name:?}")).unwrap_or_default();
         let description = format!("{topic}{} {}{name}", reader.kind, reader.id);
         let heading = WrappedLine(EscapedPath(Path::new(&reader.path)).to_string(), description);
-        writeln!(out, "{}", style.paint(Colour::Name, heading))?;
+        writeln!(out, "{}", style.paint(Colour::FieldName, heading))?;
         for it in partitions {
             let cells = [it.partition_id, it.stored_offset, Some(it.next_offset), Some(it.lag)];
             let cells = cells.map(|cell| cell.map_or("-".to_owned(), |it| it.to_string()));

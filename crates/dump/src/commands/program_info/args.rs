@@ -10,12 +10,12 @@ use clap_complete::Shell;
 pub(crate) struct SchemaArgs {
     /// The output whose schema to print.
     #[arg(value_name = "OUTPUT")]
-    pub(crate) output: Output,
+    pub(crate) output: JsonOutputKind,
 }
 
 /// Outputs that have a schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Output {
+pub(crate) enum JsonOutputKind {
     /// `verify --json`.
     Verify,
     /// `journal --json`, with and without --records. With --messages it is that of `show`.

@@ -10,7 +10,7 @@ use clap::CommandFactory;
 use clap_complete::Shell;
 use serde_json::{Value, json};
 
-use crate::commands::program_info::args::Output;
+use crate::commands::program_info::args::JsonOutputKind;
 use crate::commands::args::Args;
 use crate::failure::Failure;
 use crate::session::Session;
@@ -18,43 +18,43 @@ use crate::session::Session;
 const JOURNAL_SCHEMA: &str = include_str!("../../../schemas/journal.json");
 
 /// The JSON Schema of an output.
-fn schema_of(output: Output) -> String {
+fn schema_of(output: JsonOutputKind) -> String {
     let text = match output {
-        Output::Show => {
-            let lists = [("batches", Output::ShowBatch), ("messages", Output::ShowMessage)];
+        JsonOutputKind::Show => {
+            let lists = [("batches", JsonOutputKind::ShowBatch), ("messages", JsonOutputKind::ShowMessage)];
             return document_schema("show --json", &lists);
         }
-        Output::IndexShow => {
-            return document_schema("index show --json", &[("entries", Output::IndexEntry)]);
+        JsonOutputKind::IndexShow => {
+            return document_schema("index show --json", &[("entries", JsonOutputKind::IndexEntry)]);
         }
-        Output::Verify => {
+        JsonOutputKind::Verify => {
             let verify = include_str!("../../../schemas/verify.json");
-            return with_journal_defs(verify, &["u64", "extent", "journal"]);
+            return schema_with_journal_definitions(verify, &["u64", "extent", "journal"]);
         }
-        Output::Journal => JOURNAL_SCHEMA,
-        Output::Bucket => include_str!("../../../schemas/bucket.json"),
-        Output::Repair => include_str!("../../../schemas/repair.json"),
-        Output::Index => include_str!("../../../schemas/index.json"),
-        Output::IndexEntry => include_str!("../../../schemas/index-entry.json"),
-        Output::Ls => {
-            return with_journal_defs(include_str!("../../../schemas/ls.json"), &["u64", "extent"]);
+        JsonOutputKind::Journal => JOURNAL_SCHEMA,
+        JsonOutputKind::Bucket => include_str!("../../../schemas/bucket.json"),
+        JsonOutputKind::Repair => include_str!("../../../schemas/repair.json"),
+        JsonOutputKind::Index => include_str!("../../../schemas/index.json"),
+        JsonOutputKind::IndexEntry => include_str!("../../../schemas/index-entry.json"),
+        JsonOutputKind::Ls => {
+            return schema_with_journal_definitions(include_str!("../../../schemas/ls.json"), &["u64", "extent"]);
         }
-        Output::Stats => include_str!("../../../schemas/stats.json"),
-        Output::Offsets => include_str!("../../../schemas/offsets.json"),
-        Output::Hex => include_str!("../../../schemas/hex.json"),
-        Output::Diff => include_str!("../../../schemas/diff.json"),
-        Output::ShowBatch | Output::FollowBatch => include_str!("../../../schemas/show-batch.json"),
+        JsonOutputKind::Stats => include_str!("../../../schemas/stats.json"),
+        JsonOutputKind::Offsets => include_str!("../../../schemas/offsets.json"),
+        JsonOutputKind::Hex => include_str!("../../../schemas/hex.json"),
+        JsonOutputKind::Diff => include_str!("../../../schemas/diff.json"),
+        JsonOutputKind::ShowBatch | JsonOutputKind::FollowBatch => include_str!("../../../schemas/show-batch.json"),
         // All commands that print messages use the same line format.
-        Output::ShowMessage | Output::FollowMessage | Output::Extract => {
+        JsonOutputKind::ShowMessage | JsonOutputKind::FollowMessage | JsonOutputKind::Extract => {
             include_str!("../../../schemas/show-message.json")
         }
-        Output::Decode => include_str!("../../../schemas/decode.json"),
+        JsonOutputKind::Decode => include_str!("../../../schemas/decode.json"),
     };
     text.to_owned()
 }
 
 /// Returns the schema `text`, extended with the definitions `names` from the journal's schema.
-fn with_journal_defs(text: &str, names: &[&str]) -> String {
+fn schema_with_journal_definitions(text: &str, names: &[&str]) -> String {
     let parse = |text| serde_json::from_str::<Value>(text).expect("schemas are JSON");
     let (mut schema, journal) = (parse(text), parse(JOURNAL_SCHEMA));
     for name in names {
@@ -65,7 +65,7 @@ fn with_journal_defs(text: &str, names: &[&str]) -> String {
 
 /// Builds the schema of a JSON document that contains exactly one of `lists`. Each list is given by
 /// its key and by the NDJSON output whose schema its items have.
-fn document_schema(command: &str, lists: &[(&str, Output)]) -> String {
+fn document_schema(command: &str, lists: &[(&str, JsonOutputKind)]) -> String {
     let forms = lists.iter().map(|&(name, line)| {
         let mut items: Value = serde_json::from_str(&schema_of(line)).expect("schemas are JSON");
         // The embedded schema needs its own `$id`, so that its internal references still resolve.
@@ -82,11 +82,11 @@ fn document_schema(command: &str, lists: &[(&str, Output)]) -> String {
     format!("{schema:#}\n")
 }
 
-pub(crate) fn schema(session: &mut Session, output: Output) -> Result<(), Failure> {
+pub(crate) fn print_schema(session: &mut Session, output: JsonOutputKind) -> Result<(), Failure> {
     Ok(session.out.write_all(schema_of(output).as_bytes())?)
 }
 
-pub(crate) fn completions(session: &mut Session, shell: Shell) -> Result<(), Failure> {
+pub(crate) fn print_completions(session: &mut Session, shell: Shell) -> Result<(), Failure> {
     // `generate` panics on a write error, so write to memory first.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Args::command(), "corelog-dump", &mut script);
@@ -94,7 +94,7 @@ pub(crate) fn completions(session: &mut Session, shell: Shell) -> Result<(), Fai
 }
 
 /// Prints the manual page of the program, or of the command that these words name.
-pub(crate) fn man(session: &mut Session, words: &[String]) -> Result<(), Failure> {
+pub(crate) fn print_man_page(session: &mut Session, words: &[String]) -> Result<(), Failure> {
     let mut command = Args::command();
     command.build();
     for word in words {

@@ -12,46 +12,46 @@ use corelog_format::{
 };
 
 use super::files::PartitionDir;
-use super::plan::{BatchRun, FileReplacement, Plan};
+use super::plan::{BatchRun, FileReplacement, RepairPlan};
 use crate::failure::Failure;
 use crate::scan::index_build;
-use crate::scan::walk::{Flow, SegmentFacts, Verdict, walk};
+use crate::scan::walk::{Flow, SegmentExpectations, Verdict, walk};
 use crate::source::discover::Partition;
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 /// A hook that is called after each step. Tests return an error from it to simulate a crash at that
 /// point.
-pub(crate) type StepHook<'a> = &'a mut dyn FnMut(&str) -> Result<(), Failure>;
+pub(crate) type AfterStepHook<'a> = &'a mut dyn FnMut(&str) -> Result<(), Failure>;
 
 /// Applies the plan, and returns the paths of the quarantined files.
 pub(crate) fn apply(
     partition: &Partition,
-    plan: &Plan,
-    step: StepHook<'_>,
+    plan: &RepairPlan,
+    step: AfterStepHook<'_>,
 ) -> Result<Vec<PathBuf>, Failure> {
-    let dir = PartitionDir::prepare(&partition.dir)?;
+    let dir = PartitionDir::prepare_for_repair(&partition.dir)?;
     step("the quarantine is there")?;
     let mut quarantined = Vec::new();
     for replaced in &plan.replacements {
         replace_segment(&dir, partition, replaced, &mut quarantined, step)?;
     }
-    let runs = plan.replacements.iter().flat_map(|replacement| &replacement.runs);
-    for log in runs.map(|run| run.offsets.start).chain(plan.reindex.iter().copied()) {
+    let runs = plan.replacements.iter().flat_map(|replacement| &replacement.salvaged_runs);
+    for log in runs.map(|run| run.offsets.start).chain(plan.segments_to_reindex.iter().copied()) {
         quarantined.extend(rebuild_index(&dir, partition, log)?);
         step("an index is there")?;
     }
-    if let Some(begin) = plan.empty_segment {
+    if let Some(begin) = plan.new_empty_segment_offset {
         let name = segment_file_name(begin);
         let empty = dir.write_temp(&name, &[])?;
         quarantined.extend(dir.save_in_quarantine(&name)?);
-        dir.install(&empty, &name)?;
+        dir.rename_into_place(&empty, &name)?;
         step("the empty segment is there")?;
     }
-    for name in plan.gaps.iter().map(gap_file_name) {
-        dir.install(&dir.write_temp(&name, &[])?, &name)?;
+    for name in plan.gaps_to_record.iter().map(gap_file_name) {
+        dir.rename_into_place(&dir.write_temp(&name, &[])?, &name)?;
         step("a gap is recorded")?;
     }
-    if let Some(manifest) = &plan.manifest {
+    if let Some(manifest) = &plan.new_manifest {
         write_manifest(&dir, manifest)?;
         step("the mark has moved")?;
     }
@@ -63,13 +63,13 @@ fn replace_segment(
     partition: &Partition,
     replaced: &FileReplacement,
     quarantined: &mut Vec<PathBuf>,
-    step: StepHook<'_>,
+    step: AfterStepHook<'_>,
 ) -> Result<(), Failure> {
-    let original = segment_file_name(replaced.named_offset);
+    let original = segment_file_name(replaced.offset_in_name);
     let mut copies: Vec<(String, PathBuf)> = Vec::new();
-    for run in &replaced.runs {
+    for run in &replaced.salvaged_runs {
         let name = segment_file_name(run.offsets.start);
-        let copy = dir.copy_to_temp(&name, &replaced.path, &run.range)?;
+        let copy = dir.copy_to_temp(&name, &replaced.path, &run.byte_range)?;
         verify_copy(&copy, partition, run)?;
         copies.push((name, copy));
         step("a copy of what is kept is there")?;
@@ -83,13 +83,13 @@ fn replace_segment(
         if *name != original {
             quarantined.extend(dir.save_in_quarantine(name)?);
         }
-        dir.install(copy, name)?;
+        dir.rename_into_place(copy, name)?;
         step("a segment is in its place")?;
     }
     if copies.last().is_none_or(|(name, _)| *name != original) {
         // Remove the index first. Once the log is gone, a second repair would overlook the index,
         // and a later segment of the same name would inherit it.
-        let index = index_file_name(replaced.named_offset);
+        let index = index_file_name(replaced.offset_in_name);
         quarantined.extend(dir.save_in_quarantine(&index)?);
         dir.remove(&index)?;
         step("the original's index is gone")?;
@@ -101,10 +101,10 @@ fn replace_segment(
 
 /// Verifies that the copy is clean and has the number of batches that the plan expects.
 fn verify_copy(copy: &Path, partition: &Partition, run: &BatchRun) -> Result<(), Failure> {
-    let mut source = Source::open_whole(copy, SymlinkPolicy::Refuse, AccessOptions::default())?;
-    let facts = copy_facts(partition, run.offsets.start);
+    let mut source = Source::open_for_full_scan(copy, SymlinkPolicy::Refuse, AccessOptions::default())?;
+    let expectations = expectations_for_repaired_segment(partition, run.offsets.start);
     let mut batches = 0;
-    let walked = walk(&mut source, facts, &mut |_| {
+    let walked = walk(&mut source, expectations, &mut |_| {
         batches += 1;
         Ok(Flow::Continue)
     })?;
@@ -115,13 +115,13 @@ fn verify_copy(copy: &Path, partition: &Partition, run: &BatchRun) -> Result<(),
     Err(Failure::unusable_path(copy, why))
 }
 
-fn copy_facts(partition: &Partition, first_offset: u64) -> SegmentFacts {
-    SegmentFacts {
+fn expectations_for_repaired_segment(partition: &Partition, first_offset: u64) -> SegmentExpectations {
+    SegmentExpectations {
         partition_id: partition.id,
         first_offset: Some(first_offset),
-        durable_to: 0,
-        time_rises_from: u64::MAX,
-        is_export: false,
+        durable_len: 0,
+        monotonic_time_from_position: u64::MAX,
+        is_export_file: false,
     }
 }
 
@@ -133,12 +133,12 @@ pub(crate) fn rebuild_index(
     log: u64,
 ) -> Result<Option<PathBuf>, Failure> {
     let path = dir.path(&segment_file_name(log));
-    let index = index_build::build_for_log(&path, copy_facts(partition, log))?;
+    let index = index_build::build_for_log(&path, expectations_for_repaired_segment(partition, log))?;
     let name = index_file_name(log);
     debug_assert!(matches!(corelog_format::parse_file_name(&name), Some((_, FileKind::Index))));
-    let written = dir.write_temp(&name, &index.bytes())?;
+    let written = dir.write_temp(&name, &index.encode())?;
     let quarantined = dir.save_in_quarantine(&name)?;
-    dir.install(&written, &name)?;
+    dir.rename_into_place(&written, &name)?;
     Ok(quarantined)
 }
 

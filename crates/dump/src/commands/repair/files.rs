@@ -28,7 +28,7 @@ pub(crate) struct PartitionDir {
 impl PartitionDir {
     /// Durably creates the quarantine directory in `dir` if necessary, and removes temporary files
     /// that an earlier repair left in it.
-    pub(crate) fn prepare(dir: &Path) -> Result<PartitionDir, Failure> {
+    pub(crate) fn prepare_for_repair(dir: &Path) -> Result<PartitionDir, Failure> {
         let quarantine = dir.join(corelog_format::QUARANTINE_DIR);
         match fs::create_dir(&quarantine) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
@@ -67,12 +67,12 @@ impl PartitionDir {
         self.quarantine.join(format!("{name}{QUARANTINE_TEMP_SUFFIX}"))
     }
 
-    /// Writes `bytes` to a synced temporary file and returns its path. [`PartitionDir::install`]
+    /// Writes `bytes` to a synced temporary file and returns its path. [`PartitionDir::rename_into_place`]
     /// renames it to `name`.
     pub(crate) fn write_temp(&self, name: &str, bytes: &[u8]) -> Result<PathBuf, Failure> {
         let path = self.temp_path(name);
         let written = File::create_new(&path).and_then(|mut file| {
-            inherit_owner_and_mode(&file, &self.template_metadata(name)?)?;
+            inherit_owner_and_mode(&file, &self.metadata_to_inherit(name)?)?;
             file.write_all(bytes)?;
             file.sync_all()
         });
@@ -82,7 +82,7 @@ impl PartitionDir {
 
     /// Returns the metadata that supplies the owner and mode of a new file `name`: that of the file
     /// it replaces, or else of another file of the partition.
-    fn template_metadata(&self, name: &str) -> io::Result<fs::Metadata> {
+    fn metadata_to_inherit(&self, name: &str) -> io::Result<fs::Metadata> {
         let others = fs::read_dir(&self.dir)?.flatten().map(|entry| entry.path());
         let logs = others.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
         let paths = [self.path(name), self.path("manifest")].into_iter().chain(logs);
@@ -164,7 +164,7 @@ impl PartitionDir {
 
     /// Durably renames a finished temporary file to `name`. An existing file is lost unless it was
     /// quarantined first.
-    pub(crate) fn install(&self, finished: &Path, name: &str) -> Result<(), Failure> {
+    pub(crate) fn rename_into_place(&self, finished: &Path, name: &str) -> Result<(), Failure> {
         let to = self.path(name);
         fs::rename(finished, &to).map_err(Failure::io(&to, "rename to"))?;
         sync_dir(&self.dir)?;
@@ -188,7 +188,7 @@ impl PartitionDir {
         let path = self.path(name);
         let metadata = fs::metadata(&path).map_err(Failure::io(&path, "stat"))?;
         if metadata.nlink() > 1 {
-            self.install(&self.copy_to_temp(name, &path, &(0..metadata.len()))?, name)?;
+            self.rename_into_place(&self.copy_to_temp(name, &path, &(0..metadata.len()))?, name)?;
         }
         let file = File::options().write(true).open(&path).map_err(Failure::io(&path, "open"))?;
         let written = file.write_all_at(bytes, at).and_then(|()| file.sync_all());
@@ -243,16 +243,16 @@ mod tests {
     /// Simulates a file system without hard links, while the original's replacement exists as a
     /// temporary file.
     #[test]
-    fn copying_an_original_to_quarantine_preserves_its_pending_replacement() {
+    fn copying_a_file_to_quarantine_does_not_overwrite_the_temp_file_that_will_replace_it() {
         let dir = std::env::temp_dir().join(format!("corelog-dump-files-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("a directory");
-        let partition_dir = PartitionDir::prepare(&dir).expect("a quarantine");
+        let partition_dir = PartitionDir::prepare_for_repair(&dir).expect("a quarantine");
         fs::write(dir.join("a.log"), b"original").expect("written");
         let finished =
             partition_dir.copy_to_temp("a.log", &dir.join("a.log"), &(0..4)).expect("copied");
         let to = dir.join("quarantine/a.log.0");
         partition_dir.copy_to_quarantine("a.log", &dir.join("a.log"), &to, 8).expect("copied");
-        partition_dir.install(&finished, "a.log").expect("in its place");
+        partition_dir.rename_into_place(&finished, "a.log").expect("in its place");
         assert_eq!(fs::read(dir.join("a.log")).expect("read"), b"orig");
         assert_eq!(fs::read(to).expect("read"), b"original");
         fs::remove_dir_all(&dir).expect("removed");

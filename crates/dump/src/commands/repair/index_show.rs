@@ -10,16 +10,16 @@ use serde::Serialize;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, ListWriter};
 use crate::output::style::{Colour, Style};
-use crate::output::time::Utc;
+use crate::output::time::UtcTimestamp;
 use crate::scan::durable_mark::DurableState;
-use crate::scan::index_check::{index_path_of, may_be_unfinished};
+use crate::scan::index_check::{index_path_of, is_incomplete_index_expected};
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::Partition;
 
 const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
 
-const SCHEMA: u64 = 1;
+const JSON_SCHEMA_VERSION: u64 = 1;
 
 /// Prints the entries of each log's index, one per line, in constant memory. An absent index gets a
 /// notice and is not an error.
@@ -35,22 +35,22 @@ pub(crate) fn run(
             if segment.is_index { segment.path.clone() } else { index_path_of(&segment.path) };
         let opened = match segment.is_index {
             true => segment.open(session.access),
-            false => Source::open(&path, segment.links, session.access),
+            false => Source::open(&path, segment.symlink_policy, session.access),
         };
         match opened {
             Ok(mut source) => {
                 if let Err(failure) = print_entries(session, &path, &mut source, ndjson, &mut list)
                 {
-                    session.fail(failure)?;
+                    session.report_failure(failure)?;
                 }
             }
             Err(failure) if failure.is_not_found() => {
                 let durable = path.parent().and_then(|dir| DurableState::read(dir).ok());
-                let is_normal = durable.is_some_and(|(it, _)| may_be_unfinished(segment, &it));
+                let is_normal = durable.is_some_and(|(it, _)| is_incomplete_index_expected(segment, &it));
                 let state = if is_normal { "not written yet" } else { "missing" };
-                session.report(format_args!("{}: {state}", EscapedPath(&path)))?;
+                session.print_diagnostic(format_args!("{}: {state}", EscapedPath(&path)))?;
             }
-            Err(failure) => session.fail(failure)?,
+            Err(failure) => session.report_failure(failure)?,
         }
     }
     Ok(list.map_or(Ok(()), |list| list.end(&mut session.out))?)
@@ -69,7 +69,7 @@ fn print_entries(
         let entry = IndexEntry::decode(bytes);
         let out = &mut session.out;
         match list {
-            Some(list) => list.before_item(out).and_then(|()| print_json(out, path, &entry))?,
+            Some(list) => list.write_item_separator(out).and_then(|()| print_json(out, path, &entry))?,
             None if ndjson => print_json(out, path, &entry).and_then(|()| writeln!(out))?,
             None => print_text(out, &entry, style)?,
         }
@@ -77,7 +77,7 @@ fn print_entries(
     }
     match source.len().saturating_sub(at) {
         0 => Ok(()),
-        rest => session.report(format_args!(
+        rest => session.print_diagnostic(format_args!(
             "{}: incomplete entry of {rest} bytes at the end",
             EscapedPath(path)
         )),
@@ -85,7 +85,7 @@ fn print_entries(
 }
 
 fn print_text(out: &mut dyn Write, entry: &IndexEntry, style: Style) -> io::Result<()> {
-    let name = |name| style.paint(Colour::Name, name);
+    let name = |name| style.paint(Colour::FieldName, name);
     writeln!(
         out,
         "@{} {} {} {} {}",
@@ -93,13 +93,13 @@ fn print_text(out: &mut dyn Write, entry: &IndexEntry, style: Style) -> io::Resu
         name("offset"),
         entry.base_offset,
         name("time"),
-        style.paint(Colour::ServerAssigned, Utc(entry.base_timestamp)),
+        style.paint(Colour::ServerAssigned, UtcTimestamp(entry.base_timestamp)),
     )
 }
 
 fn print_json(out: &mut dyn Write, path: &Path, entry: &IndexEntry) -> io::Result<()> {
     #[derive(Serialize)]
-    struct Row<'a> {
+    struct IndexEntryJson<'a> {
         schema: u64,
         path: &'a str,
         base_offset: u64,
@@ -108,5 +108,5 @@ fn print_json(out: &mut dyn Write, path: &Path, entry: &IndexEntry) -> io::Resul
     }
     let IndexEntry { base_offset, base_timestamp, position } = *entry;
     let path = &path.to_string_lossy();
-    json::write(out, &Row { schema: SCHEMA, path, base_offset, base_timestamp, position })
+    json::write(out, &IndexEntryJson { schema: JSON_SCHEMA_VERSION, path, base_offset, base_timestamp, position })
 }

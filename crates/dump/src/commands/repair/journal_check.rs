@@ -8,13 +8,13 @@ use crate::session::Session;
 use crate::source::discover::Partition;
 
 /// Returns the reason why `partition` must not be repaired yet, if there is one.
-pub(super) fn refusal_reason(
+pub(super) fn reason_to_refuse_repair(
     session: &mut Session,
     partition: &Partition,
 ) -> Result<Option<String>, Failure> {
     let (journals, dir) =
         (Journals::for_partition(session, partition)?, EscapedPath(&partition.dir));
-    if journals.has_failed {
+    if journals.has_read_error {
         let unread = EscapedPath(&journals.dir);
         return Ok(Some(format!(
             "{dir}: not repaired because a journal in {unread} cannot be read"
@@ -30,7 +30,7 @@ pub(super) fn refusal_reason(
         None => "it has no valid manifest, so the journal may hold batches of it".to_owned(),
     };
     let mut refusal = format!("{dir}: {why}; open and close the engine once, then try again");
-    if journals.all.iter().any(|journal| journal.has_loss()) {
+    if journals.all.iter().any(|journal| journal.has_lost_synced_records()) {
         refusal += &format!(" (a journal is damaged: first {})", Journals::loss_remedy());
     }
     Ok(Some(refusal))

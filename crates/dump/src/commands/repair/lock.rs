@@ -38,8 +38,8 @@ pub(crate) enum LockResult {
 
 /// Returns the files that an engine locks while it uses the partition: the data directory's `LOCK`
 /// file and the segments.
-fn lock_paths(partition: &Partition) -> Vec<PathBuf> {
-    let data_dir_lock = metadata_files::data_dir(&partition.dir).map(|data| data.join("LOCK"));
+fn paths_to_lock(partition: &Partition) -> Vec<PathBuf> {
+    let data_dir_lock = metadata_files::data_dir_of_partition(&partition.dir).map(|data| data.join("LOCK"));
     let logs = partition.segments.iter().map(|segment| segment.path.clone());
     data_dir_lock.into_iter().chain(logs).collect()
 }
@@ -47,7 +47,7 @@ fn lock_paths(partition: &Partition) -> Vec<PathBuf> {
 /// Returns a file that another process has locked, if there is one. Takes no lock, because an
 /// engine that starts at the same moment would then fail.
 pub(crate) fn find_locked_file(partition: &Partition) -> Option<PathBuf> {
-    lock_paths(partition)
+    paths_to_lock(partition)
         .into_iter()
         .find(|path| flock::flock_status_at(path) != FlockStatus::Unlocked)
 }
@@ -55,8 +55,8 @@ pub(crate) fn find_locked_file(partition: &Partition) -> Option<PathBuf> {
 /// Takes the locks. Missing files are skipped; an engine that starts later finds the segments locked.
 pub(crate) fn acquire(partition: &Partition) -> Result<LockResult, Failure> {
     let mut locks = Locks { files: Vec::new() };
-    for path in lock_paths(partition) {
-        let file = match open(&path) {
+    for path in paths_to_lock(partition) {
+        let file = match open_nofollow(&path) {
             Ok(file) => file,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             Err(error) => return Err(Failure::io(&path, "open")(error)),
@@ -70,7 +70,7 @@ pub(crate) fn acquire(partition: &Partition) -> Result<LockResult, Failure> {
     Ok(LockResult::Acquired(locks))
 }
 
-fn open(path: &Path) -> std::io::Result<File> {
+fn open_nofollow(path: &Path) -> std::io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt;
     let nofollow = rustix::fs::OFlags::NOFOLLOW.bits() as i32;
     File::options().read(true).custom_flags(nofollow).open(path)

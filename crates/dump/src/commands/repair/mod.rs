@@ -43,7 +43,7 @@ use crate::source::AccessOptions;
 use crate::source::discover::{self, AcceptedInputs, Partition};
 use files::PartitionDir;
 use lock::LockResult;
-use plan::{FileReplacement, Plan};
+use plan::{FileReplacement, RepairPlan};
 
 /// The options of `repair` and `index`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -58,9 +58,9 @@ pub(crate) struct RepairOptions {
 
 /// The repair plan for a partition, and the result of applying it.
 #[derive(Debug)]
-struct RepairResult {
+struct PartitionRepairReport {
     dir: PathBuf,
-    plan: Plan,
+    plan: RepairPlan,
     /// The paths of the quarantined files. `None` if nothing was changed.
     quarantined: Option<Vec<PathBuf>>,
 }
@@ -77,58 +77,58 @@ pub(crate) fn run(
         let partition = match individual_files::partition_to_repair(partition) {
             Ok(Ok(partition)) => partition,
             Ok(Err(why)) => {
-                session.refuse(why)?;
+                session.report_refused_change(why)?;
                 continue;
             }
             Err(failure) => {
-                session.fail(failure)?;
+                session.report_failure(failure)?;
                 continue;
             }
         };
-        match repair_unless_journaled(session, &partition, options) {
+        match repair_unless_journal_has_records(session, &partition, options) {
             Ok(RepairOutcome::Finished(done)) => {
-                if done.plan.is_deferred || !done.plan.is_empty() && done.quarantined.is_none() {
-                    session.damage_found();
+                if done.plan.is_left_to_broker || !done.plan.is_empty() && done.quarantined.is_none() {
+                    session.record_damage();
                 }
-                printer.push(session, || done.json(), &*done)?;
+                printer.print_item(session, || done.json(), &*done)?;
             }
             // The partitions of a data directory share its lock, so report it only once.
             Ok(RepairOutcome::Locked(path)) if reported_lock.as_ref() == Some(&path) => {}
             Ok(RepairOutcome::Locked(path)) => {
-                refuse_locked(session, reported_lock.insert(path).as_path())?
+                report_refusal_for_locked_file(session, reported_lock.insert(path).as_path())?
             }
-            Ok(RepairOutcome::Journaled(why)) => session.refuse(why)?,
-            Err(failure) => session.fail(failure)?,
+            Ok(RepairOutcome::NeedsJournalReplay(why)) => session.report_refused_change(why)?,
+            Err(failure) => session.report_failure(failure)?,
         }
     }
     printer.end(session)
 }
 
-fn refuse_locked(session: &mut Session, path: &Path) -> Result<(), Failure> {
+fn report_refusal_for_locked_file(session: &mut Session, path: &Path) -> Result<(), Failure> {
     let path = EscapedPath(path);
-    session.refuse(format_args!(
+    session.report_refused_change(format_args!(
         "{path}: held by another process; close the engine that has it open and try again"
     ))
 }
 
 /// The outcome of an attempt to repair a partition.
 enum RepairOutcome {
-    Finished(Box<RepairResult>),
+    Finished(Box<PartitionRepairReport>),
     /// Another process has locked this file.
     Locked(PathBuf),
     /// A journal has to be replayed first. Holds the message for the user.
-    Journaled(String),
+    NeedsJournalReplay(String),
 }
 
 /// Calls [`repair_partition`], unless a journal holds records of the partition.
-fn repair_unless_journaled(
+fn repair_unless_journal_has_records(
     session: &mut Session,
     partition: &Partition,
     options: RepairOptions,
 ) -> Result<RepairOutcome, Failure> {
-    match journal_check::refusal_reason(session, partition)? {
+    match journal_check::reason_to_refuse_repair(session, partition)? {
         Some(why) => Ok(lock::find_locked_file(partition)
-            .map_or(RepairOutcome::Journaled(why), RepairOutcome::Locked)),
+            .map_or(RepairOutcome::NeedsJournalReplay(why), RepairOutcome::Locked)),
         None => repair_partition(partition, options),
     }
 }
@@ -150,15 +150,15 @@ fn repair_partition(
         (durable, _) => durable,
     };
     let access = AccessOptions { ignore_locks: apply, ..AccessOptions::default() };
-    let mut plan = plan::plan(partition, &durable, access)?;
+    let mut plan = plan::plan_repair(partition, &durable, access)?;
     if !ignore_bucket {
-        plan = plan.defer_if_in_bucket(&TieringState::read(&partition.dir));
+        plan = plan.leave_to_broker_if_in_bucket(&TieringState::read(&partition.dir));
     }
     let quarantined = match apply && !plan.is_empty() {
         true => Some(apply::apply(partition, &plan, &mut |_| Ok(()))?),
         false => None,
     };
-    Ok(RepairOutcome::Finished(Box::new(RepairResult {
+    Ok(RepairOutcome::Finished(Box::new(PartitionRepairReport {
         dir: partition.dir.clone(),
         plan,
         quarantined,
@@ -180,7 +180,7 @@ fn take_or_check_locks(
     })
 }
 
-impl RepairResult {
+impl PartitionRepairReport {
     fn json(&self) -> Value {
         let plan = &self.plan;
         let action = |action: &str, name: &str| {
@@ -188,42 +188,42 @@ impl RepairResult {
             json!({"action": action, "path": path.to_string_lossy()})
         };
         let mut actions: Vec<_> = plan.replacements.iter().map(replacement_json).collect();
-        let indexes = plan.reindex.iter().map(|log| index_file_name(*log));
+        let indexes = plan.segments_to_reindex.iter().map(|log| index_file_name(*log));
         actions.extend(indexes.map(|name| action("rebuild_index", &name)));
         actions.extend(
-            plan.empty_segment.map(|begin| action("create_segment", &segment_file_name(begin))),
+            plan.new_empty_segment_offset.map(|begin| action("create_segment", &segment_file_name(begin))),
         );
-        if let Some(manifest) = &plan.manifest {
+        if let Some(manifest) = &plan.new_manifest {
             let mut item = action("move_mark", "manifest");
             item["segment"] = json!(manifest.mark.segment);
             item["position"] = json!(manifest.mark.position);
             item["next_offset"] = json!(manifest.mark.next_offset);
             actions.push(item);
         }
-        actions.extend(plan.gaps.iter().map(|gap| action("record_gap", &gap_file_name(gap))));
+        actions.extend(plan.gaps_to_record.iter().map(|gap| action("record_gap", &gap_file_name(gap))));
         let quarantined = self.quarantined.iter().flatten().map(|path| path.to_string_lossy());
         json!({
             "path": self.dir.to_string_lossy(),
             "applied": self.quarantined.is_some(),
             "actions": actions,
-            "lost": plan.lost,
-            "left": plan.unresolved,
+            "lost": plan.lost_offsets,
+            "left": plan.unresolved_problems,
             "quarantined": Value::from_iter(quarantined),
         })
     }
 }
 
 fn replacement_json(replacement: &FileReplacement) -> Value {
-    let action = match (replacement.is_truncation(), replacement.runs.is_empty()) {
+    let action = match (replacement.is_truncation(), replacement.salvaged_runs.is_empty()) {
         (true, _) => "cut",
         (_, true) => "quarantine",
         _ => "salvage",
     };
-    let segments = replacement.runs.iter().map(|run| {
+    let segments = replacement.salvaged_runs.iter().map(|run| {
         json!({
             "file": segment_file_name(run.offsets.start),
-            "from_position": run.range.start,
-            "to_position": run.range.end,
+            "from_position": run.byte_range.start,
+            "to_position": run.byte_range.end,
             "batches": run.batches,
             "first_offset": run.offsets.start,
             "last_offset": run.offsets.end - 1,
@@ -233,16 +233,16 @@ fn replacement_json(replacement: &FileReplacement) -> Value {
         "action": action,
         "path": replacement.path.to_string_lossy(),
         "why": replacement.reason,
-        "bytes": replacement.len,
+        "bytes": replacement.original_len,
         "segments": Value::from_iter(segments),
     })
 }
 
-impl std::fmt::Display for RepairResult {
+impl std::fmt::Display for PartitionRepairReport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let dir = EscapedPath(&self.dir);
         match (self.plan.is_empty(), &self.quarantined) {
-            _ if self.plan.is_deferred => {
+            _ if self.plan.is_left_to_broker => {
                 writeln!(f, "{dir}: damaged, left for the broker to repair")?
             }
             (true, _) => writeln!(f, "{dir}: nothing to repair")?,
@@ -254,13 +254,13 @@ impl std::fmt::Display for RepairResult {
         for line in self.plan.describe_steps() {
             writeln!(f, "    {line}")?;
         }
-        for OffsetRange { from, to } in &self.plan.lost {
+        for OffsetRange { from, to } in &self.plan.lost_offsets {
             match to {
                 Some(to) => writeln!(f, "    offsets {from} to {} cannot be recovered", to - 1)?,
                 None => writeln!(f, "    offsets {from} and later cannot be recovered")?,
             }
         }
-        for line in &self.plan.unresolved {
+        for line in &self.plan.unresolved_problems {
             writeln!(f, "    {line}")?;
         }
         for path in self.quarantined.iter().flatten() {
@@ -291,7 +291,7 @@ pub struct Repair {
 /// Returns a message if another process has locked one of the partition's files, a file cannot be
 /// read or written, or the partition has records in a journal or belongs to an incomplete backup.
 pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
-    let found = discover::discover_accepting(&[dir.to_path_buf()], AcceptedInputs::PlainSegments);
+    let found = discover::discover_accepting(&[dir.to_path_buf()], AcceptedInputs::PlainFileSegments);
     let partition = match (&found.failures[..], &found.partitions[..]) {
         ([], [partition]) => partition,
         ([failure, ..], _) => return Err(failure.to_string()),
@@ -301,24 +301,24 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
         return Err(backup.to_string());
     }
     let options = RepairOptions { apply, ..RepairOptions::default() };
-    match repair_unless_journaled(
+    match repair_unless_journal_has_records(
         &mut Session::silent(AccessOptions::default()),
         partition,
         options,
     ) {
         Ok(RepairOutcome::Finished(done)) => {
-            let RepairResult { plan, quarantined, .. } = *done;
+            let PartitionRepairReport { plan, quarantined, .. } = *done;
             Ok(Repair {
-                needed: plan.is_deferred || !plan.is_empty(),
-                lost: plan.lost.iter().map(|lost| (lost.from, lost.to)).collect(),
-                left: plan.unresolved,
+                needed: plan.is_left_to_broker || !plan.is_empty(),
+                lost: plan.lost_offsets.iter().map(|lost| (lost.from, lost.to)).collect(),
+                left: plan.unresolved_problems,
                 quarantined: quarantined.unwrap_or_default(),
             })
         }
         Ok(RepairOutcome::Locked(path)) => {
             Err(format!("{}: held by another process", EscapedPath(&path)))
         }
-        Ok(RepairOutcome::Journaled(why)) => Err(why),
+        Ok(RepairOutcome::NeedsJournalReplay(why)) => Err(why),
         Err(failure) => Err(failure.to_string()),
     }
 }
@@ -326,7 +326,7 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
 /// Prints results, either as items of a list in one JSON document or as text.
 struct ResultPrinter {
     json: bool,
-    separator: &'static str,
+    next_json_separator: &'static str,
 }
 
 impl ResultPrinter {
@@ -338,18 +338,18 @@ impl ResultPrinter {
         if options.json {
             write!(session.out, "{{\"schema\":1,\"{list}\":[")?;
         }
-        Ok(ResultPrinter { json: options.json, separator: "\n" })
+        Ok(ResultPrinter { json: options.json, next_json_separator: "\n" })
     }
 
-    fn push(
+    fn print_item(
         &mut self,
         session: &mut Session,
         json: impl FnOnce() -> Value,
         text: &dyn std::fmt::Display,
     ) -> Result<(), Failure> {
         if self.json {
-            write!(session.out, "{}", self.separator)?;
-            self.separator = ",\n";
+            write!(session.out, "{}", self.next_json_separator)?;
+            self.next_json_separator = ",\n";
             json::write(&mut session.out, &json())?;
         } else {
             write!(session.out, "{text}")?;
@@ -367,7 +367,7 @@ impl ResultPrinter {
 
 /// `index check` and `index rebuild`: reports the state of each index. A rebuild replaces faulty
 /// indexes, and also writes pending indexes, which the engine has not finished yet.
-pub(crate) fn check_indexes(
+pub(crate) fn check_or_rebuild_indexes(
     session: &mut Session,
     partitions: &[Partition],
     options: RepairOptions,
@@ -375,7 +375,7 @@ pub(crate) fn check_indexes(
 ) -> Result<(), Failure> {
     let mut printer = ResultPrinter::begin(session, options, "indexes")?;
     // The partitions of a data directory share its lock, so they would all report the same refusal.
-    session.suppress_repeats();
+    session.suppress_duplicate_diagnostics();
     let watcher = &mut PartitionWatcher::new(partitions);
     for partition in partitions {
         let locks = match rebuild {
@@ -385,11 +385,11 @@ pub(crate) fn check_indexes(
         let _locks = match locks {
             Ok(locks) => locks,
             Err(path) => {
-                refuse_locked(session, &path)?;
+                report_refusal_for_locked_file(session, &path)?;
                 continue;
             }
         };
-        let Some((reports, _)) = verify::reports_unless_replaced(session, watcher, partition)?
+        let Some((reports, _)) = verify::verify_partition_unless_replaced(session, watcher, partition)?
         else {
             continue;
         };
@@ -398,20 +398,20 @@ pub(crate) fn check_indexes(
             let is_wanted = is_faulty || report.index != IndexState::Ok && report.batches > 0;
             let mut rebuilt = false;
             if let (true, true, Some(log)) =
-                (is_wanted, rebuild && options.apply, report.named_offset)
+                (is_wanted, rebuild && options.apply, report.offset_in_name)
             {
-                let partition_dir = PartitionDir::prepare(&partition.dir)?;
+                let partition_dir = PartitionDir::prepare_for_repair(&partition.dir)?;
                 apply::rebuild_index(&partition_dir, partition, log)?;
                 rebuilt = true;
             }
             if is_faulty && !rebuilt {
-                session.damage_found();
+                session.record_damage();
             }
-            if let (true, true, None) = (is_faulty, rebuild, report.named_offset) {
-                session.report(match partition.has_export() {
+            if let (true, true, None) = (is_faulty, rebuild, report.offset_in_name) {
+                session.print_diagnostic(match partition.has_export() {
                     true => format!("{}: an export has no index", EscapedPath(&report.path)),
                     false => {
-                        individual_files::no_base_offset(&report.path, report.first_offset).to_string()
+                        individual_files::refusal_for_name_without_offset(&report.path, report.first_offset).to_string()
                     }
                 })?;
             }
@@ -423,13 +423,13 @@ pub(crate) fn check_indexes(
                 match rebuilt {
                     true => object(state),
                     false => {
-                        report.index.add_pending_flag(object(report.index.file_state().as_str()))
+                        report.index.add_pending_flag_to_json(object(report.index.on_disk_state().as_str()))
                     }
                 }
             };
-            let is_due = rebuild && is_faulty && !rebuilt && report.named_offset.is_some();
+            let is_due = rebuild && is_faulty && !rebuilt && report.offset_in_name.is_some();
             let hint = if is_due { "; run with --apply to rebuild it" } else { "" };
-            printer.push(session, json, &format!("{state:<9} {}{hint}\n", EscapedPath(&path)))?;
+            printer.print_item(session, json, &format!("{state:<9} {}{hint}\n", EscapedPath(&path)))?;
         }
     }
     printer.end(session)

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use corelog_format::{Manifest, Mark, SLOT_LEN, index_file_name, segment_file_name};
 
-use super::plan::{Plan, plan};
+use super::plan::{RepairPlan, plan_repair};
 use super::{RepairOutcome, apply, repair_partition};
 use crate::failure::Failure;
 use crate::scan::durable_mark::DurableState;
@@ -21,8 +21,8 @@ struct TempPartition(PathBuf);
 
 impl TempPartition {
     fn new() -> TempPartition {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        static NEXT_DIR_NUMBER: AtomicU32 = AtomicU32::new(0);
+        let number = NEXT_DIR_NUMBER.fetch_add(1, Ordering::Relaxed);
         let name = format!("corelog-dump-repair-{}-{number}", std::process::id());
         let dir = std::env::temp_dir().join(name);
         fs::create_dir_all(&dir).expect("a directory");
@@ -35,17 +35,17 @@ impl TempPartition {
         found.partitions.remove(0)
     }
 
-    fn plan(&self) -> Plan {
+    fn plan(&self) -> RepairPlan {
         let (durable, _) = DurableState::read(&self.0).expect("a manifest or none");
-        plan(&self.partition(), &durable, AccessOptions::default()).expect("a plan")
+        plan_repair(&self.partition(), &durable, AccessOptions::default()).expect("a plan")
     }
 
-    fn mark(&self) -> Option<Mark> {
+    fn durable_mark(&self) -> Option<Mark> {
         DurableState::read(&self.0).expect("a manifest or none").0.mark()
     }
 
     /// Returns the contents of the directory's files, except the manifest, by name.
-    fn files(&self) -> BTreeMap<String, Vec<u8>> {
+    fn files_except_manifest(&self) -> BTreeMap<String, Vec<u8>> {
         let entries = fs::read_dir(&self.0).expect("listed").flatten();
         let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
         files
@@ -56,7 +56,7 @@ impl TempPartition {
     }
 
     /// Returns the contents of every file in the directory and in its quarantine.
-    fn contents(&self) -> Vec<Vec<u8>> {
+    fn file_contents_including_quarantine(&self) -> Vec<Vec<u8>> {
         let in_dir = |dir: &Path| -> Vec<Vec<u8>> {
             let entries = fs::read_dir(dir).into_iter().flatten().flatten();
             entries.filter_map(|entry| fs::read(entry.path()).ok()).collect()
@@ -71,25 +71,25 @@ impl Drop for TempPartition {
     }
 }
 
-fn batch(base_offset: u64) -> Vec<u8> {
+fn two_message_batch(base_offset: u64) -> Vec<u8> {
     let payload = [base_offset as u8 | 1; 90];
-    testing::batch(base_offset, &[&payload, &payload])
+    testing::stored_batch(base_offset, &[&payload, &payload])
 }
 
 /// Builds a log of `batches` batches that starts at offset `first`.
 fn build_log(first: u64, batches: u64) -> Vec<u8> {
-    (0..batches).flat_map(|number| batch(first + 2 * number)).collect()
+    (0..batches).flat_map(|number| two_message_batch(first + 2 * number)).collect()
 }
 
 /// A damaged partition, and the expected result of its repair.
-struct Scenario {
+struct DamageScenario {
     name: &'static str,
     /// First offset and content of each segment.
-    logs: Vec<(u64, Vec<u8>)>,
+    segments_by_base_offset: Vec<(u64, Vec<u8>)>,
     /// The durable mark: its segment's base offset, its byte position and its next offset.
-    mark: Option<(u64, u64, u64)>,
+    mark_segment_position_and_offset: Option<(u64, u64, u64)>,
     /// The base offset and the number of batches of each segment after the repair.
-    expected_segments: Vec<(u64, u64)>,
+    expected_base_offsets_and_batch_counts: Vec<(u64, u64)>,
 }
 
 const BATCH_BYTES: usize = 256 + 2 * (48 + 90);
@@ -101,69 +101,69 @@ fn corrupt_batches(mut log: Vec<u8>, batches: &[usize]) -> Vec<u8> {
     log
 }
 
-fn scenarios() -> Vec<Scenario> {
+fn scenarios() -> Vec<DamageScenario> {
     let len = |batches: u64| batches * BATCH_BYTES as u64;
     let two = |second: Vec<u8>| vec![(0, build_log(0, 3)), (6, second)];
     let truncated = build_log(6, 4)[..3 * BATCH_BYTES + 100].to_vec();
     vec![
-        Scenario {
+        DamageScenario {
             name: "torn, no mark",
-            logs: two(truncated.clone()),
-            mark: None,
-            expected_segments: vec![(0, 3), (6, 3)],
+            segments_by_base_offset: two(truncated.clone()),
+            mark_segment_position_and_offset: None,
+            expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 3)],
         },
-        Scenario {
+        DamageScenario {
             name: "torn above the mark",
-            logs: two(truncated.clone()),
-            mark: Some((6, len(2), 10)),
-            expected_segments: vec![(0, 3), (6, 3)],
+            segments_by_base_offset: two(truncated.clone()),
+            mark_segment_position_and_offset: Some((6, len(2), 10)),
+            expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 3)],
         },
-        Scenario {
+        DamageScenario {
             name: "cut below the mark",
-            logs: two(truncated),
-            mark: Some((6, len(4), 14)),
-            expected_segments: vec![(0, 3), (6, 3), (14, 0)],
+            segments_by_base_offset: two(truncated),
+            mark_segment_position_and_offset: Some((6, len(4), 14)),
+            expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 3), (14, 0)],
         },
-        Scenario {
+        DamageScenario {
             name: "one batch in the middle",
-            logs: vec![(0, corrupt_batches(build_log(0, 3), &[1])), (6, build_log(6, 4))],
-            mark: Some((6, len(4), 14)),
-            expected_segments: vec![(0, 1), (4, 1), (6, 4)],
+            segments_by_base_offset: vec![(0, corrupt_batches(build_log(0, 3), &[1])), (6, build_log(6, 4))],
+            mark_segment_position_and_offset: Some((6, len(4), 14)),
+            expected_base_offsets_and_batch_counts: vec![(0, 1), (4, 1), (6, 4)],
         },
-        Scenario {
+        DamageScenario {
             name: "the first batch, and two more",
-            logs: two(corrupt_batches(build_log(6, 6), &[0, 3])),
-            mark: Some((6, len(6), 18)),
-            expected_segments: vec![(0, 3), (8, 2), (14, 2)],
+            segments_by_base_offset: two(corrupt_batches(build_log(6, 6), &[0, 3])),
+            mark_segment_position_and_offset: Some((6, len(6), 18)),
+            expected_base_offsets_and_batch_counts: vec![(0, 3), (8, 2), (14, 2)],
         },
-        Scenario {
+        DamageScenario {
             name: "nothing readable",
-            logs: two(vec![0xA5; 3000]),
-            mark: Some((6, 3000, 12)),
-            expected_segments: vec![(0, 3), (12, 0)],
+            segments_by_base_offset: two(vec![0xA5; 3000]),
+            mark_segment_position_and_offset: Some((6, 3000, 12)),
+            expected_base_offsets_and_batch_counts: vec![(0, 3), (12, 0)],
         },
-        Scenario {
+        DamageScenario {
             name: "shorter than its mark",
-            logs: two(build_log(6, 2)),
-            mark: Some((6, len(4), 14)),
-            expected_segments: vec![(0, 3), (6, 2), (14, 0)],
+            segments_by_base_offset: two(build_log(6, 2)),
+            mark_segment_position_and_offset: Some((6, len(4), 14)),
+            expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 2), (14, 0)],
         },
-        Scenario {
+        DamageScenario {
             name: "of other offsets",
-            logs: vec![(0, build_log(0, 3)), (6, build_log(2, 4))],
-            mark: None,
-            expected_segments: vec![(0, 3), (6, 2)],
+            segments_by_base_offset: vec![(0, build_log(0, 3)), (6, build_log(2, 4))],
+            mark_segment_position_and_offset: None,
+            expected_base_offsets_and_batch_counts: vec![(0, 3), (6, 2)],
         },
     ]
 }
 
-fn create_partition(scenario: &Scenario) -> TempPartition {
+fn create_partition(scenario: &DamageScenario) -> TempPartition {
     let scratch = TempPartition::new();
-    for (first, bytes) in &scenario.logs {
+    for (first, bytes) in &scenario.segments_by_base_offset {
         fs::write(scratch.0.join(segment_file_name(*first)), bytes).expect("written");
         fs::write(scratch.0.join(index_file_name(*first)), [7; 24]).expect("written");
     }
-    if let Some((segment, position, next_offset)) = scenario.mark {
+    if let Some((segment, position, next_offset)) = scenario.mark_segment_position_and_offset {
         let mark = Mark { segment, position, next_offset, last_timestamp: 2_000 };
         let manifest =
             Manifest { sequence: 1, incarnation: 1, first_offset: 0, adopted_end: 0, mark };
@@ -174,7 +174,7 @@ fn create_partition(scenario: &Scenario) -> TempPartition {
 }
 
 /// Runs a repair that is interrupted once `steps` steps have passed. Returns whether it completed.
-fn run_repair(scratch: &TempPartition, steps: usize) -> bool {
+fn try_repair_with_step_limit(scratch: &TempPartition, steps: usize) -> bool {
     let mut left = steps;
     let done = apply::apply(&scratch.partition(), &scratch.plan(), &mut |_| match left {
         0 => Err(Failure::unusable_path(&scratch.0, "ends here")),
@@ -191,10 +191,10 @@ fn a_repair_interrupted_at_any_step_loses_nothing_and_can_be_rerun() {
     for scenario in scenarios() {
         let name = scenario.name;
         let uninterrupted = create_partition(&scenario);
-        assert!(run_repair(&uninterrupted, usize::MAX), "{name}");
-        let after: Vec<_> = scenario.expected_segments.iter().collect();
+        assert!(try_repair_with_step_limit(&uninterrupted, usize::MAX), "{name}");
+        let after: Vec<_> = scenario.expected_base_offsets_and_batch_counts.iter().collect();
         let logs: Vec<(u64, u64)> = uninterrupted
-            .files()
+            .files_except_manifest()
             .iter()
             .filter_map(|(name, bytes)| {
                 let first = name.strip_suffix(".log")?.parse().ok()?;
@@ -206,14 +206,14 @@ fn a_repair_interrupted_at_any_step_loses_nothing_and_can_be_rerun() {
         let mut steps = 0;
         loop {
             let scratch = create_partition(&scenario);
-            let has_completed = run_repair(&scratch, steps);
-            let contents = scratch.contents();
-            for (first, bytes) in &scenario.logs {
+            let has_completed = try_repair_with_step_limit(&scratch, steps);
+            let contents = scratch.file_contents_including_quarantine();
+            for (first, bytes) in &scenario.segments_by_base_offset {
                 assert!(contents.contains(bytes), "{name}, {steps} steps: {first} is nowhere");
             }
-            assert!(run_repair(&scratch, usize::MAX), "{name}, {steps} steps");
-            assert!(scratch.files() == uninterrupted.files(), "{name}, {steps} steps");
-            assert_eq!(scratch.mark(), uninterrupted.mark(), "{name}, {steps} steps");
+            assert!(try_repair_with_step_limit(&scratch, usize::MAX), "{name}, {steps} steps");
+            assert!(scratch.files_except_manifest() == uninterrupted.files_except_manifest(), "{name}, {steps} steps");
+            assert_eq!(scratch.durable_mark(), uninterrupted.durable_mark(), "{name}, {steps} steps");
             assert!(scratch.plan().is_empty(), "{name}, {steps} steps: {:?}", scratch.plan());
             if has_completed {
                 break;
@@ -225,17 +225,17 @@ fn a_repair_interrupted_at_any_step_loses_nothing_and_can_be_rerun() {
 }
 
 #[test]
-fn a_moved_mark_survives_the_loss_of_either_slot() {
-    let moves_mark = |scratch: &TempPartition| scratch.plan().manifest.is_some();
+fn a_durable_mark_moved_by_repair_survives_corruption_of_either_manifest_slot() {
+    let moves_mark = |scratch: &TempPartition| scratch.plan().new_manifest.is_some();
     for slot in [0, SLOT_LEN] {
         let scratch =
             scenarios().iter().map(create_partition).find(moves_mark).expect("a scenario");
-        assert!(run_repair(&scratch, usize::MAX));
-        let (mark, path) = (scratch.mark(), scratch.0.join("manifest"));
+        assert!(try_repair_with_step_limit(&scratch, usize::MAX));
+        let (mark, path) = (scratch.durable_mark(), scratch.0.join("manifest"));
         let mut bytes = fs::read(&path).expect("read");
         bytes[slot + 30] ^= 1;
         fs::write(&path, bytes).expect("written");
-        assert_eq!(scratch.mark(), mark);
+        assert_eq!(scratch.durable_mark(), mark);
     }
 }
 
@@ -243,7 +243,7 @@ fn a_moved_mark_survives_the_loss_of_either_slot() {
 fn planning_a_repair_changes_no_files() {
     for scenario in scenarios() {
         let scratch = create_partition(&scenario);
-        let (files, contents) = (scratch.files(), scratch.contents().len());
+        let (files, contents) = (scratch.files_except_manifest(), scratch.file_contents_including_quarantine().len());
         assert!(!scratch.plan().is_empty(), "{}", scenario.name);
         let Ok(RepairOutcome::Finished(done)) =
             repair_partition(&scratch.partition(), super::RepairOptions::default())
@@ -251,7 +251,7 @@ fn planning_a_repair_changes_no_files() {
             panic!("{}: nobody holds it", scenario.name);
         };
         assert!(done.quarantined.is_none());
-        assert!(scratch.files() == files && scratch.contents().len() == contents);
+        assert!(scratch.files_except_manifest() == files && scratch.file_contents_including_quarantine().len() == contents);
     }
 }
 
@@ -265,7 +265,7 @@ fn quarantined_files_are_neither_duplicated_nor_overwritten() {
     fs::write(&taken, b"an older one").expect("written");
     // Interrupt the repair twice after the original is quarantined, then let it complete.
     for steps in [3, 3, usize::MAX] {
-        run_repair(&scratch, steps);
+        try_repair_with_step_limit(&scratch, steps);
     }
     let of_log = |entry: &fs::DirEntry| {
         entry.file_name().to_string_lossy().starts_with(&segment_file_name(6))
@@ -280,7 +280,7 @@ fn a_partition_locked_by_another_process_is_not_repaired() {
     let path = scratch.0.join(segment_file_name(0));
     let engine = fs::File::open(&path).expect("opened");
     rustix::fs::flock(&engine, rustix::fs::FlockOperation::LockExclusive).expect("free");
-    let files = scratch.files();
+    let files = scratch.files_except_manifest();
     for apply in [false, true] {
         let outcome = repair_partition(
             &scratch.partition(),
@@ -289,5 +289,5 @@ fn a_partition_locked_by_another_process_is_not_repaired() {
         .expect("looked at");
         assert!(matches!(outcome, RepairOutcome::Locked(held) if held == path));
     }
-    assert!(scratch.files() == files && !scratch.0.join("quarantine").exists());
+    assert!(scratch.files_except_manifest() == files && !scratch.0.join("quarantine").exists());
 }

@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::commands::select_args::SelectArgs;
 use crate::commands::topic_args::TopicArgs;
-use crate::output::rows::{Payload, RowFormat};
+use crate::output::rows::{PayloadEncoding, RowFormat};
 
 /// Print the batches or messages in segment files. Everything printed is verified first.
 ///
@@ -32,7 +32,7 @@ pub(crate) struct ShowArgs {
     #[arg(long, value_name = "N", conflicts_with = "reverse")]
     pub(crate) tail: Option<u64>,
     #[command(flatten)]
-    pub(crate) rows: RowArgs,
+    pub(crate) rows: RowFormatArgs,
     /// Print one JSON document instead of text.
     #[arg(long, conflicts_with = "ndjson")]
     pub(crate) json: bool,
@@ -49,7 +49,7 @@ pub(crate) struct ShowArgs {
 
 /// What a line looks like.
 #[derive(Debug, Args)]
-pub(crate) struct RowArgs {
+pub(crate) struct RowFormatArgs {
     /// Print one line per message instead of one per batch. Add --payload text for its content.
     #[arg(long)]
     pub(crate) messages: bool,
@@ -58,21 +58,21 @@ pub(crate) struct RowArgs {
     pub(crate) ndjson: bool,
     /// Print payloads as text, hex, base64 or none. Implies --messages.
     #[arg(long, value_enum, value_name = "AS", hide_possible_values = true)]
-    pub(crate) payload: Option<Payload>,
+    pub(crate) payload: Option<PayloadEncoding>,
 }
 
-impl RowArgs {
+impl RowFormatArgs {
     /// Returns the row format that the flags select.
     pub(crate) fn row_format(&self) -> RowFormat<'static> {
-        let RowArgs { messages, ndjson, payload } = *self;
-        let (messages, payload) = (messages || payload.is_some(), payload.unwrap_or(Payload::None));
+        let RowFormatArgs { messages, ndjson, payload } = *self;
+        let (messages, payload) = (messages || payload.is_some(), payload.unwrap_or(PayloadEncoding::None));
         RowFormat {
-            messages,
+            one_row_per_message: messages,
             show_partition: false,
             ndjson,
-            in_list: false,
-            payload,
-            journal: None,
+            is_in_json_array: false,
+            payload_encoding: payload,
+            journal_record_incarnation: None,
             names: None,
         }
     }

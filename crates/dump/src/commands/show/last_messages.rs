@@ -14,51 +14,51 @@ use tempfile::SpooledTempFile;
 use crate::failure::Failure;
 use crate::output::topic_names::TopicNames;
 use crate::output::render;
-use crate::scan::merge_newest_first::newest_first;
+use crate::scan::merge_newest_first::visit_newest_first;
 use crate::scan::select::Selection;
-use crate::scan::visit::{BatchLocation, Order, each_batch};
+use crate::scan::visit::{BatchLocation, Order, for_each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
 use crate::source::input::{temporary_copy_error, temporary_dir};
 
 /// The stack of copied batches stays in memory up to this size, and then moves to a temporary file.
-const MEMORY_BYTES: usize = 8 << 20;
+const SPILL_TO_DISK_BYTES: usize = 8 << 20;
 
 /// The fields that follow each batch on the stack: its length, its index in `origins`, its file
 /// position and its first selected offset.
-type StackTrailer = [[u8; 8]; 4];
+type SpooledBatchTrailer = [[u8; 8]; 4];
 
 /// A callback that receives each batch and the first offset in it that is wanted.
-pub(crate) type OnMessages<'f> =
+pub(crate) type SelectedBatchCallback<'f> =
     dyn FnMut(&mut Session, BatchLocation<'_>, Batch<'_>, u64) -> Result<Flow, Failure> + 'f;
 
 /// Visits the batches of `selection` in ascending order, and applies its `--tail`.
-pub(crate) fn oldest_first(
+pub(crate) fn visit_oldest_first(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
-    on: &mut OnMessages<'_>,
+    on: &mut SelectedBatchCallback<'_>,
 ) -> Result<(), Failure> {
-    if let Some(count) = selection.tail_count {
+    if let Some(count) = selection.last_messages_count {
         return NewestBatches::collect(session, partitions, selection, count)?.replay(session, on);
     }
-    each_batch(session, partitions, selection, Order::Forwards, &mut |session, at, batch| {
+    for_each_batch(session, partitions, selection, Order::Forwards, &mut |session, at, batch| {
         on(session, at, batch, 0)
     })
 }
 
 /// Copies of the batches that hold the newest messages.
 struct NewestBatches<'a> {
-    stack: SpooledTempFile,
-    len: u64,
+    batch_stack: SpooledTempFile,
+    stack_bytes: u64,
     origins: Vec<BatchOrigin<'a>>,
 }
 
 /// The file and the partition that a batch came from.
 struct BatchOrigin<'a> {
     path: PathBuf,
-    journal: Option<u64>,
+    journal_record_incarnation: Option<u64>,
     names: Option<&'a TopicNames>,
 }
 
@@ -71,13 +71,13 @@ impl<'a> NewestBatches<'a> {
         mut count: u64,
     ) -> Result<NewestBatches<'a>, Failure> {
         let (dir, _) = temporary_dir();
-        let stack = SpooledTempFile::new_in(MEMORY_BYTES, &dir);
-        let mut last = NewestBatches { stack, len: 0, origins: Vec::new() };
+        let stack = SpooledTempFile::new_in(SPILL_TO_DISK_BYTES, &dir);
+        let mut last = NewestBatches { batch_stack: stack, stack_bytes: 0, origins: Vec::new() };
         if count == 0 {
             return Ok(last);
         }
         let mut origin_indexes = HashMap::new();
-        newest_first(session, partitions, selection, &mut |_, at, batch| {
+        visit_newest_first(session, partitions, selection, &mut |_, at, batch| {
             let header = batch.header();
             let excess = (selection.messages(&batch, 0).count() as u64).saturating_sub(count);
             let mut wanted = selection.messages(&batch, 0).skip(excess as usize);
@@ -86,7 +86,7 @@ impl<'a> NewestBatches<'a> {
             };
             count -= 1 + wanted.count() as u64;
             let origin =
-                *origin_indexes.entry((at.path.to_owned(), at.journal)).or_insert_with(|| {
+                *origin_indexes.entry((at.path.to_owned(), at.journal_record_incarnation)).or_insert_with(|| {
                     let names = partitions
                         .iter()
                         .map(|it| it.names.as_deref())
@@ -94,13 +94,13 @@ impl<'a> NewestBatches<'a> {
                         .flatten();
                     last.origins.push(BatchOrigin {
                         path: at.path.to_owned(),
-                        journal: at.journal,
+                        journal_record_incarnation: at.journal_record_incarnation,
                         names,
                     });
                     last.origins.len() as u64 - 1
                 });
             let trailer =
-                [header.batch_length, origin, at.position, render::offset(header, &first)];
+                [header.batch_length, origin, at.position, render::message_offset(header, &first)];
             let pushed = last.push(batch.bytes(), trailer.map(u64::to_le_bytes));
             pushed.map_err(|error| temporary_copy_error(Path::new("--tail"), &dir, &error))?;
             Ok(if count == 0 { Flow::Stop } else { Flow::Continue })
@@ -109,32 +109,32 @@ impl<'a> NewestBatches<'a> {
     }
 
     /// Calls `on` with each batch, oldest first.
-    fn replay(mut self, session: &mut Session, on: &mut OnMessages<'_>) -> Result<(), Failure> {
+    fn replay(mut self, session: &mut Session, on: &mut SelectedBatchCallback<'_>) -> Result<(), Failure> {
         let (mut bytes, mut flow) = (Vec::new(), Flow::Continue);
         let failed = |error| Failure::io(&temporary_dir().0, "read a temporary copy")(error);
-        while self.len > 0 && flow == Flow::Continue {
-            let mut trailer = StackTrailer::default();
+        while self.stack_bytes > 0 && flow == Flow::Continue {
+            let mut trailer = SpooledBatchTrailer::default();
             self.pop(trailer.as_flattened_mut()).map_err(failed)?;
             let [len, origin, position, from] = trailer.map(u64::from_le_bytes);
             bytes.resize(len as usize, 0);
             self.pop(&mut bytes).map_err(failed)?;
             let batch = UnverifiedBatch::split_first(&bytes).and_then(|(it, _)| it.verify_stored());
             let batch = batch.map_err(|why| failed(io::Error::other(why)))?;
-            let BatchOrigin { ref path, journal, names } = self.origins[origin as usize];
-            flow = on(session, BatchLocation { path, position, journal, names }, batch, from)?;
+            let BatchOrigin { ref path, journal_record_incarnation: journal, names } = self.origins[origin as usize];
+            flow = on(session, BatchLocation { path, position, journal_record_incarnation: journal, names }, batch, from)?;
         }
         Ok(())
     }
 
-    fn push(&mut self, batch: &[u8], trailer: StackTrailer) -> io::Result<()> {
-        self.len += (batch.len() + size_of::<StackTrailer>()) as u64;
-        self.stack.write_all(batch)?;
-        self.stack.write_all(trailer.as_flattened())
+    fn push(&mut self, batch: &[u8], trailer: SpooledBatchTrailer) -> io::Result<()> {
+        self.stack_bytes += (batch.len() + size_of::<SpooledBatchTrailer>()) as u64;
+        self.batch_stack.write_all(batch)?;
+        self.batch_stack.write_all(trailer.as_flattened())
     }
 
     fn pop(&mut self, into: &mut [u8]) -> io::Result<()> {
-        self.len -= into.len() as u64;
-        self.stack.seek(SeekFrom::Start(self.len))?;
-        self.stack.read_exact(into)
+        self.stack_bytes -= into.len() as u64;
+        self.batch_stack.seek(SeekFrom::Start(self.stack_bytes))?;
+        self.batch_stack.read_exact(into)
     }
 }

@@ -5,12 +5,12 @@ pub(crate) mod last_messages;
 
 use corelog_format::{Batch, Frame};
 
-use self::last_messages::{OnMessages, oldest_first};
+use self::last_messages::{SelectedBatchCallback, visit_oldest_first};
 use crate::failure::Failure;
 use crate::output::json::ListWriter;
 use crate::output::render;
 use crate::output::rows::{self, RowFormat};
-use crate::scan::merge_newest_first::newest_first;
+use crate::scan::merge_newest_first::visit_newest_first;
 use crate::scan::select::Selection;
 use crate::scan::visit::{BatchLocation, Order};
 use crate::scan::walk::Flow;
@@ -24,11 +24,11 @@ pub(crate) struct RowPrinter {
     pub(crate) format: RowFormat<'static>,
     pub(crate) order: Order,
     /// The number of lines that remain to be skipped.
-    pub(crate) skip: u64,
+    pub(crate) rows_to_skip: u64,
     /// The number of lines that may still be printed.
-    pub(crate) limit: u64,
+    pub(crate) rows_remaining: u64,
     /// The open JSON list, if the lines are printed as its items.
-    pub(crate) list: Option<ListWriter>,
+    pub(crate) json_list: Option<ListWriter>,
 }
 
 /// Prints the selection from all partitions. Memory use does not grow with the output.
@@ -39,26 +39,26 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     rows.format.show_partition =
         partitions.len() > 1 || partitions.iter().any(Partition::has_export);
-    rows.format.messages |= rows.selection.tail_count.is_some();
-    if rows.format.in_list {
-        let name = if rows.format.messages { "messages" } else { "batches" };
-        rows.list = Some(ListWriter::begin(&mut session.out, name)?);
+    rows.format.one_row_per_message |= rows.selection.last_messages_count.is_some();
+    if rows.format.is_in_json_array {
+        let name = if rows.format.one_row_per_message { "messages" } else { "batches" };
+        rows.json_list = Some(ListWriter::begin(&mut session.out, name)?);
     }
-    if rows.limit > 0 {
+    if rows.rows_remaining > 0 {
         let selection = rows.selection.clone();
         let order = rows.order;
-        let on: &mut OnMessages<'_> =
+        let on: &mut SelectedBatchCallback<'_> =
             &mut |session, at, batch, from| rows.print(session, at, &batch, from);
         match order {
-            Order::Forwards => oldest_first(session, partitions, &selection, on)?,
+            Order::Forwards => visit_oldest_first(session, partitions, &selection, on)?,
             Order::Backwards => {
-                newest_first(session, partitions, &selection, &mut |session, at, batch| {
+                visit_newest_first(session, partitions, &selection, &mut |session, at, batch| {
                     on(session, at, batch, 0)
                 })?
             }
         }
     }
-    Ok(rows.list.map_or(Ok(()), |list| list.end(&mut session.out))?)
+    Ok(rows.json_list.map_or(Ok(()), |list| list.end(&mut session.out))?)
 }
 
 impl RowPrinter {
@@ -71,15 +71,15 @@ impl RowPrinter {
         from: u64,
     ) -> Result<Flow, Failure> {
         let header = batch.header();
-        let mut frames = batch.frames().filter(|frame| render::offset(header, frame) >= from);
+        let mut frames = batch.frames().filter(|frame| render::message_offset(header, frame) >= from);
         match self.order {
-            _ if self.limit == 0 => {}
-            _ if !self.format.messages => {
+            _ if self.rows_remaining == 0 => {}
+            _ if !self.format.one_row_per_message => {
                 if frames.any(|it| self.selection.matches(header, &it))
-                    && self.begin_line(session)?
+                    && self.begin_row_unless_skipped(session)?
                 {
                     let row_format =
-                        RowFormat { journal: at.journal, names: at.names, ..self.format };
+                        RowFormat { journal_record_incarnation: at.journal_record_incarnation, names: at.names, ..self.format };
                     rows::write_batch_row(
                         &mut session.out,
                         at.path,
@@ -96,7 +96,7 @@ impl RowPrinter {
                 self.print_messages(session, at, batch, frames.into_iter().rev())?;
             }
         }
-        Ok(if self.limit == 0 { Flow::Stop } else { Flow::Continue })
+        Ok(if self.rows_remaining == 0 { Flow::Stop } else { Flow::Continue })
     }
 
     fn print_messages<'f>(
@@ -108,12 +108,12 @@ impl RowPrinter {
     ) -> Result<(), Failure> {
         let header = batch.header();
         for frame in frames {
-            if self.limit == 0 {
+            if self.rows_remaining == 0 {
                 break;
             }
-            if self.selection.matches(header, &frame) && self.begin_line(session)? {
+            if self.selection.matches(header, &frame) && self.begin_row_unless_skipped(session)? {
                 let (row_format, style) = (
-                    RowFormat { journal: at.journal, names: at.names, ..self.format },
+                    RowFormat { journal_record_incarnation: at.journal_record_incarnation, names: at.names, ..self.format },
                     session.style,
                 );
                 let row = rows::write_message_row(
@@ -124,7 +124,7 @@ impl RowPrinter {
                     row_format,
                     style,
                 )?;
-                session.warn_if_lossy(row)?;
+                session.warn_if_payload_is_not_utf8(row)?;
             }
         }
         Ok(())
@@ -132,14 +132,14 @@ impl RowPrinter {
 
     /// Counts a row against `--skip` or `--limit`, and writes the JSON separator before it if one
     /// is needed. Returns false if the row is skipped.
-    fn begin_line(&mut self, session: &mut Session) -> Result<bool, Failure> {
-        if self.skip > 0 {
-            self.skip -= 1;
+    fn begin_row_unless_skipped(&mut self, session: &mut Session) -> Result<bool, Failure> {
+        if self.rows_to_skip > 0 {
+            self.rows_to_skip -= 1;
             return Ok(false);
         }
-        self.limit -= 1;
-        if let Some(list) = &mut self.list {
-            list.before_item(&mut session.out)?;
+        self.rows_remaining -= 1;
+        if let Some(list) = &mut self.json_list {
+            list.write_item_separator(&mut session.out)?;
         }
         Ok(true)
     }

@@ -1,7 +1,7 @@
 //! A log-linear histogram with eight buckets per power of two.
 
 /// The number of buckets per power of two, which gives a precision of one eighth of a value.
-const SUB_BUCKETS: u64 = 8;
+const BUCKETS_PER_POWER_OF_TWO: u64 = 8;
 
 /// A histogram of u64 values in 4 KiB.
 #[derive(Debug, Clone)]
@@ -18,32 +18,32 @@ pub(crate) struct Histogram {
 
 impl Default for Histogram {
     fn default() -> Histogram {
-        let counts = vec![0; bucket(u64::MAX) + 1];
+        let counts = vec![0; bucket_index(u64::MAX) + 1];
         Histogram { counts, sum: 0, count: 0, min: u64::MAX, max: 0 }
     }
 }
 
-fn bucket(value: u64) -> usize {
-    if value < SUB_BUCKETS {
+fn bucket_index(value: u64) -> usize {
+    if value < BUCKETS_PER_POWER_OF_TWO {
         return value as usize;
     }
     let power = u64::from(value.ilog2());
-    let part = (value >> (power - 3)) & (SUB_BUCKETS - 1);
-    ((power - 2) * SUB_BUCKETS + part) as usize
+    let part = (value >> (power - 3)) & (BUCKETS_PER_POWER_OF_TWO - 1);
+    ((power - 2) * BUCKETS_PER_POWER_OF_TWO + part) as usize
 }
 
 /// The smallest value of a bucket.
 fn bucket_start(bucket: usize) -> u64 {
     let bucket = bucket as u64;
-    match bucket / SUB_BUCKETS {
+    match bucket / BUCKETS_PER_POWER_OF_TWO {
         0 | 1 => bucket,
-        power => (SUB_BUCKETS + bucket % SUB_BUCKETS) << (power - 1),
+        power => (BUCKETS_PER_POWER_OF_TWO + bucket % BUCKETS_PER_POWER_OF_TWO) << (power - 1),
     }
 }
 
 impl Histogram {
     pub(crate) fn add(&mut self, value: u64) {
-        self.counts[bucket(value)] += 1;
+        self.counts[bucket_index(value)] += 1;
         self.count += 1;
         self.sum += u128::from(value);
         self.min = self.min.min(value);
@@ -70,7 +70,7 @@ impl Histogram {
 
     /// Returns the counts per power of two as `(start, exclusive end, count)`, from the smallest
     /// value to the largest. The highest possible row ends at `u64::MAX`.
-    pub(crate) fn power_of_two_rows(&self) -> Vec<(u64, u64, u64)> {
+    pub(crate) fn counts_by_power_of_two_range(&self) -> Vec<(u64, u64, u64)> {
         if self.count == 0 {
             return Vec::new();
         }
@@ -82,8 +82,8 @@ impl Histogram {
                 64 => (1 << 63, u64::MAX),
                 power => (1 << (power - 1), 1 << power),
             };
-            let end = if power == 64 { self.counts.len() } else { bucket(to) };
-            rows.push((from, to, self.counts[bucket(from)..end].iter().sum()));
+            let end = if power == 64 { self.counts.len() } else { bucket_index(to) };
+            rows.push((from, to, self.counts[bucket_index(from)..end].iter().sum()));
         }
         rows
     }
@@ -95,12 +95,12 @@ mod tests {
 
     #[test]
     fn buckets_cover_all_values_without_gaps_or_overlaps() {
-        for at in 0..bucket(u64::MAX) {
+        for at in 0..bucket_index(u64::MAX) {
             let (first, next) = (bucket_start(at), bucket_start(at + 1));
             assert!(first < next, "{at}");
-            assert_eq!((bucket(first), bucket(next - 1)), (at, at));
+            assert_eq!((bucket_index(first), bucket_index(next - 1)), (at, at));
         }
-        assert_eq!(bucket(u64::MAX), 495);
+        assert_eq!(bucket_index(u64::MAX), 495);
     }
 
     #[test]
@@ -116,12 +116,12 @@ mod tests {
     }
 
     #[test]
-    fn power_of_two_rows_count_every_value_once() {
+    fn grouping_into_power_of_two_ranges_counts_every_value_once() {
         let mut histogram = Histogram::default();
         for value in [0, 1, 2, 3, 4, 7, 8, 1 << 63, u64::MAX] {
             histogram.add(value);
         }
-        let rows = histogram.power_of_two_rows();
+        let rows = histogram.counts_by_power_of_two_range();
         assert_eq!(rows[..5], [(0, 1, 1), (1, 2, 1), (2, 4, 2), (4, 8, 2), (8, 16, 1)]);
         assert_eq!((rows.len(), rows[64]), (65, (1 << 63, u64::MAX, 2)));
         assert_eq!(rows.iter().map(|row| row.2).sum::<u64>(), 9);

@@ -6,16 +6,16 @@ use serde_json::{Value, json};
 
 use super::Stats;
 use super::histogram::Histogram;
-use crate::output::json::{self, Float, Out};
+use crate::output::json::{self, JsonFloat, DynWriter};
 
-const SCHEMA: u64 = 1;
+const JSON_SCHEMA_VERSION: u64 = 1;
 
-pub(super) fn write(stats: &Stats, out: Out<'_>) -> io::Result<()> {
+pub(super) fn write(stats: &Stats, out: DynWriter<'_>) -> io::Result<()> {
     let histograms = stats.histograms().into_iter();
     let histograms =
         histograms.map(|(name, _, unit, histogram)| histogram_json(name, unit.as_str(), histogram));
     let document = json!({
-        "schema": SCHEMA,
+        "schema": JSON_SCHEMA_VERSION,
         "batches": stats.batches,
         "messages": stats.messages,
         "bytes": stats.bytes,
@@ -26,13 +26,13 @@ pub(super) fn write(stats: &Stats, out: Out<'_>) -> io::Result<()> {
         "first_timestamp": stats.time_range.map(|range| range.0),
         "last_timestamp": stats.time_range.map(|range| range.1),
         "time_went_back": stats.timestamp_regressions,
-        "from_the_future": stats.negative_delays,
-        "payload_entropy_bits": Float((stats.entropy_bits() * 1e4).round() / 1e4),
+        "from_the_future": stats.negative_delay_count,
+        "payload_entropy_bits": JsonFloat((stats.payload_entropy_bits_per_byte() * 1e4).round() / 1e4),
         "histograms": Value::from_iter(histograms),
         "bytes_per_second": {
-            "start_timestamp": stats.throughput.start(),
-            "step_us": stats.throughput.width_us(),
-            "values": stats.throughput.rates(),
+            "start_timestamp": stats.throughput.start_timestamp(),
+            "step_us": stats.throughput.interval_us(),
+            "values": stats.throughput.bytes_per_second(),
         },
     });
     json::write_line(out, &document)
@@ -51,6 +51,6 @@ fn histogram_json(name: &str, unit: &str, histogram: &Histogram) -> Value {
         "p50": some(histogram.percentile(50)),
         "p90": some(histogram.percentile(90)),
         "p99": some(histogram.percentile(99)),
-        "buckets": Value::from_iter(histogram.power_of_two_rows().into_iter().map(bucket)),
+        "buckets": Value::from_iter(histogram.counts_by_power_of_two_range().into_iter().map(bucket)),
     })
 }

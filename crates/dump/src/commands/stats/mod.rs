@@ -14,17 +14,17 @@ use corelog_format::{Batch, BatchHeader, Frame};
 use crate::failure::{EscapedPath, Failure};
 use crate::output::{render, destination};
 use crate::scan::select::Selection;
-use crate::scan::visit::{Order, each_batch};
+use crate::scan::visit::{Order, for_each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
 
 use histogram::Histogram;
-use time_series::Series;
+use time_series::ThroughputSeries;
 
 /// The output options of `stats`.
 #[derive(Debug)]
-pub(crate) struct StatsOutput {
+pub(crate) struct StatsOutputOptions {
     /// Whether to print one JSON document instead of text charts.
     pub(crate) json: bool,
     /// The file to write SVG charts to.
@@ -43,25 +43,25 @@ pub(crate) struct Stats {
     offset_range: Option<(u64, u64)>,
     time_range: Option<(u64, u64)>,
     batch_bytes: Histogram,
-    batch_messages: Histogram,
+    messages_per_batch: Histogram,
     payload_sizes: Histogram,
     batch_intervals_us: Histogram,
-    delays_us: Histogram,
+    producer_to_server_delays_us: Histogram,
     /// The number of messages whose producer timestamp is later than their server timestamp.
-    negative_delays: u64,
+    negative_delay_count: u64,
     /// The number of batches whose timestamp is earlier than the previous batch's.
     timestamp_regressions: u64,
-    throughput: Series,
-    byte_counts: ByteCounts,
+    throughput: ThroughputSeries,
+    payload_byte_frequencies: ByteFrequencies,
 }
 
 /// How often each byte value occurs in payloads.
 #[derive(Debug)]
-struct ByteCounts([u64; 256]);
+struct ByteFrequencies([u64; 256]);
 
-impl Default for ByteCounts {
-    fn default() -> ByteCounts {
-        ByteCounts([0; 256])
+impl Default for ByteFrequencies {
+    fn default() -> ByteFrequencies {
+        ByteFrequencies([0; 256])
     }
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
-    output: &StatsOutput,
+    output: &StatsOutputOptions,
 ) -> Result<(), Failure> {
     let prints_svg = output.svg.as_deref().filter(|path| destination::is_stdout(path));
     if let (Some(path), true) = (prints_svg, output.json) {
@@ -90,7 +90,7 @@ pub(crate) fn run(
         // The time between batches is measured only within a partition.
         let (mut last, has_export) = (None::<BatchHeader>, partition.has_export());
         let one = std::slice::from_ref(partition);
-        each_batch(session, one, selection, Order::Forwards, &mut |_, _, batch| {
+        for_each_batch(session, one, selection, Order::Forwards, &mut |_, _, batch| {
             let header = batch.header();
             let is_same_log = |last: &BatchHeader| {
                 !has_export
@@ -112,7 +112,7 @@ pub(crate) fn run(
     }
     if let Some(path) = &output.svg {
         svg::write(&stats, destination::create(path)?).map_err(Failure::io(path, "write"))?;
-        session.report(format_args!("{}: written", EscapedPath(path)))?;
+        session.print_diagnostic(format_args!("{}: written", EscapedPath(path)))?;
     }
     match output.json {
         true => json::write(&stats, &mut session.out)?,
@@ -137,7 +137,7 @@ impl Stats {
         self.batches += 1;
         self.bytes += header.batch_length;
         self.batch_bytes.add(header.batch_length);
-        self.batch_messages.add(u64::from(header.message_count));
+        self.messages_per_batch.add(u64::from(header.message_count));
         match last {
             Some(last) if header.base_timestamp < last => self.timestamp_regressions += 1,
             Some(last) => self.batch_intervals_us.add(header.base_timestamp - last),
@@ -155,20 +155,20 @@ impl Stats {
         self.user_header_bytes += frame.user_headers().bytes().len() as u64;
         self.payload_sizes.add(payload.len() as u64);
         match header.base_timestamp.checked_sub(render::origin_timestamp(header, frame)) {
-            Some(delay) => self.delays_us.add(delay),
-            None => self.negative_delays += 1,
+            Some(delay) => self.producer_to_server_delays_us.add(delay),
+            None => self.negative_delay_count += 1,
         }
-        extend_range(&mut self.offset_range, render::offset(header, frame));
+        extend_range(&mut self.offset_range, render::message_offset(header, frame));
         for byte in payload {
-            self.byte_counts.0[usize::from(*byte)] += 1;
+            self.payload_byte_frequencies.0[usize::from(*byte)] += 1;
         }
     }
 
     /// Returns the Shannon entropy of the payloads in bits per byte. A value of 8 means
     /// incompressible.
-    fn entropy_bits(&self) -> f64 {
+    fn payload_entropy_bits_per_byte(&self) -> f64 {
         let total = self.payload_bytes as f64;
-        let counts = self.byte_counts.0.iter().filter(|count| **count > 0);
+        let counts = self.payload_byte_frequencies.0.iter().filter(|count| **count > 0);
         counts
             .map(|count| *count as f64 / total)
             .map(|share| -share * share.log2())
@@ -181,10 +181,10 @@ impl Stats {
     fn histograms(&self) -> [(&'static str, &'static str, Unit, &Histogram); 5] {
         [
             ("batch_bytes", "batch size", Unit::Bytes, &self.batch_bytes),
-            ("batch_messages", "messages per batch", Unit::Messages, &self.batch_messages),
+            ("batch_messages", "messages per batch", Unit::Messages, &self.messages_per_batch),
             ("payload_bytes", "payload size", Unit::Bytes, &self.payload_sizes),
             ("gap_us", "time between batches", Unit::Micros, &self.batch_intervals_us),
-            ("delay_us", "producer-to-server delay", Unit::Micros, &self.delays_us),
+            ("delay_us", "producer-to-server delay", Unit::Micros, &self.producer_to_server_delays_us),
         ]
     }
 }
@@ -198,8 +198,8 @@ impl Unit {
     /// Formats a value in this unit for display.
     fn format_value(self, value: u64) -> String {
         match self {
-            Unit::Bytes => crate::output::units::Bytes(value).to_string(),
-            Unit::Micros => crate::output::units::Micros(value).to_string(),
+            Unit::Bytes => crate::output::units::HumanBytes(value).to_string(),
+            Unit::Micros => crate::output::units::HumanDuration(value).to_string(),
             Unit::Messages => value.to_string(),
         }
     }

@@ -4,8 +4,8 @@
 use std::io::{self, BufWriter, Write};
 
 use super::Stats;
-use crate::output::time::Utc;
-use crate::output::units::{Bytes, Micros};
+use crate::output::time::UtcTimestamp;
+use crate::output::units::{HumanBytes, HumanDuration};
 
 const WIDTH: u64 = 900;
 const PANEL_HEIGHT: u64 = 210;
@@ -17,12 +17,12 @@ const PLOT_HEIGHT: u64 = 120;
 /// One bar chart.
 struct Panel {
     title: String,
-    bars: Vec<(u64, String)>,
+    bar_values_and_tooltips: Vec<(u64, String)>,
     /// The x value at each edge of a bar: one more than there are bars.
-    edges: Vec<String>,
+    x_tick_labels: Vec<String>,
     x_title: String,
     y_title: &'static str,
-    y_label: fn(u64) -> String,
+    format_y_label: fn(u64) -> String,
 }
 
 /// Writes the SVG document to `file`.
@@ -37,10 +37,10 @@ pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
          <rect width=\"100%\" height=\"100%\" fill=\"#ffffff\"/>"
     )?;
     let title =
-        format!("{} batches, {} messages, {}", stats.batches, stats.messages, Bytes(stats.bytes));
-    text(&mut out, MARGIN, 24, 15, &title)?;
+        format!("{} batches, {} messages, {}", stats.batches, stats.messages, HumanBytes(stats.bytes));
+    write_text(&mut out, MARGIN, 24, 15, &title)?;
     if let Some((first, last)) = stats.time_range {
-        text(&mut out, MARGIN, 42, 11, &format!("{} to {}", Utc(first), Utc(last)))?;
+        write_text(&mut out, MARGIN, 42, 11, &format!("{} to {}", UtcTimestamp(first), UtcTimestamp(last)))?;
     }
     let mut top = 60;
     for (key, name, unit, histogram) in panels {
@@ -54,7 +54,7 @@ pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
             format_value(histogram.min),
             format_value(histogram.max)
         );
-        let rows = histogram.power_of_two_rows();
+        let rows = histogram.counts_by_power_of_two_range();
         let bars = rows.iter().map(|&(from, to, count)| {
             (count, format!("{} to {}: {count}", format_value(from), format_value(to)))
         });
@@ -62,11 +62,11 @@ pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
         let counts_messages = matches!(key, "payload_bytes" | "delay_us");
         let panel = Panel {
             title,
-            bars: bars.collect(),
-            edges: edges.map(format_value).collect(),
+            bar_values_and_tooltips: bars.collect(),
+            x_tick_labels: edges.map(format_value).collect(),
             x_title: format!("{name} (logarithmic)"),
             y_title: if counts_messages { "messages" } else { "batches" },
-            y_label: |count| count.to_string(),
+            format_y_label: |count| count.to_string(),
         };
         panel.draw(&mut out, top)?;
         top += PANEL_HEIGHT;
@@ -77,47 +77,47 @@ pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
 }
 
 fn throughput_panel(stats: &Stats) -> Panel {
-    const SECOND: u64 = 1_000_000;
-    let (start, width) = (stats.throughput.start().unwrap_or(0), stats.throughput.width_us());
-    let rates = stats.throughput.rates();
+    const MICROS_PER_SECOND: u64 = 1_000_000;
+    let (start, width) = (stats.throughput.start_timestamp().unwrap_or(0), stats.throughput.interval_us());
+    let rates = stats.throughput.bytes_per_second();
     let (max, count) = (rates.iter().max().copied().unwrap_or(0), rates.len() as u64);
-    let time = |number: u64| Utc(start.saturating_add(number.saturating_mul(width)));
+    let time = |number: u64| UtcTimestamp(start.saturating_add(number.saturating_mul(width)));
     let edge = |number| {
         let text = time(number).to_string();
         let (date, clock) = text.split_once('T').unwrap_or_default();
         match width {
-            0..SECOND => clock[..12].to_owned(),
-            _ if width.saturating_mul(count) < 86_400 * SECOND => clock[..8].to_owned(),
+            0..MICROS_PER_SECOND => clock[..12].to_owned(),
+            _ if width.saturating_mul(count) < 86_400 * MICROS_PER_SECOND => clock[..8].to_owned(),
             _ => format!("{date} {}", &clock[..5]),
         }
     };
-    let bar = |(rate, number)| (rate, format!("{}: {}/s", time(number), Bytes(rate)));
+    let bar = |(rate, number)| (rate, format!("{}: {}/s", time(number), HumanBytes(rate)));
     Panel {
-        title: format!("bytes per second, up to {}, each bar {}", Bytes(max), Micros(width)),
-        bars: rates.into_iter().zip(0..).map(bar).collect(),
-        edges: (0..=count).filter(|_| count > 0).map(edge).collect(),
+        title: format!("bytes per second, up to {}, each bar {}", HumanBytes(max), HumanDuration(width)),
+        bar_values_and_tooltips: rates.into_iter().zip(0..).map(bar).collect(),
+        x_tick_labels: (0..=count).filter(|_| count > 0).map(edge).collect(),
         x_title: "server time (UTC)".to_owned(),
         y_title: "throughput",
-        y_label: |rate| format!("{}/s", Bytes(rate)),
+        format_y_label: |rate| format!("{}/s", HumanBytes(rate)),
     }
 }
 
 impl Panel {
     fn draw(&self, out: &mut impl Write, top: u64) -> io::Result<()> {
-        text(out, MARGIN, top + 14, 12, &self.title)?;
+        write_text(out, MARGIN, top + 14, 12, &self.title)?;
         let (base, right) = (top + 32 + PLOT_HEIGHT, PLOT_LEFT + PLOT_WIDTH);
-        let max = self.bars.iter().map(|bar| bar.0).max().unwrap_or(0).max(1);
+        let max = self.bar_values_and_tooltips.iter().map(|bar| bar.0).max().unwrap_or(0).max(1);
         let step = tick_step(max);
         let ticks = max.div_ceil(step);
         let full = u128::from(ticks) * u128::from(step);
         for tick in 0..=ticks {
             let y = base - tick * PLOT_HEIGHT / ticks;
-            line(out, (PLOT_LEFT - 4, y), (right, y), "#dddddd")?;
-            label(out, PLOT_LEFT - 8, y + 4, "end", &(self.y_label)(tick.saturating_mul(step)))?;
+            write_line(out, (PLOT_LEFT - 4, y), (right, y), "#dddddd")?;
+            write_axis_label(out, PLOT_LEFT - 8, y + 4, "end", &(self.format_y_label)(tick.saturating_mul(step)))?;
         }
-        let count = (self.bars.len() as u64).max(1);
+        let count = (self.bar_values_and_tooltips.len() as u64).max(1);
         let edge = |number: u64| PLOT_LEFT + number * PLOT_WIDTH / count;
-        for ((value, hint), number) in self.bars.iter().zip(0..) {
+        for ((value, hint), number) in self.bar_values_and_tooltips.iter().zip(0..) {
             let height = (u128::from(*value) * u128::from(PLOT_HEIGHT) / full) as u64;
             let height = height.max(u64::from(*value > 0));
             let (x, y) = (edge(number) + 1, base - height);
@@ -129,18 +129,18 @@ impl Panel {
             )?;
         }
         // Only every nth edge is labelled, so that labels do not overlap.
-        let label_width = 12 + 7 * self.edges.iter().map(String::len).max().unwrap_or(0) as u64;
+        let label_width = 12 + 7 * self.x_tick_labels.iter().map(String::len).max().unwrap_or(0) as u64;
         let nth = (label_width * count).div_ceil(PLOT_WIDTH) as usize;
-        for (value, x) in self.edges.iter().zip((0..).map(edge)).step_by(nth) {
-            line(out, (x, base), (x, base + 4), "#555555")?;
-            label(out, x, base + 16, "middle", value)?;
+        for (value, x) in self.x_tick_labels.iter().zip((0..).map(edge)).step_by(nth) {
+            write_line(out, (x, base), (x, base + 4), "#555555")?;
+            write_axis_label(out, x, base + 16, "middle", value)?;
         }
-        line(out, (PLOT_LEFT, base), (right, base), "#555555")?;
-        line(out, (PLOT_LEFT, base), (PLOT_LEFT, base - PLOT_HEIGHT), "#555555")?;
-        label(out, PLOT_LEFT + PLOT_WIDTH / 2, base + 34, "middle", &self.x_title)?;
+        write_line(out, (PLOT_LEFT, base), (right, base), "#555555")?;
+        write_line(out, (PLOT_LEFT, base), (PLOT_LEFT, base - PLOT_HEIGHT), "#555555")?;
+        write_axis_label(out, PLOT_LEFT + PLOT_WIDTH / 2, base + 34, "middle", &self.x_title)?;
         let (x, y) = (MARGIN + 6, base - PLOT_HEIGHT / 2);
         writeln!(out, "<g transform=\"rotate(-90 {x} {y})\">")?;
-        label(out, x, y, "middle", self.y_title)?;
+        write_axis_label(out, x, y, "middle", self.y_title)?;
         writeln!(out, "</g>")
     }
 }
@@ -151,17 +151,17 @@ fn tick_step(max: u64) -> u64 {
     steps.find(|step| max.div_ceil(*step) <= 5).unwrap_or(max)
 }
 
-fn line(out: &mut impl Write, from: (u64, u64), to: (u64, u64), colour: &str) -> io::Result<()> {
+fn write_line(out: &mut impl Write, from: (u64, u64), to: (u64, u64), colour: &str) -> io::Result<()> {
     let ((x1, y1), (x2, y2)) = (from, to);
     writeln!(out, "<line x1=\"{x1}\" y1=\"{y1}\" x2=\"{x2}\" y2=\"{y2}\" stroke=\"{colour}\"/>")
 }
 
 /// As with [`write_text`], the label is not escaped.
-fn label(out: &mut impl Write, x: u64, y: u64, anchor: &str, text: &str) -> io::Result<()> {
+fn write_axis_label(out: &mut impl Write, x: u64, y: u64, anchor: &str, text: &str) -> io::Result<()> {
     writeln!(out, "<text x=\"{x}\" y=\"{y}\" text-anchor=\"{anchor}\">{text}</text>")
 }
 
 /// Writes a line of text. The text is not escaped, so it must not contain XML special characters.
-fn text(out: &mut impl Write, x: u64, y: u64, size: u64, text: &str) -> io::Result<()> {
+fn write_text(out: &mut impl Write, x: u64, y: u64, size: u64, text: &str) -> io::Result<()> {
     writeln!(out, "<text x=\"{x}\" y=\"{y}\" font-size=\"{size}\">{text}</text>")
 }

@@ -3,17 +3,17 @@
 use std::io;
 
 use super::{Stats, Unit};
-use crate::output::json::Out;
+use crate::output::json::DynWriter;
 use crate::output::style::{Colour, Style};
-use crate::output::time::Utc;
-use crate::output::units::{Bytes, Micros};
+use crate::output::time::UtcTimestamp;
+use crate::output::units::{HumanBytes, HumanDuration};
 
-const BAR_CELLS: u64 = 50;
+const BAR_WIDTH_CHARS: u64 = 50;
 const HORIZONTAL_BLOCKS: [char; 8] = ['▏', '▎', '▍', '▌', '▋', '▊', '▉', '█'];
 const VERTICAL_BLOCKS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 /// Writes the summary, the histograms and the throughput chart.
-pub(super) fn write(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
+pub(super) fn write(stats: &Stats, out: DynWriter<'_>, style: Style) -> io::Result<()> {
     write_summary(stats, out, style)?;
     for (_, title, unit, histogram) in stats.histograms() {
         if histogram.count == 0 {
@@ -31,7 +31,7 @@ pub(super) fn write(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()>
             text(histogram.min),
             text(histogram.max),
         )?;
-        let rows = histogram.power_of_two_rows();
+        let rows = histogram.counts_by_power_of_two_range();
         let max = rows.iter().map(|row| row.2).max().unwrap_or(1);
         for (from, _, count) in rows {
             let bar = style.paint(Colour::Size, bar(count, max));
@@ -41,13 +41,13 @@ pub(super) fn write(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()>
     write_throughput(stats, out, style)
 }
 
-fn write_summary(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
+fn write_summary(stats: &Stats, out: DynWriter<'_>, style: Style) -> io::Result<()> {
     let title = format!("{} batches, {} messages", stats.batches, stats.messages);
     write!(
         out,
         "{}, {} ({} bytes)",
         style.paint(Colour::Title, title),
-        Bytes(stats.bytes),
+        HumanBytes(stats.bytes),
         stats.bytes
     )?;
     if let Some((first, last)) = stats.offset_range {
@@ -55,7 +55,7 @@ fn write_summary(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
     }
     writeln!(out)?;
     if let Some((first, last)) = stats.time_range {
-        writeln!(out, "  {} to {} ({})", Utc(first), Utc(last), Micros(last - first))?;
+        writeln!(out, "  {} to {} ({})", UtcTimestamp(first), UtcTimestamp(last), HumanDuration(last - first))?;
     }
     if stats.payload_bytes > 0 {
         let share = |bytes: u64| bytes as f64 * 100.0 / stats.bytes.max(1) as f64;
@@ -64,7 +64,7 @@ fn write_summary(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
             "  payloads {:.1} %, user headers {:.1} %; payload entropy {:.2} bits per byte",
             share(stats.payload_bytes),
             share(stats.user_header_bytes),
-            stats.entropy_bits(),
+            stats.payload_entropy_bits_per_byte(),
         )?;
     }
     if stats.timestamp_regressions > 0 {
@@ -74,22 +74,22 @@ fn write_summary(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
             stats.timestamp_regressions
         )?;
     }
-    if stats.negative_delays > 0 {
+    if stats.negative_delay_count > 0 {
         writeln!(
             out,
             "  {} messages have a server timestamp before their origin timestamp",
-            stats.negative_delays
+            stats.negative_delay_count
         )?;
     }
     Ok(())
 }
 
-fn write_throughput(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
-    let rates = stats.throughput.rates();
+fn write_throughput(stats: &Stats, out: DynWriter<'_>, style: Style) -> io::Result<()> {
+    let rates = stats.throughput.bytes_per_second();
     let Some(max) = rates.iter().max().filter(|max| **max > 0) else { return Ok(()) };
     let title = style.paint(Colour::Title, "bytes per second");
-    let width = Micros(stats.throughput.width_us());
-    writeln!(out, "\n{title}  up to {}, each column {width}", Bytes(*max))?;
+    let width = HumanDuration(stats.throughput.interval_us());
+    writeln!(out, "\n{title}  up to {}, each column {width}", HumanBytes(*max))?;
     let column = |rate: &u64| match u128::from(*rate) * 8 / u128::from(*max) {
         0 if *rate == 0 => ' ',
         height => VERTICAL_BLOCKS[(height as usize).clamp(1, 8) - 1],
@@ -100,7 +100,7 @@ fn write_throughput(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()>
 
 /// Draws a bar of up to 50 cells, in steps of an eighth of a cell. Any non-zero count is visible.
 fn bar(count: u64, max: u64) -> String {
-    let eighths = u128::from(count) * u128::from(BAR_CELLS * 8) / u128::from(max.max(1));
+    let eighths = u128::from(count) * u128::from(BAR_WIDTH_CHARS * 8) / u128::from(max.max(1));
     let eighths = (eighths as usize).max(usize::from(count > 0));
     let mut bar = HORIZONTAL_BLOCKS[7].to_string().repeat(eighths / 8);
     if !eighths.is_multiple_of(8) {

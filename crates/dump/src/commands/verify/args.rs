@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::commands::topic_args::TopicArgs;
-use crate::scan::walk::Level;
+use crate::scan::walk::VerificationLevel;
 
 /// Verify all checksums and format rules, and print a verdict for each file.
 ///
@@ -29,15 +29,15 @@ pub(crate) struct VerifyArgs {
     #[arg(long)]
     pub(crate) json: bool,
     /// Which checksums to verify.
-    #[arg(long, value_enum, default_value_t = Level::Full)]
-    pub(crate) level: Level,
+    #[arg(long, value_enum, default_value_t = VerificationLevel::Full)]
+    pub(crate) level: VerificationLevel,
     /// Number of files to verify in parallel. Defaults to the number of CPUs.
     #[arg(long, value_name = "N")]
     pub(crate) jobs: Option<std::num::NonZeroUsize>,
 }
 
 /// Returns the number of files to verify in parallel. The default is the number of CPUs.
-pub(crate) fn jobs(requested: Option<std::num::NonZeroUsize>) -> usize {
+pub(crate) fn jobs_or_cpu_count(requested: Option<std::num::NonZeroUsize>) -> usize {
     let cpus = || std::thread::available_parallelism().ok();
     requested.or_else(cpus).map_or(1, std::num::NonZeroUsize::get)
 }

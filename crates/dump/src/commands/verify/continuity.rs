@@ -5,7 +5,7 @@ use std::path::Path;
 
 use corelog_format::{Manifest, segment_file_name};
 
-use crate::commands::verify::report::{Fault, FaultValue, Finding, Report};
+use crate::commands::verify::report::{SegmentFault, FaultValue, Finding, SegmentReport};
 use crate::scan::durable_mark::DurableState;
 use crate::scan::tiered::TieringState;
 use crate::scan::walk::Verdict;
@@ -19,10 +19,10 @@ use crate::scan::walk::Verdict;
 ///   contains the durable mark.
 /// - If the mark is at the start of a segment, the preceding batches reach up to it.
 /// - Segments that retention has deleted meanwhile do not count as missing.
-pub(crate) fn check_continuity(reports: &mut Vec<Report>, dir: &Path, durable: &DurableState) {
+pub(crate) fn check_continuity(reports: &mut Vec<SegmentReport>, dir: &Path, durable: &DurableState) {
     let last_with_data = reports.iter().rposition(|report| report.batches > 0).unwrap_or(0);
     for at in 0..last_with_data {
-        let start_offset = reports[at + 1].named_offset;
+        let start_offset = reports[at + 1].offset_in_name;
         let report = &mut reports[at];
         let end_offset = report.next_offset();
         let is_trimmed = || {
@@ -39,25 +39,25 @@ pub(crate) fn check_continuity(reports: &mut Vec<Report>, dir: &Path, durable: &
         }
     }
     check_log_reaches_mark(reports, last_with_data, dir, durable);
-    if let Some(first_retained) = durable.first_retained() {
+    if let Some(first_retained) = durable.first_local_offset() {
         for report in reports.iter_mut() {
             if report.last_offset.is_some_and(|last| last < first_retained) {
-                let detail = match report.last_offset.is_some_and(|last| TieringState::read(dir).evicted.contains(&last)) {
+                let detail = match report.last_offset.is_some_and(|last| TieringState::read(dir).evicted_offsets.contains(&last)) {
     true => "the segment was evicted; keep the file until the broker has verified its object".to_owned(),
     false => format!("the whole segment is below the first retained offset {first_retained}"),
 };
-                report.findings.push(Finding { kind: "not_retained", location: None, detail });
+                report.findings.push(Finding { kind: "not_retained", position_and_offset: None, detail });
             }
         }
     }
     // Two segments must exist: the one that starts at the manifest's first offset (unless an
     // earlier segment is still present), and the one that contains the durable mark.
-    let start_offset = reports.iter().filter_map(|report| report.named_offset).min();
-    let first = durable.first_retained().filter(|first| start_offset.is_none_or(|at| at > *first));
-    let marked = durable.marked_segment().filter(|marked| Some(*marked) != first);
+    let start_offset = reports.iter().filter_map(|report| report.offset_in_name).min();
+    let first = durable.first_local_offset().filter(|first| start_offset.is_none_or(|at| at > *first));
+    let marked = durable.durable_mark_segment_offset().filter(|marked| Some(*marked) != first);
     for offset in first.into_iter().chain(marked) {
         let path = dir.join(segment_file_name(offset));
-        let is_missing = !is_file(&path) && !reports.iter().any(|r| r.named_offset == Some(offset));
+        let is_missing = !is_file(&path) && !reports.iter().any(|r| r.offset_in_name == Some(offset));
         if is_missing && !is_before_log_start(dir, offset) {
             reports.push(missing_segment_report(&path, offset));
         }
@@ -65,7 +65,7 @@ pub(crate) fn check_continuity(reports: &mut Vec<Report>, dir: &Path, durable: &
 }
 
 /// Creates the fault for a segment whose successor does not start where the segment ends.
-fn discontinuity_fault(report: &Report, start_offset: Option<u64>) -> Fault {
+fn discontinuity_fault(report: &SegmentReport, start_offset: Option<u64>) -> SegmentFault {
     let (end_offset, to_value) =
         (report.next_offset(), |n: Option<u64>| n.map_or(FaultValue::Nothing, FaultValue::Number));
     let (expected, found) = (to_value(end_offset), to_value(start_offset));
@@ -77,16 +77,16 @@ fn discontinuity_fault(report: &Report, start_offset: Option<u64>) -> Fault {
         }
         _ => "the next segment is not contiguous with this one".to_string(),
     };
-    let position = report.bytes - report.zero_tail;
+    let position = report.file_bytes - report.trailing_zero_bytes;
     let (offset, field, resumes_at) = (end_offset, "next_segment", None);
-    Fault { position, offset, field, expected, found, detail, resumes_at }
+    SegmentFault { position, offset, field, expected, found, detail, next_valid_position_and_offset: resumes_at }
 }
 
 /// Adds a fault if the durable mark is at the start of a segment but the preceding batches end
 /// before that offset, unless their file is already reported as corrupt. `last_with_data` is the
 /// index of the last report that has batches.
 fn check_log_reaches_mark(
-    reports: &mut [Report],
+    reports: &mut [SegmentReport],
     last_with_data: usize,
     dir: &Path,
     durable: &DurableState,
@@ -108,8 +108,8 @@ fn check_log_reaches_mark(
     let start_offset = mark.segment;
     let report = &mut reports[last_with_data];
     report.verdict = Verdict::Corrupt;
-    report.faults.push(Fault {
-        position: report.bytes - report.zero_tail,
+    report.faults.push(SegmentFault {
+        position: report.file_bytes - report.trailing_zero_bytes,
         offset: Some(end_offset),
         field: "next_segment",
         expected: FaultValue::Number(start_offset),
@@ -117,14 +117,14 @@ fn check_log_reaches_mark(
         detail: format!(
             "the log ends before offset {end_offset}, but offsets before {start_offset} were durable"
         ),
-        resumes_at: None,
+        next_valid_position_and_offset: None,
     });
 }
 
 /// Whether a segment that starts at `offset` exists now but is not in `reports`, because it was
 /// created after the directory was listed.
-pub(super) fn has_new_segment_at(reports: &[Report], dir: &Path, offset: u64) -> bool {
-    !reports.iter().any(|report| report.named_offset == Some(offset))
+pub(super) fn has_new_segment_at(reports: &[SegmentReport], dir: &Path, offset: u64) -> bool {
+    !reports.iter().any(|report| report.offset_in_name == Some(offset))
         && is_file(&dir.join(segment_file_name(offset)))
 }
 
@@ -141,21 +141,21 @@ fn is_before_log_start(dir: &Path, offset: u64) -> bool {
 
 /// The first local offset according to the manifest as it is now, or 0 if that is unknown.
 pub(super) fn current_first_offset(dir: &Path) -> u64 {
-    DurableState::read(dir).ok().and_then(|(now, _)| now.first_retained()).unwrap_or(0)
+    DurableState::read(dir).ok().and_then(|(now, _)| now.first_local_offset()).unwrap_or(0)
 }
 
 /// Creates the report for a segment that the manifest refers to but that does not exist.
-fn missing_segment_report(path: &Path, offset: u64) -> Report {
-    let mut report = Report::new(path, Some(offset));
+fn missing_segment_report(path: &Path, offset: u64) -> SegmentReport {
+    let mut report = SegmentReport::new(path, Some(offset));
     report.verdict = Verdict::Corrupt;
-    report.faults.push(Fault {
+    report.faults.push(SegmentFault {
         position: 0,
         offset: Some(offset),
         field: "segment",
         expected: FaultValue::Words("present".to_string()),
         found: FaultValue::Words("missing".to_string()),
         detail: "the manifest refers to this segment, but the file is missing".to_string(),
-        resumes_at: None,
+        next_valid_position_and_offset: None,
     });
     report
 }
@@ -169,7 +169,7 @@ mod tests {
     /// Returns the base offsets of the segments that are reported as damaged. `read` lists the
     /// verified segments, which have ten messages each, and `marked` is the durable mark's segment
     /// and position. The start of the log moves from 0 to `start` during the verification.
-    fn damaged_segments(read: &[u64], marked: (u64, u64), start: u64) -> Vec<u64> {
+    fn segments_reported_as_damaged(read: &[u64], marked: (u64, u64), start: u64) -> Vec<u64> {
         let dir = tempfile::tempdir().unwrap();
         let store = |first_offset| {
             let mark = Mark { segment: marked.0, position: marked.1, ..Mark::default() };
@@ -181,13 +181,13 @@ mod tests {
         let (durable, _) = DurableState::read(dir.path()).unwrap();
         store(start);
         let report = |&first: &u64| {
-            let empty = Report::new(&dir.path().join(segment_file_name(first)), Some(first));
-            Report { batches: 1, last_offset: Some(first + 9), ..empty }
+            let empty = SegmentReport::new(&dir.path().join(segment_file_name(first)), Some(first));
+            SegmentReport { batches: 1, last_offset: Some(first + 9), ..empty }
         };
-        let mut reports: Vec<Report> = read.iter().map(report).collect();
+        let mut reports: Vec<SegmentReport> = read.iter().map(report).collect();
         check_continuity(&mut reports, dir.path(), &durable);
         reports.retain(|report| report.verdict != Verdict::Clean);
-        reports.iter().filter_map(|report| report.named_offset).collect()
+        reports.iter().filter_map(|report| report.offset_in_name).collect()
     }
 
     #[test]
@@ -195,8 +195,8 @@ mod tests {
         let cases: [(&[u64], _, _); 3] =
             [(&[10, 20], (20, 1), 10), (&[0, 20], (20, 1), 20), (&[0], (20, 0), 20)];
         for (read, marked, start) in cases {
-            assert_eq!(damaged_segments(read, marked, start - 10), [0], "{read:?}");
-            assert_eq!(damaged_segments(read, marked, start), [0; 0], "{read:?}");
+            assert_eq!(segments_reported_as_damaged(read, marked, start - 10), [0], "{read:?}");
+            assert_eq!(segments_reported_as_damaged(read, marked, start), [0; 0], "{read:?}");
         }
     }
 }

@@ -19,9 +19,9 @@ use std::sync::OnceLock;
 use corelog_format::JOURNAL_DIR;
 
 use self::partition_report::PartitionReport;
-use self::report::Report;
+use self::report::SegmentReport;
 use self::segment_report::segment_report;
-use self::summary::Summary;
+use self::summary::VerifySummary;
 use crate::commands::journal;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json;
@@ -29,7 +29,7 @@ use crate::scan::durable_mark::{DurableState, ManifestProblem, report_manifest_p
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::directory::Journals;
 use crate::scan::metadata_files;
-use crate::scan::walk::{Level, Verdict};
+use crate::scan::walk::{VerificationLevel, Verdict};
 use crate::scan::partition_watcher::PartitionWatcher;
 use crate::session::Session;
 use crate::source::AccessOptions;
@@ -42,20 +42,20 @@ pub(crate) struct VerifyOptions {
     /// Whether to print one JSON document instead of text.
     pub(crate) json: bool,
     /// Which checksums to verify.
-    pub(crate) level: Level,
+    pub(crate) level: VerificationLevel,
     /// The number of files to verify in parallel.
     pub(crate) jobs: usize,
     /// Whether to also report each partition's batches that are only in a journal.
-    pub(crate) backlogs: bool,
+    pub(crate) reports_backlogs: bool,
 }
 
 /// The state that the work items of one partition share.
-struct PartitionWork<'p> {
+struct PartitionToVerify<'p> {
     partition: &'p Partition,
     /// The manifest, read by the first thread that needs it. It must be read before the segments.
     /// Otherwise a running engine could advance the durable mark past the data that was read, and
     /// the segments would seem truncated.
-    durable: OnceLock<ManifestResult>,
+    manifest_result: OnceLock<ManifestResult>,
 }
 
 type ManifestResult = Result<(DurableState, Option<ManifestProblem>), Failure>;
@@ -63,14 +63,14 @@ type ManifestResult = Result<(DurableState, Option<ManifestProblem>), Failure>;
 /// A unit of work for one thread.
 enum WorkItem<'w> {
     /// The partition's metadata files, such as its manifest and consumer offsets.
-    Metadata(&'w PartitionWork<'w>),
-    Segment(&'w PartitionWork<'w>, &'w Segment),
+    Metadata(&'w PartitionToVerify<'w>),
+    Segment(&'w PartitionToVerify<'w>, &'w Segment),
 }
 
 /// The result of a work item.
 enum WorkResult<'w> {
-    Metadata(&'w PartitionWork<'w>, Box<PartitionReport>),
-    Segment(&'w Segment, Result<Box<Report>, Failure>),
+    Metadata(&'w PartitionToVerify<'w>, Box<PartitionReport>),
+    Segment(&'w Segment, Result<Box<SegmentReport>, Failure>),
 }
 
 /// Verifies the segments of all partitions. Memory use grows with the number of segments in a
@@ -86,13 +86,13 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let mut separator = "\n";
     let mut partitions_json: Vec<u8> = Vec::new();
-    let mut summary = Summary::default();
+    let mut summary = VerifySummary::default();
     let mut data_dirs = named_data_dirs.clone();
     if options.json {
         write!(session.out, "{{\"schema\":1,\"files\":[")?;
     }
     let watcher = &mut PartitionWatcher::new(partitions);
-    each_partition(
+    verify_each_partition(
         session,
         watcher,
         partitions,
@@ -101,11 +101,11 @@ pub(crate) fn run(
             summary.add(&reports, &partition_info);
             data_dirs.extend(partition_info.data_dir());
             if partition_info.is_damaged() {
-                session.damage_found();
+                session.record_damage();
             }
             for report in &reports {
                 if report.verdict != Verdict::Clean {
-                    session.damage_found();
+                    session.record_damage();
                 }
                 if options.json {
                     write!(session.out, "{separator}")?;
@@ -133,22 +133,22 @@ pub(crate) fn run(
     let mut named = data_dirs.iter().filter(|data_dir| named_data_dirs.contains(&data_dir.path));
     let is_incomplete = data_dirs.iter().any(|data_dir| data_dir.incomplete.is_some());
     if is_incomplete
-        || named.any(|data_dir| data_dir.catalog_damage.is_some() || data_dir.clock.is_lost())
+        || named.any(|data_dir| data_dir.catalog_damage.is_some() || data_dir.clock.is_unrecoverable())
     {
-        session.damage_found();
+        session.record_damage();
     }
     let mut checked = Vec::new();
     for data_dir in &data_dirs {
         let is_named = named_data_dirs.contains(&data_dir.path);
         let mut dir_journals = Vec::new();
-        if is_named || partitions.iter().any(|partition| partition.is_whole_dir) {
+        if is_named || partitions.iter().any(|partition| partition.has_all_segments) {
             dir_journals = Journals::in_dir(session, &data_dir.path.join(JOURNAL_DIR))?
-                .including_missing(data_dir.catalog.journal_count);
+                .all_with_placeholders_for_missing(data_dir.catalog.journal_count);
         }
         for one in &dir_journals {
             journal::report::report_unreadable(session, one)?;
-            if one.has_loss() || is_named && one.verdict() != Verdict::Clean {
-                session.damage_found();
+            if one.has_lost_synced_records() || is_named && one.verdict() != Verdict::Clean {
+                session.record_damage();
             }
         }
         let faults = if is_named {
@@ -157,7 +157,7 @@ pub(crate) fn run(
             Vec::new()
         };
         if !faults.is_empty() {
-            session.damage_found();
+            session.record_damage();
         }
         checked.push((data_dir, dir_journals, faults));
     }
@@ -190,7 +190,7 @@ pub(crate) fn run(
         }
         // A single file needs no summary after its verdict.
         let has_directory =
-            !named_data_dirs.is_empty() || partitions.iter().any(|it| it.is_whole_dir);
+            !named_data_dirs.is_empty() || partitions.iter().any(|it| it.has_all_segments);
         if has_directory || partitions.iter().flat_map(|it| &it.segments).count() > 1 {
             summary.print(session)?;
         }
@@ -202,24 +202,24 @@ pub(crate) fn run(
 pub(crate) fn partition_reports(
     session: &mut Session,
     partition: &Partition,
-) -> Result<(Vec<Report>, PartitionReport), Failure> {
+) -> Result<(Vec<SegmentReport>, PartitionReport), Failure> {
     // The caller needs a report even if the partition is purged or deleted meanwhile. An empty
     // watcher never detects that, so the partition is never skipped.
-    let found = reports_unless_replaced(session, &mut PartitionWatcher::new([]), partition)?;
+    let found = verify_partition_unless_replaced(session, &mut PartitionWatcher::new([]), partition)?;
     found.ok_or_else(|| Failure::unusable_path(&partition.dir, "not checked"))
 }
 
 /// Returns the reports on a partition's files and on the partition. Returns `None` if they show
 /// problems but an engine has created, purged or deleted the partition meanwhile.
-pub(crate) fn reports_unless_replaced(
+pub(crate) fn verify_partition_unless_replaced(
     session: &mut Session,
     watcher: &mut PartitionWatcher<'_>,
     partition: &Partition,
-) -> Result<Option<(Vec<Report>, PartitionReport)>, Failure> {
-    let options = VerifyOptions { json: false, level: Level::Full, jobs: 1, backlogs: false };
+) -> Result<Option<(Vec<SegmentReport>, PartitionReport)>, Failure> {
+    let options = VerifyOptions { json: false, level: VerificationLevel::Full, jobs: 1, reports_backlogs: false };
     let mut found = None;
     let one = std::slice::from_ref(partition);
-    each_partition(session, watcher, one, options, &mut |_, reports, partition_info| {
+    verify_each_partition(session, watcher, one, options, &mut |_, reports, partition_info| {
         found = Some((reports, partition_info));
         Ok(())
     })?;
@@ -227,21 +227,21 @@ pub(crate) fn reports_unless_replaced(
 }
 
 /// A callback that receives the reports on a partition.
-type OnReports<'a> =
-    &'a mut dyn FnMut(&mut Session, Vec<Report>, PartitionReport) -> Result<(), Failure>;
+type PartitionReportsCallback<'a> =
+    &'a mut dyn FnMut(&mut Session, Vec<SegmentReport>, PartitionReport) -> Result<(), Failure>;
 
 /// Calls `each` with the reports on each partition, in order.
-fn each_partition(
+fn verify_each_partition(
     session: &mut Session,
     watcher: &mut PartitionWatcher<'_>,
     partitions: &[Partition],
     options: VerifyOptions,
-    each: OnReports<'_>,
+    each: PartitionReportsCallback<'_>,
 ) -> Result<(), Failure> {
     let access = session.access;
-    let works: Vec<PartitionWork<'_>> = partitions
+    let works: Vec<PartitionToVerify<'_>> = partitions
         .iter()
-        .map(|partition| PartitionWork { partition, durable: OnceLock::new() })
+        .map(|partition| PartitionToVerify { partition, manifest_result: OnceLock::new() })
         .collect();
     let items: Vec<WorkItem<'_>> = works
         .iter()
@@ -260,16 +260,16 @@ fn each_partition(
             match done {
                 WorkResult::Metadata(work, mut partition_info) => {
                     finish_partition(session, watcher, open.take(), each)?;
-                    if options.backlogs {
-                        partition_info.add_backlog(&Backlog::of(session, work.partition)?);
+                    if options.reports_backlogs {
+                        partition_info.add_backlog(&Backlog::read(session, work.partition)?);
                     }
                     let (reports, failures, hints) = Default::default();
                     open = Some(PartitionResults {
-                        work,
+                        input: work,
                         partition_report: *partition_info,
-                        reports,
+                        segment_reports: reports,
                         failures,
-                        hints,
+                        rename_hints: hints,
                     });
                 }
                 WorkResult::Segment(segment, result) => {
@@ -284,15 +284,15 @@ fn each_partition(
 
 /// The results for one partition. Nothing is reported until all of them have arrived.
 struct PartitionResults<'w> {
-    work: &'w PartitionWork<'w>,
+    input: &'w PartitionToVerify<'w>,
     partition_report: PartitionReport,
-    reports: Vec<Report>,
+    segment_reports: Vec<SegmentReport>,
     failures: Vec<(&'w Segment, Failure)>,
-    hints: Vec<String>,
+    rename_hints: Vec<String>,
 }
 
 impl<'w> PartitionResults<'w> {
-    fn add(&mut self, segment: &'w Segment, result: Result<Box<Report>, Failure>) {
+    fn add(&mut self, segment: &'w Segment, result: Result<Box<SegmentReport>, Failure>) {
         let report = match result {
             Ok(report) => report,
             Err(failure) => return self.failures.push((segment, failure)),
@@ -302,8 +302,8 @@ impl<'w> PartitionResults<'w> {
             self.failures.push((segment, Failure::unusable_path(&segment.path, why)));
         }
         let first = report.faults.items().first();
-        self.hints.extend(first.and_then(|it| export::rename_hint(segment, it.position, it.field)));
-        self.reports.push(*report);
+        self.rename_hints.extend(first.and_then(|it| export::rename_hint(segment, it.position, it.field)));
+        self.segment_reports.push(*report);
     }
 }
 
@@ -312,22 +312,22 @@ fn finish_partition(
     session: &mut Session,
     watcher: &mut PartitionWatcher<'_>,
     results: Option<PartitionResults<'_>>,
-    each: OnReports<'_>,
+    each: PartitionReportsCallback<'_>,
 ) -> Result<(), Failure> {
     let Some(PartitionResults {
-        work,
+        input: work,
         partition_report: mut partition_info,
-        mut reports,
+        segment_reports: mut reports,
         failures,
-        hints,
+        rename_hints: hints,
     }) = results
     else {
         return Ok(());
     };
     let dir = &work.partition.dir;
-    if work.partition.is_whole_dir {
-        continuity::check_continuity(&mut reports, dir, work.durable());
-        partition_info.finish(&reports, work.durable());
+    if work.partition.has_all_segments {
+        continuity::check_continuity(&mut reports, dir, work.durable_state());
+        partition_info.run_cross_file_checks(&reports, work.durable_state());
     }
     let is_clean = matches!(work.manifest_result(), Ok((_, None)))
         && failures.is_empty()
@@ -336,7 +336,7 @@ fn finish_partition(
             .iter()
             .all(|report| report.verdict == Verdict::Clean && !report.index.is_faulty());
     if !is_clean && watcher.is_replaced(work.partition) {
-        return session.report(format_args!(
+        return session.print_diagnostic(format_args!(
             "{}: not verified; it was just created, purged or deleted",
             EscapedPath(dir)
         ));
@@ -344,36 +344,36 @@ fn finish_partition(
     match work.manifest_result() {
         Ok((_, None)) => {}
         Ok((_, Some(problem))) => report_manifest_problem(session, &dir.join("manifest"), problem)?,
-        Err(failure) => session.fail(failure.duplicate())?,
+        Err(failure) => session.report_failure(failure.duplicate())?,
     }
     failures
         .into_iter()
-        .try_for_each(|(segment, failure)| session.fail_segment(segment, failure))?;
-    hints.into_iter().try_for_each(|hint| session.report(hint))?;
+        .try_for_each(|(segment, failure)| session.report_segment_failure(segment, failure))?;
+    hints.into_iter().try_for_each(|hint| session.print_diagnostic(hint))?;
     each(session, reports, partition_info)
 }
 
-impl PartitionWork<'_> {
+impl PartitionToVerify<'_> {
     fn manifest_result(&self) -> &ManifestResult {
-        self.durable.get_or_init(|| DurableState::read(&self.partition.dir))
+        self.manifest_result.get_or_init(|| DurableState::read(&self.partition.dir))
     }
 
-    fn durable(&self) -> &DurableState {
-        static UNKNOWN: DurableState = DurableState::unknown();
-        self.manifest_result().as_ref().map_or(&UNKNOWN, |(durable, _)| durable)
+    fn durable_state(&self) -> &DurableState {
+        static UNKNOWN_DURABLE_STATE: DurableState = DurableState::unknown();
+        self.manifest_result().as_ref().map_or(&UNKNOWN_DURABLE_STATE, |(durable, _)| durable)
     }
 }
 
-fn run_item<'w>(item: &WorkItem<'w>, access: AccessOptions, level: Level) -> WorkResult<'w> {
+fn run_item<'w>(item: &WorkItem<'w>, access: AccessOptions, level: VerificationLevel) -> WorkResult<'w> {
     match *item {
         WorkItem::Metadata(work) => {
             work.manifest_result();
-            let Partition { dir, id, ignored, .. } = work.partition;
+            let Partition { dir, id, ignored_entry_messages: ignored, .. } = work.partition;
             let partition_info = PartitionReport::read(dir.clone(), *id, ignored.clone());
             WorkResult::Metadata(work, Box::new(partition_info))
         }
         WorkItem::Segment(work, segment) => {
-            let report = segment_report(access, work.partition, segment, work.durable(), level);
+            let report = segment_report(access, work.partition, segment, work.durable_state(), level);
             WorkResult::Segment(segment, report.map(Box::new))
         }
     }

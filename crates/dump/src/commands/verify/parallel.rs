@@ -9,13 +9,13 @@ use crate::failure::Failure;
 /// The number of results per thread that may be buffered while an earlier item is unfinished.
 const BUFFERED_RESULTS_PER_JOB: usize = 8;
 /// The stack size of a worker. Scanning a file needs no deep recursion.
-const STACK_BYTES: usize = 1 << 20;
+const WORKER_STACK_BYTES: usize = 1 << 20;
 
 struct QueueState<R> {
     /// The index of the first item that no thread has started.
-    next: usize,
+    next_item_index: usize,
     /// The index of the first item whose result has not been delivered.
-    delivered: usize,
+    delivered_count: usize,
     results: BTreeMap<usize, R>,
     /// No further items are started, because delivery has ended or a thread has panicked.
     is_stopped: bool,
@@ -63,7 +63,7 @@ pub(crate) fn run_in_order<T: Sync, R: Send>(
     if jobs == 1 {
         return items.iter().try_for_each(|item| each(work(item)));
     }
-    let state = QueueState { next: 0, delivered: 0, results: BTreeMap::new(), is_stopped: false };
+    let state = QueueState { next_item_index: 0, delivered_count: 0, results: BTreeMap::new(), is_stopped: false };
     let queue = Queue { state: Mutex::new(state), changed: Condvar::new() };
     thread::scope(|scope| {
         for number in 0..jobs {
@@ -72,7 +72,7 @@ pub(crate) fn run_in_order<T: Sync, R: Send>(
                 worker(&queue, items, jobs * BUFFERED_RESULTS_PER_JOB, &work);
             };
             let thread =
-                thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, run_worker);
+                thread::Builder::new().stack_size(WORKER_STACK_BYTES).spawn_scoped(scope, run_worker);
             // Without any worker, run on this thread. If only later workers fail to start, the work
             // merely takes longer.
             if thread.is_err() && number == 0 {
@@ -88,13 +88,13 @@ pub(crate) fn run_in_order<T: Sync, R: Send>(
 
 fn worker<T, R>(queue: &Queue<R>, items: &[T], max_buffered: usize, work: impl Fn(&T) -> R) {
     let mut state = queue.lock();
-    while !state.is_stopped && state.next < items.len() {
-        if state.next >= state.delivered + max_buffered {
+    while !state.is_stopped && state.next_item_index < items.len() {
+        if state.next_item_index >= state.delivered_count + max_buffered {
             state = queue.wait(state);
             continue;
         }
-        let at = state.next;
-        state.next += 1;
+        let at = state.next_item_index;
+        state.next_item_index += 1;
         drop(state);
         let result = work(&items[at]);
         state = queue.lock();
@@ -120,7 +120,7 @@ fn deliver_results<R>(
             }
             state = queue.wait(state);
         };
-        state.delivered = at + 1;
+        state.delivered_count = at + 1;
         drop(state);
         queue.changed.notify_all();
         each(result)?;

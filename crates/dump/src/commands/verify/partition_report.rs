@@ -9,17 +9,17 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::commands::verify::continuity::{current_first_offset, has_new_segment_at};
-use crate::commands::verify::report::Report;
+use crate::commands::verify::report::SegmentReport;
 use crate::failure::EscapedPath;
 use crate::output::line_wrap::WrappedLine;
 use crate::scan::gap_detection::AcceptedLosses;
 use crate::scan::durable_mark::DurableState;
 use crate::scan::journal::backlog::{Backlog, RecordSummary};
-use crate::scan::metadata_files::{self, DataDirFiles, ReferenceOffsets, SlotState, StoredRecord};
+use crate::scan::metadata_files::{self, DataDirFiles, IggyConsumerOffsets, SlotState, TwoSlotRecord};
 use crate::scan::tiered::TieringState;
 
 /// The maximum number of holes, overlaps, ignored names and findings that are listed.
-const LISTED_MAX: usize = 1_000;
+const ITEMS_PER_LIST_MAX: usize = 1_000;
 
 /// The offsets `from..to`. `to` is `None` if the end is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -33,10 +33,10 @@ pub(crate) struct OffsetRange {
 pub(crate) struct PartitionReport {
     path: PathBuf,
     id: Option<u64>,
-    manifest: StoredRecord<Manifest>,
-    offset_table: StoredRecord<OffsetTable>,
-    reference_offsets: ReferenceOffsets,
-    ignored: Vec<String>,
+    manifest: TwoSlotRecord<Manifest>,
+    consumer_offset_table: TwoSlotRecord<OffsetTable>,
+    iggy_consumer_offsets: IggyConsumerOffsets,
+    ignored_entries: Vec<String>,
     /// Offset ranges that no readable batch holds, although later offsets exist or were durable.
     pub(crate) holes: Vec<OffsetRange>,
     /// The entries of `holes` that a `.gap` file records as lost.
@@ -49,7 +49,7 @@ pub(crate) struct PartitionReport {
     /// Offsets that were synced to a journal and are lost.
     lost_in_journal: Vec<OffsetRange>,
     /// The offsets that are still retained, but were evicted and are only in the bucket.
-    pub(super) bucket_only: Range<u64>,
+    pub(super) bucket_only_offsets: Range<u64>,
 }
 
 impl PartitionReport {
@@ -58,26 +58,26 @@ impl PartitionReport {
     pub(crate) fn read(path: PathBuf, id: Option<u64>, ignored: Vec<String>) -> PartitionReport {
         PartitionReport {
             manifest: metadata_files::read_manifest(&path),
-            offset_table: metadata_files::read_offset_table(&path),
-            reference_offsets: metadata_files::read_reference_offsets(&path),
+            consumer_offset_table: metadata_files::read_offset_table(&path),
+            iggy_consumer_offsets: metadata_files::read_iggy_consumer_offsets(&path),
             path,
             id,
-            ignored,
+            ignored_entries: ignored,
             holes: Vec::new(),
             accepted_losses: Vec::new(),
             overlaps: Vec::new(),
             findings: Vec::new(),
             backlog: None,
             lost_in_journal: Vec::new(),
-            bucket_only: 0..0,
+            bucket_only_offsets: 0..0,
         }
     }
 
     /// Adds the partition's batches that are in journals. Call it before
-    /// [`PartitionReport::finish`].
+    /// [`PartitionReport::run_cross_file_checks`].
     pub(crate) fn add_backlog(&mut self, backlog: &Backlog) {
         self.backlog = backlog.summary().map(|(journal, extent)| (journal.to_path_buf(), extent));
-        for lost in &backlog.lost {
+        for lost in &backlog.lost_offsets {
             push_capped(
                 &mut self.lost_in_journal,
                 OffsetRange { from: lost.start, to: Some(lost.end) },
@@ -90,7 +90,7 @@ impl PartitionReport {
     pub(crate) fn is_damaged(&self) -> bool {
         !self.lost_in_journal.is_empty()
             || self.findings.iter().any(|(what, _)| match *what {
-                "manifest_damaged" => self.manifest.is_lost(),
+                "manifest_damaged" => self.manifest.is_unrecoverable(),
                 "tier_manifest_damaged" => true,
                 what => what.starts_with("consumer_offsets_"),
             })
@@ -98,11 +98,11 @@ impl PartitionReport {
 
     /// Returns the data directory that contains the partition.
     pub(crate) fn data_dir(&self) -> Option<PathBuf> {
-        metadata_files::data_dir(&self.path)
+        metadata_files::data_dir_of_partition(&self.path)
     }
 
     /// Runs the checks that need the reports on all files of the partition.
-    pub(crate) fn finish(&mut self, reports: &[Report], durable: &DurableState) {
+    pub(crate) fn run_cross_file_checks(&mut self, reports: &[SegmentReport], durable: &DurableState) {
         self.find_holes_and_overlaps(reports, durable);
         if !self.holes.is_empty() {
             let losses = AcceptedLosses::read(&self.path);
@@ -110,61 +110,61 @@ impl PartitionReport {
                 |it: &OffsetRange| it.to.is_some_and(|to| losses.contains(&(it.from..to)));
             self.accepted_losses = self.holes.iter().copied().filter(is_accepted).collect();
         }
-        let mut note = |what, problems: Vec<String>| {
+        let mut add_findings = |what, problems: Vec<String>| {
             self.findings.extend(problems.into_iter().map(|why| (what, why)));
         };
-        note("manifest_damaged", self.manifest.problems());
+        add_findings("manifest_damaged", self.manifest.problems());
         let tiered = TieringState::read(&self.path);
         let holes = self.holes.iter().filter_map(|hole| Some(hole.from..hole.to?));
-        note(
+        add_findings(
             "repairable_from_bucket",
             holes.filter_map(|hole| tiered.recovery_advice(&hole)).collect(),
         );
         let replace =
             |why| format!("tier-manifest {why}; start the broker with --tier to replace it");
-        note("tier_manifest_damaged", tiered.manifest_copy_damage.iter().map(replace).collect());
-        self.bucket_only = tiered.evicted;
-        let mut problems = self.offset_table.problems();
-        if let StoredRecord::Slots([SlotState::Empty, SlotState::Empty], _) = self.offset_table {
+        add_findings("tier_manifest_damaged", tiered.bucket_manifest_copy_error.iter().map(replace).collect());
+        self.bucket_only_offsets = tiered.evicted_offsets;
+        let mut problems = self.consumer_offset_table.problems();
+        if let TwoSlotRecord::Slots([SlotState::Empty, SlotState::Empty], _) = self.consumer_offset_table {
             // An empty file is damage, because the file is renamed into place only after its first
             // table is durable.
             problems.push("is empty".to_owned());
         }
         let named = problems.iter().map(|why| format!("consumer_offsets {why}"));
-        note("consumer_offsets_damaged", named.collect());
-        note("consumer_offsets_damaged", std::mem::take(&mut self.reference_offsets.problems));
+        add_findings("consumer_offsets_damaged", named.collect());
+        add_findings("consumer_offsets_damaged", std::mem::take(&mut self.iggy_consumer_offsets.problems));
         let incarnation = self.manifest.value().map(|manifest| manifest.incarnation);
-        if let (Some(table), Some(incarnation)) = (self.offset_table.value(), incarnation)
+        if let (Some(table), Some(incarnation)) = (self.consumer_offset_table.value(), incarnation)
             && table.incarnation != incarnation
         {
             let other = table.incarnation;
             let why = format!(
                 "consumer offsets are from incarnation {other}, but the manifest has {incarnation}"
             );
-            note("consumer_offsets_of_another_life", vec![why]);
+            add_findings("consumer_offsets_of_another_life", vec![why]);
         }
         // Report a consumer offset beyond the end of the log, which the next startup clamps. Skip
         // this for a running engine: it also serves messages from memory, so its consumers may be
         // ahead of the files.
         let mark = self.manifest.value().map(|manifest| manifest.mark.next_offset);
-        let end = reports.iter().filter_map(Report::next_offset).max().max(mark);
+        let end = reports.iter().filter_map(SegmentReport::next_offset).max().max(mark);
         let journaled = self.backlog.as_ref().map(|(_, extent)| extent.last_offset + 1);
         let end = end.max(journaled).max(self.lost_in_journal.last().and_then(|lost| lost.to));
-        let stored = self.offset_table.value().into_iter().flat_map(|table| &table.entries);
-        let highest = stored.map(|entry| entry.offset).max().max(self.reference_offsets.highest);
+        let stored = self.consumer_offset_table.value().into_iter().flat_map(|table| &table.entries);
+        let highest = stored.map(|entry| entry.offset).max().max(self.iggy_consumer_offsets.highest_offset);
         if let (Some(highest), Some(end)) = (highest, end)
             && highest >= end.max(1)
-            && !reports.iter().any(Report::is_in_use)
+            && !reports.iter().any(SegmentReport::is_file_locked)
         {
             let why = format!("consumer offset {highest} is stored, but the log ends before {end}");
-            note("consumer_offset_beyond_the_end", vec![why]);
+            add_findings("consumer_offset_beyond_the_end", vec![why]);
         }
     }
 
     /// Finds missing and duplicated offsets between the files. `durable` was read before the files.
     /// A running engine may since have deleted old segments and created new ones; neither counts as
     /// a hole.
-    fn find_holes_and_overlaps(&mut self, reports: &[Report], durable: &DurableState) {
+    fn find_holes_and_overlaps(&mut self, reports: &[SegmentReport], durable: &DurableState) {
         // The log starts at the manifest's first offset.
         let mut next = self.manifest.value().map(|manifest| manifest.first_offset);
         let lowest_offset = reports.iter().filter_map(|report| report.first_offset).min();
@@ -175,7 +175,7 @@ impl PartitionReport {
         }
         let start = current_first_offset(&self.path);
         for report in reports {
-            for lost in &report.lost {
+            for lost in &report.lost_offsets {
                 push_capped(&mut self.holes, *lost);
             }
             let (Some(first), Some(last)) = (report.first_offset, report.last_offset) else {
@@ -213,30 +213,30 @@ impl PartitionReport {
 }
 
 fn push_capped(list: &mut Vec<OffsetRange>, one: OffsetRange) {
-    if list.len() < LISTED_MAX {
+    if list.len() < ITEMS_PER_LIST_MAX {
         list.push(one);
     }
 }
 
 /// The report as one element of the `partitions` array in the JSON output.
 pub(crate) fn json(report: &PartitionReport) -> Value {
-    let table = report.offset_table.value();
-    let findings = report.findings.iter().take(LISTED_MAX);
+    let table = report.consumer_offset_table.value();
+    let findings = report.findings.iter().take(ITEMS_PER_LIST_MAX);
     let findings = findings.map(|(what, detail)| json!({"finding": what, "detail": detail}));
     let mut object = json!({
         "path": report.path.to_string_lossy(),
         "partition_id": report.id,
         "manifest": manifest_json(&report.manifest),
         "consumer_offsets": {
-            "state": report.offset_table.state_name(),
-            "slots": slots_json(&report.offset_table),
+            "state": report.consumer_offset_table.state_name(),
+            "slots": slots_json(&report.consumer_offset_table),
             "entries": table.map(|table| table.entries.len()),
             "incarnation": table.map(|table| table.incarnation),
-            "reference_files": report.reference_offsets.files,
+            "reference_files": report.iggy_consumer_offsets.valid_file_count,
         },
         "holes": report.holes,
         "overlaps": report.overlaps,
-        "ignored": report.ignored[..report.ignored.len().min(LISTED_MAX)],
+        "ignored": report.ignored_entries[..report.ignored_entries.len().min(ITEMS_PER_LIST_MAX)],
         "findings": Value::from_iter(findings),
     });
     if let Some((journal, extent)) = &report.backlog {
@@ -246,14 +246,14 @@ pub(crate) fn json(report: &PartitionReport) -> Value {
     if !report.accepted_losses.is_empty() {
         object["accepted_losses"] = json!(report.accepted_losses);
     }
-    if !report.bucket_only.is_empty() {
-        let Range { start, end } = report.bucket_only;
+    if !report.bucket_only_offsets.is_empty() {
+        let Range { start, end } = report.bucket_only_offsets;
         object["bucket_only"] = json!(OffsetRange { from: start, to: Some(end) });
     }
     object
 }
 
-fn manifest_json(stored: &StoredRecord<Manifest>) -> Value {
+fn manifest_json(stored: &TwoSlotRecord<Manifest>) -> Value {
     let mut object = json!({"state": stored.state_name(), "slots": slots_json(stored)});
     if let Some(manifest) = stored.value() {
         object["incarnation"] = json!(manifest.incarnation);
@@ -269,8 +269,8 @@ fn manifest_json(stored: &StoredRecord<Manifest>) -> Value {
     object
 }
 
-fn slots_json<T>(stored: &StoredRecord<T>) -> Value {
-    let StoredRecord::Slots(both, _) = stored else { return json!([]) };
+fn slots_json<T>(stored: &TwoSlotRecord<T>) -> Value {
+    let TwoSlotRecord::Slots(both, _) = stored else { return json!([]) };
     Value::from_iter(both.iter().map(|slot| match slot {
         SlotState::Empty => json!({"state": "empty"}),
         SlotState::Valid(sequence) => json!({"state": "valid", "sequence": sequence}),
@@ -307,8 +307,8 @@ impl Display for PartitionReport {
             let details = format!("{extent} only in the journal");
             writeln!(f, "{}", WrappedLine(format!("journal   {path}"), details))?;
         }
-        if !self.bucket_only.is_empty() {
-            let (first, last) = (self.bucket_only.start, self.bucket_only.end - 1);
+        if !self.bucket_only_offsets.is_empty() {
+            let (first, last) = (self.bucket_only_offsets.start, self.bucket_only_offsets.end - 1);
             let details = format!("offsets {first} to {last} only in the bucket, not checked");
             writeln!(f, "{}", WrappedLine(format!("bucket    {path}"), details))?;
         }
@@ -325,7 +325,7 @@ impl Display for PartitionReport {
                 }
             }
         }
-        for (_, detail) in self.findings.iter().take(LISTED_MAX) {
+        for (_, detail) in self.findings.iter().take(ITEMS_PER_LIST_MAX) {
             writeln!(f, "          {path}: finding: {detail}")?;
         }
         Ok(())

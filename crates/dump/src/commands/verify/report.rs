@@ -11,23 +11,23 @@ use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::EscapedPath;
 use crate::output::line_wrap::WrappedLine;
 use crate::output::json::DisplayString;
-use crate::output::units::Count;
+use crate::output::units::PluralizedCount;
 use crate::scan::index_check::IndexState;
-use crate::scan::walk::{Level, Verdict};
+use crate::scan::walk::{VerificationLevel, Verdict};
 
 /// The maximum number of faults, and of findings, that are stored per file. Further ones are only
 /// counted, because a hostile file may have one every few hundred bytes.
-const STORED_ITEMS_MAX: usize = 1_000;
+const CAPPED_LIST_ITEMS_MAX: usize = 1_000;
 
 /// The finding for a file that another process has locked, as a running engine does.
-pub(super) const LOCKED_FINDING: &str = "held";
+pub(super) const FILE_LOCKED_FINDING_KIND: &str = "held";
 
 /// The report on one file.
 #[derive(Debug)]
-pub(crate) struct Report {
+pub(crate) struct SegmentReport {
     pub(crate) path: PathBuf,
     /// The base offset in the file's name.
-    pub(crate) named_offset: Option<u64>,
+    pub(crate) offset_in_name: Option<u64>,
     pub(crate) verdict: Verdict,
     /// The number of valid batches, including any after damage.
     pub(crate) batches: u64,
@@ -37,61 +37,61 @@ pub(crate) struct Report {
     pub(crate) first_offset: Option<u64>,
     /// The offset of the last readable message.
     pub(crate) last_offset: Option<u64>,
-    pub(crate) bytes: u64,
+    pub(crate) file_bytes: u64,
     /// The number of zero bytes after the last batch, if only zeros follow it.
-    pub(crate) zero_tail: u64,
+    pub(crate) trailing_zero_bytes: u64,
     /// The state of the segment's index.
     pub(crate) index: IndexState,
     /// Anomalies that are not damage.
     pub(crate) findings: CappedList<Finding>,
     /// The damage that was found.
-    pub(crate) faults: CappedList<Fault>,
+    pub(crate) faults: CappedList<SegmentFault>,
     /// The offsets lost to damage, as inferred from the surrounding batches. At most one range per
     /// fault.
-    pub(crate) lost: Vec<OffsetRange>,
+    pub(crate) lost_offsets: Vec<OffsetRange>,
     /// Which checksums were verified.
-    pub(crate) level: Level,
+    pub(crate) level: VerificationLevel,
     /// The checks that were skipped, and the bytes that were not checked.
     pub(crate) not_checked: Vec<SkippedCheck>,
     /// The number of bytes that the device failed to read.
     pub(crate) unreadable_bytes: u64,
 }
 
-impl Report {
+impl SegmentReport {
     /// Creates an empty report for a file that has not been read yet.
-    pub(crate) fn new(path: &Path, named_offset: Option<u64>) -> Report {
-        Report {
+    pub(crate) fn new(path: &Path, named_offset: Option<u64>) -> SegmentReport {
+        SegmentReport {
             path: path.to_path_buf(),
-            named_offset,
+            offset_in_name: named_offset,
             verdict: Verdict::Clean,
             batches: 0,
             messages: 0,
             first_offset: None,
             last_offset: None,
-            bytes: 0,
-            zero_tail: 0,
+            file_bytes: 0,
+            trailing_zero_bytes: 0,
             index: IndexState::Missing,
             findings: CappedList::default(),
             faults: CappedList::default(),
-            lost: Vec::new(),
-            level: Level::Full,
+            lost_offsets: Vec::new(),
+            level: VerificationLevel::Full,
             not_checked: Vec::new(),
             unreadable_bytes: 0,
         }
     }
 
     /// Whether another process has the file locked.
-    pub(super) fn is_in_use(&self) -> bool {
-        self.findings.items.iter().any(|it| it.kind == LOCKED_FINDING)
+    pub(super) fn is_file_locked(&self) -> bool {
+        self.findings.items.iter().any(|it| it.kind == FILE_LOCKED_FINDING_KIND)
     }
 
     /// Returns the offset at which the next segment should start, if it is known.
     pub(crate) fn next_offset(&self) -> Option<u64> {
-        self.last_offset.map_or(self.named_offset, |last| last.checked_add(1))
+        self.last_offset.map_or(self.offset_in_name, |last| last.checked_add(1))
     }
 }
 
-/// A list that stores its first `STORED_ITEMS_MAX` items and only counts the rest.
+/// A list that stores its first `CAPPED_LIST_ITEMS_MAX` items and only counts the rest.
 #[derive(Debug)]
 pub(crate) struct CappedList<T> {
     items: Vec<T>,
@@ -116,7 +116,7 @@ impl<T> CappedList<T> {
 
     /// Stores the item, or only counts it if the list is full.
     pub(crate) fn push(&mut self, item: T) {
-        if self.items.len() < STORED_ITEMS_MAX {
+        if self.items.len() < CAPPED_LIST_ITEMS_MAX {
             self.items.push(item);
         } else {
             self.omitted += 1;
@@ -130,7 +130,7 @@ pub(crate) struct SkippedCheck {
     /// A stable identifier for JSON output.
     pub(crate) kind: &'static str,
     /// The start and end positions in the file, if a byte range was not checked.
-    pub(crate) range: Option<(u64, u64)>,
+    pub(crate) byte_range: Option<(u64, u64)>,
     /// A human-readable description.
     pub(crate) detail: String,
 }
@@ -141,14 +141,14 @@ pub(crate) struct Finding {
     /// A stable identifier for JSON output.
     pub(crate) kind: &'static str,
     /// The file position and the offset, if the finding concerns one batch.
-    pub(crate) location: Option<(u64, u64)>,
+    pub(crate) position_and_offset: Option<(u64, u64)>,
     /// A human-readable description.
     pub(crate) detail: String,
 }
 
 /// Damage at one position in a file.
 #[derive(Debug)]
-pub(crate) struct Fault {
+pub(crate) struct SegmentFault {
     /// File position at which a readable batch should begin.
     pub(crate) position: u64,
     /// The offset that was expected at that position, if it is known.
@@ -163,7 +163,7 @@ pub(crate) struct Fault {
     pub(crate) detail: String,
     /// The file position and offset of the next valid batch. `None` if no batch follows, or if the
     /// fault is a missing file or a gap between segments.
-    pub(crate) resumes_at: Option<(u64, u64)>,
+    pub(crate) next_valid_position_and_offset: Option<(u64, u64)>,
 }
 
 /// The expected or the actual value in a fault.
@@ -179,13 +179,13 @@ pub(crate) enum FaultValue {
     Words(String),
 }
 
-impl Fault {
+impl SegmentFault {
     /// Creates the fault for a format error at file position `at`.
-    pub(crate) fn from_format_error(at: u64, offset: Option<u64>, why: &FormatError) -> Fault {
+    pub(crate) fn from_format_error(at: u64, offset: Option<u64>, why: &FormatError) -> SegmentFault {
         let (expected, found) = expected_and_found(why.kind);
         let detail = why.to_string();
         let (position, field) = (at, why.field);
-        Fault { position, offset, field, expected, found, detail, resumes_at: None }
+        SegmentFault { position, offset, field, expected, found, detail, next_valid_position_and_offset: None }
     }
 }
 
@@ -231,26 +231,26 @@ impl Verdict {
 }
 
 /// The report as one element of the `files` array in the JSON output.
-pub(crate) fn json(report: &Report) -> Value {
+pub(crate) fn json(report: &SegmentReport) -> Value {
     let mut findings: Vec<_> = report.findings.items.iter().map(finding_json).collect();
     for (kind, more) in
         [("more_findings", report.findings.omitted), ("more_faults", report.faults.omitted)]
     {
         if more > 0 {
             let detail = format!("{more} more, not listed");
-            findings.push(finding_json(&Finding { kind, location: None, detail }));
+            findings.push(finding_json(&Finding { kind, position_and_offset: None, detail }));
         }
     }
-    report.index.add_pending_flag(json!({
+    report.index.add_pending_flag_to_json(json!({
         "path": report.path.to_string_lossy(),
         "verdict": report.verdict.as_str(),
         "batches": report.batches,
         "messages": report.messages,
         "first_offset": report.first_offset,
         "last_offset": report.last_offset,
-        "bytes": report.bytes,
-        "zero_tail": report.zero_tail,
-        "index": report.index.file_state().as_str(),
+        "bytes": report.file_bytes,
+        "zero_tail": report.trailing_zero_bytes,
+        "index": report.index.on_disk_state().as_str(),
         "findings": findings,
         "faults": Value::from_iter(report.faults.items.iter().map(fault_json)),
         "level": report.level.as_str(),
@@ -258,7 +258,7 @@ pub(crate) fn json(report: &Report) -> Value {
     }))
 }
 
-fn finding_json(Finding { kind, location, detail }: &Finding) -> Value {
+fn finding_json(Finding { kind, position_and_offset: location, detail }: &Finding) -> Value {
     match location {
         Some((position, offset)) => {
             json!({"finding": kind, "position": position, "offset": offset, "detail": detail})
@@ -267,7 +267,7 @@ fn finding_json(Finding { kind, location, detail }: &Finding) -> Value {
     }
 }
 
-fn fault_json(fault: &Fault) -> Value {
+fn fault_json(fault: &SegmentFault) -> Value {
     json!({
         "position": fault.position,
         "offset": fault.offset,
@@ -275,12 +275,12 @@ fn fault_json(fault: &Fault) -> Value {
         "expected": fault.expected,
         "found": fault.found,
         "detail": fault.detail,
-        "resumes_at": fault.resumes_at.map(|(position, _)| position),
-        "resumes_with": fault.resumes_at.map(|(_, offset)| offset),
+        "resumes_at": fault.next_valid_position_and_offset.map(|(position, _)| position),
+        "resumes_with": fault.next_valid_position_and_offset.map(|(_, offset)| offset),
     })
 }
 
-fn skipped_check_json(SkippedCheck { kind, range, detail }: &SkippedCheck) -> Value {
+fn skipped_check_json(SkippedCheck { kind, byte_range: range, detail }: &SkippedCheck) -> Value {
     match range {
         Some((at, end)) => json!({"what": kind, "position": at, "end": end, "detail": detail}),
         None => json!({"what": kind, "detail": detail}),
@@ -288,19 +288,19 @@ fn skipped_check_json(SkippedCheck { kind, range, detail }: &SkippedCheck) -> Va
 }
 
 /// The report as text: a summary line, and one line per fault and finding.
-impl Display for Report {
+impl Display for SegmentReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (batches, messages) = (Count(self.batches, "batch"), Count(self.messages, "message"));
+        let (batches, messages) = (PluralizedCount(self.batches, "batch"), PluralizedCount(self.messages, "message"));
         let mut details = format!("{batches}, {messages}");
         if let (Some(first), Some(last)) = (self.first_offset, self.last_offset) {
             details += &format!(", offsets {first} to {last}");
         }
-        details += &format!(", {} bytes", self.bytes);
-        if self.zero_tail > 0 {
-            details += &format!(" ({} trailing zeros)", self.zero_tail);
+        details += &format!(", {} bytes", self.file_bytes);
+        if self.trailing_zero_bytes > 0 {
+            details += &format!(" ({} trailing zeros)", self.trailing_zero_bytes);
         }
         details += &format!(", index {}", self.index.as_str());
-        if self.is_in_use() {
+        if self.is_file_locked() {
             details += ", in use";
         }
         let subject = format!("{:<9} {}", self.verdict.as_str(), EscapedPath(&self.path));
@@ -311,7 +311,7 @@ impl Display for Report {
                 write!(f, ", expected offset {offset}")?;
             }
             write!(f, ": {}", fault.detail)?;
-            match fault.resumes_at {
+            match fault.next_valid_position_and_offset {
                 Some((at, offset)) => writeln!(f, "; resumes at {at} with offset {offset}")?,
                 None => writeln!(f)?,
             }
@@ -319,9 +319,9 @@ impl Display for Report {
         if self.faults.omitted > 0 {
             writeln!(f, "          and damage at {} more positions", self.faults.omitted)?;
         }
-        for finding in self.findings.items.iter().filter(|it| it.kind != LOCKED_FINDING) {
+        for finding in self.findings.items.iter().filter(|it| it.kind != FILE_LOCKED_FINDING_KIND) {
             write!(f, "          finding: {}", finding.detail)?;
-            match finding.location {
+            match finding.position_and_offset {
                 Some((position, offset)) => writeln!(f, " (at {position}, offset {offset})")?,
                 None => writeln!(f)?,
             }
@@ -334,7 +334,7 @@ impl Display for Report {
         // outside its partition.
         let obvious = ["index", "partition_id", "first_offset"];
         let unchecked = self.not_checked.iter().filter(|one| !obvious.contains(&one.kind));
-        for SkippedCheck { range, detail, .. } in unchecked {
+        for SkippedCheck { byte_range: range, detail, .. } in unchecked {
             match range {
                 Some((at, end)) => writeln!(f, "          not checked: {at} to {end}: {detail}")?,
                 None => writeln!(f, "          not checked: {detail}")?,

@@ -4,11 +4,11 @@
 use corelog_format::{BatchHeader, Findings};
 
 use crate::commands::verify::partition_report::OffsetRange;
-use crate::commands::verify::report::{Fault, Finding, LOCKED_FINDING, Report, SkippedCheck};
+use crate::commands::verify::report::{SegmentFault, Finding, FILE_LOCKED_FINDING_KIND, SegmentReport, SkippedCheck};
 use crate::failure::Failure;
-use crate::scan::durable_mark::{DurableState, segment_facts};
+use crate::scan::durable_mark::{DurableState, segment_expectations};
 use crate::scan::index_check::{IndexCheck, IndexState};
-use crate::scan::walk::{Flow, Level, SegmentFacts, Verdict, WalkEvent, walk_at_level};
+use crate::scan::walk::{Flow, VerificationLevel, SegmentExpectations, Verdict, WalkEvent, walk_with_verification_level};
 use crate::source::discover::{Partition, Segment};
 use crate::source::{AccessOptions, Source, export};
 
@@ -21,15 +21,15 @@ pub(crate) fn segment_report(
     partition: &Partition,
     segment: &Segment,
     durable: &DurableState,
-    level: Level,
-) -> Result<Report, Failure> {
+    level: VerificationLevel,
+) -> Result<SegmentReport, Failure> {
     // Open the index before the log, so that it does not appear to be ahead of a growing log.
     let mut index = Some(IndexCheck::open(segment, durable, access));
-    let mut source = segment.open_whole(access)?;
-    let facts = segment_facts(partition, segment, durable);
+    let mut source = segment.open_for_full_scan(access)?;
+    let expectations = segment_expectations(partition, segment, durable);
     source.retry_if_truncated(|source| {
         let reopen_index = || IndexCheck::open(segment, durable, access);
-        build_report(source, segment, index.take().unwrap_or_else(reopen_index), facts, level)
+        build_report(source, segment, index.take().unwrap_or_else(reopen_index), expectations, level)
     })
 }
 
@@ -37,46 +37,46 @@ fn build_report(
     source: &mut Source,
     segment: &Segment,
     mut index: IndexCheck<'_>,
-    facts: SegmentFacts,
-    level: Level,
-) -> Result<Report, Failure> {
-    let mut report = Report::new(&segment.path, segment.named_offset);
+    expectations: SegmentExpectations,
+    level: VerificationLevel,
+) -> Result<SegmentReport, Failure> {
+    let mut report = SegmentReport::new(&segment.path, segment.offset_in_name);
     report.level = level;
-    let walked = walk_at_level(source, facts, level, &mut |event| {
+    let walked = walk_with_verification_level(source, expectations, level, &mut |event| {
         match event {
-            WalkEvent::Batch { at, batch, findings } => {
+            WalkEvent::Batch { position: at, batch, findings } => {
                 index.check_batch(at, batch.header());
                 report.add_batch(at, batch.header(), findings);
             }
-            WalkEvent::Damage { at, offset, why } => {
+            WalkEvent::Damage { position: at, expected_offset: offset, why } => {
                 index.record_damage(at);
-                report.faults.push(Fault::from_format_error(at, offset, &why));
+                report.faults.push(SegmentFault::from_format_error(at, offset, &why));
             }
         }
         Ok(Flow::Continue)
     })?;
-    let (state, unreadable) = index.finish(walked.end);
-    report.bytes = source.len();
+    let (state, unreadable) = index.finish(walked.valid_end_position);
+    report.file_bytes = source.len();
     report.index = state;
     report.verdict = walked.verdict;
-    report.zero_tail = walked.zero_tail;
+    report.trailing_zero_bytes = walked.trailing_zero_bytes;
     report.record_lost_tail();
-    if facts.is_export {
-        report.add_finding("export", export::NOTICE.to_owned());
+    if expectations.is_export_file {
+        report.add_finding("export", export::READ_AS_EXPORT_NOTICE.to_owned());
     }
     if let Some(failure) = unreadable {
         report.add_finding("index_unreadable", failure.to_string());
     }
-    if let Some(from) = walked.unchecked_from {
+    if let Some(from) = walked.first_unchecked_position {
         let detail =
             format!("search for valid batches stopped at {from}: too many false candidates");
         report.add_finding("unchecked", detail);
     }
-    if source.is_live() {
+    if source.is_locked() {
         let detail = "another process has this file locked and may be writing its tail";
-        report.add_finding(LOCKED_FINDING, detail.to_string());
+        report.add_finding(FILE_LOCKED_FINDING_KIND, detail.to_string());
     }
-    report.not_checked = skipped_checks(source, facts, &report, walked.unchecked_from);
+    report.not_checked = skipped_checks(source, expectations, &report, walked.first_unchecked_position);
     report.record_unreadable_bytes(source);
     Ok(report)
 }
@@ -84,29 +84,29 @@ fn build_report(
 /// Lists the checks and byte ranges that the verdict does not cover.
 fn skipped_checks(
     source: &Source,
-    facts: SegmentFacts,
-    report: &Report,
+    expectations: SegmentExpectations,
+    report: &SegmentReport,
     gave_up_at: Option<u64>,
 ) -> Vec<SkippedCheck> {
     let mut list = Vec::new();
     let mut add = |kind, range, detail: &str| {
-        list.push(SkippedCheck { kind, range, detail: detail.to_string() });
+        list.push(SkippedCheck { kind, byte_range: range, detail: detail.to_string() });
     };
     match report.level {
-        Level::Layout => add("checksums", None, "all checksums (level layout)"),
-        Level::Batch => add("frame_checksums", None, "frame checksums (level batch)"),
-        Level::Full => {}
+        VerificationLevel::Layout => add("checksums", None, "all checksums (level layout)"),
+        VerificationLevel::Batch => add("frame_checksums", None, "frame checksums (level batch)"),
+        VerificationLevel::Full => {}
     }
-    if report.index.file_state() == IndexState::Missing {
+    if report.index.on_disk_state() == IndexState::Missing {
         add("index", None, "index: the file is missing");
     }
-    if facts.partition_id.is_none() {
+    if expectations.partition_id.is_none() {
         add("partition_id", None, "partition id: not given by the path");
     }
-    if facts.first_offset.is_none() {
+    if expectations.first_offset.is_none() {
         add("first_offset", None, "base offset: not given by the file name");
     }
-    for lost in source.unreadable() {
+    for lost in source.unreadable_ranges() {
         let end = lost.end.min(source.len());
         add("bytes", Some((lost.start, end)), "the device cannot read these bytes");
     }
@@ -117,9 +117,9 @@ fn skipped_checks(
     list
 }
 
-impl Report {
+impl SegmentReport {
     fn add_finding(&mut self, kind: &'static str, detail: String) {
-        self.findings.push(Finding { kind, location: None, detail });
+        self.findings.push(Finding { kind, position_and_offset: None, detail });
     }
 
     fn add_batch(&mut self, at: u64, header: &BatchHeader, findings: Findings) {
@@ -127,7 +127,7 @@ impl Report {
         self.messages += u64::from(header.message_count);
         self.first_offset.get_or_insert(header.base_offset);
         self.last_offset = header.end_offset().map(|end| end - 1);
-        self.record_resumption((at, header.base_offset));
+        self.record_first_batch_after_fault((at, header.base_offset));
         let Findings { deltas_not_index, time_went_back, user_headers_malformed } = findings;
         let anomalies = [
             (deltas_not_index, "deltas_not_index", "offset deltas are not 0, 1, 2, .."),
@@ -140,36 +140,36 @@ impl Report {
         ];
         for (_, kind, detail) in anomalies.into_iter().filter(|(is, ..)| *is) {
             let location = Some((at, header.base_offset));
-            self.findings.push(Finding { kind, location, detail: detail.to_string() });
+            self.findings.push(Finding { kind, position_and_offset: location, detail: detail.to_string() });
         }
     }
 
     /// Records that valid batches resume at `location` (file position and offset), if this is the
     /// first valid batch after the last fault.
-    fn record_resumption(&mut self, location: (u64, u64)) {
+    fn record_first_batch_after_fault(&mut self, location: (u64, u64)) {
         let mut lost = None;
-        if let Some(fault) = self.faults.items_mut().last_mut().filter(|f| f.resumes_at.is_none()) {
-            fault.resumes_at = Some(location);
+        if let Some(fault) = self.faults.items_mut().last_mut().filter(|f| f.next_valid_position_and_offset.is_none()) {
+            fault.next_valid_position_and_offset = Some(location);
             lost = fault.offset.filter(|from| *from < location.1);
         }
-        if let Some(from) = lost.filter(|_| self.lost.len() < LOST_RANGES_MAX) {
-            self.lost.push(OffsetRange { from, to: Some(location.1) });
+        if let Some(from) = lost.filter(|_| self.lost_offsets.len() < LOST_RANGES_MAX) {
+            self.lost_offsets.push(OffsetRange { from, to: Some(location.1) });
         }
     }
 
     /// Records an open-ended range of lost offsets if the file is corrupt and no batch follows its
     /// last fault.
     fn record_lost_tail(&mut self) {
-        let last = self.faults.items().last().filter(|fault| fault.resumes_at.is_none());
+        let last = self.faults.items().last().filter(|fault| fault.next_valid_position_and_offset.is_none());
         if let (Some(from), Verdict::Corrupt) = (last.and_then(|f| f.offset), self.verdict) {
-            self.lost.push(OffsetRange { from, to: None });
+            self.lost_offsets.push(OffsetRange { from, to: None });
         }
     }
 
     /// Marks the file as corrupt if the device failed to read parts of it. These may hold whole
     /// batches, so they are not a torn tail.
     fn record_unreadable_bytes(&mut self, source: &Source) {
-        self.unreadable_bytes = source.unreadable().iter().map(|lost| lost.end - lost.start).sum();
+        self.unreadable_bytes = source.unreadable_ranges().iter().map(|lost| lost.end - lost.start).sum();
         if self.unreadable_bytes > 0 {
             self.verdict = Verdict::Corrupt;
         }

@@ -15,27 +15,27 @@ use serde::Serialize;
 use super::verdicts::verdicts;
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::journal::file::Journal;
-use crate::scan::metadata_files::{self, DataDirFiles, is_lost};
+use crate::scan::metadata_files::{self, DataDirFiles, is_partition_dir_lost};
 use crate::scan::walk::Verdict;
 use crate::session::Session;
 use crate::source::discover::INCOMPLETE_RESTORE_FILE;
 
 /// The path of a cluster node's Raft log, which is itself a data directory.
-const ENTRY_LOG: &str = "cluster/log";
+const RAFT_LOG_DIR: &str = "cluster/log";
 const INCOMPLETE_TAKE_OVER_FILE: &str = "TAKE-OVER-INCOMPLETE";
-const START_NODE_REMEDY: &str = "start this node in its cluster, which repairs it";
+const REJOIN_CLUSTER_ADVICE: &str = "start this node in its cluster, which repairs it";
 
 /// A problem with a file that prevents the broker from starting, or from using a partition or its
 /// bucket.
 #[derive(Debug, Serialize)]
-pub(super) struct Fault {
+pub(super) struct StartupFileFault {
     /// Relative to the data directory.
     file: String,
     /// A description of the problem, and its remedy.
     detail: String,
 }
 
-impl Display for Fault {
+impl Display for StartupFileFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.file, self.detail)
     }
@@ -79,7 +79,7 @@ const STARTUP_FILES: [StartupFile; 4] = [
         file: "cluster/checkpoint",
         bytes_max: 1 << 30,
         check: |bytes| decode_checkpoint(bytes).map(drop),
-        remedy: START_NODE_REMEDY,
+        remedy: REJOIN_CLUSTER_ADVICE,
     },
 ];
 
@@ -92,10 +92,10 @@ pub(super) fn check_startup_files(
     session: &mut Session,
     data_dir: &DataDirFiles,
     journals: &[Rc<Journal>],
-) -> Result<Vec<Fault>, Failure> {
+) -> Result<Vec<StartupFileFault>, Failure> {
     let mut faults = Vec::new();
     let mut fault = |file: &str, detail: &str| {
-        faults.push(Fault { file: file.to_owned(), detail: detail.to_owned() })
+        faults.push(StartupFileFault { file: file.to_owned(), detail: detail.to_owned() })
     };
     let metadata = |name| data_dir.path.join(name).symlink_metadata();
     if metadata(INCOMPLETE_RESTORE_FILE).is_ok() {
@@ -119,7 +119,7 @@ pub(super) fn check_startup_files(
             "put back the current one, or on a single node run `corelog-broker rebuild-catalog`";
         fault("catalog.redb", &format!("is older than the journals; {remedy}"));
     }
-    for dir in data_dir.catalog.directories().filter(|dir| is_lost(&data_dir.path.join(dir))) {
+    for dir in data_dir.catalog.expected_partition_dirs().filter(|dir| is_partition_dir_lost(&data_dir.path.join(dir))) {
         let remedy = "mount or restore it, or accept its loss with `corelog-broker losses`";
         fault(&dir, &format!("is missing or empty; {remedy}"));
     }
@@ -135,13 +135,13 @@ pub(super) fn check_startup_files(
             // Only the broker's user may read the credential files, so a denied read is not a
             // fault.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                session.report(format_args!("{}: not checked: {error}", EscapedPath(&path)))?;
+                session.print_diagnostic(format_args!("{}: not checked: {error}", EscapedPath(&path)))?;
             }
             Err(error) => fault(file, &format!("cannot be read: {error}; {remedy}")),
         }
     }
-    if is_data_dir_damaged(&data_dir.path.join(ENTRY_LOG)) {
-        fault(ENTRY_LOG, &format!("is damaged; {START_NODE_REMEDY}"));
+    if is_data_dir_damaged(&data_dir.path.join(RAFT_LOG_DIR)) {
+        fault(RAFT_LOG_DIR, &format!("is damaged; {REJOIN_CLUSTER_ADVICE}"));
     }
     Ok(faults)
 }

@@ -5,14 +5,14 @@ use std::io::{self, Write};
 use serde::Serialize;
 
 use super::partition_report::PartitionReport;
-use super::report::Report;
+use super::report::SegmentReport;
 use crate::output::line_wrap::WrappedLine;
-use crate::output::units::Count;
+use crate::output::units::PluralizedCount;
 use crate::scan::walk::Verdict;
 use crate::session::Session;
 
 #[derive(Default, Serialize)]
-pub(super) struct Summary {
+pub(super) struct VerifySummary {
     partitions: u64,
     segments: u64,
     /// Readable messages, in segments and journals.
@@ -22,8 +22,8 @@ pub(super) struct Summary {
     bucket_only_offsets: u64,
 }
 
-impl Summary {
-    pub(super) fn add(&mut self, reports: &[Report], partition: &PartitionReport) {
+impl VerifySummary {
+    pub(super) fn add(&mut self, reports: &[SegmentReport], partition: &PartitionReport) {
         self.partitions += 1;
         self.segments += reports.len() as u64;
         self.messages += reports.iter().map(|it| it.messages).sum::<u64>();
@@ -31,16 +31,16 @@ impl Summary {
         let has_faults = reports.iter().any(|it| it.verdict != Verdict::Clean);
         self.damaged_partitions += u64::from(has_faults || partition.is_damaged());
         self.accepted_losses += partition.accepted_losses.len() as u64;
-        let evicted = partition.bucket_only.end.saturating_sub(partition.bucket_only.start);
+        let evicted = partition.bucket_only_offsets.end.saturating_sub(partition.bucket_only_offsets.start);
         self.bucket_only_offsets = self.bucket_only_offsets.saturating_add(evicted);
     }
 
     /// Prints the summary line. It avoids the words `clean`, `torn_tail` and `corrupt`, because
     /// scripts search the output for them to find the verdicts on files.
     pub(super) fn print(&self, session: &mut Session) -> io::Result<()> {
-        let partitions = Count(self.partitions, "partition");
-        let segments = Count(self.segments, "segment");
-        let messages = Count(self.messages, "message");
+        let partitions = PluralizedCount(self.partitions, "partition");
+        let segments = PluralizedCount(self.segments, "segment");
+        let messages = PluralizedCount(self.messages, "message");
         let result = match (session.has_failed(), session.is_clean()) {
             (true, _) => "incomplete",
             (_, true) => "passed",

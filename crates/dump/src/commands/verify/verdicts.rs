@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::commands::verify;
-use crate::commands::verify::report::Report;
+use crate::commands::verify::report::SegmentReport;
 use crate::scan::metadata_files::IncompleteBackup;
 use crate::scan::walk::Verdict;
 use crate::session::Session;
@@ -46,9 +46,9 @@ pub struct FileVerdict {
 #[must_use]
 pub fn verdicts(dir: &Path) -> Verdicts {
     let found = discover::discover(&[dir.to_path_buf()]);
-    let mut verdicts = Verdicts { ignored: found.ignored, ..Verdicts::default() };
+    let mut verdicts = Verdicts { ignored: found.ignored_entry_messages, ..Verdicts::default() };
     verdicts.unread.extend(found.failures.iter().map(ToString::to_string));
-    let backups = found.data_dirs.iter().filter_map(|data_dir| IncompleteBackup::at(data_dir));
+    let backups = found.data_dirs.iter().filter_map(|data_dir| IncompleteBackup::detect_in(data_dir));
     verdicts.unread.extend(backups.map(|backup| backup.to_string()));
     let mut session = Session::silent(AccessOptions::default());
     for partition in &found.partitions {
@@ -57,24 +57,24 @@ pub fn verdicts(dir: &Path) -> Verdicts {
                 verdicts
                     .lost
                     .extend(partition_report.holes.iter().map(|hole| (hole.from, hole.to)));
-                verdicts.files.extend(reports.into_iter().map(FileVerdict::of));
+                verdicts.files.extend(reports.into_iter().map(FileVerdict::from_report));
             }
             Err(failure) => verdicts.unread.push(failure.to_string()),
         }
     }
-    verdicts.unread.extend(session.failures());
+    verdicts.unread.extend(session.into_failure_messages());
     verdicts
 }
 
 impl FileVerdict {
-    fn of(report: Report) -> FileVerdict {
+    fn from_report(report: SegmentReport) -> FileVerdict {
         let faults = report.faults.items().iter();
         FileVerdict {
             faults: faults.map(|fault| (fault.position, fault.detail.clone())).collect(),
             findings: report.findings.items().iter().map(|f| f.detail.clone()).collect(),
             path: report.path,
             verdict: report.verdict,
-            first_offset: report.named_offset,
+            first_offset: report.offset_in_name,
             batches: report.batches,
         }
     }

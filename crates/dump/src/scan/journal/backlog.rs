@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::file::Journal;
 use super::directory::Journals;
-use super::reassigned_offsets::superseded_from;
+use super::reassigned_offsets::first_reassigned_offset;
 use crate::failure::{EscapedPath, Failure, is_missing};
 use crate::scan::durable_mark::{self, DurableState};
 use crate::scan::walk::{BatchBoundary, Flow, WalkEvent, walk_from};
@@ -55,20 +55,20 @@ impl RecordState {
 
 /// Simulates the replay of one partition's journal records.
 #[derive(Debug)]
-pub(crate) struct Replay {
-    segments_end: u64,
+pub(crate) struct ReplaySimulation {
+    segments_end_offset: u64,
     next_offset: u64,
     /// Offsets that remain assigned but are readable in neither the journal nor a segment.
-    lost: Vec<Range<u64>>,
+    lost_offsets: Vec<Range<u64>>,
     /// The torn journal writes at which earlier replays stopped, as recorded in the quarantine's
     /// file names.
-    tears: Vec<JournalTear>,
+    earlier_torn_writes: Vec<JournalTear>,
     /// Records that end above this offset are obsolete, because the log has reassigned their
     /// offsets.
-    superseded_from: Option<u64>,
+    first_reassigned_offset: Option<u64>,
 }
 
-impl Replay {
+impl ReplaySimulation {
     /// Starts a replay for the partition in `dir`. The segments are scanned for their end only if
     /// some of the `records` are above the durable mark.
     pub(crate) fn begin(
@@ -76,12 +76,12 @@ impl Replay {
         dir: &Path,
         durable: &DurableState,
         records: &[JournalRecord],
-    ) -> Result<Replay, Failure> {
+    ) -> Result<ReplaySimulation, Failure> {
         let mut end = durable.mark().map_or(0, |mark| mark.next_offset);
-        let access = AccessOptions { progress: false, ..session.access };
+        let access = AccessOptions { show_progress: false, ..session.access };
         if records.iter().any(|record| end < end_offset(record)) {
-            match walk_from_mark(dir, durable, access, &mut end) {
-                Err(failure) if !failure.is_not_found() => session.fail(failure)?,
+            match find_log_end_after_durable_mark(dir, durable, access, &mut end) {
+                Err(failure) if !failure.is_not_found() => session.report_failure(failure)?,
                 _ => {}
             }
         }
@@ -89,17 +89,17 @@ impl Replay {
         match quarantine.read_dir().and_then(Iterator::collect) {
             Ok(files) => kept = files,
             Err(error) if is_missing(&error) => {}
-            Err(error) => session.fail(Failure::io(&quarantine, "list")(error))?,
+            Err(error) => session.report_failure(Failure::io(&quarantine, "list")(error))?,
         }
         let tears: Vec<_> =
             kept.iter().filter_map(|file| JournalTear::parse(file.file_name().to_str()?)).collect();
         let superseded_from =
-            match superseded_from(dir, durable, access, records, !tears.is_empty()) {
+            match first_reassigned_offset(dir, durable, access, records, !tears.is_empty()) {
                 Ok(offset) => offset,
                 Err(failure) if failure.is_not_found() => None,
-                Err(failure) => session.fail(failure).map(|()| None)?,
+                Err(failure) => session.report_failure(failure).map(|()| None)?,
             };
-        Ok(Replay { segments_end: end, next_offset: end, lost: Vec::new(), tears, superseded_from })
+        Ok(ReplaySimulation { segments_end_offset: end, next_offset: end, lost_offsets: Vec::new(), earlier_torn_writes: tears, first_reassigned_offset: superseded_from })
     }
 
     /// Classifies the partition's next record and advances the replay.
@@ -109,14 +109,14 @@ impl Replay {
         record: &JournalRecord,
     ) -> RecordState {
         let (base, end) = (record.base_offset, end_offset(record));
-        if self.superseded_from.is_some_and(|offset| end > offset) {
+        if self.first_reassigned_offset.is_some_and(|offset| end > offset) {
             return RecordState::NotReplayed;
         }
-        if end <= self.segments_end {
+        if end <= self.segments_end_offset {
             return RecordState::InSegment;
         }
         let torn_at =
-            journal.valid_head().and_then(|head| JournalTear::first(&self.tears, head.salt));
+            journal.valid_file_header().and_then(|head| JournalTear::first(&self.earlier_torn_writes, head.salt));
         let hidden_tear = torn_at.filter(|offset| *offset < end && !journal.may_be_torn(record));
         self.mark_lost_below(hidden_tear.unwrap_or(0));
         let may_be_torn = hidden_tear.is_some() || journal.may_be_torn(record);
@@ -130,10 +130,10 @@ impl Replay {
     }
 
     fn mark_lost_below(&mut self, offset: u64) {
-        match self.lost.last_mut() {
+        match self.lost_offsets.last_mut() {
             _ if offset <= self.next_offset => return,
             Some(last) if last.end == self.next_offset => last.end = offset,
-            _ => self.lost.push(self.next_offset..offset),
+            _ => self.lost_offsets.push(self.next_offset..offset),
         }
         self.next_offset = offset;
     }
@@ -147,29 +147,29 @@ pub(crate) fn end_offset(record: &JournalRecord) -> u64 {
 
 /// Advances the offset `end` past the consecutive batches that the segments hold above the durable
 /// mark.
-fn walk_from_mark(
+fn find_log_end_after_durable_mark(
     dir: &Path,
     durable: &DurableState,
     access: AccessOptions,
     end: &mut u64,
 ) -> Result<(), Failure> {
-    let (Some(mark), Some(partition)) = (durable.mark(), discover::relist(dir)) else {
+    let (Some(mark), Some(partition)) = (durable.mark(), discover::relist_partition(dir)) else {
         return Ok(());
     };
     for segment in &partition.segments {
-        let at = match segment.named_offset {
+        let at = match segment.offset_in_name {
             Some(first) if first == mark.segment => mark.position,
             Some(first) if first > mark.segment && first == *end => 0,
             _ => continue,
         };
-        let facts = durable_mark::segment_facts(&partition, segment, durable);
+        let expectations = durable_mark::segment_expectations(&partition, segment, durable);
         let start =
-            BatchBoundary { at, next_offset: Some(*end), ..BatchBoundary::segment_start(facts) };
+            BatchBoundary { position: at, next_offset: Some(*end), ..BatchBoundary::segment_start(expectations) };
         segment.open(access)?.retry_if_truncated(|source| {
             if at >= source.len() {
                 return Ok(());
             }
-            let walked = walk_from(source, facts, start, &mut |event| {
+            let walked = walk_from(source, expectations, start, &mut |event| {
                 let WalkEvent::Batch { batch, .. } = event else { return Ok(Flow::Continue) };
                 // Stop at a gap: the walk resumes after damage, but recovery does not.
                 if batch.header().base_offset != *end {
@@ -234,17 +234,17 @@ pub(crate) struct Backlog {
     /// The intact records, in order of offset.
     pub(crate) records: Vec<(Rc<Journal>, JournalRecord)>,
     /// Offsets that were synced to the journal but are readable neither there nor in a segment.
-    pub(crate) lost: Vec<Range<u64>>,
+    pub(crate) lost_offsets: Vec<Range<u64>>,
     /// Whether an engine is using the journals.
-    pub(crate) is_live: bool,
+    pub(crate) is_journal_in_use: bool,
 }
 
 impl Backlog {
     /// The backlog of `partition`; empty unless it is a whole partition in a data directory.
-    pub(crate) fn of(session: &mut Session, partition: &Partition) -> Result<Backlog, Failure> {
+    pub(crate) fn read(session: &mut Session, partition: &Partition) -> Result<Backlog, Failure> {
         let journals = Journals::for_partition(session, partition)?;
-        let is_live = journals.all.iter().any(|journal| journal.is_live);
-        let mut backlog = Backlog { is_live, ..Backlog::default() };
+        let is_live = journals.all.iter().any(|journal| journal.is_in_use);
+        let mut backlog = Backlog { is_journal_in_use: is_live, ..Backlog::default() };
         if !journals.has_records() {
             return Ok(backlog);
         }
@@ -252,7 +252,7 @@ impl Backlog {
             DurableState::read(&partition.dir).map_or(DurableState::unknown(), |read| read.0);
         let Some(incarnation) = durable.manifest().map(|manifest| manifest.incarnation) else {
             if !partition.segments.is_empty() {
-                session.report(format_args!(
+                session.print_diagnostic(format_args!(
                     "{}: without a valid manifest its batches in the journal cannot be identified; \
                      run corelog-dump journal to list them",
                     EscapedPath(&partition.dir)
@@ -260,9 +260,9 @@ impl Backlog {
             }
             return Ok(backlog);
         };
-        let Some(journal) = journals.newest_of(incarnation) else { return Ok(backlog) };
+        let Some(journal) = journals.journal_with_newest_record(incarnation) else { return Ok(backlog) };
         let records = journal.records_of(incarnation);
-        let mut replay = Replay::begin(session, &partition.dir, &durable, records)?;
+        let mut replay = ReplaySimulation::begin(session, &partition.dir, &durable, records)?;
         for record in records {
             if replay.classify_next(journal, record) == RecordState::JournalOnly {
                 backlog.records.push((Rc::clone(journal), record.clone()));
@@ -271,24 +271,24 @@ impl Backlog {
         // While an engine runs, offsets that are missing between the segments and the journal
         // records may have just been removed by retention or a purge, so they do not count as lost.
         if !is_live {
-            backlog.lost = replay.lost;
+            backlog.lost_offsets = replay.lost_offsets;
         }
         Ok(backlog)
     }
 
-    /// Like [`Backlog::of`], and reports the damage that affects `offsets`.
+    /// Like [`Backlog::read`], and reports the damage that affects `offsets`.
     pub(crate) fn read_and_report_damage(
         session: &mut Session,
         partition: &Partition,
         offsets: &Range<u64>,
     ) -> Result<Backlog, Failure> {
         Journals::for_partition(session, partition)?.report_losses(session)?;
-        let backlog = Backlog::of(session, partition)?;
-        for lost in &backlog.lost {
+        let backlog = Backlog::read(session, partition)?;
+        for lost in &backlog.lost_offsets {
             if lost.start < offsets.end && offsets.start < lost.end {
-                session.damage_found();
+                session.record_damage();
                 let (dir, first, last) = (EscapedPath(&partition.dir), lost.start, lost.end - 1);
-                session.report(format_args!(
+                session.print_diagnostic(format_args!(
                     "{dir}: offsets {first} to {last} are readable neither in the journal nor in a \
                      segment; run corelog-dump journal for details"
                 ))?;
@@ -304,14 +304,14 @@ impl Backlog {
     }
 
     /// Reports that `command` omits the backlog because it reads only segments.
-    pub(crate) fn report_omitted(
+    pub(crate) fn report_omitted_by_command(
         &self,
         session: &mut Session,
         partition: &Partition,
         command: &str,
     ) -> Result<(), Failure> {
         let Some((_, extent)) = self.summary() else { return Ok(()) };
-        session.report(format_args!(
+        session.print_diagnostic(format_args!(
             "{}: {command} reads only segments and leaves out what is only in the journal \
              ({extent}); corelog-dump show and extract include it",
             EscapedPath(&partition.dir)

@@ -9,7 +9,7 @@ use corelog_format::{
     ACCEPT_LOSS, JOURNAL_DIR, JournalRecord, journal_file_name, parse_journal_file_name,
 };
 
-use super::file::{HeadState, Journal};
+use super::file::{FileHeaderState, Journal};
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::metadata_files;
 use crate::session::Session;
@@ -23,9 +23,9 @@ pub(crate) struct Journals {
     /// Sorted by shard.
     pub(crate) all: Vec<Rc<Journal>>,
     /// One message for each directory entry that was skipped.
-    pub(crate) ignored: Vec<String>,
+    pub(crate) ignored_entry_messages: Vec<String>,
     /// Whether reading a file failed. The error has already been reported.
-    pub(crate) has_failed: bool,
+    pub(crate) has_read_error: bool,
     was_loss_reported: Cell<bool>,
 }
 
@@ -36,7 +36,7 @@ impl Journals {
         session: &mut Session,
         partition: &Partition,
     ) -> Result<Rc<Journals>, Failure> {
-        match partition.is_whole_dir.then(|| metadata_files::data_dir(&partition.dir)).flatten() {
+        match partition.has_all_segments.then(|| metadata_files::data_dir_of_partition(&partition.dir)).flatten() {
             Some(root) => Journals::in_dir(session, &root.join(JOURNAL_DIR)),
             None => Ok(Rc::default()),
         }
@@ -44,11 +44,11 @@ impl Journals {
 
     /// The journals in `dir`, which need not exist.
     pub(crate) fn in_dir(session: &mut Session, dir: &Path) -> Result<Rc<Journals>, Failure> {
-        if let Some(known) = session.journals.get(dir) {
+        if let Some(known) = session.journal_cache.get(dir) {
             return Ok(Rc::clone(known));
         }
         let mut journals = Journals { dir: dir.to_path_buf(), ..Journals::default() };
-        let read = match journals.list() {
+        let read = match journals.list_files() {
             Ok(files) => files.iter().map(|file| Journal::read(file, session.access)).collect(),
             Err(failure) => vec![Err(failure)],
         };
@@ -58,17 +58,17 @@ impl Journals {
                 // There is no directory, or a starting engine has removed the file.
                 Err(failure) if failure.is_not_found() => {}
                 Err(failure) => {
-                    journals.has_failed = true;
-                    session.fail(failure)?;
+                    journals.has_read_error = true;
+                    session.report_failure(failure)?;
                 }
             }
         }
         let journals = Rc::new(journals);
-        session.journals.insert(dir.to_path_buf(), Rc::clone(&journals));
+        session.journal_cache.insert(dir.to_path_buf(), Rc::clone(&journals));
         Ok(journals)
     }
 
-    fn list(&mut self) -> Result<Vec<Segment>, Failure> {
+    fn list_files(&mut self) -> Result<Vec<Segment>, Failure> {
         let is_quarantine = discover::is_quarantine(&self.dir);
         let mut files = Vec::new();
         for (entry, _) in discover::list(&self.dir)? {
@@ -88,30 +88,30 @@ impl Journals {
                 }
                 None => "not a journal file name",
             };
-            self.ignored.push(format!("{}: ignored, {why}", EscapedPath(&path)));
+            self.ignored_entry_messages.push(format!("{}: ignored, {why}", EscapedPath(&path)));
         }
         files.sort();
         Ok(files
             .into_iter()
-            .map(|(_, path)| Segment::unnamed(path, SymlinkPolicy::Refuse))
+            .map(|(_, path)| Segment::without_offset(path, SymlinkPolicy::Refuse))
             .collect())
     }
 
     /// Returns all journals, with a placeholder for each of the `count` journals in the catalog
     /// that is missing or blank.
-    pub(crate) fn including_missing(&self, count: u16) -> Vec<Rc<Journal>> {
+    pub(crate) fn all_with_placeholders_for_missing(&self, count: u16) -> Vec<Rc<Journal>> {
         let is_listed = |journal: &Journal| {
             kind::journal_shard(&journal.file.path).is_some_and(|shard| shard < count.into())
         };
-        let present = self.all.iter().map(|journal| match journal.head {
-            HeadState::Blank if is_listed(journal) => {
-                Rc::new(Journal::missing(journal.file.path.clone()))
+        let present = self.all.iter().map(|journal| match journal.file_header {
+            FileHeaderState::Blank if is_listed(journal) => {
+                Rc::new(Journal::placeholder_for_missing_file(journal.file.path.clone()))
             }
             _ => Rc::clone(journal),
         });
         let paths = (0..count).map(|shard| self.dir.join(journal_file_name(shard.into())));
-        let absent = paths.filter(|path| !self.has_failed && path.symlink_metadata().is_err());
-        present.chain(absent.map(|path| Rc::new(Journal::missing(path)))).collect()
+        let absent = paths.filter(|path| !self.has_read_error && path.symlink_metadata().is_err());
+        present.chain(absent.map(|path| Rc::new(Journal::placeholder_for_missing_file(path)))).collect()
     }
 
     /// The records of one partition, in order.
@@ -126,7 +126,7 @@ impl Journals {
 
     /// Returns the journal from which a partition is replayed: the one with its newest record. Any
     /// other journal with records of that partition was restored from an earlier run.
-    pub(crate) fn newest_of(&self, incarnation: u64) -> Option<&Rc<Journal>> {
+    pub(crate) fn journal_with_newest_record(&self, incarnation: u64) -> Option<&Rc<Journal>> {
         self.all
             .iter()
             .max_by_key(|it| it.records_of(incarnation).last().map(|last| last.base_timestamp))
@@ -141,7 +141,7 @@ impl Journals {
         if self.was_loss_reported.replace(true) {
             return Ok(());
         }
-        for journal in self.all.iter().filter(|journal| journal.has_loss()) {
+        for journal in self.all.iter().filter(|journal| journal.has_lost_synced_records()) {
             report_loss(session, &journal.file.path)?;
         }
         Ok(())
@@ -155,8 +155,8 @@ impl Journals {
 
 /// Reports that synced records of the journal at `path` are unreadable.
 pub(super) fn report_loss(session: &mut Session, path: &Path) -> Result<(), Failure> {
-    session.damage_found();
-    session.report(format_args!(
+    session.record_damage();
+    session.print_diagnostic(format_args!(
         "{}: damaged, so the last batches of its partitions may be missing; run corelog-dump \
          journal for details",
         EscapedPath(path)
@@ -166,7 +166,7 @@ pub(super) fn report_loss(session: &mut Session, path: &Path) -> Result<(), Fail
 /// The journal files that are in `dir` now. The directory need not exist.
 pub(crate) fn files_in(dir: &Path) -> Result<Vec<Segment>, Failure> {
     let mut journals = Journals { dir: dir.to_owned(), ..Journals::default() };
-    match journals.list() {
+    match journals.list_files() {
         Err(failure) if failure.is_not_found() => Ok(Vec::new()),
         files => files,
     }

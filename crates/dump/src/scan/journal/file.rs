@@ -27,14 +27,14 @@ use crate::source::{AccessOptions, Source, SymlinkPolicy};
 #[derive(Debug)]
 pub(crate) struct Journal {
     pub(crate) file: Segment,
-    pub(crate) bytes: u64,
+    pub(crate) file_bytes: u64,
     /// Whether an engine holds the file's lock, or the file changed during the read.
-    pub(crate) is_live: bool,
-    pub(crate) head: HeadState,
+    pub(crate) is_in_use: bool,
+    pub(crate) file_header: FileHeaderState,
     /// Whether one of the file header's two slots is damaged. This loses nothing, because the other
     /// is valid.
-    pub(crate) has_damaged_slot: bool,
-    pub(crate) ring: Ring,
+    pub(crate) has_damaged_header_slot: bool,
+    pub(crate) ring: RingContents,
     /// The number of bytes that the device failed to read.
     pub(crate) unreadable_bytes: u64,
     reader: RefCell<Option<Source>>,
@@ -42,41 +42,41 @@ pub(crate) struct Journal {
 
 /// The state of the header at the start of a journal file.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum HeadState {
+pub(crate) enum FileHeaderState {
     Valid(JournalHead),
     /// The file holds only zeros: its creation was not completed.
     Blank,
     /// Holds the reason why the header is unusable. Without it, no record can be identified.
-    Lost(String),
+    Unusable(String),
 }
 
 /// The contents of the journal's ring. Positions are logical: they keep growing when the ring wraps
 /// around.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ring {
+pub(crate) struct RingContents {
     /// Sorted by incarnation, then by position.
     pub(crate) records: Vec<JournalRecord>,
     /// Ranges that were synced but hold no identifiable records.
-    pub(crate) lost: Vec<Range<u64>>,
-    pub(crate) synced: u64,
+    pub(crate) lost_position_ranges: Vec<Range<u64>>,
+    pub(crate) synced_position: u64,
     /// The position of the first invalid data at or above `synced`, or else the end.
-    pub(crate) torn_from: u64,
-    pub(crate) end: u64,
+    pub(crate) torn_start_position: u64,
+    pub(crate) end_position: u64,
 }
 
 impl Journal {
     /// Reads and verifies `file`.
     pub(crate) fn read(file: &Segment, access: AccessOptions) -> Result<Journal, Failure> {
-        file.open_whole(access)?.retry_if_truncated(|source| {
-            let first = Journal::read_once(file, source, source.is_live())?;
-            if first.is_live || first.verdict() == Verdict::Clean {
+        file.open_for_full_scan(access)?.retry_if_truncated(|source| {
+            let first = Journal::read_once(file, source, source.is_locked())?;
+            if first.is_in_use || first.verdict() == Verdict::Clean {
                 return Ok(first);
             }
             // The apparent damage may be a concurrent write by an engine in another container,
             // whose lock is not visible here. Read again: real damage gives the same result twice.
             source.refresh()?;
             let second = Journal::read_once(file, source, false)?;
-            if first.head == second.head && first.ring == second.ring {
+            if first.file_header == second.file_header && first.ring == second.ring {
                 return Ok(first);
             }
             source.refresh()?;
@@ -85,19 +85,19 @@ impl Journal {
     }
 
     /// Returns a placeholder for a journal that the catalog lists but that is missing at `path`.
-    pub(crate) fn missing(path: PathBuf) -> Journal {
+    pub(crate) fn placeholder_for_missing_file(path: PathBuf) -> Journal {
         let why = "the catalog lists this journal, but the file is missing or empty";
-        Journal::new(Segment::unnamed(path, SymlinkPolicy::Refuse), HeadState::Lost(why.to_owned()))
+        Journal::new(Segment::without_offset(path, SymlinkPolicy::Refuse), FileHeaderState::Unusable(why.to_owned()))
     }
 
-    fn new(file: Segment, head: HeadState) -> Journal {
-        let (ring, reader) = (Ring::default(), RefCell::default());
+    fn new(file: Segment, head: FileHeaderState) -> Journal {
+        let (ring, reader) = (RingContents::default(), RefCell::default());
         Journal {
             file,
-            bytes: 0,
-            is_live: false,
-            head,
-            has_damaged_slot: false,
+            file_bytes: 0,
+            is_in_use: false,
+            file_header: head,
+            has_damaged_header_slot: false,
             ring,
             unreadable_bytes: 0,
             reader,
@@ -105,52 +105,52 @@ impl Journal {
     }
 
     fn read_once(file: &Segment, source: &mut Source, is_live: bool) -> Result<Journal, Failure> {
-        let mut journal = Journal::new(file.clone(), read_head(file, source)?);
-        (journal.bytes, journal.is_live) = (source.len(), is_live);
-        if let HeadState::Valid(mut head) = journal.head {
+        let mut journal = Journal::new(file.clone(), read_file_header(file, source)?);
+        (journal.file_bytes, journal.is_in_use) = (source.len(), is_live);
+        if let FileHeaderState::Valid(mut head) = journal.file_header {
             let ring = read_ring(file, source, &head)?;
             source.check_not_truncated()?;
             source.refresh()?;
-            if let HeadState::Valid(after) = read_head(file, source)? {
-                journal.is_live |= after != head;
+            if let FileHeaderState::Valid(after) = read_file_header(file, source)? {
+                journal.is_in_use |= after != head;
                 head.start = head.start.max(after.start);
                 head.synced = head.synced.max(head.start);
             }
-            let blocks = source.unreadable().into_iter().flat_map(|range| range.step_by(BLOCK));
+            let blocks = source.unreadable_ranges().into_iter().flat_map(|range| range.step_by(BLOCK));
             let blocks: Vec<u64> =
                 blocks.filter_map(|at| at.checked_sub(JOURNAL_RING_AT)).collect();
-            journal.ring = Ring::scan(&head, &ring, &blocks, journal.is_live);
-            journal.head = HeadState::Valid(head);
-            journal.has_damaged_slot = !journal.is_live && has_damaged_slot(source)?;
+            journal.ring = RingContents::scan(&head, &ring, &blocks, journal.is_in_use);
+            journal.file_header = FileHeaderState::Valid(head);
+            journal.has_damaged_header_slot = !journal.is_in_use && has_damaged_header_slot(source)?;
         }
-        journal.unreadable_bytes = source.unreadable().iter().map(|r| r.end - r.start).sum();
+        journal.unreadable_bytes = source.unreadable_ranges().iter().map(|r| r.end - r.start).sum();
         Ok(journal)
     }
 
-    pub(crate) fn valid_head(&self) -> Option<&JournalHead> {
-        match &self.head {
-            HeadState::Valid(head) => Some(head),
-            HeadState::Blank | HeadState::Lost(_) => None,
+    pub(crate) fn valid_file_header(&self) -> Option<&JournalHead> {
+        match &self.file_header {
+            FileHeaderState::Valid(head) => Some(head),
+            FileHeaderState::Blank | FileHeaderState::Unusable(_) => None,
         }
     }
 
     /// Whether some synced records cannot be identified, so that any of the journal's partitions
     /// may have lost batches.
-    pub(crate) fn has_loss(&self) -> bool {
-        matches!(self.head, HeadState::Lost(_)) || !self.ring.lost.is_empty()
+    pub(crate) fn has_lost_synced_records(&self) -> bool {
+        matches!(self.file_header, FileHeaderState::Unusable(_)) || !self.ring.lost_position_ranges.is_empty()
     }
 
     /// Whether `record` may be part of an interrupted write. If synced data was lost, the engine
     /// treats no record as torn.
     pub(crate) fn may_be_torn(&self, record: &JournalRecord) -> bool {
-        record.position >= self.ring.torn_from && self.ring.lost.is_empty()
+        record.position >= self.ring.torn_start_position && self.ring.lost_position_ranges.is_empty()
     }
 
     pub(crate) fn verdict(&self) -> Verdict {
         let broken = || self.ring.records.iter().filter(|record| !record.is_intact);
-        if self.has_loss() || broken().any(|record| !self.may_be_torn(record)) {
+        if self.has_lost_synced_records() || broken().any(|record| !self.may_be_torn(record)) {
             Verdict::Corrupt
-        } else if self.ring.torn_from < self.ring.end {
+        } else if self.ring.torn_start_position < self.ring.end_position {
             Verdict::TornTail
         } else {
             Verdict::Clean
@@ -159,7 +159,7 @@ impl Journal {
 
     /// Converts a journal position to a file position.
     pub(crate) fn file_position_of(&self, position: u64) -> u64 {
-        self.valid_head().map_or(0, |head| JOURNAL_RING_AT + position % head.size)
+        self.valid_file_header().map_or(0, |head| JOURNAL_RING_AT + position % head.size)
     }
 
     /// The records of one partition, in order.
@@ -179,12 +179,12 @@ impl Journal {
     ) -> Result<Option<T>, Failure> {
         let mut reader = self.reader.borrow_mut();
         if reader.is_none() {
-            match self.file.open(AccessOptions { map: false, progress: false, ..access }) {
+            match self.file.open(AccessOptions { use_mmap: false, show_progress: false, ..access }) {
                 Err(failure) if failure.is_not_found() => {}
                 opened => reader.insert(opened?).set_pattern(AccessPattern::Sparse),
             }
         }
-        let (Some(source), Some(head)) = (reader.as_mut(), self.valid_head()) else {
+        let (Some(source), Some(head)) = (reader.as_mut(), self.valid_file_header()) else {
             return Ok(None);
         };
         let (at, len) = (self.file_position_of(record.position), record.batch.len());
@@ -198,11 +198,11 @@ impl Journal {
     }
 }
 
-impl Ring {
-    fn scan(head: &JournalHead, bytes: &[u8], unreadable: &[u64], is_live: bool) -> Ring {
+impl RingContents {
+    fn scan(head: &JournalHead, bytes: &[u8], unreadable: &[u64], is_live: bool) -> RingContents {
         let JournalScan { records, lost, synced, torn_from, end, .. } =
             scan_journal(head, bytes, unreadable);
-        let mut ring = Ring { records, lost, synced, torn_from, end };
+        let mut ring = RingContents { records, lost_position_ranges: lost, synced_position: synced, torn_start_position: torn_from, end_position: end };
         if is_live {
             // The read races with the engine. A group that was read late may claim that earlier
             // blocks are synced, although those blocks were read before the engine wrote them.
@@ -215,32 +215,32 @@ impl Ring {
     /// Drops everything from the first damaged record or gap at or above `synced`.
     fn truncate_at_first_damage(&mut self, synced: u64) {
         let broken = self.records.iter().find(|r| !r.is_intact && r.position >= synced);
-        let gap = self.lost.iter().find(|lost| lost.end > synced).map(|lost| lost.start);
+        let gap = self.lost_position_ranges.iter().find(|lost| lost.end > synced).map(|lost| lost.start);
         let breaks = broken.map(|record| record.position).into_iter().chain(gap);
-        let end = breaks.fold(self.torn_from, u64::min).max(synced);
-        (self.synced, self.torn_from, self.end) = (synced, end, end);
+        let end = breaks.fold(self.torn_start_position, u64::min).max(synced);
+        (self.synced_position, self.torn_start_position, self.end_position) = (synced, end, end);
         self.records.retain(|record| record.position < end);
-        self.lost.retain_mut(|lost| {
+        self.lost_position_ranges.retain_mut(|lost| {
             lost.end = lost.end.min(synced);
             !lost.is_empty()
         });
     }
 }
 
-fn has_damaged_slot(source: &mut Source) -> Result<bool, Failure> {
+fn has_damaged_header_slot(source: &mut Source) -> Result<bool, Failure> {
     let mut slots = source.window(0, JOURNAL_RING_AT)?.chunks(SLOT_LEN).take(2);
     Ok(slots.any(|slot| JournalHead::pick(slot, &[0; SLOT_LEN]).is_err()))
 }
 
-pub(super) fn read_head(file: &Segment, source: &mut Source) -> Result<HeadState, Failure> {
+pub(super) fn read_file_header(file: &Segment, source: &mut Source) -> Result<FileHeaderState, Failure> {
     loop {
         let slots = source.window(0, JOURNAL_RING_AT)?;
         let (a, b) = slots.split_at(slots.len().min(SLOT_LEN));
         let picked = JournalHead::pick(a, &b[..b.len().min(SLOT_LEN)]);
         let why = match picked {
-            Ok(Some((head, _))) if head.is_plausible() => return Ok(HeadState::Valid(head)),
+            Ok(Some((head, _))) if head.is_plausible() => return Ok(FileHeaderState::Valid(head)),
             Ok(Some(_)) => "the head holds values that no engine writes".to_owned(),
-            Ok(None) if source.is_zero_to_end(0)? => return Ok(HeadState::Blank),
+            Ok(None) if source.is_zero_to_end(0)? => return Ok(FileHeaderState::Blank),
             Ok(None) => "the head is zeroed, but the ring holds data".to_owned(),
             Err(why @ SlotError::UnknownVersion { .. }) => {
                 return Err(Failure::unusable_path(&file.path, why.to_string()));
@@ -248,7 +248,7 @@ pub(super) fn read_head(file: &Segment, source: &mut Source) -> Result<HeadState
             Err(why) => why.to_string(),
         };
         if !source.wait_if_being_written()? {
-            return Ok(HeadState::Lost(why));
+            return Ok(FileHeaderState::Unusable(why));
         }
     }
 }
@@ -263,7 +263,7 @@ fn read_ring(file: &Segment, source: &mut Source, head: &JournalHead) -> Result<
     let from = head.start % head.size;
     for part in [from..from + used, 0..(from + used).saturating_sub(head.size)] {
         let end = JOURNAL_RING_AT + part.end.min(len);
-        let mut at = source.next_data(JOURNAL_RING_AT + part.start);
+        let mut at = source.position_after_hole(JOURNAL_RING_AT + part.start);
         while at < end {
             let window = source.window(at, 1)?;
             for block in window[..window.len().min((end - at) as usize)].chunks(BLOCK) {
@@ -272,7 +272,7 @@ fn read_ring(file: &Segment, source: &mut Source, head: &JournalHead) -> Result<
                 }
                 at += block.len() as u64;
             }
-            at = source.next_data(at);
+            at = source.position_after_hole(at);
         }
     }
     Ok(ring)

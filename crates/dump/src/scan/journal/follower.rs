@@ -9,7 +9,7 @@ use corelog_format::layout::journal_group as group;
 use corelog_format::{Batch, JOURNAL_RING_AT, JournalHead};
 use corelog_io::BLOCK;
 
-use super::file::{HeadState, Journal, read_head};
+use super::file::{FileHeaderState, Journal, read_file_header};
 use super::directory::report_loss;
 use crate::failure::Failure;
 use crate::scan::visit::BatchLocation;
@@ -20,71 +20,71 @@ use crate::source::{AccessOptions, Source};
 
 /// A longer record group (the records of one journal write) counts as damage. An engine writes at
 /// most 512 KiB per group.
-const GROUP_BYTES_MAX: u64 = 64 << 20;
+const RECORD_GROUP_BYTES_MAX: u64 = 64 << 20;
 /// Read-ahead begins after this many bytes, so that a quiet journal costs only small reads.
-const READ_AHEAD_AFTER: u64 = 32 << 10;
+const BYTES_BEFORE_READ_AHEAD: u64 = 32 << 10;
 
 /// A verified journal record.
-pub(crate) struct Record<'a> {
-    /// The position of the record's group, for [`JournalFeed::rewind`].
-    pub(crate) group: u64,
+pub(crate) struct VerifiedRecord<'a> {
+    /// The position of the record's group, for [`JournalFollower::rewind`].
+    pub(crate) group_position: u64,
     pub(crate) incarnation: u64,
-    pub(crate) at: BatchLocation<'a>,
+    pub(crate) location: BatchLocation<'a>,
     pub(crate) batch: Batch<'a>,
 }
 
 /// The callback for each record.
-pub(crate) type OnRecord<'f> = dyn FnMut(&mut Session, Record<'_>) -> Result<(), Failure> + 'f;
+pub(crate) type OnRecord<'f> = dyn FnMut(&mut Session, VerifiedRecord<'_>) -> Result<(), Failure> + 'f;
 
 /// A cursor that reads one journal file as it grows.
-pub(crate) struct JournalFeed {
+pub(crate) struct JournalFollower {
     file: Segment,
     source: Source,
     /// The position of the next group.
     position: u64,
     /// The position of the oldest group that the engine still keeps.
-    start: u64,
+    oldest_position: u64,
     /// The position up to which the journal was synced. An invalid group below it is damage. An
     /// invalid group at or above it marks the current end of the journal.
-    synced: u64,
-    has_lost_head: bool,
+    synced_position: u64,
+    is_file_header_unusable: bool,
     was_loss_reported: bool,
 }
 
-impl JournalFeed {
+impl JournalFollower {
     /// Opens the journal at its oldest group. `access` must not map files.
-    pub(crate) fn open(file: Segment, access: AccessOptions) -> Result<JournalFeed, Failure> {
+    pub(crate) fn open(file: Segment, access: AccessOptions) -> Result<JournalFollower, Failure> {
         let source = file.open(access)?;
         source.bypass_page_cache();
         // The synced position in the file header lags behind the real one, and stays behind after a
         // crash. If no engine is running, get the real position by scanning the journal.
-        let synced = if source.is_live() { 0 } else { Journal::read(&file, access)?.ring.synced };
+        let synced = if source.is_locked() { 0 } else { Journal::read(&file, access)?.ring.synced_position };
         let (has_lost_head, was_loss_reported) = (false, false);
-        Ok(JournalFeed {
+        Ok(JournalFollower {
             file,
             source,
             position: 0,
-            start: 0,
-            synced,
-            has_lost_head,
+            oldest_position: 0,
+            synced_position: synced,
+            is_file_header_unusable: has_lost_head,
             was_loss_reported,
         })
     }
 
     /// Whether the open file is still at its path. False once a restarted engine has replayed and
     /// removed it.
-    pub(crate) fn is_current(&self) -> bool {
-        self.source.is_at(&self.file.path)
+    pub(crate) fn is_file_still_at_path(&self) -> bool {
+        self.source.is_same_file_as(&self.file.path)
     }
 
     /// The position of the oldest group that can still be read.
-    pub(crate) fn start(&self) -> u64 {
-        self.start
+    pub(crate) fn oldest_position(&self) -> u64 {
+        self.oldest_position
     }
 
     /// The position of the next group.
     pub(crate) fn position(&self) -> u64 {
-        self.position.max(self.start)
+        self.position.max(self.oldest_position)
     }
 
     /// Moves back to the record group at `position`, if the read position is already past it.
@@ -94,8 +94,8 @@ impl JournalFeed {
 
     /// Returns the journal's current end position, reading only the newest record groups. The read
     /// position does not change.
-    pub(crate) fn end(&mut self, session: &mut Session) -> Result<u64, Failure> {
-        let Some(head) = self.head(session)? else { return Ok(0) };
+    pub(crate) fn find_end_position(&mut self, session: &mut Session) -> Result<u64, Failure> {
+        let Some(head) = self.reread_file_header(session)? else { return Ok(0) };
         let position = std::mem::replace(&mut self.position, head.synced);
         self.read_to(session, head.start + head.size, &mut |_, _| Ok(()))?;
         Ok(std::mem::replace(&mut self.position, position))
@@ -109,12 +109,12 @@ impl JournalFeed {
         limit: u64,
         on: &mut OnRecord<'_>,
     ) -> Result<bool, Failure> {
-        let Some(head) = self.head(session)? else { return Ok(false) };
+        let Some(head) = self.reread_file_header(session)? else { return Ok(false) };
         self.position = self.position();
         let (began, mut is_in_damage) = (self.position, false);
         while self.position < limit && !(head.is_closed && self.position >= head.synced) {
-            let (position, is_synced) = (self.position, self.position < self.synced);
-            if position - began >= READ_AHEAD_AFTER {
+            let (position, is_synced) = (self.position, self.position < self.synced_position);
+            if position - began >= BYTES_BEFORE_READ_AHEAD {
                 self.source.set_pattern(AccessPattern::Sequential);
             }
             let found = read_group(&mut self.source, &self.file, &head, position)?;
@@ -122,12 +122,12 @@ impl JournalFeed {
             if !is_intact && !is_synced {
                 break;
             }
-            self.position = found.as_ref().map_or(position + BLOCK as u64, |it| it.next);
+            self.position = found.as_ref().map_or(position + BLOCK as u64, |it| it.next_group_position);
             found.into_iter().flat_map(|it| it.records).try_for_each(|it| on(session, it))?;
             if !is_intact && !is_in_damage {
                 // The engine may have reused this group's space since the file header was read. The
                 // invalid bytes are then not damage.
-                if self.head(session)?.is_none_or(|now| now.start > position) {
+                if self.reread_file_header(session)?.is_none_or(|now| now.start > position) {
                     return Ok(true);
                 }
                 self.report_loss(session)?;
@@ -140,8 +140,8 @@ impl JournalFeed {
     }
 
     /// Returns `None` while the file is being created, or if its header is unusable.
-    fn head(&mut self, session: &mut Session) -> Result<Option<JournalHead>, Failure> {
-        if self.has_lost_head {
+    fn reread_file_header(&mut self, session: &mut Session) -> Result<Option<JournalHead>, Failure> {
+        if self.is_file_header_unusable {
             return Ok(None);
         }
         self.source.set_pattern(AccessPattern::Sparse);
@@ -149,16 +149,16 @@ impl JournalFeed {
         // header.
         for _ in 0..2 {
             self.source.refresh()?;
-            match read_head(&self.file, &mut self.source)? {
-                HeadState::Valid(head) => {
-                    (self.start, self.synced) = (head.start, self.synced.max(head.synced));
+            match read_file_header(&self.file, &mut self.source)? {
+                FileHeaderState::Valid(head) => {
+                    (self.oldest_position, self.synced_position) = (head.start, self.synced_position.max(head.synced));
                     return Ok(Some(head));
                 }
-                HeadState::Blank => return Ok(None),
-                HeadState::Lost(_) => {}
+                FileHeaderState::Blank => return Ok(None),
+                FileHeaderState::Unusable(_) => {}
             }
         }
-        self.has_lost_head = true;
+        self.is_file_header_unusable = true;
         self.report_loss(session).map(|()| None)
     }
 
@@ -171,12 +171,12 @@ impl JournalFeed {
 }
 
 /// The records of one journal write, whose group header is intact.
-struct Group<'a> {
+struct RecordGroup<'a> {
     /// The records that verify.
-    records: Vec<Record<'a>>,
+    records: Vec<VerifiedRecord<'a>>,
     is_intact: bool,
     /// The position of the next group.
-    next: u64,
+    next_group_position: u64,
 }
 
 /// Reads the group at `position`.
@@ -185,22 +185,22 @@ fn read_group<'a>(
     file: &'a Segment,
     head: &JournalHead,
     position: u64,
-) -> Result<Option<Group<'a>>, Failure> {
+) -> Result<Option<RecordGroup<'a>>, Failure> {
     let byte = JOURNAL_RING_AT + position % head.size;
     let header = head.parse_group(position, source.window(byte, group::LEN as u64)?);
-    let Some((len, _)) = header.filter(|(len, _)| *len <= GROUP_BYTES_MAX) else { return Ok(None) };
+    let Some((len, _)) = header.filter(|(len, _)| *len <= RECORD_GROUP_BYTES_MAX) else { return Ok(None) };
     let Some(bytes) = source.window(byte, len)?.get(..len as usize) else { return Ok(None) };
     let (mut records, mut is_intact, mut done) = (Vec::new(), true, group::LEN);
     for (record, batch) in head.group_records(position, len, bytes) {
         let (incarnation, batch_byte) = (record.incarnation, byte + record.batch.start as u64);
         let at = BatchLocation {
-            journal: Some(incarnation),
+            journal_record_incarnation: Some(incarnation),
             ..BatchLocation::in_segment(file, batch_byte)
         };
-        records.extend(batch.map(|batch| Record { group: position, incarnation, at, batch }));
+        records.extend(batch.map(|batch| VerifiedRecord { group_position: position, incarnation, location: at, batch }));
         is_intact &= record.is_intact;
         done = record.batch.end;
     }
     is_intact &= done == bytes.len();
-    Ok(Some(Group { records, is_intact, next: head.next_group(position + len) }))
+    Ok(Some(RecordGroup { records, is_intact, next_group_position: head.next_group(position + len) }))
 }

@@ -24,7 +24,7 @@ pub(crate) struct BacklogMerge<'a> {
     order: Order,
     /// The offsets of the latest consecutive records that an engine drained to the segments and
     /// overwrote before they could be read.
-    drained: Option<Range<u64>>,
+    unvisited_drained_offsets: Option<Range<u64>>,
 }
 
 impl<'a> BacklogMerge<'a> {
@@ -39,13 +39,13 @@ impl<'a> BacklogMerge<'a> {
         if order == Order::Backwards {
             remaining.reverse();
         }
-        BacklogMerge { partition, remaining: remaining.into(), selection, order, drained: None }
+        BacklogMerge { partition, remaining: remaining.into(), selection, order, unvisited_drained_offsets: None }
     }
 
     /// Visits the backlog's batches that come before the segment batch at `offset`, or all
     /// remaining ones for `None`. A batch that has reached the segment since the journal was read
     /// is visited only there.
-    pub(crate) fn visit_before(
+    pub(crate) fn visit_batches_before(
         &mut self,
         session: &mut Session,
         offset: Option<u64>,
@@ -70,7 +70,7 @@ impl<'a> BacklogMerge<'a> {
                 let (path, journal) = (&journal.file.path, Some(record.incarnation));
                 match selection.may_match_batch(batch.header()) {
                     true => {
-                        on(session, BatchLocation { path, position, journal, names: None }, batch)
+                        on(session, BatchLocation { path, position, journal_record_incarnation: journal, names: None }, batch)
                     }
                     false => Ok(Flow::Continue),
                 }
@@ -80,7 +80,7 @@ impl<'a> BacklogMerge<'a> {
                 Some(Flow::Stop) => return Ok(Flow::Stop),
                 None => {
                     let (start, end) = (record.base_offset, end_offset(&record));
-                    let run = self.drained.get_or_insert(start..end);
+                    let run = self.unvisited_drained_offsets.get_or_insert(start..end);
                     *run = run.start.min(start)..run.end.max(end);
                 }
             }
@@ -95,11 +95,11 @@ impl<'a> BacklogMerge<'a> {
         session: &mut Session,
         on: &mut OnBatch<'_>,
     ) -> Result<Flow, Failure> {
-        let Some(run) = self.drained.take() else { return Ok(Flow::Continue) };
+        let Some(run) = self.unvisited_drained_offsets.take() else { return Ok(Flow::Continue) };
         let selected = &self.selection.offsets;
         let offsets = run.start.max(selected.start)..run.end.min(selected.end);
         let selection = Selection { offsets, ..self.selection.clone() };
-        let relisted = discover::relist(&self.partition.dir);
+        let relisted = discover::relist_partition(&self.partition.dir);
         let now = relisted.as_ref().unwrap_or(self.partition);
         visit_partition(session, now, Backlog::default(), Some(run), &selection, self.order, on)
     }

@@ -14,7 +14,7 @@ use crate::source::{AccessOptions, discover};
 
 /// Returns the offset above which the `records` of the partition in `dir` are obsolete, because a
 /// restore or an accepted loss has caused their offsets to be reassigned.
-pub(super) fn superseded_from(
+pub(super) fn first_reassigned_offset(
     dir: &Path,
     durable: &DurableState,
     access: AccessOptions,
@@ -35,7 +35,7 @@ pub(super) fn superseded_from(
     let may_follow_loss = forks.last() >= Some(&mark.next_offset)
         || names.iter().any(|it| matches!(SegmentNote::parse(it), Some((_, SegmentNote::Damaged))));
     for fork in forks.into_iter().filter(|fork| *fork < end_offset(last)) {
-        let reissued_us = match Some(fork) < durable.first_retained() {
+        let reissued_us = match Some(fork) < durable.first_local_offset() {
             true => (first.base_offset <= fork && (mark.position > 0 || !may_follow_loss))
                 .then_some(mark.last_timestamp),
             false => timestamp_at(dir, durable, access, fork)?,
@@ -57,19 +57,19 @@ fn timestamp_at(
     access: AccessOptions,
     offset: u64,
 ) -> Result<Option<u64>, Failure> {
-    let Some(partition) = discover::relist(dir) else { return Ok(None) };
+    let Some(partition) = discover::relist_partition(dir) else { return Ok(None) };
     let mut segments = partition.segments.iter();
-    let Some(segment) = segments.rfind(|it| it.named_offset.is_some_and(|first| first <= offset))
+    let Some(segment) = segments.rfind(|it| it.offset_in_name.is_some_and(|first| first <= offset))
     else {
         return Ok(None);
     };
-    let (facts, mut timestamp) = (durable_mark::segment_facts(&partition, segment, durable), None);
+    let (expectations, mut timestamp) = (durable_mark::segment_expectations(&partition, segment, durable), None);
     segment.open(access)?.retry_if_truncated(|source| {
         let walked =
             walk_from(
                 source,
-                facts,
-                BatchBoundary::segment_start(facts),
+                expectations,
+                BatchBoundary::segment_start(expectations),
                 &mut |event| match event {
                     WalkEvent::Batch { batch, .. }
                         if batch.header().end_offset() > Some(offset) =>

@@ -15,7 +15,7 @@ impl EngineBuilder {
     /// machine](Self::state_machine), whose embedder restores the lost batches from its own log,
     /// such as Raft's.
     pub fn accept_journal_loss(mut self, accept: bool) -> Self {
-        self.open_rules.accept_journal_loss = accept;
+        self.partition_open_rules.accept_journal_loss = accept;
         self
     }
 
@@ -63,7 +63,7 @@ impl EngineBuilder {
     /// With 0, the journal takes every batch that fits. By default the threshold is 8, and the
     /// journal also takes batches whenever that is cheaper for the device.
     pub fn journal_above(mut self, partitions: usize) -> Self {
-        self.journal_above = Some(partitions);
+        self.journal_partition_threshold = Some(partitions);
         self
     }
 
@@ -86,7 +86,7 @@ impl EngineBuilder {
         let bytes = corelog_io::align_down(value as u64);
         let is_automatic = self.journal_on_demand && !self.journal && !self.replica;
         let settings =
-            JournalSettings { bytes, direct_partitions: self.journal_above, is_automatic };
+            JournalSettings { file_bytes: bytes, unjournaled_partitions_max: self.journal_partition_threshold, is_created_on_demand: is_automatic };
         Ok((self.journal || is_automatic).then_some(settings))
     }
 }

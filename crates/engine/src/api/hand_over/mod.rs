@@ -28,7 +28,7 @@ use crate::lifecycle::tier::bucket_reader::CONCURRENT_PARTITIONS_MAX;
 use crate::lifecycle::tier::settings::Tier;
 
 /// The pause between checks while the hand-over makes no progress.
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Opens the engine of `builder` with `tier`, seals and uploads every segment, publishes the
 /// consumer offsets, the catalog and the embedder's files, and closes the engine. A
@@ -66,16 +66,16 @@ pub fn hand_over_while(
 ) -> Result<HandOverProgress, HandOverError> {
     let store = MonitoredStore::new(Arc::clone(&tier.store));
     let mut tier = tier.clone().offsets_every(Duration::ZERO).local_bytes(u64::MAX).local_age(None);
-    (tier.store, tier.seals_immediately) = (Arc::new(store.clone()), true);
+    (tier.store, tier.seals_segments_immediately) = (Arc::new(store.clone()), true);
     let engine = builder.one_off().open_lazily(false).tier(tier.clone()).open()?;
     let client = engine.client();
     if client.catalog().applied().is_some() {
         return Err(HandOverError::Member);
     }
-    let entries = client.control.catalog.model().entries();
+    let entries = client.control.catalog.model().partition_entries();
     let pending: VecDeque<_> =
         entries.into_iter().map(|entry| (entry.id, entry.incarnation)).collect();
-    reject_truncated_tails(&client, &pending, timeout)?;
+    fail_on_unaccepted_tail_loss(&client, &pending, timeout)?;
     let progress = HandOverProgress { partitions: pending.len(), ..HandOverProgress::default() };
     let pending_reason = RefCell::new("the store does not respond".to_owned());
     let run = HandOverRun {
@@ -84,16 +84,16 @@ pub fn hand_over_while(
         tier,
         store,
         progress: Cell::new(progress),
-        pending_reason,
+        why_still_pending: pending_reason,
     };
-    block_on(or(run.verify(pending), run.supervise(timeout, waits)))?;
+    block_on(or(run.wait_until_all_is_in_bucket(pending), run.report_progress_until_stalled(timeout, waits)))?;
     engine.close_blocking()?;
     Ok(run.progress())
 }
 
 /// Fails if recovery has truncated messages whose loss was not accepted, because their only copy is
 /// in this directory's quarantine.
-fn reject_truncated_tails(
+fn fail_on_unaccepted_tail_loss(
     client: &Client,
     partitions: &VecDeque<(PartitionId, u64)>,
     timeout: Duration,
@@ -115,7 +115,7 @@ struct HandOverRun {
     object_verifier: ObjectVerifier,
     progress: Cell<HandOverProgress>,
     /// What the bucket lacked at the last failed check, for the timeout's error message.
-    pending_reason: RefCell<String>,
+    why_still_pending: RefCell<String>,
 }
 
 impl HandOverRun {
@@ -128,14 +128,14 @@ impl HandOverRun {
         }
     }
 
-    async fn verify(&self, mut pending: VecDeque<(PartitionId, u64)>) -> Result<(), HandOverError> {
-        self.check_conditions().await?;
-        self.await_catalog().await?;
+    async fn wait_until_all_is_in_bucket(&self, mut pending: VecDeque<(PartitionId, u64)>) -> Result<(), HandOverError> {
+        self.fail_if_a_partition_cannot_upload().await?;
+        self.wait_for_catalog_upload().await?;
         while !pending.is_empty() {
             let to_check: Vec<_> =
                 pending.drain(..CONCURRENT_PARTITIONS_MAX.min(pending.len())).collect();
             let check = |&(id, incarnation): &_| {
-                verify::check_partition(
+                verify::check_partition_is_in_bucket(
                     &self.client,
                     &self.tier,
                     &self.object_verifier,
@@ -147,7 +147,7 @@ impl HandOverRun {
             for (partition, checked) in
                 to_check.iter().zip(join_all(to_check.iter().map(check)).await)
             {
-                match self.handle_check_result(checked)? {
+                match self.value_or_record_pending(checked)? {
                     Some(damaged) => {
                         progress.verified += 1;
                         progress.damaged_segments += damaged;
@@ -159,22 +159,22 @@ impl HandOverRun {
                 if self.client.control.tiering.as_ref().is_some_and(|it| it.status().is_fenced) {
                     return Err(HandOverError::NotOwner);
                 }
-                self.check_conditions().await?;
-                Delay::new(CHECK_INTERVAL).await;
+                self.fail_if_a_partition_cannot_upload().await?;
+                Delay::new(PROGRESS_CHECK_INTERVAL).await;
             }
         }
-        self.check_conditions().await?;
-        self.await_catalog().await
+        self.fail_if_a_partition_cannot_upload().await?;
+        self.wait_for_catalog_upload().await
     }
 
     /// Fails if a partition is in a condition that prevents the upload of its log.
-    async fn check_conditions(&self) -> Result<(), HandOverError> {
+    async fn fail_if_a_partition_cannot_upload(&self) -> Result<(), HandOverError> {
         let stats = loop {
             match self.client.stats().await {
                 Ok(stats) => break stats,
-                Err(error) => self.pending_reason.replace(error.to_string()),
+                Err(error) => self.why_still_pending.replace(error.to_string()),
             };
-            Delay::new(CHECK_INTERVAL).await;
+            Delay::new(PROGRESS_CHECK_INTERVAL).await;
         };
         let mut partitions = stats.shards.iter().flat_map(|shard| &shard.partitions);
         partitions.try_for_each(|(id, it)| match it.verdict(Operation::HandOver) {
@@ -186,25 +186,25 @@ impl HandOverRun {
         })
     }
 
-    async fn await_catalog(&self) -> Result<(), HandOverError> {
+    async fn wait_for_catalog_upload(&self) -> Result<(), HandOverError> {
         while self
-            .handle_check_result(verify::check_catalog(&self.client, &self.tier).await)?
+            .value_or_record_pending(verify::check_catalog_is_in_bucket(&self.client, &self.tier).await)?
             .is_none()
         {
-            Delay::new(CHECK_INTERVAL).await;
+            Delay::new(PROGRESS_CHECK_INTERVAL).await;
         }
         Ok(())
     }
 
-    fn handle_check_result<T>(
+    fn value_or_record_pending<T>(
         &self,
         checked: Result<T, VerifyError>,
     ) -> Result<Option<T>, HandOverError> {
         match checked {
             Ok(value) => return Ok(Some(value)),
             Err(VerifyError::Failed(error)) => return Err(error),
-            Err(VerifyError::Pending(pending_reason)) => {
-                self.pending_reason.replace(pending_reason)
+            Err(VerifyError::NotUploadedYet(pending_reason)) => {
+                self.why_still_pending.replace(pending_reason)
             }
         };
         Ok(None)
@@ -212,10 +212,10 @@ impl HandOverRun {
 
     /// Passes the progress to `keep_waiting` periodically. Fails when there has been no progress
     /// for `timeout`, or when `keep_waiting` returns false.
-    async fn supervise(
+    async fn report_progress_until_stalled(
         &self,
         timeout: Duration,
-        mut waits: impl FnMut(HandOverProgress, &str) -> bool,
+        mut keep_waiting: impl FnMut(HandOverProgress, &str) -> bool,
     ) -> Result<(), HandOverError> {
         let (mut last, mut since) = (self.progress(), Instant::now());
         loop {
@@ -227,11 +227,11 @@ impl HandOverRun {
                 None if !has_responded => format!("{} did not respond", self.tier.store.location()),
                 None => "the store reported no error; see the warnings in the log".to_owned(),
             };
-            let why = format!("{}; {cause}", self.pending_reason.borrow());
-            if since.elapsed() >= timeout || !waits(last, &why) {
+            let why = format!("{}; {cause}", self.why_still_pending.borrow());
+            if since.elapsed() >= timeout || !keep_waiting(last, &why) {
                 return Err(HandOverError::Stalled { timeout, why });
             }
-            Delay::new(CHECK_INTERVAL).await;
+            Delay::new(PROGRESS_CHECK_INTERVAL).await;
             if self.progress() != last {
                 (last, since) = (self.progress(), Instant::now());
             }

@@ -9,7 +9,7 @@ use corelog_io::store::{ObjectStore, Request, StoreError, StoreErrorKind, Upload
 
 /// Reads of a segment count as progress only up to this multiple of its length, so that endless
 /// retries still time out. Verifying and repairing a segment needs fewer reads.
-const READS_PER_SEGMENT_MAX: u64 = 16;
+const SEGMENT_READS_COUNTED_AS_PROGRESS: u64 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct StoreActivity {
@@ -20,16 +20,16 @@ pub(super) struct StoreActivity {
     pub(super) last_error: Option<StoreError>,
     /// For each segment, by incarnation and first offset: the most bytes that one upload attempt
     /// has written.
-    uploads: HashMap<String, u64>,
+    uploaded_bytes_by_segment: HashMap<String, u64>,
     /// Bytes of segments that were read.
     pub(super) read_bytes: u64,
     /// For each segment: the number of bytes read, and its length as far as known.
-    reads: HashMap<String, (u64, u64)>,
+    read_bytes_and_len_by_segment: HashMap<String, (u64, u64)>,
 }
 
 /// Returns the part of a log object's key that identifies its segment: the incarnation and first
 /// offset.
-fn segment_of(key: &str) -> Option<String> {
+fn segment_id_from_key(key: &str) -> Option<String> {
     Some(key.strip_suffix(".log")?.split('-').next()?.to_owned())
 }
 
@@ -48,7 +48,7 @@ impl MonitoredStore {
         self.activity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn monitor<T: 'static>(&self, request: Request<T>) -> Request<T> {
+    fn record_outcome_of<T: 'static>(&self, request: Request<T>) -> Request<T> {
         let monitored = self.clone();
         Box::pin(async move {
             let result = request.await;
@@ -64,11 +64,11 @@ impl MonitoredStore {
 
     /// Wraps a write that extends the object `key` to byte `end`, and records its progress.
     fn monitor_write(&self, key: &str, end: u64, request: Request<()>) -> Request<()> {
-        let (monitored, request) = (self.clone(), self.monitor(request));
-        let Some(segment) = segment_of(key) else { return request };
+        let (monitored, request) = (self.clone(), self.record_outcome_of(request));
+        let Some(segment) = segment_id_from_key(key) else { return request };
         Box::pin(async move {
             request.await?;
-            let StoreActivity { uploaded_bytes, uploads, .. } = &mut *monitored.activity();
+            let StoreActivity { uploaded_bytes, uploaded_bytes_by_segment: uploads, .. } = &mut *monitored.activity();
             let max_end = uploads.entry(segment).or_default();
             *uploaded_bytes += end.saturating_sub(*max_end);
             *max_end = end.max(*max_end);
@@ -83,19 +83,19 @@ impl ObjectStore for MonitoredStore {
     }
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
-        self.monitor(self.store.get(key))
+        self.record_outcome_of(self.store.get(key))
     }
 
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
         let (monitored, end) = (self.clone(), range.end);
-        let request = self.monitor(self.store.get_range(key, range));
-        let Some(segment) = segment_of(key) else { return request };
+        let request = self.record_outcome_of(self.store.get_range(key, range));
+        let Some(segment) = segment_id_from_key(key) else { return request };
         Box::pin(async move {
             let bytes = request.await?;
-            let StoreActivity { read_bytes, reads, .. } = &mut *monitored.activity();
+            let StoreActivity { read_bytes, read_bytes_and_len_by_segment: reads, .. } = &mut *monitored.activity();
             let (read, len) = reads.entry(segment).or_default();
             *len = end.max(*len);
-            if *read < READS_PER_SEGMENT_MAX * *len {
+            if *read < SEGMENT_READS_COUNTED_AS_PROGRESS * *len {
                 *read += bytes.len() as u64;
                 *read_bytes += bytes.len() as u64;
             }
@@ -108,24 +108,24 @@ impl ObjectStore for MonitoredStore {
     }
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
-        self.monitor(self.store.put_if(key, bytes, expected))
+        self.record_outcome_of(self.store.put_if(key, bytes, expected))
     }
 
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
         let (begun, monitored, key) =
-            (self.monitor(self.store.upload(key)), self.clone(), key.to_owned());
+            (self.record_outcome_of(self.store.upload(key)), self.clone(), key.to_owned());
         Box::pin(async move {
-            Ok(Box::new(MonitoredUpload { upload: begun.await?, store: monitored, key, end: 0 })
+            Ok(Box::new(MonitoredUpload { upload: begun.await?, store: monitored, key, submitted_bytes: 0 })
                 as Box<dyn Upload>)
         })
     }
 
     fn delete(&self, key: &str) -> Request<()> {
-        self.monitor(self.store.delete(key))
+        self.record_outcome_of(self.store.delete(key))
     }
 
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
-        self.monitor(self.store.list(directory))
+        self.record_outcome_of(self.store.list(directory))
     }
 }
 
@@ -133,16 +133,16 @@ struct MonitoredUpload {
     upload: Box<dyn Upload>,
     store: MonitoredStore,
     key: String,
-    end: u64,
+    submitted_bytes: u64,
 }
 
 impl Upload for MonitoredUpload {
     fn part(&mut self, bytes: Bytes) -> Request<()> {
-        self.end += bytes.len() as u64;
-        self.store.monitor_write(&self.key, self.end, self.upload.part(bytes))
+        self.submitted_bytes += bytes.len() as u64;
+        self.store.monitor_write(&self.key, self.submitted_bytes, self.upload.part(bytes))
     }
 
     fn finish(self: Box<Self>) -> Request<()> {
-        self.store.monitor(self.upload.finish())
+        self.store.record_outcome_of(self.upload.finish())
     }
 }

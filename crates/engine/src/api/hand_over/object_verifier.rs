@@ -14,7 +14,7 @@ use corelog_storage::TierError;
 use super::report::HandOverError;
 use super::verify::VerifyError;
 use crate::api::client::Client;
-use crate::lifecycle::tier::download::{Downloader, first_uncovered};
+use crate::lifecycle::tier::download::{Downloader, first_uncovered_range};
 use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::settings::Tier;
 
@@ -23,7 +23,7 @@ pub(super) struct ObjectVerifier {
     downloader: Downloader,
     /// The offsets that are missing from each downloaded log object, by object key. A repaired
     /// object has a new key.
-    lost_offsets: RefCell<HashMap<String, Vec<Range<u64>>>>,
+    lost_offsets_by_object_key: RefCell<HashMap<String, Vec<Range<u64>>>>,
 }
 
 impl ObjectVerifier {
@@ -31,7 +31,7 @@ impl ObjectVerifier {
         ObjectVerifier {
             tier: tier.with_retries(),
             downloader: Downloader::default(),
-            lost_offsets: RefCell::default(),
+            lost_offsets_by_object_key: RefCell::default(),
         }
     }
 
@@ -44,16 +44,16 @@ impl ObjectVerifier {
         log: &LocalLog,
         manifest: &RemoteManifest,
     ) -> Result<(), VerifyError> {
-        let accepted_losses = || log.gaps.iter().cloned().chain(once(0..manifest.start));
+        let accepted_losses = || log.accepted_lost_offsets.iter().cloned().chain(once(0..manifest.start));
         let listed = manifest.segments.iter().map(|segment| segment.base..segment.end);
         let all = manifest.start..manifest.end();
-        let hole = first_uncovered(&[all], listed.chain(accepted_losses()));
+        let hole = first_uncovered_range(&[all], listed.chain(accepted_losses()));
         let mut loss = hole.map(|offsets| (manifest_key(manifest.incarnation), offsets));
         let mut key_under_repair = None;
         for segment in &manifest.segments {
             let key = segment.key(manifest.incarnation, FileKind::Log);
             let (lost, is_suspect) =
-                self.check_object((manifest.incarnation, id.partition), segment).await?;
+                self.find_lost_offsets_and_damage((manifest.incarnation, id.partition), segment).await?;
             let is_repairable = log.has_any_offset(&lost).await.map_err(TierError::from)?;
             if is_suspect || is_repairable {
                 // The result is ignored, because the next check of the bucket shows whether the
@@ -61,13 +61,13 @@ impl ObjectVerifier {
                 let _ = client.shard_client.scrub(id, segment.base, u64::MAX).await;
                 key_under_repair = Some(key);
             } else if !lost.is_empty()
-                && let Some(offsets) = first_uncovered(&lost, accepted_losses())
+                && let Some(offsets) = first_uncovered_range(&lost, accepted_losses())
             {
                 loss.get_or_insert((key, offsets));
             }
         }
         if let Some(key) = key_under_repair {
-            return Err(VerifyError::Pending(format!(
+            return Err(VerifyError::NotUploadedYet(format!(
                 "the damaged object `{key}` of {id} is not replaced"
             )));
         }
@@ -78,17 +78,17 @@ impl ObjectVerifier {
 
     /// Downloads an object, unless its result is cached. Returns the offsets that it lacks, and
     /// whether this call found damage in the object or its index.
-    async fn check_object(
+    async fn find_lost_offsets_and_damage(
         &self,
         incarnation_and_partition: (u64, u32),
         segment: &RemoteSegment,
     ) -> Result<(Vec<Range<u64>>, bool), TierError> {
         let key = segment.key(incarnation_and_partition.0, FileKind::Log);
-        if let Some(lost) = self.lost_offsets.borrow().get(&key) {
+        if let Some(lost) = self.lost_offsets_by_object_key.borrow().get(&key) {
             return Ok((lost.clone(), false));
         }
         let read = || {
-            self.downloader.read::<TierError>(
+            self.downloader.download_segment::<TierError>(
                 &*self.tier.store,
                 incarnation_and_partition,
                 segment,
@@ -103,7 +103,7 @@ impl ObjectVerifier {
             self.tier.store.get_range(&manifest_key(incarnation_and_partition.0), 0..1).await?;
             object = read().await?;
         }
-        self.lost_offsets.borrow_mut().insert(key, object.lost_offsets.clone());
+        self.lost_offsets_by_object_key.borrow_mut().insert(key, object.lost_offsets.clone());
         Ok((object.lost_offsets, !object.is_intact || segment.is_damaged))
     }
 }

@@ -13,30 +13,30 @@ use crate::catalog::CatalogCopy;
 use crate::data_dir::{DirContents, read_file_prefix};
 use crate::lifecycle::tier::log_comparison::{LogComparison, compare_logs};
 use crate::lifecycle::tier::local_log::LocalLog;
-use crate::lifecycle::tier::bucket_reader::{is_unconfirmed, read_catalog, read_manifest};
+use crate::lifecycle::tier::bucket_reader::{has_unconfirmed_owner, read_catalog, read_manifest};
 use crate::lifecycle::tier::settings::Tier;
 
 /// Why a check did not pass.
 pub(super) enum VerifyError {
     /// The bucket is not complete yet, so the check must be repeated. The text describes what is
     /// missing.
-    Pending(String),
+    NotUploadedYet(String),
     Failed(HandOverError),
 }
 
 impl From<TierError> for VerifyError {
     fn from(error: TierError) -> Self {
-        VerifyError::Pending(error.to_string())
+        VerifyError::NotUploadedYet(error.to_string())
     }
 }
 
-fn require(holds: bool, describe_missing: impl FnOnce() -> String) -> Result<(), VerifyError> {
-    if holds { Ok(()) } else { Err(VerifyError::Pending(describe_missing())) }
+fn require_uploaded(holds: bool, describe_missing: impl FnOnce() -> String) -> Result<(), VerifyError> {
+    if holds { Ok(()) } else { Err(VerifyError::NotUploadedYet(describe_missing())) }
 }
 
 /// Checks that this directory owns the bucket, and that the bucket has the current catalog rows and
 /// the embedder's files.
-pub(super) async fn check_catalog(client: &Client, tier: &Tier) -> Result<(), VerifyError> {
+pub(super) async fn check_catalog_is_in_bucket(client: &Client, tier: &Tier) -> Result<(), VerifyError> {
     let (dir, outdated) =
         (client.control.reconciler.dir(), || "the bucket's catalog is not current".to_owned());
     let not_owner = || VerifyError::Failed(HandOverError::NotOwner);
@@ -50,22 +50,22 @@ pub(super) async fn check_catalog(client: &Client, tier: &Tier) -> Result<(), Ve
     if status.is_outdated {
         return Err(VerifyError::Failed(TierError::Outdated.into()));
     }
-    require(status.is_current, outdated)?;
+    require_uploaded(status.is_current, outdated)?;
     let stored = read_catalog(tier).await?.value.ok_or(TierError::NoCatalog)?;
     let file = |name: &str| stored.files.iter().find(|file| file.0 == name).map(|file| &file.1[..]);
-    let claim = client.control.catalog.model().claim().unwrap_or_default();
-    if stored.owner != claim.owner || stored.sequence > claim.sequence || is_unconfirmed(&stored) {
+    let claim = client.control.catalog.model().bucket_owner_claim().unwrap_or_default();
+    if stored.owner != claim.owner || stored.sequence > claim.sequence || has_unconfirmed_owner(&stored) {
         return Err(not_owner());
     }
-    require(
+    require_uploaded(
         CatalogCopy::from_model(&client.control.catalog.model()).to_remote().rows == stored.rows,
         outdated,
     )?;
-    for name in &tier.files {
+    for name in &tier.embedder_file_names {
         let theirs = file(name).unwrap_or_default();
         let ours =
             read_file_prefix(&dir.root().join(name), theirs.len() + 1).map_err(TierError::from)?;
-        require(ours.is_empty() || ours == theirs, || {
+        require_uploaded(ours.is_empty() || ours == theirs, || {
             format!("the bucket lacks the current file {name:?}")
         })?;
     }
@@ -78,18 +78,18 @@ pub(super) async fn check_catalog(client: &Client, tier: &Tier) -> Result<(), Ve
 /// The bucket's manifest may list more. After this directory has taken a bucket over, the manifest
 /// can list a segment that is still active locally. The partition removes that segment from the
 /// manifest and uploads it again, so the bucket would lack it if the engine were closed in between.
-async fn published_end(client: &Client, id: PartitionId) -> Result<u64, VerifyError> {
+async fn published_end_offset(client: &Client, id: PartitionId) -> Result<u64, VerifyError> {
     let snapshot = client
         .shard_client
         .snapshot(id)
         .await
-        .map_err(|why| VerifyError::Pending(why.to_string()))?;
+        .map_err(|why| VerifyError::NotUploadedYet(why.to_string()))?;
     Ok(snapshot.remote().map_or(0, |known| known.end()).min(snapshot.end().segment))
 }
 
 /// Checks a partition's bounds, consumer offsets, objects and last batch. Returns the number of its
 /// segments that are flagged as damaged.
-pub(super) async fn check_partition(
+pub(super) async fn check_partition_is_in_bucket(
     client: &Client,
     tier: &Tier,
     objects: &ObjectVerifier,
@@ -98,8 +98,8 @@ pub(super) async fn check_partition(
 ) -> Result<usize, VerifyError> {
     let failed = |why: String| VerifyError::Failed(HandOverError::Partition { partition: id, why });
     let dir = client.control.reconciler.dir();
-    if dir.contents(id).map_err(TierError::from)? == DirContents::Empty {
-        if client.control.catalog.model().is_directory_pending(incarnation) {
+    if dir.classify_partition_dir(id).map_err(TierError::from)? == DirContents::Empty {
+        if client.control.catalog.model().is_directory_creation_pending(incarnation) {
             return Ok(0);
         }
         let path = dir.partition_dir(id).display().to_string();
@@ -113,26 +113,26 @@ pub(super) async fn check_partition(
     if bounds.end == 0 {
         return Ok(0);
     }
-    let published_until = published_end(client, id).await?;
+    let published_until = published_end_offset(client, id).await?;
     let manifest = read_manifest(tier, incarnation).await?.value.unwrap_or_default();
     let (ours, theirs) = (bounds.start..bounds.end, manifest.start..manifest.end());
-    require(ours == theirs, || format!("{id} has the offsets {ours:?}, the bucket {theirs:?}"))?;
-    require(ours.is_empty() || published_until >= bounds.end, || {
+    require_uploaded(ours == theirs, || format!("{id} has the offsets {ours:?}, the bucket {theirs:?}"))?;
+    require_uploaded(ours.is_empty() || published_until >= bounds.end, || {
         format!("{id} has not sealed and published the offsets from {published_until} on")
     })?;
     let published =
         manifest.offsets.iter().map(|it| (ConsumerKey { kind: it.kind, id: it.id }, it.offset));
     let is_published = published.collect::<HashSet<_>>() == offsets.into_iter().collect();
-    require(is_published, || format!("the bucket lacks consumer offsets of {id}"))?;
+    require_uploaded(is_published, || format!("the bucket lacks consumer offsets of {id}"))?;
     let keys = tier.store.list(&incarnation.to_string()).await.map_err(TierError::from)?;
     let keys: HashSet<String> = keys.into_iter().map(|(key, _)| key).collect();
     let log = LocalLog::read(dir, id, incarnation, Vec::new()).await.map_err(TierError::from)?;
-    for gap in log.gaps.iter().filter(|gap| bounds.start < gap.end && gap.end <= bounds.end) {
+    for gap in log.accepted_lost_offsets.iter().filter(|gap| bounds.start < gap.end && gap.end <= bounds.end) {
         let key = format!("{incarnation}/{}", gap_file_name(gap));
-        require(keys.contains(&key), || format!("the bucket lacks `{key}` of {id}"))?;
+        require_uploaded(keys.contains(&key), || format!("the bucket lacks `{key}` of {id}"))?;
     }
-    if let Some(base) = log.first_unlisted_segment(&manifest) {
-        return Err(VerifyError::Pending(format!("the bucket lacks segment {base} of {id}")));
+    if let Some(base) = log.first_segment_not_in_manifest(&manifest) {
+        return Err(VerifyError::NotUploadedYet(format!("the bucket lacks segment {base} of {id}")));
     }
     if let LogComparison::Diverged(fork) = compare_logs(&*tier.store, &log, &manifest).await? {
         return Err(failed(TierError::Diverged { offset: fork.offset }.to_string()));
@@ -140,7 +140,7 @@ pub(super) async fn check_partition(
     let verified = objects.verify(client, id, &log, &manifest).await;
     // A repair or retention may have replaced or deleted objects meanwhile.
     let current = read_manifest(tier, incarnation).await?.value.unwrap_or_default();
-    require(current.segments == manifest.segments, || {
+    require_uploaded(current.segments == manifest.segments, || {
         format!("the segments of {id} keep changing")
     })?;
     verified.map(|()| manifest.segments.iter().filter(|segment| segment.is_damaged).count())

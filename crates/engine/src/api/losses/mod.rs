@@ -78,7 +78,7 @@ pub struct Decision {
 
 impl Loss {
     /// Creates a loss that begins at offset `start` and whose end is unknown.
-    fn from_offset(id: LossId, start: u64, cause: &str) -> Loss {
+    fn starting_at_offset(id: LossId, start: u64, cause: &str) -> Loss {
         let partition = match id {
             LossId::Journal => None,
             LossId::Directory(id) | LossId::Messages(id, _) | LossId::Tail(id, _) => Some(id),
@@ -161,7 +161,7 @@ pub fn survey_losses(
     reads_all: bool,
     timeout: Option<Duration>,
 ) -> Result<Vec<Loss>, ControlError> {
-    LossSurvey::begin(client, timeout)?.all_losses(reads_all)
+    LossSurvey::with_bucket_check(client, timeout)?.all_losses(reads_all)
 }
 
 /// Checks a loss again and records that it is accepted. No data is changed or deleted. Polls skip accepted messages
@@ -188,5 +188,5 @@ pub fn accept_losses(
     timeout: Option<Duration>,
     before_recreating: impl Fn(PartitionId) -> io::Result<()>,
 ) -> Result<Vec<Result<Effective, AcceptError>>, ControlError> {
-    Ok(LossSurvey::begin(client, timeout)?.accept(decisions, &before_recreating))
+    Ok(LossSurvey::with_bucket_check(client, timeout)?.accept_losses(decisions, &before_recreating))
 }

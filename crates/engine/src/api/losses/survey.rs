@@ -19,17 +19,17 @@ use super::{Loss, LossId, LossState};
 use crate::api::client::Client;
 use crate::catalog::now_us;
 use crate::data_dir::{DataDir, DirContents, list};
-use crate::lifecycle::operator_decision::DecisionMarker;
+use crate::lifecycle::operator_decision::OperatorDecisionMarker;
 use crate::lifecycle::tier::bucket_check::{BucketCheckError, block_on_until};
 use crate::limits::{BUSY_RETRY_DELAY, FOREVER};
 
 /// The number of partitions that are scanned concurrently.
 const CONCURRENT_PARTITIONS: usize = 8;
 /// A survey stops after the partition that brings the total number of losses to this value.
-const LOSSES_MAX: usize = 10_000;
+const LISTED_LOSSES_MAX: usize = 10_000;
 
 /// A partition's response. `None` if the deadline has passed.
-pub(super) type Response<T> = Option<Result<T, ControlError>>;
+pub(super) type ResponseUnlessTimedOut<T> = Option<Result<T, ControlError>>;
 
 /// The context of one call that lists or accepts losses.
 pub(crate) struct LossSurvey<'a> {
@@ -42,7 +42,7 @@ pub(crate) struct LossSurvey<'a> {
 }
 
 impl<'a> LossSurvey<'a> {
-    pub(super) fn begin(
+    pub(super) fn with_bucket_check(
         client: &'a Client,
         timeout: Option<Duration>,
     ) -> Result<Self, ControlError> {
@@ -51,10 +51,10 @@ impl<'a> LossSurvey<'a> {
         }
         let (control, survey) =
             (&*client.control, LossSurvey::without_bucket_check(client, timeout));
-        let mut incarnations = Vec::from_iter(control.catalog.model().incarnations().into_keys());
+        let mut incarnations = Vec::from_iter(control.catalog.model().partitions_by_incarnation().into_keys());
         incarnations.sort_unstable();
         let bucket_status =
-            control.reconciler.opener().bucket.verify(&incarnations, survey.deadline);
+            control.reconciler.opener().bucket_check.verify_bucket_identity(&incarnations, survey.deadline);
         Ok(LossSurvey { bucket_status, ..survey })
     }
 
@@ -74,9 +74,9 @@ impl<'a> LossSurvey<'a> {
         }
     }
 
-    pub(super) fn all_losses(&self, reads_all: bool) -> Result<Vec<Loss>, ControlError> {
+    pub(super) fn all_losses(&self, verify_all_segments: bool) -> Result<Vec<Loss>, ControlError> {
         let (mut losses, partitions) =
-            (self.journal_losses(), self.client.control.used_partitions());
+            (self.journal_losses(), self.client.control.used_partition_incarnations());
         if self.bucket_status == Err(BucketCheckError::TimedOut) {
             // The object store did not respond. Each partition query would wait for it again, so
             // report all partitions as unverified instead.
@@ -87,15 +87,15 @@ impl<'a> LossSurvey<'a> {
             );
             return Ok(losses);
         }
-        let query = if reads_all { LossQuery::All } else { LossQuery::Known };
+        let query = if verify_all_segments { LossQuery::All } else { LossQuery::Known };
         let (mut waiting, mut sent) = (partitions.into_iter(), VecDeque::new());
-        while losses.len() < LOSSES_MAX {
+        while losses.len() < LISTED_LOSSES_MAX {
             let next = waiting.by_ref().take(CONCURRENT_PARTITIONS - sent.len());
             sent.extend(
-                next.map(|it| (it, self.send(|| self.shard_client.losses(it.0, query.clone())))),
+                next.map(|it| (it, self.send_if_before_deadline(|| self.shard_client.losses(it.0, query.clone())))),
             );
             let Some(((id, incarnation), call)) = sent.pop_front() else { break };
-            let response = self.wait(call, || self.shard_client.losses(id, query.clone()));
+            let response = self.wait_retrying_on_busy(call, || self.shard_client.losses(id, query.clone()));
             let found = self.partition_losses(id, response);
             if !self.client.control.is_deleted(id, incarnation) {
                 losses.extend(found?);
@@ -105,15 +105,15 @@ impl<'a> LossSurvey<'a> {
     }
 
     /// Sends the request that `make` creates, unless the deadline has passed.
-    fn send<T>(&self, make: impl Fn() -> T) -> Option<T> {
+    fn send_if_before_deadline<T>(&self, make: impl Fn() -> T) -> Option<T> {
         (Instant::now() < self.deadline).then(make)
     }
 
-    fn wait<T>(
+    fn wait_retrying_on_busy<T>(
         &self,
         call: Option<Call<T, ControlError>>,
         resend: impl Fn() -> Call<T, ControlError>,
-    ) -> Response<T> {
+    ) -> ResponseUnlessTimedOut<T> {
         let call = call?;
         block_on_until(self.deadline, async {
             let mut result = call.await;
@@ -125,12 +125,12 @@ impl<'a> LossSurvey<'a> {
         })
     }
 
-    pub(super) fn call<T>(&self, make: impl Fn() -> Call<T, ControlError>) -> Response<T> {
-        self.wait(self.send(&make), make)
+    pub(super) fn call_with_deadline<T>(&self, make: impl Fn() -> Call<T, ControlError>) -> ResponseUnlessTimedOut<T> {
+        self.wait_retrying_on_busy(self.send_if_before_deadline(&make), make)
     }
 
-    pub(super) fn query(&self, id: PartitionId, query: &LossQuery) -> Response<Vec<LostRange>> {
-        self.call(|| self.shard_client.losses(id, query.clone()))
+    pub(super) fn query_lost_ranges(&self, id: PartitionId, query: &LossQuery) -> ResponseUnlessTimedOut<Vec<LostRange>> {
+        self.call_with_deadline(|| self.shard_client.losses(id, query.clone()))
     }
 
     pub(super) fn incarnation(&self, id: PartitionId) -> Option<u64> {
@@ -139,7 +139,7 @@ impl<'a> LossSurvey<'a> {
 
     /// Marks `loss` as uncertain if the bucket or the volume that holds `dir` is unavailable. This
     /// applies to every kind of loss.
-    fn flag_unavailable_copies(&self, mut loss: Loss, dir: &Path) -> Loss {
+    fn mark_uncertain_if_storage_unreachable(&self, mut loss: Loss, dir: &Path) -> Loss {
         if let Err(why) = &self.bucket_status {
             loss = loss.with_unreadable_copy("bucket", why);
         }
@@ -159,11 +159,11 @@ impl<'a> LossSurvey<'a> {
     pub(super) fn journal_losses(&self) -> Vec<Loss> {
         let (all, dir) =
             (&self.client.control.reconciler.journals().losses, self.dir.journal_dir());
-        let evidence = Vec::from_iter(all.iter().map(|it| &*it.evidence)).join("\n");
-        let is_restored = all.iter().any(|journal| journal.is_replaced());
+        let evidence = Vec::from_iter(all.iter().map(|it| &*it.acceptance_marker_line)).join("\n");
+        let is_restored = all.iter().any(|journal| journal.is_lost_file_replaced());
         let mut losses = Vec::new();
-        for journal in all.iter().filter(|journal| !journal.is_applied) {
-            let state = match DecisionMarker::for_loss(&dir).covers(&journal.evidence) {
+        for journal in all.iter().filter(|journal| !journal.was_accepted_at_startup) {
+            let state = match OperatorDecisionMarker::for_loss_acceptance(&dir).applies_to_problem(&journal.acceptance_marker_line) {
                 _ if is_restored => LossState::Returned,
                 true => LossState::Accepted,
                 false => LossState::Lost,
@@ -176,14 +176,14 @@ impl<'a> LossSurvey<'a> {
             partitions.extend(partitions.is_empty().then_some(None));
             for partition in partitions {
                 let bounds =
-                    partition.and_then(|id| self.call(|| self.client.log(id).bounds())?.ok());
-                let loss = Loss::from_offset(
+                    partition.and_then(|id| self.call_with_deadline(|| self.client.log(id).bounds())?.ok());
+                let loss = Loss::starting_at_offset(
                     LossId::Journal,
                     bounds.map_or(0, |it| it.end),
                     &journal.cause,
                 );
                 let loss = Loss { partition, state, evidence: evidence.clone(), ..loss };
-                losses.push(self.flag_unavailable_copies(loss, &dir));
+                losses.push(self.mark_uncertain_if_storage_unreachable(loss, &dir));
             }
         }
         losses
@@ -193,7 +193,7 @@ impl<'a> LossSurvey<'a> {
     pub(super) fn partition_losses(
         &self,
         id: PartitionId,
-        response: Response<Vec<LostRange>>,
+        response: ResponseUnlessTimedOut<Vec<LostRange>>,
     ) -> Result<Vec<Loss>, ControlError> {
         let Some(incarnation) = self.incarnation(id) else { return Ok(Vec::new()) };
         let losses = match response {
@@ -216,20 +216,20 @@ impl<'a> LossSurvey<'a> {
             Some(Err(error)) => return Err(error),
         };
         let dir = self.dir.partition_dir(id);
-        Ok(losses.into_iter().map(|loss| self.flag_unavailable_copies(loss, &dir)).collect())
+        Ok(losses.into_iter().map(|loss| self.mark_uncertain_if_storage_unreachable(loss, &dir)).collect())
     }
 
     /// Describes the loss of a partition's directory. `served_end` is the end of the log, if the
     /// partition is serving messages from the bucket.
     fn directory_loss(&self, id: PartitionId, incarnation: u64, served_end: Option<u64>) -> Loss {
         let cause = "the directory is missing or empty";
-        let mut loss = Loss::from_offset(LossId::Directory(id), served_end.unwrap_or(0), cause);
-        match self.dir.contents(id) {
+        let mut loss = Loss::starting_at_offset(LossId::Directory(id), served_end.unwrap_or(0), cause);
+        match self.dir.classify_partition_dir(id) {
             Ok(DirContents::Empty) => {}
             Ok(_) => return Loss { state: LossState::Returned, ..loss },
             Err(error) => return unverified_loss(id, &error),
         }
-        let bucket = &self.client.control.reconciler.opener().bucket;
+        let bucket = &self.client.control.reconciler.opener().bucket_check;
         match self
             .bucket_status
             .clone()
@@ -245,7 +245,7 @@ impl<'a> LossSurvey<'a> {
         // stays `Lost`, so that the operator can accept the loss again, which retries opening the
         // partition.
         if served_end.is_some()
-            && DecisionMarker::for_loss(&self.dir.partition_dir(id)).covers(&loss.evidence)
+            && OperatorDecisionMarker::for_loss_acceptance(&self.dir.partition_dir(id)).applies_to_problem(&loss.evidence)
         {
             loss.state = LossState::Accepted;
         }
@@ -261,13 +261,13 @@ impl<'a> LossSurvey<'a> {
             |LostRange {
                  offsets, cause, tried, is_uncertain, absent_from, is_returned, ..
              }| {
-                let is_restored = |from| files.changed_file_begins_in(from..offsets.end);
+                let is_restored = |from| files.any_changed_file_begins_in(from..offsets.end);
                 let state = match is_returned || absent_from.is_some_and(is_restored) {
                     true => LossState::Returned,
                     false if is_uncertain && tried.is_empty() => LossState::Unverified,
                     false => LossState::Lost,
                 };
-                let (evidence, partition) = (files.evidence(&offsets), Some(id));
+                let (evidence, partition) = (files.damage_fingerprint(&offsets), Some(id));
                 let id = LossId::Messages(id, offsets.clone());
                 Loss { id, partition, offsets, cause, tried, is_uncertain, state, evidence }
             };
@@ -275,7 +275,7 @@ impl<'a> LossSurvey<'a> {
     }
 
     pub(super) fn segment_files(&self, id: PartitionId) -> SegmentFiles {
-        let started_us = self.client.control.reconciler.opener().started_us;
+        let started_us = self.client.control.reconciler.opener().created_at_us;
         let segment = |entry: &fs::DirEntry| {
             let (base, kind) = parse_file_name(entry.file_name().to_str()?)?;
             let file = entry.metadata().ok().filter(|it| kind == FileKind::Log && it.len() > 0)?;
@@ -284,7 +284,7 @@ impl<'a> LossSurvey<'a> {
         };
         let entries = list(&self.dir.partition_dir(id)).unwrap_or_default();
         let files = entries.iter().filter_map(segment).collect();
-        SegmentFiles { incarnation: self.incarnation(id).unwrap_or(0), files }
+        SegmentFiles { incarnation: self.incarnation(id).unwrap_or(0), base_offsets_with_changed_flag: files }
     }
 }
 
@@ -292,32 +292,32 @@ impl<'a> LossSurvey<'a> {
 pub(super) struct SegmentFiles {
     incarnation: u64,
     /// The first offset of each file, and whether the file has changed since the engine started.
-    files: Vec<(u64, bool)>,
+    base_offsets_with_changed_flag: Vec<(u64, bool)>,
 }
 
 impl SegmentFiles {
     /// Returns the [`Loss::evidence`] for the loss of `offsets`. The text changes if the partition
     /// is replaced or a file is restored, which invalidates a decision that was based on it.
-    pub(super) fn evidence(&self, offsets: &Range<u64>) -> String {
-        let files = self.files.iter().filter(|(base, _)| offsets.contains(base)).count();
+    pub(super) fn damage_fingerprint(&self, offsets: &Range<u64>) -> String {
+        let files = self.base_offsets_with_changed_flag.iter().filter(|(base, _)| offsets.contains(base)).count();
         format!("incarnation {} has {files} files there", self.incarnation)
     }
 
     /// True if a file that may hold some of `offsets` has changed since the engine started.
-    pub(super) fn changed_file_may_hold(&self, offsets: Range<u64>) -> bool {
-        let bases = self.files.iter().map(|(base, _)| *base);
-        self.changed_file_begins_in(
+    pub(super) fn any_changed_file_may_hold(&self, offsets: Range<u64>) -> bool {
+        let bases = self.base_offsets_with_changed_flag.iter().map(|(base, _)| *base);
+        self.any_changed_file_begins_in(
             bases.filter(|base| *base <= offsets.start).max().unwrap_or(0)..offsets.end,
         )
     }
 
     /// Whether a file that has changed since the engine started begins within `offsets`.
-    fn changed_file_begins_in(&self, offsets: Range<u64>) -> bool {
-        self.files.iter().any(|(base, has_changed)| *has_changed && offsets.contains(base))
+    fn any_changed_file_begins_in(&self, offsets: Range<u64>) -> bool {
+        self.base_offsets_with_changed_flag.iter().any(|(base, has_changed)| *has_changed && offsets.contains(base))
     }
 }
 
 pub(super) fn unverified_loss(id: PartitionId, why: &dyn std::fmt::Display) -> Loss {
-    let loss = Loss::from_offset(LossId::Directory(id), 0, &format!("not verified: {why}"));
+    let loss = Loss::starting_at_offset(LossId::Directory(id), 0, &format!("not verified: {why}"));
     Loss { state: LossState::Unverified, is_uncertain: true, ..loss }
 }

@@ -30,7 +30,7 @@ impl LossSurvey<'_> {
     pub(crate) fn tail_losses(&self, id: PartitionId, incarnation: u64) -> Vec<Loss> {
         // A cluster member has no tail losses. It fetches truncated messages that were committed
         // from other replicas, and reports those that it cannot get as `LossId::Messages`.
-        if self.client.control.reconciler.opener().rules.state_machine {
+        if self.client.control.reconciler.opener().settings.is_replicated_state_machine {
             return Vec::new();
         }
         let losses = Quarantine::new(self.dir.root()).altered(id).and_then(|offsets| {
@@ -50,13 +50,13 @@ impl LossSurvey<'_> {
         offset: u64,
     ) -> io::Result<Vec<Loss>> {
         let (mut evidence, mut causes) = (format!("incarnation {incarnation}"), Vec::new());
-        for path in self.copies_of_tail(id, offset).map_err(io::Error::other)? {
+        for path in self.quarantined_tail_paths(id, offset).map_err(io::Error::other)? {
             let file = fs::metadata(&path)?;
             evidence +=
                 &format!(", {} bytes at {}.{}", file.len(), file.mtime(), file.mtime_nsec());
             causes.extend(self.describe_tail_loss(id, offset, &path)?);
         }
-        let loss = |cause: &String| Loss::from_offset(LossId::Tail(id, offset), offset, cause);
+        let loss = |cause: &String| Loss::starting_at_offset(LossId::Tail(id, offset), offset, cause);
         Ok(causes.iter().map(|cause| Loss { evidence: evidence.clone(), ..loss(cause) }).collect())
     }
 
@@ -68,9 +68,9 @@ impl LossSurvey<'_> {
         offset: u64,
         path: &Path,
     ) -> io::Result<Option<String>> {
-        let last = last_header(path, id, offset)?;
+        let last = last_batch_header_in_file(path, id, offset)?;
         let end = last.and_then(|last| last.end_offset()).unwrap_or(offset.saturating_add(1));
-        let bounds = self.call(|| self.client.log(id).bounds()).and_then(Result::ok);
+        let bounds = self.call_with_deadline(|| self.client.log(id).bounds()).and_then(Result::ok);
         if bounds.is_some_and(|it| it.start >= end)
             || last.is_some_and(|it| self.log_contains_batch(id, &it))
         {
@@ -103,7 +103,7 @@ impl LossSurvey<'_> {
 
     /// Returns the paths of the numbered copies from earlier truncations at `offset`, followed by
     /// the copy from the latest truncation.
-    fn copies_of_tail(&self, id: PartitionId, offset: u64) -> Result<Vec<PathBuf>, IoError> {
+    fn quarantined_tail_paths(&self, id: PartitionId, offset: u64) -> Result<Vec<PathBuf>, IoError> {
         let dir = self.dir.partition_dir(id).join(QUARANTINE_DIR);
         let earlier = earlier_altered_stem(offset) + ".";
         let is_earlier =
@@ -117,8 +117,8 @@ impl LossSurvey<'_> {
 
     /// Accepts the loss by renaming the copies to numbered `.accepted` names, so that another
     /// truncation at this offset counts as a new loss.
-    pub(super) fn accept_tail(&self, id: PartitionId, offset: u64) -> Result<(), IoError> {
-        self.copies_of_tail(id, offset)?.iter().try_for_each(|from| {
+    pub(super) fn accept_tail_loss(&self, id: PartitionId, offset: u64) -> Result<(), IoError> {
+        self.quarantined_tail_paths(id, offset)?.iter().try_for_each(|from| {
             let name =
                 |n: u64| from.with_file_name(format!("{}.accepted.{n}", segment_file_name(offset)));
             let to = (0..).map(name).find(|path| !path.exists()).expect("a number is free");
@@ -129,7 +129,7 @@ impl LossSurvey<'_> {
 
 /// Returns the batch header with the highest offset in the quarantined tail at `path`. Its batch
 /// may be damaged.
-fn last_header(path: &Path, id: PartitionId, offset: u64) -> io::Result<Option<BatchHeader>> {
+fn last_batch_header_in_file(path: &Path, id: PartitionId, offset: u64) -> io::Result<Option<BatchHeader>> {
     let (file, mut window) = (File::open(path)?, [0; 16 * BATCH_HEADER_LEN]);
     let (len, mut at, mut last) = (file.metadata()?.len(), 0, None::<BatchHeader>);
     while at < len {

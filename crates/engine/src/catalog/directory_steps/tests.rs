@@ -16,9 +16,9 @@ use crate::topic::{TopicConfig, TopicOptions};
 #[derive(Default)]
 struct SimulatedMachine {
     rows: Vec<Row>,
-    dirs: BTreeMap<PartitionId, u64>,
-    trash: Vec<u64>,
-    served: BTreeMap<PartitionId, u64>,
+    directory_incarnations: BTreeMap<PartitionId, u64>,
+    trashed_incarnations: Vec<u64>,
+    served_incarnations: BTreeMap<PartitionId, u64>,
 }
 
 impl SimulatedMachine {
@@ -38,27 +38,27 @@ impl SimulatedMachine {
 
     fn execute(&mut self, step: DirectoryStep) {
         match step {
-            DirectoryStep::Close(id) => drop(self.served.remove(&id)),
+            DirectoryStep::Close(id) => drop(self.served_incarnations.remove(&id)),
             DirectoryStep::MoveToTrash(ended) => self.move_to_trash(ended.id, ended.incarnation),
             DirectoryStep::Open(entry) => {
-                let found = self.dirs.insert(entry.id, entry.incarnation);
+                let found = self.directory_incarnations.insert(entry.id, entry.incarnation);
                 assert!(found.is_none_or(|found| found == entry.incarnation), "no tombstone");
-                self.served.insert(entry.id, entry.incarnation);
+                self.served_incarnations.insert(entry.id, entry.incarnation);
             }
         }
     }
 
     fn move_to_trash(&mut self, id: PartitionId, incarnation: u64) {
-        assert!(!self.served.contains_key(&id), "{id} is moved away while it is served");
-        if self.dirs.get(&id) == Some(&incarnation) {
-            self.dirs.remove(&id);
-            self.trash.push(incarnation);
+        assert!(!self.served_incarnations.contains_key(&id), "{id} is moved away while it is served");
+        if self.directory_incarnations.get(&id) == Some(&incarnation) {
+            self.directory_incarnations.remove(&id);
+            self.trashed_incarnations.push(incarnation);
         }
     }
 
     /// Simulates a power cut followed by a startup.
     fn crash_and_open(&mut self) {
-        self.served.clear();
+        self.served_incarnations.clear();
         let model = self.model();
         for step in startup_steps(&model) {
             self.execute(step);
@@ -70,25 +70,25 @@ impl SimulatedMachine {
     fn assert_consistent(&self, why: &str) {
         let model = self.model();
         let wanted: BTreeMap<_, _> =
-            model.entries().into_iter().map(|entry| (entry.id, entry.incarnation)).collect();
-        assert_eq!(self.served, wanted, "{why}");
-        assert_eq!(self.dirs, wanted, "{why}");
-        for incarnation in self.served.values() {
+            model.partition_entries().into_iter().map(|entry| (entry.id, entry.incarnation)).collect();
+        assert_eq!(self.served_incarnations, wanted, "{why}");
+        assert_eq!(self.directory_incarnations, wanted, "{why}");
+        for incarnation in self.served_incarnations.values() {
             assert!(
-                !self.trash.contains(incarnation),
+                !self.trashed_incarnations.contains(incarnation),
                 "{why}: life {incarnation} is served and in the trash"
             );
         }
     }
 }
 
-type Change = fn(&CatalogModel) -> Result<ChangePlan, ChangeError>;
+type ChangePlanner = fn(&CatalogModel) -> Result<ChangePlan, ChangeError>;
 
 fn id(number: u32) -> Identifier<'static> {
     Identifier::Numeric(number)
 }
 
-fn plan_topic(
+fn plan_topic_creation(
     model: &CatalogModel,
     name: &str,
     partitions: u32,
@@ -98,10 +98,10 @@ fn plan_topic(
 }
 
 /// A sequence of changes that covers the different kinds.
-const CHANGES: [(&str, Change); 14] = [
+const CHANGES: [(&str, ChangePlanner); 14] = [
     ("create a stream", |m| m.create_stream("a", 1).map(|(_, plan)| plan)),
-    ("create a topic", |m| plan_topic(m, "x", 3)),
-    ("create a second one", |m| plan_topic(m, "y", 2)),
+    ("create a topic", |m| plan_topic_creation(m, "x", 3)),
+    ("create a second one", |m| plan_topic_creation(m, "y", 2)),
     ("create a group", |m| m.create_group(id(0), id(1), "g", 1).map(|(_, plan)| plan)),
     ("add partitions", |m| m.add_partitions(id(0), id(0), 2, 1).map(|(_, plan)| plan)),
     ("purge a topic", |m| m.purge_topic(id(0), id(0)).map(|(_, plan)| plan)),
@@ -109,41 +109,41 @@ const CHANGES: [(&str, Change); 14] = [
     ("add them again", |m| m.add_partitions(id(0), id(0), 3, 1).map(|(_, plan)| plan)),
     ("rename the stream", |m| m.rename_stream(id(0), "b").map(|(_, plan)| plan)),
     ("delete a topic", |m| m.delete_topic(id(0), id(0)).map(|(_, plan)| plan)),
-    ("create one in its place", |m| plan_topic(m, "x", 1)),
+    ("create one in its place", |m| plan_topic_creation(m, "x", 1)),
     ("purge the stream", |m| m.purge_stream(id(0)).map(|(_, plan)| plan)),
     ("delete the stream", |m| m.delete_stream(id(0)).map(|(_, plan)| plan)),
     ("create one in its place", |m| m.create_stream("c", 1).map(|(_, plan)| plan)),
 ];
 
-/// Runs all changes, and crashes during change number `crash_in` after `taken` steps. The commit
+/// Runs all changes, and crashes during change number `crashing_change` after `steps_before_crash` steps. The commit
 /// counts as the first step, so 0 crashes before the rows are durable. Returns false if that change
 /// has fewer steps.
-fn run_with_crash(crash_in: usize, taken: usize) -> bool {
+fn run_with_crash(crashing_change: usize, steps_before_crash: usize) -> bool {
     let mut machine = SimulatedMachine::new();
     let mut crashed = false;
     for (number, (what, change)) in CHANGES.iter().enumerate() {
         let plan = change(&machine.model()).unwrap_or_else(|error| panic!("{what}: {error}"));
         let steps = steps_after_change(&plan);
-        if number != crash_in {
+        if number != crashing_change {
             machine.rows.extend(plan.rows);
             steps.into_iter().for_each(|step| machine.execute(step));
             machine.assert_consistent(what);
             continue;
         }
-        if taken > 1 + steps.len() {
+        if steps_before_crash > 1 + steps.len() {
             return false;
         }
         crashed = true;
-        if taken > 0 {
+        if steps_before_crash > 0 {
             machine.rows.extend(plan.rows.clone());
-            steps.into_iter().take(taken - 1).for_each(|step| machine.execute(step));
+            steps.into_iter().take(steps_before_crash - 1).for_each(|step| machine.execute(step));
         }
         machine.crash_and_open();
         machine.assert_consistent(what);
         // Startup can be repeated after another crash.
         machine.crash_and_open();
         machine.assert_consistent(what);
-        if taken == 0 {
+        if steps_before_crash == 0 {
             // The change was not committed, so it can be retried.
             let plan = change(&machine.model()).unwrap();
             let steps = steps_after_change(&plan);
@@ -178,12 +178,12 @@ fn only_directories_with_a_tombstone_are_deleted() {
         machine.rows.extend(plan.rows);
         steps.into_iter().for_each(|step| machine.execute(step));
     }
-    machine.dirs.insert(PartitionId::new(0, 0, 7), 101);
-    machine.dirs.insert(PartitionId::new(9, 9, 9), 99);
+    machine.directory_incarnations.insert(PartitionId::new(0, 0, 7), 101);
+    machine.directory_incarnations.insert(PartitionId::new(9, 9, 9), 99);
     let (_, plan) = machine.model().remove_partitions(id(0), id(0), 1).unwrap();
     machine.rows.extend(plan.rows);
     machine.crash_and_open();
-    assert_eq!((&machine.trash[..], machine.dirs.len()), (&[102][..], 4));
-    machine.rows.extend(ChangePlan::default().with_tombstones_dropped(plan.ended).rows);
+    assert_eq!((&machine.trashed_incarnations[..], machine.directory_incarnations.len()), (&[102][..], 4));
+    machine.rows.extend(ChangePlan::default().with_tombstones_dropped(plan.ended_incarnations).rows);
     assert_eq!(machine.model().directory_tombstones().count(), 0);
 }

@@ -96,12 +96,12 @@ fn the_error_for_a_missing_item_names_the_item() {
 fn partitions_are_added_and_removed_at_the_end() {
     let mut model = model_with_a_topic();
     let (_, added) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 2, 9));
-    let numbers: Vec<_> = added.created.iter().map(|entry| entry.id.partition).collect();
-    assert_eq!((numbers, added.ended), (vec![3, 4], vec![]));
+    let numbers: Vec<_> = added.created_partitions.iter().map(|entry| entry.id.partition).collect();
+    assert_eq!((numbers, added.ended_incarnations), (vec![3, 4], vec![]));
     let (_, removed) = apply_change(&mut model, |m| m.remove_partitions(id(0), id(0), 4));
-    let numbers: Vec<_> = removed.ended.iter().map(|ended| ended.id.partition).collect();
-    assert_eq!((numbers, removed.created), (vec![1, 2, 3, 4], vec![]));
-    assert_eq!(model.entries().len(), 1);
+    let numbers: Vec<_> = removed.ended_incarnations.iter().map(|ended| ended.id.partition).collect();
+    assert_eq!((numbers, removed.created_partitions), (vec![1, 2, 3, 4], vec![]));
+    assert_eq!(model.partition_entries().len(), 1);
     assert_rejected(
         model.remove_partitions(id(0), id(0), 2),
         &["cannot delete 2 partitions", "the topic has 1"],
@@ -112,7 +112,7 @@ fn partitions_are_added_and_removed_at_the_end() {
     }
     assert_rejected(model.create_topic(id(0), "u", &options(1_001), 1), &["1001", "0 to 1000"]);
     let (_, empty) = apply_change(&mut model, |m| m.create_topic(id(0), "none", &options(0), 1));
-    assert!(empty.created.is_empty());
+    assert!(empty.created_partitions.is_empty());
 }
 
 /// A topic's size limit is divided among its partitions, but each keeps at least one segment and
@@ -125,13 +125,13 @@ fn a_topic_size_limit_is_divided_among_its_partitions() {
         TopicConfig { partitions: 2, max_topic_size: Some(8 << 30), ..TopicConfig::default() };
     apply_change(&mut model, |m| m.create_topic(id(0), "t", &config.clone().into(), 6));
     let size_shares = |plan: &ChangePlan| -> Vec<_> {
-        plan.topic_updates
+        plan.retention_and_group_updates
             .iter()
             .map(|(_, topic_state)| topic_state.retention.sealed_bytes.unwrap())
             .collect()
     };
-    let entries = model.entries();
-    assert!(entries.iter().all(|entry| entry.topic_state.retention.sealed_bytes == Some(4 << 30)));
+    let entries = model.partition_entries();
+    assert!(entries.iter().all(|entry| entry.retention_and_groups.retention.sealed_bytes == Some(4 << 30)));
     let (_, more) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 2, 1));
     assert_eq!(size_shares(&more), [2 << 30; 4]);
     let (_, many) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 996, 1));
@@ -143,15 +143,15 @@ fn a_topic_size_limit_is_divided_among_its_partitions() {
 /// Notifying every partition would make it take quadratic time to add a topic's partitions in
 /// steps.
 #[test]
-fn without_a_size_limit_only_new_partitions_are_notified_of_a_resize() {
+fn adding_partitions_to_a_topic_without_a_size_limit_notifies_only_the_new_ones() {
     let mut model = model_with_a_topic();
     apply_change(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
     let (_, more) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 2, 1));
-    let notified: Vec<_> = more.topic_updates.iter().map(|(id, _)| id.partition).collect();
+    let notified: Vec<_> = more.retention_and_group_updates.iter().map(|(id, _)| id.partition).collect();
     assert_eq!(notified, [3, 4]);
-    assert!(more.topic_updates.iter().all(|(_, topic_state)| *topic_state.groups == [0]));
+    assert!(more.retention_and_group_updates.iter().all(|(_, topic_state)| *topic_state.groups == [0]));
     let (_, fewer) = apply_change(&mut model, |m| m.remove_partitions(id(0), id(0), 1));
-    assert!(fewer.topic_updates.is_empty());
+    assert!(fewer.retention_and_group_updates.is_empty());
 }
 
 /// The keys and their hashes are test vectors for Iggy's partitioning.
@@ -206,13 +206,13 @@ fn the_numbers_of_topics_and_streams_are_limited() {
 fn a_purge_creates_new_incarnations_and_keeps_groups_and_creation_times() {
     let mut model = model_with_a_topic();
     apply_change(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
-    let before = model.entries();
+    let before = model.partition_entries();
     let (_, purge) = apply_change(&mut model, |m| m.purge_stream(id(0)));
-    assert_eq!(purge.ended.len(), 3);
-    for (old, new) in before.iter().zip(&purge.created) {
+    assert_eq!(purge.ended_incarnations.len(), 3);
+    for (old, new) in before.iter().zip(&purge.created_partitions) {
         assert!(new.incarnation > before[2].incarnation && new.id == old.id);
     }
-    assert_eq!(model.entries(), purge.created);
+    assert_eq!(model.partition_entries(), purge.created_partitions);
     assert_eq!(model.group_infos(id(0), id(0)).unwrap().len(), 1);
     let created = model.topic_info(id(0), id(0)).unwrap().partitions;
     assert_eq!(created, [6; 3]);
@@ -225,9 +225,9 @@ fn a_group_id_is_never_reused() {
         let (made, _) = apply_change(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
         assert_eq!(made, (0, 0, number));
         let (_, deletion) = apply_change(&mut model, |m| m.delete_group(id(0), id(0), name("g")));
-        assert_eq!(deletion.topic_updates.len(), 3, "all partitions forget what was stored for it");
+        assert_eq!(deletion.retention_and_group_updates.len(), 3, "all partitions forget what was stored for it");
         assert!(
-            deletion.topic_updates.iter().all(|(_, topic_state)| topic_state.groups.is_empty())
+            deletion.retention_and_group_updates.iter().all(|(_, topic_state)| topic_state.groups.is_empty())
         );
     }
     apply_change(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
@@ -245,8 +245,8 @@ fn a_topic_update_changes_only_the_options_in_the_patch() {
     apply_change(&mut model, |m| m.update_topic(id(0), id(0), "renamed", &patch.block()));
     let info = model.topic_info(id(0), name("renamed")).unwrap();
     let (_, again) = model.update_topic(id(0), id(0), "renamed", &patch.block()).unwrap();
-    assert_eq!(again.topic_updates.len(), 3);
-    for (_, topic_state) in again.topic_updates {
+    assert_eq!(again.retention_and_group_updates.len(), 3);
+    for (_, topic_state) in again.retention_and_group_updates {
         assert_eq!(topic_state.retention.expiry.unwrap().as_micros(), 5);
     }
     assert_eq!(info.options.config().message_expiry.unwrap().as_micros(), 5);

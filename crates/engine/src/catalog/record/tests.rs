@@ -21,8 +21,8 @@ fn topic_record() -> TopicRecord {
     let mut block = OptionsBuilder::new();
     block.push("enforce_fsync", HeaderValue::Bool(true)).unwrap();
     let options = TopicOptions::from_stored(config, &block.block()).unwrap();
-    let options = options.with_legacy(LegacyRetention { expiry: true, size: true });
-    TopicRecord { created_us: 9, name: "té".into(), options: Arc::new(options), next_group: 12 }
+    let options = options.with_legacy_retention(LegacyRetention { expiry: true, size: true });
+    TopicRecord { created_us: 9, name: "té".into(), options: Arc::new(options), next_group_id: 12 }
 }
 
 /// Asserts that the table for `record` in docs/format.md lists `fields` with the same positions,
@@ -34,7 +34,7 @@ fn assert_documented(record: &str, fields: &[(Field, &str)]) {
     let rows: Vec<_> = section.lines().skip(2).take_while(|row| row.starts_with('|')).collect();
     let mut end = 0;
     for (row, (field, name)) in rows.iter().zip(fields) {
-        let Field { at, len } = *field;
+        let Field { position: at, len } = *field;
         let start = format!("| {at} | {len} | {name} | ");
         assert!(row.starts_with(&start), "{record}: {row} should begin {start}");
         assert_eq!(at, end, "{record}: a gap before {name}");
@@ -75,7 +75,7 @@ fn the_format_document_matches_the_field_positions() {
             (topic::INDEX_STEP, "index_step"),
             (topic::MESSAGE_EXPIRY_US, "message_expiry_us"),
             (topic::MAX_TOPIC_SIZE, "max_topic_size"),
-            (topic::NEXT_GROUP, "next_group"),
+            (topic::NEXT_GROUP_ID, "next_group"),
             (topic::EXPLICIT_OPTIONS_LEN, "explicit_length"),
         ],
     );

@@ -11,26 +11,26 @@ thread_local! {
     static SYNCS_LEFT: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-pub(super) fn injected_failure() -> io::Result<()> {
+pub(super) fn inject_sync_failure_if_due() -> io::Result<()> {
     match SYNCS_LEFT.replace(SYNCS_LEFT.get().and_then(|left| left.checked_sub(1))) {
         Some(0) => Err(io::Error::from_raw_os_error(libc::EIO)),
         _ => Ok(()),
     }
 }
 
-fn fail_sync(after: u32, operation: impl FnOnce() -> Result<(), IoError>) {
-    SYNCS_LEFT.set(Some(after));
+fn run_with_failing_sync(successful_syncs: u32, operation: impl FnOnce() -> Result<(), IoError>) {
+    SYNCS_LEFT.set(Some(successful_syncs));
     assert_eq!(operation().unwrap_err().op, IoOp::SyncDir);
 }
 
-fn changes_entries(dir: &Path, operation: impl FnOnce() -> Result<(), IoError>) -> bool {
+fn operation_modifies_dir(dir: &Path, operation: impl FnOnce() -> Result<(), IoError>) -> bool {
     File::open(dir).unwrap().set_modified(UNIX_EPOCH).unwrap();
     operation().unwrap();
     dir.metadata().unwrap().mtime() != 0
 }
 
 #[test]
-fn a_change_is_repeated_until_its_sync_succeeds() {
+fn a_retry_after_a_failed_directory_sync_creates_or_removes_the_entry_again() {
     type Operation = fn(&Path) -> Result<(), IoError>;
     let cases: [(Operation, &[&str]); 5] = [
         (|dir| overwrite(&dir.join("new"), b"record", FILE_MODE), &["new", "old"]),
@@ -43,10 +43,10 @@ fn a_change_is_repeated_until_its_sync_succeeds() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path();
         fs::write(dir.join("old"), b"old").unwrap();
-        fail_sync(0, || operation(dir));
-        fail_sync(0, || operation(dir));
-        assert!(changes_entries(dir, || operation(dir)), "case {case}");
-        assert!(!changes_entries(dir, || operation(dir)), "case {case}");
+        run_with_failing_sync(0, || operation(dir));
+        run_with_failing_sync(0, || operation(dir));
+        assert!(operation_modifies_dir(dir, || operation(dir)), "case {case}");
+        assert!(!operation_modifies_dir(dir, || operation(dir)), "case {case}");
         let mut names: Vec<_> = list(dir).unwrap().iter().map(fs::DirEntry::file_name).collect();
         names.sort();
         assert_eq!(names, expected, "case {case}");
@@ -56,21 +56,21 @@ fn a_change_is_repeated_until_its_sync_succeeds() {
 #[test]
 fn a_failed_sync_removes_a_new_entry_but_not_an_existing_one() {
     let dir = tempfile::tempdir().unwrap();
-    fail_sync(0, || create_dirs(&dir.path().join("a/b")));
+    run_with_failing_sync(0, || create_dirs(&dir.path().join("a/b")));
     assert!(!dir.path().join("a").exists());
     let marker = dir.path().join("marker");
     create_marker(&marker, "").unwrap();
-    fail_sync(0, || create_marker(&marker, ""));
+    run_with_failing_sync(0, || create_marker(&marker, ""));
     assert!(marker.exists());
 }
 
 #[test]
-fn a_rename_is_undone_if_either_sync_fails() {
+fn a_rename_is_undone_if_syncing_the_source_or_target_directory_fails() {
     let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (from, to) = (source.path().join("a"), target.path().join("b"));
     fs::write(&from, b"data").unwrap();
     for after in [0, 1] {
-        fail_sync(after, || rename(&from, &to));
+        run_with_failing_sync(after, || rename(&from, &to));
         assert!(from.exists() && !to.exists());
     }
     rename(&from, &to).unwrap();

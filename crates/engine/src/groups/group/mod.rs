@@ -27,15 +27,15 @@ const NO_OWNER: u32 = u32::MAX;
 pub(crate) struct Group {
     /// The members, indexed by slot. A member's slot is also its id.
     members: Vec<Option<Member>>,
-    slots_by_client: HashMap<ClientId, u32>,
+    member_slots_by_client: HashMap<ClientId, u32>,
     partition_count: u32,
     /// The state of each partition. Empty while the group has no members.
     partition_states: Vec<PartitionState>,
     generation: u64,
     /// The most recently issued ownership epoch.
-    last_epoch: u64,
+    last_ownership_epoch: u64,
     /// The earliest deadline of a pending handover, or `u64::MAX` if there is none.
-    next_deadline_us: u64,
+    next_handover_deadline_us: u64,
     handover_timeout_us: u64,
 }
 
@@ -44,27 +44,27 @@ struct Member {
     client: ClientId,
     /// The partitions that the member owns, in order of assignment, including any with a pending
     /// handover.
-    owned: Vec<u32>,
+    owned_partitions: Vec<u32>,
     /// The partitions that the member will receive when their pending handovers complete.
-    incoming: Vec<u32>,
+    incoming_partitions: Vec<u32>,
 }
 
 #[derive(Debug)]
 struct PartitionState {
-    owner: u32,
+    owner_member_id: u32,
     handover: Option<PendingHandover>,
     progress: PartitionProgress,
     /// The current ownership epoch. Polls and stores that began in an earlier epoch do not count as
     /// progress.
-    epoch: u64,
+    ownership_epoch: u64,
 }
 
 /// A pending move of a partition to another member. The old owner may no longer poll the partition,
 /// but keeps it until it has committed its messages or times out.
 #[derive(Debug, Clone, Copy)]
 struct PendingHandover {
-    to: u32,
-    since_us: u64,
+    target_member_id: u32,
+    started_at_us: u64,
 }
 
 /// The reason why a client may not poll a partition or store its offset.
@@ -83,7 +83,7 @@ pub(crate) struct OwnershipEpoch(u64);
 
 /// The state of a partition that is not being reassigned. The owner's polls and offset stores need
 /// nothing else from the group.
-pub(super) struct StablePartition {
+pub(super) struct FastPathPartitionState {
     pub(super) owner: ClientId,
     pub(super) epoch: OwnershipEpoch,
     pub(super) progress: PartitionProgress,
@@ -95,12 +95,12 @@ impl Group {
     pub(crate) fn new(partitions: u32, handover_timeout_us: u64) -> Group {
         Group {
             members: Vec::new(),
-            slots_by_client: HashMap::new(),
+            member_slots_by_client: HashMap::new(),
             partition_count: partitions,
             partition_states: Vec::new(),
             generation: 0,
-            last_epoch: 0,
-            next_deadline_us: u64::MAX,
+            last_ownership_epoch: 0,
+            next_handover_deadline_us: u64::MAX,
             handover_timeout_us,
         }
     }
@@ -114,15 +114,15 @@ impl Group {
     }
 
     pub(crate) fn has_member(&self, client: ClientId) -> bool {
-        self.slots_by_client.contains_key(&client)
+        self.member_slots_by_client.contains_key(&client)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.slots_by_client.is_empty()
+        self.member_slots_by_client.is_empty()
     }
 
     pub(crate) fn clients(&self) -> impl Iterator<Item = ClientId> + '_ {
-        self.slots_by_client.keys().copied()
+        self.member_slots_by_client.keys().copied()
     }
 
     /// Adds `client` as a member, in the lowest free slot. Does nothing if it is already a member.
@@ -139,15 +139,15 @@ impl Group {
             self.members.push(None);
         }
         let slot = u32::try_from(free).expect("members are limited");
-        self.members[free] = Some(Member { client, owned: Vec::new(), incoming: Vec::new() });
-        self.slots_by_client.insert(client, slot);
+        self.members[free] = Some(Member { client, owned_partitions: Vec::new(), incoming_partitions: Vec::new() });
+        self.member_slots_by_client.insert(client, slot);
         self.generation += 1;
         self.rebalance_cooperatively(now_us);
     }
 
     /// Removes a member. Returns false if `client` is not a member.
     pub(crate) fn leave(&mut self, client: ClientId) -> bool {
-        let Some(slot) = self.slots_by_client.remove(&client) else { return false };
+        let Some(slot) = self.member_slots_by_client.remove(&client) else { return false };
         self.members[slot as usize] = None;
         while self.members.last().is_some_and(Option::is_none) {
             self.members.pop();
@@ -159,12 +159,12 @@ impl Group {
     /// Removes all members.
     pub(crate) fn clear(&mut self) {
         self.members.clear();
-        self.slots_by_client.clear();
+        self.member_slots_by_client.clear();
         self.reassign_all();
     }
 
     /// Sets the topic's partition count. Partitions are added or removed at the end.
-    pub(crate) fn set_partitions(&mut self, count: u32) {
+    pub(crate) fn set_partition_count(&mut self, count: u32) {
         self.partition_count = count;
         if !self.is_empty() {
             self.partition_states.resize_with(count as usize, PartitionState::default);
@@ -174,22 +174,22 @@ impl Group {
 
     /// Resets a partition's progress after a purge has deleted its messages and stored offsets.
     pub(crate) fn on_purge(&mut self, partition: u32) {
-        self.last_epoch += 1;
+        self.last_ownership_epoch += 1;
         if let Some(entry) = self.partition_states.get_mut(partition as usize) {
             entry.progress.reset_after_purge();
-            entry.epoch = self.last_epoch;
+            entry.ownership_epoch = self.last_ownership_epoch;
             self.complete_handover_if_idle(partition);
         }
     }
 
     /// Completes every pending handover whose timeout has expired at `now_us`.
     pub(crate) fn expire_handovers(&mut self, now_us: u64) {
-        if now_us < self.next_deadline_us {
+        if now_us < self.next_handover_deadline_us {
             return;
         }
         let is_due = |entry: &PartitionState| {
             entry.handover.is_some_and(|pending| {
-                pending.since_us.saturating_add(self.handover_timeout_us) <= now_us
+                pending.started_at_us.saturating_add(self.handover_timeout_us) <= now_us
             })
         };
         let due: Vec<u32> = (0..self.partition_count)
@@ -198,21 +198,21 @@ impl Group {
         for partition in due {
             self.complete_handover(partition);
         }
-        self.prune_member_lists();
+        self.prune_member_partition_lists();
         let since = self
             .partition_states
             .iter()
             .filter_map(|entry| entry.handover)
-            .map(|pending| pending.since_us)
+            .map(|pending| pending.started_at_us)
             .min();
-        self.next_deadline_us =
+        self.next_handover_deadline_us =
             since.map_or(u64::MAX, |since| since.saturating_add(self.handover_timeout_us));
     }
 
     /// Returns the partitions that `client` may poll, and the current generation.
     pub(crate) fn assignment(&self, client: ClientId) -> Result<Assignment, FencingReason> {
-        let member = *self.slots_by_client.get(&client).ok_or(FencingReason::NotMember)?;
-        let owned = self.member(member).owned.iter().copied();
+        let member = *self.member_slots_by_client.get(&client).ok_or(FencingReason::NotMember)?;
+        let owned = self.member(member).owned_partitions.iter().copied();
         let stays = |partition: &u32| self.partition_states[*partition as usize].handover.is_none();
         let partitions = owned.filter(stays).collect();
         Ok(Assignment { member, generation: self.generation, partitions })
@@ -222,9 +222,9 @@ impl Group {
     pub(crate) fn member_infos(&self) -> Vec<MemberInfo> {
         let members = self.members.iter().flatten();
         let info = |member: &Member| MemberInfo {
-            id: self.slots_by_client[&member.client],
+            id: self.member_slots_by_client[&member.client],
             client: member.client,
-            partitions: member.owned.clone(),
+            partitions: member.owned_partitions.clone(),
         };
         members.map(info).collect()
     }
@@ -240,7 +240,7 @@ impl Group {
         if entry.handover.is_some() {
             return Err(FencingReason::PendingHandover);
         }
-        Ok((OwnershipEpoch(entry.epoch), entry.progress.begin_poll()))
+        Ok((OwnershipEpoch(entry.ownership_epoch), entry.progress.begin_poll()))
     }
 
     /// Records the stored offset that a poll looked up, unless the poll's epoch has ended.
@@ -274,17 +274,17 @@ impl Group {
     }
 
     /// Begins storing or deleting the offset of `partition`, if `client` owns it.
-    pub(crate) fn begin_store(
+    pub(crate) fn begin_offset_store(
         &mut self,
         client: ClientId,
         partition: u32,
     ) -> Result<OwnershipEpoch, FencingReason> {
-        self.owned_partition(client, partition).map(|entry| OwnershipEpoch(entry.epoch))
+        self.owned_partition(client, partition).map(|entry| OwnershipEpoch(entry.ownership_epoch))
     }
 
     /// Ends a store. `stored` is the partition's offset afterwards: `Some(None)` if it was deleted,
     /// or `None` if the outcome is unknown.
-    pub(crate) fn end_store(
+    pub(crate) fn end_offset_store(
         &mut self,
         partition: u32,
         epoch: OwnershipEpoch,
@@ -297,28 +297,28 @@ impl Group {
             None => StoredOffsetState::Unknown,
         };
         if let Some(entry) = self.partition_states.get_mut(partition as usize) {
-            entry.progress.set_stored(stored);
+            entry.progress.set_stored_offset(stored);
             self.complete_handover_if_idle(partition);
         }
     }
 
     /// Returns a copy of the partition's state, unless it is being reassigned. The caller must pass
-    /// the copy to [`Group::check_in`] before any change of members or partitions, and before any
+    /// the copy to [`Group::restore_state_from_fast_path`] before any change of members or partitions, and before any
     /// other call for this partition.
-    pub(super) fn check_out(&self, partition: u32) -> Option<StablePartition> {
+    pub(super) fn copy_state_for_fast_path(&self, partition: u32) -> Option<FastPathPartitionState> {
         let entry = self
             .partition_states
             .get(partition as usize)
             .filter(|entry| entry.handover.is_none())?;
-        let owner = self.member(entry.owner).client;
-        Some(StablePartition {
+        let owner = self.member(entry.owner_member_id).client;
+        Some(FastPathPartitionState {
             owner,
-            epoch: OwnershipEpoch(entry.epoch),
+            epoch: OwnershipEpoch(entry.ownership_epoch),
             progress: entry.progress,
         })
     }
 
-    pub(super) fn check_in(&mut self, partition: u32, state: &StablePartition) {
+    pub(super) fn restore_state_from_fast_path(&mut self, partition: u32, state: &FastPathPartitionState) {
         let entry = self.partition_in_epoch(partition, state.epoch);
         entry.expect("a partition is not reassigned while it is checked out").progress =
             state.progress;
@@ -338,9 +338,9 @@ impl Group {
         client: ClientId,
         partition: u32,
     ) -> Result<&mut PartitionState, FencingReason> {
-        let slot = *self.slots_by_client.get(&client).ok_or(FencingReason::NotMember)?;
+        let slot = *self.member_slots_by_client.get(&client).ok_or(FencingReason::NotMember)?;
         let entry = self.partition_states.get_mut(partition as usize);
-        entry.filter(|entry| entry.owner == slot).ok_or(FencingReason::NotOwner)
+        entry.filter(|entry| entry.owner_member_id == slot).ok_or(FencingReason::NotOwner)
     }
 
     fn partition_in_epoch(
@@ -348,7 +348,7 @@ impl Group {
         partition: u32,
         epoch: OwnershipEpoch,
     ) -> Option<&mut PartitionState> {
-        self.partition_states.get_mut(partition as usize).filter(|entry| entry.epoch == epoch.0)
+        self.partition_states.get_mut(partition as usize).filter(|entry| entry.ownership_epoch == epoch.0)
     }
 
     /// Completes the partition's pending handover if its owner has no running polls and no
@@ -358,17 +358,17 @@ impl Group {
         if entry.handover.is_none() || entry.progress.has_uncommitted_work() {
             return;
         }
-        let owner = entry.owner;
+        let owner = entry.owner_member_id;
         let to = self.complete_handover(partition);
-        remove_partition(&mut self.member_mut(owner).owned, partition);
-        remove_partition(&mut self.member_mut(to).incoming, partition);
+        remove_partition(&mut self.member_mut(owner).owned_partitions, partition);
+        remove_partition(&mut self.member_mut(to).incoming_partitions, partition);
     }
 
     /// Completes a pending handover and returns the new owner. The caller must remove the partition
     /// from the old owner's `owned_partitions` and the new owner's `incoming_partitions`.
     fn complete_handover(&mut self, partition: u32) -> u32 {
         let handover = self.partition_states[partition as usize].handover.take();
-        let PendingHandover { to, .. } = handover.expect("only a leaving partition goes");
+        let PendingHandover { target_member_id: to, .. } = handover.expect("only a leaving partition goes");
         self.generation += 1;
         self.assign(partition, to);
         to
@@ -377,27 +377,27 @@ impl Group {
     /// Makes `to` the partition's owner, in a new epoch.
     fn assign(&mut self, partition: u32, to: u32) {
         self.begin_epoch(partition, to);
-        self.member_mut(to).owned.push(partition);
+        self.member_mut(to).owned_partitions.push(partition);
     }
 
     fn begin_epoch(&mut self, partition: u32, owner: u32) {
-        self.last_epoch += 1;
+        self.last_ownership_epoch += 1;
         let entry = &mut self.partition_states[partition as usize];
-        entry.owner = owner;
-        entry.epoch = self.last_epoch;
+        entry.owner_member_id = owner;
+        entry.ownership_epoch = self.last_ownership_epoch;
         entry.progress.reset_for_new_owner();
     }
 
     /// Removes from each member's lists the partitions that it no longer owns or will no longer
     /// receive.
-    fn prune_member_lists(&mut self) {
+    fn prune_member_partition_lists(&mut self) {
         let states = &self.partition_states;
         for (slot, member) in (0..).zip(&mut self.members) {
             let Some(member) = member else { continue };
-            member.owned.retain(|p| states[*p as usize].owner == slot);
+            member.owned_partitions.retain(|p| states[*p as usize].owner_member_id == slot);
             member
-                .incoming
-                .retain(|p| states[*p as usize].handover.is_some_and(|pending| pending.to == slot));
+                .incoming_partitions
+                .retain(|p| states[*p as usize].handover.is_some_and(|pending| pending.target_member_id == slot));
         }
     }
 }
@@ -412,10 +412,10 @@ fn remove_partition(list: &mut Vec<u32>, partition: u32) {
 impl Default for PartitionState {
     fn default() -> Self {
         PartitionState {
-            owner: NO_OWNER,
+            owner_member_id: NO_OWNER,
             handover: None,
             progress: PartitionProgress::default(),
-            epoch: 0,
+            ownership_epoch: 0,
         }
     }
 }

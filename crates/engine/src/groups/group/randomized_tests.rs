@@ -4,26 +4,26 @@ use fastrand::Rng;
 
 use super::*;
 
-const TIMEOUT_US: u64 = 100;
+const HANDOVER_TIMEOUT_US: u64 = 100;
 
 /// A group under test, with its polls and offset stores in flight.
 struct GroupHarness {
     rng: Rng,
     group: Group,
     now_us: u64,
-    polls: Vec<(u32, OwnershipEpoch)>,
-    stores: Vec<(u32, OwnershipEpoch)>,
+    polls_in_flight: Vec<(u32, OwnershipEpoch)>,
+    offset_stores_in_flight: Vec<(u32, OwnershipEpoch)>,
     generation: u64,
 }
 
 impl GroupHarness {
     fn new(seed: u64) -> GroupHarness {
         let mut rng = Rng::with_seed(seed);
-        let group = Group::new(rng.u32(..12), TIMEOUT_US);
-        GroupHarness { rng, group, now_us: 0, polls: vec![], stores: vec![], generation: 0 }
+        let group = Group::new(rng.u32(..12), HANDOVER_TIMEOUT_US);
+        GroupHarness { rng, group, now_us: 0, polls_in_flight: vec![], offset_stores_in_flight: vec![], generation: 0 }
     }
 
-    fn step(&mut self) {
+    fn apply_random_operation(&mut self) {
         let client = ClientId(u128::from(self.rng.u64(..6)));
         let partition = self.rng.u32(..12);
         match self.rng.u64(..30) {
@@ -39,7 +39,7 @@ impl GroupHarness {
             }
             4 if self.rng.u64(..4) == 0 => {
                 let count = self.rng.u32(..12);
-                self.group.set_partitions(count);
+                self.group.set_partition_count(count);
             }
             4..=12 => {
                 // Poll one of the client's assigned partitions, if it has any.
@@ -47,33 +47,33 @@ impl GroupHarness {
                 let partition = take_random(&mut self.rng, &mut assigned.unwrap_or_default());
                 let partition = partition.unwrap_or(11);
                 if let Ok((epoch, _)) = self.group.begin_poll(client, partition) {
-                    self.polls.push((partition, epoch));
+                    self.polls_in_flight.push((partition, epoch));
                 }
             }
             13..=20 => {
-                if let Some((partition, epoch)) = take_random(&mut self.rng, &mut self.polls) {
+                if let Some((partition, epoch)) = take_random(&mut self.rng, &mut self.polls_in_flight) {
                     let last = (self.rng.u64(..3) > 0).then(|| self.rng.u64(..50));
                     let has_stored = self.rng.u64(..4) == 0;
                     self.group.end_poll(partition, epoch, last, has_stored);
                 }
             }
             21..=23 => {
-                if let Ok(epoch) = self.group.begin_store(client, partition) {
-                    self.stores.push((partition, epoch));
+                if let Ok(epoch) = self.group.begin_offset_store(client, partition) {
+                    self.offset_stores_in_flight.push((partition, epoch));
                 }
             }
             24..=26 => {
-                if let Some((partition, epoch)) = take_random(&mut self.rng, &mut self.stores) {
+                if let Some((partition, epoch)) = take_random(&mut self.rng, &mut self.offset_stores_in_flight) {
                     let stored = match self.rng.u64(..8) {
                         0 => None,
                         1 => Some(None),
                         _ => Some(Some(self.rng.u64(..50))),
                     };
-                    self.group.end_store(partition, epoch, stored);
+                    self.group.end_offset_store(partition, epoch, stored);
                 }
             }
             27 if self.rng.u64(..8) == 0 => self.group.on_purge(partition),
-            _ => self.now_us += self.rng.u64(..TIMEOUT_US / 4),
+            _ => self.now_us += self.rng.u64(..HANDOVER_TIMEOUT_US / 4),
         }
         self.group.expire_handovers(self.now_us);
     }
@@ -81,7 +81,7 @@ impl GroupHarness {
     /// Checks the invariants that must hold after every step.
     fn check_invariants(&mut self) {
         let Group {
-            members, slots_by_client, partition_states, partition_count, generation, ..
+            members, member_slots_by_client: slots_by_client, partition_states, partition_count, generation, ..
         } = &self.group;
         assert!(*generation >= self.generation, "the generation never goes back");
         self.generation = *generation;
@@ -102,24 +102,24 @@ impl GroupHarness {
             all
         };
         let numbered = || (0u32..).zip(partition_states);
-        let owners: Vec<_> = numbered().map(|(number, state)| (number, state.owner)).collect();
-        assert_eq!(lists(|member| &member.owned), owners);
+        let owners: Vec<_> = numbered().map(|(number, state)| (number, state.owner_member_id)).collect();
+        assert_eq!(lists(|member| &member.owned_partitions), owners);
         let leaving: Vec<_> = numbered()
-            .filter_map(|(number, state)| state.handover.map(|pending| (number, pending.to)))
+            .filter_map(|(number, state)| state.handover.map(|pending| (number, pending.target_member_id)))
             .collect();
-        assert_eq!(lists(|member| &member.incoming), leaving);
+        assert_eq!(lists(|member| &member.incoming_partitions), leaving);
         for state in partition_states {
-            let Some(PendingHandover { to, since_us }) = state.handover else { continue };
-            assert_ne!(to, state.owner);
+            let Some(PendingHandover { target_member_id: to, started_at_us: since_us }) = state.handover else { continue };
+            assert_ne!(to, state.owner_member_id);
             assert!(state.progress.has_uncommitted_work(), "nothing holds it");
-            assert!(self.now_us < since_us + TIMEOUT_US, "its time is up");
-            assert!(self.group.next_deadline_us <= since_us + TIMEOUT_US, "nobody would look");
+            assert!(self.now_us < since_us + HANDOVER_TIMEOUT_US, "its time is up");
+            assert!(self.group.next_handover_deadline_us <= since_us + HANDOVER_TIMEOUT_US, "nobody would look");
         }
     }
 
     /// Checks that at most one member may poll each partition, and that each member may poll
     /// exactly its assignment.
-    fn check_polls(&mut self) {
+    fn check_only_owners_can_poll(&mut self) {
         let clients: Vec<_> = self.group.clients().collect();
         let mut pollable = vec![0; 12];
         for client in clients {
@@ -139,9 +139,9 @@ impl GroupHarness {
     /// Lets all handovers time out, and checks that the members' partition counts differ by at most
     /// one.
     fn check_balanced_after_timeout(&mut self) {
-        self.now_us += TIMEOUT_US;
+        self.now_us += HANDOVER_TIMEOUT_US;
         self.group.expire_handovers(self.now_us);
-        assert_eq!(self.group.next_deadline_us, u64::MAX, "nothing leaves");
+        assert_eq!(self.group.next_handover_deadline_us, u64::MAX, "nothing leaves");
         let owned = self.group.member_infos().into_iter().map(|info| info.partitions.len());
         let (min, max) = (owned.clone().min(), owned.max());
         assert!(max.unwrap_or(0) - min.unwrap_or(0) <= 1, "{:?}", self.group.member_infos());
@@ -154,15 +154,15 @@ fn take_random<T>(rng: &mut Rng, from: &mut Vec<T>) -> Option<T> {
 }
 
 #[test]
-fn invariants_hold_after_every_random_operation() {
+fn ownership_stays_exclusive_and_consistent_after_every_random_group_operation() {
     let mut steps_with_handover = 0;
     for seed in 1..=500 {
         let mut harness = GroupHarness::new(seed);
         for _ in 0..200 {
-            harness.step();
+            harness.apply_random_operation();
             harness.check_invariants();
-            harness.check_polls();
-            steps_with_handover += u64::from(harness.group.next_deadline_us != u64::MAX);
+            harness.check_only_owners_can_poll();
+            steps_with_handover += u64::from(harness.group.next_handover_deadline_us != u64::MAX);
             if harness.rng.u64(..60) == 0 {
                 harness.check_balanced_after_timeout();
             }

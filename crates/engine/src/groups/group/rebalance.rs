@@ -17,7 +17,7 @@ impl Group {
     pub(super) fn rebalance_cooperatively(&mut self, now_us: u64) {
         let recipients = self.members_without_partitions();
         let unowned = (0..self.partition_count)
-            .filter(|p| self.partition_states[*p as usize].owner == NO_OWNER);
+            .filter(|p| self.partition_states[*p as usize].owner_member_id == NO_OWNER);
         let unowned: Vec<u32> = unowned.collect();
         for (partition, to) in unowned.into_iter().zip(recipients.iter().cycle()) {
             self.assign(partition, *to);
@@ -30,7 +30,7 @@ impl Group {
         for (partition, to) in excess.into_iter().zip(recipients.iter().cycle()) {
             self.start_handover(partition, *to, now_us);
         }
-        self.prune_member_lists();
+        self.prune_member_partition_lists();
     }
 
     /// Reassigns all partitions after a member has left or the partition count has changed.
@@ -38,48 +38,48 @@ impl Group {
     /// otherwise its uncommitted messages are delivered again to the new owner.
     pub(super) fn reassign_all(&mut self) {
         self.generation += 1;
-        self.next_deadline_us = u64::MAX;
-        let occupied: Vec<u32> = self.occupied_slots().collect();
+        self.next_handover_deadline_us = u64::MAX;
+        let occupied: Vec<u32> = self.occupied_member_slots().collect();
         if occupied.is_empty() {
             self.partition_states = Vec::new();
             return;
         }
         for slot in &occupied {
             let member = self.member_mut(*slot);
-            member.owned.clear();
-            member.incoming.clear();
+            member.owned_partitions.clear();
+            member.incoming_partitions.clear();
         }
         for (partition, owner) in (0..self.partition_count).zip(occupied.iter().cycle()) {
             self.partition_states[partition as usize].handover = None;
-            if self.partition_states[partition as usize].owner != *owner {
+            if self.partition_states[partition as usize].owner_member_id != *owner {
                 self.begin_epoch(partition, *owner);
             }
-            self.member_mut(*owner).owned.push(partition);
+            self.member_mut(*owner).owned_partitions.push(partition);
         }
     }
 
-    fn occupied_slots(&self) -> impl Iterator<Item = u32> + '_ {
+    fn occupied_member_slots(&self) -> impl Iterator<Item = u32> + '_ {
         (0..).zip(&self.members).filter_map(|(slot, member)| member.as_ref().map(|_| slot))
     }
 
     /// Returns the members that own no partition and have none incoming.
     fn members_without_partitions(&self) -> Vec<u32> {
-        let has_none = |slot: &u32| self.member(*slot).owned.is_empty();
-        let gets_none = |slot: &u32| self.member(*slot).incoming.is_empty();
-        self.occupied_slots().filter(|slot| has_none(slot) && gets_none(slot)).collect()
+        let has_none = |slot: &u32| self.member(*slot).owned_partitions.is_empty();
+        let gets_none = |slot: &u32| self.member(*slot).incoming_partitions.is_empty();
+        self.occupied_member_slots().filter(|slot| has_none(slot) && gets_none(slot)).collect()
     }
 
     /// Returns the partitions beyond each member's fair share, taken from the end of its list.
     fn excess_partitions(&self) -> Vec<u32> {
-        let members = u32::try_from(self.slots_by_client.len()).expect("members are limited");
+        let members = u32::try_from(self.member_slots_by_client.len()).expect("members are limited");
         let (fair, mut left_over) =
             ((self.partition_count / members) as usize, self.partition_count % members);
         let mut excess = Vec::new();
-        for slot in self.occupied_slots() {
+        for slot in self.occupied_member_slots() {
             let member = self.member(slot);
             let stays = |p: &&u32| self.partition_states[**p as usize].handover.is_none();
-            let staying = member.owned.iter().filter(stays);
-            let held: Vec<u32> = staying.chain(&member.incoming).copied().collect();
+            let staying = member.owned_partitions.iter().filter(stays);
+            let held: Vec<u32> = staying.chain(&member.incoming_partitions).copied().collect();
             if held.len() <= fair {
                 continue;
             }
@@ -91,18 +91,18 @@ impl Group {
     }
 
     /// Starts moving an owned partition to `to`. It moves at once if the owner has no uncommitted
-    /// work in it. Stale entries remain in the members' lists until [`Group::prune_member_lists`].
+    /// work in it. Stale entries remain in the members' lists until [`Group::prune_member_partition_lists`].
     fn start_handover(&mut self, partition: u32, to: u32, now_us: u64) {
         let entry = &mut self.partition_states[partition as usize];
-        assert_ne!(entry.owner, to, "who gets something has nothing");
+        assert_ne!(entry.owner_member_id, to, "who gets something has nothing");
         if let Some(handover) = &mut entry.handover {
-            handover.to = to;
-            self.member_mut(to).incoming.push(partition);
+            handover.target_member_id = to;
+            self.member_mut(to).incoming_partitions.push(partition);
         } else if entry.progress.has_uncommitted_work() {
-            entry.handover = Some(PendingHandover { to, since_us: now_us });
-            self.next_deadline_us =
-                self.next_deadline_us.min(now_us.saturating_add(self.handover_timeout_us));
-            self.member_mut(to).incoming.push(partition);
+            entry.handover = Some(PendingHandover { target_member_id: to, started_at_us: now_us });
+            self.next_handover_deadline_us =
+                self.next_handover_deadline_us.min(now_us.saturating_add(self.handover_timeout_us));
+            self.member_mut(to).incoming_partitions.push(partition);
         } else {
             self.assign(partition, to);
         }

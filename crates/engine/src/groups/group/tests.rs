@@ -2,7 +2,7 @@
 
 use super::*;
 
-const TIMEOUT_US: u64 = 30;
+const HANDOVER_TIMEOUT_US: u64 = 30;
 
 const A: ClientId = ClientId(0xA);
 const B: ClientId = ClientId(0xB);
@@ -11,50 +11,50 @@ const D: ClientId = ClientId(0xD);
 
 /// An operation on the group under test.
 #[derive(Debug, Clone, Copy)]
-enum Step {
+enum GroupOperation {
     Join(ClientId),
     Leave(ClientId),
-    Partitions(u32),
+    SetPartitionCount(u32),
     /// The member polls the partition and receives messages up to the offset.
     Poll(ClientId, u32, u64),
     /// The member stores the offset for the partition.
-    Store(ClientId, u32, u64),
+    StoreOffset(ClientId, u32, u64),
     Purge(u32),
     /// The clock advances to this time, in microseconds.
-    Time(u64),
+    SetClockUs(u64),
 }
 
-use Step::{Join, Leave, Partitions, Poll, Purge, Store, Time};
+use GroupOperation::{Join, Leave, SetPartitionCount, Poll, Purge, StoreOffset, SetClockUs};
 
 /// An operation, the expected generation after it, and the partitions that each member may then
 /// poll.
-type Row<'a> = (Step, u64, &'a [(ClientId, &'a [u32])]);
+type OperationAndExpectedState<'a> = (GroupOperation, u64, &'a [(ClientId, &'a [u32])]);
 
-fn apply_step(group: &mut Group, step: Step, now_us: &mut u64) {
+fn apply_operation(group: &mut Group, step: GroupOperation, now_us: &mut u64) {
     match step {
         Join(client) => group.join(client, *now_us),
         Leave(client) => assert!(group.leave(client), "{client:?} is a member"),
-        Partitions(count) => group.set_partitions(count),
+        SetPartitionCount(count) => group.set_partition_count(count),
         Poll(client, partition, last) => {
             let (epoch, _) = group.begin_poll(client, partition).expect("it is the member's");
             assert!(group.end_poll(partition, epoch, Some(last), false));
         }
-        Store(client, partition, offset) => {
-            let epoch = group.begin_store(client, partition).expect("it is the member's");
-            group.end_store(partition, epoch, Some(Some(offset)));
+        StoreOffset(client, partition, offset) => {
+            let epoch = group.begin_offset_store(client, partition).expect("it is the member's");
+            group.end_offset_store(partition, epoch, Some(Some(offset)));
         }
         Purge(partition) => group.on_purge(partition),
-        Time(us) => {
+        SetClockUs(us) => {
             *now_us = us;
             group.expire_handovers(us);
         }
     }
 }
 
-fn check_steps(name: &str, partitions: u32, rows: &[Row<'_>]) {
-    let (mut group, mut now_us) = (Group::new(partitions, TIMEOUT_US), 0);
+fn apply_and_check_assignments(name: &str, partitions: u32, rows: &[OperationAndExpectedState<'_>]) {
+    let (mut group, mut now_us) = (Group::new(partitions, HANDOVER_TIMEOUT_US), 0);
     for (number, (step, generation, want)) in rows.iter().enumerate() {
-        apply_step(&mut group, *step, &mut now_us);
+        apply_operation(&mut group, *step, &mut now_us);
         let at = format!("{name}, step {number}: {step:?}");
         assert_eq!(group.generation(), *generation, "{at}");
         assert_eq!(group.member_infos().len(), want.len(), "{at}");
@@ -68,47 +68,47 @@ fn check_steps(name: &str, partitions: u32, rows: &[Row<'_>]) {
 /// The example in the documentation of `rebalance_cooperatively`, followed by a leave.
 #[test]
 fn a_join_moves_only_excess_partitions_and_a_leave_reassigns_all() {
-    let rows: &[Row<'_>] = &[
+    let rows: &[OperationAndExpectedState<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1, 2, 3])]),
         (Join(B), 2, &[(A, &[0, 1]), (B, &[3, 2])]),
         (Join(C), 3, &[(A, &[0, 1]), (B, &[3]), (C, &[2])]),
         (Leave(A), 4, &[(B, &[0, 2]), (C, &[1, 3])]),
     ];
-    check_steps("the worked example", 4, rows);
+    apply_and_check_assignments("the worked example", 4, rows);
 }
 
 #[test]
 fn a_second_join_of_a_client_changes_nothing() {
-    let rows: &[Row<'_>] = &[
+    let rows: &[OperationAndExpectedState<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1])]),
         (Join(B), 2, &[(A, &[0]), (B, &[1])]),
         (Join(A), 2, &[(A, &[0]), (B, &[1])]),
     ];
-    check_steps("idempotent", 2, rows);
+    apply_and_check_assignments("idempotent", 2, rows);
 }
 
 #[test]
 fn members_get_no_partitions_if_the_topic_has_too_few() {
-    let rows: &[Row<'_>] = &[
+    let rows: &[OperationAndExpectedState<'_>] = &[
         (Join(A), 1, &[(A, &[])]),
-        (Partitions(1), 2, &[(A, &[0])]),
+        (SetPartitionCount(1), 2, &[(A, &[0])]),
         (Join(B), 3, &[(A, &[0]), (B, &[])]),
         (Join(C), 4, &[(A, &[0]), (B, &[]), (C, &[])]),
-        (Partitions(3), 5, &[(A, &[0]), (B, &[1]), (C, &[2])]),
-        (Partitions(1), 6, &[(A, &[0]), (B, &[]), (C, &[])]),
+        (SetPartitionCount(3), 5, &[(A, &[0]), (B, &[1]), (C, &[2])]),
+        (SetPartitionCount(1), 6, &[(A, &[0]), (B, &[]), (C, &[])]),
         (Leave(A), 7, &[(B, &[0]), (C, &[])]),
         (Leave(C), 8, &[(B, &[0])]),
         (Leave(B), 9, &[]),
-        (Partitions(2), 10, &[]),
+        (SetPartitionCount(2), 10, &[]),
         (Join(C), 11, &[(C, &[0, 1])]),
     ];
-    check_steps("few partitions", 0, rows);
+    apply_and_check_assignments("few partitions", 0, rows);
 }
 
 /// A new member takes the lowest free slot, and a full rebalance assigns partitions in slot order.
 #[test]
-fn a_new_member_reuses_the_lowest_free_slot() {
-    let mut group = Group::new(3, TIMEOUT_US);
+fn a_new_member_reuses_the_lowest_free_member_id() {
+    let mut group = Group::new(3, HANDOVER_TIMEOUT_US);
     for client in [A, B, C] {
         group.join(client, 0);
     }
@@ -123,55 +123,55 @@ fn a_new_member_reuses_the_lowest_free_slot() {
 
 #[test]
 fn a_handover_waits_until_polled_messages_are_committed() {
-    let rows: &[Row<'_>] = &[
+    let rows: &[OperationAndExpectedState<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 2, 9), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 3, 5), 1, &[(A, &[0, 1, 2, 3])]),
-        (Store(A, 3, 5), 1, &[(A, &[0, 1, 2, 3])]),
+        (StoreOffset(A, 3, 5), 1, &[(A, &[0, 1, 2, 3])]),
         // Partition 3 is committed and moves at once. Partition 2 stays with A, and no member may
         // poll it.
         (Join(B), 2, &[(A, &[0, 1]), (B, &[3])]),
-        (Store(A, 2, 8), 2, &[(A, &[0, 1]), (B, &[3])]),
-        (Store(A, 2, 9), 3, &[(A, &[0, 1]), (B, &[3, 2])]),
+        (StoreOffset(A, 2, 8), 2, &[(A, &[0, 1]), (B, &[3])]),
+        (StoreOffset(A, 2, 9), 3, &[(A, &[0, 1]), (B, &[3, 2])]),
     ];
-    check_steps("stored", 4, rows);
+    apply_and_check_assignments("stored", 4, rows);
 }
 
 #[test]
 fn a_handover_completes_on_timeout_without_a_commit() {
-    let rows: &[Row<'_>] = &[
+    let rows: &[OperationAndExpectedState<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 2, 9), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 3, 9), 1, &[(A, &[0, 1, 2, 3])]),
-        (Time(100), 1, &[(A, &[0, 1, 2, 3])]),
+        (SetClockUs(100), 1, &[(A, &[0, 1, 2, 3])]),
         (Join(B), 2, &[(A, &[0, 1]), (B, &[])]),
-        (Time(129), 2, &[(A, &[0, 1]), (B, &[])]),
+        (SetClockUs(129), 2, &[(A, &[0, 1]), (B, &[])]),
         // Each completed handover increments the generation.
-        (Time(130), 4, &[(A, &[0, 1]), (B, &[2, 3])]),
+        (SetClockUs(130), 4, &[(A, &[0, 1]), (B, &[2, 3])]),
     ];
-    check_steps("timeout", 4, rows);
+    apply_and_check_assignments("timeout", 4, rows);
 }
 
 /// A member that joins during pending handovers takes some of them over. Their timeouts are not
 /// restarted.
 #[test]
 fn a_join_can_retarget_a_pending_handover() {
-    let rows: &[Row<'_>] = &[
+    let rows: &[OperationAndExpectedState<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 2, 9), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 3, 9), 1, &[(A, &[0, 1, 2, 3])]),
         (Join(B), 2, &[(A, &[0, 1]), (B, &[])]),
-        (Time(20), 2, &[(A, &[0, 1]), (B, &[])]),
+        (SetClockUs(20), 2, &[(A, &[0, 1]), (B, &[])]),
         (Join(C), 3, &[(A, &[0, 1]), (B, &[]), (C, &[])]),
-        (Store(A, 3, 9), 4, &[(A, &[0, 1]), (B, &[3]), (C, &[])]),
-        (Time(30), 5, &[(A, &[0, 1]), (B, &[3]), (C, &[2])]),
+        (StoreOffset(A, 3, 9), 4, &[(A, &[0, 1]), (B, &[3]), (C, &[])]),
+        (SetClockUs(30), 5, &[(A, &[0, 1]), (B, &[3]), (C, &[2])]),
     ];
-    check_steps("another target", 4, rows);
+    apply_and_check_assignments("another target", 4, rows);
 }
 
 #[test]
 fn a_leaving_member_cancels_all_pending_handovers() {
-    let rows: &[Row<'_>] = &[
+    let rows: &[OperationAndExpectedState<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1])]),
         (Poll(A, 1, 9), 1, &[(A, &[0, 1])]),
         (Join(B), 2, &[(A, &[0]), (B, &[])]),
@@ -179,35 +179,35 @@ fn a_leaving_member_cancels_all_pending_handovers() {
         // A still has uncommitted messages in partition 1, so the handover waits again.
         (Join(C), 4, &[(A, &[0]), (C, &[])]),
         (Leave(A), 5, &[(C, &[0, 1])]),
-        (Time(1_000), 5, &[(C, &[0, 1])]),
+        (SetClockUs(1_000), 5, &[(C, &[0, 1])]),
     ];
-    check_steps("leaving", 2, rows);
+    apply_and_check_assignments("leaving", 2, rows);
 }
 
 #[test]
 fn a_purge_completes_the_partitions_pending_handover() {
-    let rows: &[Row<'_>] = &[
+    let rows: &[OperationAndExpectedState<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1])]),
         (Poll(A, 1, 9), 1, &[(A, &[0, 1])]),
         (Join(B), 2, &[(A, &[0]), (B, &[])]),
         (Purge(0), 2, &[(A, &[0]), (B, &[])]),
         (Purge(1), 3, &[(A, &[0]), (B, &[1])]),
     ];
-    check_steps("purge", 2, rows);
+    apply_and_check_assignments("purge", 2, rows);
 }
 
 /// Returns a group in which A owns partitions 0 and 1, and partition 1 is being handed over to B.
 fn group_with_pending_handover() -> Group {
-    let mut group = Group::new(2, TIMEOUT_US);
+    let mut group = Group::new(2, HANDOVER_TIMEOUT_US);
     let mut now_us = 0;
     for step in [Join(A), Poll(A, 1, 9), Join(B)] {
-        apply_step(&mut group, step, &mut now_us);
+        apply_operation(&mut group, step, &mut now_us);
     }
     group
 }
 
 #[test]
-fn polls_and_stores_are_fenced_by_membership_and_ownership() {
+fn polls_and_offset_stores_by_non_members_or_non_owners_are_rejected() {
     let mut group = group_with_pending_handover();
     let polls = [
         (A, 0, None),
@@ -229,7 +229,7 @@ fn polls_and_stores_are_fenced_by_membership_and_ownership() {
         (C, 0, Some(FencingReason::NotMember)),
     ];
     for (client, partition, want) in stores {
-        let got = group.begin_store(client, partition).err();
+        let got = group.begin_offset_store(client, partition).err();
         assert_eq!(got, want, "{client:?} stores in {partition}");
     }
     assert_eq!(group.assignment(C), Err(FencingReason::NotMember));
@@ -239,7 +239,7 @@ fn polls_and_stores_are_fenced_by_membership_and_ownership() {
 /// A running poll may still deliver messages, so the handover waits until the poll ends.
 #[test]
 fn a_running_poll_delays_the_handover_of_its_partition() {
-    let mut group = Group::new(2, TIMEOUT_US);
+    let mut group = Group::new(2, HANDOVER_TIMEOUT_US);
     group.join(A, 0);
     let (first, _) = group.begin_poll(A, 1).expect("it is A's");
     let (second, _) = group.begin_poll(A, 1).expect("it is A's");
@@ -253,30 +253,30 @@ fn a_running_poll_delays_the_handover_of_its_partition() {
 }
 
 #[test]
-fn polls_and_stores_from_before_a_handover_are_ignored() {
-    let mut group = Group::new(2, TIMEOUT_US);
+fn polls_and_offset_stores_begun_before_a_handover_do_not_count_as_progress() {
+    let mut group = Group::new(2, HANDOVER_TIMEOUT_US);
     group.join(A, 0);
     let (poll, _) = group.begin_poll(A, 1).expect("it is A's");
-    let store = group.begin_store(A, 1).expect("it is A's");
+    let store = group.begin_offset_store(A, 1).expect("it is A's");
     group.join(B, 0);
-    group.expire_handovers(TIMEOUT_US);
+    group.expire_handovers(HANDOVER_TIMEOUT_US);
     let (later, needs_lookup) = group.begin_poll(B, 1).expect("its time is up");
     assert!(needs_lookup, "nobody knows what is stored");
     group.record_offset_lookup(1, poll, Some(100));
     assert!(!group.end_poll(1, poll, Some(9), false), "the messages come again");
     assert!(group.end_poll(1, later, Some(3), false));
     // If this stale store counted as a commit, partition 1 would move to C at once.
-    group.end_store(1, store, Some(Some(9)));
+    group.end_offset_store(1, store, Some(Some(9)));
     group.leave(A);
-    group.join(C, TIMEOUT_US);
+    group.join(C, HANDOVER_TIMEOUT_US);
     assert_eq!(group.assignment(C).map(|a| a.partitions), Ok(vec![]));
 }
 
 /// A poll from an explicit offset may deliver messages that were committed long ago.
 #[test]
-fn an_earlier_commit_allows_a_handover_once_it_is_looked_up() {
+fn a_handover_is_immediate_if_the_stored_offset_already_covers_the_polled_messages() {
     for (stored, is_handed_over) in [(Some(9), true), (Some(8), false), (None, false)] {
-        let mut group = Group::new(2, TIMEOUT_US);
+        let mut group = Group::new(2, HANDOVER_TIMEOUT_US);
         group.join(A, 0);
         let (epoch, needs_lookup) = group.begin_poll(A, 1).expect("it is A's");
         assert!(needs_lookup);
@@ -295,12 +295,12 @@ fn an_earlier_commit_allows_a_handover_once_it_is_looked_up() {
 }
 
 #[test]
-fn a_store_with_an_unknown_outcome_causes_another_offset_lookup() {
-    let mut group = Group::new(1, TIMEOUT_US);
+fn an_offset_store_with_an_unknown_outcome_makes_the_next_poll_look_up_the_offset() {
+    let mut group = Group::new(1, HANDOVER_TIMEOUT_US);
     group.join(A, 0);
-    let epoch = group.begin_store(A, 0).expect("it is A's");
-    group.end_store(0, epoch, Some(Some(1)));
+    let epoch = group.begin_offset_store(A, 0).expect("it is A's");
+    group.end_offset_store(0, epoch, Some(Some(1)));
     assert_eq!(group.begin_poll(A, 0).map(|(_, needs_lookup)| needs_lookup), Ok(false));
-    group.end_store(0, epoch, None);
+    group.end_offset_store(0, epoch, None);
     assert_eq!(group.begin_poll(A, 0).map(|(_, needs_lookup)| needs_lookup), Ok(true));
 }

@@ -24,21 +24,21 @@ use crate::catalog::PartitionEntry;
 use crate::data_dir::{create_dirs, read_file_prefix};
 use crate::lifecycle::backup_copier::{Copier, INDEX_BYTES_MAX, to_io_error, write_new_file};
 use crate::lifecycle::tier::download::{
-    DownloadedSegment, Downloader, first_uncovered, segment_verifier,
+    DownloadedSegment, Downloader, first_uncovered_range, segment_verifier,
 };
 
 /// A download is synced after this many bytes, because a long sync would stall appends on the same
 /// file system.
-const SYNC_BYTES: u64 = 16 << 20;
+const BYTES_PER_SYNC: u64 = 16 << 20;
 /// How often to check whether the engine was closed, while waiting for the object store.
-const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const ENGINE_CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the number of messages of `snapshot` that are only in the bucket, and their size in
 /// bytes as far as it is known.
-pub(super) fn count_omitted(snapshot: &Snapshot) -> (u64, u64) {
-    let unlisted = unlisted_offsets(snapshot);
+pub(super) fn bucket_only_messages_and_bytes(snapshot: &Snapshot) -> (u64, u64) {
+    let unlisted = evicted_offsets_not_in_manifest(snapshot);
     let missing = published_segments(snapshot, snapshot.remote())
-        .filter_map(|segment| Some((segment, missing_prefix_end(snapshot, segment)?)));
+        .filter_map(|segment| Some((segment, bucket_only_prefix_end_offset(snapshot, segment)?)));
     missing.fold(
         (unlisted.end.saturating_sub(unlisted.start), 0),
         |(messages, bytes), (it, end)| {
@@ -49,8 +49,8 @@ pub(super) fn count_omitted(snapshot: &Snapshot) -> (u64, u64) {
 
 /// Returns the end offset of the prefix of `segment` that no local file holds, if there is such a
 /// prefix. A replica's segment boundaries need not match those of its objects.
-fn missing_prefix_end(snapshot: &Snapshot, segment: &RemoteSegment) -> Option<u64> {
-    let end = local_segments_within(snapshot, segment).first().copied().unwrap_or(segment.end);
+fn bucket_only_prefix_end_offset(snapshot: &Snapshot, segment: &RemoteSegment) -> Option<u64> {
+    let end = local_base_offsets_within(snapshot, segment).first().copied().unwrap_or(segment.end);
     (segment.base < end && snapshot.lacks_all(&(segment.base..end))).then_some(end)
 }
 
@@ -94,13 +94,13 @@ fn published_segments<'a>(
 
 /// Returns the evicted offsets that the local copy of the bucket's manifest does not list. That
 /// copy can lag on a full disk.
-fn unlisted_offsets(snapshot: &Snapshot) -> Range<u64> {
+fn evicted_offsets_not_in_manifest(snapshot: &Snapshot) -> Range<u64> {
     let evicted = snapshot.evicted();
     snapshot.remote().map_or(0, RemoteManifest::end).max(evicted.start)..evicted.end
 }
 
 /// Returns the base offsets of the local segments that begin within `segment`.
-fn local_segments_within<'a>(snapshot: &'a Snapshot, segment: &RemoteSegment) -> &'a [u64] {
+fn local_base_offsets_within<'a>(snapshot: &'a Snapshot, segment: &RemoteSegment) -> &'a [u64] {
     let below = |offset| snapshot.sealed().partition_point(|base| *base < offset);
     &snapshot.sealed()[below(segment.base)..below(segment.end)]
 }
@@ -110,8 +110,8 @@ pub(super) struct PartitionDownload<'a> {
     pub(super) store: Option<&'a (dyn ObjectStore + Send + Sync)>,
     pub(super) entry: &'a PartitionEntry,
     /// The partition's directory in the backup.
-    pub(super) to: &'a Path,
-    pub(super) is_closed: &'a dyn Fn() -> bool,
+    pub(super) destination_dir: &'a Path,
+    pub(super) is_engine_closed: &'a dyn Fn() -> bool,
 }
 
 impl PartitionDownload<'_> {
@@ -123,8 +123,8 @@ impl PartitionDownload<'_> {
         from: &Path,
         copier: &mut Copier<'_>,
     ) -> Result<u64, BackupError> {
-        create_dirs(self.to)?;
-        let unlisted = self.fetch_segment_list(unlisted_offsets(snapshot))?;
+        create_dirs(self.destination_dir)?;
+        let unlisted = self.fetch_segment_list(evicted_offsets_not_in_manifest(snapshot))?;
         let (mut bytes, mut unordered_end) = (0, 0);
         // If no tier is configured and nothing was evicted, the partition does not keep its bucket
         // manifest in memory, so read the local copy from disk.
@@ -137,12 +137,12 @@ impl PartitionDownload<'_> {
         let segments = || published_segments(snapshot, known.as_ref()).chain(&unlisted);
         let listed = segments().map(|segment| segment.base..segment.end);
         if let Some(hole) =
-            first_uncovered(&[snapshot.evicted()], listed.chain(snapshot.given_up()))
+            first_uncovered_range(&[snapshot.evicted()], listed.chain(snapshot.given_up()))
         {
             return Err(self.object_error(&manifest_key(self.entry.incarnation), hole));
         }
         for segment in &segments().copied().collect::<Vec<_>>() {
-            let local = local_segments_within(snapshot, segment);
+            let local = local_base_offsets_within(snapshot, segment);
             let path = from.join(segment_file_name(segment.base));
             // Use the bucket's object instead of a local file with a wrong checksum, unless the
             // file is longer: it may then hold batches that the object lacks.
@@ -151,18 +151,18 @@ impl PartitionDownload<'_> {
                 && !fs::metadata(&path).is_ok_and(|file| file.len() > segment.bytes)
                 && copier.checksum(&path).ok() != Some(segment.checksum);
             let Some(end) =
-                missing_prefix_end(snapshot, segment).or(is_replaced.then_some(segment.end))
+                bucket_only_prefix_end_offset(snapshot, segment).or(is_replaced.then_some(segment.end))
             else {
                 continue;
             };
-            let copy = self.to.join(segment_file_name(segment.base));
+            let copy = self.destination_dir.join(segment_file_name(segment.base));
             let mut object = self.download_log(segment, &copy)?;
             if end < segment.end {
                 truncate_log(&copy, &mut object, segment.base..end)
                     .map_err(to_io_error(IoOp::Write, &copy))?;
             }
             let beyond = |lost: &[Range<u64>], other: &[Range<u64>]| {
-                first_uncovered(lost, other.iter().cloned().chain(snapshot.given_up()))
+                first_uncovered_range(lost, other.iter().cloned().chain(snapshot.given_up()))
             };
             // If both the local file and the bucket's object are damaged, use the one that holds
             // every intact message of the other. Fail if neither does.
@@ -184,7 +184,7 @@ impl PartitionDownload<'_> {
                 );
             }
             let index: Vec<u8> = object.index.iter().flat_map(IndexEntry::encode).collect();
-            write_new_file(&self.to.join(index_file_name(segment.base)), &index)?;
+            write_new_file(&self.destination_dir.join(index_file_name(segment.base)), &index)?;
             bytes += object.bytes;
             snapshot.set_verified(&(segment.base..end), object.lost_offsets);
             unordered_end = if segment.time_goes_back { segment.end } else { unordered_end };
@@ -217,12 +217,12 @@ impl PartitionDownload<'_> {
             (self.store()?, (self.entry.incarnation, self.entry.id.partition));
         let file = File::create(path).map_err(to_io_error(IoOp::Open, path))?;
         let write = |bytes: &[u8], at: u64| {
-            if at > 0 && at.is_multiple_of(SYNC_BYTES) {
+            if at > 0 && at.is_multiple_of(BYTES_PER_SYNC) {
                 file.sync_data().map_err(to_io_error(IoOp::Sync, path))?;
             }
             Ok(file.write_all_at(bytes, at).map_err(to_io_error(IoOp::Write, path))?)
         };
-        let object = self.wait_unless_closed(Downloader::default().read(
+        let object = self.wait_unless_closed(Downloader::default().download_segment(
             store,
             partition_identity,
             segment,
@@ -262,8 +262,8 @@ impl PartitionDownload<'_> {
         work: impl Future<Output = Result<T, BackupError>>,
     ) -> Result<T, BackupError> {
         let closed = async {
-            while !(self.is_closed)() {
-                Delay::new(CLOSE_CHECK_INTERVAL).await;
+            while !(self.is_engine_closed)() {
+                Delay::new(ENGINE_CLOSED_CHECK_INTERVAL).await;
             }
             Err(BackupError::Closed)
         };

@@ -7,7 +7,7 @@ use std::ops::Range;
 use corelog_shard::PartitionId;
 
 /// The maximum number of ranges that the error message lists.
-const LISTED_RANGES_MAX: usize = 20;
+const RANGES_IN_MESSAGE_MAX: usize = 20;
 
 /// The data that a replication layer expects a data directory to hold. The partitions' files alone
 /// do not show this.
@@ -36,7 +36,7 @@ impl fmt::Display for Shortfall {
             u64::MAX => format!("any offsets from {start} on of {id}"),
             end => format!("offsets {start} to {} of {id}", end.saturating_sub(1)),
         };
-        let mut names: Vec<_> = self.missing.iter().take(LISTED_RANGES_MAX).map(name).collect();
+        let mut names: Vec<_> = self.missing.iter().take(RANGES_IN_MESSAGE_MAX).map(name).collect();
         let others = self.missing.len() - names.len();
         names.extend((others > 0).then(|| format!("and {others} more ranges")));
         let missing = (!names.is_empty()).then(|| {

@@ -21,7 +21,7 @@ const READ_BYTES_MAX: u64 = 2 << 20;
 const INDEX_BYTES_MAX: usize = 16 << 20;
 
 /// Returns the offset that follows a verified batch.
-pub(super) fn batch_end(batch: &BatchHeader) -> u64 {
+pub(super) fn batch_end_offset(batch: &BatchHeader) -> u64 {
     batch.end_offset().unwrap_or(u64::MAX)
 }
 
@@ -86,7 +86,7 @@ async fn find_last_batch<E>(
             }
             walk.feed(&piece, &mut |found| {
                 if let Found::Batch(batch, _) = found {
-                    reached = batch_end(&batch);
+                    reached = batch_end_offset(&batch);
                     last = Some(batch).filter(|batch| batch.base_offset < offsets.end).or(last);
                 }
             });

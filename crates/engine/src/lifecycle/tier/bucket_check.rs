@@ -20,7 +20,7 @@ use crate::data_dir::DataDir;
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of partition manifests to look for in the bucket, if the bucket's catalog
 /// does not show that the bucket belongs to this data directory.
-const MANIFESTS_MAX: usize = 16;
+const MANIFESTS_PROBED_MAX: usize = 16;
 
 /// The reason why the bucket's contents could not be checked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -67,7 +67,7 @@ impl BucketCheck {
 
     /// Succeeds if the directory has no bucket, or if the store holds a record of this directory or
     /// of one of its `incarnations`.
-    pub(crate) fn verify(
+    pub(crate) fn verify_bucket_identity(
         &self,
         incarnations: &[u64],
         deadline: Instant,
@@ -85,8 +85,8 @@ impl BucketCheck {
                 return Ok(());
             }
         }
-        for incarnation in incarnations.iter().take(MANIFESTS_MAX) {
-            if self.published_end(*incarnation, deadline)?.is_some() {
+        for incarnation in incarnations.iter().take(MANIFESTS_PROBED_MAX) {
+            if self.published_end_offset(*incarnation, deadline)?.is_some() {
                 return Ok(());
             }
         }
@@ -100,14 +100,14 @@ impl BucketCheck {
         incarnation: u64,
         deadline: Instant,
     ) -> Result<(u64, String), BucketCheckError> {
-        let end = match self.published_end(incarnation, deadline)? {
+        let end = match self.published_end_offset(incarnation, deadline)? {
             Some(end) => end,
-            None => self.verify(&[incarnation], deadline).map(|()| 0)?,
+            None => self.verify_bucket_identity(&[incarnation], deadline).map(|()| 0)?,
         };
         Ok((end, format!("incarnation {incarnation} is lost from offset {end}")))
     }
 
-    fn published_end(
+    fn published_end_offset(
         &self,
         incarnation: u64,
         deadline: Instant,

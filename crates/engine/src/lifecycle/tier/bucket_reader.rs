@@ -39,8 +39,8 @@ pub(crate) async fn read_catalog(tier: &Tier) -> Result<StoredObject<RemoteCatal
 
 /// Whether the catalog was written by a copy of a data directory, before the operator confirmed
 /// that the copy replaces the original.
-pub(crate) fn is_unconfirmed(catalog: &RemoteCatalog) -> bool {
-    catalog.files.iter().any(|(name, _)| name == super::owner_file::UNCONFIRMED_FILE)
+pub(crate) fn has_unconfirmed_owner(catalog: &RemoteCatalog) -> bool {
+    catalog.files.iter().any(|(name, _)| name == super::owner_file::UNCONFIRMED_OWNER_MARKER)
 }
 
 pub(crate) async fn read_manifest(
@@ -68,7 +68,7 @@ async fn read_object<T>(
 }
 
 /// Returns the manifest that claiming the partition would store, with generation 0. Writes nothing.
-pub(super) async fn preview_claim(
+pub(super) async fn dry_run_claim_partition(
     tier: &Tier,
     incarnation: u64,
 ) -> Result<RemoteManifest, TierError> {

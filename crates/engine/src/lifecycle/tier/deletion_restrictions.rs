@@ -3,7 +3,7 @@
 use corelog_format::tier::READ_ONLY_FILE;
 use corelog_storage::Restrictions;
 
-use super::owner_file::{self, is_advanced_by_older_release, is_disowned};
+use super::owner_file::{self, was_updated_by_older_release, owns_no_bucket};
 use super::worker::catalog_conflict::CatalogConflict;
 use super::worker::saved_catalog;
 use crate::catalog::CatalogHandle;
@@ -17,11 +17,11 @@ pub(crate) fn load(
     has_tier: bool,
     restrictions: &Restrictions,
 ) {
-    let claim = catalog.model().claim();
+    let claim = catalog.model().bucket_owner_claim();
     let read = owner_file::read(dir);
     let (is_unreadable, owner) = (read.is_err(), read.ok().flatten());
     let is_read_only = dir.root().join(READ_ONLY_FILE).exists();
-    let is_backup = !is_read_only && owner.as_ref().is_some_and(is_disowned);
+    let is_backup = !is_read_only && owner.as_ref().is_some_and(owns_no_bucket);
     if is_backup {
         restrictions.set_backup();
     }
@@ -31,12 +31,12 @@ pub(crate) fn load(
     // If the local catalog is older than the saved copy of the bucket's catalog, this suspends
     // retention for the topics in that copy. No engine-wide restriction is then needed, so
     // retention continues for other topics.
-    if has_tier && saved_catalog::load(dir).is_some_and(|saved| catalog.protect_if_behind(&saved.catalog)) {
+    if has_tier && saved_catalog::load(dir).is_some_and(|saved| catalog.protect_data_if_outdated(&saved.catalog)) {
         return;
     }
     let is_catalog_older = claim.zip(owner).is_some_and(|(claim, owner)| {
         (claim.owner != owner.id || claim.sequence < owner.sequence)
-            && !is_advanced_by_older_release(dir, &owner, claim.sequence)
+            && !was_updated_by_older_release(dir, &owner, claim.sequence)
     });
     if is_unreadable || is_catalog_older || CatalogConflict::reported(dir.root()).is_some() {
         restrictions.set_policy_unverified();

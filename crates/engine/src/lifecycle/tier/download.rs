@@ -9,7 +9,7 @@ use corelog_format::tier::{RemoteSegment, Summary, Walk};
 use corelog_format::{FileKind, IndexEntry};
 use corelog_io::store::{ObjectStore, StoreError, found};
 
-const RANGE_BYTES: u64 = 1 << 20;
+const RANGE_REQUEST_BYTES: u64 = 1 << 20;
 /// The number of range requests in flight, shared among concurrent downloads. Each download gets at
 /// least one.
 const RANGES_IN_FLIGHT: usize = 16;
@@ -27,21 +27,21 @@ pub(crate) struct DownloadedSegment {
 #[derive(Default)]
 pub(crate) struct Downloader {
     /// Counts the running downloads, each of which holds a clone.
-    running: Rc<()>,
+    active_download_refcount: Rc<()>,
 }
 
 impl Downloader {
     /// Downloads a segment's log, and passes each piece to `write` with its position. A log with a
     /// wrong checksum is read a second time, in case the transfer was faulty. A missing log is
     /// treated as empty.
-    pub(crate) async fn read<E: From<StoreError>>(
+    pub(crate) async fn download_segment<E: From<StoreError>>(
         &self,
         store: &dyn ObjectStore,
         (incarnation, partition): (u64, u32),
         segment: &RemoteSegment,
         mut write: impl FnMut(&[u8], u64) -> Result<(), E>,
     ) -> Result<DownloadedSegment, E> {
-        let (running, len) = (Rc::clone(&self.running), segment.bytes);
+        let (running, len) = (Rc::clone(&self.active_download_refcount), segment.bytes);
         let [key, index] =
             [FileKind::Log, FileKind::Index].map(|kind| segment.key(incarnation, kind));
         let index = found(store.get(&index).await)?.unzip().0;
@@ -50,8 +50,8 @@ impl Downloader {
             let mut summary =
                 segment_verifier(partition, segment, index.as_deref().unwrap_or_default());
             let mut requests = (0..len)
-                .step_by(RANGE_BYTES as usize)
-                .map(|at| store.get_range(&key, at..len.min(at + RANGE_BYTES)));
+                .step_by(RANGE_REQUEST_BYTES as usize)
+                .map(|at| store.get_range(&key, at..len.min(at + RANGE_REQUEST_BYTES)));
             let mut in_flight = VecDeque::new();
             loop {
                 let window = (RANGES_IN_FLIGHT / (Rc::strong_count(&running) - 1)).max(1);
@@ -88,7 +88,7 @@ pub(crate) fn segment_verifier(partition: u32, segment: &RemoteSegment, index: &
 }
 
 /// Returns the first part of `lost` that no range in `covered` contains.
-pub(crate) fn first_uncovered(
+pub(crate) fn first_uncovered_range(
     lost: &[Range<u64>],
     covered: impl IntoIterator<Item = Range<u64>>,
 ) -> Option<Range<u64>> {
@@ -110,10 +110,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_uncovered_finds_the_first_hole_in_the_covering_ranges() {
+    fn subtracting_covered_ranges_from_lost_ranges_yields_the_first_remaining_range() {
         let lost = [2..4, 10..20];
-        assert_eq!(first_uncovered(&lost, [15..20, 0..15]), None);
-        assert_eq!(first_uncovered(&lost, [16..20, 0..15]), Some(15..16));
-        assert_eq!(first_uncovered(&lost, [3..3, 4..30]), Some(2..4));
+        assert_eq!(first_uncovered_range(&lost, [15..20, 0..15]), None);
+        assert_eq!(first_uncovered_range(&lost, [16..20, 0..15]), Some(15..16));
+        assert_eq!(first_uncovered_range(&lost, [3..3, 4..30]), Some(2..4));
     }
 }

@@ -14,7 +14,7 @@ use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 use corelog_shard::PartitionId;
 use corelog_storage::MANIFEST_FILE;
 
-use super::batch_search::{batch_end, last_batch_in_file};
+use super::batch_search::{batch_end_offset, last_batch_in_file};
 use crate::data_dir::{DataDir, list, read_file_prefix};
 use crate::lifecycle::journals;
 
@@ -22,17 +22,17 @@ pub(crate) struct LocalLog {
     pub(super) path: PathBuf,
     pub(super) partition: u32,
     /// The first retained offset, whether it is stored locally or in the bucket.
-    pub(super) start: u64,
+    pub(super) first_retained_offset: u64,
     /// The first offset that is stored in local files.
-    pub(super) local_start: u64,
-    pub(super) end: u64,
+    pub(super) first_local_offset: u64,
+    pub(super) end_offset: u64,
     /// The base offsets of the segment files, in ascending order.
-    pub(super) segments: Vec<u64>,
+    pub(super) segment_base_offsets: Vec<u64>,
     /// The local copy of the bucket's manifest. Empty if there is none.
-    pub(super) manifest_copy: RemoteManifest,
-    pub(super) forks: Vec<Fork>,
+    pub(super) bucket_manifest_copy: RemoteManifest,
+    pub(super) recorded_divergences: Vec<Fork>,
     /// Offsets whose loss a repair has accepted.
-    pub(crate) gaps: Vec<Range<u64>>,
+    pub(crate) accepted_lost_offsets: Vec<Range<u64>>,
     journaled_batches: Vec<BatchHeader>,
 }
 
@@ -69,29 +69,29 @@ impl LocalLog {
         let log = LocalLog {
             path,
             partition,
-            start,
-            local_start,
-            end,
-            segments,
-            manifest_copy,
-            forks,
-            gaps,
+            first_retained_offset: start,
+            first_local_offset: local_start,
+            end_offset: end,
+            segment_base_offsets: segments,
+            bucket_manifest_copy: manifest_copy,
+            recorded_divergences: forks,
+            accepted_lost_offsets: gaps,
             journaled_batches,
         };
         let last = log.last_batch_before(u64::MAX).await?;
-        Ok(LocalLog { end: last.as_ref().map_or(0, batch_end).max(end), ..log })
+        Ok(LocalLog { end_offset: last.as_ref().map_or(0, batch_end_offset).max(end), ..log })
     }
 
     /// Returns the base offset of the first non-empty segment file that `manifest` does not cover.
-    pub(crate) fn first_unlisted_segment(&self, manifest: &RemoteManifest) -> Option<u64> {
+    pub(crate) fn first_segment_not_in_manifest(&self, manifest: &RemoteManifest) -> Option<u64> {
         let has_bytes = |base| {
             self.path.join(segment_file_name(base)).metadata().is_ok_and(|file| file.len() > 0)
         };
         let mut retained = self
-            .segments
+            .segment_base_offsets
             .iter()
             .copied()
-            .filter(|base| (self.local_start..self.end).contains(base));
+            .filter(|base| (self.first_local_offset..self.end_offset).contains(base));
         retained.find(|base| manifest.holding(*base).is_none() && has_bytes(*base))
     }
 
@@ -101,7 +101,7 @@ impl LocalLog {
             if self
                 .last_batch_before(range.end)
                 .await?
-                .is_some_and(|last| batch_end(&last) > range.start)
+                .is_some_and(|last| batch_end_offset(&last) > range.start)
             {
                 return Ok(true);
             }
@@ -115,7 +115,7 @@ impl LocalLog {
         offset: u64,
     ) -> Result<Option<BatchHeader>, IoError> {
         let mut written = None;
-        for base in self.segments.iter().rev().filter(|base| **base < offset) {
+        for base in self.segment_base_offsets.iter().rev().filter(|base| **base < offset) {
             written = last_batch_in_file(&self.path, self.partition, *base, offset).await?;
             if written.is_some() {
                 break;

@@ -10,13 +10,13 @@ use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
 use corelog_io::store::ObjectStore;
 use corelog_storage::TierError;
 
-use super::batch_search::{batch_end, last_batch_in_object};
+use super::batch_search::{batch_end_offset, last_batch_in_object};
 use super::local_log::LocalLog;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogComparison {
     /// Both logs hold the same batch, which ends at `end_offset`.
-    Same { end: u64, timestamp: u64 },
+    Same { end_offset: u64, common_batch_timestamp: u64 },
     /// The logs have no intact batch at a common offset, and nothing shows that they differ.
     Inconclusive,
     /// The local log diverges from the bucket's log at this point.
@@ -28,28 +28,28 @@ pub(crate) async fn compare_logs(
     local: &LocalLog,
     remote: &RemoteManifest,
 ) -> Result<LogComparison, TierError> {
-    let logs = LogPair { store, local, remote };
+    let logs = LocalAndRemoteLogs { store, local, remote };
     let comparison = logs.compare_last_common_batch(remote.end()).await?;
     let proven = match comparison {
         LogComparison::Diverged(fork) => {
             return logs.first_difference(fork).await.map(LogComparison::Diverged);
         }
-        LogComparison::Same { end, .. } => end,
+        LogComparison::Same { end_offset: end, .. } => end,
         LogComparison::Inconclusive => 0,
     };
     let is_crossed = |fork: &&Fork| {
         let next = remote.from(fork.offset).first();
-        (proven..local.end).contains(&fork.offset)
+        (proven..local.end_offset).contains(&fork.offset)
             && next.is_some_and(|next| {
                 !next.is_damaged && fork.excludes(next.end, next.last_timestamp)
             })
     };
-    if let Some(fork) = local.forks.iter().filter(is_crossed).min() {
+    if let Some(fork) = local.recorded_divergences.iter().filter(is_crossed).min() {
         return Ok(LogComparison::Diverged(*fork));
     }
     if comparison == LogComparison::Inconclusive
         && let Some(last) = remote.segments.last().filter(|last| !last.time_goes_back)
-        && let Some(next) = local.last_batch_before(local.local_start.max(last.end) + 1).await?
+        && let Some(next) = local.last_batch_before(local.first_local_offset.max(last.end) + 1).await?
         && next.base_offset >= last.end
         && next.base_timestamp < last.last_timestamp
     {
@@ -58,13 +58,13 @@ pub(crate) async fn compare_logs(
     Ok(comparison)
 }
 
-struct LogPair<'a> {
+struct LocalAndRemoteLogs<'a> {
     store: &'a dyn ObjectStore,
     local: &'a LocalLog,
     remote: &'a RemoteManifest,
 }
 
-impl LogPair<'_> {
+impl LocalAndRemoteLogs<'_> {
     /// Compares the last batch before `below` of which both logs have an intact copy.
     async fn compare_last_common_batch(&self, mut below: u64) -> Result<LogComparison, TierError> {
         loop {
@@ -74,13 +74,13 @@ impl LogPair<'_> {
                 // the segment objects that the local copy of the bucket manifest lists with those
                 // that the bucket's own manifest lists.
                 None => {
-                    let known = &self.local.manifest_copy.segments;
+                    let known = &self.local.bucket_manifest_copy.segments;
                     let Some(known) = known.iter().rfind(|known| known.base < below) else { break };
                     let Some(theirs) = self.remote.from(known.base).first() else { break };
                     if (theirs.end, theirs.checksum) == (known.end, known.checksum) {
                         return Ok(LogComparison::Same {
-                            end: known.end,
-                            timestamp: known.last_timestamp,
+                            end_offset: known.end,
+                            common_batch_timestamp: known.last_timestamp,
                         });
                     }
                     let Some(ours) = self.last_remote_batch(known, below).await? else { break };
@@ -102,11 +102,11 @@ impl LogPair<'_> {
             };
             below = match self.last_remote_batch(segment, offset + 1).await? {
                 Some(theirs) if theirs == ours => {
-                    return Ok(LogComparison::Same { end: batch_end(&ours), timestamp });
+                    return Ok(LogComparison::Same { end_offset: batch_end_offset(&ours), common_batch_timestamp: timestamp });
                 }
-                Some(theirs) if batch_end(&theirs) > offset => return Ok(diverged),
+                Some(theirs) if batch_end_offset(&theirs) > offset => return Ok(diverged),
                 _ if (1..timestamp).contains(&latest) => return Ok(diverged),
-                Some(earlier) => batch_end(&earlier),
+                Some(earlier) => batch_end_offset(&earlier),
                 None => segment.base,
             };
         }
@@ -115,7 +115,7 @@ impl LogPair<'_> {
 
     /// Finds the first differing batch by bisecting the offsets before a known difference.
     async fn first_difference(&self, mut fork: Fork) -> Result<Fork, TierError> {
-        let mut low = self.local.start;
+        let mut low = self.local.first_retained_offset;
         while low < fork.offset {
             let middle = low.midpoint(fork.offset);
             match self.compare_last_common_batch(middle + 1).await? {

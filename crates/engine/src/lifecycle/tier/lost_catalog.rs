@@ -9,14 +9,14 @@ use corelog_shard::PartitionId;
 use corelog_storage::TierError;
 
 use super::batch_search::last_batch_in_object;
-use super::bucket_reader::{is_manifest_unusable, preview_claim, try_map_concurrently};
+use super::bucket_reader::{is_manifest_unusable, dry_run_claim_partition, try_map_concurrently};
 use super::settings::Tier;
 use crate::groups::GroupId;
 use crate::topic::{PARTITIONS_MAX, TOPICS_MAX};
 
 /// Returns the incarnations that have segments in the bucket, each with the highest generation of
 /// its segments.
-pub(super) async fn list_incarnations(tier: &Tier) -> Result<BTreeMap<u64, u64>, TierError> {
+pub(super) async fn list_generations_by_incarnation(tier: &Tier) -> Result<BTreeMap<u64, u64>, TierError> {
     let mut all = BTreeMap::new();
     for (key, _) in tier.store.list("").await? {
         let incarnation = key.split_once('/').and_then(|(directory, _)| directory.parse().ok());
@@ -41,7 +41,7 @@ pub(super) async fn back_up_catalog(tier: &Tier, generation: u64) -> Result<(), 
 #[derive(Default)]
 pub(super) struct InferredLayout {
     /// Each partition's id and incarnation, sorted by id.
-    pub(super) partitions: Vec<(PartitionId, u64)>,
+    pub(super) partition_incarnations: Vec<(PartitionId, u64)>,
     pub(super) groups: BTreeSet<GroupId>,
 }
 
@@ -54,7 +54,7 @@ pub(super) fn infer_layout(
     streams: &[u32],
 ) -> Result<InferredLayout, TierError> {
     let numbered = try_map_concurrently(incarnations, async |incarnation| {
-        match preview_claim(tier, *incarnation).await {
+        match dry_run_claim_partition(tier, *incarnation).await {
             Ok(manifest) => {
                 Ok(read_partition_number(tier, &manifest).await?.zip(Some(manifest.offsets)))
             }
@@ -73,12 +73,12 @@ pub(super) fn infer_layout(
             continue;
         };
         let id = PartitionId::new(stream, topic % TOPICS_MAX, number);
-        layout.partitions.push((id, incarnation));
+        layout.partition_incarnations.push((id, incarnation));
         let groups =
             offsets.iter().filter(|e| e.kind == ConsumerKind::ConsumerGroup && e.id < u32::MAX);
         layout.groups.extend(groups.map(|group| GroupId::new(id.stream, id.topic, group.id)));
     }
-    layout.partitions.sort_unstable();
+    layout.partition_incarnations.sort_unstable();
     Ok(layout)
 }
 

@@ -11,7 +11,7 @@ use corelog_io::IoError;
 use super::local_log::journaled_batches;
 use super::owner_file;
 use super::settings::Tier;
-use super::take_over::files::keep_previous;
+use super::take_over::files::save_old_copy;
 use crate::catalog::CatalogModel;
 use crate::data_dir::{DataDir, durable, list};
 
@@ -20,20 +20,20 @@ const NEW_DIR_MARKER: &str = "tier-owner.new";
 /// Creates the [`NEW_DIR_MARKER`] file if the data directory has no streams and has never claimed a
 /// bucket. Returns whether the directory still counts as new.
 pub(super) fn mark_if_new(dir: &DataDir, model: &CatalogModel) -> bool {
-    if model.claim().is_some() || dir.root().join(OWNER_FILE).exists() {
+    if model.bucket_owner_claim().is_some() || dir.root().join(OWNER_FILE).exists() {
         return false;
     }
     if model.stream_infos().is_empty() {
         let _ = durable::create_marker(&dir.root().join(NEW_DIR_MARKER), "");
     }
-    is_new(dir).unwrap_or(false)
+    is_new_data_dir(dir).unwrap_or(false)
 }
 
 pub(super) fn remove_marker(dir: &DataDir) -> Result<(), IoError> {
-    owner_file::remove(dir, NEW_DIR_MARKER)
+    owner_file::remove_top_level_entry(dir, NEW_DIR_MARKER)
 }
 
-pub(super) fn is_new(dir: &DataDir) -> Result<bool, IoError> {
+pub(super) fn is_new_data_dir(dir: &DataDir) -> Result<bool, IoError> {
     let has = |name| dir.root().join(name).exists();
     Ok(has(NEW_DIR_MARKER)
         && !has(OWNER_FILE)
@@ -44,11 +44,11 @@ pub(super) fn is_new(dir: &DataDir) -> Result<bool, IoError> {
 
 /// Prepares a new directory for a restore. Its catalog and the embedder's files are kept as `NAME.old-N`.
 pub(super) fn prepare_for_restore(dir: &DataDir, tier: &Tier) -> Result<(), IoError> {
-    if is_new(dir)? {
-        keep_previous(&dir.catalog_path())?;
-        for name in &tier.files {
-            keep_previous(&dir.root().join(name))?;
-            owner_file::remove(dir, name)?;
+    if is_new_data_dir(dir)? {
+        save_old_copy(&dir.catalog_path())?;
+        for name in &tier.embedder_file_names {
+            save_old_copy(&dir.root().join(name))?;
+            owner_file::remove_top_level_entry(dir, name)?;
         }
         durable::remove_matching(dir.root(), |name| name == corelog_format::JOURNAL_DIR)?;
     }

@@ -18,7 +18,7 @@ use crate::lifecycle::backup_copier::to_io_error;
 /// The name of a dummy entry in the file list of the bucket's catalog. It marks a catalog that was
 /// written by a copy of a data directory, before the operator confirmed that the copy replaces the
 /// original. A restore never creates a file with this name.
-pub(super) const UNCONFIRMED_FILE: &str = "tier-owner.unconfirmed";
+pub(super) const UNCONFIRMED_OWNER_MARKER: &str = "tier-owner.unconfirmed";
 
 /// A copy of the owner record. Older releases update the record itself, but neither this copy nor
 /// the ownership claim in the catalog. A record that is ahead of this copy was therefore last
@@ -36,11 +36,11 @@ pub(super) fn read(dir: &DataDir) -> Result<Option<Owner>, IoError> {
 }
 
 /// Whether `owner` is the record of a backup or a read-only restore, which owns no bucket.
-pub(super) fn is_disowned(owner: &Owner) -> bool {
+pub(super) fn owns_no_bucket(owner: &Owner) -> bool {
     owner.is_claimed && owner.sequence == 0
 }
 
-pub(super) fn new_id(dir: &DataDir) -> Result<u64, IoError> {
+pub(super) fn random_owner_id(dir: &DataDir) -> Result<u64, IoError> {
     let mut id = [0; 8];
     let filled = getrandom(&mut id, GetRandomFlags::empty());
     filled.map_err(|errno| to_io_error(IoOp::Write, &dir.root().join(OWNER_FILE))(errno.into()))?;
@@ -50,44 +50,44 @@ pub(super) fn new_id(dir: &DataDir) -> Result<u64, IoError> {
 pub(super) fn store(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
     // `OWNER_COPY_FILE` is optional, so remove it if it is not updated. A stale copy would wrongly
     // suggest that an older release has updated the owner record.
-    if is_disowned(owner) || write_record(dir, OWNER_COPY_FILE, &owner.encode()).is_err() {
-        remove(dir, OWNER_COPY_FILE)?;
+    if owns_no_bucket(owner) || write_record(dir, OWNER_COPY_FILE, &owner.encode()).is_err() {
+        remove_top_level_entry(dir, OWNER_COPY_FILE)?;
     }
     write_record(dir, OWNER_FILE, &owner.encode())
 }
 
 /// Whether the owner record's sequence number rose from `sequence` to `owner.sequence` only through
 /// writes by an older release.
-pub(super) fn is_advanced_by_older_release(dir: &DataDir, owner: &Owner, sequence: u64) -> bool {
+pub(super) fn was_updated_by_older_release(dir: &DataDir, owner: &Owner, sequence: u64) -> bool {
     let last = read_file_prefix(&dir.root().join(OWNER_COPY_FILE), 4096).unwrap_or_default();
     sequence < owner.sequence
         && Owner::decode(&last).is_ok_and(|last| (last.id, last.sequence) == (owner.id, sequence))
 }
 
 /// Makes the directory the confirmed owner of a bucket that it has just taken over.
-pub(super) fn claim(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
-    remove(dir, SAVED_CATALOG_FILE)?;
-    remove(dir, READ_ONLY_FILE)?;
+pub(super) fn record_bucket_ownership(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
+    remove_top_level_entry(dir, SAVED_CATALOG_FILE)?;
+    remove_top_level_entry(dir, READ_ONLY_FILE)?;
     store(dir, owner)?;
-    confirm(dir)
+    record_dir_as_original(dir)
 }
 
 /// Prevents the directory from writing to any bucket, by creating `READ_ONLY_FILE`. Older releases
 /// ignore that file, so the directory also gets an owner record that matches no bucket, which stops
 /// them from writing too.
 pub(super) fn make_read_only(dir: &DataDir) -> Result<(), IoError> {
-    store(dir, &Owner { id: new_id(dir)?, sequence: 0, is_claimed: true })?;
+    store(dir, &Owner { id: random_owner_id(dir)?, sequence: 0, is_claimed: true })?;
     write_record(dir, READ_ONLY_FILE, b"This directory only reads its bucket.\n")
 }
 
 /// Records that this directory is not a copy.
-pub(super) fn confirm(dir: &DataDir) -> Result<(), IoError> {
-    write_record(dir, ORIGIN_FILE, &current_origin(dir)?.encode())
+pub(super) fn record_dir_as_original(dir: &DataDir) -> Result<(), IoError> {
+    write_record(dir, ORIGIN_FILE, &current_dir_identity(dir)?.encode())
 }
 
 /// Whether the data directory may be a copy of another one: its inode, creation time or machine
 /// differs from the values in `ORIGIN_FILE`. False if those values were never recorded.
-pub(super) fn may_be_copy(dir: &DataDir) -> bool {
+pub(super) fn may_be_copied_dir(dir: &DataDir) -> bool {
     let path = dir.root().join(ORIGIN_FILE);
     if !path.exists() {
         // `ORIGIN_FILE` is written before the bucket's catalog is first saved locally. If a saved
@@ -95,10 +95,10 @@ pub(super) fn may_be_copy(dir: &DataDir) -> bool {
         return dir.root().join(SAVED_CATALOG_FILE).exists();
     }
     let recorded = read_file_prefix(&path, 4096).ok().and_then(|bytes| Origin::decode(&bytes).ok());
-    recorded.is_none() || recorded != current_origin(dir).ok()
+    recorded.is_none() || recorded != current_dir_identity(dir).ok()
 }
 
-fn current_origin(dir: &DataDir) -> Result<Origin, IoError> {
+fn current_dir_identity(dir: &DataDir) -> Result<Origin, IoError> {
     let root = fs::metadata(dir.root()).map_err(to_io_error(IoOp::Open, dir.root()))?;
     let born = root.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     Ok(Origin {
@@ -109,7 +109,7 @@ fn current_origin(dir: &DataDir) -> Result<Origin, IoError> {
 }
 
 /// Durably removes a file or an empty directory, if it exists.
-pub(super) fn remove(dir: &DataDir, name: &str) -> Result<(), IoError> {
+pub(super) fn remove_top_level_entry(dir: &DataDir, name: &str) -> Result<(), IoError> {
     durable::remove(&dir.root().join(name)).map(drop)
 }
 
@@ -122,9 +122,9 @@ fn write_record(dir: &DataDir, name: &str, bytes: &[u8]) -> Result<(), IoError> 
 
 /// If `from` is tiered, gives its backup `to` an owner record that matches no bucket, so that the
 /// backup can only read from the bucket.
-pub(crate) fn disown(from: &DataDir, to: &DataDir) -> Result<(), IoError> {
+pub(crate) fn mark_backup_as_non_owner(from: &DataDir, to: &DataDir) -> Result<(), IoError> {
     if !from.root().join(OWNER_FILE).exists() {
         return Ok(());
     }
-    store(to, &Owner { id: new_id(to)?, sequence: 0, is_claimed: true })
+    store(to, &Owner { id: random_owner_id(to)?, sequence: 0, is_claimed: true })
 }

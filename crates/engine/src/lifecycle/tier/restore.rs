@@ -20,7 +20,7 @@ use futures_lite::future::block_on;
 
 use super::new_data_dir::{self, may_hold_messages};
 use super::bucket_reader::{
-    is_manifest_unusable, preview_claim, read_catalog, read_manifest, try_map_concurrently,
+    is_manifest_unusable, dry_run_claim_partition, read_catalog, read_manifest, try_map_concurrently,
 };
 use super::settings::{Tier, is_embedder_file_name};
 use super::{lost_catalog, owner_file};
@@ -32,7 +32,7 @@ use crate::lifecycle::error::OpenError;
 use crate::topic::STREAMS_MAX;
 
 const INCOMPLETE_MARKER: &str = "RESTORE-INCOMPLETE";
-const MARKER_TEXT: &str = "This restore is running or was interrupted. Run it again.\n";
+const INCOMPLETE_MARKER_TEXT: &str = "This restore is running or was interrupted. Run it again.\n";
 
 /// A completed restore.
 #[derive(Debug)]
@@ -100,7 +100,7 @@ pub enum RestoreError {
     OnShard,
 }
 
-pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
+pub(crate) fn reject_incomplete_restore_or_take_over(dir: &DataDir) -> Result<(), OpenError> {
     match fs::symlink_metadata(dir.root().join(INCOMPLETE_MARKER)) {
         Ok(_) => Err(OpenError::IncompleteRestore { path: dir.root().to_owned() }),
         Err(_) if dir.root().join(super::take_over::INCOMPLETE_MARKER).exists() => {
@@ -162,7 +162,7 @@ fn restore_into(path: &Path, tier: &Tier, access: BucketAccess) -> Result<Restor
             BucketAccess::Owner => {
                 claim_partition(store, entry.incarnation, remote.generation).await
             }
-            BucketAccess::ReadOnly => preview_claim(tier, entry.incarnation).await,
+            BucketAccess::ReadOnly => dry_run_claim_partition(tier, entry.incarnation).await,
         };
         match claimed {
             Ok(manifest) => {
@@ -174,20 +174,20 @@ fn restore_into(path: &Path, tier: &Tier, access: BucketAccess) -> Result<Restor
         }
     })?;
     for (name, bytes) in remote.files.into_iter().filter(|(name, _)| is_embedder_file_name(name)) {
-        owner_file::remove(&dir, &name)?;
+        owner_file::remove_top_level_entry(&dir, &name)?;
         // These files may hold credentials.
         create_unsynced_file(&dir.root().join(&name), &bytes, 0o600)?;
         restored.files.push(name);
     }
     let owner = Owner { id: remote.owner, sequence: remote.sequence, is_claimed: true };
     match access {
-        BucketAccess::Owner => owner_file::claim(&dir, &owner)?,
+        BucketAccess::Owner => owner_file::record_bucket_ownership(&dir, &owner)?,
         BucketAccess::ReadOnly => owner_file::make_read_only(&dir)?,
     }
     let synced = File::open(dir.root()).and_then(|root| Ok(rustix::fs::syncfs(root)?));
     synced.map_err(to_io_error(IoOp::Sync, dir.root()))?;
     catalog.write(&dir.catalog_path())?;
-    owner_file::remove(&dir, INCOMPLETE_MARKER)?;
+    owner_file::remove_top_level_entry(&dir, INCOMPLETE_MARKER)?;
     Ok(restored)
 }
 
@@ -199,21 +199,21 @@ fn begin_restore(
 ) -> Result<(RemoteCatalog, Restored), RestoreError> {
     // List the objects before reading the catalog, so that a partition that a running owner adds
     // meanwhile does not appear unlisted.
-    let mut found = block_on(lost_catalog::list_incarnations(tier))?;
+    let mut found = block_on(lost_catalog::list_generations_by_incarnation(tier))?;
     let stored = block_on(read_catalog(tier))?;
     let is_catalog_rebuilt = stored.value.is_none();
     let (mut remote, placeholder_streams) = match stored.value {
         Some(remote) => add_newer_incarnations(tier, remote, found.clone())?,
         None => (rebuild_catalog(tier, &found)?, Vec::new()),
     };
-    remove_listed(&mut found, &remote);
+    retain_incarnations_not_in_catalog(&mut found, &remote);
     let unlisted = found.into_keys().collect();
     let accept =
         |remote: &RemoteCatalog| Ok::<_, RestoreError>(CatalogCopy::from_remote(&remote.rows)?);
     accept(&remote)?;
     // Write the marker first, so that the former owner is fenced only if this directory is
     // writable.
-    durable::create_marker(&dir.root().join(INCOMPLETE_MARKER), MARKER_TEXT)?;
+    durable::create_marker(&dir.root().join(INCOMPLETE_MARKER), INCOMPLETE_MARKER_TEXT)?;
     if access == BucketAccess::Owner {
         let store = &*tier.store;
         if is_catalog_rebuilt || !placeholder_streams.is_empty() {
@@ -222,7 +222,7 @@ fn begin_restore(
                 store.put_if(CATALOG_KEY, remote.encode().into(), stored.version.as_ref());
             block_on(written).map_err(TierError::from)?;
         }
-        remote = block_on(take_over(store, owner_file::new_id(dir)?, now_us(), accept))?.0;
+        remote = block_on(take_over(store, owner_file::random_owner_id(dir)?, now_us(), accept))?.0;
     }
     Ok((
         remote,
@@ -236,7 +236,7 @@ fn begin_restore(
     ))
 }
 
-fn remove_listed(found: &mut BTreeMap<u64, u64>, catalog: &RemoteCatalog) {
+fn retain_incarnations_not_in_catalog(found: &mut BTreeMap<u64, u64>, catalog: &RemoteCatalog) {
     for known in catalog.partitions.iter().map(|it| &it.incarnation).chain(&catalog.ended) {
         found.remove(known);
     }
@@ -253,17 +253,17 @@ fn add_newer_incarnations(
         CatalogModel::from_remote(&remote.rows)?,
         found.values().copied().fold(remote.generation, u64::max),
     );
-    remove_listed(&mut found, &remote);
+    retain_incarnations_not_in_catalog(&mut found, &remote);
     let newer = Vec::from_iter(
-        found.into_keys().filter(|incarnation| model.was_issued_later(*incarnation)),
+        found.into_keys().filter(|incarnation| model.was_issued_by_newer_catalog(*incarnation)),
     );
     let free =
         Vec::from_iter((0..STREAMS_MAX).filter(|id| !model.has_stream(*id)).take(newer.len()));
     let layout = lost_catalog::infer_layout(tier, &newer, &free)?;
-    if layout.partitions.is_empty() {
+    if layout.partition_incarnations.is_empty() {
         return Ok((remote, Vec::new()));
     }
-    let added = CatalogModel::placeholder(&layout.partitions, &layout.groups)?;
+    let added = CatalogModel::with_placeholder_names(&layout.partition_incarnations, &layout.groups)?;
     let merged = model.merge(&added, MergeSide::Local, &mut |_| MergeSide::Local)?.model;
     let RemoteCatalog { partitions, rows, .. } = CatalogCopy::from_model(&merged).to_remote();
     let streams = added.stream_infos().iter().map(|stream| stream.id).collect();
@@ -279,7 +279,7 @@ fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCata
     let incarnations: Vec<u64> = found.keys().copied().collect();
     let free = Vec::from_iter((0..STREAMS_MAX).take(incarnations.len()));
     let layout = lost_catalog::infer_layout(tier, &incarnations, &free)?;
-    if layout.partitions.is_empty() {
+    if layout.partition_incarnations.is_empty() {
         // Distinguish a damaged catalog from a missing one in the error.
         let key = CATALOG_KEY.to_owned();
         let why = block_on(tier.store.get(&key))
@@ -292,7 +292,7 @@ fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCata
         Ok::<_, TierError>(manifest.map_or(0, |it| it.generation).max(found[incarnation]))
     })?;
     let generation = generations.into_iter().max().unwrap_or(0) + 1;
-    let model = CatalogModel::placeholder(&layout.partitions, &layout.groups)?;
+    let model = CatalogModel::with_placeholder_names(&layout.partition_incarnations, &layout.groups)?;
     Ok(RemoteCatalog { generation, ..CatalogCopy::from_model(&model).to_remote() })
 }
 
@@ -303,7 +303,7 @@ fn refuse_if_not_empty(dir: &DataDir) -> Result<(), RestoreError> {
         true => dir.journal_dir().exists() || may_hold_messages(&dir.root().join("streams"))?,
         false => list(dir.root())?.iter().any(|it| it.path() != dir.lock_path()),
     };
-    if is_used && !new_data_dir::is_new(dir)? {
+    if is_used && !new_data_dir::is_new_data_dir(dir)? {
         Err(RestoreError::NotEmpty { path: dir.root().to_owned() })
     } else {
         Ok(())
@@ -341,7 +341,7 @@ pub(super) fn partition_files(
     gaps: &[Range<u64>],
 ) -> Vec<(String, Vec<u8>)> {
     let (start, end) = (manifest.start, manifest.end());
-    let mut files = Snapshot::restored_files(manifest, &entry.topic_state.groups);
+    let mut files = Snapshot::restored_files(manifest, &entry.retention_and_groups.groups);
     let retained = gaps.iter().filter(|gap| start < gap.end && gap.end <= end);
     files.extend(retained.map(|gap| (gap_file_name(gap), Vec::new())));
     files

@@ -17,9 +17,9 @@ const CACHE_BYTES_MIN: usize = 1 << 20;
 const CACHE_BYTES_MAX: usize = 1 << 40;
 
 /// The smallest part that S3 accepts.
-const PART_BYTES_MIN: usize = 5 << 20;
+const UPLOAD_PART_BYTES_MIN: usize = 5 << 20;
 
-type FileCheck = fn(&[u8]) -> bool;
+type FileValidator = fn(&[u8]) -> bool;
 
 /// An object store and its tiering settings, for
 /// [`EngineBuilder::tier`](crate::EngineBuilder::tier). The settings may change at any restart.
@@ -35,14 +35,14 @@ type FileCheck = fn(&[u8]) -> bool;
 #[must_use = "pass it to `EngineBuilder::tier` or `restore`"]
 pub struct Tier {
     pub(crate) store: Arc<dyn ObjectStore + Send + Sync>,
-    pub(crate) files: Vec<String>,
-    /// The validation functions for those `files` that have one.
-    pub(crate) file_checks: BTreeMap<String, FileCheck>,
+    pub(crate) embedder_file_names: Vec<String>,
+    /// The validation functions for those `embedder_file_names` that have one.
+    pub(crate) file_validators: BTreeMap<String, FileValidator>,
     /// Whether every segment that has a batch is sealed, whatever its age.
-    pub(crate) seals_immediately: bool,
+    pub(crate) seals_segments_immediately: bool,
     config: TierConfig,
     cache_bytes: Option<usize>,
-    retry_for: Duration,
+    retry_timeout: Duration,
     /// The timeout for the store's first response. It is shorter, because a store that has never
     /// responded may have a wrong URL or wrong credentials.
     pub(crate) first_response_timeout: Duration,
@@ -53,12 +53,12 @@ impl Tier {
     pub fn new(store: impl ObjectStore + Send + Sync) -> Tier {
         Tier {
             store: Arc::new(store),
-            files: Vec::new(),
-            file_checks: BTreeMap::new(),
-            seals_immediately: false,
+            embedder_file_names: Vec::new(),
+            file_validators: BTreeMap::new(),
+            seals_segments_immediately: false,
             config: TierConfig::default(),
             cache_bytes: None,
-            retry_for: Duration::from_secs(120),
+            retry_timeout: Duration::from_secs(120),
             first_response_timeout: Duration::from_secs(20),
         }
     }
@@ -100,7 +100,7 @@ impl Tier {
     /// How long a restore, a take-over or a self-contained backup retries a failing request. Until
     /// the store has responded once, the limit is 20 s. Default two minutes.
     pub fn retry_for(mut self, timeout: Duration) -> Self {
-        self.retry_for = timeout;
+        self.retry_timeout = timeout;
         self
     }
 
@@ -129,7 +129,7 @@ impl Tier {
     /// restore recovers it. Replace the file atomically, and keep it below 64 MiB. If the local
     /// file is missing, the bucket keeps its copy. An empty local file removes that copy.
     pub fn file(mut self, name: impl Into<String>) -> Self {
-        self.files.push(name.into());
+        self.embedder_file_names.push(name.into());
         self
     }
 
@@ -139,20 +139,20 @@ impl Tier {
     /// the store.
     pub fn checked_file(mut self, name: impl Into<String>, is_sound: fn(&[u8]) -> bool) -> Self {
         let name = name.into();
-        self.file_checks.insert(name.clone(), is_sound);
+        self.file_validators.insert(name.clone(), is_sound);
         self.file(name)
     }
 
     /// Returns the store for probing and for writing the catalog. It retries a write once, to
     /// tolerate a limit of one write per key per second.
-    pub(crate) fn retrying_store(&self) -> Arc<dyn ObjectStore> {
-        Arc::new(RetryingStore::new(self, RetryPolicy::WritesOnce))
+    pub(crate) fn store_retrying_writes_once(&self) -> Arc<dyn ObjectStore> {
+        Arc::new(RetryingStore::new(self, RetryPolicy::OneRetryPerWrite))
     }
 
     /// Returns a copy of this tier that retries requests, for one restore, take-over or backup. See
     /// [`Tier::retry_for`].
     pub(crate) fn with_retries(&self) -> Tier {
-        let store = RetryingStore::new(self, RetryPolicy::AllFor(self.retry_for));
+        let store = RetryingStore::new(self, RetryPolicy::AllRequestsUntilTimeout(self.retry_timeout));
         Tier { store: Arc::new(store), ..self.clone() }
     }
 
@@ -163,41 +163,41 @@ impl Tier {
     /// The most memory that each of `shards` shards uses for its cache and its transfers, in an engine
     /// that has `memory_bytes` of [resources](crate::machine::Resources).
     pub fn shard_memory(&self, memory_bytes: usize, shards: usize) -> usize {
-        let config = self.scaled_config(memory_bytes, shards);
+        let config = self.config_scaled_to_memory(memory_bytes, shards);
         config.cache_bytes.saturating_add(config.transfer_bytes())
     }
 
     /// Returns the settings with the default buffer sizes scaled down to fit the memory.
-    fn scaled_config(&self, memory_bytes: usize, shards: usize) -> TierConfig {
+    fn config_scaled_to_memory(&self, memory_bytes: usize, shards: usize) -> TierConfig {
         let (mut config, memory) = (self.config.clone(), memory_bytes / shards.max(1));
         let cache = (memory / 16).clamp(CACHE_BYTES_MIN, config.cache_bytes);
         config.cache_bytes = self.cache_bytes.unwrap_or(cache);
         if config.parts * config.part_bytes > memory / 8 {
-            config.part_bytes = PART_BYTES_MIN;
-            config.parts = (memory / 8 / PART_BYTES_MIN).clamp(2, config.parts);
+            config.part_bytes = UPLOAD_PART_BYTES_MIN;
+            config.parts = (memory / 8 / UPLOAD_PART_BYTES_MIN).clamp(2, config.parts);
         }
         config
     }
 
     /// Validates the settings, and returns the configuration for each of `shards` shards.
-    pub(crate) fn config(
+    pub(crate) fn validated_shard_config(
         &self,
         memory_bytes: usize,
         shards: usize,
     ) -> Result<TierConfig, InvalidLimit> {
-        let mut config = self.scaled_config(memory_bytes, shards);
+        let mut config = self.config_scaled_to_memory(memory_bytes, shards);
         let value = config.cache_bytes;
         if !(CACHE_BYTES_MIN..=CACHE_BYTES_MAX).contains(&value) {
             let allowed = format!("a value from {CACHE_BYTES_MIN} (1 MiB) to {CACHE_BYTES_MAX}");
             return Err(InvalidLimit { option: "tier_cache_bytes", value, allowed });
         }
-        if let Some(value) = self.files.iter().position(|name| !is_embedder_file_name(name)) {
+        if let Some(value) = self.embedder_file_names.iter().position(|name| !is_embedder_file_name(name)) {
             let allowed = "a plain file name that the engine does not use".to_owned();
             return Err(InvalidLimit { option: "tier file number", value, allowed });
         }
         // With an age of zero, every segment would be sealed after one batch.
         config.seal_after = config.seal_after.map(|age| age.max(Duration::from_millis(1)));
-        if self.seals_immediately {
+        if self.seals_segments_immediately {
             config.seal_after = Some(Duration::ZERO);
         }
         Ok(config)

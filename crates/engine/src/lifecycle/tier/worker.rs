@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The marker file with which an operator confirms that a copied or moved directory replaces its
 /// original.
-const CONFIRM_MARKER: &str = "tier-confirm";
+const OWNERSHIP_CONFIRMATION_MARKER: &str = "tier-confirm";
 
 /// An engine's tiering status: whether it owns its bucket, and whether the bucket is up to date.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct TierStatus {
     pub is_fenced: bool,
     /// The directory was restored read-only, and never writes to the bucket.
     pub is_read_only: bool,
-    /// The directory may be a copy. It deletes no inherited object until the entry `tier-confirm`
+    /// The directory may be a copy. It deletes no inherited object until the entry `tier-record_dir_as_original`
     /// is created in it, as `corelog-broker tier confirm` does.
     pub is_provisional: bool,
     /// The bucket's catalog has changes that the local one lacks. Nothing is written to the bucket.
@@ -96,7 +96,7 @@ struct WorkerState {
     /// The value of `catalog_change_count` at the last publication, plus one. 0 forces an update.
     published_change_count: AtomicU64,
     /// See [`TierStatus::is_new`]. It is atomic because the broker reads it for every send.
-    is_new: AtomicBool,
+    is_new_data_dir: AtomicBool,
     status: Mutex<TierStatus>,
 }
 
@@ -114,7 +114,7 @@ impl TierWorker {
             if dir.root().join(OWNER_FILE).exists() {
                 catalog.set_tiered();
                 if !is_paused {
-                    events.tier_not_configured();
+                    events.log_tier_not_configured();
                     saved_catalog::discard(&dir);
                 }
             }
@@ -132,20 +132,20 @@ impl TierWorker {
             catalog_change_count,
             events,
             published_change_count,
-            is_new,
+            is_new_data_dir: is_new,
             status,
         });
-        if is_paused || state.has_root_entry(READ_ONLY_FILE) {
+        if is_paused || state.data_dir_contains(READ_ONLY_FILE) {
             state.status().is_read_only = true;
             state.ownership.set_read_only();
             return Ok(Some(TierWorker { state, thread: Mutex::default() }));
         }
-        state.confirm_if_marked();
-        if owner_file::may_be_copy(&state.dir) {
+        state.confirm_ownership_if_marker_exists();
+        if owner_file::may_be_copied_dir(&state.dir) {
             state.ownership.set_provisional(true);
-            state.events.tier_unconfirmed(&state.dir.root().join(CONFIRM_MARKER));
+            state.events.log_bucket_takeover_unconfirmed(&state.dir.root().join(OWNERSHIP_CONFIRMATION_MARKER));
         }
-        let at_startup = state.files_at_startup();
+        let at_startup = state.restore_and_checksum_files();
         let view = TierCatalogView::from_model(&catalog.model());
         let ((stop, stopped), worker) = (oneshot::channel::<()>(), Arc::clone(&state));
         let run = move || {
@@ -165,17 +165,17 @@ impl TierWorker {
         }
     }
 
-    pub(crate) fn is_new(&self) -> bool {
-        self.state.is_new.load(Ordering::Relaxed)
+    pub(crate) fn is_new_data_dir(&self) -> bool {
+        self.state.is_new_data_dir.load(Ordering::Relaxed)
     }
 
     pub(crate) fn status(&self) -> TierStatus {
         let (state, status) = (&self.state, *self.state.status());
         TierStatus {
-            is_current: state.is_current(),
+            is_current: state.is_bucket_catalog_current(),
             is_fenced: state.ownership.is_fenced(),
             is_provisional: state.ownership.is_provisional(),
-            is_new: self.is_new(),
+            is_new: self.is_new_data_dir(),
             ..status
         }
     }
@@ -192,7 +192,7 @@ impl WorkerState {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_current(&self) -> bool {
+    fn is_bucket_catalog_current(&self) -> bool {
         self.published_change_count.load(Ordering::Acquire)
             > self.catalog_change_count.load(Ordering::Acquire)
             && !self.ownership.is_fenced()
@@ -204,7 +204,7 @@ impl WorkerState {
         self.published_change_count.store(0, Ordering::Release);
     }
 
-    fn has_root_entry(&self, name: &str) -> bool {
+    fn data_dir_contains(&self, name: &str) -> bool {
         self.dir.root().join(name).exists()
     }
 
@@ -230,15 +230,15 @@ impl WorkerState {
         let (mut publisher, mut retry) =
             (CatalogPublisher::new(self, view, at_startup).await, POLL_INTERVAL);
         loop {
-            match publisher.run_round().await {
+            match publisher.publish_and_delete_due_objects().await {
                 Err(TierError::Fenced | TierError::Occupied)
-                    if self.is_new.load(Ordering::Relaxed) =>
+                    if self.is_new_data_dir.load(Ordering::Relaxed) =>
                 {
                     self.status().needs_restore = true;
                     if self.ownership.is_fenced() {
                         return self
                             .events
-                            .tier_fenced(self.tier.store.location(), &TierError::NotRestored);
+                            .log_tier_fenced(self.tier.store.location(), &TierError::NotRestored);
                     }
                     self.back_off(&TierError::NotRestored, &mut retry).await;
                 }
@@ -249,7 +249,7 @@ impl WorkerState {
                 Err(TierError::Closed) => return,
                 Err(error @ TierError::Fenced) => {
                     self.record_fenced(publisher.bucket.owner());
-                    return self.events.tier_fenced(self.tier.store.location(), &error);
+                    return self.events.log_tier_fenced(self.tier.store.location(), &error);
                 }
                 Err(error) => self.back_off(&error, &mut retry).await,
             }
@@ -261,24 +261,24 @@ impl WorkerState {
         self.status().errors += 1;
         let location = self.tier.store.location();
         match error {
-            TierError::Outdated => self.events.tier_catalog_outdated(location, error),
-            _ => self.events.tier_catalog_failed(location, error),
+            TierError::Outdated => self.events.log_local_catalog_outdated(location, error),
+            _ => self.events.log_bucket_catalog_update_failed(location, error),
         }
         *pause = (2 * *pause).min(BACKOFF_MAX);
         Delay::new(*pause).await;
     }
 
-    fn confirm_if_marked(&self) {
-        if self.has_root_entry(CONFIRM_MARKER) {
-            match owner_file::confirm(&self.dir)
-                .and_then(|()| owner_file::remove(&self.dir, CONFIRM_MARKER))
+    fn confirm_ownership_if_marker_exists(&self) {
+        if self.data_dir_contains(OWNERSHIP_CONFIRMATION_MARKER) {
+            match owner_file::record_dir_as_original(&self.dir)
+                .and_then(|()| owner_file::remove_top_level_entry(&self.dir, OWNERSHIP_CONFIRMATION_MARKER))
             {
                 Ok(()) => {
                     self.request_publication();
                     self.ownership.set_provisional(false);
-                    self.events.tier_confirmed(self.tier.store.location());
+                    self.events.log_bucket_takeover_confirmed(self.tier.store.location());
                 }
-                Err(error) => self.events.tier_not_saved(&error),
+                Err(error) => self.events.log_tier_state_write_failed(&error),
             }
         }
     }
@@ -291,7 +291,7 @@ impl WorkerState {
             for volume in volumes.measure() {
                 self.ownership.report_space(volume.free_bytes, volume.total_bytes, now_us());
             }
-            self.confirm_if_marked();
+            self.confirm_ownership_if_marker_exists();
             Delay::new(POLL_INTERVAL).await;
         }
     }

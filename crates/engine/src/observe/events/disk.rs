@@ -10,7 +10,7 @@ use super::{Events, emit};
 impl Events {
     /// Logs a completed operation that was slow. `hung` is whether it was reported as hanging
     /// before.
-    pub(crate) fn io_slow(
+    pub(crate) fn log_slow_io(
         &self,
         shard: usize,
         op: IoOp,
@@ -19,13 +19,13 @@ impl Events {
         took: Duration,
         hung: bool,
     ) {
-        let (op, took_ms) = (op.name(), millis(took));
+        let (op, took_ms) = (op.name(), saturating_millis(took));
         emit!(self, "io_slow", "corelog::io", WARN,
             { shard, op, path = %path.display(), position, took_ms, hung, },
             "slow file operation");
     }
 
-    pub(crate) fn io_hangs(
+    pub(crate) fn log_hung_io(
         &self,
         shard: usize,
         op: IoOp,
@@ -33,13 +33,13 @@ impl Events {
         position: Option<u64>,
         since: Duration,
     ) {
-        let (op, since_ms) = (op.name(), millis(since));
+        let (op, since_ms) = (op.name(), saturating_millis(since));
         emit!(self, "io_hangs", "corelog::io", ERROR,
             { shard, op, path = %path.display(), position, since_ms, },
             "file operation is hanging");
     }
 }
 
-pub(super) fn millis(duration: Duration) -> u64 {
+pub(super) fn saturating_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Once;
 use std::time::Duration;
 
-use super::disk::millis;
+use super::disk::saturating_millis;
 use super::{Events, emit};
 
-/// The fields of the event `defaults_scaled`: the machine's limits, and the engine's after scaling.
+/// The fields of the event `log_defaults_scaled_down`: the machine's limits, and the engine's after scaling.
 pub(crate) struct ScaledDefaults {
     pub(crate) memory_bytes: usize,
     pub(crate) descriptors: usize,
@@ -20,7 +20,7 @@ pub(crate) struct ScaledDefaults {
 }
 
 impl Events {
-    pub(crate) fn engine_opened(
+    pub(crate) fn log_engine_opened(
         &self,
         shards: usize,
         partitions: usize,
@@ -29,14 +29,14 @@ impl Events {
         direct_io: bool,
         took: Duration,
     ) {
-        let took_ms = millis(took);
+        let took_ms = saturating_millis(took);
         emit!(self, "engine_opened", "corelog::engine", INFO,
             { shards, partitions, not_clean, runtime = %runtime, direct_io, took_ms, },
             "engine opened");
     }
 
     /// Logged once per process, however many engines it opens.
-    pub(crate) fn runtime_fallback(&self, detail: &str) {
+    pub(crate) fn log_fallback_from_io_uring(&self, detail: &str) {
         static LOGGED: Once = Once::new();
         LOGGED.call_once(|| {
             emit!(self, "runtime_fallback", "corelog::engine", WARN, { detail, },
@@ -44,8 +44,8 @@ impl Events {
         });
     }
 
-    pub(crate) fn engine_closed(&self, result: &Result<(), impl Display>, took: Duration) {
-        let took_ms = millis(took);
+    pub(crate) fn log_engine_closed(&self, result: &Result<(), impl Display>, took: Duration) {
+        let took_ms = saturating_millis(took);
         match result {
             Ok(()) => {
                 emit!(self, "engine_closed", "corelog::engine", INFO,
@@ -59,19 +59,19 @@ impl Events {
     }
 
     /// Logs a panic in a task on a shard, whether it is the embedder's task or the engine's.
-    pub(crate) fn task_panicked(&self, shard: usize, message: &str) {
+    pub(crate) fn log_task_panicked(&self, shard: usize, message: &str) {
         emit!(self, "task_panicked", "corelog::panic", ERROR,
             { shard, panic = message, }, "task panicked; the shard is still running");
     }
 
-    pub(crate) fn clock_jumped(&self, by_ms: i64) {
+    pub(crate) fn log_clock_jumped(&self, by_ms: i64) {
         emit!(self, "clock_jumped", "corelog::clock", WARN, { by_ms, },
             "the wall clock jumped; retention ignores a forward jump for 30 s");
     }
 
     /// Warns if the stored upper bound on timestamps, in the file at `path`, is more than a minute
     /// ahead of the wall clock. A lead of a few seconds is normal after a crash.
-    pub(crate) fn clock_record_ahead(&self, path: &Path, by_us: u64) {
+    pub(crate) fn log_if_stored_clock_is_ahead(&self, path: &Path, by_us: u64) {
         if by_us > 60_000_000 {
             emit!(self, "clock_record_ahead", "corelog::clock", WARN,
                 { path = %path.display(), by_ms = by_us / 1000, },
@@ -79,7 +79,7 @@ impl Events {
         }
     }
 
-    pub(crate) fn defaults_scaled(&self, scaled: &ScaledDefaults) {
+    pub(crate) fn log_defaults_scaled_down(&self, scaled: &ScaledDefaults) {
         let ScaledDefaults { memory_bytes, descriptors, shards, .. } = *scaled;
         let ScaledDefaults { active_files, open_files, write_bytes, cache_bytes, .. } = *scaled;
         emit!(self, "defaults_scaled", "corelog::engine", INFO,
@@ -88,18 +88,18 @@ impl Events {
             "defaults were reduced to fit the limits on CPUs, memory or open files");
     }
 
-    pub(crate) fn catalog_failed(&self, path: &Path, error: &impl Display) {
+    pub(crate) fn log_catalog_change_failed(&self, path: &Path, error: &impl Display) {
         emit!(self, "catalog_failed", "corelog::catalog", ERROR,
             { path = %path.display(), error = %error, },
             "catalog change failed; rewriting the catalog file");
     }
 
-    pub(crate) fn catalog_renewed(&self, path: &Path) {
+    pub(crate) fn log_catalog_rewritten(&self, path: &Path) {
         emit!(self, "catalog_renewed", "corelog::catalog", WARN,
             { path = %path.display(), }, "catalog file rewritten from memory");
     }
 
-    pub(crate) fn catalog_not_renewed(&self, path: &Path, error: &impl Display) {
+    pub(crate) fn log_catalog_rewrite_failed(&self, path: &Path, error: &impl Display) {
         emit!(self, "catalog_not_renewed", "corelog::catalog", ERROR,
             { path = %path.display(), error = %error, },
             "cannot rewrite the catalog file; the next change will retry");

@@ -63,13 +63,13 @@ use emit_for_partition;
 /// Emits one engine's events to `tracing`. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Events {
-    inner: Arc<Inner>,
+    inner: Arc<SharedState>,
 }
 
 #[derive(Debug)]
-struct Inner {
-    engine: String,
-    slow_io: Duration,
+struct SharedState {
+    engine_label: String,
+    slow_io_threshold: Duration,
     /// The rate limit state for each event name. There are few names, so a linear search is enough.
     rate_limits: Mutex<Vec<(&'static str, RateLimitState)>>,
 }
@@ -77,8 +77,8 @@ struct Inner {
 #[derive(Debug, Clone, Copy)]
 struct RateLimitState {
     window_start: Instant,
-    count: u32,
-    suppressed: u64,
+    emitted_in_window: u32,
+    suppressed_events: u64,
 }
 
 impl Events {
@@ -86,7 +86,7 @@ impl Events {
     /// least `slow_io` count as slow.
     pub(crate) fn new(data: &Path, slow_io: Duration) -> Events {
         let engine = data.display().to_string();
-        Events { inner: Arc::new(Inner { engine, slow_io, rate_limits: Mutex::default() }) }
+        Events { inner: Arc::new(SharedState { engine_label: engine, slow_io_threshold: slow_io, rate_limits: Mutex::default() }) }
     }
 
     #[cfg(test)]
@@ -94,12 +94,12 @@ impl Events {
         Events::new(Path::new("test"), Duration::from_secs(3600))
     }
 
-    pub(crate) fn slow_io(&self) -> Duration {
-        self.inner.slow_io
+    pub(crate) fn slow_io_threshold(&self) -> Duration {
+        self.inner.slow_io_threshold
     }
 
-    fn engine(&self) -> &str {
-        &self.inner.engine
+    fn engine_label(&self) -> &str {
+        &self.inner.engine_label
     }
 
     /// Applies the rate limit. If the event may be emitted now, returns how many events of this
@@ -111,18 +111,18 @@ impl Events {
     fn check_rate_limit_at(&self, name: &'static str, now: Instant) -> Option<u64> {
         let mut all = self.inner.rate_limits.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((_, state)) = all.iter_mut().find(|(known, _)| *known == name) else {
-            all.push((name, RateLimitState { window_start: now, count: 1, suppressed: 0 }));
+            all.push((name, RateLimitState { window_start: now, emitted_in_window: 1, suppressed_events: 0 }));
             return Some(0);
         };
         if now.saturating_duration_since(state.window_start) >= RATE_LIMIT_WINDOW {
-            (state.window_start, state.count) = (now, 0);
+            (state.window_start, state.emitted_in_window) = (now, 0);
         }
-        if state.count >= EVENTS_PER_WINDOW_MAX {
-            state.suppressed += 1;
+        if state.emitted_in_window >= EVENTS_PER_WINDOW_MAX {
+            state.suppressed_events += 1;
             return None;
         }
-        state.count += 1;
-        Some(std::mem::take(&mut state.suppressed))
+        state.emitted_in_window += 1;
+        Some(std::mem::take(&mut state.suppressed_events))
     }
 
     /// Runs `emit` and catches any panic of the embedder's subscriber. No engine lock is held
@@ -154,7 +154,7 @@ mod tests {
     }
 
     /// Parses the name, target, level and specific fields of every event in `source`.
-    fn emitted_events(source: &str) -> Vec<[String; 4]> {
+    fn parse_event_definitions(source: &str) -> Vec<[String; 4]> {
         let source = source.split_whitespace().collect::<Vec<_>>().join(" ").replace("( ", "(");
         let calls = source.split("emit").filter_map(|call| {
             let call = call
@@ -192,7 +192,7 @@ mod tests {
             [cells[1], cells[2], cells[3], cells[4]].map(str::to_owned)
         });
         let mut listed: Vec<_> = listed.collect();
-        let mut ours: Vec<_> = sources.into_iter().flat_map(emitted_events).collect();
+        let mut ours: Vec<_> = sources.into_iter().flat_map(parse_event_definitions).collect();
         listed.sort();
         ours.sort();
         assert_eq!(listed, ours);

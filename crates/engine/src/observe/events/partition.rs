@@ -14,7 +14,7 @@ use super::{Events, emit, emit_for_partition};
 impl Events {
     /// Logs that a partition was opened. Quarantined files, an altered tail and damage each get a
     /// separate event.
-    pub(crate) fn partition_opened(
+    pub(crate) fn log_partition_opened(
         &self,
         shard: usize,
         id: PartitionId,
@@ -22,7 +22,7 @@ impl Events {
         reopened: bool,
     ) {
         let (row, bytes_read) = (report.row, report.bytes_read);
-        if crate::observe::is_clean(report) && !reopened {
+        if crate::observe::was_shut_down_cleanly(report) && !reopened {
             emit_for_partition!(self, shard, id, "partition_opened", "corelog::open", DEBUG,
                 { row, bytes_read, }, "partition opened after a clean shutdown");
             return;
@@ -57,11 +57,11 @@ impl Events {
                 "recovery truncated or replaced bytes that no crash explains; acknowledged batches may be lost");
         }
         for damage in &report.damage {
-            self.damage_found(shard, id, damage);
+            self.log_damage_found_on_open(shard, id, damage);
         }
     }
 
-    fn damage_found(&self, shard: usize, id: PartitionId, damage: &OpenDamage) {
+    fn log_damage_found_on_open(&self, shard: usize, id: PartitionId, damage: &OpenDamage) {
         let (what, segment, position) = match damage {
             OpenDamage::Corrupt { segment, position, .. } => {
                 ("corrupt", Some(*segment), Some(*position))
@@ -82,17 +82,17 @@ impl Events {
             { what, segment, position, }, "corruption found while opening a partition");
     }
 
-    pub(crate) fn partition_not_opened(&self, shard: usize, id: PartitionId, error: &OpenError) {
+    pub(crate) fn log_partition_open_failed(&self, shard: usize, id: PartitionId, error: &OpenError) {
         emit_for_partition!(self, shard, id, "partition_not_opened", "corelog::open", ERROR,
             { error = %error, }, "cannot open partition; it is unavailable");
     }
 
-    pub(crate) fn partition_panicked(&self, shard: usize, id: PartitionId, message: &str) {
+    pub(crate) fn log_partition_panicked(&self, shard: usize, id: PartitionId, message: &str) {
         emit_for_partition!(self, shard, id, "partition_panicked", "corelog::panic", ERROR,
             { panic = message, }, "partition task panicked; the partition is unavailable");
     }
 
-    pub(crate) fn damage_read(&self, shard: usize, id: PartitionId, error: &PollError) {
+    pub(crate) fn log_damage_found_by_poll(&self, shard: usize, id: PartitionId, error: &PollError) {
         let (what, segment, position, resume_offset) = match error {
             PollError::Corrupt { segment, position, resume_offset, .. } => {
                 ("corrupt", *segment, *position, *resume_offset)
@@ -107,15 +107,15 @@ impl Events {
                 "poll hit corrupt or unreadable data; `corelog-broker losses` shows whether a copy is left");
     }
 
-    pub(crate) fn partition_poisoned(&self, shard: usize, id: PartitionId, fault: &Fault) {
+    pub(crate) fn log_partition_poisoned(&self, shard: usize, id: PartitionId, fault: &Fault) {
         let Fault { since_us, error, .. } = fault;
         emit_for_partition!(self, shard, id, "partition_poisoned", "corelog::fault", ERROR,
-            { since_us = *since_us, op = error.op.name(), path = %error.path.display(),
+            { started_at_us = *since_us, op = error.op.name(), path = %error.path.display(),
               error = %error, },
             "disk I/O failed; the partition rejects appends until it is reopened");
     }
 
-    pub(crate) fn gap_skipped(
+    pub(crate) fn log_poll_skipped_gap(
         &self,
         shard: usize,
         id: PartitionId,
@@ -126,13 +126,13 @@ impl Events {
             { from, resume_offset, }, "poll skipped corrupt or missing messages");
     }
 
-    pub(crate) fn retention_blocked(&self, shard: usize, id: PartitionId, hold: RetentionHold) {
+    pub(crate) fn log_retention_blocked(&self, shard: usize, id: PartitionId, hold: RetentionHold) {
         emit_for_partition!(self, shard, id, "retention_blocked", "corelog::segment", WARN,
             { consumer = %hold.consumer, offset = hold.offset, bytes = hold.bytes, },
             "a stored offset keeps retention from deleting segments; advance or delete it");
     }
 
-    pub(crate) fn consumer_overtaken(
+    pub(crate) fn log_retention_deleted_unread_messages(
         &self,
         shard: usize,
         id: PartitionId,
@@ -143,36 +143,36 @@ impl Events {
             { consumer = %consumer, offset, }, "retention deleted unread messages");
     }
 
-    pub(crate) fn timestamps_ahead(&self, shard: usize, id: PartitionId, by_us: u64) {
+    pub(crate) fn log_timestamps_ahead_of_clock(&self, shard: usize, id: PartitionId, by_us: u64) {
         emit_for_partition!(self, shard, id, "timestamps_ahead", "corelog::clock", WARN,
             { by_ms = by_us / 1000, },
             "this partition's timestamps are ahead of the wall clock, so its messages expire late");
     }
 
-    pub(crate) fn mark_lags(&self, shard: usize, id: PartitionId, error: &IoError) {
+    pub(crate) fn log_durable_mark_write_failed(&self, shard: usize, id: PartitionId, error: &IoError) {
         emit_for_partition!(self, shard, id, "mark_lags", "corelog::fault", WARN,
             { error = %error, },
                 "cannot store the durable mark; the next recovery will scan more data");
     }
 
-    pub(crate) fn offsets_unread(&self, shard: usize, id: PartitionId, error: &IoError) {
+    pub(crate) fn log_consumer_offsets_unreadable(&self, shard: usize, id: PartitionId, error: &IoError) {
         emit_for_partition!(self, shard, id, "offsets_unread", "corelog::fault", ERROR,
             { path = %error.path.display(), error = %error, },
             "cannot read the stored consumer offsets; appends are rejected until they can be read");
     }
 
-    pub(crate) fn offsets_read(&self, shard: usize, id: PartitionId, damaged: bool) {
+    pub(crate) fn log_consumer_offsets_readable_again(&self, shard: usize, id: PartitionId, damaged: bool) {
         emit_for_partition!(self, shard, id, "offsets_read", "corelog::fault", INFO,
             { damaged, }, "stored consumer offsets are readable again");
     }
 
-    pub(crate) fn storage_full(&self, shard: usize, id: PartitionId, error: &IoError) {
+    pub(crate) fn log_storage_full(&self, shard: usize, id: PartitionId, error: &IoError) {
         emit_for_partition!(self, shard, id, "storage_full", "corelog::space", WARN,
             { path = %error.path.display(), error = %error, },
             "disk is full; appends are rejected");
     }
 
-    pub(crate) fn storage_back(&self, shard: usize, id: PartitionId) {
+    pub(crate) fn log_disk_space_available_again(&self, shard: usize, id: PartitionId) {
         emit_for_partition!(
             self,
             shard,
@@ -185,19 +185,19 @@ impl Events {
         );
     }
 
-    pub(crate) fn no_file(&self, shard: usize, id: PartitionId, error: &IoError) {
+    pub(crate) fn log_segment_open_failed(&self, shard: usize, id: PartitionId, error: &IoError) {
         emit_for_partition!(self, shard, id, "no_file", "corelog::fault", WARN,
             { path = %error.path.display(), error = %error, },
             "append rejected: cannot open or create the segment file");
     }
 
-    pub(crate) fn files_removed(&self, shard: usize, id: PartitionId, path: &Path) {
+    pub(crate) fn log_files_removed_externally(&self, shard: usize, id: PartitionId, path: &Path) {
         emit_for_partition!(self, shard, id, "files_removed", "corelog::fault", ERROR,
             { path = %path.display(), error = %Condition::FilesRemoved, },
             "a file in use is no longer at its path; the partition rejects appends");
     }
 
-    pub(crate) fn files_returned(&self, shard: usize, id: PartitionId) {
+    pub(crate) fn log_removed_files_restored(&self, shard: usize, id: PartitionId) {
         emit_for_partition!(
             self,
             shard,
@@ -210,7 +210,7 @@ impl Events {
         );
     }
 
-    pub(crate) fn segment_sealed(
+    pub(crate) fn log_segment_sealed(
         &self,
         shard: usize,
         id: PartitionId,
@@ -222,7 +222,7 @@ impl Events {
             { segment, bytes, next, }, "segment sealed; started the next one");
     }
 
-    pub(crate) fn segments_dropped(
+    pub(crate) fn log_segments_trimmed(
         &self,
         shard: usize,
         id: PartitionId,
@@ -233,7 +233,7 @@ impl Events {
             { start, segments, }, "deleted the oldest segments");
     }
 
-    pub(crate) fn segments_stay(&self, shard: usize, id: PartitionId, error: &TrimError) {
+    pub(crate) fn log_trim_failed(&self, shard: usize, id: PartitionId, error: &TrimError) {
         emit_for_partition!(self, shard, id, "segments_stay", "corelog::segment", WARN,
             { error = %error, }, "retention cannot delete segments; it will retry");
     }

@@ -54,12 +54,12 @@ impl Events {
                     "this file cannot replace its segment's lost or damaged object, so it is kept but not served; \
                      put back a complete copy of the same segment and restart, or read it with corelog-dump");
             }
-            Notice::ScrubFailed(error) => self.scrub_failed(shard, id, &error),
+            Notice::ScrubFailed(error) => self.log_scrub_failed(shard, id, &error),
             _ => {}
         }
     }
 
-    pub(crate) fn scrub_failed(
+    pub(crate) fn log_scrub_failed(
         &self,
         shard: usize,
         id: PartitionId,
@@ -69,11 +69,11 @@ impl Events {
             "the scrubber cannot check a file or an object");
     }
 
-    pub(crate) fn scrub_started(&self, resumed: bool) {
+    pub(crate) fn log_scrub_started(&self, resumed: bool) {
         emit!(self, "scrub_started", "corelog::scrub", INFO, { resumed, }, "verifying all partitions");
     }
 
-    pub(crate) fn scrub_completed(&self, bytes: u64, damaged: u64, repaired: u64, unchecked: u64) {
+    pub(crate) fn log_scrub_completed(&self, bytes: u64, damaged: u64, repaired: u64, unchecked: u64) {
         emit!(self, "scrub_completed", "corelog::scrub", INFO,
             { bytes, damaged, repaired, unchecked, }, "verified all partitions");
     }

@@ -9,12 +9,12 @@ use corelog_storage::TierError;
 use super::{Events, emit, emit_for_partition};
 
 impl Events {
-    pub(crate) fn tier_started(&self, location: &str) {
+    pub(crate) fn log_tier_started(&self, location: &str) {
         emit!(self, "tier_started", "corelog::tier", INFO, { location, },
             "this data directory owns the bucket; sealed segments are uploaded");
     }
 
-    pub(crate) fn tier_not_configured(&self) {
+    pub(crate) fn log_tier_not_configured(&self) {
         emit!(
             self,
             "tier_not_configured",
@@ -27,71 +27,71 @@ impl Events {
         );
     }
 
-    pub(crate) fn tier_fenced(&self, location: &str, error: &TierError) {
+    pub(crate) fn log_tier_fenced(&self, location: &str, error: &TierError) {
         emit!(self, "tier_fenced", "corelog::tier", ERROR, { location, error = %error, },
             "uploads, eviction and deletion have stopped");
     }
 
-    pub(crate) fn tier_catalog_failed(&self, location: &str, error: &TierError) {
+    pub(crate) fn log_bucket_catalog_update_failed(&self, location: &str, error: &TierError) {
         emit!(self, "tier_catalog_failed", "corelog::tier", WARN, { location, error = %error, },
             "cannot update the bucket's catalog; uploads may wait until a retry succeeds; check the store and its URL");
     }
 
-    pub(crate) fn tier_catalog_outdated(&self, location: &str, error: &TierError) {
+    pub(crate) fn log_local_catalog_outdated(&self, location: &str, error: &TierError) {
         emit!(self, "tier_catalog_outdated", "corelog::tier", ERROR, { location, error = %error, },
             "the bucket is kept as it is");
     }
 
-    pub(crate) fn tier_catalog_replaced(&self, location: &str) {
+    pub(crate) fn log_bucket_catalog_replaced(&self, location: &str) {
         emit!(self, "tier_catalog_replaced", "corelog::damage", ERROR, { location, },
             "the bucket's catalog was missing, corrupt or outdated; replaced it from the local one");
     }
 
-    pub(crate) fn tier_discarded(&self, partitions: usize) {
+    pub(crate) fn log_bucket_only_partitions_discarded(&self, partitions: usize) {
         emit!(self, "tier_discarded", "corelog::tier", WARN, { partitions, },
             "deleting what only the bucket's catalog lists, as `corelog-broker tier discard` requests");
     }
 
-    pub(crate) fn tier_unconfirmed(&self, marker: &Path) {
+    pub(crate) fn log_bucket_takeover_unconfirmed(&self, marker: &Path) {
         emit!(self, "tier_unconfirmed", "corelog::tier", WARN, { marker = %marker.display(), },
             "this data directory was copied or moved; it takes the bucket over but deletes nothing \
              that it inherited; if it replaces the original, run `corelog-broker tier confirm`; \
              otherwise stop both and run `corelog-broker tier take-over` on the original");
     }
 
-    pub(crate) fn tier_confirmed(&self, location: &str) {
+    pub(crate) fn log_bucket_takeover_confirmed(&self, location: &str) {
         emit!(self, "tier_confirmed", "corelog::tier", INFO, { location, },
             "this data directory is confirmed; its deletions now reach the bucket");
     }
 
-    pub(crate) fn tier_file_restored(&self, path: &Path) {
+    pub(crate) fn log_file_restored_from_copy(&self, path: &Path) {
         emit!(self, "tier_file_restored", "corelog::damage", WARN, { path = %path.display(), },
             "a file was missing, corrupt or outdated; restored it from its copy");
     }
 
-    pub(crate) fn tier_file_replaced(&self, kept: &Path) {
+    pub(crate) fn log_file_replaced_in_bucket(&self, kept: &Path) {
         emit!(self, "tier_file_replaced", "corelog::tier", WARN, { kept = %kept.display(), },
             "a file differed from the bucket's at startup and replaces it; if the local one is \
              outdated, stop this node and rename the kept file over it");
     }
 
-    pub(crate) fn tier_file_lost(&self, path: &Path) {
+    pub(crate) fn log_mirrored_file_lost_locally(&self, path: &Path) {
         emit!(self, "tier_file_lost", "corelog::damage", ERROR, { path = %path.display(), },
             "a file was lost or corrupted, and the bucket keeps its copy; to restore that, remove the \
              file if it exists and restart");
     }
 
-    pub(crate) fn tier_not_saved(&self, error: &IoError) {
+    pub(crate) fn log_tier_state_write_failed(&self, error: &IoError) {
         emit!(self, "tier_not_saved", "corelog::tier", WARN, { error = %error, },
             "cannot write a local record of the bucket; uploads continue; retrying");
     }
 
-    pub(crate) fn tier_failed(&self, shard: usize, id: PartitionId, error: &TierError) {
+    pub(crate) fn log_tiering_failed(&self, shard: usize, id: PartitionId, error: &TierError) {
         emit_for_partition!(self, shard, id, "tier_failed", "corelog::tier", WARN, { error = %error, },
             "cannot upload, evict or delete segments; retrying");
     }
 
-    pub(crate) fn segments_evicted(
+    pub(crate) fn log_segments_evicted(
         &self,
         shard: usize,
         id: PartitionId,
@@ -102,12 +102,12 @@ impl Events {
             { local_start, segments, }, "removed the local files of published segments");
     }
 
-    pub(crate) fn damage_uploaded(&self, shard: usize, id: PartitionId, segment: u64) {
+    pub(crate) fn log_corrupt_segment_uploaded(&self, shard: usize, id: PartitionId, segment: u64) {
         emit_for_partition!(self, shard, id, "damage_uploaded", "corelog::damage", ERROR, { segment, },
             "a segment is corrupt; it was uploaded as it is and flagged");
     }
 
-    pub(crate) fn remote_manifest_replaced(&self, shard: usize, id: PartitionId) {
+    pub(crate) fn log_bucket_manifest_replaced(&self, shard: usize, id: PartitionId) {
         emit_for_partition!(
             self,
             shard,

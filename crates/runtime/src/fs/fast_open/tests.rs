@@ -39,41 +39,41 @@ fn the_fast_path_is_available_only_on_ext4() {
     );
 }
 
-const OPEN_LOCKED: Open =
+const OPEN_WITH_LOCK: Open =
     Open { write: true, lock: true, create_new: false, dsync: false, short: false };
 
 #[test]
 fn a_cached_file_is_opened_and_locked_on_the_fast_path() {
     let (_dir, fast_open_dir, file) = dir_with_file();
-    let opened = fast_open_dir.open(&file, OPEN_LOCKED).expect("it is in memory");
+    let opened = fast_open_dir.open_if_path_is_cached(&file, OPEN_WITH_LOCK).expect("it is in memory");
     let (fd, len) = opened.expect("nothing is wrong with it");
     assert_eq!(len, 5);
     let flags = rustix::fs::fcntl_getfl(&fd).expect("it is open");
     assert!(flags.contains(OFlags::DIRECT | OFlags::RDWR) && !flags.contains(OFlags::NONBLOCK));
     let second =
-        fast_open_dir.open(&file, OPEN_LOCKED).expect("it is in memory").expect_err("it is locked");
+        fast_open_dir.open_if_path_is_cached(&file, OPEN_WITH_LOCK).expect("it is in memory").expect_err("it is locked");
     assert_eq!(second.op, IoOp::Lock);
     drop(fd);
-    fast_open_dir.open(&file, OPEN_LOCKED).expect("it is in memory").expect("it is free again");
+    fast_open_dir.open_if_path_is_cached(&file, OPEN_WITH_LOCK).expect("it is in memory").expect("it is free again");
 }
 
 #[test]
-fn new_missing_symlinked_and_outside_files_skip_the_fast_path() {
+fn fast_open_declines_new_files_missing_files_symlinks_and_paths_outside_its_dir() {
     let (dir, fast_open_dir, file) = dir_with_file();
-    let new = Open { create_new: true, ..OPEN_LOCKED };
+    let new = Open { create_new: true, ..OPEN_WITH_LOCK };
     assert!(
-        fast_open_dir.open(&dir.path().join("b"), new).is_none() && !dir.path().join("b").exists()
+        fast_open_dir.open_if_path_is_cached(&dir.path().join("b"), new).is_none() && !dir.path().join("b").exists()
     );
-    assert!(fast_open_dir.open(&dir.path().join("absent"), OPEN_LOCKED).is_none());
+    assert!(fast_open_dir.open_if_path_is_cached(&dir.path().join("absent"), OPEN_WITH_LOCK).is_none());
     let link = dir.path().join("link");
     symlink(&file, &link).expect("it is new");
-    assert!(fast_open_dir.open(&link, OPEN_LOCKED).is_none(), "a link to a file");
+    assert!(fast_open_dir.open_if_path_is_cached(&link, OPEN_WITH_LOCK).is_none(), "a link to a file");
     // Link into /proc, which is always a different file system and needs no disk access.
     let out = dir.path().join("out");
     symlink("/proc/self", &out).expect("it is new");
-    let read = Open { write: false, lock: false, ..OPEN_LOCKED };
-    assert!(fast_open_dir.open(&out.join("status"), read).is_none(), "another file system");
-    assert!(fast_open_dir.open(Path::new("/etc/passwd"), read).is_none(), "elsewhere");
+    let read = Open { write: false, lock: false, ..OPEN_WITH_LOCK };
+    assert!(fast_open_dir.open_if_path_is_cached(&out.join("status"), read).is_none(), "another file system");
+    assert!(fast_open_dir.open_if_path_is_cached(Path::new("/etc/passwd"), read).is_none(), "elsewhere");
     assert!(FastOpenDir::try_new(Path::new("/proc/self")).is_none());
     assert!(FastOpenDir::try_new(&file).is_none(), "no directory");
 }
@@ -82,9 +82,9 @@ fn new_missing_symlinked_and_outside_files_skip_the_fast_path() {
 fn unlinked_files_and_other_file_systems_cannot_use_the_fast_close() {
     let (_dir, fast_open_dir, file) = dir_with_file();
     let open = File::open(&file).expect("it is there");
-    assert!(fast_open_dir.can_close(open.as_fd()));
+    assert!(fast_open_dir.can_close_without_blocking(open.as_fd()));
     fs::remove_file(&file).expect("it is there");
-    assert!(!fast_open_dir.can_close(open.as_fd()), "its blocks go with the descriptor");
+    assert!(!fast_open_dir.can_close_without_blocking(open.as_fd()), "its blocks go with the descriptor");
     let other = File::open("/proc/self/status").expect("it is there");
-    assert!(!fast_open_dir.can_close(other.as_fd()));
+    assert!(!fast_open_dir.can_close_without_blocking(other.as_fd()));
 }

@@ -2,17 +2,17 @@
 
 use std::sync::mpsc;
 
-use corelog_testkit::wait::{LIMIT, until};
+use corelog_testkit::wait::{WAIT_TIMEOUT, until};
 
 use super::*;
 
 /// Submits a job that signals `job_started`, and then hangs until the sender of `end` is dropped.
 fn submit_hanging_job(
-    ops: &FileOps,
-    begun: &mpsc::Sender<()>,
+    ops: &FileThreadsHandle,
+    job_started: &mpsc::Sender<()>,
     end: &Arc<Mutex<mpsc::Receiver<()>>>,
 ) {
-    let (begun, end) = (begun.clone(), Arc::clone(end));
+    let (begun, end) = (job_started.clone(), Arc::clone(end));
     let job = move || {
         begun.send(()).expect("the test waits for it");
         // One job blocks on the receiver, and all others block on the lock.
@@ -22,7 +22,7 @@ fn submit_hanging_job(
 }
 
 /// Submits an empty job, and returns a receiver that is signalled when the job has run.
-fn submit_empty_job(ops: &FileOps) -> mpsc::Receiver<()> {
+fn submit_empty_job(ops: &FileThreadsHandle) -> mpsc::Receiver<()> {
     let (done, receiver) = mpsc::channel();
     let job = move || {
         let _ = done.send(());
@@ -31,8 +31,8 @@ fn submit_empty_job(ops: &FileOps) -> mpsc::Receiver<()> {
     receiver
 }
 
-fn thread_count(ops: &FileOps) -> usize {
-    ops.pool.queue().threads
+fn thread_count(ops: &FileThreadsHandle) -> usize {
+    ops.pool.queue().thread_count
 }
 
 #[test]
@@ -44,15 +44,15 @@ fn hung_jobs_do_not_block_others_and_extra_threads_exit_afterwards() {
         submit_hanging_job(&ops, &begun, &end);
     }
     let receiver = submit_empty_job(&ops);
-    receiver.recv_timeout(LIMIT).expect("it does not wait for what hangs");
+    receiver.recv_timeout(WAIT_TIMEOUT).expect("it does not wait for what hangs");
     for _ in 0..5 {
-        began.recv_timeout(LIMIT).expect("each has a thread");
+        began.recv_timeout(WAIT_TIMEOUT).expect("each has a thread");
     }
     assert!((6..=8).contains(&thread_count(&ops)), "{} threads", thread_count(&ops));
     drop(release);
     until("the additional threads end", || thread_count(&ops), |threads| *threads == 3);
     for _ in 0..100 {
-        submit_empty_job(&ops).recv_timeout(LIMIT).expect("and those that are left work");
+        submit_empty_job(&ops).recv_timeout(WAIT_TIMEOUT).expect("and those that are left work");
     }
     until("short jobs keep no more threads", || thread_count(&ops), |threads| *threads == 3);
     pool.join();
@@ -70,18 +70,18 @@ fn when_all_threads_hang_opens_are_refused_and_queued_jobs_survive() {
         submit_hanging_job(&ops, &begun, &end);
     }
     for _ in 0..THREADS_MAX {
-        began.recv_timeout(LIMIT).expect("each has a thread");
+        began.recv_timeout(WAIT_TIMEOUT).expect("each has a thread");
     }
     let open = || {
         let path = Path::new("/0.log");
-        ops.run_or_refuse(IoOp::Open, path, |_| Ok(()))
+        ops.run_unless_all_threads_hang(IoOp::Open, path, |_| Ok(()))
     };
     // The queue is still empty, so this open is accepted and waits.
     let first = std::pin::pin!(open());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert!(first.poll(&mut context).is_pending());
     let receivers: Vec<_> = (0..10).map(|_| submit_empty_job(&ops)).collect();
-    until("the queue is stuck", || ops.pool.queue().is_stuck(), |is_stuck| *is_stuck);
+    until("the queue is stuck", || ops.pool.queue().are_all_threads_hung(), |is_stuck| *is_stuck);
     assert_eq!(thread_count(&ops), THREADS_MAX);
     let std::task::Poll::Ready(Err(error)) = std::pin::pin!(open()).poll(&mut context) else {
         panic!("it would wait for 64 that hang");
@@ -90,7 +90,7 @@ fn when_all_threads_hang_opens_are_refused_and_queued_jobs_survive() {
     assert!(error.to_string().contains("64 file operations are hanging"), "{error}");
     drop(release);
     for receiver in receivers {
-        receiver.recv_timeout(LIMIT).expect("done when the others are");
+        receiver.recv_timeout(WAIT_TIMEOUT).expect("done when the others are");
     }
     pool.join();
 }
@@ -114,12 +114,12 @@ fn many_short_jobs_start_no_extra_threads() {
         .collect();
     let starts: Vec<_> = receivers
         .iter()
-        .map(|receiver| receiver.recv_timeout(LIMIT).expect("all are done"))
+        .map(|receiver| receiver.recv_timeout(WAIT_TIMEOUT).expect("all are done"))
         .collect();
     // Another thread may take a job only if the machine has stalled the worker for `STALL_TIMEOUT`.
     if let Some(other) = starts.iter().position(|(by_the_worker, _)| !by_the_worker) {
-        let moved = other.checked_sub(2).map_or(began, |earlier| starts[earlier].1);
-        assert!(starts[other].1 - moved >= STALL_TIMEOUT, "another thread took job {other}");
+        let last_progress = other.checked_sub(2).map_or(began, |earlier| starts[earlier].1);
+        assert!(starts[other].1 - last_progress >= STALL_TIMEOUT, "another thread took job {other}");
     }
     pool.join();
 }

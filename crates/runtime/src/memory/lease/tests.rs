@@ -7,22 +7,22 @@ use std::sync::mpsc;
 use std::thread;
 
 use super::*;
-use corelog_testkit::campaign_size;
+use corelog_testkit::sample_or_full_size;
 
 /// A test buffer that counts its live instances. It is not `Send`, like a runtime's buffer.
 #[derive(Clone)]
 struct Buffer {
-    bytes: Rc<CountedBytes>,
+    bytes: Rc<DropTrackedBytes>,
 }
 
-struct CountedBytes {
+struct DropTrackedBytes {
     bytes: Vec<u8>,
-    alive: Rc<Cell<usize>>,
+    live_buffer_count: Rc<Cell<usize>>,
 }
 
-impl Drop for CountedBytes {
+impl Drop for DropTrackedBytes {
     fn drop(&mut self) {
-        self.alive.set(self.alive.get() - 1);
+        self.live_buffer_count.set(self.live_buffer_count.get() - 1);
     }
 }
 
@@ -36,16 +36,16 @@ impl AsRef<[u8]> for Buffer {
 // address.
 unsafe impl Lendable for Buffer {}
 
-fn buffer(alive: &Rc<Cell<usize>>, bytes: Vec<u8>) -> Buffer {
+fn drop_tracked_buffer(alive: &Rc<Cell<usize>>, bytes: Vec<u8>) -> Buffer {
     alive.set(alive.get() + 1);
-    Buffer { bytes: Rc::new(CountedBytes { bytes, alive: Rc::clone(alive) }) }
+    Buffer { bytes: Rc::new(DropTrackedBytes { bytes, live_buffer_count: Rc::clone(alive) }) }
 }
 
 #[test]
 fn a_lease_is_zero_copy_and_keeps_its_buffer_alive() {
     let alive = Rc::new(Cell::new(0));
     let leases = Leases::new(4, 1 << 20);
-    let source = buffer(&alive, vec![7; 100]);
+    let source = drop_tracked_buffer(&alive, vec![7; 100]);
     let address = source.as_ref().as_ptr();
     let lent = leases.lend(&source, 10..20);
     assert_eq!(lent.as_ptr(), address.wrapping_add(10), "not a copy");
@@ -53,22 +53,22 @@ fn a_lease_is_zero_copy_and_keeps_its_buffer_alive() {
     assert_eq!(alive.get(), 1, "the table keeps it");
     let part = lent.slice(2..4);
     drop(lent);
-    assert_eq!(leases.reclaim(), 0, "a clone is still out");
+    assert_eq!(leases.reclaim_returned(), 0, "a clone is still out");
     drop(part);
-    assert_eq!(leases.outstanding(), 1, "not before the shard looks");
-    assert_eq!(leases.reclaim(), 1);
-    assert_eq!((alive.get(), leases.outstanding(), leases.outstanding_bytes()), (0, 0, 0));
+    assert_eq!(leases.outstanding_count(), 1, "not before the shard looks");
+    assert_eq!(leases.reclaim_returned(), 1);
+    assert_eq!((alive.get(), leases.outstanding_count(), leases.outstanding_bytes()), (0, 0, 0));
 }
 
 #[test]
 fn lending_copies_when_the_slots_are_exhausted() {
     let alive = Rc::new(Cell::new(0));
     let leases = Leases::new(2, 1 << 20);
-    let source = buffer(&alive, vec![1; 64]);
+    let source = drop_tracked_buffer(&alive, vec![1; 64]);
     let address = source.as_ref().as_ptr();
     let lent: Vec<_> = (0..3).map(|_| leases.lend(&source, 0..64)).collect();
     let views = lent.iter().filter(|bytes| bytes.as_ptr() == address).count();
-    assert_eq!((views, leases.copy_count()), (2, 1));
+    assert_eq!((views, leases.fallback_copy_count()), (2, 1));
     assert!(lent.iter().all(|bytes| bytes.as_ref() == [1; 64]));
     drop(lent);
     assert_eq!(leases.lend(&source, 0..64).as_ptr(), address, "lending reclaims first");
@@ -78,18 +78,18 @@ fn lending_copies_when_the_slots_are_exhausted() {
 fn lending_copies_beyond_the_byte_limit_and_counts_each_buffer_once() {
     let alive = Rc::new(Cell::new(0));
     let leases = Leases::new(8, 100);
-    let (one, two) = (buffer(&alive, vec![1; 60]), buffer(&alive, vec![2; 60]));
+    let (one, two) = (drop_tracked_buffer(&alive, vec![1; 60]), drop_tracked_buffer(&alive, vec![2; 60]));
     let first = leases.lend(&one, 0..60);
     let again = leases.lend(&one, 0..1);
     assert_eq!(leases.outstanding_bytes(), 60);
     let other = leases.lend(&two, 0..60);
-    assert_eq!((leases.copy_count(), leases.outstanding()), (1, 2));
+    assert_eq!((leases.fallback_copy_count(), leases.outstanding_count()), (1, 2));
     assert_eq!(other.as_ref(), [2; 60]);
     drop(first);
-    leases.reclaim();
+    leases.reclaim_returned();
     assert_eq!(leases.outstanding_bytes(), 60, "still pinned by the second lease");
     drop(again);
-    leases.reclaim();
+    leases.reclaim_returned();
     assert_eq!(leases.outstanding_bytes(), 0);
     assert_eq!(leases.lend(&two, 0..60).as_ptr(), two.as_ref().as_ptr());
 }
@@ -98,19 +98,19 @@ fn lending_copies_beyond_the_byte_limit_and_counts_each_buffer_once() {
 fn lending_an_empty_range_uses_no_slot() {
     let alive = Rc::new(Cell::new(0));
     let leases = Leases::new(1, 1 << 20);
-    let source = buffer(&alive, vec![0; 8]);
+    let source = drop_tracked_buffer(&alive, vec![0; 8]);
     assert!(leases.lend(&source, 3..3).is_empty());
-    assert_eq!(leases.outstanding(), 0);
+    assert_eq!(leases.outstanding_count(), 0);
 }
 
 #[test]
 fn leases_outstanding_at_shutdown_are_leaked_and_stay_readable() {
-    static OUT: std::sync::Mutex<Option<Bytes>> = std::sync::Mutex::new(None);
+    static OUTSTANDING_LEASE: std::sync::Mutex<Option<Bytes>> = std::sync::Mutex::new(None);
     thread::spawn(|| {
         let alive = Rc::new(Cell::new(0));
         let leases = Leases::new(4, 1 << 20);
-        let (kept, returned) = (buffer(&alive, vec![5; 32]), buffer(&alive, vec![6; 32]));
-        *OUT.lock().expect("no panic") = Some(leases.lend(&kept, 0..32));
+        let (kept, returned) = (drop_tracked_buffer(&alive, vec![5; 32]), drop_tracked_buffer(&alive, vec![6; 32]));
+        *OUTSTANDING_LEASE.lock().expect("no panic") = Some(leases.lend(&kept, 0..32));
         drop(leases.lend(&returned, 0..32));
         drop((kept, returned));
         drop(leases);
@@ -118,7 +118,7 @@ fn leases_outstanding_at_shutdown_are_leaked_and_stay_readable() {
     })
     .join()
     .expect("the shard's thread ends well");
-    let late = OUT.lock().expect("no panic").take().expect("it was lent");
+    let late = OUTSTANDING_LEASE.lock().expect("no panic").take().expect("it was lent");
     assert_eq!(late.as_ref(), [5; 32], "readable after its shard has ended");
     drop(late);
 }
@@ -127,10 +127,10 @@ fn leases_outstanding_at_shutdown_are_leaked_and_stay_readable() {
 /// twice, and no byte changes while it is lent.
 #[test]
 fn leases_returned_concurrently_by_many_threads_are_all_reclaimed() {
-    let rounds: u32 = if cfg!(miri) { 200 } else { campaign_size(100_000, 1_000_000) };
+    let rounds: u32 = if cfg!(miri) { 200 } else { sample_or_full_size(100_000, 1_000_000) };
     let alive = Rc::new(Cell::new(0));
     let leases = Leases::new(256, 1 << 20);
-    let sources: Vec<_> = (0..16).map(|n| buffer(&alive, vec![n as u8; 64])).collect();
+    let sources: Vec<_> = (0..16).map(|n| drop_tracked_buffer(&alive, vec![n as u8; 64])).collect();
     let bad = Arc::new(AtomicBool::new(false));
     let workers: Vec<_> = (0..4)
         .map(|_| {
@@ -155,10 +155,10 @@ fn leases_returned_concurrently_by_many_threads_are_all_reclaimed() {
         drop(send);
         thread.join().expect("a reader does not panic");
     }
-    leases.reclaim();
+    leases.reclaim_returned();
     assert!(!bad.load(Ordering::Relaxed), "a lent byte changed");
-    assert_eq!((leases.outstanding(), leases.outstanding_bytes()), (0, 0));
-    assert!(leases.copy_count() < u64::from(rounds) / 2, "the table was the usual way");
+    assert_eq!((leases.outstanding_count(), leases.outstanding_bytes()), (0, 0));
+    assert!(leases.fallback_copy_count() < u64::from(rounds) / 2, "the table was the usual way");
     drop(sources);
     assert_eq!(alive.get(), 0);
 }

@@ -11,23 +11,23 @@ use corelog_testkit::wait::until;
 use super::io::{assert_round_trip, filled_buffer, open, read, temp_dir};
 use super::{park_until_woken, poll_once, with_timeout, yield_until_count};
 use crate::ring::io_threads::THREADS_MAX;
-use crate::ring::{Executor, File, Options, readable, spawn, turns};
+use crate::ring::{Executor, File, Options, readable, spawn, loop_iterations};
 
 fn executor() -> Executor {
     let io_thread_cpus = Some(rustix::thread::sched_getaffinity(None).unwrap());
     Executor::new(Options { io_thread_cpus, ..Options::default() }).unwrap()
 }
 
-fn run(main: impl Future<Output = ()>) {
+fn run_on_epoll_executor(main: impl Future<Output = ()>) {
     executor().run(with_timeout(main));
 }
 
 #[test]
 fn file_operations_return_the_kernels_results_and_errors() {
     let dir = temp_dir();
-    run(async {
-        assert_round_trip(&File::adopt(open(&dir.path().join("a"))).unwrap()).await;
-        let full = File::adopt(fs::File::create("/dev/full").unwrap().into()).unwrap();
+    run_on_epoll_executor(async {
+        assert_round_trip(&File::from_test_fd(open(&dir.path().join("a"))).unwrap()).await;
+        let full = File::from_test_fd(fs::File::create("/dev/full").unwrap().into()).unwrap();
         let error = full.write_at(&filled_buffer(BLOCK, 1), 0, 0).await.unwrap_err();
         assert_eq!(error.raw_os_error(), Some(libc::ENOSPC));
         assert_eq!(full.fdatasync().await.unwrap_err().raw_os_error(), Some(libc::EINVAL));
@@ -50,7 +50,7 @@ fn io_threads_are_bounded_and_exit_when_idle_or_at_shutdown() {
     let dir = temp_dir();
     let burst = || {
         let executor = executor();
-        let file = executor.run(async { File::adopt(open(&dir.path().join("a"))).unwrap() });
+        let file = executor.run(async { File::from_test_fd(open(&dir.path().join("a"))).unwrap() });
         executor.run(with_timeout(async {
             let blocks: Vec<_> =
                 (0..1_000).map(|number| filled_buffer(BLOCK, number as u8)).collect();
@@ -87,8 +87,8 @@ fn io_threads_are_bounded_and_exit_when_idle_or_at_shutdown() {
 
 #[test]
 fn no_completion_wakeup_is_lost() {
-    run(async {
-        let null = File::adopt(fs::File::create("/dev/null").unwrap().into()).unwrap();
+    run_on_epoll_executor(async {
+        let null = File::from_test_fd(fs::File::create("/dev/null").unwrap().into()).unwrap();
         let block = filled_buffer(BLOCK, 1);
         for _ in 0..20_000 {
             assert_eq!(null.write_at(&block, 0, 0).await.unwrap(), BLOCK);
@@ -98,17 +98,17 @@ fn no_completion_wakeup_is_lost() {
 
 #[test]
 fn each_readiness_wait_completes_separately_and_leaves_the_loop_idle() {
-    run(async {
+    run_on_epoll_executor(async {
         let ended = Rc::new(Cell::new(0));
         let pipes: Vec<_> = (0..12).map(|_| rustix::pipe::pipe().unwrap()).collect();
         for (number, (reader, _)) in pipes.iter().enumerate() {
-            let (wait, ended) = (readable(reader.as_fd()).unwrap(), Rc::clone(&ended));
+            let (wait, ended) = (wait_until_readable(reader.as_fd()).unwrap(), Rc::clone(&ended));
             spawn(async move {
                 wait.await;
                 ended.set(ended.get() | 1 << number);
             });
         }
-        readable(tempfile::tempfile().unwrap().as_fd()).unwrap().await;
+        wait_until_readable(tempfile::tempfile().unwrap().as_fd()).unwrap().await;
         let mut expected = 0;
         for number in (0..12).map(|step| step * 5 % 12) {
             rustix::io::write(&pipes[number].1, b"x").unwrap();
@@ -116,8 +116,8 @@ fn each_readiness_wait_completes_separately_and_leaves_the_loop_idle() {
             yield_until_count(&ended, expected).await;
             assert_eq!(ended.get(), expected);
         }
-        let before = turns();
+        let before = loop_iterations();
         park_until_woken().await;
-        assert!(turns() - before < 10, "the loop spins");
+        assert!(loop_iterations() - before < 10, "the loop spins");
     });
 }

@@ -8,10 +8,10 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::rc::Rc;
 
 use super::{
-    executor, park_until_woken, tiny_executor, until_reader_is_closed, with_timeout,
+    executor, park_until_woken, executor_with_two_entry_ring, wait_until_reader_is_closed, with_timeout,
     yield_until_count,
 };
-use crate::ring::{Buffer, Executor, File, Options, local_state, readable, spawn, turn_to_io, yield_now};
+use crate::ring::{Buffer, Executor, File, Options, local_state, readable, spawn, yield_until_io_polled, yield_now};
 
 fn pipe() -> (OwnedFd, fs::File) {
     let (reader, writer) = rustix::pipe::pipe().expect("a pipe");
@@ -26,25 +26,25 @@ fn is_reader_closed(mut writer: &fs::File) -> bool {
 #[test]
 fn a_remote_wakeup_arrives_when_the_first_iteration_fills_the_ring() {
     // The ring has only 2 entries, and only the eventfd can wake the loop.
-    let options = Options { entries: 2, ..Options::default() };
+    let options = Options { submission_queue_entries: 2, ..Options::default() };
     let executor = Executor::new(options).expect("a ring");
     executor.run(with_timeout(async {
         let (reader, _writer) = pipe();
-        let waits = [(); 2].map(|()| Box::pin(readable(reader.as_fd()).expect("it waits")));
+        let waits = [(); 2].map(|()| Box::pin(wait_until_readable(reader.as_fd()).expect("it waits")));
         park_until_woken().await;
         drop(waits);
     }));
 }
 
 #[test]
-fn the_backlog_is_submitted_before_the_loop_sleeps() {
-    tiny_executor(0).run(async {
+fn entries_that_overflow_the_submission_queue_are_submitted_before_the_loop_sleeps() {
+    executor_with_two_entry_ring(0).run(async {
         let (silent, _writer) = pipe();
         let (ready, mut writer) = pipe();
         writer.write_all(&[1]).expect("it takes a byte");
         // Far more waits than the submission queue holds. None of these ever completes.
-        let waits: Vec<_> = (0..20).map(|_| readable(silent.as_fd()).expect("it waits")).collect();
-        with_timeout(readable(ready.as_fd()).expect("it waits")).await;
+        let waits: Vec<_> = (0..20).map(|_| wait_until_readable(silent.as_fd()).expect("it waits")).collect();
+        with_timeout(wait_until_readable(ready.as_fd()).expect("it waits")).await;
         drop(waits);
     });
 }
@@ -52,14 +52,14 @@ fn the_backlog_is_submitted_before_the_loop_sleeps() {
 #[test]
 fn pending_readiness_waits_do_not_block_io_and_can_be_cancelled() {
     // This ring allows 56 file operations in flight, far fewer than the readiness waits below.
-    let executor = tiny_executor(0);
+    let executor = executor_with_two_entry_ring(0);
     executor.run(with_timeout(async {
         let (silent, writer) = pipe();
         let mut waits: Vec<_> =
-            (0..140).map(|_| readable(silent.as_fd()).expect("it waits")).collect();
+            (0..140).map(|_| wait_until_readable(silent.as_fd()).expect("it waits")).collect();
         drop(silent);
-        turn_to_io().await;
-        let zeros = File::adopt(fs::File::open("/dev/zero").expect("it opens").into());
+        yield_until_io_polled().await;
+        let zeros = File::from_test_fd(fs::File::open("/dev/zero").expect("it opens").into());
         let zeros = zeros.expect("adopted");
         for _ in 0..100 {
             let (count, _) = zeros.read_at(Buffer::alloc(4096), 0, 4096).await;
@@ -70,8 +70,8 @@ fn pending_readiness_waits_do_not_block_io_and_can_be_cancelled() {
         let (ready, mut ready_writer) = pipe();
         for _ in 0..10 {
             waits.truncate(70);
-            waits.extend((0..70).map(|_| readable(ready.as_fd()).expect("it waits")));
-            turn_to_io().await;
+            waits.extend((0..70).map(|_| wait_until_readable(ready.as_fd()).expect("it waits")));
+            yield_until_io_polled().await;
         }
         assert!(!is_reader_closed(&writer), "70 of them wait");
         let left = waits.split_off(70);
@@ -84,7 +84,7 @@ fn pending_readiness_waits_do_not_block_io_and_can_be_cancelled() {
             });
         }
         for _ in 0..10 {
-            turn_to_io().await;
+            yield_until_io_polled().await;
         }
         assert_eq!(ended.get(), 0, "nothing was written");
         ready_writer.write_all(&[1]).expect("it takes a byte");
@@ -94,11 +94,11 @@ fn pending_readiness_waits_do_not_block_io_and_can_be_cancelled() {
 
 #[test]
 fn dropped_waits_beyond_the_ring_capacity_close_their_descriptors() {
-    tiny_executor(0).run(with_timeout(async {
+    executor_with_two_entry_ring(0).run(with_timeout(async {
         let (silent, writer) = pipe();
-        let waits: Vec<_> = (0..140).map(|_| readable(silent.as_fd()).expect("it waits")).collect();
+        let waits: Vec<_> = (0..140).map(|_| wait_until_readable(silent.as_fd()).expect("it waits")).collect();
         drop(silent);
-        turn_to_io().await;
+        yield_until_io_polled().await;
         drop(waits);
         while !is_reader_closed(&writer) {
             yield_now().await;
@@ -107,15 +107,15 @@ fn dropped_waits_beyond_the_ring_capacity_close_their_descriptors() {
 }
 
 #[test]
-fn draining_does_not_wait_for_readiness_waits() {
+fn waiting_for_in_flight_io_to_complete_ignores_pending_readiness_waits() {
     let executor = executor();
     let (reader, writer) = pipe();
     executor.run(async {
-        spawn(async move { readable(reader.as_fd()).expect("it waits").await });
-        turn_to_io().await;
+        spawn(async move { wait_until_readable(reader.as_fd()).expect("it waits").await });
+        yield_until_io_polled().await;
     });
     // The test hangs if this waits for the pipe.
-    local_state::expect_current().drain(std::time::Duration::from_secs(100 * 365 * 86_400));
+    local_state::expect_current().run_until_io_completes(std::time::Duration::from_secs(100 * 365 * 86_400));
     drop(executor);
-    until_reader_is_closed(&writer);
+    wait_until_reader_is_closed(&writer);
 }

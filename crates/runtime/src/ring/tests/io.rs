@@ -12,11 +12,11 @@ use corelog_io::BLOCK;
 use tempfile::TempDir;
 
 use super::{
-    executor_with_registered_pool, poll_once, run, spawn_joinable, tiny_executor,
-    until_reader_is_closed, with_timeout, yield_until_count,
+    executor_with_registered_pool, poll_once, run_on_new_executor, spawn_joinable, executor_with_two_entry_ring,
+    wait_until_reader_is_closed, with_timeout, yield_until_count,
 };
 use crate::Polling;
-use crate::ring::{Buffer, Executor, File, Options, spawn, turn_to_io};
+use crate::ring::{Buffer, Executor, File, Options, spawn, yield_until_io_polled};
 
 pub(super) fn temp_dir() -> TempDir {
     let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp/ring");
@@ -38,7 +38,7 @@ pub(super) fn filled_buffer(len: usize, with: u8) -> Rc<Buffer> {
 
 /// Overwrites one block of `path` in an endless loop.
 pub(super) async fn write_forever(path: PathBuf) {
-    let file = File::adopt(open(&path)).expect("adopted");
+    let file = File::from_test_fd(open(&path)).expect("adopted");
     let block = filled_buffer(BLOCK, 1);
     loop {
         assert_eq!(file.write_at(&block, 0, 0).await.expect("it writes"), BLOCK);
@@ -73,7 +73,7 @@ fn data_round_trips_through_registered_and_unregistered_memory() {
         let executor = executor_with_registered_pool(Options { pool_bytes, ..Options::default() });
         let dir = temp_dir();
         executor.run(async {
-            let file = File::adopt(open(&dir.path().join("a"))).expect("adopted");
+            let file = File::from_test_fd(open(&dir.path().join("a"))).expect("adopted");
             assert_round_trip(&file).await;
             file.close().expect("it closes");
         });
@@ -82,15 +82,15 @@ fn data_round_trips_through_registered_and_unregistered_memory() {
 
 #[test]
 fn failed_operations_return_the_errno_and_the_read_buffer() {
-    run(async {
+    run_on_new_executor(async {
         let dir = temp_dir();
-        let file = File::adopt(open(&dir.path().join("a"))).expect("adopted");
+        let file = File::from_test_fd(open(&dir.path().join("a"))).expect("adopted");
         assert_eq!(file.write_at(&filled_buffer(BLOCK, 1), 0, 0).await.expect("it writes"), BLOCK);
         let (result, buffer) = file.read_at(Buffer::alloc(BLOCK), 7, BLOCK).await;
         assert_eq!(result.expect_err("not aligned").raw_os_error(), Some(libc::EINVAL));
         assert_eq!(buffer.len(), BLOCK);
         let read_only = fs::File::open(dir.path().join("a")).expect("it opens");
-        let file = File::adopt(read_only.into()).expect("adopted");
+        let file = File::from_test_fd(read_only.into()).expect("adopted");
         let error = file.write_at(&filled_buffer(BLOCK, 1), 0, 0).await.expect_err("read only");
         assert_eq!(error.raw_os_error(), Some(libc::EBADF));
     });
@@ -98,9 +98,9 @@ fn failed_operations_return_the_errno_and_the_read_buffer() {
 
 #[test]
 fn a_write_to_a_full_disk_returns_enospc() {
-    run(async {
+    run_on_new_executor(async {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("it opens");
-        let file = File::adopt(full.into()).expect("adopted");
+        let file = File::from_test_fd(full.into()).expect("adopted");
         let error = file.write_at(&filled_buffer(BLOCK, 1), 0, 0).await.expect_err("full");
         assert_eq!(error.raw_os_error(), Some(libc::ENOSPC));
     });
@@ -111,9 +111,9 @@ fn operations_beyond_the_ring_capacity_all_complete() {
     // The ring has 2 submission entries and 64 completion entries, 8 of them reserved, so at most
     // 56 operations are in flight.
     for pool in [0, 1 << 20] {
-        let (dir, executor) = (temp_dir(), tiny_executor(pool));
+        let (dir, executor) = (temp_dir(), executor_with_two_entry_ring(pool));
         executor.run(async {
-            let file = Rc::new(File::adopt(open(&dir.path().join("a"))).expect("adopted"));
+            let file = Rc::new(File::from_test_fd(open(&dir.path().join("a"))).expect("adopted"));
             let write = |block: u64| {
                 let file = Rc::clone(&file);
                 spawn_joinable(async move {
@@ -140,13 +140,13 @@ struct Pipe {
 
 fn pipe() -> Pipe {
     let (reader, writer) = rustix::pipe::pipe().expect("a pipe");
-    Pipe { reader: File::adopt(reader).expect("adopted"), writer: writer.into() }
+    Pipe { reader: File::from_test_fd(reader).expect("adopted"), writer: writer.into() }
 }
 
 #[test]
 fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
     let executor = executor_with_registered_pool(Options {
-        entries: 2,
+        submission_queue_entries: 2,
         pool_bytes: 16 * BLOCK,
         ..Options::default()
     });
@@ -163,7 +163,7 @@ fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
             assert!(!poll_once(read).await);
         }
         // Submit the reads, including those that did not fit into the submission queue.
-        turn_to_io().await;
+        yield_until_io_polled().await;
         drop(reads);
         drop(reader);
         // The dropped reads still hold all of the pool, so these buffers must come from the heap.
@@ -172,20 +172,20 @@ fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
         others.iter_mut().for_each(|buffer| buffer.as_bytes_mut().fill(7));
         writer.write_all(&[1; 16 * BLOCK]).expect("it takes that much");
         loop {
-            turn_to_io().await;
+            yield_until_io_polled().await;
             let free: Vec<_> = (0..16).map(|_| Buffer::alloc(BLOCK)).collect();
             if free.iter().all(|buffer| buffer.memory().registered_index().is_some()) {
                 break;
             }
         }
         assert!(others.iter().all(|buffer| buffer.as_bytes() == [7; BLOCK]));
-        until_reader_is_closed(&writer);
+        wait_until_reader_is_closed(&writer);
     }));
 }
 
 #[test]
 fn a_pending_read_is_cancelled_when_the_executor_is_dropped() {
-    let executor = tiny_executor(1 << 20);
+    let executor = executor_with_two_entry_ring(1 << 20);
     let writer = executor.run(async {
         let Pipe { reader, writer } = pipe();
         let reader = Rc::new(reader);
@@ -197,20 +197,20 @@ fn a_pending_read_is_cancelled_when_the_executor_is_dropped() {
                 panic!("it has ended with {result:?}");
             });
         }
-        turn_to_io().await;
+        yield_until_io_polled().await;
         writer
     });
     drop(executor);
     // A read that was not cancelled would be leaked, and its file with it.
-    until_reader_is_closed(&writer);
+    wait_until_reader_is_closed(&writer);
 }
 
 #[test]
 fn a_write_completes_after_its_future_is_dropped() {
     let dir = temp_dir();
     let path = dir.path().join("a");
-    run(async {
-        let file = File::adopt(open(&path)).expect("adopted");
+    run_on_new_executor(async {
+        let file = File::from_test_fd(open(&path)).expect("adopted");
         let bytes = filled_buffer(1 << 20, 5);
         let mut write = Box::pin(file.write_at(&bytes, 0, 0));
         assert!(!poll_once(&mut write).await);
@@ -224,10 +224,10 @@ fn a_write_completes_after_its_future_is_dropped() {
 #[test]
 fn a_file_stays_open_until_its_last_operation_completes() {
     let dir = temp_dir();
-    run(async {
+    run_on_new_executor(async {
         let fd = open(&dir.path().join("a"));
         let number = fd.as_raw_fd();
-        let file = File::adopt(fd).expect("adopted");
+        let file = File::from_test_fd(fd).expect("adopted");
         assert_eq!(file.as_fd().as_raw_fd(), number);
         let bytes = filled_buffer(BLOCK, 1);
         let mut write = Box::pin(file.write_at(&bytes, 0, 0));
@@ -238,7 +238,7 @@ fn a_file_stays_open_until_its_last_operation_completes() {
         let target = fs::read_link(&path).expect("open as long as the write");
         let ended = Cell::new(false);
         while !ended.get() {
-            turn_to_io().await;
+            yield_until_io_polled().await;
             ended.set(Rc::strong_count(&bytes) == 1);
         }
         assert_ne!(fs::read_link(&path).ok(), Some(target), "it is open still");
@@ -250,7 +250,7 @@ fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
     const MIB: usize = 1 << 20;
     // Only a process that RLIMIT_MEMLOCK does not restrict is sure to be able to register more than
     // one chunk.
-    let chunks = if crate::memory::memlock::lockable_per_shard(0, 1) == usize::MAX { 3 } else { 1 };
+    let chunks = if crate::memory::memlock::lockable_bytes_per_shard(0, 1) == usize::MAX { 3 } else { 1 };
     let lockable_bytes = usize::from(chunks) * 2 * MIB;
     let dir = temp_dir();
     executor_with_registered_pool(Options {
@@ -259,7 +259,7 @@ fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
         ..Options::default()
     })
     .run(async {
-        let file = File::adopt(open(&dir.path().join("a"))).expect("adopted");
+        let file = File::from_test_fd(open(&dir.path().join("a"))).expect("adopted");
         let mut held = Vec::new();
         for number in 0..10 {
             let buffer = filled_buffer(MIB, number);
@@ -279,18 +279,18 @@ fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
 #[test]
 fn files_and_buffers_outlive_their_executor() {
     let dir = temp_dir();
-    let executor = tiny_executor(1 << 20);
+    let executor = executor_with_two_entry_ring(1 << 20);
     let (file, bytes) = executor.run(async {
-        (File::adopt(open(&dir.path().join("a"))).expect("adopted"), filled_buffer(BLOCK, 3))
+        (File::from_test_fd(open(&dir.path().join("a"))).expect("adopted"), filled_buffer(BLOCK, 3))
     });
     drop(executor);
     assert_eq!(bytes.as_bytes(), [3; BLOCK]);
-    run(async {
+    run_on_new_executor(async {
         // The file belongs to the dropped executor, not to this new one.
         let error = file.write_at(&bytes, 0, 0).await.expect_err("its executor is gone");
         assert!(error.to_string().contains("ended"), "{error}");
     });
-    assert!(File::adopt(open(&dir.path().join("b"))).is_err(), "no executor on this thread");
+    assert!(File::from_test_fd(open(&dir.path().join("b"))).is_err(), "no executor on this thread");
 }
 
 #[test]
@@ -301,15 +301,15 @@ fn a_single_write_needs_one_syscall_or_two_with_polling() {
             Options { polling: Polling { hybrid, ..Polling::default() }, ..Options::default() };
         let executor = Executor::new(options).expect("a ring");
         let path = dir.path().join("a");
-        let file = executor.run(async { File::adopt(open(&path)).expect("adopted") });
-        let before = executor.enter_count();
+        let file = executor.run(async { File::from_test_fd(open(&path)).expect("adopted") });
+        let before = executor.io_uring_enter_count();
         executor.run(async {
             let bytes = filled_buffer(BLOCK, 1);
             for _ in 0..100 {
                 assert_eq!(file.write_at(&bytes, 0, 0).await.expect("it writes"), BLOCK);
             }
         });
-        let calls = executor.enter_count() - before;
+        let calls = executor.io_uring_enter_count() - before;
         assert!((100..=most).contains(&calls), "{calls} calls for a hundred writes");
         file.close().expect("it closes");
     }
@@ -318,11 +318,11 @@ fn a_single_write_needs_one_syscall_or_two_with_polling() {
 #[test]
 fn io_makes_progress_while_another_task_is_always_ready() {
     let dir = temp_dir();
-    run(async {
+    run_on_new_executor(async {
         let ended = Rc::new(Cell::new(0));
         let (file, theirs) = (open(&dir.path().join("a")), Rc::clone(&ended));
         spawn(async move {
-            let file = File::adopt(file).expect("adopted");
+            let file = File::from_test_fd(file).expect("adopted");
             let bytes = filled_buffer(BLOCK, 1);
             for _ in 0..100 {
                 assert_eq!(file.write_at(&bytes, 0, 0).await.expect("it writes"), BLOCK);
@@ -334,8 +334,8 @@ fn io_makes_progress_while_another_task_is_always_ready() {
 }
 
 impl File {
-    pub(super) fn adopt(fd: std::os::fd::OwnedFd) -> std::io::Result<File> {
-        File::on_device(fd, 0)
+    pub(super) fn from_test_fd(fd: std::os::fd::OwnedFd) -> std::io::Result<File> {
+        File::from_fd(fd, 0)
     }
 
     pub(super) async fn write_at(

@@ -15,7 +15,7 @@ use std::sync::mpsc;
 use std::task::{Poll, Waker};
 use std::{fs, mem, thread};
 
-use corelog_testkit::wait::{LIMIT, until, within};
+use corelog_testkit::wait::{WAIT_TIMEOUT, until, poll_with_timeout};
 
 use super::{Executor, Options};
 
@@ -24,8 +24,8 @@ fn executor() -> Executor {
 }
 
 /// Creates an executor with a minimal ring and a pool of `pool_bytes` bytes.
-fn tiny_executor(pool_bytes: usize) -> Executor {
-    let options = Options { entries: 2, pool_bytes, ..Options::default() };
+fn executor_with_two_entry_ring(pool_bytes: usize) -> Executor {
+    let options = Options { submission_queue_entries: 2, pool_bytes, ..Options::default() };
     Executor::new(options).expect("the tests need io_uring")
 }
 
@@ -35,20 +35,20 @@ fn tiny_executor(pool_bytes: usize) -> Executor {
 fn executor_with_registered_pool(options: Options) -> Executor {
     let attempt = || {
         let executor = Executor::new(options).map_err(|error| error.to_string())?;
-        executor.registration_error().map(|error| error.to_string()).map_or(Ok(executor), Err)
+        executor.pool_registration_error().map(|error| error.to_string()).map_or(Ok(executor), Err)
     };
-    let last = within(LIMIT, attempt, Result::is_ok).unwrap_or_else(|last| last);
+    let last = poll_with_timeout(WAIT_TIMEOUT, attempt, Result::is_ok).unwrap_or_else(|last| last);
     last.expect("the pool is registered")
 }
 
 /// Runs `main` on a new executor, and panics if it takes more than a minute.
-fn run<T>(main: impl Future<Output = T>) -> T {
+fn run_on_new_executor<T>(main: impl Future<Output = T>) -> T {
     executor().run(with_timeout(main))
 }
 
 async fn with_timeout<T>(main: impl Future<Output = T>) -> T {
     let mut main = std::pin::pin!(main);
-    let mut timeout = std::pin::pin!(super::sleep(LIMIT));
+    let mut timeout = std::pin::pin!(super::sleep(WAIT_TIMEOUT));
     poll_fn(|cx| {
         assert!(timeout.as_mut().poll(cx).is_pending(), "it takes more than a minute");
         main.as_mut().poll(cx)
@@ -90,7 +90,7 @@ async fn park_until_woken() {
             let len = rustix::io::pread(&stat, &mut line, 0).expect("the thread lives");
             String::from_utf8_lossy(&line[..len]).into_owned()
         };
-        let parked = within(LIMIT, state, |line| line.contains(") S "));
+        let parked = poll_with_timeout(WAIT_TIMEOUT, state, |line| line.contains(") S "));
         waker.wake();
         parked
     });
@@ -109,7 +109,7 @@ async fn park_until_woken() {
 /// Waits until the pipe's read end is closed. That may take a moment, because a process spawned by
 /// another test briefly holds a copy of every descriptor.
 #[track_caller]
-fn until_reader_is_closed(mut writer: &fs::File) {
+fn wait_until_reader_is_closed(mut writer: &fs::File) {
     let write = || writer.write(&[1]).err().map(|error| error.kind());
     until("the reader is closed", write, |error| *error == Some(ErrorKind::BrokenPipe));
 }

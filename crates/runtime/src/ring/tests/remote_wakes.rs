@@ -10,29 +10,29 @@ use std::task::{Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
-use corelog_testkit::campaign_size;
+use corelog_testkit::sample_or_full_size;
 use corelog_testkit::wait::until;
 
-use super::{executor, run, yield_until_count};
+use super::{executor, run_on_new_executor, yield_until_count};
 use crate::Polling;
 use crate::ring::{Executor, Options, spawn, yield_now};
-use crate::tests::lock_two_cores;
+use crate::tests::lock_out_other_race_tests;
 
 /// A counter that one thread increments and another waits on.
 #[derive(Default)]
-struct Signal {
+struct AwaitableCounter {
     count: AtomicU64,
     waker: Mutex<Option<Waker>>,
 }
 
-impl Signal {
-    fn raise(&self) {
+impl AwaitableCounter {
+    fn increment(&self) {
         self.count.fetch_add(1, Ordering::SeqCst);
         let waker = self.waker.lock().expect("no panic").take();
         waker.into_iter().for_each(Waker::wake);
     }
 
-    async fn wait_for(&self, wanted: u64) {
+    async fn wait_for_count(&self, wanted: u64) {
         poll_fn(|cx| {
             *self.waker.lock().expect("no panic") = Some(cx.waker().clone());
             if self.count.load(Ordering::SeqCst) >= wanted {
@@ -52,9 +52,9 @@ impl Signal {
 /// for completions.
 fn spawn_ping_pong_thread(
     rounds: u64,
-    pause: u64,
+    pause_every_rounds: u64,
     spin: Option<Duration>,
-    (mine, theirs): (Arc<Signal>, Arc<Signal>),
+    (mine, theirs): (Arc<AwaitableCounter>, Arc<AwaitableCounter>),
     mode: (bool, bool),
 ) -> thread::JoinHandle<()> {
     thread::spawn(move || {
@@ -63,13 +63,13 @@ fn spawn_ping_pong_thread(
         let options = Options { polling, ..Options::default() };
         let executor = Executor::new(options).expect("a ring");
         let play = async move {
-            let mut rng = fastrand::Rng::with_seed(rounds ^ pause);
+            let mut rng = fastrand::Rng::with_seed(rounds ^ pause_every_rounds);
             for round in 1..=rounds {
-                theirs.wait_for(round).await;
-                if round.is_multiple_of(pause) {
+                theirs.wait_for_count(round).await;
+                if round.is_multiple_of(pause_every_rounds) {
                     (0..rng.u32(..2048)).for_each(|_| std::hint::spin_loop());
                 }
-                mine.raise();
+                mine.increment();
             }
         };
         let dir = super::io::temp_dir();
@@ -82,13 +82,13 @@ fn spawn_ping_pong_thread(
                 true => {
                     // Wait for the task on a counter, without yielding or a timer. The event loop
                     // can then go to sleep, so a lost wake-up would hang the test.
-                    let ended = Arc::new(Signal::default());
+                    let ended = Arc::new(AwaitableCounter::default());
                     let theirs = Arc::clone(&ended);
                     spawn(async move {
                         play.await;
-                        theirs.raise();
+                        theirs.increment();
                     });
-                    ended.wait_for(1).await;
+                    ended.wait_for_count(1).await;
                 }
             }
         });
@@ -97,7 +97,7 @@ fn spawn_ping_pong_thread(
 
 #[test]
 fn no_wakeup_is_lost_between_two_executors() {
-    let _cores = lock_two_cores();
+    let _cores = lock_out_other_race_tests();
     let spin = Some(Duration::from_micros(20));
     // The cases cover tasks and main futures, with and without background writes and spinning.
     let cases = [
@@ -107,11 +107,11 @@ fn no_wakeup_is_lost_between_two_executors() {
         (15_000, spin, (true, false)),
     ];
     for (rounds, spin, mode) in cases {
-        let rounds = rounds * campaign_size(1, 14);
-        let (a, b) = (Arc::new(Signal::default()), Arc::new(Signal::default()));
+        let rounds = rounds * sample_or_full_size(1, 14);
+        let (a, b) = (Arc::new(AwaitableCounter::default()), Arc::new(AwaitableCounter::default()));
         let one = spawn_ping_pong_thread(rounds, 3, spin, (Arc::clone(&a), Arc::clone(&b)), mode);
         let two = spawn_ping_pong_thread(rounds, 7, spin, (Arc::clone(&b), Arc::clone(&a)), mode);
-        b.raise();
+        b.increment();
         for goal in (0..=rounds).step_by(1_000) {
             until("the next rounds", || b.count.load(Ordering::SeqCst), |round| *round > goal);
         }
@@ -124,15 +124,15 @@ fn no_wakeup_is_lost_between_two_executors() {
 #[test]
 fn a_million_remote_wakeups_of_many_tasks_all_arrive() {
     const TASKS: usize = 64;
-    const EACH: u64 = 16_384;
-    let signals: Vec<Arc<Signal>> = (0..TASKS).map(|_| Arc::default()).collect();
+    const WAKEUPS_PER_TASK: u64 = 16_384;
+    let signals: Vec<Arc<AwaitableCounter>> = (0..TASKS).map(|_| Arc::default()).collect();
     let theirs = signals.clone();
     let senders: Vec<_> = (0..2)
         .map(|sender| {
             let signals = theirs.clone();
             thread::spawn(move || {
-                for round in 0..EACH / 2 {
-                    signals.iter().for_each(|signal| signal.raise());
+                for round in 0..WAKEUPS_PER_TASK / 2 {
+                    signals.iter().for_each(|signal| signal.increment());
                     if round.is_multiple_of(64) && sender == 0 {
                         thread::yield_now();
                     }
@@ -140,31 +140,31 @@ fn a_million_remote_wakeups_of_many_tasks_all_arrive() {
             })
         })
         .collect();
-    run(async {
-        let ended = Arc::new(Signal::default());
+    run_on_new_executor(async {
+        let ended = Arc::new(AwaitableCounter::default());
         for signal in &signals {
             let (signal, ended) = (Arc::clone(signal), Arc::clone(&ended));
             spawn(async move {
-                for wanted in 1..=EACH {
-                    signal.wait_for(wanted).await;
+                for wanted in 1..=WAKEUPS_PER_TASK {
+                    signal.wait_for_count(wanted).await;
                 }
-                ended.raise();
+                ended.increment();
             });
         }
-        ended.wait_for(TASKS as u64).await;
+        ended.wait_for_count(TASKS as u64).await;
     });
     senders.into_iter().for_each(|sender| sender.join().expect("it sends"));
 }
 
 #[test]
 fn remotely_woken_tasks_run_in_wakeup_order() {
-    let signals: Vec<Arc<Signal>> = (0..100).map(|_| Arc::default()).collect();
+    let signals: Vec<Arc<AwaitableCounter>> = (0..100).map(|_| Arc::default()).collect();
     let seen = Rc::new(RefCell::new(Vec::new()));
-    run(async {
+    run_on_new_executor(async {
         for (number, signal) in signals.iter().enumerate() {
             let (signal, seen) = (Arc::clone(signal), Rc::clone(&seen));
             spawn(async move {
-                signal.wait_for(1).await;
+                signal.wait_for_count(1).await;
                 seen.borrow_mut().push(number);
             });
         }
@@ -172,7 +172,7 @@ fn remotely_woken_tasks_run_in_wakeup_order() {
             yield_now().await;
         }
         // The event loop is blocked meanwhile, so it finds all wake-ups at once.
-        let raise = || signals.iter().rev().for_each(|signal| signal.raise());
+        let raise = || signals.iter().rev().for_each(|signal| signal.increment());
         thread::scope(|scope| scope.spawn(raise).join()).expect("it raises");
         while seen.borrow().len() < signals.len() {
             yield_now().await;
@@ -183,13 +183,13 @@ fn remotely_woken_tasks_run_in_wakeup_order() {
 
 #[test]
 fn a_remotely_woken_task_does_not_wait_for_all_local_tasks() {
-    let signal = Arc::new(Signal::default());
+    let signal = Arc::new(AwaitableCounter::default());
     let (seen, theirs) = (Rc::new(Cell::new(None)), Arc::clone(&signal));
     let count = Rc::new(Cell::new(0));
-    run(async {
+    run_on_new_executor(async {
         let (observed, before) = (Rc::clone(&seen), Rc::clone(&count));
         spawn(async move {
-            theirs.wait_for(1).await;
+            theirs.wait_for_count(1).await;
             observed.set(Some(before.get()));
         });
         yield_now().await;
@@ -197,7 +197,7 @@ fn a_remotely_woken_task_does_not_wait_for_all_local_tasks() {
             let count = Rc::clone(&count);
             spawn(async move { count.set(count.get() + 1) });
         }
-        thread::scope(|scope| scope.spawn(|| signal.raise()).join()).expect("it raises");
+        thread::scope(|scope| scope.spawn(|| signal.increment()).join()).expect("it raises");
         yield_until_count(&count, 1_000).await;
     });
     let before = seen.get().expect("it ran");
@@ -206,20 +206,20 @@ fn a_remotely_woken_task_does_not_wait_for_all_local_tasks() {
 
 #[test]
 fn a_busy_event_loop_receives_remote_wakeups() {
-    let (signal, (echo, echoed)) = (Arc::new(Signal::default()), mpsc::channel());
+    let (signal, (echo, echoed)) = (Arc::new(AwaitableCounter::default()), mpsc::channel());
     let theirs = Arc::clone(&signal);
     let sender = thread::spawn(move || {
         for _ in 0..1_000 {
-            theirs.raise();
+            theirs.increment();
             echoed.recv().expect("the task answers");
         }
     });
-    run(async {
+    run_on_new_executor(async {
         let ended = Rc::new(Cell::new(0));
         let theirs = Rc::clone(&ended);
         spawn(async move {
             for round in 1..=1_000 {
-                signal.wait_for(round).await;
+                signal.wait_for_count(round).await;
                 echo.send(()).expect("the sender waits");
             }
             theirs.set(1);
@@ -266,19 +266,19 @@ fn wakers_may_outlive_their_tasks_and_their_executor() {
 
 #[test]
 fn a_task_is_dropped_on_its_own_thread_despite_remote_wakers() {
-    struct DropThreadCheck(thread::ThreadId, Rc<Cell<usize>>);
-    impl Drop for DropThreadCheck {
+    struct AssertsThreadOnDrop(thread::ThreadId, Rc<Cell<usize>>);
+    impl Drop for AssertsThreadOnDrop {
         fn drop(&mut self) {
             assert_eq!(thread::current().id(), self.0, "dropped on another thread");
             self.1.set(self.1.get() + 1);
         }
     }
     let dropped = Rc::new(Cell::new(0));
-    run(async {
+    run_on_new_executor(async {
         let (give, wakers) = mpsc::channel::<Waker>();
         let thread = thread::spawn(move || wakers.into_iter().for_each(drop));
         for _ in 0..1_000 {
-            let check = DropThreadCheck(thread::current().id(), Rc::clone(&dropped));
+            let check = AssertsThreadOnDrop(thread::current().id(), Rc::clone(&dropped));
             let give = give.clone();
             spawn(async move {
                 let _check = check;
@@ -300,11 +300,11 @@ fn a_task_is_dropped_on_its_own_thread_despite_remote_wakers() {
 fn remote_wakeups_during_shutdown_do_not_leak_tasks() {
     for _ in 0..50 {
         let stop = Arc::new(AtomicBool::new(false));
-        let signals: Vec<Arc<Signal>> = (0..9).map(|_| Arc::default()).collect();
+        let signals: Vec<Arc<AwaitableCounter>> = (0..9).map(|_| Arc::default()).collect();
         let (theirs, stopped) = (signals.clone(), Arc::clone(&stop));
         let thread = thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
-                theirs.iter().for_each(|signal| signal.raise());
+                theirs.iter().for_each(|signal| signal.increment());
             }
         });
         let held = Rc::new(());
@@ -314,14 +314,14 @@ fn remote_wakeups_during_shutdown_do_not_leak_tasks() {
                 let (signal, held) = (Arc::clone(signal), Rc::clone(&held));
                 spawn(async move {
                     for wanted in 0.. {
-                        signal.wait_for(wanted).await;
+                        signal.wait_for_count(wanted).await;
                     }
                     drop(held);
                 });
             }
             // The tasks have run, and the thread is waking them.
             yield_now().await;
-            signals[0].wait_for(signals[0].count.load(Ordering::SeqCst) + 100).await;
+            signals[0].wait_for_count(signals[0].count.load(Ordering::SeqCst) + 100).await;
         });
         drop(executor);
         assert_eq!(Rc::strong_count(&held), 1, "a task was not dropped");

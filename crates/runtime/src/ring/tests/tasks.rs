@@ -5,13 +5,13 @@ use std::future::{pending, poll_fn};
 use std::rc::Rc;
 use std::task::Poll;
 
-use super::{executor, run, yield_until_count};
-use crate::ring::{Executor, Options, spawn, turn_to_io, turns, with_remote_priority, yield_now};
+use super::{executor, run_on_new_executor, yield_until_count};
+use crate::ring::{Executor, Options, spawn, yield_until_io_polled, loop_iterations, with_cross_thread_wake_priority, yield_now};
 
 #[test]
 fn tasks_run_in_spawn_order_and_never_inside_spawn() {
     let seen = Rc::new(RefCell::new(Vec::new()));
-    run(async {
+    run_on_new_executor(async {
         for number in 0..100 {
             let theirs = Rc::clone(&seen);
             spawn(async move { theirs.borrow_mut().push(number) });
@@ -28,7 +28,7 @@ fn tasks_run_in_spawn_order_and_never_inside_spawn() {
 fn a_yielding_task_moves_to_the_back_of_the_queue() {
     let seen = Rc::new(RefCell::new(String::new()));
     let ended = Rc::new(Cell::new(0));
-    run(async {
+    run_on_new_executor(async {
         for name in ["a", "b", "c"] {
             let (seen, ended) = (Rc::clone(&seen), Rc::clone(&ended));
             spawn(async move {
@@ -45,9 +45,9 @@ fn a_yielding_task_moves_to_the_back_of_the_queue() {
 }
 
 #[test]
-fn a_task_woken_with_remote_priority_overtakes_ready_tasks() {
+fn a_task_woken_with_cross_thread_priority_runs_before_tasks_that_were_already_ready() {
     let (ran, positions) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(Vec::new())));
-    run(async {
+    run_on_new_executor(async {
         let [prioritised, ordinary] = [(); 2].map(|()| {
             let (wake, woken) = oneshot::channel::<()>();
             let (ran, positions) = (Rc::clone(&ran), Rc::clone(&positions));
@@ -63,7 +63,7 @@ fn a_task_woken_with_remote_priority_overtakes_ready_tasks() {
         for ran in std::iter::repeat_n(Rc::clone(&ran), 10) {
             spawn(async move { ran.set(ran.get() + 1) });
         }
-        with_remote_priority(|| prioritised.send(()).unwrap());
+        with_cross_thread_wake_priority(|| prioritised.send(()).unwrap());
         ordinary.send(()).unwrap();
         yield_until_count(&ran, 12).await;
     });
@@ -73,7 +73,7 @@ fn a_task_woken_with_remote_priority_overtakes_ready_tasks() {
 #[test]
 fn a_self_waking_task_does_not_starve_the_event_loop() {
     let count = Rc::new(Cell::new(0));
-    run(async {
+    run_on_new_executor(async {
         let busy = Rc::clone(&count);
         spawn(poll_fn(move |cx| {
             busy.set(busy.get() + 1);
@@ -81,22 +81,22 @@ fn a_self_waking_task_does_not_starve_the_event_loop() {
             Poll::<()>::Pending
         }));
         for _ in 0..10 {
-            turn_to_io().await;
+            yield_until_io_polled().await;
         }
     });
     assert!(count.get() >= 9, "it ran {} times in ten turns", count.get());
 }
 
 #[test]
-fn turn_to_io_waits_for_the_iteration_count_to_advance() {
-    run(async {
-        let before = turns();
-        assert_eq!(turns(), before, "no turn inside of a task");
-        turn_to_io().await;
-        let after = turns();
+fn a_task_that_yields_for_io_resumes_in_a_later_event_loop_iteration() {
+    run_on_new_executor(async {
+        let before = loop_iterations();
+        assert_eq!(loop_iterations(), before, "no turn inside of a task");
+        yield_until_io_polled().await;
+        let after = loop_iterations();
         assert!(after > before);
-        turn_to_io().await;
-        assert!(turns() > after);
+        yield_until_io_polled().await;
+        assert!(loop_iterations() > after);
     });
 }
 
@@ -108,8 +108,8 @@ fn panics_in_tasks_and_destructors_do_not_affect_other_tasks() {
             panic!("from a destructor, on purpose");
         }
     }
-    struct PanickingPayload;
-    impl Drop for PanickingPayload {
+    struct PayloadThatPanicsOnDrop;
+    impl Drop for PayloadThatPanicsOnDrop {
         fn drop(&mut self) {
             panic!("from the payload of a panic, on purpose");
         }
@@ -118,7 +118,7 @@ fn panics_in_tasks_and_destructors_do_not_affect_other_tasks() {
     let executor = executor();
     executor.run(async {
         spawn(async { panic!("from a task, on purpose") });
-        spawn(async { std::panic::panic_any(PanickingPayload) });
+        spawn(async { std::panic::panic_any(PayloadThatPanicsOnDrop) });
         spawn(async {
             let _guard = PanicsOnDrop;
             yield_now().await;
@@ -135,7 +135,7 @@ fn panics_in_tasks_and_destructors_do_not_affect_other_tasks() {
     });
     drop(executor);
     // The thread can still create a new executor.
-    run(async {});
+    run_on_new_executor(async {});
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn dropping_the_executor_also_drops_tasks_spawned_by_destructors() {
 }
 
 #[test]
-fn unfinished_tasks_continue_in_the_next_run() {
+fn unfinished_tasks_continue_when_the_executor_is_run_again() {
     let count = Rc::new(Cell::new(0));
     let executor = executor();
     let theirs = Rc::clone(&count);

@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use super::{executor, park_until_woken, poll_once, run, spawn_joinable, yield_until_count};
+use super::{executor, park_until_woken, poll_once, run_on_new_executor, spawn_joinable, yield_until_count};
 use crate::Polling;
 use crate::ring::{Executor, Options, local_state, sleep, spawn, yield_now};
 
 /// `crate::tests::timers` checks the order of longer sleeps, on every runtime.
 #[test]
 fn a_zero_length_sleep_completes_at_once() {
-    run(async { assert!(poll_once(&mut Box::pin(sleep(Duration::ZERO))).await) });
+    run_on_new_executor(async { assert!(poll_once(&mut Box::pin(sleep(Duration::ZERO))).await) });
 }
 
 #[test]
 fn ten_thousand_concurrent_sleeps_all_complete() {
-    run(async {
+    run_on_new_executor(async {
         let start =
             |number: u64| spawn_joinable(sleep(Duration::from_micros(number * 7919 % 50_000)));
         for ended in (0..10_000).map(start).collect::<Vec<_>>() {
@@ -46,7 +46,7 @@ fn a_dropped_sleep_removes_its_timer() {
 }
 
 #[test]
-fn sleeping_tasks_are_dropped_but_a_sleep_may_outlive_the_executor() {
+fn an_executor_drops_its_sleeping_tasks_and_a_sleep_future_can_be_dropped_after_it() {
     let executor = executor();
     let held = Rc::new(());
     let mut kept = Box::pin(sleep(Duration::from_secs(3600)));
@@ -86,12 +86,12 @@ fn sleeps_complete_while_tasks_are_busy_or_the_loop_spins() {
 #[test]
 fn a_very_long_sleep_causes_no_extra_system_calls() {
     let executor = executor();
-    let before = executor.enter_count();
+    let before = executor.io_uring_enter_count();
     executor.run(async {
         spawn(sleep(Duration::from_millis(u64::MAX)));
         park_until_woken().await;
     });
-    let calls = executor.enter_count() - before;
+    let calls = executor.io_uring_enter_count() - before;
     assert!(calls < 10, "{calls} calls while everybody slept");
 }
 
@@ -103,7 +103,7 @@ fn a_panicking_timer_waker_does_not_stop_the_executor() {
             panic!("from a waker, on purpose");
         }
     }
-    run(async {
+    run_on_new_executor(async {
         let waker = Waker::from(Arc::new(PanickingWaker));
         let mut slept = pin!(sleep(Duration::from_millis(1)));
         assert!(slept.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());

@@ -65,7 +65,7 @@ fn ping_pong_between_two_threads_loses_no_wake_up() {
     let echo = thread::spawn(move || {
         block_on(async move {
             for _ in 0..rounds {
-                pings.ready_or(|| false).await;
+                pings.wait_for_message_or(|| false).await;
                 pong.try_send(pings.pop().unwrap()).unwrap();
             }
         });
@@ -73,7 +73,7 @@ fn ping_pong_between_two_threads_loses_no_wake_up() {
     block_on(async move {
         for n in 0..rounds {
             ping.try_send(n).unwrap();
-            pongs.ready_or(|| false).await;
+            pongs.wait_for_message_or(|| false).await;
             assert_eq!(pongs.pop(), Some(n));
         }
     });
@@ -104,7 +104,7 @@ fn concurrent_bursts_preserve_the_order_of_each_sender() {
     let mut next = [0; SENDERS as usize];
     block_on(async {
         for _ in 0..per_sender * SENDERS {
-            receiver.ready_or(|| false).await;
+            receiver.wait_for_message_or(|| false).await;
             let (sender_id, n) = receiver.pop().expect("ready promised a message");
             assert_eq!(n, next[sender_id as usize], "sender {sender_id} was reordered");
             next[sender_id as usize] += 1;

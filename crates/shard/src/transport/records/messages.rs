@@ -115,7 +115,7 @@ impl Messages {
     }
 
     fn begin_batch(&mut self) -> Result<(), FormatError> {
-        let header = BatchHeader::parse(self.contiguous(BATCH_HEADER_LEN)?)?;
+        let header = BatchHeader::parse(self.peek_contiguous(BATCH_HEADER_LEN)?)?;
         self.take(BATCH_HEADER_LEN);
         // Compute each message's offset by counting, because the stored values are unreliable. If a
         // poll starts in the middle of a batch, the header keeps its original `base_offset`. In a
@@ -135,11 +135,11 @@ impl Messages {
             self.begin_batch()?;
         }
         let CurrentBatch { messages_left, bytes_left, timestamp, origin_timestamp } = self.batch;
-        let stated = Frame::stated(self.contiguous(FRAME_HEADER_LEN)?);
+        let stated = Frame::stated(self.peek_contiguous(FRAME_HEADER_LEN)?);
         // A bad frame header, or a length that runs past the batch, needs no check here:
         // `Frame::parse` reports both below.
         let len = stated.map_or(FRAME_HEADER_LEN, |(_, len)| len as usize).min(bytes_left);
-        let delta = Frame::parse(self.contiguous(len)?)?.timestamp_delta();
+        let delta = Frame::parse(self.peek_contiguous(len)?)?.timestamp_delta();
         if messages_left == 1 && len < bytes_left {
             let kind = FormatErrorKind::Trailing { extra: (bytes_left - len) as u64 };
             return Err(FormatError::new(len as u64, "message_count", kind));
@@ -153,7 +153,7 @@ impl Messages {
     }
 
     /// The next `len` bytes, which are first joined into one slice if they straddle several.
-    fn contiguous(&mut self, len: usize) -> Result<&[u8], FormatError> {
+    fn peek_contiguous(&mut self, len: usize) -> Result<&[u8], FormatError> {
         if self.slices.front().is_none_or(|first| first.len() < len) {
             self.join_slices(len)?;
         }
@@ -170,20 +170,20 @@ impl Messages {
         let mut joined = Vec::with_capacity(len);
         while joined.len() < len {
             let part = self.slices[0].len().min(len - joined.len());
-            joined.extend_from_slice(&self.split(part));
+            joined.extend_from_slice(&self.split_off_front(part));
         }
         self.slices.push_front(joined.into());
         Ok(())
     }
 
-    /// Consumes `len` bytes that [`Messages::contiguous`] has returned.
+    /// Consumes `len` bytes that [`Messages::peek_contiguous`] has returned.
     fn take(&mut self, len: usize) -> Bytes {
         self.position += len as u64;
-        self.split(len)
+        self.split_off_front(len)
     }
 
     /// Removes `len` bytes from the first slice, which has at least that many.
-    fn split(&mut self, len: usize) -> Bytes {
+    fn split_off_front(&mut self, len: usize) -> Bytes {
         let part = self.slices[0].split_to(len);
         if self.slices[0].is_empty() {
             self.slices.pop_front();

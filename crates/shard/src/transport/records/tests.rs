@@ -30,13 +30,13 @@ fn records(slices: Vec<Bytes>) -> Records {
         end_offset: 20,
         served,
     };
-    Records::lend(polled, &CopyOut)
+    Records::from_poll_result(polled, &CopyOut)
 }
 
 /// A stand-in for a shard's buffer. Its reference count shows whether it is still held.
-struct Buffer(Arc<Vec<u8>>);
+struct RefCountedBuffer(Arc<Vec<u8>>);
 
-impl AsRef<[u8]> for Buffer {
+impl AsRef<[u8]> for RefCountedBuffer {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
@@ -84,7 +84,7 @@ fn batches_are_returned_whole_wherever_the_slices_are_split() {
 }
 
 #[test]
-fn poll_pieces_become_slices_and_only_buffer_views_are_lent() {
+fn converting_a_poll_result_takes_leases_only_for_bytes_in_shard_buffers() {
     let bytes = batch(1, 10);
     let mut header = Box::new([0; BATCH_HEADER_LEN]);
     header.copy_from_slice(&bytes[..BATCH_HEADER_LEN]);
@@ -107,7 +107,7 @@ fn poll_pieces_become_slices_and_only_buffer_views_are_lent() {
         end_offset: 2,
         served,
     };
-    let records = Records::lend(polled, &CountingLender(Rc::clone(&lent)));
+    let records = Records::from_poll_result(polled, &CountingLender(Rc::clone(&lent)));
     assert_eq!(lent.get(), 1);
     assert_eq!(records.slices().len(), 3, "an empty piece is no slice");
     let found: Vec<_> = records.batches().map(Result::unwrap).collect();
@@ -120,7 +120,7 @@ fn poll_pieces_become_slices_and_only_buffer_views_are_lent() {
 fn owned_records_use_one_slice_and_keep_their_offsets_and_count() {
     let all = [batch(2, 5), batch(1, 9)].concat();
     let buffer = Arc::new(all.clone());
-    let lent = Bytes::from_owner(Buffer(Arc::clone(&buffer)));
+    let lent = Bytes::from_owner(RefCountedBuffer(Arc::clone(&buffer)));
     let records = records(vec![lent.slice(..300), lent.slice(300..)]);
     drop(lent);
     let owned = records.to_owned();

@@ -19,7 +19,7 @@ impl Wake for WakeCounter {
 }
 
 fn start_call(table: &Arc<Table>) -> (Call<u32, PollError>, Reply<u32, PollError>) {
-    table.start_call(table.try_permit(None, 10).unwrap()).unwrap()
+    table.start_call(table.try_acquire_permit(None, 10).unwrap()).unwrap()
 }
 
 fn poll(call: &mut Call<u32, PollError>, waker: &Waker) -> Poll<Result<u32, PollError>> {
@@ -27,7 +27,7 @@ fn poll(call: &mut Call<u32, PollError>, waker: &Waker) -> Poll<Result<u32, Poll
 }
 
 /// Returns the slot that would be allocated next, which shows whether the previous slot was freed.
-fn next_slot(table: &Arc<Table>) -> u32 {
+fn peek_next_free_slot(table: &Arc<Table>) -> u32 {
     let slot = table.slab.take().unwrap();
     table.slab.release(slot);
     slot
@@ -45,9 +45,9 @@ fn a_response_wakes_only_the_latest_waker_and_reading_it_frees_the_slot() {
     let wakes = |wakes: &WakeCounter| wakes.0.load(Ordering::Relaxed);
     assert_eq!((wakes(&first), wakes(&last)), (0, 1));
     assert_eq!(table.budget().in_flight(), (0, 0), "answered is not in flight, read or not");
-    assert_eq!(next_slot(&table), 1, "not free before it was read");
+    assert_eq!(peek_next_free_slot(&table), 1, "not free before it was read");
     assert!(matches!(poll(&mut call, Waker::noop()), Poll::Ready(Ok(7))));
-    assert_eq!(next_slot(&table), 0);
+    assert_eq!(peek_next_free_slot(&table), 0);
     assert_eq!(Arc::strong_count(&first), 1, "the waker that was replaced is dropped");
 }
 
@@ -57,16 +57,16 @@ fn a_dropped_call_keeps_its_slot_until_the_shard_is_done() {
     let (call, reply) = start_call(&table);
     drop(call);
     assert_eq!(table.budget().in_flight(), (1, 10), "the shard still works on it");
-    assert_eq!(next_slot(&table), 1);
+    assert_eq!(peek_next_free_slot(&table), 1);
     reply.send(Ok(1));
     assert_eq!(table.budget().in_flight(), (0, 0));
-    assert_eq!(next_slot(&table), 0);
+    assert_eq!(peek_next_free_slot(&table), 0);
 }
 
 /// Calls are dropped before the response, after it, or together with the request. Thousands of them
 /// reuse the same few slots.
 #[test]
-fn dropped_calls_use_the_same_slots_again() {
+fn the_reply_slots_of_dropped_calls_are_reused() {
     let table = Table::new(4, 100);
     let slots = table.slab.iter().count();
     for number in 0..9_000 {
@@ -91,7 +91,7 @@ fn dropped_calls_use_the_same_slots_again() {
 #[test]
 fn an_unread_response_is_dropped_with_its_call() {
     let table: Arc<ReplyTable<Arc<()>, PollError>> = ReplyTable::new(4, 100);
-    let (call, reply) = table.start_call(table.try_permit(None, 0).unwrap()).unwrap();
+    let (call, reply) = table.start_call(table.try_acquire_permit(None, 0).unwrap()).unwrap();
     let value = Arc::new(());
     reply.send(Ok(Arc::clone(&value)));
     assert_eq!(Arc::strong_count(&value), 2);
@@ -109,12 +109,12 @@ fn dropping_a_reply_fails_its_call_with_closed() {
 }
 
 #[test]
-fn fail_all_fails_pending_calls_and_refuses_new_ones() {
+fn failing_the_reply_table_ends_pending_calls_with_closed_and_refuses_new_ones() {
     let table = Table::new(4, 100);
     let (mut read, late) = start_call(&table);
     let (unread, never) = start_call(&table);
     let (abandoned, _kept) = start_call(&table);
-    let permit = table.try_permit(None, 10).unwrap();
+    let permit = table.try_acquire_permit(None, 10).unwrap();
     drop(abandoned);
     let wakes = Arc::new(WakeCounter::default());
     assert!(poll(&mut read, &Waker::from(Arc::clone(&wakes))).is_pending());
@@ -123,7 +123,7 @@ fn fail_all_fails_pending_calls_and_refuses_new_ones() {
     assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
     assert_eq!(table.budget().in_flight(), (1, 10), "only the permit that has no slot yet");
     assert!(matches!(table.start_call(permit), Err(Unavailable::Closed)));
-    assert!(matches!(table.try_permit(None, 10), Err(Unavailable::Closed)));
+    assert!(matches!(table.try_acquire_permit(None, 10), Err(Unavailable::Closed)));
     assert_eq!(table.budget().in_flight(), (0, 0));
     assert!(matches!(poll(&mut read, Waker::noop()), Poll::Ready(Err(PollError::Closed))));
     drop(read);
@@ -139,9 +139,9 @@ fn requests_over_the_limit_are_busy_until_a_response_is_sent() {
     let table = Table::new(2, 100);
     let (first, first_reply) = start_call(&table);
     let (_second, _second_reply) = start_call(&table);
-    assert!(matches!(table.try_permit(None, 0), Err(Unavailable::Busy)));
+    assert!(matches!(table.try_acquire_permit(None, 0), Err(Unavailable::Busy)));
     first_reply.send(Ok(1));
-    assert!(table.try_permit(None, 0).is_ok(), "an answer that waits to be read blocks nobody");
+    assert!(table.try_acquire_permit(None, 0).is_ok(), "an answer that waits to be read blocks nobody");
     assert!(matches!(first.wait(), Ok(1)));
 }
 

@@ -58,8 +58,8 @@ pub(crate) fn config() -> LogConfig {
 }
 
 /// Creates a simulated shard that copies poll results instead of lending its buffers.
-pub(crate) fn shard(seat: Seat, sim: &Sim) -> Shard<SimPlatform, CopyOut> {
-    Shard::new(seat, sim.platform().clone(), CopyOut, SharedLimits::default())
+pub(crate) fn shard(endpoint: Seat, sim: &Sim) -> Shard<SimPlatform, CopyOut> {
+    Shard::new(endpoint, sim.platform().clone(), CopyOut, SharedLimits::default())
 }
 
 pub(crate) fn start_shards(sim: &Sim, count: usize, limits: &ShardLimits) -> Shards {

@@ -30,7 +30,7 @@ impl<D: Disk, A> AppenderCell<D, A> {
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Applies `change` to the appender, and then runs the driver.
-    pub(in crate::partition) fn drive(
+    pub(in crate::partition) fn update_appender_and_run_driver(
         self: &Rc<Self>,
         change: impl FnOnce(&mut Appender<P::Disk, A>),
     ) {
@@ -50,12 +50,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Queues a request, or refuses it with `refusal`.
-    pub(in crate::partition) fn submit(
+    pub(in crate::partition) fn submit_or_refuse(
         self: &Rc<Self>,
         work: PendingRequest<A>,
         refusal: Option<AppendError>,
     ) {
-        self.drive(|appender| match refusal {
+        self.update_appender_and_run_driver(|appender| match refusal {
             None => appender.push(work),
             Some(why) => appender.refuse(work, why),
         });

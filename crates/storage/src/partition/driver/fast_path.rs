@@ -15,7 +15,7 @@ use crate::partition::drain::JournalLink;
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// Records the arrival of a batch. If the batch should go straight to the journal, returns the
     /// current time to pass to [`Inner::append_journaled`].
-    pub(in crate::partition) fn check_fast_path(
+    pub(in crate::partition) fn now_us_if_fast_path_accepts(
         &self,
         link: &JournalLink<P>,
         batch: &AdmittedBatch,
@@ -24,37 +24,37 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let clock = self.shared.platform().clock();
         let now_us = clock.now_us();
         let mut appender = self.appender.borrow_mut();
-        if let Some(arrival) = appender.describe_arrival(batch.len(), ack, now_us) {
+        if let Some(arrival) = appender.batch_arrival_for_cost_model(batch.len(), ack, now_us) {
             link.record_arrival(arrival);
         }
         // Pending acknowledgements must be sent first, and a replica must refuse an unstamped
         // batch, so both take the slow path.
         let may_skip = appender.ready_responses.is_empty() && !self.shared.has_replicas();
-        let offer = |now_us, is_journal_cheaper, period: &mut u64| match may_skip {
-            true => link.offer(now_us, is_journal_cheaper, period),
+        let offer = |now_us, is_small, period: &mut u64| match may_skip {
+            true => link.offer_batch(now_us, is_small, period),
             false => OfferResult::Decline,
         };
-        appender.try_fast_path((batch, ack), (now_us, clock.ceiling_us()), offer).then_some(now_us)
+        appender.try_journal_fast_path((batch, ack), (now_us, clock.ceiling_us()), offer).then_some(now_us)
     }
 
     pub(in crate::partition) fn append_journaled(
         self: &Rc<Self>,
         batch: AdmittedBatch,
         ack: Ack,
-        answer: A,
+        responder: A,
         now_us: u64,
     ) {
         self.check_invariants();
         let (stamped, urgency, ready) =
-            self.appender.borrow_mut().stamp_for_journal(batch, ack, answer, now_us);
+            self.appender.borrow_mut().stamp_for_journal(batch, ack, responder, now_us);
         let stamped_us = stamped.entry.base_timestamp;
         self.push_to_journal(stamped, urgency);
         if let Some(ready) = ready {
             let _guard = AckPanicGuard(self);
             ready.send();
         }
-        self.check_timestamp_lead(stamped_us, now_us);
-        let readable = self.appender.borrow().readable_end();
+        self.report_if_timestamp_ahead_of_clock(stamped_us, now_us);
+        let readable = self.appender.borrow().readable_end_offset();
         self.wake_waiting_polls(readable);
     }
 
@@ -68,7 +68,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
         self.send_ready_acks();
         self.appender.borrow_mut().shrink_response_queue();
-        let readable = self.appender.borrow().readable_end();
+        let readable = self.appender.borrow().readable_end_offset();
         self.wake_waiting_polls(readable);
     }
 }

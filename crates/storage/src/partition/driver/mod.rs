@@ -26,7 +26,7 @@ use crate::canary::{self, Canary};
 use crate::condition::Condition;
 use crate::error::Fault;
 use crate::notice::Notice;
-use crate::read::LogEnd;
+use crate::read::WriterView;
 use crate::resources::scheduler::{IoClass, IoRequest, ScheduledWriter, Transfer, WriterState};
 use crate::resources::{BytesOf, FileOf};
 
@@ -34,7 +34,7 @@ use crate::resources::{BytesOf, FileOf};
 /// upper bound that the clock allows.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
 /// Timestamps that are ahead of the wall clock by more than this are reported.
-const CLOCK_LEAD_WARNING_US: u64 = 10_000_000;
+const TIMESTAMP_AHEAD_WARNING_US: u64 = 10_000_000;
 
 /// Zeros are written ahead of the tail in pieces of at most this size.
 const ZERO_FILL_CHUNK_BYTES: usize = 1 << 20;
@@ -58,11 +58,11 @@ impl<P: Platform, A: Answer> WriteScheduling for Rc<Inner<P, A>> {
         may_write
     }
 
-    fn may_buffer(&self, bytes: usize) -> bool {
+    fn may_ack_before_write(&self, bytes: usize) -> bool {
         self.shared.may_buffer(self, bytes)
     }
 
-    fn may_hold(&self, bytes: usize) -> bool {
+    fn may_hold_buffer_bytes(&self, bytes: usize) -> bool {
         self.shared.may_hold_write_buffers(bytes)
     }
 
@@ -99,7 +99,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// together, and deferring would split that into a separate task for each partition.
     fn should_defer_acks(&self) -> bool {
         self.is_response_task_scheduled.get()
-            || (!self.appender.borrow().ends_in_journal() && self.shared.has_unsubmitted_write())
+            || (!self.appender.borrow().is_last_batch_journaled() && self.shared.has_unsubmitted_write())
     }
 
     /// Runs when the appender has no further action: sends its acknowledgements and wakes the waiting polls.
@@ -107,18 +107,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let unsynced = self.appender.borrow().unsynced_offsets();
         self.shared.track_unsynced(self, unsynced);
         if self.should_defer_acks() {
-            self.send_acks_after_io();
+            self.send_acks_after_io_submission();
         } else {
             self.send_ready_acks();
         }
-        self.schedule_parking_scan();
+        self.schedule_idle_file_scan();
         self.wake_waiting_polls(self.view.readable_end(self.appender.0.extent()));
     }
 
     /// Wakes the waiting polls if the `readable` end of the log has changed.
     pub(super) fn wake_waiting_polls(&self, readable: u64) {
-        if self.announced_end.replace(readable) != readable {
-            self.changed.raise();
+        if self.last_signaled_readable_end.replace(readable) != readable {
+            self.readable_end_changed.raise();
         }
     }
 
@@ -141,14 +141,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     pub(super) fn spawn_driver(self: &Rc<Self>) {
         let inner = Rc::clone(self);
         self.spawn(async move {
-            inner.admit_delayed();
+            inner.admit_delayed_requests();
             inner.run_driver();
         });
     }
 
     /// Sends the ready acknowledgements after the thread has submitted its I/O. Only one such task
     /// runs at a time, so that they stay in order.
-    fn send_acks_after_io(self: &Rc<Self>) {
+    fn send_acks_after_io_submission(self: &Rc<Self>) {
         if self.appender.borrow().ready_responses.is_empty()
             || self.is_response_task_scheduled.replace(true)
         {
@@ -167,35 +167,35 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let clock = self.shared.platform().clock();
         let wall_us = Cell::new(None);
         let context = StepContext {
-            alloc: &|len| self.shared.alloc(len),
+            alloc_buffer: &|len| self.shared.alloc(len),
             tail_cache: &self.view.tail_cache,
-            index: &self.view.index,
+            index: &self.view.active_index,
             now_us: &|| {
                 let now_us = clock.now_us();
                 wall_us.set(Some(now_us));
                 now_us
             },
             max_timestamp_us: clock.ceiling_us(),
-            visible_end: self.view.visible.get(),
+            visible_end_offset: self.view.visible_end_limit.get(),
             scheduler: self,
-            has_file: self.file.borrow().is_some(),
-            offer_to_journal: &|now_us, is_journal_cheaper, period| {
-                self.journal_link().offer(now_us, is_journal_cheaper, period)
+            is_file_open: self.file.borrow().is_some(),
+            offer_to_journal: &|now_us, is_small, period| {
+                self.journal_link().offer_batch(now_us, is_small, period)
             },
         };
         let action = self.update_appender(|appender| appender.next_action(&context));
         if let Some(wall_us) = wall_us.get() {
             let stamped_us = self.appender.borrow().last_timestamp();
-            self.check_timestamp_lead(stamped_us, wall_us);
+            self.report_if_timestamp_ahead_of_clock(stamped_us, wall_us);
         }
         action
     }
 
     /// Notifies the observer when timestamps first get too far ahead of the wall clock.
-    pub(super) fn check_timestamp_lead(&self, stamped_us: u64, wall_us: u64) {
+    pub(super) fn report_if_timestamp_ahead_of_clock(&self, stamped_us: u64, wall_us: u64) {
         let by_us = stamped_us.saturating_sub(wall_us);
-        let is_ahead = by_us > CLOCK_LEAD_WARNING_US;
-        if !self.is_ahead_of_clock.replace(is_ahead) && is_ahead {
+        let is_ahead = by_us > TIMESTAMP_AHEAD_WARNING_US;
+        if !self.is_timestamp_ahead_of_clock.replace(is_ahead) && is_ahead {
             self.shared.notify(&Notice::TimestampsAhead { by_us });
         }
     }
@@ -204,13 +204,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// partition is poisoned: waiting requests fail, and nothing is appended on top of an unknown
     /// state.
     pub(super) fn spawn(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
-        self.spawn_step(|_| {}, task);
+        self.spawn_with_panic_cleanup(|_| {}, task);
     }
 
     /// Like [`Inner::spawn`], for an operation that the appender tracks as in flight. After a
     /// panic, `on_panic` marks the operation as finished, because a close would otherwise wait for
     /// it for ever.
-    pub(super) fn spawn_step(
+    pub(super) fn spawn_with_panic_cleanup(
         self: &Rc<Self>,
         on_panic: fn(&mut Appender<P::Disk, A>),
         task: impl Future<Output = ()> + 'static,
@@ -222,31 +222,31 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     fn run_action(self: &Rc<Self>, action: Action<BytesOf<P>>) {
         let inner = Rc::clone(self);
         match action {
-            Action::Write { id, bytes, at, request } => self.write(id, bytes, at, request),
+            Action::Write { id, bytes, position: at, request } => self.write(id, bytes, at, request),
             Action::PushToJournal(batch, urgency) => self.push_to_journal(batch, urgency),
             Action::FlushJournal(level, end) => {
-                self.journal_link().journal.flush(self.weak_journal_callbacks(), level, end)
+                self.journal_link().journal.flush(self.downgrade_to_journaled_partition(), level, end)
             }
             Action::AwaitJournalSpace => {
-                self.journal_link().journal.await_space(self.weak_journal_callbacks())
+                self.journal_link().journal.notify_when_space_available(self.downgrade_to_journaled_partition())
             }
             Action::Drain => self.spawn_drain(),
             Action::OpenFile => {
-                self.spawn_step(Appender::on_file_opened, async move { inner.unpark().await });
+                self.spawn_with_panic_cleanup(Appender::on_file_opened, async move { inner.reopen_idle_file().await });
             }
             Action::Sync(mark) => {
-                self.spawn_step(
+                self.spawn_with_panic_cleanup(
                     |a| a.on_sync_completed(None),
                     async move { inner.sync(mark).await },
                 );
             }
             Action::Allocate(to) => {
-                self.spawn_step(|a| a.on_allocation_completed(None), async move {
+                self.spawn_with_panic_cleanup(|a| a.on_allocation_completed(None), async move {
                     inner.allocate(to).await
                 });
             }
             Action::Seal => {
-                self.spawn_step(Appender::on_seal_ended, async move {
+                self.spawn_with_panic_cleanup(Appender::on_seal_task_ended, async move {
                     super::roll::seal(&inner).await;
                 });
             }
@@ -261,30 +261,30 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 });
             }
             Action::YieldForGroupCommit => {
-                self.spawn_step(Appender::on_yield_ended, async move {
+                self.spawn_with_panic_cleanup(Appender::on_group_commit_yield_ended, async move {
                     inner.send_ready_acks();
                     inner.shared.platform().spawn().yield_now().await;
-                    inner.drive(Appender::on_yield_ended);
+                    inner.update_appender_and_run_driver(Appender::on_group_commit_yield_ended);
                 });
             }
-            Action::FlushTimer { is_awaited: true } => {
-                self.drive_after(self.config.flush_after, Appender::on_flush_timer)
+            Action::StartFlushTimer { is_write_awaited: true } => {
+                self.update_appender_after_delay(self.config.flush_after, Appender::on_flush_timer)
             }
-            Action::FlushTimer { .. } => self.drive_after(
+            Action::StartFlushTimer { .. } => self.update_appender_after_delay(
                 self.shared.write_delay(self.config.flush_after),
                 Appender::on_flush_timer,
             ),
-            Action::RetryTimer => {
+            Action::StartRetryTimer => {
                 self.view.counters.add(|c| &c.stalls, 1);
-                self.drive_after(RETRY_AFTER, Appender::on_retry_timer);
+                self.update_appender_after_delay(RETRY_AFTER, Appender::on_retry_timer);
             }
         }
     }
 
-    fn drive_after(self: &Rc<Self>, delay: Duration, change: fn(&mut Appender<P::Disk, A>)) {
+    fn update_appender_after_delay(self: &Rc<Self>, delay: Duration, change: fn(&mut Appender<P::Disk, A>)) {
         let inner = Rc::clone(self);
         self.spawn(then(self.shared.platform().clock().sleep(delay), move |()| {
-            inner.drive(change)
+            inner.update_appender_and_run_driver(change)
         }));
     }
 
@@ -308,11 +308,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         match outcome {
             Ok(()) => {
                 let moved = self.appender.borrow_mut().on_write_completed(id);
-                if !self.config.enforce_fsync && self.shared.count_unsynced(bytes) {
+                if !self.config.enforce_fsync && self.shared.record_write_and_check_sync_due(bytes) {
                     self.appender.borrow_mut().request_sync();
                 }
                 self.cache_written_chunks();
-                self.release_unwritten();
+                self.release_unwritten_buffers();
                 if moved && self.config.enforce_fsync {
                     self.schedule_checkpoint();
                 }
@@ -330,9 +330,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     fn cache_written_chunks(&self) {
         let written = self.appender.borrow().written().position;
         loop {
-            let number = self.first_uncached_chunk.get();
-            let next = self.view.tail_cache.borrow().chunk(number).map(|chunk| chunk.end);
-            let evicted = number < self.view.tail_cache.borrow().first_chunk();
+            let number = self.first_chunk_not_charged_to_cache.get();
+            let next = self.view.tail_cache.borrow().chunk(number).map(|chunk| chunk.new_data_end);
+            let evicted = number < self.view.tail_cache.borrow().first_chunk_number();
             match next {
                 Some(end) if end <= written => {
                     self.shared.cache_chunk(&self.view.tail_cache, number)
@@ -340,7 +340,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 None if evicted => {}
                 _ => return,
             }
-            self.first_uncached_chunk.set(number + 1);
+            self.first_chunk_not_charged_to_cache.set(number + 1);
         }
     }
 
@@ -422,11 +422,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         // If the journal or the directory is already lost, that condition remains the reported
         // cause.
         let condition =
-            self.view.status.conditions().fault_condition().unwrap_or(Condition::Poisoned);
+            self.view.status.conditions().most_severe_fault_condition().unwrap_or(Condition::Poisoned);
         self.set_condition(condition, true);
         let fault = Arc::new(Fault { since_us, error, condition });
         self.appender.borrow_mut().poison(Arc::clone(&fault));
-        self.release_unwritten();
+        self.release_unwritten_buffers();
         if is_first {
             // A poisoned partition serves only written batches. Request a notification when the
             // journal has written the remaining ones, so that waiting polls are woken.
@@ -455,7 +455,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Releases the unwritten data of a poisoned partition, which would otherwise hold the shard's
     /// buffers until it is reopened.
-    fn release_unwritten(&self) {
+    fn release_unwritten_buffers(&self) {
         let written = self.appender.borrow_mut().discard_unwritten();
         if let Some(written) = written {
             self.view.tail_cache.borrow_mut().truncate(written.position);

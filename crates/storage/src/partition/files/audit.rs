@@ -19,7 +19,7 @@ use crate::tier::TierError;
 impl<P: Platform> LogFiles<P> {
     /// Returns a rate-limit callback that never delays, and only aborts a long read when the
     /// partition closes.
-    pub(crate) fn no_rate_limit(&self) -> impl AsyncFn(u64) -> Result<(), IoError> {
+    pub(crate) fn throttle_that_never_delays(&self) -> impl AsyncFn(u64) -> Result<(), IoError> {
         async |_| match self.status.allows(Operation::LongRead) {
             false => {
                 Err(IoError::new(IoOp::Read, &self.location.dir, ErrorKind::Interrupted.into()))
@@ -30,16 +30,16 @@ impl<P: Platform> LogFiles<P> {
 
     /// Returns the offset range of `segment` and the number of bytes to read: the written length if
     /// the segment is active, or `u64::MAX` if it is sealed.
-    pub(crate) fn extent_of(&self, segment: u64) -> (Range<u64>, u64) {
-        let written = self.end.extent().written;
-        match self.segments.borrow().after(segment) {
+    pub(crate) fn segment_offsets_and_byte_limit(&self, segment: u64) -> (Range<u64>, u64) {
+        let written = self.writer_view.extent().written;
+        match self.segments.borrow().next_base_offset(segment) {
             Some(end) => (segment..end, u64::MAX),
             None => (segment..written.next_offset, written.position),
         }
     }
 
     /// Verifies up to `bytes` of the file that should hold `offsets`. A missing file holds nothing.
-    pub(crate) async fn audit(
+    pub(crate) async fn audit_segment_file(
         &self,
         class: IoClass,
         (offsets, bytes): (Range<u64>, u64),
@@ -57,20 +57,20 @@ impl<P: Platform> LogFiles<P> {
         audit.newer_format.map_or(Ok(audit), |why| Err(newer_format_error(path, why)))
     }
 
-    /// Like [`LogFiles::audit`], but damage counts only if a second read confirms it.
-    pub(crate) async fn audit_twice(
+    /// Like [`LogFiles::audit_segment_file`], but damage counts only if a second read confirms it.
+    pub(crate) async fn audit_and_confirm_damage(
         &self,
         class: IoClass,
         extent: (Range<u64>, u64),
     ) -> Result<SegmentAudit, IoError> {
-        let audit = async || self.audit(class, extent.clone(), self.no_rate_limit()).await;
-        let confirmed = SegmentAudit::run_confirmed(extent.0.clone(), audit).await?;
-        confirmed.ok_or_else(|| self.unstable_read_error(extent.0.start))
+        let audit = async || self.audit_segment_file(class, extent.clone(), self.throttle_that_never_delays()).await;
+        let confirmed = SegmentAudit::run_twice_if_damaged(extent.0.clone(), audit).await?;
+        confirmed.ok_or_else(|| self.inconsistent_reads_error(extent.0.start))
     }
 
-    /// Like [`LogFiles::audit_twice`], for the whole sealed file that should hold `offsets`.
+    /// Like [`LogFiles::audit_and_confirm_damage`], for the whole sealed file that should hold `offsets`.
     pub(crate) async fn audit_sealed(&self, offsets: Range<u64>) -> Result<SegmentAudit, IoError> {
-        self.audit_twice(IoClass::Repair, (offsets, u64::MAX)).await
+        self.audit_and_confirm_damage(IoClass::Repair, (offsets, u64::MAX)).await
     }
 
     /// The index file of `segment`; empty if it cannot be read.
@@ -79,7 +79,7 @@ impl<P: Platform> LogFiles<P> {
     }
 
     /// Returns the intact batches of all sealed files that may hold some of `offsets`.
-    pub(crate) async fn audit_offsets(&self, offsets: Range<u64>) -> Result<SegmentAudit, IoError> {
+    pub(crate) async fn audit_files_covering(&self, offsets: Range<u64>) -> Result<SegmentAudit, IoError> {
         let bases: Vec<u64> = self.segments.borrow().first_offsets().collect();
         let mut all = SegmentAudit::default();
         for file in bases.windows(2).filter(|file| file[0] < offsets.end && file[1] > offsets.start)
@@ -95,18 +95,18 @@ impl<P: Platform> LogFiles<P> {
         segment: RemoteSegment,
     ) -> Result<SegmentAudit, TierError> {
         let (tier, _) = self.bucket().ok_or(TierError::Closed)?;
-        let audit = async || tier.audit(self.object(segment), &self.no_rate_limit()).await;
+        let audit = async || tier.audit(self.segment_object(segment), &self.throttle_that_never_delays()).await;
         let unstable = || TierError::unavailable("two reads of an object returned different bytes");
-        SegmentAudit::run_confirmed(segment.base..segment.end, audit).await?.ok_or_else(unstable)
+        SegmentAudit::run_twice_if_damaged(segment.base..segment.end, audit).await?.ok_or_else(unstable)
     }
 
-    pub(crate) fn unstable_read_error(&self, segment: u64) -> IoError {
+    pub(crate) fn inconsistent_reads_error(&self, segment: u64) -> IoError {
         IoError::other(IoOp::Read, self.log_path(segment), "two reads returned different bytes")
     }
 
     /// If a poll's `error` reports damage or a missing file, returns the segment and the first
     /// offset after the damage.
-    pub(crate) fn damage_location(&self, error: &PollError) -> Option<(u64, Option<u64>)> {
+    pub(crate) fn damaged_segment_and_resume_offset(&self, error: &PollError) -> Option<(u64, Option<u64>)> {
         match *error {
             PollError::Corrupt { segment, resume_offset, .. }
             | PollError::Unreadable { segment, resume_offset, .. } => {
@@ -114,14 +114,14 @@ impl<P: Platform> LogFiles<P> {
             }
             PollError::Io(ref error) if error.is_not_found() => {
                 let (segment, _) = parse_file_name(error.path.file_name()?.to_str()?)?;
-                Some((segment, self.segments.borrow().after(segment)))
+                Some((segment, self.segments.borrow().next_base_offset(segment)))
             }
             _ => None,
         }
     }
 
     /// True if the sealed files hold all of `offsets`.
-    pub(crate) async fn has_all_intact(&self, offsets: Range<u64>) -> Result<bool, IoError> {
-        Ok(self.audit_offsets(offsets.clone()).await?.lost_offsets(offsets).next().is_none())
+    pub(crate) async fn are_offsets_intact_on_disk(&self, offsets: Range<u64>) -> Result<bool, IoError> {
+        Ok(self.audit_files_covering(offsets.clone()).await?.lost_offsets(offsets).next().is_none())
     }
 }

@@ -14,14 +14,14 @@ impl<P: Platform> LogFiles<P> {
     /// Returns the part of `offsets` that is still retained: neither trimmed, nor below the start
     /// offset that the cluster has committed. Deletions run concurrently with integrity checks, so
     /// a check must apply this after its last read, or it could report deleted offsets as lost.
-    pub(crate) fn undeleted(&self, offsets: Range<u64>) -> Range<u64> {
-        offsets.start.max(self.end.extent().start).max(self.visible_start.get())..offsets.end
+    pub(crate) fn clamp_to_retained_offsets(&self, offsets: Range<u64>) -> Range<u64> {
+        offsets.start.max(self.writer_view.extent().start).max(self.visible_start.get())..offsets.end
     }
 
     /// The evicted offsets that are known to have no object.
-    pub(crate) fn evicted_holes(&self) -> Vec<Range<u64>> {
+    pub(crate) fn evicted_offsets_without_object(&self) -> Vec<Range<u64>> {
         let Some(remote) = &self.remote else { return Vec::new() };
-        let (manifest, local_start) = (remote.manifest.borrow(), self.local_start());
+        let (manifest, local_start) = (remote.manifest.borrow(), self.local_start_offset());
         let starts = [manifest.start].into_iter().chain(manifest.segments.iter().map(|it| it.end));
         let last = remote.is_manifest_current().then_some(local_start);
         let ends = manifest.segments.iter().map(|it| it.base.min(local_start)).chain(last);
@@ -31,36 +31,36 @@ impl<P: Platform> LogFiles<P> {
     /// The offset ranges of evicted segments whose objects are known to be damaged, except those in
     /// which a loss was accepted. `damaged` holds the first offsets of the segments that were
     /// reported as damaged.
-    pub(crate) fn evicted_damage(&self, damaged: &BTreeSet<u64>) -> Vec<Range<u64>> {
+    pub(crate) fn evicted_offsets_in_damaged_objects(&self, damaged: &BTreeSet<u64>) -> Vec<Range<u64>> {
         let Some(remote) = &self.remote else { return Vec::new() };
-        let (manifest, local_start) = (remote.manifest.borrow(), self.local_start());
+        let (manifest, local_start) = (remote.manifest.borrow(), self.local_start_offset());
         let evicted = manifest.segments.iter().take_while(|it| it.base < local_start);
         let damaged_objects = evicted.filter(|it| it.is_damaged || damaged.contains(&it.base));
         damaged_objects
             .map(|it| it.base..it.end.min(local_start))
-            .filter(|it| !self.gaps.overlaps(it))
+            .filter(|it| !self.accepted_losses.overlaps(it))
             .collect()
     }
 
     /// Whether the sealed file of `segment` is known to reach the next segment, and has not shrunk
     /// since that was checked.
-    pub(crate) async fn is_full_length(&self, segment: u64) -> bool {
+    pub(crate) async fn is_sealed_file_full_length(&self, segment: u64) -> bool {
         let Some(info) = self.segments.borrow().sealed_info(segment) else { return false };
         matches!(self.open_log(segment).await, Ok(Some((_, len))) if len >= info.bytes)
     }
 
     /// Returns the parts of `offsets` that have no intact batch in the first `bytes` of their file.
-    pub(crate) async fn lost_in_file(
+    pub(crate) async fn lost_offsets_in_file(
         &self,
         offsets: Range<u64>,
         bytes: u64,
     ) -> Result<Vec<Range<u64>>, IoError> {
         // Unlike a scrub, a backup continues while the partition is stopping.
         let refused = |why| IoError::other(IoOp::Read, &self.location.dir, why);
-        let throttle = async |_| self.status.check(Operation::Backup).map_err(refused);
-        let audit = async || self.audit(IoClass::Repair, (offsets.clone(), bytes), &throttle).await;
-        let audit = SegmentAudit::run_confirmed(offsets.clone(), audit).await?;
-        let audit = audit.ok_or_else(|| self.unstable_read_error(offsets.start))?;
+        let throttle = async |_| self.status.check_not_refused(Operation::Backup).map_err(refused);
+        let audit = async || self.audit_segment_file(IoClass::Repair, (offsets.clone(), bytes), &throttle).await;
+        let audit = SegmentAudit::run_twice_if_damaged(offsets.clone(), audit).await?;
+        let audit = audit.ok_or_else(|| self.inconsistent_reads_error(offsets.start))?;
         Ok(audit.lost_offsets(offsets).collect())
     }
 }

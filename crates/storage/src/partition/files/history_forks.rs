@@ -7,18 +7,18 @@ use corelog_io::{IoError, Platform};
 use super::LogFiles;
 
 impl<P: Platform> LogFiles<P> {
-    pub(crate) fn forks(&self) -> Vec<Fork> {
-        self.forks.borrow().clone()
+    pub(crate) fn history_forks(&self) -> Vec<Fork> {
+        self.history_forks.borrow().clone()
     }
 
     /// Durably records `fork`, a point from which offsets were assigned a second time. Does nothing
     /// if a stored fork already covers it, with an offset at least as low and a time at least as
     /// late.
-    pub(crate) async fn record_fork(&self, fork: Fork) -> Result<(), IoError> {
+    pub(crate) async fn record_history_fork(&self, fork: Fork) -> Result<(), IoError> {
         let implies = |known: &Fork| known.offset <= fork.offset && known.epoch >= fork.epoch;
-        if !self.forks().iter().any(implies) {
+        if !self.history_forks().iter().any(implies) {
             self.dir.create_marker_file(&fork.file_name()).await?;
-            self.forks.borrow_mut().push(fork);
+            self.history_forks.borrow_mut().push(fork);
         }
         Ok(())
     }
@@ -26,15 +26,15 @@ impl<P: Platform> LogFiles<P> {
     /// Removes each recorded fork according to which one of this log's own published segments would
     /// belong to another history. Such a record is obsolete, because an operator has put the
     /// correct files back.
-    pub(crate) async fn forget_disproved_forks(&self) {
+    pub(crate) async fn remove_obsolete_history_forks(&self) {
         let Some(remote) = &self.remote else { return };
-        for fork in self.forks() {
+        for fork in self.history_forks() {
             let first = remote.manifest.borrow().from(fork.offset).first().copied();
             if first.is_some_and(|first| fork.excludes(first.end, first.last_timestamp))
                 && let Some(_manifest_lock) = self.checkpoints.lock_manifest().await
                 && self.dir.remove(&fork.file_name()).await.is_ok()
             {
-                self.forks.borrow_mut().retain(|known| *known != fork);
+                self.history_forks.borrow_mut().retain(|known| *known != fork);
             }
         }
     }

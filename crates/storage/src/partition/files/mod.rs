@@ -13,10 +13,10 @@ use corelog_format::tier::{Fork, RemoteSegment};
 use corelog_io::{IoError, Platform, Spawn};
 
 use super::checkpoint::CheckpointState;
-use super::control::PartitionHost;
+use super::control::PartitionControl;
 use crate::condition::Operation;
 use crate::dir::PartitionDir;
-use crate::read::{Gaps, LogView};
+use crate::read::{AcceptedLosses, LogView};
 use crate::tier::fetch::SegmentObject;
 use crate::tier::deletion_permit::{DeletionContext, DeletionDenial, DeletionPermit, DeletionReason};
 use crate::tier::remote::DamageState;
@@ -24,20 +24,20 @@ use crate::tier::remote::DamageState;
 /// A [`LogView`] with access to the partition's directory and metadata files. It cannot append.
 pub(super) struct LogFiles<P: Platform> {
     pub(super) view: Rc<LogView<P>>,
-    pub(super) host: Weak<dyn PartitionHost>,
+    pub(super) partition: Weak<dyn PartitionControl>,
     pub(super) dir: PartitionDir<P>,
     pub(super) checkpoints: CheckpointState,
-    pub(super) gaps: Gaps,
-    pub(super) forks: RefCell<Vec<Fork>>,
+    pub(super) accepted_losses: AcceptedLosses,
+    pub(super) history_forks: RefCell<Vec<Fork>>,
     /// The consumer offsets are lost, and have yet to be restored from the bucket.
-    pub(super) awaits_offsets: Cell<bool>,
+    pub(super) awaits_consumer_offset_restore: Cell<bool>,
     /// Has strong references while a snapshot needs the files, which prevents their deletion.
     pub(super) snapshot_pin: RefCell<std::sync::Weak<()>>,
     /// How many files and objects have been replaced. A read restarts if this changes while it
     /// runs.
-    pub(super) replacement_count: Cell<u64>,
+    pub(super) segment_replacement_count: Cell<u64>,
     /// The segments for which an index rebuild was attempted.
-    pub(super) reindexed: RefCell<BTreeSet<u64>>,
+    pub(super) segments_with_reindex_attempt: RefCell<BTreeSet<u64>>,
 }
 
 impl<P: Platform> Deref for LogFiles<P> {
@@ -49,31 +49,31 @@ impl<P: Platform> Deref for LogFiles<P> {
 }
 
 impl<P: Platform> LogFiles<P> {
-    pub(super) fn host(&self) -> Rc<dyn PartitionHost> {
-        self.host.upgrade().expect("every caller and every task holds the partition")
+    pub(super) fn partition(&self) -> Rc<dyn PartitionControl> {
+        self.partition.upgrade().expect("every caller and every task holds the partition")
     }
 
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        self.shared.platform().spawn().spawn(self.host().with_panic_guard(Box::pin(task)));
+        self.shared.platform().spawn().spawn(self.partition().with_panic_guard(Box::pin(task)));
     }
 
-    pub(super) fn may_maintain(&self) -> bool {
+    pub(super) fn is_maintenance_allowed(&self) -> bool {
         self.status.allows(Operation::Maintain)
     }
 
-    pub(super) fn is_pinned(&self) -> bool {
+    pub(super) fn is_pinned_by_snapshot(&self) -> bool {
         self.snapshot_pin.borrow().strong_count() > 0
     }
 
     /// The first offset that should have a local file.
-    pub(super) fn local_start(&self) -> u64 {
+    pub(super) fn local_start_offset(&self) -> u64 {
         let evicted = self.remote.as_ref().map_or(0, |remote| remote.local_start.get());
-        evicted.max(self.end.extent().start)
+        evicted.max(self.writer_view.extent().start)
     }
 
     /// The first offset of the local segment that should hold `offset`.
     pub(super) fn segment_of(&self, offset: u64) -> Option<u64> {
-        let first = Some(self.local_start()).filter(|first| *first <= offset);
+        let first = Some(self.local_start_offset()).filter(|first| *first <= offset);
         self.segments.borrow().containing(offset).or(first)
     }
 
@@ -84,7 +84,7 @@ impl<P: Platform> LogFiles<P> {
 
     /// Returns the offset ranges that the bucket lacks and that no regular upload will fill. If
     /// `with_damaged` is set, the ranges of damaged objects are included.
-    pub(super) fn bucket_holes(&self, with_damaged: bool) -> Vec<Range<u64>> {
+    pub(super) fn offsets_missing_from_bucket(&self, with_damaged: bool) -> Vec<Range<u64>> {
         let Some((_, remote)) = self.bucket() else { return Vec::new() };
         let (manifest, suspects) = (remote.manifest.borrow(), remote.suspect_segments.borrow());
         let (mut holes, mut next) = (Vec::new(), manifest.start);
@@ -108,7 +108,7 @@ impl<P: Platform> LogFiles<P> {
         holes
     }
 
-    pub(super) fn object(&self, segment: RemoteSegment) -> SegmentObject {
+    pub(super) fn segment_object(&self, segment: RemoteSegment) -> SegmentObject {
         let (incarnation, partition_id) = (self.location.incarnation, self.location.partition_id);
         SegmentObject { incarnation, partition_id, segment }
     }
@@ -116,20 +116,20 @@ impl<P: Platform> LogFiles<P> {
     /// Returns the offset below which segments can no longer change, after trying to raise it to
     /// `end` with a checkpoint. Until the stored mark is beyond a segment, recovery may make that
     /// segment active again.
-    pub(super) async fn finalize_segments(&self, end: u64) -> u64 {
+    pub(super) async fn make_segments_immutable_below(&self, end: u64) -> u64 {
         if self.checkpoints.stored_mark().segment < end {
-            self.host().checkpoint().await;
+            self.partition().checkpoint().await;
         }
         self.checkpoints.stored_mark().segment
     }
 
     /// Stops serving the local segments below `first`, and returns them.
-    pub(super) fn forget_below(&self, first: u64) -> Vec<u64> {
-        let first = first.max(self.segments.borrow().first());
+    pub(super) fn stop_serving_segments_below(&self, first: u64) -> Vec<u64> {
+        let first = first.max(self.segments.borrow().first_base_offset());
         let dropped = self.segments.borrow_mut().trim(first);
-        self.hints.borrow_mut().trim(first);
-        self.foreign.trim(first);
-        self.instance.trim(first);
+        self.hints.borrow_mut().forget_segments_before(first);
+        self.foreign_timestamps.forget_segments_before(first);
+        self.instance.stop_caching_segments_below(first);
         dropped
     }
 
@@ -138,10 +138,10 @@ impl<P: Platform> LogFiles<P> {
         &self,
         reason: DeletionReason,
     ) -> Result<DeletionPermit, DeletionDenial> {
-        let ownership = self.shared.ownership();
+        let ownership = self.shared.bucket_ownership();
         let evidence = DeletionContext {
             conditions: self.status.conditions(),
-            awaits_offsets: self.awaits_offsets.get(),
+            awaits_consumer_offset_restore: self.awaits_consumer_offset_restore.get(),
             is_disk_full: self
                 .shared
                 .tier()

@@ -26,37 +26,37 @@ use crate::tier::{CONCURRENT_DELETES, TierError, has_elapsed};
 const MAX_DELETES_PER_ROUND: usize = 256;
 
 impl<P: Platform> UploadRound<'_, P> {
-    async fn sweep_for_garbage(&mut self) -> Result<(), TierError> {
+    async fn scan_for_garbage(&mut self) -> Result<(), TierError> {
         let (log, tier, remote) = (self.log, self.tier, self.remote);
         let (generation, incarnation) = (self.writable_generation()?, log.location.incarnation);
-        self.state.gaps = None;
+        self.state.accepted_losses_in_bucket = None;
         let listing = ObjectListing::load(&*tier.store, incarnation).await?;
         let manifest = remote.manifest.borrow().clone();
         let missing =
             manifest.segments.iter().filter(|s| !listing.has_log(s) || !listing.has_index(s));
         missing.for_each(|segment| remote.request_verification(segment.base));
-        let gaps = log.gaps.accepted();
+        let gaps = log.accepted_losses.offset_ranges();
         for gap in gaps.iter().filter(|gap| gap.end > manifest.start) {
-            if listing.gaps().all(|(_, stored)| stored != *gap) {
+            if listing.accepted_loss_markers().all(|(_, stored)| stored != *gap) {
                 let key = format!("{incarnation}/{}", gap_file_name(gap));
                 tier.store.put(&key, Bytes::new()).await?;
             }
         }
         let stored = self.state.stored_manifest.as_ref();
-        let is_inherited = stored.is_none_or(|stored| stored.inherited.is_some());
+        let is_inherited = stored.is_none_or(|stored| stored.segments_kept_until_ownership_confirmed.is_some());
         for (key, gap) in
-            listing.gaps().filter(|(_, gap)| gap.end > manifest.start && !is_inherited)
+            listing.accepted_loss_markers().filter(|(_, gap)| gap.end > manifest.start && !is_inherited)
         {
             // All of the bucket's records of accepted losses were copied into the local state when
             // the bucket was first read. If one is missing locally, the acceptance was withdrawn
             // since, so its record is deleted from the bucket too.
-            if !log.gaps.covers(&gap) {
+            if !log.accepted_losses.covers(&gap) {
                 tier.store.delete(key).await?;
             }
         }
-        let passed = listing.gaps().filter(|(_, gap)| gap.end <= manifest.start);
+        let passed = listing.accepted_loss_markers().filter(|(_, gap)| gap.end <= manifest.start);
         let mut garbage: Vec<String> = passed.map(|(key, _)| key.to_owned()).collect();
-        self.state.has_unlisted_objects = false;
+        self.state.has_objects_not_in_manifest = false;
         for (key, object, _) in
             listing.segment_objects().filter(|(_, s, _)| s.generation <= generation)
         {
@@ -66,16 +66,16 @@ impl<P: Platform> UploadRound<'_, P> {
                     !listed.is_damaged
                         && !remote.suspect_segments.borrow().contains_key(&listed.base)
                 }
-                None => object.base < manifest.start || listing.is_abandoned(&object),
+                None => object.base < manifest.start || listing.is_abandoned_by_restore(&object),
             };
-            self.state.has_unlisted_objects |= !is_garbage;
+            self.state.has_objects_not_in_manifest |= !is_garbage;
             garbage.extend(is_garbage.then(|| key.to_owned()));
         }
         if is_inherited {
             garbage.clear();
         }
         if !garbage.is_empty()
-            && !stored.is_some_and(|s| s.is_written_by_this_run && s.start >= manifest.start)
+            && !stored.is_some_and(|s| s.is_written_by_this_run && s.start_offset >= manifest.start)
         {
             self.publish().await?;
         }
@@ -83,8 +83,8 @@ impl<P: Platform> UploadRound<'_, P> {
             self.schedule_deletion(garbage, listing.has_key(&garbage_key(incarnation))).await?;
         // If the log was trimmed during the listing, more objects have become garbage. The next
         // round then publishes that trim and scans again.
-        self.state.is_swept = is_complete && remote.manifest.borrow().start == manifest.start;
-        self.state.gaps = Some(gaps);
+        self.state.is_garbage_scan_current = is_complete && remote.manifest.borrow().start == manifest.start;
+        self.state.accepted_losses_in_bucket = Some(gaps);
         Ok(())
     }
 
@@ -109,7 +109,7 @@ impl<P: Platform> UploadRound<'_, P> {
             *garbage = Garbage { since_us: now_us, keys };
         }
         if garbage.keys.is_empty() || tier.config.delete_after.is_zero() {
-            if is_recorded && self.log.deletion_permit(DeletionReason::Garbage).is_ok() {
+            if is_recorded && self.log.deletion_permit(DeletionReason::GarbageCollection).is_ok() {
                 tier.store.delete(&key).await?;
             }
         } else if stored.as_ref() != Some(garbage) {
@@ -121,14 +121,14 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     pub(super) async fn collect_garbage(&mut self) -> Result<(), TierError> {
-        let is_due = (self.state.garbage.keys.is_empty() && !self.state.is_swept)
-            || self.state.gaps != Some(self.log.gaps.accepted());
-        let swept = if is_due { self.sweep_for_garbage().await } else { Ok(()) };
-        let Ok(permit) = self.log.deletion_permit(DeletionReason::Garbage) else { return swept };
-        self.delete_expired(&permit).await.and(swept)
+        let is_due = (self.state.garbage.keys.is_empty() && !self.state.is_garbage_scan_current)
+            || self.state.accepted_losses_in_bucket != Some(self.log.accepted_losses.offset_ranges());
+        let swept = if is_due { self.scan_for_garbage().await } else { Ok(()) };
+        let Ok(permit) = self.log.deletion_permit(DeletionReason::GarbageCollection) else { return swept };
+        self.delete_garbage_after_grace_period(&permit).await.and(swept)
     }
 
-    async fn delete_expired(&mut self, _: &DeletionPermit) -> Result<(), TierError> {
+    async fn delete_garbage_after_grace_period(&mut self, _: &DeletionPermit) -> Result<(), TierError> {
         let (tier, garbage) = (self.tier, &self.state.garbage);
         let grace = tier.config.delete_after;
         // If `stored_manifest` is `None`, a manifest write has failed, and the manifest must be
@@ -159,7 +159,7 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         // With a grace period, the list of garbage is stored in the bucket. Request another scan,
         // which replaces or removes that list.
-        self.state.is_swept &= grace.is_zero();
+        self.state.is_garbage_scan_current &= grace.is_zero();
         Ok(())
     }
 }

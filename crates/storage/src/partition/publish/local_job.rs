@@ -18,10 +18,10 @@ use crate::tier::schedule::TierJob;
 impl<P: Platform> Tiering<P> {
     pub(super) fn is_local_job_due(&self) -> bool {
         let (state, local_start) = (self.state(), self.remote.local_start.get());
-        (!state.has_checked_for_missing_files && self.log.segments.borrow().active() > local_start)
+        (!state.has_checked_for_missing_files && self.log.segments.borrow().active_base_offset() > local_start)
             || state.manifest_copy_requests.is_pending()
-            || self.reached_seal_age().is_some()
-            || state.verified_end > local_start
+            || self.age_limit_if_seal_due().is_some()
+            || state.eviction_verified_end_offset > local_start
     }
 
     pub(super) async fn run_local_job(&self) -> Result<(), TierError> {
@@ -30,36 +30,36 @@ impl<P: Platform> Tiering<P> {
             self.update(|state| state.has_checked_for_missing_files = true);
             self.repairer.find_missing_files().await;
         }
-        if let Some(age) = self.reached_seal_age() {
-            log.host().seal_if_older(age).await;
+        if let Some(age) = self.age_limit_if_seal_due() {
+            log.partition().seal_if_older(age).await;
         }
         // A close waits for the manifest lock, so no file changes after the close.
         let mut manifest_lock = log
             .checkpoints
             .lock_manifest()
             .await
-            .filter(|_| log.may_maintain())
+            .filter(|_| log.is_maintenance_allowed())
             .ok_or(TierError::Closed)?;
         let copied = self.store_manifest_copy().await;
-        if let Some(local_start) = self.evictable_end(self.state().verified_end)
+        if let Some(local_start) = self.evictable_end_offset(self.state().eviction_verified_end_offset)
             && let Ok(permit) = log.deletion_permit(DeletionReason::Eviction)
         {
             let bounds = ManifestBounds {
-                local_start,
-                mark: log.end.durable(),
+                local_start_offset: local_start,
+                durable_mark: log.writer_view.durable(),
                 ..manifest_lock.manifest.bounds()
             };
             log.dir.commit_manifest(&mut manifest_lock.manifest, bounds).await?;
             self.remote.local_start.set(local_start);
-            let evicted = log.forget_below(local_start);
-            self.repairer.forget_removed();
+            let evicted = log.stop_serving_segments_below(local_start);
+            self.repairer.forget_removed_segments();
             self.tier.update_stats(|stats| stats.evicted_segments += evicted.len() as u64);
             log.shared.notify(&Notice::Evicted { local_start, segments: evicted.len() });
             log.remove_segment_files(&evicted, &permit).await?;
-        } else if !self.state().job(TierJob::Remote).is_queued
-            && self.evictable_end(u64::MAX).is_none()
+        } else if !self.state().job(TierJob::UpdateBucket).is_queued
+            && self.evictable_end_offset(u64::MAX).is_none()
         {
-            self.update(|state| state.verified_end = 0);
+            self.update(|state| state.eviction_verified_end_offset = 0);
         }
         Ok(copied?)
     }
@@ -70,7 +70,7 @@ impl<P: Platform> Tiering<P> {
             let mut copy = self.remote.manifest.borrow().clone();
             // The copy needs at most one consumer offset. Startup uses it only to detect that the
             // consumer offsets file should exist but is missing.
-            copy.offsets = self.log.host().consumer_offset_entries().unwrap_or(copy.offsets);
+            copy.offsets = self.log.partition().consumer_offset_entries().unwrap_or(copy.offsets);
             copy.offsets.truncate(1);
             let bytes = copy.encode();
             self.log.dir.write_atomically(MANIFEST_COPY_FILE, FileContent::Bytes(&bytes)).await?;
@@ -82,17 +82,17 @@ impl<P: Platform> Tiering<P> {
     /// Returns the age limit that the active segment has reached, if it is due to be sealed. The
     /// limit is zero if the disk is short of space and this segment is the next to be uploaded and
     /// evicted.
-    fn reached_seal_age(&self) -> Option<Duration> {
-        let (log, active) = (&self.log, self.log.end.appended());
+    fn age_limit_if_seal_due(&self) -> Option<Duration> {
+        let (log, active) = (&self.log, self.log.writer_view.appended());
         if self.tier.ownership.pressure.should_seal(active.position, self.tier.now_us())
             && self.generation().is_some()
             && self.remote.manifest.borrow().end() >= active.segment
-            && !log.is_pinned()
+            && !log.is_pinned_by_snapshot()
         {
             return Some(Duration::ZERO);
         }
         let journaled = log.query_backlog(|all| all.first().map(|first| first.base_timestamp));
-        let first = log.index.borrow().entries().first().map(|first| first.base_timestamp);
+        let first = log.active_index.borrow().entries().first().map(|first| first.base_timestamp);
         let first =
             first.or((active.position > 0).then_some(active.last_timestamp)).or(journaled)?;
         let age_us = self.tier.platform.clock().settled_us().saturating_sub(first);
@@ -101,10 +101,10 @@ impl<P: Platform> Tiering<P> {
 
     /// Returns the offset below which local segments are due for eviction, which is at most
     /// `limit`. Returns `None` if nothing may be evicted now.
-    pub(super) fn evictable_end(&self, limit: u64) -> Option<u64> {
-        self.generation().filter(|_| !self.log.is_pinned())?;
+    pub(super) fn evictable_end_offset(&self, limit: u64) -> Option<u64> {
+        self.generation().filter(|_| !self.log.is_pinned_by_snapshot())?;
         self.log.deletion_permit(DeletionReason::Eviction).ok()?;
-        self.log.local_retention_cutoff(limit.min(self.state().confirmed_end))
+        self.log.local_retention_cutoff(limit.min(self.state().confirmed_published_end_offset))
     }
 }
 
@@ -116,7 +116,7 @@ impl<P: Platform> LogFiles<P> {
         let (manifest, segments) = (remote.manifest.borrow(), self.segments.borrow());
         // Segments whose local files are missing count towards the local size too, because a repair
         // would bring those files back.
-        let missing = Some(remote.local_start.get()).filter(|at| *at < segments.first());
+        let missing = Some(remote.local_start.get()).filter(|at| *at < segments.first_base_offset());
         let bases = || missing.into_iter().chain(segments.first_offsets());
         let spans = || bases().zip(bases().skip(1));
         let bytes = |(base, end)| match segments.sealed_info(base) {

@@ -19,7 +19,7 @@ use std::time::Duration;
 use corelog_io::{Clock, Platform, Spawn};
 
 use self::upload_round::PublisherState;
-use self::state::{BucketEnd, PartitionTieringState, START_TIMEOUT};
+use self::state::{BucketEndComparison, PartitionTieringState, STARTUP_BUCKET_TIMEOUT};
 use super::files::LogFiles;
 use super::control::BoxedTask;
 use super::repair::Repairer;
@@ -34,7 +34,7 @@ use crate::tier::{BucketRole, Tier, TierError, TierStats, has_elapsed};
 
 /// After a failed probe of the bucket, the shard skips further probes for this multiple of the time
 /// that the probe took.
-const PROBE_PAUSE_FACTOR: u32 = 12;
+const FAILED_PROBE_BACKOFF_FACTOR: u32 = 12;
 
 pub(super) struct Tiering<P: Platform> {
     log: Rc<LogFiles<P>>,
@@ -44,7 +44,7 @@ pub(super) struct Tiering<P: Platform> {
     state: Cell<PartitionTieringState>,
     publisher: RefCell<PublisherState>,
     /// The length of the active segment, as last reported to the disk pressure accounting.
-    active_bytes: Cell<u64>,
+    reported_active_segment_bytes: Cell<u64>,
 }
 
 impl<P: Platform> Tiering<P> {
@@ -61,7 +61,7 @@ impl<P: Platform> Tiering<P> {
         ));
         let ((publisher, active_bytes), log, repairer) =
             (Default::default(), Rc::clone(log), repairer());
-        let tiering = Rc::new(Self { log, repairer, tier, remote, state, publisher, active_bytes });
+        let tiering = Rc::new(Self { log, repairer, tier, remote, state, publisher, reported_active_segment_bytes: active_bytes });
         tiering.tier.job_scheduler.register(Rc::<Self>::downgrade(&tiering));
         Some(tiering)
     }
@@ -71,19 +71,19 @@ impl<P: Platform> Tiering<P> {
     /// its cluster instead.
     pub(super) fn start(self: &Rc<Self>, is_new: bool, lacks_offsets: bool) {
         let is_replica = self.log.shared.has_replicas();
-        self.update(|state| state.lacks_offsets = lacks_offsets && !is_replica);
-        if !is_new && !is_replica && self.log.may_maintain() {
-            self.update(|state| state.bucket_end = BucketEnd::NotProbed);
-            self.schedule(TierJob::Probe);
+        self.update(|state| state.lacks_consumer_offsets = lacks_offsets && !is_replica);
+        if !is_new && !is_replica && self.log.is_maintenance_allowed() {
+            self.update(|state| state.bucket_end = BucketEndComparison::NotProbed);
+            self.schedule(TierJob::FetchLogEnd);
         }
     }
 
     /// Makes the next round restore the consumer offsets from the bucket, unless this is a replica.
-    pub(super) fn request_offsets(&self) {
+    pub(super) fn request_consumer_offset_restore(&self) {
         if !self.log.shared.has_replicas() {
-            self.log.awaits_offsets.set(true);
+            self.log.awaits_consumer_offset_restore.set(true);
             self.update(|state| {
-                state.lacks_offsets = true;
+                state.lacks_consumer_offsets = true;
                 state.manifest_check_requests.requested += 1;
             });
         }
@@ -92,28 +92,28 @@ impl<P: Platform> Tiering<P> {
     /// Lets this partition read its end offset in the bucket before other partitions read theirs,
     /// because a request is waiting for the result. The request stops waiting at the startup
     /// deadline.
-    pub(super) fn expedite_probe(self: &Rc<Self>) {
-        if self.state().is_probe_awaited {
+    pub(super) fn prioritize_bucket_probe(self: &Rc<Self>) {
+        if self.state().is_request_waiting_for_bucket_probe {
             return;
         }
-        self.update(|state| state.is_probe_awaited = true);
-        self.schedule(TierJob::UrgentProbe);
+        self.update(|state| state.is_request_waiting_for_bucket_probe = true);
+        self.schedule(TierJob::FetchLogEndUrgently);
         let (clock, tiering) = (self.tier.platform.clock(), Rc::downgrade(self));
-        let deadline = clock.sleep(self.state().until_deadline(clock.monotonic_us()));
+        let deadline = clock.sleep(self.state().time_until_startup_deadline(clock.monotonic_us()));
         self.tier.platform.spawn().spawn(async move {
             deadline.await;
             if let Some(tiering) = tiering.upgrade() {
-                tiering.check_due_jobs(&mut TierStats::default());
+                tiering.queue_due_jobs(&mut TierStats::default());
             }
         });
     }
 
     /// Copies what the `former` instance of this partition had learned about the bucket before the
     /// reopen.
-    pub(super) fn inherit(&self, former: &Self) {
+    pub(super) fn inherit_bucket_state(&self, former: &Self) {
         let PartitionTieringState { bucket_end, is_diverged, .. } = former.state();
         self.update(|state| state.is_diverged = is_diverged);
-        if bucket_end == BucketEnd::Ahead {
+        if bucket_end == BucketEndComparison::AheadOfLocalLog {
             self.update(|state| state.bucket_end = bucket_end);
         }
     }
@@ -128,10 +128,10 @@ impl<P: Platform> Tiering<P> {
         change(&mut state);
         self.state.set(state);
         let (is_stale, now_us) =
-            (self.tier.ownership.is_stale(), self.tier.platform.clock().monotonic_us());
+            (self.tier.ownership.is_data_dir_outdated(), self.tier.platform.clock().monotonic_us());
         let conditions =
             state.conditions(self.role(), self.remote.is_manifest_current(), is_stale, now_us);
-        self.log.host().set_conditions(&conditions);
+        self.log.partition().set_conditions(&conditions);
     }
 
     fn role(&self) -> BucketRole {
@@ -144,23 +144,23 @@ impl<P: Platform> Tiering<P> {
         self.tier.ownership.generation(self.log.location.incarnation)
     }
 
-    fn report_active_bytes(&self, bytes: u64) {
-        self.tier.ownership.pressure.record_active_len(self.active_bytes.replace(bytes), bytes);
+    fn report_active_segment_bytes(&self, bytes: u64) {
+        self.tier.ownership.pressure.record_active_len(self.reported_active_segment_bytes.replace(bytes), bytes);
     }
 
     /// Queues the jobs that are due.
-    pub(super) fn schedule_all(self: &Rc<Self>) {
+    pub(super) fn schedule_due_jobs(self: &Rc<Self>) {
         TierJob::ALL.into_iter().for_each(|job| self.schedule(job));
     }
 
     fn schedule(self: &Rc<Self>, job: TierJob) {
         let is_due = || match job {
-            TierJob::UrgentProbe if !self.state().is_probe_awaited => false,
-            TierJob::Probe | TierJob::UrgentProbe => self.state().needs_probe(self.role()),
-            TierJob::Remote => self.is_round_due(),
-            TierJob::Local => self.is_local_job_due(),
+            TierJob::FetchLogEndUrgently if !self.state().is_request_waiting_for_bucket_probe => false,
+            TierJob::FetchLogEnd | TierJob::FetchLogEndUrgently => self.state().needs_bucket_probe(self.role()),
+            TierJob::UpdateBucket => self.is_upload_round_due(),
+            TierJob::SealAndEvict => self.is_local_job_due(),
         };
-        if self.log.may_maintain() && self.state().may_queue(job, self.tier.now_us()) && is_due() {
+        if self.log.is_maintenance_allowed() && self.state().may_queue(job, self.tier.now_us()) && is_due() {
             self.update(|state| state.mark_queued(job));
             self.tier.queue_job(job, Rc::<Self>::downgrade(self));
         }
@@ -168,15 +168,15 @@ impl<P: Platform> Tiering<P> {
 
     async fn run(self: Rc<Self>, job: TierJob) {
         let result = match job {
-            TierJob::Probe | TierJob::UrgentProbe if self.state().is_probing => Ok(()),
-            TierJob::Probe | TierJob::UrgentProbe => self.probe().await,
-            TierJob::Remote => self.run_round().await,
-            TierJob::Local => self.run_local_job().await,
+            TierJob::FetchLogEnd | TierJob::FetchLogEndUrgently if self.state().is_probing_bucket => Ok(()),
+            TierJob::FetchLogEnd | TierJob::FetchLogEndUrgently => self.probe_bucket_end_offset().await,
+            TierJob::UpdateBucket => self.run_upload_round().await,
+            TierJob::SealAndEvict => self.run_local_job().await,
         };
         let result =
-            result.map_err(|error| if self.log.may_maintain() { error } else { TierError::Closed });
+            result.map_err(|error| if self.log.is_maintenance_allowed() { error } else { TierError::Closed });
         self.update(|state| state.record_result(job, &result, self.tier.now_us()));
-        self.repairer.record_damage_soon();
+        self.repairer.schedule_damage_marker_update();
         match &result {
             Ok(()) => {}
             Err(TierError::Closed) => return,
@@ -185,14 +185,14 @@ impl<P: Platform> Tiering<P> {
                 self.log.shared.notify(&Notice::TierFailed(error));
             }
         }
-        if job == TierJob::Remote {
-            self.schedule_all();
+        if job == TierJob::UpdateBucket {
+            self.schedule_due_jobs();
         }
     }
 
     /// Reads the end offset of the bucket's log. A failing store is not reported here, because the
     /// upload rounds report it.
-    async fn probe(&self) -> Result<(), TierError> {
+    async fn probe_bucket_end_offset(&self) -> Result<(), TierError> {
         let (log, tier, began_us) = (&self.log, &self.tier, self.tier.now_us());
         let read = async {
             for _ in 0..3 {
@@ -202,26 +202,26 @@ impl<P: Platform> Tiering<P> {
             }
             None
         };
-        let ((failed_us, took), mut end) = (tier.last_failed_probe.get(), None);
-        let is_needed = || self.state().needs_probe(self.role());
-        if is_needed() && has_elapsed(took * PROBE_PAUSE_FACTOR, failed_us, began_us) {
-            let read = run_with_deadline(tier.platform.clock().sleep(START_TIMEOUT), read);
+        let ((failed_us, took), mut end) = (tier.failed_log_end_fetch_time_and_duration.get(), None);
+        let is_needed = || self.state().needs_bucket_probe(self.role());
+        if is_needed() && has_elapsed(took * FAILED_PROBE_BACKOFF_FACTOR, failed_us, began_us) {
+            let read = run_with_deadline(tier.platform.clock().sleep(STARTUP_BUCKET_TIMEOUT), read);
             let read = run_with_deadline(log.status.wait_until_refused(Operation::Poll), read);
-            self.update(|state| state.is_probing = true);
+            self.update(|state| state.is_probing_bucket = true);
             let read = read.await;
-            self.update(|state| state.is_probing = false);
+            self.update(|state| state.is_probing_bucket = false);
             end = read.ok_or(TierError::Closed)?.flatten();
-            let took = Duration::from_micros(tier.now_us().abs_diff(began_us)).min(START_TIMEOUT);
-            end.is_none().then(|| tier.last_failed_probe.set((tier.now_us(), took)));
+            let took = Duration::from_micros(tier.now_us().abs_diff(began_us)).min(STARTUP_BUCKET_TIMEOUT);
+            end.is_none().then(|| tier.failed_log_end_fetch_time_and_duration.set((tier.now_us(), took)));
         }
         let has_published = !self.remote.manifest.borrow().segments.is_empty();
         match end {
             _ if !is_needed() => {}
             Some(0) if has_published => {
-                self.update(|state| state.bucket_end = BucketEnd::ManifestLost)
+                self.update(|state| state.bucket_end = BucketEndComparison::ManifestLost)
             }
             Some(end) => self.record_bucket_end(end),
-            None => self.update(|state| state.bucket_end = BucketEnd::ProbeFailed),
+            None => self.update(|state| state.bucket_end = BucketEndComparison::ProbeFailed),
         }
         Ok(())
     }
@@ -229,22 +229,22 @@ impl<P: Platform> Tiering<P> {
     /// Records whether the bucket's log, which ends at offset `end`, is ahead of the local log.
     fn record_bucket_end(&self, end: u64) {
         let journaled = self.log.query_backlog(|backlog| backlog.end_offset());
-        let is_ahead = end > self.log.end.appended().next_offset.max(journaled)
+        let is_ahead = end > self.log.writer_view.appended().next_offset.max(journaled)
             && !self.log.shared.has_replicas();
         if is_ahead {
             self.tier.ownership.set_lags_bucket();
         }
-        let found = if is_ahead { BucketEnd::Ahead } else { BucketEnd::NotAhead };
+        let found = if is_ahead { BucketEndComparison::AheadOfLocalLog } else { BucketEndComparison::NotAhead };
         self.update(|state| state.bucket_end = found);
     }
 
     /// Runs upload rounds while `is_pending` returns true, unless they fail or the partition may
     /// not write to the bucket.
-    pub(super) async fn await_rounds(self: &Rc<Self>, is_pending: impl Fn() -> bool) {
+    pub(super) async fn run_upload_rounds_while(self: &Rc<Self>, is_pending: impl Fn() -> bool) {
         let may_succeed =
-            || self.state().job(TierJob::Remote).failures < 2 && self.generation().is_some();
-        while is_pending() && may_succeed() && self.log.may_maintain() {
-            self.schedule(TierJob::Remote);
+            || self.state().job(TierJob::UpdateBucket).consecutive_failures < 2 && self.generation().is_some();
+        while is_pending() && may_succeed() && self.log.is_maintenance_allowed() {
+            self.schedule(TierJob::UpdateBucket);
             self.tier.platform.clock().sleep(Duration::from_millis(5)).await;
         }
     }
@@ -252,7 +252,7 @@ impl<P: Platform> Tiering<P> {
     /// Verifies the bucket's manifest and its local copy, and waits for the round that replaces
     /// them if they are damaged.
     pub(super) async fn scrub_manifests(self: &Rc<Self>) {
-        if self.state().confirmed_end == 0 {
+        if self.state().confirmed_published_end_offset == 0 {
             return;
         }
         let location = &self.log.location;
@@ -263,29 +263,29 @@ impl<P: Platform> Tiering<P> {
             state.manifest_copy_requests.requested += u64::from(!matches!(copy, Ok(Some(_))))
         });
         self.update(|state| state.manifest_check_requests.requested += 1);
-        self.await_rounds(|| self.state().manifest_check_requests.is_pending()).await;
+        self.run_upload_rounds_while(|| self.state().manifest_check_requests.is_pending()).await;
     }
 }
 
 impl<P: Platform> Drop for Tiering<P> {
     fn drop(&mut self) {
-        self.report_active_bytes(0);
+        self.report_active_segment_bytes(0);
     }
 }
 
 impl<P: Platform> TieredPartition for Tiering<P> {
-    fn check_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> bool {
+    fn queue_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> bool {
         // Keep the partition alive until this returns. Updating its conditions below may admit a
         // delayed append, whose acknowledgement callback may drop the last handle to the partition.
-        let (log, state, _host) = (&self.log, self.state(), self.log.host());
-        if log.status.holds(Condition::Closed) {
+        let (log, state, _host) = (&self.log, self.state(), self.log.partition());
+        if log.status.has_condition(Condition::Closed) {
             return false;
         }
         {
             let (manifest, segments) = (self.remote.manifest.borrow(), log.segments.borrow());
             stats.remote_bytes +=
                 manifest.segments.iter().map(|segment| segment.bytes).sum::<u64>();
-            stats.damaged_objects += self.repairer.damaged_objects(&self.remote);
+            stats.damaged_objects += self.repairer.damaged_object_count(&self.remote);
             for base in
                 segments.first_offsets().rev().skip(1).take_while(|base| *base >= manifest.end())
             {
@@ -296,17 +296,17 @@ impl<P: Platform> TieredPartition for Tiering<P> {
                 stats.lag_us = stats.lag_us.max(age_us);
             }
         }
-        self.report_active_bytes(log.end.appended().position);
+        self.report_active_segment_bytes(log.writer_view.appended().position);
         stats.diverged_partitions += u64::from(state.is_diverged);
         stats.failing_partitions +=
-            u64::from(TierJob::ALL.iter().any(|it| state.job(*it).failures > 0));
-        self.schedule_all();
+            u64::from(TierJob::ALL.iter().any(|it| state.job(*it).consecutive_failures > 0));
+        self.schedule_due_jobs();
         // Recompute the conditions, which also depend on the time and on the bucket's owner.
         self.update(|_| {});
         true
     }
 
     fn run_job(self: Rc<Self>, job: TierJob) -> BoxedTask {
-        self.log.host().with_panic_guard(Box::pin(self.run(job)))
+        self.log.partition().with_panic_guard(Box::pin(self.run(job)))
     }
 }

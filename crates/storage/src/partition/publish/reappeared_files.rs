@@ -19,31 +19,31 @@ use crate::notice::Notice;
 use crate::partition::SealedSegment;
 use crate::partition::repair::CopySource;
 use crate::repair_source::SourceError;
-use crate::segment::audit::{SegmentAudit, ValidRun};
+use crate::segment::audit::{SegmentAudit, ValidBatchRun};
 use crate::tier::TierError;
 use crate::tier::deletion_permit::DeletionReason;
 
 impl<P: Platform> UploadRound<'_, P> {
     /// Processes every local file of an evicted segment, and returns the first error.
-    pub(super) async fn process_returned_files(&mut self) -> Result<(), TierError> {
-        let (returned, mut result) = (self.remote.evicted_with_file.borrow().clone(), Ok(()));
+    pub(super) async fn process_files_of_evicted_segments(&mut self) -> Result<(), TierError> {
+        let (returned, mut result) = (self.remote.evicted_segments_with_local_file.borrow().clone(), Ok(()));
         // Newest first, so that each file's range ends where the next file begins.
         for base in returned.into_iter().rev() {
-            result = result.and(self.process_returned_file(base).await);
+            result = result.and(self.process_file_of_evicted_segment(base).await);
         }
-        result.and(self.upload_skipped_files().await)
+        result.and(self.upload_files_missing_from_bucket().await)
     }
 
     /// Uploads the local files that reappeared after later segments were published. They would
     /// otherwise block eviction.
-    async fn upload_skipped_files(&mut self) -> Result<(), TierError> {
+    async fn upload_files_missing_from_bucket(&mut self) -> Result<(), TierError> {
         let log = self.log;
         // A replica fills these ranges in `upload_missing_ranges` instead.
-        for hole in log.bucket_holes(false).into_iter().filter(|_| !log.shared.has_replicas()) {
+        for hole in log.offsets_missing_from_bucket(false).into_iter().filter(|_| !log.shared.has_replicas()) {
             let files = log.local_segments().await;
             for file in files.into_iter().filter(|file| hole.contains(&file.first_offset)) {
                 let file = SealedSegment { end_offset: file.end_offset.min(hole.end), ..file };
-                self.state.is_swept = false;
+                self.state.is_garbage_scan_current = false;
                 let object = self.upload_segment(&file, self.writable_generation()?).await?;
                 self.publish_replacing(object.base..object.end, vec![object]).await?;
             }
@@ -51,7 +51,7 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    async fn process_returned_file(&mut self, base: u64) -> Result<(), TierError> {
+    async fn process_file_of_evicted_segment(&mut self, base: u64) -> Result<(), TierError> {
         let (log, remote) = (self.log, self.remote);
         let audited = async {
             // A scan can resume after damage only if it knows the file's exact end offset. But a
@@ -67,14 +67,14 @@ impl<P: Platform> UploadRound<'_, P> {
             Err(error) if error.source.kind() == ErrorKind::Unsupported => false,
             Err(error) => return Err(error.into()),
             Ok(file) => match self.is_in_bucket(base, &file).await? {
-                true => self.has_same_batches(base, &file).await?,
+                true => self.bucket_has_same_batches(base, &file).await?,
                 false => {
-                    self.restore_from_file(base, &file).await?
+                    self.restore_object_from_file(base, &file).await?
                         && self.is_in_bucket(base, &file).await?
                 }
             },
         };
-        remote.evicted_with_file.borrow_mut().remove(&base);
+        remote.evicted_segments_with_local_file.borrow_mut().remove(&base);
         if !is_redundant {
             log.shared.notify(&Notice::EvictedFileKept(&log.log_path(base)));
             return Ok(());
@@ -90,9 +90,9 @@ impl<P: Platform> UploadRound<'_, P> {
         let mut next = base.max(self.remote.manifest.borrow().start);
         while next < file.runs.last().map_or(base + 1, |run| run.offsets.end) {
             let Some(segment) = self.log.published_segment(next) else { return Ok(false) };
-            if !self.tier.is_log_intact(self.log.object(segment), &self.log.no_rate_limit()).await?
+            if !self.tier.is_log_intact(self.log.segment_object(segment), &self.log.throttle_that_never_delays()).await?
                 || (segment.is_damaged
-                    && !self.log.audit_object(segment).await?.covers(file, next..segment.end))
+                    && !self.log.audit_object(segment).await?.has_all_valid_batches_of(file, next..segment.end))
             {
                 return Ok(false);
             }
@@ -103,7 +103,7 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Whether the bucket holds the same batches as the `file` at `base`. The caller has checked
     /// that the bucket covers the file's offsets.
-    async fn has_same_batches(&self, base: u64, file: &SegmentAudit) -> Result<bool, TierError> {
+    async fn bucket_has_same_batches(&self, base: u64, file: &SegmentAudit) -> Result<bool, TierError> {
         let Some(run) = file.runs.last() else { return Ok(true) };
         if self
             .log
@@ -114,9 +114,9 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         // Unregister the file during the comparison, to avoid a deadlock: a read from the bucket
         // that finds damage waits until the registered file has been processed.
-        self.remote.evicted_with_file.borrow_mut().remove(&base);
-        let compared = CopySource::Bucket.confirm_batch(self.log, &run.last_header).await;
-        self.remote.evicted_with_file.borrow_mut().insert(base);
+        self.remote.evicted_segments_with_local_file.borrow_mut().remove(&base);
+        let compared = CopySource::Bucket.check_has_same_batch(self.log, &run.last_header).await;
+        self.remote.evicted_segments_with_local_file.borrow_mut().insert(base);
         match compared {
             Err(SourceError::Unavailable(why)) => Err(TierError::unavailable(why)),
             compared => Ok(compared.is_ok()),
@@ -125,12 +125,12 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Uploads the `file` at `base` if it belongs to this log's history and has batches that the
     /// bucket lacks. Returns whether it was uploaded.
-    async fn restore_from_file(
+    async fn restore_object_from_file(
         &mut self,
         base: u64,
         file: &SegmentAudit,
     ) -> Result<bool, TierError> {
-        let end = self.remote.range_at(base).end;
+        let end = self.remote.segment_or_gap_offsets_at(base).end;
         let Some(run) = file.runs.last().filter(|run| run.offsets.end <= end) else {
             return Ok(false);
         };
@@ -160,7 +160,7 @@ impl<P: Platform> UploadRound<'_, P> {
                     )
             }
         };
-        if !is_same_history || !file.covers(&object, base..end) {
+        if !is_same_history || !file.has_all_valid_batches_of(&object, base..end) {
             return Ok(false);
         }
         let sealed =
@@ -190,7 +190,7 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         // Keep an object that cannot be read now, because it may hold batches that the file lacks.
         if let Some((segment, _)) = listed.filter(|_| file.lost_offsets(base..end).next().is_some())
-            && !self.tier.is_log_intact(log.object(segment), &log.no_rate_limit()).await?
+            && !self.tier.is_log_intact(log.segment_object(segment), &log.throttle_that_never_delays()).await?
         {
             return Ok(false);
         }
@@ -200,13 +200,13 @@ impl<P: Platform> UploadRound<'_, P> {
             bytes: Some(file.bytes),
             last_timestamp,
         };
-        self.state.is_swept = false;
+        self.state.is_garbage_scan_current = false;
         let uploaded = self.upload_segment(&sealed, self.writable_generation()?).await?;
-        let head = listed.map(|(segment, object)| (shortened_entry(segment, object, base), object));
+        let head = listed.map(|(segment, object)| (manifest_entry_ending_at(segment, object, base), object));
         let parts = Vec::from_iter(head.into_iter().chain([(uploaded, file)]));
         self.publish_replacing(base..end, parts.iter().map(|(part, _)| *part).collect()).await?;
         for (part, audit) in parts {
-            self.repairer.update_object_acceptance(&part, audit);
+            self.repairer.update_object_loss_acceptance(&part, audit);
             if !part.is_damaged {
                 self.remote.suspect_segments.borrow_mut().remove(&part.base);
             }
@@ -217,14 +217,14 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// An upper bound for the timestamps below the offset `end`, at which an object or a local file begins.
     async fn max_timestamp_below(&self, end: u64) -> Result<u64, TierError> {
-        let next = match (self.local_batches(end).await?, self.log.published_segment(end)) {
+        let next = match (self.read_local_batches(end).await?, self.log.published_segment(end)) {
             (Ok(batches), _) => Some(batches[0].0.base_timestamp),
             (Err(_), Some(segment)) => self.log.audit_object(segment).await?.first_timestamp,
             (Err(_), None) => None,
         };
         let known = self.remote.manifest.borrow();
         let later = known.from(end).iter().find(|it| !it.is_damaged).map(|it| it.last_timestamp);
-        Ok(next.or(later).map_or(self.log.end.extent().last_timestamp, |us| us.saturating_sub(1)))
+        Ok(next.or(later).map_or(self.log.writer_view.extent().last_timestamp, |us| us.saturating_sub(1)))
     }
 
     /// Whether the `file` at `base`, of which the bucket has no batch, fits into the log in offsets
@@ -235,7 +235,7 @@ impl<P: Platform> UploadRound<'_, P> {
         &self,
         base: u64,
         file: &SegmentAudit,
-        before: Option<&ValidRun>,
+        before: Option<&ValidBatchRun>,
         latest_us: u64,
     ) -> bool {
         let earlier = self.remote.evicted_segments(base).iter().rfind(|it| !it.is_damaged).copied();
@@ -250,18 +250,18 @@ impl<P: Platform> UploadRound<'_, P> {
         from <= base
             && file.first_timestamp > Some(after_us)
             && last_us <= latest_us
-            && !self.log.forks().iter().any(is_forked)
+            && !self.log.history_forks().iter().any(is_forked)
     }
 }
 
 /// True if `run` ends with the last batch of `segment`.
-fn ends_with_last_batch(run: &ValidRun, segment: &RemoteSegment) -> bool {
+fn ends_with_last_batch(run: &ValidBatchRun, segment: &RemoteSegment) -> bool {
     (run.offsets.end, run.last_header.base_timestamp) == (segment.end, segment.last_timestamp)
 }
 
 /// Returns the manifest entry of the damaged `segment` without the offsets from `end` on. The entry
 /// is no longer marked as damaged if `object` lacked only these offsets.
-fn shortened_entry(segment: RemoteSegment, object: &SegmentAudit, end: u64) -> RemoteSegment {
+fn manifest_entry_ending_at(segment: RemoteSegment, object: &SegmentAudit, end: u64) -> RemoteSegment {
     match &object.runs[..] {
         [run] if run.offsets == (segment.base..end) && run.positions == (0..segment.bytes) => {
             let last_timestamp = if segment.time_goes_back {

@@ -15,14 +15,14 @@ use crate::notice::Notice;
 use crate::partition::SealedSegment;
 use crate::read::ReaderKind;
 use crate::tier::TierError;
-use crate::tier::manifest_merge::{LocalLog, LocalSegment, merge, union};
+use crate::tier::manifest_merge::{LocalLog, LocalSegment, merge_manifests_with_local_log, union_of_manifests};
 use crate::tier::manifest_rebuild::{FetchedManifest, fetch_manifest, upload_id};
 
 impl<P: Platform> UploadRound<'_, P> {
     /// Reads the manifest and adopts the segments that continue the log.
     pub(super) async fn reconcile(&mut self) -> Result<(), TierError> {
         let UploadRound { log, tier, remote, .. } = *self;
-        let FetchedManifest { manifest: mut stored, version, is_lost } =
+        let FetchedManifest { manifest: mut stored, version, is_missing_or_damaged: is_lost } =
             fetch_manifest(&*tier.store, log.location.incarnation).await?;
         let is_superseded = self.generation.is_some_and(|ours| stored.generation > ours);
         if is_superseded && !canary::is(Canary::IgnoredGeneration) {
@@ -31,7 +31,7 @@ impl<P: Platform> UploadRound<'_, P> {
         if is_lost {
             // Upload the unpublished segments again, because their objects may have been lost
             // together with the manifest.
-            self.state.pending_segments.clear();
+            self.state.unpublished_uploads.clear();
         }
         // An absent or unmounted bucket must not be mistaken for a bucket that merely lacks this
         // partition.
@@ -40,13 +40,13 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         // A replica's start is decided by its cluster, and may have been lowered.
         let is_lowered = log.shared.has_replicas()
-            && !self.tiering.state().is_start_unknown
+            && !self.tiering.state().is_start_offset_unknown
             && remote.manifest.borrow().start < stored.start;
         if is_lowered {
             stored.start = remote.manifest.borrow().start;
         }
         let listed = stored.segments.clone();
-        self.adopt_unlisted_objects(&mut stored, is_lost).await?;
+        self.add_unlisted_objects_to_manifest(&mut stored, is_lost).await?;
         // Nothing is evicted, trimmed or repaired while the manifest lock is held.
         let mut manifest_lock = log.checkpoints.lock_manifest().await.ok_or(TierError::Closed)?;
         let merged = self.merge_manifest(&stored).await;
@@ -58,7 +58,7 @@ impl<P: Platform> UploadRound<'_, P> {
         if is_lost && (version.is_some() || !merged.is_empty()) {
             log.shared.notify(&Notice::RemoteManifestReplaced);
         }
-        if self.tiering.state().is_start_unknown {
+        if self.tiering.state().is_start_offset_unknown {
             let first = merged.first().map(|first| if is_lost { first.base } else { stored.start });
             self.restore_log_start(&mut manifest_lock.manifest, first).await?;
         }
@@ -69,37 +69,37 @@ impl<P: Platform> UploadRound<'_, P> {
             trimmed.chain(&merged).copied().collect()
         });
         let is_outdated = is_lost || is_lowered || *inherited.as_ref().unwrap_or(&merged) != listed;
-        self.state.pending_segments.retain(|pending| pending.base >= end);
-        if self.state.pending_segments.first().is_some_and(|first| first.base != end) {
-            self.state.pending_segments.clear();
+        self.state.unpublished_uploads.retain(|pending| pending.base >= end);
+        if self.state.unpublished_uploads.first().is_some_and(|first| first.base != end) {
+            self.state.unpublished_uploads.clear();
         }
         remote.mark_reconciled(self.generation.is_some());
         self.set_published(merged, stored.last_timestamp);
-        if self.tiering.state().lacks_offsets {
-            log.host().restore_offsets(&stored.offsets);
-            self.tiering.update(|state| state.lacks_offsets = false);
+        if self.tiering.state().lacks_consumer_offsets {
+            log.partition().restore_consumer_offsets(&stored.offsets);
+            self.tiering.update(|state| state.lacks_consumer_offsets = false);
         }
         drop(manifest_lock);
         // A trim in the bucket applies to this log only if this node owns the bucket.
         if stored.start > start && self.generation.is_some() {
             // The bucket records a trim that the local manifest lacks, as after damage to the slot
             // that recorded it. Repeat that trim.
-            log.host().trim(stored.start).await;
+            log.partition().trim(stored.start).await;
         }
-        self.state.is_swept = false;
+        self.state.is_garbage_scan_current = false;
         // If the bucket manifest is outdated, it may list objects that were considered garbage, so
         // cancel their deletion.
         self.state.garbage.keys.retain(|_| !is_outdated);
         self.state.stored_manifest = self.generation.map(|_| StoredManifest {
             version,
             sequence: stored.sequence,
-            start: stored.start,
-            offsets_checksum: offsets_checksum_of(&stored.offsets),
+            start_offset: stored.start,
+            consumer_offsets_checksum: offsets_checksum_of(&stored.offsets),
             is_outdated,
-            inherited,
+            segments_kept_until_ownership_confirmed: inherited,
             ..StoredManifest::default()
         });
-        remote.manifest.borrow_mut().offsets = if log.host().consumer_offset_entries().is_none() {
+        remote.manifest.borrow_mut().offsets = if log.partition().consumer_offset_entries().is_none() {
             stored.offsets
         } else {
             Vec::new()
@@ -115,10 +115,10 @@ impl<P: Platform> UploadRound<'_, P> {
         stored: &RemoteManifest,
     ) -> Result<Vec<RemoteSegment>, TierError> {
         let (log, remote) = (self.log, self.remote);
-        let local = self.local_log().await;
+        let local = self.describe_local_log().await;
         if self.generation.is_none() {
-            let (known, first) = (remote.manifest.borrow(), log.segments.borrow().first());
-            let mut merged = union(stored, &known);
+            let (known, first) = (remote.manifest.borrow(), log.segments.borrow().first_base_offset());
+            let mut merged = union_of_manifests(stored, &known);
             // This node does not own the bucket, whose owner may have different messages at the
             // same offsets. A segment that is known locally is therefore replaced only by a later
             // upload of the same bytes.
@@ -138,11 +138,11 @@ impl<P: Platform> UploadRound<'_, P> {
         if let Some(file) = local.sealed.iter().find(|file| file.bytes.is_none()) {
             return Err(unknown_length_error(&log.log_path(file.base)));
         }
-        let merged = merge(stored, &remote.manifest.borrow(), &local);
+        let merged = merge_manifests_with_local_log(stored, &remote.manifest.borrow(), &local);
         if log.shared.has_replicas() && (merged.is_ok() || self.is_same_history(stored).await?) {
             // A replica publishes only committed batches, so they stay valid whatever has happened
             // to its files since.
-            return Ok(union(stored, &remote.manifest.borrow()));
+            return Ok(union_of_manifests(stored, &remote.manifest.borrow()));
         }
         let offset = match merged {
             Ok(merged) => return Ok(merged),
@@ -151,7 +151,7 @@ impl<P: Platform> UploadRound<'_, P> {
         // Durably record where the logs diverge, because retention will eventually delete the local
         // files that reveal it.
         if let Some(other) = stored.segments.last() {
-            log.record_fork(Fork { offset, epoch: other.last_timestamp.saturating_add(1) }).await?;
+            log.record_history_fork(Fork { offset, epoch: other.last_timestamp.saturating_add(1) }).await?;
         }
         Err(TierError::Diverged { offset })
     }
@@ -162,7 +162,7 @@ impl<P: Platform> UploadRound<'_, P> {
     async fn is_same_history(&self, stored: &RemoteManifest) -> Result<bool, TierError> {
         let log = self.log;
         let is_excluded = |s: &RemoteSegment| {
-            log.forks().iter().any(|fork| fork.excludes(s.end, s.last_timestamp))
+            log.history_forks().iter().any(|fork| fork.excludes(s.end, s.last_timestamp))
         };
         if stored.is_ended || stored.segments.iter().any(is_excluded) {
             return Ok(false);
@@ -177,15 +177,15 @@ impl<P: Platform> UploadRound<'_, P> {
             return Err(behind);
         }
         let Some(last) = stored.segments.iter().rfind(|s| s.bytes > 0) else { return Ok(true) };
-        let audit = self.tier.audit(log.object(*last), &log.no_rate_limit()).await?;
+        let audit = self.tier.audit(log.segment_object(*last), &log.throttle_that_never_delays()).await?;
         let Some(theirs) = audit.runs.last().map(|run| run.last_header) else { return Ok(true) };
-        if theirs.base_offset < log.segments.borrow().first() {
+        if theirs.base_offset < log.segments.borrow().first_base_offset() {
             // No local file will ever hold that batch, and reads from the bucket are waiting for
             // this comparison, so assume the same history.
             return Ok(true);
         }
         let is_visible = stored.end() <= log.visible_end();
-        match self.local_batches(theirs.base_offset).await? {
+        match self.read_local_batches(theirs.base_offset).await? {
             Ok(ours) if ours[0].0 == theirs => Ok(true),
             // A batch above the visible end may still be truncated.
             _ if !is_visible => Err(behind),
@@ -201,31 +201,31 @@ impl<P: Platform> UploadRound<'_, P> {
         remote: Option<u64>,
     ) -> Result<(), TierError> {
         let (log, tiering) = (self.log, self.tiering);
-        let (trimmed, durable) = (log.end.extent().start, log.end.durable());
-        let start = remote.unwrap_or(u64::MAX).min(manifest.bounds().local_start).max(trimmed);
+        let (trimmed, durable) = (log.writer_view.extent().start, log.writer_view.durable());
+        let start = remote.unwrap_or(u64::MAX).min(manifest.bounds().local_start_offset).max(trimmed);
         log.dir
             .commit_manifest(
                 manifest,
-                ManifestBounds { mark: durable, ..manifest.bounds() }.starting_at(start),
+                ManifestBounds { durable_mark: durable, ..manifest.bounds() }.starting_at(start),
             )
             .await?;
-        log.host().raise_start(start);
+        log.partition().raise_start_offset(start);
         tiering.remote.manifest.borrow_mut().trim(start);
-        tiering.update(|state| state.is_start_unknown = false);
+        tiering.update(|state| state.is_start_offset_unknown = false);
         tiering.update(|state| state.manifest_copy_requests.requested += 1);
         Ok(())
     }
 
-    pub(super) async fn local_log(&self) -> LocalLog {
+    pub(super) async fn describe_local_log(&self) -> LocalLog {
         let (view, mut sealed) = (&self.log.view, self.log.local_segments().await);
         // A segment may have been sealed meanwhile.
-        while sealed.last().is_some_and(|last| last.end_offset < view.segments.borrow().active()) {
+        while sealed.last().is_some_and(|last| last.end_offset < view.segments.borrow().active_base_offset()) {
             sealed = self.log.local_segments().await;
         }
         let segments = view.segments.borrow();
         let describe = |sealed: &SealedSegment| {
             let info = segments.sealed_info(sealed.first_offset);
-            let ours = info.filter(|_| sealed.first_offset >= view.foreign.end());
+            let ours = info.filter(|_| sealed.first_offset >= view.foreign_timestamps.end_offset());
             LocalSegment {
                 base: sealed.first_offset,
                 end: sealed.end_offset,
@@ -234,8 +234,8 @@ impl<P: Platform> UploadRound<'_, P> {
                 has_damaged_end: info.is_none() && sealed.bytes.is_some(),
             }
         };
-        sealed.retain(|sealed| sealed.first_offset >= segments.first());
+        sealed.retain(|sealed| sealed.first_offset >= segments.first_base_offset());
         let sealed = sealed.iter().map(describe).collect();
-        LocalLog { sealed, active_base: segments.active(), forks: self.log.forks() }
+        LocalLog { sealed, active_base: segments.active_base_offset(), forks: self.log.history_forks() }
     }
 }

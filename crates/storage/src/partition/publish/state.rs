@@ -9,46 +9,46 @@ use crate::tier::{BucketRole, TierError, has_elapsed};
 /// How long appends to a partition that was just opened wait for the object store to respond, and
 /// for this node to claim ownership of the bucket. The time is counted from the opening, and
 /// includes time in the job queue, so the wait does not grow with the number of partitions.
-pub(super) const START_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_MIN: Duration = Duration::from_millis(200);
-const RETRY_MAX: Duration = Duration::from_secs(10);
+pub(super) const STARTUP_BUCKET_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Default, Clone, Copy)]
 pub(in crate::partition) struct PartitionTieringState {
     /// When the partition was opened, on the monotonic clock.
     opened_us: u64,
     /// Whether a request has had to wait until the bucket's end offset is read.
-    pub(super) is_probe_awaited: bool,
+    pub(super) is_request_waiting_for_bucket_probe: bool,
     /// Whether a probe job, urgent or not, is reading the bucket's manifest.
-    pub(super) is_probing: bool,
-    pub(super) bucket_end: BucketEnd,
+    pub(super) is_probing_bucket: bool,
+    pub(super) bucket_end: BucketEndComparison,
     pub(super) is_diverged: bool,
     /// The offset below which the bucket's manifest has listed the segments during this run. Only
     /// those segments may be evicted.
-    pub(super) confirmed_end: u64,
+    pub(super) confirmed_published_end_offset: u64,
     /// The objects below this offset were just verified. The next local job evicts their files, or
     /// resets this to 0.
-    pub(super) verified_end: u64,
+    pub(super) eviction_verified_end_offset: u64,
     /// Requests to store the local copy of the bucket's manifest.
     pub(super) manifest_copy_requests: RequestCounter,
     /// Requests to read the bucket's manifest again.
     pub(super) manifest_check_requests: RequestCounter,
     /// The local manifest was lost, so only the bucket knows where the log begins.
-    pub(in crate::partition) is_start_unknown: bool,
+    pub(in crate::partition) is_start_offset_unknown: bool,
     /// Whether no consumer offsets were found on the disk, so that they must be restored from the
     /// bucket.
-    pub(in crate::partition) lacks_offsets: bool,
+    pub(in crate::partition) lacks_consumer_offsets: bool,
     pub(super) has_checked_for_missing_files: bool,
     jobs: [JobState; TierJob::ALL.len()],
 }
 
 /// Where the bucket's log ends, compared with the local log.
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
-pub(super) enum BucketEnd {
+pub(super) enum BucketEndComparison {
     NotProbed,
     /// The bucket's manifest is lost, so the first round must list the objects.
     ManifestLost,
-    Ahead,
+    AheadOfLocalLog,
     /// The store failed during the probe. Unless the data directory is known to be outdated,
     /// appends continue until the ends can be compared.
     ProbeFailed,
@@ -74,14 +74,14 @@ pub(super) struct JobState {
     /// Whether the job is queued or running.
     pub(super) is_queued: bool,
     /// Consecutive failures.
-    pub(super) failures: u32,
-    failed_us: u64,
+    pub(super) consecutive_failures: u32,
+    last_failure_us: u64,
     has_disk_error: bool,
 }
 
 impl PartitionTieringState {
     pub(super) fn new(opened_us: u64, is_start_unknown: bool) -> PartitionTieringState {
-        PartitionTieringState { opened_us, is_start_unknown, ..PartitionTieringState::default() }
+        PartitionTieringState { opened_us, is_start_offset_unknown: is_start_unknown, ..PartitionTieringState::default() }
     }
 
     pub(super) fn job(&self, job: TierJob) -> JobState {
@@ -89,22 +89,22 @@ impl PartitionTieringState {
     }
 
     /// The time until appends stop waiting for the bucket.
-    pub(super) fn until_deadline(&self, monotonic_us: u64) -> Duration {
-        START_TIMEOUT.saturating_sub(Duration::from_micros(monotonic_us.abs_diff(self.opened_us)))
+    pub(super) fn time_until_startup_deadline(&self, monotonic_us: u64) -> Duration {
+        STARTUP_BUCKET_TIMEOUT.saturating_sub(Duration::from_micros(monotonic_us.abs_diff(self.opened_us)))
     }
 
     /// Whether the bucket's end offset should be read. A failed read is normally not repeated,
     /// because the next upload round reads the manifest anyway. A fenced node runs no upload
     /// rounds, so it does repeat the read.
-    pub(super) fn needs_probe(&self, role: BucketRole) -> bool {
-        let is_repeated = self.bucket_end == BucketEnd::ProbeFailed && role == BucketRole::Fenced;
-        role != BucketRole::ReadOnly && (self.bucket_end == BucketEnd::NotProbed || is_repeated)
+    pub(super) fn needs_bucket_probe(&self, role: BucketRole) -> bool {
+        let is_repeated = self.bucket_end == BucketEndComparison::ProbeFailed && role == BucketRole::Fenced;
+        role != BucketRole::ReadOnly && (self.bucket_end == BucketEndComparison::NotProbed || is_repeated)
     }
 
     /// False while `job` is queued, or backs off after a failure.
     pub(super) fn may_queue(&self, job: TierJob, now_us: u64) -> bool {
-        let JobState { is_queued, failures, failed_us, .. } = self.job(job);
-        let pause = (RETRY_MIN * (1 << failures.min(8)) / 2).min(RETRY_MAX);
+        let JobState { is_queued, consecutive_failures: failures, last_failure_us: failed_us, .. } = self.job(job);
+        let pause = (RETRY_DELAY_MIN * (1 << failures.min(8)) / 2).min(RETRY_DELAY_MAX);
         !is_queued && (failures == 0 || has_elapsed(pause, failed_us, now_us))
     }
 
@@ -124,12 +124,12 @@ impl PartitionTieringState {
         (state.is_queued, state.has_disk_error) = (false, matches!(result, Err(TierError::Io(_))));
         match result {
             Ok(()) => {
-                state.failures = 0;
-                self.is_diverged &= job != TierJob::Remote;
+                state.consecutive_failures = 0;
+                self.is_diverged &= job != TierJob::UpdateBucket;
             }
             Err(TierError::Closed) => {}
             Err(error) => {
-                (state.failures, state.failed_us) = (state.failures.saturating_add(1), now_us);
+                (state.consecutive_failures, state.last_failure_us) = (state.consecutive_failures.saturating_add(1), now_us);
                 self.is_diverged |= matches!(error, TierError::Diverged { .. });
             }
         }
@@ -145,11 +145,11 @@ impl PartitionTieringState {
         monotonic_us: u64,
     ) -> [(Condition, bool); 4] {
         let (job, is_early) =
-            (self.job(TierJob::Remote), !self.until_deadline(monotonic_us).is_zero());
+            (self.job(TierJob::UpdateBucket), !self.time_until_startup_deadline(monotonic_us).is_zero());
         // Whether the comparison with the bucket is still expected to happen. A slow or failing
         // local disk only delays it.
-        let is_expected = if job.failures == 0 {
-            job.is_queued || is_early || self.bucket_end == BucketEnd::NotProbed
+        let is_expected = if job.consecutive_failures == 0 {
+            job.is_queued || is_early || self.bucket_end == BucketEndComparison::NotProbed
         } else {
             job.has_disk_error
         };
@@ -157,12 +157,12 @@ impl PartitionTieringState {
             // A directory that was restored as read-only never writes to the bucket, so it does not
             // matter whether the bucket is ahead. For a fenced node it does, because that node may
             // later take the bucket over.
-            (BucketEnd::NotAhead, _) | (_, BucketRole::ReadOnly) => (false, false),
-            (BucketEnd::Ahead, BucketRole::Undecided) => (is_early, !is_early),
-            (BucketEnd::Ahead, BucketRole::Owner | BucketRole::Fenced) => (false, true),
+            (BucketEndComparison::NotAhead, _) | (_, BucketRole::ReadOnly) => (false, false),
+            (BucketEndComparison::AheadOfLocalLog, BucketRole::Undecided) => (is_early, !is_early),
+            (BucketEndComparison::AheadOfLocalLog, BucketRole::Owner | BucketRole::Fenced) => (false, true),
             _ if is_stale => (is_early, !is_early),
-            (BucketEnd::NotProbed | BucketEnd::ManifestLost, _) => (is_early, false),
-            (BucketEnd::ProbeFailed, _) => (false, false),
+            (BucketEndComparison::NotProbed | BucketEndComparison::ManifestLost, _) => (is_early, false),
+            (BucketEndComparison::ProbeFailed, _) => (false, false),
         };
         let may_compare =
             matches!(role, BucketRole::Owner | BucketRole::Undecided) || job.is_queued;

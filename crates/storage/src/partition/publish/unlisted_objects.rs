@@ -9,13 +9,13 @@ use corelog_io::Platform;
 use super::upload_round::UploadRound;
 use crate::partition::SealedSegment;
 use crate::tier::TierError;
-use crate::tier::manifest_merge::{LocalLog, LocalSegment, merge, union};
+use crate::tier::manifest_merge::{LocalLog, LocalSegment, merge_manifests_with_local_log, union_of_manifests};
 use crate::tier::manifest_rebuild::{ObjectListing, upload_id};
 
 impl<P: Platform> UploadRound<'_, P> {
     /// Adds to the manifest `stored` those objects that it does not list, but that hold batches
     /// which would otherwise be missing.
-    pub(super) async fn adopt_unlisted_objects(
+    pub(super) async fn add_unlisted_objects_to_manifest(
         &self,
         stored: &mut RemoteManifest,
         is_lost: bool,
@@ -33,9 +33,9 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let mut listing = ObjectListing::load(&*tier.store, stored.incarnation).await?;
         listing.evicted_end = remote.local_start.get();
-        listing.gaps().filter(|_| !is_repeated).for_each(|(_, gap)| log.gaps.record(gap));
+        listing.accepted_loss_markers().filter(|_| !is_repeated).for_each(|(_, gap)| log.accepted_losses.record(gap));
         let mut all =
-            RemoteManifest { segments: union(stored, &remote.manifest.borrow()), ..stored.clone() };
+            RemoteManifest { segments: union_of_manifests(stored, &remote.manifest.borrow()), ..stored.clone() };
         all.trim(remote.manifest.borrow().start);
         let listed = all.clone();
         listing.replace_damaged_logs(&*tier.store, &mut all).await?;
@@ -47,13 +47,13 @@ impl<P: Platform> UploadRound<'_, P> {
         if is_repeated {
             return Ok(());
         }
-        self.extend_with_needed_objects(&listing, &mut all).await?;
+        self.add_objects_with_batches_missing_locally(&listing, &mut all).await?;
         if is_lost && !listing.log_objects_from(all.end(), all.generation).is_empty() {
-            self.adopt_objects_matching_local_files(&listing, &mut all).await?;
+            self.add_objects_matching_local_files(&listing, &mut all).await?;
         }
         all.segments.retain(|segment| listed.holding(segment.base) != Some(segment));
         (all.start, stored.last_timestamp) = (stored.start, all.last_timestamp);
-        stored.segments = union(stored, &all);
+        stored.segments = union_of_manifests(stored, &all);
         Ok(())
     }
 
@@ -72,18 +72,18 @@ impl<P: Platform> UploadRound<'_, P> {
         drop(known);
         self.tiering.update(|state| state.manifest_copy_requests.requested += 1);
         self.tier.cache.invalidate_partition(stored.incarnation);
-        self.log.replacement_count.update(|count| count + 1);
+        self.log.segment_replacement_count.update(|count| count + 1);
     }
 
     /// Extends the manifest `all` at least up to the last object with batches that the disk lacks.
     /// Local files replace the missing or damaged objects before that object.
-    async fn extend_with_needed_objects(
+    async fn add_objects_with_batches_missing_locally(
         &self,
         listing: &ObjectListing,
         all: &mut RemoteManifest,
     ) -> Result<(), TierError> {
         let (log, store) = (self.log, &*self.tier.store);
-        let local = self.local_log().await;
+        let local = self.describe_local_log().await;
         // Drop the last entry if the local file extends beyond it. The local copy of the manifest
         // may be outdated, and recovery may since have appended to that segment.
         all.segments.pop_if(|last| {
@@ -91,7 +91,7 @@ impl<P: Platform> UploadRound<'_, P> {
             is_ours && !log.shared.has_replicas() && local.extends_beyond(last)
         });
         let logs = listing.log_objects_from(all.end(), all.generation);
-        let Some(needed) = self.last_needed_object(&logs, &local).await? else { return Ok(()) };
+        let Some(needed) = self.last_object_with_batches_missing_locally(&logs, &local).await? else { return Ok(()) };
         let first = local.sealed.first().map_or(local.active_base, |first| first.base);
         let bases: BTreeSet<u64> = logs.iter().map(|object| object.base).collect();
         let last = bases.range(..local.active_base.min(needed + 1)).next_back();
@@ -107,12 +107,12 @@ impl<P: Platform> UploadRound<'_, P> {
             // uploaded object would match its local file, and a later comparison would wrongly
             // conclude that the objects before it belong to this log too.
             if self.generation.is_none()
-                || merge(all, &self.remote.manifest.borrow(), &local).is_err()
+                || merge_manifests_with_local_log(all, &self.remote.manifest.borrow(), &local).is_err()
             {
                 end = file.base;
                 break;
             }
-            all.segments.extend(self.upload_as_substitute(file, &bases).await?);
+            all.segments.extend(self.upload_file_in_place_of_object(file, &bases).await?);
         }
         listing.extend_manifest(store, all, end).await
     }
@@ -120,21 +120,21 @@ impl<P: Platform> UploadRound<'_, P> {
     /// Extends the manifest `all` with the objects that match local files. A new manifest without
     /// these objects would orphan them, and leave the files without a second copy until they are
     /// uploaded again.
-    async fn adopt_objects_matching_local_files(
+    async fn add_objects_matching_local_files(
         &self,
         listing: &ObjectListing,
         all: &mut RemoteManifest,
     ) -> Result<(), TierError> {
         let UploadRound { log, tier, remote, .. } = *self;
-        let local = self.local_log().await;
+        let local = self.describe_local_log().await;
         let logs = listing.log_objects_from(all.end(), all.generation);
         let bases: BTreeSet<u64> = logs.iter().map(|object| object.base).collect();
         let marked = log.checkpoints.stored_mark().segment;
-        let last = bases.range(..marked.min(log.visible.get())).next_back();
+        let last = bases.range(..marked.min(log.visible_end_limit.get())).next_back();
         loop {
             let mut longer = all.clone();
             listing.extend_manifest(&*tier.store, &mut longer, 0).await?;
-            if longer.end() > marked || merge(&longer, &remote.manifest.borrow(), &local).is_err() {
+            if longer.end() > marked || merge_manifests_with_local_log(&longer, &remote.manifest.borrow(), &local).is_err() {
                 return Ok(());
             }
             *all = longer;
@@ -143,7 +143,7 @@ impl<P: Platform> UploadRound<'_, P> {
                 local.sealed.iter().find(|it| it.end > all.end()).filter(|it| it.base >= all.end());
             let file = file.filter(|file| self.generation.is_some() && Some(&file.end) <= last);
             let Some(file) = file else { return Ok(()) };
-            let Some(uploaded) = self.upload_as_substitute(file, &bases).await? else {
+            let Some(uploaded) = self.upload_file_in_place_of_object(file, &bases).await? else {
                 return Ok(());
             };
             all.segments.push(uploaded);
@@ -151,16 +151,16 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     /// The first offset of the last of `logs` that may hold batches which the disk lacks.
-    async fn last_needed_object(
+    async fn last_object_with_batches_missing_locally(
         &self,
         logs: &[RemoteSegment],
         local: &LocalLog,
     ) -> Result<Option<u64>, TierError> {
-        let end = self.log.end.appended();
+        let end = self.log.writer_view.appended();
         for object in logs.iter().rev() {
             let is_needed = match local.containing(object.base) {
                 Some(file) if file.base == object.base => {
-                    !self.log.has_all_intact(file.base..file.end).await?
+                    !self.log.are_offsets_intact_on_disk(file.base..file.end).await?
                 }
                 Some(file) => file.has_damaged_end,
                 None => {
@@ -177,7 +177,7 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     /// Uploads `file`, unless it is damaged and one of the `objects` begins at its offset.
-    async fn upload_as_substitute(
+    async fn upload_file_in_place_of_object(
         &self,
         file: &LocalSegment,
         objects: &BTreeSet<u64>,
@@ -186,10 +186,10 @@ impl<P: Platform> UploadRound<'_, P> {
         // object begins.
         let next = objects.range(file.base + 1..file.end).next().filter(|_| file.has_damaged_end);
         let end_offset = next.copied().unwrap_or(file.end);
-        if objects.contains(&file.base) && !self.log.has_all_intact(file.base..end_offset).await? {
+        if objects.contains(&file.base) && !self.log.are_offsets_intact_on_disk(file.base..end_offset).await? {
             return Ok(None);
         }
-        let last_timestamp = file.last_timestamp.unwrap_or(self.log.end.extent().last_timestamp);
+        let last_timestamp = file.last_timestamp.unwrap_or(self.log.writer_view.extent().last_timestamp);
         let (first_offset, bytes) = (file.base, file.bytes);
         let sealed = SealedSegment { first_offset, end_offset, bytes, last_timestamp };
         self.upload_segment(&sealed, self.writable_generation()?).await.map(Some)

@@ -22,35 +22,35 @@ use crate::read::{self, From, PollQuery, ReaderKind};
 use crate::segment::audit::offsets_of;
 use crate::tier::{TierError, has_elapsed};
 
-const READ_BYTES: usize = 1 << 20;
+const READ_CHUNK_BYTES: usize = 1 << 20;
 /// An object is built in memory, so no batch is fetched for it once it has this many bytes.
-const OBJECT_BYTES: usize = 8 << 20;
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const TARGET_OBJECT_BYTES: usize = 8 << 20;
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// After an attempt that rewrites nothing, the pause is at least this multiple of the attempt's
-/// duration, up to `DUTY_CYCLE_PAUSE_MAX`.
-const DUTY_CYCLE_PAUSE_FACTOR: u32 = 20;
-const DUTY_CYCLE_PAUSE_MAX: Duration = Duration::from_secs(600);
+/// duration, up to `BACKOFF_AFTER_SLOW_ATTEMPT_MAX`.
+const BACKOFF_TO_ATTEMPT_DURATION_RATIO: u32 = 20;
+const BACKOFF_AFTER_SLOW_ATTEMPT_MAX: Duration = Duration::from_secs(600);
 
 /// The delay before the next attempt to upload the offsets that the bucket lacks.
 #[derive(Default)]
 pub(super) struct Backoff {
-    since_us: u64,
+    last_attempt_us: u64,
     pause: Duration,
 }
 
 impl Backoff {
     /// Returns the visible offset ranges to upload now: those of damaged objects, and holes between
     /// objects.
-    pub(super) fn due_ranges<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<Range<u64>> {
+    pub(super) fn offset_ranges_due_for_upload<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<Range<u64>> {
         let Tiering { log, repairer, tier, .. } = tiering;
-        if !log.shared.has_replicas() || !has_elapsed(self.pause, self.since_us, tier.now_us()) {
+        if !log.shared.has_replicas() || !has_elapsed(self.pause, self.last_attempt_us, tier.now_us()) {
             return Vec::new();
         }
         let has_peers = repairer.has_peers();
-        let (mut due, files) = (log.bucket_holes(has_peers), log.segments.borrow());
-        let limit = log.visible.get().min(log.checkpoints.stored_mark().segment);
-        due.retain(|it| it.end <= limit && (has_peers || it.end > files.first()));
+        let (mut due, files) = (log.offsets_missing_from_bucket(has_peers), log.segments.borrow());
+        let limit = log.visible_end_limit.get().min(log.checkpoints.stored_mark().segment);
+        due.retain(|it| it.end <= limit && (has_peers || it.end > files.first_base_offset()));
         due
     }
 }
@@ -58,34 +58,34 @@ impl Backoff {
 impl<P: Platform> UploadRound<'_, P> {
     /// Uploads the offset ranges that are missing or damaged in the bucket, except those where no
     /// batch can be recovered.
-    pub(super) async fn refill(&mut self) -> Result<(), TierError> {
-        let due = self.state.refill_backoff.due_ranges(self.tiering);
+    pub(super) async fn upload_missing_ranges(&mut self) -> Result<(), TierError> {
+        let due = self.state.reupload_backoff.offset_ranges_due_for_upload(self.tiering);
         if due.is_empty() {
             return Ok(());
         }
         let (began_us, mut rewritten) = (self.tier.now_us(), 0);
         for offsets in due {
-            if rewritten < MAX_SEGMENTS_PER_ROUND && self.is_worth_rewriting(&offsets).await? {
-                self.rewrite(offsets).await?;
+            if rewritten < MAX_SEGMENTS_PER_ROUND && self.should_reupload(&offsets).await? {
+                self.reupload_and_publish(offsets).await?;
                 rewritten += 1;
             }
         }
         let since_us = self.tier.now_us();
-        let rest = DUTY_CYCLE_PAUSE_MAX.min(
-            Duration::from_micros(since_us.saturating_sub(began_us)) * DUTY_CYCLE_PAUSE_FACTOR,
+        let rest = BACKOFF_AFTER_SLOW_ATTEMPT_MAX.min(
+            Duration::from_micros(since_us.saturating_sub(began_us)) * BACKOFF_TO_ATTEMPT_DURATION_RATIO,
         );
-        let pause = (2 * self.state.refill_backoff.pause).clamp(PAUSE_MIN, PAUSE_MAX).max(rest);
-        self.state.refill_backoff =
-            Backoff { since_us, pause: if rewritten > 0 { PAUSE_MIN } else { pause } };
+        let pause = (2 * self.state.reupload_backoff.pause).clamp(BACKOFF_MIN, BACKOFF_MAX).max(rest);
+        self.state.reupload_backoff =
+            Backoff { last_attempt_us: since_us, pause: if rewritten > 0 { BACKOFF_MIN } else { pause } };
         Ok(())
     }
 
     /// Whether `offsets` should be uploaded again. That is so if they have no object, or if another
     /// copy has a batch that their object lacks. It is also so if the object is marked as damaged
     /// but turns out to hold every batch, because a new upload clears that mark.
-    pub(super) async fn is_worth_rewriting(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
+    pub(super) async fn should_reupload(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
         let Some(listed) = self.log.published_segment(offsets.start) else { return Ok(true) };
-        let audit = self.tier.audit(self.log.object(listed), &self.log.no_rate_limit()).await?;
+        let audit = self.tier.audit(self.log.segment_object(listed), &self.log.throttle_that_never_delays()).await?;
         let mut is_refused = true;
         for lost in audit.lost_offsets(offsets.clone()) {
             let mut gap = GapFetcher::new(self.repairer, lost.clone());
@@ -93,10 +93,10 @@ impl<P: Platform> UploadRound<'_, P> {
             if gap.next_available_after(lost.start).await < lost.end {
                 return Ok(true);
             }
-            is_refused = is_refused && self.repairer.is_refusal_final(&lost, &why).await;
+            is_refused = is_refused && self.repairer.is_source_error_final(&lost, &why).await;
         }
         if is_refused {
-            self.repairer.count_object_refusal(offsets);
+            self.repairer.count_failed_object_repair(offsets);
         }
         Ok(audit.lost_offsets(offsets.clone()).next().is_none())
     }
@@ -104,9 +104,9 @@ impl<P: Platform> UploadRound<'_, P> {
     /// Uploads and publishes new objects for `offsets`, which are either one published segment or a
     /// hole. The objects hold every batch that is intact on the disk or in the bucket, or that
     /// another replica supplies.
-    pub(super) async fn rewrite(&mut self, offsets: Range<u64>) -> Result<(), TierError> {
+    pub(super) async fn reupload_and_publish(&mut self, offsets: Range<u64>) -> Result<(), TierError> {
         let (tier, mut objects) = (self.tier, Vec::new());
-        self.state.is_swept = false;
+        self.state.is_garbage_scan_current = false;
         if let Err(error) = Box::pin(self.upload_range(offsets.clone(), &mut objects)).await {
             // Delete the partial uploads now, because garbage collection keeps them while the range
             // is damaged.
@@ -136,22 +136,22 @@ impl<P: Platform> UploadRound<'_, P> {
         let (log, tier, mut next) = (self.log, self.tier, offsets.start);
         let mut gap = GapFetcher::new(self.repairer, offsets.clone());
         while next < offsets.end {
-            let _permit = tier.acquire_buffer_permit(OBJECT_BYTES).await;
+            let _permit = tier.acquire_buffer_permit(TARGET_OBJECT_BYTES).await;
             // End the object at a file boundary, because a file can be evicted only if an object
             // ends where it does.
-            let end = log.segments.borrow().after(next).unwrap_or(u64::MAX).min(offsets.end);
+            let end = log.segments.borrow().next_base_offset(next).unwrap_or(u64::MAX).min(offsets.end);
             let (base, mut bytes, mut last_timestamp) = (next, Vec::new(), 0);
-            while next < end && bytes.len() < OBJECT_BYTES {
+            while next < end && bytes.len() < TARGET_OBJECT_BYTES {
                 self.writable_generation()?;
-                let batches = match self.local_or_bucket_batches(next).await? {
+                let batches = match self.read_local_or_bucket_batches(next).await? {
                     Ok(batches) => batches,
                     Err(_) if let Ok(batches) = gap.fetch(next).await => batches,
                     Err(_) if next > base => break,
                     Err(resume) => {
                         next = gap.next_available_after(next).await.min(resume).min(end);
-                        last_timestamp = match self.local_or_bucket_batches(next).await? {
+                        last_timestamp = match self.read_local_or_bucket_batches(next).await? {
                             Ok(later) => later[0].0.base_timestamp,
-                            Err(_) => log.end.extent().last_timestamp,
+                            Err(_) => log.writer_view.extent().last_timestamp,
                         };
                         break;
                     }
@@ -167,23 +167,23 @@ impl<P: Platform> UploadRound<'_, P> {
             let (end, generation) = (next, self.writable_generation()?);
             let segment =
                 RemoteSegment { base, end, generation, last_timestamp, ..Default::default() };
-            objects.push(tier.upload_from_memory(log.object(segment), bytes.into()).await?);
+            objects.push(tier.upload_from_memory(log.segment_object(segment), bytes.into()).await?);
         }
         Ok(())
     }
 
     /// Reads the batches at `offset` from the disk or the bucket. If neither has them, the inner
     /// `Err` is the next offset that either may have.
-    async fn local_or_bucket_batches(
+    async fn read_local_or_bucket_batches(
         &self,
         offset: u64,
     ) -> Result<Result<Batches, u64>, TierError> {
-        let resume = match self.local_batches(offset).await? {
+        let resume = match self.read_local_batches(offset).await? {
             Ok(batches) => return Ok(Ok(batches)),
             Err(resume) => resume,
         };
         let read = loop {
-            match read::read_published(self.log, self.remote, offset, READ_BYTES).await {
+            match read::read_batches_from_bucket(self.log, self.remote, offset, READ_CHUNK_BYTES).await {
                 Err(PollError::Fetching) => {
                     self.tier.platform.clock().sleep(Duration::from_millis(5)).await
                 }
@@ -191,35 +191,35 @@ impl<P: Platform> UploadRound<'_, P> {
             }
             self.writable_generation()?;
         };
-        Ok(self.verify_read_result(read, offset)?.map_err(|next| next.min(resume)))
+        Ok(self.verified_batches_or_resume_offset(read, offset)?.map_err(|next| next.min(resume)))
     }
 
-    /// Like `local_or_bucket_batches`, but reads only from the disk.
-    pub(super) async fn local_batches(
+    /// Like `read_local_or_bucket_batches`, but reads only from the disk.
+    pub(super) async fn read_local_batches(
         &self,
         offset: u64,
     ) -> Result<Result<Batches, u64>, TierError> {
         let view = &self.log.view;
         let (start, end) =
             view.readable_range(ReaderKind::Replicator).map_err(|_| TierError::Closed)?;
-        let first = view.segments.borrow().first().max(start);
+        let first = view.segments.borrow().first_base_offset().max(start);
         if !(first..end).contains(&offset) {
             return Ok(Err(if offset < first { first } else { u64::MAX }));
         }
-        let query = PollQuery::new(From::Offset(offset), u32::MAX, READ_BYTES);
-        let replaced = self.log.replacement_count.get();
+        let query = PollQuery::new(From::Offset(offset), u32::MAX, READ_CHUNK_BYTES);
+        let replaced = self.log.segment_replacement_count.get();
         let read = Box::pin(read::poll(view, query, ReaderKind::Replicator, start, end)).await;
-        if self.log.replacement_count.get() != replaced {
+        if self.log.segment_replacement_count.get() != replaced {
             // The poll may have cached a file that a repair has replaced meanwhile.
             view.invalidate_sealed_caches();
             return Err(TierError::Closed);
         }
         let read =
             read.map(|it| it.pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>().concat().into());
-        self.verify_read_result(read, offset)
+        self.verified_batches_or_resume_offset(read, offset)
     }
 
-    fn verify_read_result(
+    fn verified_batches_or_resume_offset(
         &self,
         read: Result<Bytes, PollError>,
         offset: u64,
@@ -227,7 +227,7 @@ impl<P: Platform> UploadRound<'_, P> {
         match read {
             Ok(bytes) => Ok(verified_batches(self.log.location.partition_id, &bytes, offset)
                 .map_err(|_| offset + 1)),
-            Err(error) if let Some((_, resume)) = self.log.damage_location(&error) => {
+            Err(error) if let Some((_, resume)) = self.log.damaged_segment_and_resume_offset(&error) => {
                 Ok(Err(resume.unwrap_or(u64::MAX).max(offset + 1)))
             }
             Err(error) => Err(TierError::unavailable(error.to_string())),

@@ -20,7 +20,7 @@ use corelog_io::store::{StoreErrorKind, Version};
 use corelog_io::task::join_all;
 use corelog_io::{IoError, IoOp, Open, Platform};
 
-use super::state::BucketEnd;
+use super::state::BucketEndComparison;
 use super::verify::LostObjectChecks;
 use super::{Tiering, upload_missing};
 use crate::notice::Notice;
@@ -44,17 +44,17 @@ pub(super) struct PublisherState {
     /// after a write with an unknown result.
     pub(super) stored_manifest: Option<StoredManifest>,
     /// The segments that were uploaded, and are not yet known to be in the bucket's manifest.
-    pub(super) pending_segments: Vec<RemoteSegment>,
+    pub(super) unpublished_uploads: Vec<RemoteSegment>,
     /// Whether no object has become garbage since the last listing of the bucket.
-    pub(super) is_swept: bool,
+    pub(super) is_garbage_scan_current: bool,
     /// Whether the last listing found objects that the manifest does not list, and that the next
     /// upload may turn into garbage.
-    pub(super) has_unlisted_objects: bool,
+    pub(super) has_objects_not_in_manifest: bool,
     /// The accepted losses that the last scan for garbage stored in the bucket, or `None` until a
     /// scan succeeds.
-    pub(super) gaps: Option<Vec<Range<u64>>>,
+    pub(super) accepted_losses_in_bucket: Option<Vec<Range<u64>>>,
     pub(super) garbage: Garbage,
-    pub(super) refill_backoff: upload_missing::Backoff,
+    pub(super) reupload_backoff: upload_missing::Backoff,
     pub(super) lost_object_checks: LostObjectChecks,
 }
 
@@ -64,8 +64,8 @@ pub(super) struct StoredManifest {
     /// The object version for conditional writes, or `None` if the bucket has no manifest.
     pub(super) version: Option<Version>,
     pub(super) sequence: u64,
-    pub(super) start: u64,
-    pub(super) offsets_checksum: u64,
+    pub(super) start_offset: u64,
+    pub(super) consumer_offsets_checksum: u64,
     pub(super) written_at_us: u64,
     /// Whether the manifest must be rewritten, because it lacks segments or lists unwanted ones.
     pub(super) is_outdated: bool,
@@ -73,11 +73,11 @@ pub(super) struct StoredManifest {
     pub(super) is_written_by_this_run: bool,
     /// The manifest's segments, while this node's ownership of the bucket is not confirmed yet.
     /// Until it is, they stay in the manifest even if retention deletes them locally.
-    pub(super) inherited: Option<Vec<RemoteSegment>>,
+    pub(super) segments_kept_until_ownership_confirmed: Option<Vec<RemoteSegment>>,
 }
 
 impl<P: Platform> Tiering<P> {
-    pub(super) fn is_round_due(&self) -> bool {
+    pub(super) fn is_upload_round_due(&self) -> bool {
         let Tiering { log, tier, remote, .. } = self;
         let (publisher, state) = (self.publisher.borrow(), self.state());
         if self.generation().is_none() {
@@ -85,50 +85,50 @@ impl<P: Platform> Tiering<P> {
         }
         let (known, segments) = (remote.manifest.borrow(), log.segments.borrow());
         let Some(stored) = &publisher.stored_manifest else {
-            return segments.active() > 0
-                || log.awaits_offsets.get()
+            return segments.active_base_offset() > 0
+                || log.awaits_consumer_offset_restore.get()
                 || state.manifest_check_requests.is_pending()
-                || matches!(state.bucket_end, BucketEnd::Ahead | BucketEnd::ProbeFailed);
+                || matches!(state.bucket_end, BucketEndComparison::AheadOfLocalLog | BucketEndComparison::ProbeFailed);
         };
         // In reverse order, the first entry is the segment that holds the visible end. The second
         // is the newest segment that is sealed and wholly visible.
         let mut visible =
-            segments.first_offsets().rev().skip_while(|base| *base > log.visible.get());
+            segments.first_offsets().rev().skip_while(|base| *base > log.visible_end_limit.get());
         visible.nth(1).is_some_and(|last| last >= known.end())
             || self.must_publish(stored)
             || state.manifest_check_requests.is_pending()
             || state.is_diverged
-            || !remote.evicted_with_file.borrow().is_empty()
+            || !remote.evicted_segments_with_local_file.borrow().is_empty()
             || remote.suspect_segments.borrow().values().any(|known| *known != DamageState::Lost)
-            || self.evictable_end(u64::MAX).is_some_and(|due| due > state.verified_end)
+            || self.evictable_end_offset(u64::MAX).is_some_and(|due| due > state.eviction_verified_end_offset)
             || !publisher.lost_object_checks.due_segments(self).is_empty()
-            || !publisher.refill_backoff.due_ranges(self).is_empty()
-            || publisher.gaps != Some(log.gaps.accepted())
+            || !publisher.reupload_backoff.offset_ranges_due_for_upload(self).is_empty()
+            || publisher.accepted_losses_in_bucket != Some(log.accepted_losses.offset_ranges())
             || match publisher.garbage.keys.is_empty() {
-                true => !publisher.is_swept,
+                true => !publisher.is_garbage_scan_current,
                 false => {
                     has_elapsed(tier.config.delete_after, publisher.garbage.since_us, tier.now_us())
-                        && log.deletion_permit(DeletionReason::Garbage).is_ok()
+                        && log.deletion_permit(DeletionReason::GarbageCollection).is_ok()
                 }
             }
     }
 
     fn must_publish(&self, stored: &StoredManifest) -> bool {
         let has_changed =
-            |offsets: Vec<_>| stored.offsets_checksum != offsets_checksum_of(&offsets);
+            |offsets: Vec<_>| stored.consumer_offsets_checksum != offsets_checksum_of(&offsets);
         stored.is_outdated
-            || match stored.inherited {
+            || match stored.segments_kept_until_ownership_confirmed {
                 Some(_) => !self.tier.ownership.is_provisional(),
-                None => stored.start < self.remote.manifest.borrow().start,
+                None => stored.start_offset < self.remote.manifest.borrow().start,
             }
             || (has_elapsed(
                 self.tier.config.offsets_every,
                 stored.written_at_us,
                 self.tier.now_us(),
-            ) && self.log.host().consumer_offset_entries().is_some_and(has_changed))
+            ) && self.log.partition().consumer_offset_entries().is_some_and(has_changed))
     }
 
-    pub(super) async fn run_round(self: &Rc<Self>) -> Result<(), TierError> {
+    pub(super) async fn run_upload_round(self: &Rc<Self>) -> Result<(), TierError> {
         let Tiering { log, repairer, tier, remote, .. } = &**self;
         let (generation, checks) = (self.generation(), self.state().manifest_check_requests);
         if generation.is_none() && !remote.is_manifest_awaited() {
@@ -175,43 +175,43 @@ impl<P: Platform> UploadRound<'_, P> {
         if stored.is_outdated {
             self.publish().await?;
         }
-        let returned = Box::pin(self.process_returned_files()).await;
+        let returned = Box::pin(self.process_files_of_evicted_segments()).await;
         // Eviction is prepared before the uploads, so that a full disk does not wait for them.
         let eviction_check = self.verify_for_eviction(u64::MAX).await;
-        let fresh = self.next_upload_offset();
+        let first_new_upload_offset = self.next_upload_offset();
         let uploaded = self.upload().await;
         let is_due = |stored| self.tiering.must_publish(stored);
-        if !self.state.pending_segments.is_empty()
+        if !self.state.unpublished_uploads.is_empty()
             || self.state.stored_manifest.as_ref().is_some_and(is_due)
         {
             self.publish().await?;
         }
         let eviction_check = if eviction_check.is_ok() {
-            self.verify_for_eviction(fresh).await
+            self.verify_for_eviction(first_new_upload_offset).await
         } else {
             eviction_check
         };
-        self.log.forget_disproved_forks().await;
+        self.log.remove_obsolete_history_forks().await;
         let collected = self.collect_garbage().await;
         // Stop if processing the local files of evicted segments failed. The remaining steps read
         // the objects of evicted segments, and such reads would wait until those files are
         // processed.
         returned?;
-        let verified = self.verify_suspects().await;
-        uploaded.and(eviction_check).and(collected).and(verified).and(self.refill().await)
+        let verified = self.verify_possibly_damaged_objects().await;
+        uploaded.and(eviction_check).and(collected).and(verified).and(self.upload_missing_ranges().await)
     }
 
     /// Returns the first offset that has not been uploaded.
     fn next_upload_offset(&self) -> u64 {
         let published = self.remote.manifest.borrow().end();
-        self.state.pending_segments.last().map_or(published, |last| last.end)
+        self.state.unpublished_uploads.last().map_or(published, |last| last.end)
     }
 
     /// Returns the generation to write with, or an error if the partition may no longer write to
     /// the bucket.
     pub(super) fn writable_generation(&self) -> Result<u64, TierError> {
         let is_fenced = self.tier.ownership.is_fenced();
-        self.generation.filter(|_| self.log.may_maintain() && !is_fenced).ok_or(TierError::Closed)
+        self.generation.filter(|_| self.log.is_maintenance_allowed() && !is_fenced).ok_or(TierError::Closed)
     }
 
     /// Records `segments` as published, except for any that retention has deleted meanwhile.
@@ -220,7 +220,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let has_changed = known.segments != segments;
         if segments.iter().any(|new| known.holding(new.base).is_some_and(|old| old != new)) {
             self.tier.cache.invalidate_partition(self.log.location.incarnation);
-            self.log.replacement_count.update(|count| count + 1);
+            self.log.segment_replacement_count.update(|count| count + 1);
         }
         known.segments = segments;
         known.last_timestamp = known.last_timestamp.max(last_timestamp);
@@ -228,34 +228,34 @@ impl<P: Platform> UploadRound<'_, P> {
         known.trim(start);
         let end = known.end();
         drop(known);
-        self.tiering.update(|state| state.confirmed_end = end);
+        self.tiering.update(|state| state.confirmed_published_end_offset = end);
         self.tiering
             .update(|state| state.manifest_copy_requests.requested += u64::from(has_changed));
     }
 
     /// Uploads the next sealed segments. The uploads before the first failure are added to
-    /// `pending_segments`.
+    /// `unpublished_uploads`.
     async fn upload(&mut self) -> Result<(), TierError> {
         let (log, generation) = (self.log, self.writable_generation()?);
         let next = self.next_upload_offset();
         let (mut sealed, mut bytes) = (self.log.local_segments().await, 0);
         // A replica's batches above the visible end may still be truncated.
-        let visible = log.visible.get();
+        let visible = log.visible_end_limit.get();
         sealed.retain(|segment| segment.first_offset >= next && segment.end_offset <= visible);
-        match sealed.iter().position(|segment| self.repairer.expects_repair(segment.first_offset)) {
+        match sealed.iter().position(|segment| self.repairer.expects_repair_from_peers(segment.first_offset)) {
             // The first segment is awaiting a repair. `Closed` ends the upload without reporting a
             // failure, and the next periodic check of the partition tries again.
             Some(0) => return Err(TierError::Closed),
             sound => sealed.truncate(sound.unwrap_or(usize::MAX)),
         }
-        sealed.truncate(MAX_SEGMENTS_PER_ROUND.saturating_sub(self.state.pending_segments.len()));
+        sealed.truncate(MAX_SEGMENTS_PER_ROUND.saturating_sub(self.state.unpublished_uploads.len()));
         sealed.retain(|segment| {
             let fits = bytes < MAX_BYTES_PER_ROUND;
             bytes += segment.bytes.unwrap_or(0);
             fits
         });
         let Some(last) = sealed.last() else { return Ok(()) };
-        let final_end = log.finalize_segments(last.end_offset).await;
+        let final_end = log.make_segments_immutable_below(last.end_offset).await;
         sealed.retain(|segment| segment.end_offset <= final_end);
         if sealed.is_empty() {
             return Err(TierError::Closed);
@@ -263,11 +263,11 @@ impl<P: Platform> UploadRound<'_, P> {
         let results =
             join_all(sealed.iter().map(|segment| self.upload_segment(segment, generation))).await;
         for (segment, result) in sealed.iter().zip(results) {
-            self.state.is_swept &= result.is_ok();
+            self.state.is_garbage_scan_current &= result.is_ok();
             match result {
-                Ok(uploaded) => self.state.pending_segments.push(uploaded),
+                Ok(uploaded) => self.state.unpublished_uploads.push(uploaded),
                 // Retention has deleted the segment meanwhile.
-                Err(_) if segment.first_offset < log.segments.borrow().first() => {}
+                Err(_) if segment.first_offset < log.segments.borrow().first_base_offset() => {}
                 Err(error) => return Err(error),
             }
         }
@@ -281,10 +281,10 @@ impl<P: Platform> UploadRound<'_, P> {
     ) -> Result<RemoteSegment, TierError> {
         let (log, tier, base) = (self.log, self.tier, sealed.first_offset);
         let _permit = tier.acquire_upload_permit().await;
-        let is_returned = self.remote.evicted_with_file.borrow().contains(&base);
+        let is_returned = self.remote.evicted_segments_with_local_file.borrow().contains(&base);
         let is_wanted = || {
             self.writable_generation().is_ok()
-                && (is_returned || base >= log.segments.borrow().first())
+                && (is_returned || base >= log.segments.borrow().first_base_offset())
         };
         let hints = log.stored_index(base).await.entries().to_vec();
         let path = log.log_path(base);
@@ -294,8 +294,8 @@ impl<P: Platform> UploadRound<'_, P> {
         let segment =
             RemoteSegment { base, end, generation, bytes, last_timestamp, ..Default::default() };
         let (file, object) =
-            (log.shared.scheduled_file(IoClass::Upload, file), log.object(segment));
-        let local = UploadSource { file, path: &path, object, hints, is_wanted: &is_wanted };
+            (log.shared.scheduled_file(IoClass::Upload, file), log.segment_object(segment));
+        let local = UploadSource { file, path: &path, object, index_entries: hints, should_continue: &is_wanted };
         is_wanted().then_some(()).ok_or(TierError::Closed)?;
         let uploaded = tier.upload(&local).await?;
         tier.update_stats(|stats| {
@@ -328,23 +328,23 @@ impl<P: Platform> UploadRound<'_, P> {
         let first = manifest.segments.partition_point(|listed| listed.end <= offsets.start);
         let end = manifest.segments.partition_point(|listed| listed.base < offsets.end);
         manifest.segments.splice(first..end, objects);
-        manifest.segments.extend(&self.state.pending_segments);
+        manifest.segments.extend(&self.state.unpublished_uploads);
         let listed = manifest.segments.len();
-        manifest.trim(manifest.start.max(stored.start));
-        let is_provisional = stored.inherited.is_some() && tier.ownership.is_provisional();
-        if let Some(inherited) = stored.inherited.as_ref().filter(|_| is_provisional) {
+        manifest.trim(manifest.start.max(stored.start_offset));
+        let is_provisional = stored.segments_kept_until_ownership_confirmed.is_some() && tier.ownership.is_provisional();
+        if let Some(inherited) = stored.segments_kept_until_ownership_confirmed.as_ref().filter(|_| is_provisional) {
             let trimmed = inherited.partition_point(|segment| segment.end <= manifest.start);
             manifest.segments.splice(..0, inherited[..trimmed].iter().copied());
-            manifest.start = stored.start;
+            manifest.start = stored.start_offset;
         }
         (manifest.generation, manifest.sequence) = (generation, stored.sequence + 1);
         // The log's last timestamp is an upper bound for every batch, including batches that
         // retention has deleted.
-        manifest.last_timestamp = manifest.last_timestamp.max(log.end.extent().last_timestamp);
-        manifest.offsets = log.host().consumer_offset_entries().unwrap_or(manifest.offsets);
-        let has_dropped = manifest.start > stored.start || manifest.segments.len() < listed;
-        let is_confirmed = stored.inherited.is_some() && !is_provisional;
-        self.state.is_swept &= !has_dropped && !is_confirmed && !self.state.has_unlisted_objects;
+        manifest.last_timestamp = manifest.last_timestamp.max(log.writer_view.extent().last_timestamp);
+        manifest.offsets = log.partition().consumer_offset_entries().unwrap_or(manifest.offsets);
+        let has_dropped = manifest.start > stored.start_offset || manifest.segments.len() < listed;
+        let is_confirmed = stored.segments_kept_until_ownership_confirmed.is_some() && !is_provisional;
+        self.state.is_garbage_scan_current &= !has_dropped && !is_confirmed && !self.state.has_objects_not_in_manifest;
         let key = manifest_key(manifest.incarnation);
         let write = tier.store.put_if(&key, manifest.encode().into(), stored.version.as_ref());
         let version = match write.await {
@@ -355,19 +355,19 @@ impl<P: Platform> UploadRound<'_, P> {
             }
             written => written?,
         };
-        self.state.pending_segments.clear();
+        self.state.unpublished_uploads.clear();
         self.state.stored_manifest = Some(StoredManifest {
             version: Some(version),
             sequence: manifest.sequence,
-            start: manifest.start,
-            offsets_checksum: offsets_checksum_of(&manifest.offsets),
+            start_offset: manifest.start,
+            consumer_offsets_checksum: offsets_checksum_of(&manifest.offsets),
             written_at_us: tier.now_us(),
             is_outdated: false,
             is_written_by_this_run: true,
-            inherited: is_provisional.then(|| manifest.segments.clone()),
+            segments_kept_until_ownership_confirmed: is_provisional.then(|| manifest.segments.clone()),
         });
         let has_first_offsets =
-            !manifest.offsets.is_empty() && stored.offsets_checksum == offsets_checksum_of(&[]);
+            !manifest.offsets.is_empty() && stored.consumer_offsets_checksum == offsets_checksum_of(&[]);
         self.tiering.update(|state| {
             state.manifest_copy_requests.requested += u64::from(has_dropped || has_first_offsets)
         });

@@ -22,27 +22,27 @@ use crate::tier::schedule::TierJob;
 use crate::tier::{TierError, has_elapsed};
 
 /// How often a partition checks whether its lost objects have come back.
-const RECHECK_EVERY: Duration = Duration::from_secs(10);
+const LOST_OBJECT_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The state of the search for lost objects that have come back.
 #[derive(Default)]
 pub(super) struct LostObjectChecks {
-    checked_us: u64,
+    last_check_us: u64,
     /// The objects that count as lost because they exist but are corrupt, by first offset. Only a
     /// scrub or a search for losses downloads them again.
-    corrupt: BTreeSet<u64>,
+    corrupt_base_offsets: BTreeSet<u64>,
 }
 
 impl LostObjectChecks {
     /// The segments whose objects should be looked for now.
     pub(super) fn due_segments<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<RemoteSegment> {
-        if !has_elapsed(RECHECK_EVERY, self.checked_us, tiering.tier.now_us()) {
+        if !has_elapsed(LOST_OBJECT_RECHECK_INTERVAL, self.last_check_us, tiering.tier.now_us()) {
             return Vec::new();
         }
         let suspects = tiering.remote.suspect_segments.borrow();
         let lost = suspects.iter().filter(|it| *it.1 == DamageState::Lost).map(|it| *it.0);
         lost.filter(|base| {
-            !self.corrupt.contains(base) && !tiering.repairer.is_object_accepted(*base)
+            !self.corrupt_base_offsets.contains(base) && !tiering.repairer.is_object_loss_accepted(*base)
         })
         .filter_map(|base| tiering.log.published_segment(base))
         .collect()
@@ -55,9 +55,9 @@ impl<P: Platform> UploadRound<'_, P> {
     pub(super) async fn verify_for_eviction(&mut self, fresh: u64) -> Result<(), TierError> {
         let tiering = self.tiering;
         let fresh = if canary::is(Canary::UncheckedEviction) { 0 } else { fresh };
-        let Some(due) = tiering.evictable_end(u64::MAX) else { return Ok(()) };
+        let Some(due) = tiering.evictable_end_offset(u64::MAX) else { return Ok(()) };
         let (mut next, mut bytes) =
-            (tiering.state().verified_end.max(tiering.remote.local_start.get()), 0);
+            (tiering.state().eviction_verified_end_offset.max(tiering.remote.local_start.get()), 0);
         while next < due && bytes < MAX_BYTES_PER_ROUND {
             let segment = tiering.remote.manifest.borrow().from(next).first().copied();
             let segment = segment.filter(|segment| segment.base < due);
@@ -70,14 +70,14 @@ impl<P: Platform> UploadRound<'_, P> {
                 bytes += segment.bytes;
             }
             next = segment.map_or(due, |segment| segment.end);
-            tiering.update(|state| state.verified_end = next);
-            tiering.schedule(TierJob::Local);
+            tiering.update(|state| state.eviction_verified_end_offset = next);
+            tiering.schedule(TierJob::SealAndEvict);
         }
         Ok(())
     }
 
     /// Verifies the objects that a listing, a poll or a scrub suspects of being damaged.
-    pub(super) async fn verify_suspects(&mut self) -> Result<(), TierError> {
+    pub(super) async fn verify_possibly_damaged_objects(&mut self) -> Result<(), TierError> {
         let remote = self.remote;
         let listed = |base| self.log.published_segment(base).filter(|s| s.base == base);
         remote.suspect_segments.borrow_mut().retain(|base, _| listed(*base).is_some());
@@ -88,14 +88,14 @@ impl<P: Platform> UploadRound<'_, P> {
             self.writable_generation()?;
             result = result.and(self.verify(segment).await);
         }
-        result.and(self.recheck_lost().await)
+        result.and(self.recheck_lost_objects().await)
     }
 
     /// Checks the lost objects again, and clears the damage state of any that are intact again.
-    async fn recheck_lost(&mut self) -> Result<(), TierError> {
+    async fn recheck_lost_objects(&mut self) -> Result<(), TierError> {
         let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspect_segments);
         let rechecks = &mut self.state.lost_object_checks;
-        rechecks.corrupt.retain(|base| suspects.borrow().contains_key(base));
+        rechecks.corrupt_base_offsets.retain(|base| suspects.borrow().contains_key(base));
         let due = rechecks.due_segments(self.tiering);
         if due.is_empty() {
             return Ok(());
@@ -103,18 +103,18 @@ impl<P: Platform> UploadRound<'_, P> {
         let listing = ObjectListing::load(&*tier.store, log.location.incarnation).await?;
         for segment in due.into_iter().filter(|it| listing.has_log(it)).take(MAX_SEGMENTS_PER_ROUND)
         {
-            let object = log.object(segment);
+            let object = log.segment_object(segment);
             // A listing may show an object that reads do not find yet.
             if segment.bytes > 0 && !tier.has_full_length(object).await? {
                 continue;
             }
-            if tier.is_log_intact(object, &log.no_rate_limit()).await? {
+            if tier.is_log_intact(object, &log.throttle_that_never_delays()).await? {
                 suspects.borrow_mut().remove(&segment.base);
             } else {
-                rechecks.corrupt.insert(segment.base);
+                rechecks.corrupt_base_offsets.insert(segment.base);
             }
         }
-        rechecks.checked_us = tier.now_us();
+        rechecks.last_check_us = tier.now_us();
         Ok(())
     }
 
@@ -133,46 +133,46 @@ impl<P: Platform> UploadRound<'_, P> {
     /// Ensures that the bucket holds every batch of `segment` that is intact on the disk.
     async fn verify(&mut self, segment: RemoteSegment) -> Result<(), TierError> {
         let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspect_segments);
-        let (object, offsets) = (log.object(segment), segment.base..segment.end);
-        let is_intact = tier.is_log_intact(object, &log.no_rate_limit()).await?;
-        if is_intact && tier.repair_index(object, &log.no_rate_limit()).await? {
+        let (object, offsets) = (log.segment_object(segment), segment.base..segment.end);
+        let is_intact = tier.is_log_intact(object, &log.throttle_that_never_delays()).await?;
+        if is_intact && tier.repair_index(object, &log.throttle_that_never_delays()).await? {
             self.report_object_repaired(segment.base);
         }
         let is_restorable = !is_intact
             && self.repairer.has_peers()
             && !self.has_local_files(&segment)
-            && self.is_worth_rewriting(&offsets).await?;
+            && self.should_reupload(&offsets).await?;
         let is_accepted = !is_intact
-            && log.gaps.overlaps(&offsets)
+            && log.accepted_losses.overlaps(&offsets)
             && self
                 .repairer
-                .update_object_acceptance(&segment, &self.log.audit_object(segment).await?);
+                .update_object_loss_acceptance(&segment, &self.log.audit_object(segment).await?);
         if !is_intact
             && !is_accepted
-            && suspects.borrow_mut().insert(segment.base, DamageState::Damaged)
-                != Some(DamageState::Damaged)
+            && suspects.borrow_mut().insert(segment.base, DamageState::AwaitingReupload)
+                != Some(DamageState::AwaitingReupload)
         {
             let is_evicted = !self.has_local_files(&segment) && !is_restorable;
             log.shared.notify(&Notice::ObjectDamaged { segment: segment.base, is_evicted });
         }
         if is_restorable {
-            return self.rewrite(offsets).await;
+            return self.reupload_and_publish(offsets).await;
         }
         let info = SealedInfo { bytes: segment.bytes, last_timestamp: segment.last_timestamp };
         let is_same = log.segments.borrow().sealed_info(segment.base) == Some(info);
         let is_sound = is_intact && !segment.is_damaged;
         if !(is_sound && is_same) && self.has_local_files(&segment) {
-            let local = log.audit_offsets(offsets).await?;
-            self.check_history(&local, &segment).await?;
-            let end = self.end_to_cover(&segment, &local);
+            let local = log.audit_files_covering(offsets).await?;
+            self.check_not_diverged(&local, &segment).await?;
+            let end = self.end_including_unpublished_batches(&segment, &local);
             if !is_sound || end > segment.end {
                 let offsets = segment.base..end;
                 let remote = self.log.audit_object(segment).await?;
-                match (remote.covers(&local, offsets.clone()), local.covers(&remote, offsets)) {
+                match (remote.has_all_valid_batches_of(&local, offsets.clone()), local.has_all_valid_batches_of(&remote, offsets)) {
                     (true, _) => {}
                     // A replica's file boundaries need not match the segment's.
                     (false, _) if log.shared.has_replicas() && !is_same => {
-                        return self.rewrite(segment.base..segment.end).await;
+                        return self.reupload_and_publish(segment.base..segment.end).await;
                     }
                     (false, true) => {
                         return self.replace_from_local_files(segment, end, &local).await;
@@ -191,7 +191,7 @@ impl<P: Platform> UploadRound<'_, P> {
     /// Returns the end offset of `segment`, extended over any following `local` batches that no
     /// object holds. On a replica it is not extended, because `upload_missing_ranges` uploads such
     /// batches.
-    fn end_to_cover(&self, segment: &RemoteSegment, local: &SegmentAudit) -> u64 {
+    fn end_including_unpublished_batches(&self, segment: &RemoteSegment, local: &SegmentAudit) -> u64 {
         let known = self.remote.manifest.borrow();
         let next = known.from(segment.end).first().map_or(u64::MAX, |next| next.base);
         let last = local.runs.last().filter(|_| !self.log.shared.has_replicas());
@@ -199,7 +199,7 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     /// Fails if the last intact local batch of `segment` differs from the bucket's.
-    async fn check_history(
+    async fn check_not_diverged(
         &self,
         local: &SegmentAudit,
         segment: &RemoteSegment,
@@ -210,12 +210,12 @@ impl<P: Platform> UploadRound<'_, P> {
             .rfind(|run| run.offsets.end <= segment.end)
             .map(|run| run.last_header);
         if self.log.shared.has_replicas()
-            && let Ok(batches) = self.local_batches(segment.end - 1).await?
+            && let Ok(batches) = self.read_local_batches(segment.end - 1).await?
         {
             last = Some(batches[0].0);
         }
         let Some(last) = last else { return Ok(()) };
-        match CopySource::Bucket.confirm_batch(self.log, &last).await {
+        match CopySource::Bucket.check_has_same_batch(self.log, &last).await {
             Err(SourceError::Diverged) => Err(TierError::Diverged { offset: segment.base }),
             Err(SourceError::Unavailable(why)) => Err(TierError::unavailable(why)),
             _ => Ok(()),
@@ -247,7 +247,7 @@ impl<P: Platform> UploadRound<'_, P> {
         local: &SegmentAudit,
     ) -> Result<(), TierError> {
         let mut uploads = Vec::new();
-        self.state.is_swept = false;
+        self.state.is_garbage_scan_current = false;
         for file in files {
             let upload = self.upload_segment(file, self.writable_generation()?).await?;
             if upload.is_damaged && local.lost_offsets(upload.base..upload.end).next().is_none() {

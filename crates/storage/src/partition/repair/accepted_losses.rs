@@ -21,10 +21,10 @@ const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 impl<P: Platform> Repairer<P> {
     /// Durably records that the loss of `offsets` is accepted. The next upload round copies the
     /// record to the bucket.
-    pub(super) async fn record_gap(&self, offsets: Range<u64>) -> Result<(), LogError> {
+    pub(super) async fn record_accepted_loss(&self, offsets: Range<u64>) -> Result<(), LogError> {
         let _manifest_lock =
             self.log.checkpoints.lock_manifest().await.ok_or(AppendError::Closed)?;
-        if !self.log.gaps.covers(&offsets) {
+        if !self.log.accepted_losses.covers(&offsets) {
             self.log
                 .dir
                 .create_marker_file(&gap_file_name(&offsets))
@@ -32,27 +32,27 @@ impl<P: Platform> Repairer<P> {
                 .map_err(LogError::NotRecorded)?;
             let Range { start, end } = offsets;
             self.log.shared.notify(&Notice::LossAccepted { start, end });
-            self.log.gaps.record(offsets);
+            self.log.accepted_losses.record(offsets);
         }
         Ok(())
     }
 
     /// Withdraws the accepted losses for the offsets that `audit` found intact, so that they cannot
     /// hide new damage there.
-    pub(crate) async fn withdraw_gaps(&self, audit: &SegmentAudit) -> Result<(), IoError> {
+    pub(crate) async fn withdraw_losses_found_intact(&self, audit: &SegmentAudit) -> Result<(), IoError> {
         for intact in
-            audit.runs.iter().map(|run| &run.offsets).filter(|it| self.log.gaps.overlaps(it))
+            audit.runs.iter().map(|run| &run.offsets).filter(|it| self.log.accepted_losses.overlaps(it))
         {
             let Some(_manifest_lock) = self.log.checkpoints.lock_manifest().await else { break };
             let overlaps = |gap: &&Range<u64>| gap.start < intact.end && intact.start < gap.end;
-            for gap in self.log.gaps.accepted().iter().filter(overlaps) {
+            for gap in self.log.accepted_losses.offset_ranges().iter().filter(overlaps) {
                 let rest = [gap.start..intact.start, intact.end..gap.end];
                 let rest = rest.into_iter().filter(|it| !it.is_empty());
                 for part in rest.clone() {
                     self.log.dir.create_marker_file(&gap_file_name(&part)).await?;
                 }
                 self.log.dir.remove(&gap_file_name(gap)).await?;
-                self.log.gaps.replace(gap, rest);
+                self.log.accepted_losses.replace(gap, rest);
             }
             self.log.dir.sync().await?;
         }
@@ -61,12 +61,12 @@ impl<P: Platform> Repairer<P> {
 
     /// Adopts another replica's decision to accept the loss of `offset`, which this replica cannot
     /// read. Returns whether there was such a decision.
-    pub(crate) async fn adopt_gap_from_peers(
+    pub(crate) async fn adopt_loss_accepted_by_peers(
         self: &Rc<Self>,
         offset: u64,
     ) -> Result<bool, SourceError> {
         let Some(gap) = self.loss_accepted_by_peers(offset).await? else { return Ok(false) };
-        self.adopt_gap(gap).await.map_err(|error| SourceError::Unavailable(error.to_string()))?;
+        self.adopt_accepted_loss(gap).await.map_err(|error| SourceError::Unavailable(error.to_string()))?;
         self.log.remote.iter().for_each(|remote| remote.retry_object_repair(offset));
         Ok(true)
     }
@@ -85,36 +85,36 @@ impl<P: Platform> Repairer<P> {
         Ok(accepted.filter(|gap| gap.contains(&offset)))
     }
 
-    pub(super) async fn adopt_gap(self: &Rc<Self>, gap: Range<u64>) -> Result<(), LogError> {
-        self.record_gap(gap.clone()).await?;
+    pub(super) async fn adopt_accepted_loss(self: &Rc<Self>, gap: Range<u64>) -> Result<(), LogError> {
+        self.record_accepted_loss(gap.clone()).await?;
         self.log.remote.iter().for_each(|remote| remote.retry_object_repair(gap.start));
-        self.start();
+        self.start_or_wake_task();
         Ok(())
     }
 
     /// Whether every part of `offsets` that is missing from `audit` was accepted as lost.
-    pub(super) fn is_accepted(&self, audit: &SegmentAudit, offsets: Range<u64>) -> bool {
-        audit.lost_offsets(offsets).all(|lost| self.log.gaps.covers(&lost))
+    pub(super) fn are_all_losses_accepted(&self, audit: &SegmentAudit, offsets: Range<u64>) -> bool {
+        audit.lost_offsets(offsets).all(|lost| self.log.accepted_losses.covers(&lost))
     }
 
     /// Records and returns whether the audited object is damaged only at offsets whose loss was
     /// accepted. An intact object does not count.
-    pub(crate) fn update_object_acceptance(
+    pub(crate) fn update_object_loss_acceptance(
         &self,
         segment: &RemoteSegment,
         audit: &SegmentAudit,
     ) -> bool {
         let offsets = segment.base..segment.end;
         let is_accepted = audit.lost_offsets(offsets.clone()).next().is_some()
-            && self.is_accepted(audit, offsets);
-        let accepted = &mut self.state.borrow_mut().accepted_objects;
-        accepted.retain(|base| *base != segment.base && *base >= self.log.end.extent().start);
+            && self.are_all_losses_accepted(audit, offsets);
+        let accepted = &mut self.state.borrow_mut().objects_with_accepted_loss;
+        accepted.retain(|base| *base != segment.base && *base >= self.log.writer_view.extent().start);
         accepted.extend(is_accepted.then_some(segment.base));
         is_accepted
     }
 
-    /// Returns the last result of [`Repairer::update_object_acceptance`] for the segment at `base`.
-    pub(crate) fn is_object_accepted(&self, base: u64) -> bool {
-        self.state.borrow().accepted_objects.contains(&base)
+    /// Returns the last result of [`Repairer::update_object_loss_acceptance`] for the segment at `base`.
+    pub(crate) fn is_object_loss_accepted(&self, base: u64) -> bool {
+        self.state.borrow().objects_with_accepted_loss.contains(&base)
     }
 }

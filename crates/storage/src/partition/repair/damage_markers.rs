@@ -28,13 +28,13 @@ impl<P: Platform> Repairer<P> {
     ) {
         let found: BTreeSet<u64> = found.iter().filter_map(OpenDamage::offset).collect();
         for &offset in found.union(&earlier) {
-            self.state.borrow_mut().recorded_damage.insert(offset);
+            self.state.borrow_mut().damage_marker_offsets.insert(offset);
             self.report_damage(offset);
         }
         // Damage that recovery has found needs no second check, unless its loss may have been
         // accepted.
         let is_certain =
-            |offset: &u64| found.contains(offset) && !self.log.gaps.overlaps(&(*offset..u64::MAX));
+            |offset: &u64| found.contains(offset) && !self.log.accepted_losses.overlaps(&(*offset..u64::MAX));
         for &offset in found.union(&earlier).filter(|offset| !is_certain(offset)) {
             match self.log.segment_of(offset) {
                 None => {
@@ -45,39 +45,39 @@ impl<P: Platform> Repairer<P> {
                 Some(segment) => self.log.spawn(Rc::clone(self).verify_recorded_damage(segment)),
             }
         }
-        self.record_damage_soon();
+        self.schedule_damage_marker_update();
     }
 
     async fn verify_recorded_damage(self: Rc<Self>, segment: u64) {
         let (_repair_lock, _running) =
-            (self.log.shared.acquire_repair_lock().await, self.check_tasks.begin());
+            (self.log.shared.acquire_repair_lock().await, self.verification_tasks.begin_task());
         if self.log.status.allows(Operation::LongRead)
-            && let Err(error) = Box::pin(self.verify(segment, &self.log.no_rate_limit())).await
-            && self.log.may_maintain()
+            && let Err(error) = Box::pin(self.verify_and_report_damage(segment, &self.log.throttle_that_never_delays())).await
+            && self.log.is_maintenance_allowed()
         {
             self.log.shared.notify(&Notice::ScrubFailed(&error.into()));
         }
-        self.record_damage().await;
+        self.update_damage_markers().await;
     }
 
     /// Verifies a local segment, and updates its damage report. Returns whether it has damage that
     /// was not accepted as a loss.
-    pub(crate) async fn verify(
+    pub(crate) async fn verify_and_report_damage(
         self: &Rc<Self>,
         segment: u64,
         throttle: &impl AsyncFn(u64) -> Result<(), IoError>,
     ) -> Result<bool, IoError> {
         let find_damage = async || {
-            let (offsets, bytes) = self.log.extent_of(segment);
-            let audit = self.log.audit(IoClass::Scrub, (offsets.clone(), bytes), throttle).await?;
-            self.withdraw_gaps(&audit).await?;
-            let lost = audit.lost_offsets(offsets).find(|lost| !self.log.gaps.covers(lost));
+            let (offsets, bytes) = self.log.segment_offsets_and_byte_limit(segment);
+            let audit = self.log.audit_segment_file(IoClass::Scrub, (offsets.clone(), bytes), throttle).await?;
+            self.withdraw_losses_found_intact(&audit).await?;
+            let lost = audit.lost_offsets(offsets).find(|lost| !self.log.accepted_losses.covers(lost));
             let lost = lost.filter(|lost| self.log.segment_of(lost.start) == Some(segment));
             Ok::<_, IoError>(lost.map(|lost| (lost, audit.has_no_bad_bytes())))
         };
         // A second read rules out a bad transfer, and a write or a repair that ran meanwhile.
         let lost = if find_damage().await?.is_some() { find_damage().await? } else { None };
-        let is_refilling = self.is_refilling(segment);
+        let is_refilling = self.is_awaiting_copy_from_peers(segment);
         self.forget_damage(segment);
         if let Some((Range { start, end }, is_hole)) = lost {
             if !(is_hole && is_refilling) {
@@ -90,43 +90,43 @@ impl<P: Platform> Repairer<P> {
 
     /// Whether missing data in `segment` is expected, because this replica has yet to fetch it from
     /// its peers. The caller then need not warn, since the repair does so if it fails.
-    pub(crate) fn is_refilling(&self, segment: u64) -> bool {
+    pub(crate) fn is_awaiting_copy_from_peers(&self, segment: u64) -> bool {
         let state = self.state.borrow();
         // After a restart, segments with a `.damaged` marker are verified before the peers are
         // known, so `has_peers` alone is not enough.
-        let is_expected = self.has_peers() || state.recorded_damage.contains(&segment);
-        self.expects_repair(segment)
+        let is_expected = self.has_peers() || state.damage_marker_offsets.contains(&segment);
+        self.expects_repair_from_peers(segment)
             || (self.log.shared.has_replicas() && !state.is_hole_scan_done && is_expected)
     }
 
     /// Returns the number of objects that are known to be damaged, or were evicted with a loss that
     /// has not been accepted.
-    pub(crate) fn damaged_objects(&self, remote: &RemoteLog) -> u64 {
+    pub(crate) fn damaged_object_count(&self, remote: &RemoteLog) -> u64 {
         let (known, suspects) = (remote.manifest.borrow(), remote.suspect_segments.borrow());
-        let is_recorded = |base| self.state.borrow().recorded_damage.contains(&base);
+        let is_recorded = |base| self.state.borrow().damage_marker_offsets.contains(&base);
         let is_damaged = |segment: &&RemoteSegment| match suspects.get(&segment.base) {
             Some(known) if *known != DamageState::Unchecked || is_recorded(segment.base) => {
-                !self.is_object_accepted(segment.base)
+                !self.is_object_loss_accepted(segment.base)
             }
             _ => {
                 segment.is_damaged
                     && segment.end <= remote.local_start.get()
                     && segment.end > self.log.visible_start.get()
-                    && !self.log.gaps.overlaps(&(segment.base..segment.end))
+                    && !self.log.accepted_losses.overlaps(&(segment.base..segment.end))
             }
         };
         known.segments.iter().filter(is_damaged).count() as u64
     }
 
     /// Returns the offsets that need a `.damaged` file, and the offsets that have one.
-    pub(crate) fn damage_records(&self) -> (BTreeSet<u64>, BTreeSet<u64>) {
-        let mut needed: BTreeSet<u64> = self.state.borrow().unresolved().collect();
-        let recorded = self.state.borrow().recorded_damage.clone();
+    pub(crate) fn needed_and_stored_damage_markers(&self) -> (BTreeSet<u64>, BTreeSet<u64>) {
+        let mut needed: BTreeSet<u64> = self.state.borrow().unresolved_segments().collect();
+        let recorded = self.state.borrow().damage_marker_offsets.clone();
         if let Some(remote) = &self.log.remote {
-            let evicted = remote.manifest.borrow().start..self.log.local_start();
+            let evicted = remote.manifest.borrow().start..self.log.local_start_offset();
             let is_lost = |(base, known): &(&u64, &DamageState)| {
                 evicted.contains(base)
-                    && !self.is_object_accepted(**base)
+                    && !self.is_object_loss_accepted(**base)
                     && (matches!(known, DamageState::FoundByPoll | DamageState::Lost)
                         || recorded.contains(base))
             };
@@ -137,14 +137,14 @@ impl<P: Platform> Repairer<P> {
         (needed, recorded)
     }
 
-    pub(crate) fn record_damage_soon(self: &Rc<Self>) {
-        let (needed, recorded) = self.damage_records();
+    pub(crate) fn schedule_damage_marker_update(self: &Rc<Self>) {
+        let (needed, recorded) = self.needed_and_stored_damage_markers();
         if needed != recorded
-            && !std::mem::replace(&mut self.state.borrow_mut().is_record_update_scheduled, true)
+            && !std::mem::replace(&mut self.state.borrow_mut().is_marker_update_scheduled, true)
         {
-            let (this, running) = (Rc::clone(self), self.record_tasks.begin());
+            let (this, running) = (Rc::clone(self), self.damage_marker_tasks.begin_task());
             self.log.spawn(async move {
-                this.record_damage().await;
+                this.update_damage_markers().await;
                 drop(running);
             });
         }
@@ -152,20 +152,20 @@ impl<P: Platform> Repairer<P> {
 
     /// Creates and removes `.damaged` files to match the known damage. After a failure, the next
     /// scrub or repair tries again.
-    pub(crate) async fn record_damage(&self) {
+    pub(crate) async fn update_damage_markers(&self) {
         let manifest_lock = self.log.checkpoints.lock_manifest().await;
-        self.state.borrow_mut().is_record_update_scheduled = false;
-        let (needed, recorded) = self.damage_records();
+        self.state.borrow_mut().is_marker_update_scheduled = false;
+        let (needed, recorded) = self.needed_and_stored_damage_markers();
         let store = async {
             for offset in needed.difference(&recorded) {
                 self.log.dir.create_marker_file(&SegmentNote::Damaged.file_name(*offset)).await?;
-                self.state.borrow_mut().recorded_damage.insert(*offset);
+                self.state.borrow_mut().damage_marker_offsets.insert(*offset);
             }
             // A closing or poisoned partition no longer verifies segments, so it keeps their
             // markers.
-            for offset in recorded.difference(&needed).filter(|_| self.log.may_maintain()) {
+            for offset in recorded.difference(&needed).filter(|_| self.log.is_maintenance_allowed()) {
                 self.log.dir.remove(&SegmentNote::Damaged.file_name(*offset)).await?;
-                self.state.borrow_mut().recorded_damage.remove(offset);
+                self.state.borrow_mut().damage_marker_offsets.remove(offset);
             }
             Ok::<_, IoError>(())
         };

@@ -16,7 +16,7 @@ use crate::signal::run_with_deadline;
 use crate::tier::remote::RemoteLog;
 
 /// How long a poll waits until the damage that it has found is recorded.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
+const DAMAGE_RECORDING_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<P: Platform> Repairer<P> {
     /// Reports the damage that a poll from offset `wanted` has found, and serves the poll from
@@ -30,11 +30,11 @@ impl<P: Platform> Repairer<P> {
         (wanted, end): (Option<u64>, u64),
         error: &PollError,
     ) -> Result<Option<Polled<BytesOf<P>>>, PollError> {
-        let Some((segment, resume)) = self.log.damage_location(error) else { return Ok(None) };
+        let Some((segment, resume)) = self.log.damaged_segment_and_resume_offset(error) else { return Ok(None) };
         let offset = wanted.unwrap_or(segment.min(resume.unwrap_or(end).saturating_sub(1)));
         let offsets = offset..resume.unwrap_or(end);
         let has_source = self.sources().next().is_some();
-        let is_accepted = !offsets.is_empty() && self.log.gaps.covers(&offsets);
+        let is_accepted = !offsets.is_empty() && self.log.accepted_losses.covers(&offsets);
         if has_source || !is_accepted {
             self.report_damage(offset);
         }
@@ -44,7 +44,7 @@ impl<P: Platform> Repairer<P> {
         let (log, clock) = (&*self.log, self.log.shared.platform().clock());
         let attempt = async || {
             if wanted.is_none() {
-                if self.remote_published_up_to(offsets.end).is_none() {
+                if self.remote_log_if_published_up_to(offsets.end).is_none() {
                     self.await_attempt(log.segment_of(offset)?, Duration::ZERO).await;
                 }
                 return None;
@@ -62,7 +62,7 @@ impl<P: Platform> Repairer<P> {
                 gap.restrict_sources(true);
             }
             match (gap.fetch(offset).await, error) {
-                (Ok(batches), _) => Some(read::poll_fetched(log, &batches, poll, (offset, end))),
+                (Ok(batches), _) => Some(read::serve_from_fetched_batches(log, &batches, poll, (offset, end))),
                 // Return the source's error instead of the file's, because an unavailable source
                 // may recover, unlike a missing file.
                 (Err(SourceError::Unavailable(why)), PollError::Io(file)) if !is_accepted => {
@@ -74,12 +74,12 @@ impl<P: Platform> Repairer<P> {
         let rescue = async {
             loop {
                 let polled = attempt().await;
-                let may_be_listed = offset < log.segments.borrow().active()
-                    && self.remote_published_up_to(offset + 1).is_none();
+                let may_be_listed = offset < log.segments.borrow().active_base_offset()
+                    && self.remote_log_if_published_up_to(offset + 1).is_none();
                 let confirmed = match polled {
                     Some(polled) => return polled.map(Some),
-                    None if may_be_listed => log.confirm_loss(),
-                    None => log.check(Operation::ConfirmLoss),
+                    None if may_be_listed => log.check_loss_is_reportable(),
+                    None => log.check_status_allows(Operation::ConfirmLoss),
                 };
                 // `Fetching` means that the bucket's manifest is still being read. It may list a
                 // copy, so try again.
@@ -96,31 +96,31 @@ impl<P: Platform> Repairer<P> {
     }
 
     /// Waits until the damage that a poll is about to return has been recorded durably.
-    pub(crate) async fn await_damage_records(self: &Rc<Self>) {
-        self.record_damage_soon();
+    pub(crate) async fn wait_until_damage_persisted(self: &Rc<Self>) {
+        self.schedule_damage_marker_update();
         run_with_deadline(
-            self.log.shared.platform().clock().sleep(RECORD_TIMEOUT),
-            self.record_tasks.wait_until_idle(),
+            self.log.shared.platform().clock().sleep(DAMAGE_RECORDING_TIMEOUT),
+            self.damage_marker_tasks.wait_until_idle(),
         )
         .await;
     }
 
     /// Returns the bucket's state, if its published segments reach the offset `end`.
-    fn remote_published_up_to(&self, end: u64) -> Option<&RemoteLog> {
+    fn remote_log_if_published_up_to(&self, end: u64) -> Option<&RemoteLog> {
         Some(self.log.bucket()?.1).filter(|remote| remote.manifest.borrow().end() >= end)
     }
 
     /// Looks up the offset for `time` in the bucket, if the bucket holds the batches that `error`
     /// reports as damaged.
-    pub(crate) async fn look_up_published(
+    pub(crate) async fn look_up_time_in_bucket(
         &self,
         time: u64,
         error: &PollError,
     ) -> Result<Option<u64>, PollError> {
-        let resume = self.log.damage_location(error).and_then(|(_, resume)| resume);
-        let resume = resume.filter(|resume| *resume > self.log.local_start());
+        let resume = self.log.damaged_segment_and_resume_offset(error).and_then(|(_, resume)| resume);
+        let resume = resume.filter(|resume| *resume > self.log.local_start_offset());
         let listed = resume.and_then(|at| {
-            Some((at, self.remote_published_up_to(at)?, self.log.published_segment(at - 1)?))
+            Some((at, self.remote_log_if_published_up_to(at)?, self.log.published_segment(at - 1)?))
         });
         let Some((resume, remote, damaged)) = listed else { return Ok(None) };
         // If the batch after the damage is at or after `time`, the lookup need not search later
@@ -150,7 +150,7 @@ impl<P: Platform> Repairer<P> {
 
     /// Lowers the `resume_offset` of `error` to the first offset after `wanted` that another copy
     /// can serve.
-    pub(crate) async fn lower_resume_offset(
+    pub(crate) async fn lower_resume_offset_from_copies(
         self: &Rc<Self>,
         wanted: u64,
         reader: ReaderKind,
@@ -174,9 +174,9 @@ impl<P: Platform> Repairer<P> {
             *end = found.unwrap_or(*end);
         }
         let Some((_, remote)) = self.log.bucket() else { return };
-        if (self.log.local_start()..remote.manifest.borrow().end()).contains(&wanted)
+        if (self.log.local_start_offset()..remote.manifest.borrow().end()).contains(&wanted)
             && let Err(PollError::Corrupt { resume_offset: Some(next), .. }) =
-                read::read_published(&self.log, remote, wanted, 1).await
+                read::read_batches_from_bucket(&self.log, remote, wanted, 1).await
         {
             *resume_offset = Some(resume_offset.map_or(next, |local| local.min(next)));
         }

@@ -30,7 +30,7 @@ use crate::tier::manifest_rebuild::fetch_manifest;
 use crate::tier::{Tier, TierError};
 
 /// A search stops after the segment in which it reaches this many losses.
-const LOSSES_MAX: usize = 1000;
+const LOSSES_PER_SEARCH_MAX: usize = 1000;
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MANIFEST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -77,83 +77,83 @@ pub struct LostRange {
 /// The input and the results of one search.
 #[derive(Default)]
 struct LossSearch {
-    wanted: Vec<Range<u64>>,
+    offsets_to_verify: Vec<Range<u64>>,
     /// Also verifies the segments that are not suspected.
-    reads_all: bool,
+    verifies_all_segments: bool,
     losses: Vec<LostRange>,
     /// The audit of each damaged segment, with its offsets and, if it is evicted, its object.
-    damaged: Vec<(SegmentAudit, Range<u64>, Option<RemoteSegment>)>,
+    damaged_segments: Vec<(SegmentAudit, Range<u64>, Option<RemoteSegment>)>,
 }
 
 impl<P: Platform> Repairer<P> {
-    pub(crate) async fn losses(
+    pub(crate) async fn run_loss_query(
         self: &Rc<Self>,
         query: LossQuery,
     ) -> Result<Vec<LostRange>, LogError> {
         let (start, end) =
             self.log.readable_range(ReaderKind::Consumer).map_err(|_| AppendError::Closed)?;
         let bare = |offsets| LostRange { offsets, ..LostRange::default() };
-        let accepted = || self.log.gaps.accepted().into_iter().map(bare).collect();
+        let accepted = || self.log.accepted_losses.offset_ranges().into_iter().map(bare).collect();
         let (wanted, accepts) = match &query {
             LossQuery::Accepted => return Ok(accepted()),
-            LossQuery::Adopt(gap) => return self.adopt_gap(gap.clone()).await.map(|()| Vec::new()),
-            _ if self.log.status.holds(Condition::DirectoryLost) => {
+            LossQuery::Adopt(gap) => return self.adopt_accepted_loss(gap.clone()).await.map(|()| Vec::new()),
+            _ if self.log.status.has_condition(Condition::DirectoryLost) => {
                 return Ok(vec![bare(end..u64::MAX)]);
             }
             LossQuery::Accept(offsets) => (std::slice::from_ref(offsets), true),
             LossQuery::AcceptEach(ranges) => (&ranges[..], true),
             LossQuery::Known | LossQuery::All => (std::slice::from_ref(&(0..u64::MAX)), false),
         };
-        let (wanted, reads_all) = (clip(wanted, start..end).collect(), query != LossQuery::Known);
-        let mut search = LossSearch { wanted, reads_all, ..LossSearch::default() };
+        let (wanted, reads_all) = (clip_ranges(wanted, start..end).collect(), query != LossQuery::Known);
+        let mut search = LossSearch { offsets_to_verify: wanted, verifies_all_segments: reads_all, ..LossSearch::default() };
         // Called for its side effect: it measures the sealed files, which reveals truncated ones.
         self.log.local_segments().await;
         self.find_losses(&mut search, end).await;
-        let LossSearch { mut wanted, mut losses, damaged, .. } = search;
+        let LossSearch { offsets_to_verify: mut wanted, mut losses, damaged_segments: damaged, .. } = search;
         self.mark_uncertain_if_manifest_unread(&mut losses).await;
         losses.retain_mut(|loss| {
-            loss.offsets = self.log.undeleted(loss.offsets.clone());
+            loss.offsets = self.log.clamp_to_retained_offsets(loss.offsets.clone());
             !loss.offsets.is_empty()
         });
         for loss in losses.iter().filter(|loss| loss.is_uncertain) {
             wanted.retain(|it| it.end <= loss.offsets.start || loss.offsets.end <= it.start);
         }
-        let gaps = Vec::from_iter(losses.iter().flat_map(|it| clip(&wanted, it.offsets.clone())));
+        let gaps = Vec::from_iter(losses.iter().flat_map(|it| clip_ranges(&wanted, it.offsets.clone())));
         if accepts && !gaps.is_empty() {
             // Seal and checkpoint first. Otherwise recovery could truncate the log at the damage,
             // and assign the accepted offsets again.
-            if gaps.iter().any(|gap| gap.end > self.log.segments.borrow().active()) {
-                self.log.host().seal_if_older(Duration::ZERO).await;
+            if gaps.iter().any(|gap| gap.end > self.log.segments.borrow().active_base_offset()) {
+                self.log.partition().seal_if_older(Duration::ZERO).await;
             }
-            self.log.host().checkpoint().await;
+            self.log.partition().checkpoint().await;
             for gap in gaps {
-                self.record_gap(gap).await?;
+                self.record_accepted_loss(gap).await?;
             }
             for (audit, offsets, object) in damaged {
                 if let Some(object) = object {
-                    self.update_object_acceptance(&object, &audit);
-                } else if self.is_accepted(&audit, offsets.clone()) {
+                    self.update_object_loss_acceptance(&object, &audit);
+                } else if self.are_all_losses_accepted(&audit, offsets.clone()) {
                     self.forget_damage(offsets.start);
                 }
             }
         }
-        self.record_damage().await;
+        self.update_damage_markers().await;
         Ok(losses)
     }
 
     /// Searches each segment that holds a wanted offset.
     async fn find_losses(self: &Rc<Self>, search: &mut LossSearch, end: u64) {
         let published = self.log.bucket().map_or(0, |(_, remote)| remote.manifest.borrow().end());
-        let (mut unchecked_end, mut next) = (published.max(self.log.local_start()), 0);
-        while search.losses.len() < LOSSES_MAX {
-            let rest = self.log.undeleted(next..end);
-            let Some(at) = clip(&search.wanted, rest).map(|it| it.start).min() else { break };
+        let (mut unchecked_end, mut next) = (published.max(self.log.local_start_offset()), 0);
+        while search.losses.len() < LOSSES_PER_SEARCH_MAX {
+            let rest = self.log.clamp_to_retained_offsets(next..end);
+            let Some(at) = clip_ranges(&search.offsets_to_verify, rest).map(|it| it.start).min() else { break };
             let bucket_end = std::mem::take(&mut unchecked_end);
-            let mut result = if at < bucket_end { self.check_bucket().await } else { Ok(()) };
+            let mut result = if at < bucket_end { self.check_bucket_has_own_manifest().await } else { Ok(()) };
             if result.is_err() {
                 next = bucket_end;
             } else if let Some(segment) = self.log.segment_of(at) {
-                next = self.log.extent_of(segment).0.end;
+                next = self.log.segment_offsets_and_byte_limit(segment).0.end;
                 result = Box::pin(self.find_local_losses(segment, search)).await;
             } else {
                 result = Box::pin(self.find_evicted_losses(at, search)).await;
@@ -162,10 +162,10 @@ impl<P: Platform> Repairer<P> {
                 next = if result.is_ok() {
                     self.evicted_range_at(at).0.end
                 } else {
-                    self.log.local_start()
+                    self.log.local_start_offset()
                 };
             }
-            if result.is_err() && self.log.undeleted(at..end).start > at {
+            if result.is_err() && self.log.clamp_to_retained_offsets(at..end).start > at {
                 // A concurrent deletion may have caused the error, so the search resumes at the new
                 // start of the log.
                 (unchecked_end, next) = (bucket_end, at);
@@ -173,7 +173,7 @@ impl<P: Platform> Repairer<P> {
             }
             if let Err(cause) = result.map_err(|error| format!("not verified: {error}")) {
                 let loss = LostRange { cause, is_uncertain: true, ..LostRange::default() };
-                let parts = clip(&search.wanted, at..next);
+                let parts = clip_ranges(&search.offsets_to_verify, at..next);
                 search.losses.extend(parts.map(|offsets| LostRange { offsets, ..loss.clone() }));
             }
             next = if next > at { next } else { end };
@@ -205,7 +205,7 @@ impl<P: Platform> Repairer<P> {
 
     /// Fails if the bucket is unmounted or belongs to another node, so that it is not mistaken for
     /// a bucket that has lost its objects.
-    async fn check_bucket(&self) -> Result<(), TierError> {
+    async fn check_bucket_has_own_manifest(&self) -> Result<(), TierError> {
         let (tier, remote) = self.bucket()?;
         let manifest =
             found(tier.store.get_range(&manifest_key(self.log.location.incarnation), 0..1).await)?;
@@ -227,14 +227,14 @@ impl<P: Platform> Repairer<P> {
         segment: u64,
         search: &mut LossSearch,
     ) -> SearchResult {
-        let ((offsets, bytes), earlier) = (self.log.extent_of(segment), search.losses.len());
+        let ((offsets, bytes), earlier) = (self.log.segment_offsets_and_byte_limit(segment), search.losses.len());
         let ends_early =
             bytes == u64::MAX && self.log.segments.borrow().sealed_info(segment).is_none();
-        let is_reported = self.state.borrow().reported.contains_key(&segment);
-        if !(search.reads_all || ends_early || is_reported || self.log.gaps.overlaps(&offsets)) {
+        let is_reported = self.state.borrow().reports_by_segment.contains_key(&segment);
+        if !(search.verifies_all_segments || ends_early || is_reported || self.log.accepted_losses.overlaps(&offsets)) {
             return Ok(());
         }
-        let audit = self.log.audit_twice(IoClass::Scrub, (offsets.clone(), bytes)).await?;
+        let audit = self.log.audit_and_confirm_damage(IoClass::Scrub, (offsets.clone(), bytes)).await?;
         for lost in
             audit.lost_offsets(offsets.clone()).filter(|_| self.log.segment_of(segment).is_some())
         {
@@ -251,12 +251,12 @@ impl<P: Platform> Repairer<P> {
             )
             .await;
         }
-        self.withdraw_gaps(&audit).await?;
-        match self.is_accepted(&audit, offsets.clone()) {
+        self.withdraw_losses_found_intact(&audit).await?;
+        match self.are_all_losses_accepted(&audit, offsets.clone()) {
             true => self.forget_damage(segment),
             false => self.report_damage(segment),
         }
-        search.damaged.extend((search.losses.len() > earlier).then_some((audit, offsets, None)));
+        search.damaged_segments.extend((search.losses.len() > earlier).then_some((audit, offsets, None)));
         Ok(())
     }
 
@@ -266,7 +266,7 @@ impl<P: Platform> Repairer<P> {
         let next =
             self.log.remote.as_ref().and_then(|it| it.manifest.borrow().from(at).first().copied());
         let end = next.map_or(u64::MAX, |next| if next.base <= at { next.end } else { next.base });
-        (at..end.min(self.log.local_start()), next.filter(|next| next.base <= at))
+        (at..end.min(self.log.local_start_offset()), next.filter(|next| next.base <= at))
     }
 
     async fn find_evicted_losses(
@@ -277,28 +277,28 @@ impl<P: Platform> Repairer<P> {
         let (remote, listed) = (self.bucket()?.1, self.evicted_range_at(at).1);
         let is_suspect = |it: RemoteSegment| {
             it.is_damaged
-                || self.log.gaps.overlaps(&(it.base..it.end))
+                || self.log.accepted_losses.overlaps(&(it.base..it.end))
                 || remote.suspect_segments.borrow().contains_key(&it.base)
         };
-        if !(search.reads_all || listed.is_none_or(is_suspect)) {
+        if !(search.verifies_all_segments || listed.is_none_or(is_suspect)) {
             return Ok(());
         }
         let mut waited = Duration::ZERO;
-        while !remote.confirms_loss(listed.map_or(at, |it| it.base), false) {
-            if waited >= MANIFEST_TIMEOUT || !self.log.may_maintain() {
+        while !remote.confirm_loss_or_request_manifest(listed.map_or(at, |it| it.base), false) {
+            if waited >= MANIFEST_TIMEOUT || !self.log.is_maintenance_allowed() {
                 return Err(TierError::unavailable("the bucket's manifest has not been read"));
             }
             self.log.shared.platform().clock().sleep(MANIFEST_POLL_INTERVAL).await;
             waited += MANIFEST_POLL_INTERVAL;
         }
         let ((offsets, listed), earlier) = (self.evicted_range_at(at), search.losses.len());
-        if self.log.undeleted(offsets.clone()).is_empty() {
+        if self.log.clamp_to_retained_offsets(offsets.clone()).is_empty() {
             return Ok(());
         }
         let Some(segment) = listed else {
             let cause = "evicted, and not listed in the bucket";
             self.collect_unrecoverable(offsets, cause, Some(at), search).await;
-            return self.mark_returned(at, &mut search.losses[earlier..]).await;
+            return self.mark_losses_with_reappeared_file(at, &mut search.losses[earlier..]).await;
         };
         let audit = self.log.audit_object(segment).await?;
         audit.newer_format.map_or(Ok(()), |why| Err(TierError::unavailable(why.to_string())))?;
@@ -308,8 +308,8 @@ impl<P: Platform> Repairer<P> {
             let cause = "evicted, and corrupt or missing in the bucket";
             self.collect_unrecoverable(lost, cause, Some(segment.base), search).await;
         }
-        self.mark_returned(at, &mut search.losses[earlier..]).await?;
-        self.withdraw_gaps(&audit).await?;
+        self.mark_losses_with_reappeared_file(at, &mut search.losses[earlier..]).await?;
+        self.withdraw_losses_found_intact(&audit).await?;
         // Intact batches do not clear the state `Unchecked`: the suspected damage may be in the
         // segment's index, which an upload round repairs.
         let is_reported =
@@ -317,8 +317,8 @@ impl<P: Platform> Repairer<P> {
         if is_reported && audit.lost_offsets(segment.base..segment.end).next().is_none() {
             remote.suspect_segments.borrow_mut().remove(&segment.base);
         }
-        if !self.update_object_acceptance(&segment, &audit) && search.losses.len() > earlier {
-            search.damaged.push((audit, offsets, listed));
+        if !self.update_object_loss_acceptance(&segment, &audit) && search.losses.len() > earlier {
+            search.damaged_segments.push((audit, offsets, listed));
             let known =
                 remote.suspect_segments.borrow_mut().insert(segment.base, DamageState::Lost);
             let notice = Notice::ObjectDamaged { segment: segment.base, is_evicted: true };
@@ -331,12 +331,12 @@ impl<P: Platform> Repairer<P> {
 
     /// Marks the `losses` for which a reappeared local file holds a batch. `at` is an offset in
     /// their evicted range.
-    async fn mark_returned(&self, at: u64, losses: &mut [LostRange]) -> SearchResult {
+    async fn mark_losses_with_reappeared_file(&self, at: u64, losses: &mut [LostRange]) -> SearchResult {
         let remote = self.bucket()?.1;
-        for base in remote.evicted_files_at(at) {
-            let file = self.log.audit_sealed(base..remote.range_at(base).end.max(base)).await?;
+        for base in remote.local_files_of_evicted_range(at) {
+            let file = self.log.audit_sealed(base..remote.segment_or_gap_offsets_at(base).end.max(base)).await?;
             for loss in &mut *losses {
-                loss.is_returned |= !SegmentAudit::default().covers(&file, loss.offsets.clone());
+                loss.is_returned |= !SegmentAudit::default().has_all_valid_batches_of(&file, loss.offsets.clone());
                 loss.is_uncertain |= loss.is_returned;
             }
         }
@@ -350,24 +350,24 @@ impl<P: Platform> Repairer<P> {
         lost: Range<u64>,
         cause: &str,
         absent_from: Option<u64>,
-        LossSearch { wanted, losses, .. }: &mut LossSearch,
+        LossSearch { offsets_to_verify: wanted, losses, .. }: &mut LossSearch,
     ) {
         let (mut gap, mut next) = (GapFetcher::new(self, lost.clone()), lost.start);
         if absent_from.is_some() && self.log.segment_of(lost.start).is_none() {
             gap.restrict_sources(false);
         }
-        while let Some(open) = clip(wanted, next..lost.end)
-            .filter_map(|part| self.log.gaps.first_uncovered(part))
+        while let Some(open) = clip_ranges(wanted, next..lost.end)
+            .filter_map(|part| self.log.accepted_losses.first_uncovered(part))
             .min_by_key(|open| open.start)
         {
-            let mut tried = match gap.try_each(open.start).await {
+            let mut tried = match gap.try_each_source(open.start).await {
                 Ok(batches) => {
                     next = offsets_of(&batches[batches.len() - 1].0).end;
                     continue;
                 }
                 Err(tried) => tried,
             };
-            match self.adopt_gap_from_peers(open.start).await {
+            match self.adopt_loss_accepted_by_peers(open.start).await {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(why) => tried.push(("peers", why)),
@@ -394,7 +394,7 @@ fn describe_source_failure((copy, why): &(&str, SourceError)) -> String {
 }
 
 /// The non-empty parts of `ranges` within `to`.
-fn clip(ranges: &[Range<u64>], to: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+fn clip_ranges(ranges: &[Range<u64>], to: Range<u64>) -> impl Iterator<Item = Range<u64>> {
     let parts = ranges.iter().map(move |it| it.start.max(to.start)..it.end.min(to.end));
     parts.filter(|part| !part.is_empty())
 }

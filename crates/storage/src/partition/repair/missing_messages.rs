@@ -17,10 +17,10 @@ impl<P: Platform> Repairer<P> {
             return 0;
         }
         let (state, segments) = (self.state.borrow(), self.log.segments.borrow());
-        let messages = |segment| self.count_retained(self.log.extent_of(segment).0);
-        let mut missing = state.copy_progress.map_or(0, |(_, left)| left);
+        let messages = |segment| self.count_retained(self.log.segment_offsets_and_byte_limit(segment).0);
+        let mut missing = state.repairing_segment_and_messages_left.map_or(0, |(_, left)| left);
         missing += state
-            .unresolved()
+            .unresolved_segments()
             .map(|it| state.queued_missing_messages(it, messages(it)))
             .sum::<u64>();
         if !state.is_hole_scan_done {
@@ -29,29 +29,29 @@ impl<P: Platform> Repairer<P> {
                 .rev()
                 .skip(1)
                 .filter(|it| segments.sealed_info(*it).is_none());
-            let absent = self.count_retained(self.log.local_start()..segments.first());
+            let absent = self.count_retained(self.log.local_start_offset()..segments.first_base_offset());
             missing = missing.max(absent + unchecked.map(messages).sum::<u64>());
         }
         let objects =
-            self.log.bucket_holes(true).into_iter().filter(|it| state.is_object_obtainable(it));
+            self.log.offsets_missing_from_bucket(true).into_iter().filter(|it| state.may_object_be_repairable(it));
         let evicted =
-            objects.map(|it| self.count_retained(it.start..it.end.min(self.log.local_start())));
+            objects.map(|it| self.count_retained(it.start..it.end.min(self.log.local_start_offset())));
         missing + evicted.sum::<u64>()
     }
 
     /// Whether retrying is pointless: either the loss of `lost` was accepted, or `refusal` is
     /// definite and every replica is reachable.
-    pub(crate) async fn is_refusal_final(&self, lost: &Range<u64>, refusal: &SourceError) -> bool {
+    pub(crate) async fn is_source_error_final(&self, lost: &Range<u64>, refusal: &SourceError) -> bool {
         let is_read = !matches!(refusal, SourceError::Unavailable(_));
-        self.log.gaps.covers(lost)
+        self.log.accepted_losses.covers(lost)
             || (is_read && self.loss_accepted_by_peers(lost.start).await.is_ok())
     }
 
     /// Counts an attempt in which no replica could supply a batch that the damaged object at
     /// `offsets` lacks.
-    pub(crate) fn count_object_refusal(&self, offsets: &Range<u64>) {
-        let refusals = &mut self.state.borrow_mut().object_refusals;
-        refusals.retain(|(_, end), _| *end > self.log.end.extent().start);
+    pub(crate) fn count_failed_object_repair(&self, offsets: &Range<u64>) {
+        let refusals = &mut self.state.borrow_mut().fetch_misses_by_object_range;
+        refusals.retain(|(_, end), _| *end > self.log.writer_view.extent().start);
         *refusals.entry((offsets.start, offsets.end)).or_default() += 1;
     }
 

@@ -32,14 +32,14 @@ use crate::notice::Notice;
 use crate::repair_source::SourceError::{Behind, Damaged, Deleted};
 use crate::repair_source::{RepairError, RepairSource};
 use crate::semaphore::TaskTracker;
-use crate::signal::{Signal, first_of, run_with_deadline};
+use crate::signal::{Signal, wait_for_either, run_with_deadline};
 
-const RETRY_MIN: Duration = Duration::from_millis(250);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// After failed repairs, the pause is at least this multiple of the time spent reading the disk, up
-/// to `PAUSE_MAX`.
+/// to `RETRY_PAUSE_MAX`.
 const DUTY_CYCLE_PAUSE_FACTOR: u32 = 20;
-const PAUSE_MAX: Duration = Duration::from_secs(600);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(600);
 /// The retry interval while there is no disk space. Such attempts do no I/O.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
 
@@ -49,9 +49,9 @@ pub(super) struct Repairer<P: Platform> {
     pub(super) source: RefCell<Option<Arc<dyn RepairSource>>>,
     /// The running verifications of segments that have a `.damaged` marker file. Closing the
     /// partition waits for them to release their files.
-    check_tasks: TaskTracker,
+    verification_tasks: TaskTracker,
     /// The tasks that create and remove `.damaged` marker files.
-    record_tasks: TaskTracker,
+    damage_marker_tasks: TaskTracker,
     /// Ends the pause before the next attempt.
     retry_now: Rc<Signal>,
     attempt_finished: Rc<Signal>,
@@ -68,8 +68,8 @@ impl<P: Platform> Repairer<P> {
             log,
             state,
             source,
-            check_tasks,
-            record_tasks,
+            verification_tasks: check_tasks,
+            damage_marker_tasks: record_tasks,
             retry_now,
             attempt_finished,
             suspend_token,
@@ -78,7 +78,7 @@ impl<P: Platform> Repairer<P> {
 
     pub(super) fn set_source(self: &Rc<Self>, source: Option<Arc<dyn RepairSource>>) {
         self.source.replace(source);
-        self.start();
+        self.start_or_wake_task();
         self.start_replica_repairs();
     }
 
@@ -107,15 +107,15 @@ impl<P: Platform> Repairer<P> {
     }
 
     /// True during the first attempts to repair `segment` from other replicas.
-    pub(super) fn expects_repair(&self, segment: u64) -> bool {
-        self.has_peers() && self.state.borrow().expects_repair(segment)
+    pub(super) fn expects_repair_from_peers(&self, segment: u64) -> bool {
+        self.has_peers() && self.state.borrow().is_in_first_repair_attempts(segment)
     }
 
     /// Resumes repairs after the end of a condition that blocked maintenance.
     pub(super) fn resume(self: &Rc<Self>) {
         self.start_replica_repairs();
-        self.record_damage_soon();
-        self.start();
+        self.schedule_damage_marker_update();
+        self.start_or_wake_task();
     }
 
     /// Resumes a repair that was waiting for its offsets to become visible to consumers. Also
@@ -125,21 +125,21 @@ impl<P: Platform> Repairer<P> {
             .state
             .borrow_mut()
             .awaited_visible_end
-            .take_if(|end| *end <= self.log.visible.get())
+            .take_if(|end| *end <= self.log.visible_end_limit.get())
             .is_some()
         {
-            self.start();
+            self.start_or_wake_task();
         }
         if !self.state.borrow().is_hole_scan_started && self.has_peers() {
             self.state.borrow_mut().is_hole_scan_started = true;
             let this = Rc::clone(self);
             self.log.spawn(async move {
                 let _repair_lock = this.log.shared.acquire_repair_lock().await;
-                if this.log.may_maintain() {
+                if this.log.is_maintenance_allowed() {
                     Box::pin(this.find_missing_files()).await;
                     this.state.borrow_mut().is_hole_scan_done = true;
                     this.update_last_timestamp();
-                    this.start();
+                    this.start_or_wake_task();
                 } else {
                     this.state.borrow_mut().is_hole_scan_started = false;
                 }
@@ -153,11 +153,11 @@ impl<P: Platform> Repairer<P> {
     fn update_last_timestamp(&self) {
         let (log, segments) = (&self.log, self.log.segments.borrow());
         if log.shared.has_replicas()
-            && segments.active() > log.foreign.end()
+            && segments.active_base_offset() > log.foreign_timestamps.end_offset()
             && let Some(last) =
                 segments.first_offsets().rev().find_map(|segment| segments.sealed_info(segment))
         {
-            log.host().raise_timestamp(last.last_timestamp);
+            log.partition().raise_timestamp_floor(last.last_timestamp);
         }
     }
 
@@ -172,8 +172,8 @@ impl<P: Platform> Repairer<P> {
                 self.report_damage(sealed.first_offset);
             }
         }
-        if log.local_start() < log.segments.borrow().first() {
-            self.report_damage(log.local_start());
+        if log.local_start_offset() < log.segments.borrow().first_base_offset() {
+            self.report_damage(log.local_start_offset());
         }
     }
 
@@ -181,34 +181,34 @@ impl<P: Platform> Repairer<P> {
     pub(super) fn report_damage(self: &Rc<Self>, offset: u64) {
         if let Some(segment) = self.log.segment_of(offset)
             && self.log.status.allows(Operation::Poll)
-            && self.state.borrow_mut().report(segment, self.log.shared.track_damaged_segment())
+            && self.state.borrow_mut().add_damage_report(segment, self.log.shared.track_damaged_segment())
         {
-            self.record_damage_soon();
-            self.start();
+            self.schedule_damage_marker_update();
+            self.start_or_wake_task();
         }
     }
 
     /// Removes the damage report of `segment`. The read caches are dropped too, because an operator
     /// may have replaced the file.
     fn forget_damage(&self, segment: u64) {
-        if self.state.borrow_mut().reported.remove(&segment).is_some() {
+        if self.state.borrow_mut().reports_by_segment.remove(&segment).is_some() {
             self.log.invalidate_sealed_caches();
         }
     }
 
     /// Drops the reports about segments that were trimmed or evicted.
-    pub(super) fn forget_removed(self: &Rc<Self>) {
-        let first = self.log.segments.borrow().first();
-        let dropped = self.state.borrow_mut().reported.extract_if(..first, |_, _| true).count();
-        if dropped > 0 && self.log.local_start() < first {
+    pub(super) fn forget_removed_segments(self: &Rc<Self>) {
+        let first = self.log.segments.borrow().first_base_offset();
+        let dropped = self.state.borrow_mut().reports_by_segment.extract_if(..first, |_, _| true).count();
+        if dropped > 0 && self.log.local_start_offset() < first {
             // The offsets before the first segment file are still missing, so report them again.
-            self.report_damage(self.log.local_start());
+            self.report_damage(self.log.local_start_offset());
         }
         self.attempt_finished.raise();
-        if self.state.borrow().reported.is_empty() {
+        if self.state.borrow().reports_by_segment.is_empty() {
             self.retry_now.raise();
         }
-        self.record_damage_soon();
+        self.schedule_damage_marker_update();
     }
 
     /// Keeps repairs from changing files until the returned guard is dropped.
@@ -222,9 +222,9 @@ impl<P: Platform> Repairer<P> {
     /// Persists the known damage for the next startup, and removes this partition's segments from
     /// the shard's count of damaged segments.
     pub(super) async fn close(&self) {
-        self.check_tasks.wait_until_idle().await;
-        self.record_damage().await;
-        self.state.borrow_mut().reported.clear();
+        self.verification_tasks.wait_until_idle().await;
+        self.update_damage_markers().await;
+        self.state.borrow_mut().reports_by_segment.clear();
     }
 
     /// Waits for an attempt to repair `segment`. If the attempt is postponed, waits up to `grace`
@@ -235,22 +235,22 @@ impl<P: Platform> Repairer<P> {
                 self.attempt_finished.wait().await;
             }
         };
-        first_of(attempted(false), self.log.status.wait_until_refused(Operation::LongRead)).await;
-        first_of(attempted(true), self.log.shared.platform().clock().sleep(grace)).await;
-        !self.state.borrow().reported.contains_key(&segment)
+        wait_for_either(attempted(false), self.log.status.wait_until_refused(Operation::LongRead)).await;
+        wait_for_either(attempted(true), self.log.shared.platform().clock().sleep(grace)).await;
+        !self.state.borrow().reports_by_segment.contains_key(&segment)
     }
 
-    fn start(self: &Rc<Self>) {
+    fn start_or_wake_task(self: &Rc<Self>) {
         self.retry_now.raise();
-        if self.sources().next().is_some() && self.state.borrow_mut().start() {
+        if self.sources().next().is_some() && self.state.borrow_mut().try_mark_running() {
             self.log.spawn(Rc::clone(self).run());
         }
     }
 
     async fn run(self: Rc<Self>) {
-        let (clock, mut backoff) = (self.log.shared.platform().clock(), RETRY_MIN);
+        let (clock, mut backoff) = (self.log.shared.platform().clock(), RETRY_BACKOFF_MIN);
         let next =
-            |from| self.state.borrow().next_segment(from).filter(|_| self.log.may_maintain());
+            |from| self.state.borrow().next_segment(from).filter(|_| self.log.is_maintenance_allowed());
         loop {
             let (mut from, mut wasted) = (0, Duration::ZERO);
             while let Some(segment) = next(from) {
@@ -261,19 +261,19 @@ impl<P: Platform> Repairer<P> {
                 self.state.borrow_mut().is_running = false;
                 return self.attempt_finished.raise();
             }
-            if self.has_peers() && self.state.borrow().has_unconfirmed_refusal() {
-                backoff = RETRY_MIN;
+            if self.has_peers() && self.state.borrow().has_fetch_miss_to_retry() {
+                backoff = RETRY_BACKOFF_MIN;
             }
-            let pause = (wasted * DUTY_CYCLE_PAUSE_FACTOR).clamp(backoff, PAUSE_MAX);
+            let pause = (wasted * DUTY_CYCLE_PAUSE_FACTOR).clamp(backoff, RETRY_PAUSE_MAX);
             let pause = if self.reserve_space(0) { pause } else { DISK_FULL_RETRY };
             let was_awaiting = self.state.borrow().awaited_visible_end.is_some();
-            let woken = first_of(
+            let woken = wait_for_either(
                 self.retry_now.wait(),
                 self.log.status.wait_until_refused(Operation::Maintain),
             );
             run_with_deadline(clock.sleep(pause), woken).await;
             let is_now_visible = was_awaiting && self.state.borrow().awaited_visible_end.is_none();
-            backoff = if is_now_visible { RETRY_MIN } else { RETRY_MAX.min(2 * backoff) };
+            backoff = if is_now_visible { RETRY_BACKOFF_MIN } else { RETRY_BACKOFF_MAX.min(2 * backoff) };
         }
     }
 
@@ -283,15 +283,15 @@ impl<P: Platform> Repairer<P> {
         let log = &self.log;
         let (_repair_lock, mut reading) = (log.shared.acquire_repair_lock().await, Duration::ZERO);
         let mut result = Box::pin(self.repair(segment, &mut reading)).await;
-        self.state.borrow_mut().copy_progress = None;
+        self.state.borrow_mut().repairing_segment_and_messages_left = None;
         if let Err(RepairError::Source { offsets, why: why @ (Damaged | Behind | Deleted) }) =
             &mut result
-            && offsets.end <= log.visible.get()
+            && offsets.end <= log.visible_end_limit.get()
             && let Some(open) = log
-                .gaps
+                .accepted_losses
                 .first_uncovered(offsets.end - self.count_retained(offsets.clone())..offsets.end)
         {
-            match Box::pin(self.adopt_gap_from_peers(open.start)).await {
+            match Box::pin(self.adopt_loss_accepted_by_peers(open.start)).await {
                 // The loss is now accepted, so the next attempt looks for further damage.
                 Ok(true) => result = Err(RepairError::Postponed),
                 Ok(false) => {}
@@ -300,18 +300,18 @@ impl<P: Platform> Repairer<P> {
         }
         if let Err(error) = &result {
             let is_accepted =
-                matches!(error, RepairError::Source { offsets, .. } if log.gaps.covers(offsets));
-            let visible = log.shared.has_replicas().then(|| log.visible.get());
+                matches!(error, RepairError::Source { offsets, .. } if log.accepted_losses.covers(offsets));
+            let visible = log.shared.has_replicas().then(|| log.visible_end_limit.get());
             let warns =
                 self.state.borrow_mut().record_failure(segment, error, is_accepted, visible);
-            if warns && log.may_maintain() {
+            if warns && log.is_maintenance_allowed() {
                 log.counters.add(|c| &c.repair_errors, 1);
                 log.shared.notify(&Notice::RepairFailed { segment, error });
             }
         } else {
             self.forget_damage(segment);
         }
-        self.record_damage_soon();
+        self.schedule_damage_marker_update();
         self.attempt_finished.raise();
         result.map_or(reading, |()| Duration::ZERO)
     }

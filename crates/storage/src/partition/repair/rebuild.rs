@@ -15,7 +15,7 @@ use super::Repairer;
 use super::source::GapFetcher;
 use crate::canary::{self, Canary};
 use crate::dir::swap::TEMPORARY_FILE;
-use crate::dir::{read_range, write_padded};
+use crate::dir::{read_range_double_checked, write_padded};
 use crate::notice::Notice;
 use crate::partition::files::LogFiles;
 use crate::repair_source::RepairError;
@@ -40,12 +40,12 @@ impl<P: Platform> Repairer<P> {
         } else if !self.reserve_space(0) {
             return Err(RepairError::Postponed);
         }
-        let (began_us, (offsets, bytes)) = (clock.now_us(), log.extent_of(segment));
-        let audit = log.audit_twice(IoClass::Repair, (offsets.clone(), bytes)).await?;
+        let (began_us, (offsets, bytes)) = (clock.now_us(), log.segment_offsets_and_byte_limit(segment));
+        let audit = log.audit_and_confirm_damage(IoClass::Repair, (offsets.clone(), bytes)).await?;
         *reading = Duration::from_micros(clock.now_us().saturating_sub(began_us));
-        let lost = audit.lost_offsets(offsets.clone()).min_by_key(|lost| log.gaps.covers(lost));
+        let lost = audit.lost_offsets(offsets.clone()).min_by_key(|lost| log.accepted_losses.covers(lost));
         let Some(lost) = lost else { return Ok(()) };
-        let unaccepted = audit.lost_offsets(offsets.clone()).filter(|lost| !log.gaps.covers(lost));
+        let unaccepted = audit.lost_offsets(offsets.clone()).filter(|lost| !log.accepted_losses.covers(lost));
         let missing = unaccepted.map(|lost| self.count_retained(lost)).sum();
         self.state.borrow_mut().record_audit(segment, missing);
         // Try a fetch first, so that nothing is sealed or copied in vain. This also waits for the
@@ -62,15 +62,15 @@ impl<P: Platform> Repairer<P> {
             Ok(_) => {}
         }
         if bytes != u64::MAX {
-            log.host().seal_if_older(Duration::ZERO).await;
-            let is_sealed = log.segments.borrow().active() > segment;
+            log.partition().seal_if_older(Duration::ZERO).await;
+            let is_sealed = log.segments.borrow().active_base_offset() > segment;
             return if is_sealed {
                 Box::pin(self.repair(segment, reading)).await
             } else {
                 Err(RepairError::Postponed)
             };
         }
-        if log.finalize_segments(offsets.end).await < offsets.end || log.is_pinned() {
+        if log.make_segments_immutable_below(offsets.end).await < offsets.end || log.is_pinned_by_snapshot() {
             return Err(RepairError::Postponed);
         }
         let is_whole = matches!(&audit.runs[..], [run] if run.positions == (0..audit.bytes))
@@ -149,14 +149,14 @@ impl<P: Platform> Repairer<P> {
             file,
             summary,
             unwritten: Vec::new(),
-            reserved: 0,
+            reserved_disk_bytes: 0,
         };
         let built = output.build(offsets.clone(), audit).await;
         let manifest_lock = log.checkpoints.lock_manifest().await.ok_or(RepairError::Postponed)?;
-        let is_held = log.is_pinned() || Arc::strong_count(&self.suspend_token) > 1;
-        let is_wanted = log.may_maintain() && !is_held && log.segment_of(offsets.start).is_some();
+        let is_held = log.is_pinned_by_snapshot() || Arc::strong_count(&self.suspend_token) > 1;
+        let is_wanted = log.is_maintenance_allowed() && !is_held && log.segment_of(offsets.start).is_some();
         let installed = match built {
-            Ok(summary) if is_wanted => self.install(offsets.start, audit, summary).await,
+            Ok(summary) if is_wanted => self.install_rebuilt_file(offsets.start, audit, summary).await,
             built => built.and(Err(RepairError::Postponed)),
         };
         if installed.is_err() {
@@ -169,7 +169,7 @@ impl<P: Platform> Repairer<P> {
     }
 
     /// Renames the finished file over the segment's file. Returns its end offset and its index.
-    async fn install(
+    async fn install_rebuilt_file(
         &self,
         segment: u64,
         audit: &SegmentAudit,
@@ -179,9 +179,9 @@ impl<P: Platform> Repairer<P> {
         let offsets = segment..summary.sound_end();
         let original = log.dir.swap_in_repaired_segment(segment, audit.bytes > 0).await?;
         let info = SealedInfo { bytes: summary.bytes, last_timestamp: summary.last_timestamp };
-        log.segments.borrow_mut().replace(segment, offsets.end, info);
+        log.segments.borrow_mut().record_repaired_segment(segment, offsets.end, info);
         log.invalidate_sealed_caches();
-        log.replacement_count.update(|count| count + 1);
+        log.segment_replacement_count.update(|count| count + 1);
         self.update_last_timestamp();
         log.counters.add(|c| &c.repaired_segments, 1);
         let messages = audit.lost_offsets(offsets.clone()).map(|lost| lost.end - lost.start).sum();
@@ -189,7 +189,7 @@ impl<P: Platform> Repairer<P> {
         if let Some(remote) = &log.remote {
             remote.retry_object_repair(segment);
         }
-        for gap in log.gaps.remove_within(&offsets) {
+        for gap in log.accepted_losses.remove_within(&offsets) {
             let _ = log.dir.remove(&gap_file_name(&gap)).await;
         }
         let mut index = SparseIndex::default();
@@ -206,7 +206,7 @@ struct ReplacementWriter<'a, P: Platform> {
     summary: Summary,
     unwritten: Vec<u8>,
     /// The file length for which disk space has been reserved.
-    reserved: u64,
+    reserved_disk_bytes: u64,
 }
 
 impl<P: Platform> ReplacementWriter<'_, P> {
@@ -221,12 +221,12 @@ impl<P: Platform> ReplacementWriter<'_, P> {
             self.file.allocate(align_up(audit.bytes)).await?;
         }
         for run in &audit.runs {
-            self.fetch(next..run.offsets.start, u64::MAX).await?;
+            self.fetch_and_append(next..run.offsets.start, u64::MAX).await?;
             let from = log.shared.open(&log.log_path(offsets.start), Open::default()).await?;
             let from = log.shared.scheduled_file(IoClass::Repair, from);
             for at in run.positions.clone().step_by(READ_BYTES as usize) {
                 let end = run.positions.end.min(at + READ_BYTES);
-                self.push(&read_range(&from, at..end).await?).await?;
+                self.push(&read_range_double_checked(&from, at..end).await?).await?;
             }
             next = run.offsets.end;
         }
@@ -238,22 +238,22 @@ impl<P: Platform> ReplacementWriter<'_, P> {
             .is_some_and(|same| !(same.is_damaged && self.repairer.has_peers()));
         let bytes_max =
             if is_bounded { u64::MAX } else { log.config.segment_bytes.max(audit.bytes) };
-        let end = match self.fetch(next..offsets.end, bytes_max).await {
+        let end = match self.fetch_and_append(next..offsets.end, bytes_max).await {
             // Keep the batches that were fetched. The remaining offsets stay a hole.
             Err(
                 RepairError::Source { .. } | RepairError::Io(IoError { op: IoOp::Allocate, .. }),
             ) if self.repairer.has_peers()
                 && self.summary.sound_end() > next
-                && offsets.end <= log.visible.get() =>
+                && offsets.end <= log.visible_end_limit.get() =>
             {
                 self.summary.sound_end()
             }
             fetched => fetched?,
         };
         if self.summary.lost.is_some() || self.summary.sound_end() != end {
-            return Err(log.unstable_read_error(offsets.start).into());
+            return Err(log.inconsistent_reads_error(offsets.start).into());
         }
-        self.write(self.unwritten.len()).await?;
+        self.write_buffered(self.unwritten.len()).await?;
         self.file.set_len(self.summary.bytes).await?;
         if !canary::is(Canary::UnsyncedRepair) {
             self.file.sync().await?;
@@ -264,7 +264,7 @@ impl<P: Platform> ReplacementWriter<'_, P> {
 
     /// Appends the batches of `offsets` from another copy, until the file has `bytes_max` bytes.
     /// Returns the offset after the last appended batch.
-    async fn fetch(&mut self, offsets: Range<u64>, bytes_max: u64) -> Result<u64, RepairError> {
+    async fn fetch_and_append(&mut self, offsets: Range<u64>, bytes_max: u64) -> Result<u64, RepairError> {
         let mut next = offsets.start;
         let mut gap = GapFetcher::new(self.repairer, offsets.clone());
         while next < offsets.end {
@@ -286,11 +286,11 @@ impl<P: Platform> ReplacementWriter<'_, P> {
     }
 
     fn reserve_space(&mut self, len: u64) -> Result<(), IoError> {
-        if len > self.reserved && !self.repairer.reserve_space(len - self.reserved) {
+        if len > self.reserved_disk_bytes && !self.repairer.reserve_space(len - self.reserved_disk_bytes) {
             let full = ErrorKind::StorageFull.into();
             return Err(IoError::new(IoOp::Allocate, &self.log.location.dir, full));
         }
-        self.reserved = self.reserved.max(len);
+        self.reserved_disk_bytes = self.reserved_disk_bytes.max(len);
         Ok(())
     }
 
@@ -299,14 +299,14 @@ impl<P: Platform> ReplacementWriter<'_, P> {
             self.summary.feed(bytes);
             self.unwritten.extend_from_slice(bytes);
             if self.unwritten.len() as u64 >= READ_BYTES {
-                self.write(align_down(self.unwritten.len() as u64) as usize).await?;
+                self.write_buffered(align_down(self.unwritten.len() as u64) as usize).await?;
             }
         }
-        self.log.no_rate_limit()(0).await
+        self.log.throttle_that_never_delays()(0).await
     }
 
     /// Writes the first `len` unwritten bytes, and pads the last block.
-    async fn write(&mut self, len: usize) -> Result<(), IoError> {
+    async fn write_buffered(&mut self, len: usize) -> Result<(), IoError> {
         let at = self.summary.bytes - self.unwritten.len() as u64;
         let (bytes, path) = (self.unwritten.drain(..len), self.log.dir.path(TEMPORARY_FILE));
         write_padded(&self.log.shared, (&self.file, &path), bytes.as_slice(), at).await

@@ -20,7 +20,7 @@ use crate::signal::run_with_deadline;
 pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_BYTES: usize = 1 << 20;
 /// The search for the end of a loss tries about this many evenly spaced offsets.
-const SEARCH_SAMPLES: u64 = 16;
+const LOSS_END_SEARCH_SAMPLES: u64 = 16;
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// One or more verified, consecutive batches.
@@ -54,7 +54,7 @@ impl CopySource {
     }
 
     /// Succeeds if the source holds a batch with exactly this header.
-    pub(in crate::partition) async fn confirm_batch<P: Platform>(
+    pub(in crate::partition) async fn check_has_same_batch<P: Platform>(
         &self,
         log: &LogFiles<P>,
         batch: &BatchHeader,
@@ -91,16 +91,16 @@ async fn read_bucket<P: Platform>(log: &LogFiles<P>, offset: u64) -> Result<Byte
     let unavailable = |error: PollError| SourceError::Unavailable(error.to_string());
     loop {
         let failure = match log.published_segment(offset) {
-            Some(_) => match read::read_published(log, remote, offset, FETCH_BYTES).await {
+            Some(_) => match read::read_batches_from_bucket(log, remote, offset, FETCH_BYTES).await {
                 Ok(bytes) => return Ok(bytes),
                 Err(PollError::Fetching) => None,
                 Err(PollError::Corrupt { .. }) => Some(SourceError::Damaged),
                 Err(error) => Some(unavailable(error)),
             },
-            None if offset >= log.segments.borrow().active() => return Err(SourceError::Behind),
+            None if offset >= log.segments.borrow().active_base_offset() => return Err(SourceError::Behind),
             None => Some(SourceError::Behind),
         };
-        match (failure, log.confirm_loss()) {
+        match (failure, log.check_loss_is_reportable()) {
             (None, _) | (_, Err(PollError::Fetching)) => {}
             (Some(failure), Ok(())) => return Err(failure),
             (Some(_), Err(error)) => return Err(unavailable(error)),
@@ -116,32 +116,32 @@ pub(in crate::partition) struct GapFetcher<'a, P: Platform> {
     offsets: Range<u64>,
     /// The local batches after and before the gap. They are read when a source first returns
     /// batches.
-    neighbours: Option<[Option<BatchHeader>; 2]>,
+    next_and_previous_batch: Option<[Option<BatchHeader>; 2]>,
     /// The sources, and for each whether its history was checked.
-    sources: Vec<(CopySource, bool)>,
+    sources_with_checked_flag: Vec<(CopySource, bool)>,
 }
 
 impl<'a, P: Platform> GapFetcher<'a, P> {
     pub(crate) fn new(repairer: &'a Repairer<P>, offsets: Range<u64>) -> Self {
         let sources = repairer.sources().map(|source| (source, false)).collect();
-        GapFetcher { log: &repairer.log, offsets, neighbours: None, sources }
+        GapFetcher { log: &repairer.log, offsets, next_and_previous_batch: None, sources_with_checked_flag: sources }
     }
 
     /// Keeps only the bucket if `to_bucket` is set, and otherwise only the other sources.
     pub(super) fn restrict_sources(&mut self, to_bucket: bool) {
-        self.sources.retain(|(source, _)| matches!(source, CopySource::Bucket) == to_bucket);
+        self.sources_with_checked_flag.retain(|(source, _)| matches!(source, CopySource::Bucket) == to_bucket);
     }
 
     /// Fetches batches within the gap, starting at `offset`, from the first source that has them.
     /// The error lists each source's name and reason for failing.
-    pub(super) async fn try_each(&mut self, offset: u64) -> Result<Batches, Vec<SourceFailure>> {
+    pub(super) async fn try_each_source(&mut self, offset: u64) -> Result<Batches, Vec<SourceFailure>> {
         let mut tried = Vec::new();
-        for at in 0..self.sources.len() {
-            match (self.fetch_from(at, offset).await, &self.sources[at].0) {
+        for at in 0..self.sources_with_checked_flag.len() {
+            match (self.fetch_from_source(at, offset).await, &self.sources_with_checked_flag[at].0) {
                 (Ok(batches), _) => {
                     // Try this source first next time, so that a source that hangs is not waited
                     // for again.
-                    self.sources.swap(0, at);
+                    self.sources_with_checked_flag.swap(0, at);
                     return Ok(batches);
                 }
                 (Err(why), CopySource::Bucket) => tried.push(("bucket", why)),
@@ -151,10 +151,10 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         Err(tried)
     }
 
-    /// Like `try_each`, but returns a single error: the last one other than `Behind`, if there is
+    /// Like `try_each_source`, but returns a single error: the last one other than `Behind`, if there is
     /// any.
     pub(crate) async fn fetch(&mut self, offset: u64) -> Result<Batches, SourceError> {
-        self.try_each(offset).await.map_err(|tried| {
+        self.try_each_source(offset).await.map_err(|tried| {
             let mut reasons = tried.into_iter().map(|(_, why)| why);
             reasons.rfind(|why| *why != SourceError::Behind).unwrap_or(SourceError::Behind)
         })
@@ -165,8 +165,8 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
     /// intact batches between two losses.
     pub(crate) async fn next_available_after(&mut self, mut lost: u64) -> u64 {
         let (end, mut step) = (self.offsets.end, 1);
-        let (mut found, step_max) = (end, end.saturating_sub(lost).div_ceil(SEARCH_SAMPLES));
-        while lost + 1 < found && self.log.may_maintain() {
+        let (mut found, step_max) = (end, end.saturating_sub(lost).div_ceil(LOSS_END_SEARCH_SAMPLES));
+        while lost + 1 < found && self.log.is_maintenance_allowed() {
             let offset =
                 if found < end { lost.midpoint(found) } else { (end - 1).min(lost + step) };
             match self.fetch(offset).await {
@@ -178,24 +178,24 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         found
     }
 
-    async fn fetch_from(&mut self, at: usize, offset: u64) -> Result<Batches, SourceError> {
-        let (source, is_checked) = self.sources[at].clone();
+    async fn fetch_from_source(&mut self, at: usize, offset: u64) -> Result<Batches, SourceError> {
+        let (source, is_checked) = self.sources_with_checked_flag[at].clone();
         let mut batches = source.fetch(self.log, offset).await?;
-        if self.neighbours.is_none() {
+        if self.next_and_previous_batch.is_none() {
             let previous = local_batch_header(self.log, self.offsets.start.wrapping_sub(1)).await;
-            self.neighbours =
+            self.next_and_previous_batch =
                 Some([local_batch_header(self.log, self.offsets.end).await, previous]);
         }
-        let [next, previous] = self.neighbours.unwrap_or_default();
+        let [next, previous] = self.next_and_previous_batch.unwrap_or_default();
         if !is_checked {
-            self.check_history(&source).await?;
-            self.sources[at].1 = true;
+            self.check_same_history(&source).await?;
+            self.sources_with_checked_flag[at].1 = true;
         }
         batches.retain(|(batch, _)| batch.base_offset < self.offsets.end);
         let earliest = previous.map_or(0, |previous| previous.base_timestamp);
         let latest = next.map_or(u64::MAX, |next| next.base_timestamp);
         // Timestamps assigned by another server may decrease.
-        let is_foreign = self.offsets.start <= self.log.foreign.end() && self.log.foreign.end() > 0;
+        let is_foreign = self.offsets.start <= self.log.foreign_timestamps.end_offset() && self.log.foreign_timestamps.end_offset() > 0;
         let fits = |(batch, _): &(BatchHeader, Bytes)| {
             offsets_of(batch).end <= self.offsets.end
                 && (is_foreign || (earliest..=latest).contains(&batch.base_timestamp))
@@ -207,10 +207,10 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
     /// all earlier ones, so it is enough that the batch after the gap matches. If that batch cannot
     /// be compared, the batch before the gap must match, and this log's history must not have
     /// forked between that batch and the end of the gap.
-    async fn check_history(&self, source: &CopySource) -> Result<(), SourceError> {
+    async fn check_same_history(&self, source: &CopySource) -> Result<(), SourceError> {
         let mut agreed = 0;
-        for neighbour in self.neighbours.unwrap_or_default().into_iter().flatten() {
-            match source.confirm_batch(self.log, &neighbour).await {
+        for neighbour in self.next_and_previous_batch.unwrap_or_default().into_iter().flatten() {
+            match source.check_has_same_batch(self.log, &neighbour).await {
                 Ok(()) => {
                     agreed = offsets_of(&neighbour).end;
                     break;
@@ -230,7 +230,7 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         let follows = |fork: &Fork| (agreed..self.offsets.end).contains(&fork.offset);
         let is_forked = !self.log.shared.has_replicas()
             && matches!(source, CopySource::Peers(_))
-            && self.log.forks().iter().any(follows);
+            && self.log.history_forks().iter().any(follows);
         if is_forked { Err(SourceError::Diverged) } else { Ok(()) }
     }
 }
@@ -241,7 +241,7 @@ pub(in crate::partition) async fn local_batch_header<P: Platform>(
     offset: u64,
 ) -> Option<BatchHeader> {
     let (start, end) = log.readable_range(ReaderKind::Consumer).ok()?;
-    (start.max(log.segments.borrow().first())..end).contains(&offset).then_some(())?;
+    (start.max(log.segments.borrow().first_base_offset())..end).contains(&offset).then_some(())?;
     let query = PollQuery::new(From::Offset(offset), 1, 1);
     let polled =
         Box::pin(read::poll(&log.view, query, ReaderKind::Replicator, start, end)).await.ok()?;

@@ -9,7 +9,7 @@ const KIB: u64 = 1 << 10;
 const UNBOUNDED: u64 = u64::MAX;
 
 /// An index with an entry at each of `positions`, ten messages apart.
-fn index(positions: &[u64]) -> SparseIndex {
+fn index_with_entries_at(positions: &[u64]) -> SparseIndex {
     let mut index = SparseIndex::default();
     for (n, position) in positions.iter().enumerate() {
         let n = n as u64;
@@ -29,27 +29,27 @@ fn make_limits(
 ) -> WindowLimits {
     WindowLimits {
         size,
-        extended_size,
+        size_for_large_batch: extended_size,
         read_ahead_bytes,
         until_offset,
-        stride: None,
-        batches_fit: false,
+        fixed_window_bytes: None,
+        batches_fit_in_window: false,
     }
 }
 
 #[test]
 fn a_poll_begins_at_the_requested_position_but_not_before_the_log_start() {
-    use PollStart::{At, Time};
+    use PollStart::{Offset, Time};
     // (requested start, log start, log end, expected start)
     let cases = [
-        (From::Offset(50), 10, 100, At(50)),
-        (From::Offset(3), 10, 100, At(10)),
-        (From::Offset(200), 10, 100, At(200)),
-        (From::First, 10, 100, At(10)),
-        (From::Last(5), 10, 100, At(95)),
-        (From::Last(0), 10, 100, At(100)),
-        (From::Last(91), 10, 100, At(10)),
-        (From::Last(u32::MAX), 0, 0, At(0)),
+        (From::Offset(50), 10, 100, Offset(50)),
+        (From::Offset(3), 10, 100, Offset(10)),
+        (From::Offset(200), 10, 100, Offset(200)),
+        (From::First, 10, 100, Offset(10)),
+        (From::Last(5), 10, 100, Offset(95)),
+        (From::Last(0), 10, 100, Offset(100)),
+        (From::Last(91), 10, 100, Offset(10)),
+        (From::Last(u32::MAX), 0, 0, Offset(0)),
         (From::Timestamp(7), 10, 100, Time(7)),
     ];
     for (from, start, end, expected) in cases {
@@ -59,7 +59,7 @@ fn a_poll_begins_at_the_requested_position_but_not_before_the_log_start() {
 
 #[test]
 fn an_offset_is_served_from_memory_if_cached_and_otherwise_from_its_segment() {
-    use PollSource::{EndOfLog, Hole, Memory, Segment};
+    use PollSource::{EndOfLog, MissingSegment, Memory, Segment};
     // (offset, first offset in memory, segment, first segment, expected source). The log ends at
     // offset 100.
     let cases = [
@@ -69,11 +69,11 @@ fn an_offset_is_served_from_memory_if_cached_and_otherwise_from_its_segment() {
         (80, Some(80), Some(50), 0, Memory),
         (79, Some(80), Some(50), 0, Segment(50)),
         (99, None, Some(50), 0, Segment(50)),
-        (9, None, None, 10, Hole(10)),
+        (9, None, None, 10, MissingSegment(10)),
         (9, Some(9), None, 10, Memory),
     ];
     for (offset, memory, segment, first, expected) in cases {
-        assert_eq!(source(offset, 100, memory, segment, first), expected, "{offset} {memory:?}");
+        assert_eq!(choose_poll_source(offset, 100, memory, segment, first), expected, "{offset} {memory:?}");
     }
 }
 
@@ -88,9 +88,9 @@ fn read_windows_end_at_batch_boundaries_where_possible() {
         // windows share that block.
         (UNBOUNDED, 0, 0, UNBOUNDED, 70_000, true),
         (UNBOUNDED, 70_000, 0, UNBOUNDED, 140_000, true),
-        // No entry fits in `size`, but the next entry is within `extended_size`.
+        // No entry fits in `size`, but the next entry is within `size_for_large_batch`.
         (UNBOUNDED, 140_000, 0, UNBOUNDED, 1_200_000, true),
-        // The next entry is beyond `extended_size` too, so a full window is read, with slack for a
+        // The next entry is beyond `size_for_large_batch` too, so a full window is read, with slack for a
         // batch that begins inside a block.
         (UNBOUNDED, 1_200_000, 0, UNBOUNDED, 1_196_032 + 136 * KIB, false),
         // Once the reader knows the batch's length, the window covers the whole batch.
@@ -114,8 +114,8 @@ fn read_windows_end_at_batch_boundaries_where_possible() {
     ];
     for (end, position, at_least, until, to, ends_at_batch) in cases {
         let bounds =
-            window(&index(&all), end, position, at_least, make_limits(size, 2 << 20, 0, until));
-        let expected = WindowBounds { from: position, to, ends_at_batch };
+            plan_window(&index_with_entries_at(&all), end, position, at_least, make_limits(size, 2 << 20, 0, until));
+        let expected = WindowBounds { from: position, to, ends_at_batch_boundary: ends_at_batch };
         assert_eq!(bounds, expected, "{at_least} at {position} to {end}, until {until}");
     }
 }
@@ -124,13 +124,13 @@ fn read_windows_end_at_batch_boundaries_where_possible() {
 fn a_large_window_ends_at_the_index_entry_after_the_last_wanted_offset() {
     let steps: Vec<u64> = (0..100).map(|n| n * 65_000).collect();
     let end_of =
-        |until| window(&index(&steps), UNBOUNDED, 0, 0, make_limits(1 << 20, 8 << 20, 0, until)).to;
+        |until| plan_window(&index_with_entries_at(&steps), UNBOUNDED, 0, 0, make_limits(1 << 20, 8 << 20, 0, until)).to;
     assert_eq!(
         [end_of(1), end_of(11), end_of(101), end_of(UNBOUNDED)],
         [65_000, 130_000, 715_000, 1_040_000]
     );
     assert_eq!(
-        window(&SparseIndex::default(), UNBOUNDED, 0, 0, make_limits(KIB << 6, 8 << 20, 0, 1)).to,
+        plan_window(&SparseIndex::default(), UNBOUNDED, 0, 0, make_limits(KIB << 6, 8 << 20, 0, 1)).to,
         72 * KIB
     );
 }
@@ -138,7 +138,7 @@ fn a_large_window_ends_at_the_index_entry_after_the_last_wanted_offset() {
 #[test]
 fn read_ahead_skips_windows_that_are_already_cached() {
     let steps: Vec<u64> = (0..40).map(|n| n * 65_000).collect();
-    let index = index(&steps);
+    let index = index_with_entries_at(&steps);
     let next = |position, ahead, until, end, cached: &[(u64, u64, bool)]| {
         let cached = |at| {
             let found = cached.iter().find(|(from, to, _)| (*from..*to).contains(&at));
@@ -191,17 +191,17 @@ fn window_size_and_read_ahead_grow_with_poll_size_and_sequential_reads() {
             until_offset: 77,
             skip_bytes,
             sequential_bytes,
-            batch_max: u64::MAX,
+            batch_bytes_max: u64::MAX,
         }
         .window_limits(&limits, 64 * KIB);
         let until_offset = if bounded { 77 } else { u64::MAX };
         let expected = WindowLimits {
             size,
-            extended_size: 8 << 20,
+            size_for_large_batch: 8 << 20,
             read_ahead_bytes,
             until_offset,
-            stride: None,
-            batches_fit: false,
+            fixed_window_bytes: None,
+            batches_fit_in_window: false,
         };
         assert_eq!(
             actual, expected,
@@ -214,7 +214,7 @@ fn window_size_and_read_ahead_grow_with_poll_size_and_sequential_reads() {
         until_offset: 1,
         skip_bytes: 0,
         sequential_bytes: 1 << 30,
-        batch_max: u64::MAX,
+        batch_bytes_max: u64::MAX,
     }
     .window_limits(&none, 64 * KIB);
     assert_eq!(
@@ -228,10 +228,10 @@ fn window_size_and_read_ahead_grow_with_poll_size_and_sequential_reads() {
             until_offset: 1,
             skip_bytes: 0,
             sequential_bytes,
-            batch_max: u64::MAX,
+            batch_bytes_max: u64::MAX,
         }
         .window_limits(&limits, 2 << 20)
-        .extended_size
+        .size_for_large_batch
     };
     assert_eq!(
         [long(0), long(300 * KIB), long(2 << 20)],

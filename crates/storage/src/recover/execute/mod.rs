@@ -9,46 +9,46 @@ use corelog_io::{BLOCK, File, IoError, Open, Platform, align_up};
 
 use self::rewrite::Rewriter;
 use super::OpenReport;
-use super::step::{COPY_FILE, COPY_INTENT, Step};
+use super::step::{SEGMENT_COPY_FILE, COPY_INTENT_FILE, RecoveryStep};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::dir::manifest::ManifestState;
 use crate::dir::{CreateSegmentError, DirReader, FileContent, PartitionDir};
 use crate::error::OpenError;
 use crate::resources::FileOf;
-use crate::resources::scheduler::close_if_last;
+use crate::resources::scheduler::close_if_last_reference;
 use crate::segment::index;
 
-pub(super) struct Executor<'a, P: Platform> {
+pub(super) struct StepExecutor<'a, P: Platform> {
     pub(super) dir: &'a PartitionDir<P>,
     config: &'a LogConfig,
     /// `None` until the log has a manifest.
     pub(super) manifest: Option<ManifestState>,
     /// The active segment and its locked file.
     pub(super) active_segment: Option<(u64, Rc<FileOf<P>>)>,
-    /// The error of a failed [`Step::CommitAfterDamage`].
-    pub(super) commit_error: Option<IoError>,
+    /// The error of a failed [`RecoveryStep::CommitMarkPastDamage`].
+    pub(super) manifest_commit_error: Option<IoError>,
     pub(super) report: &'a mut OpenReport,
 }
 
-impl<'a, P: Platform> Executor<'a, P> {
+impl<'a, P: Platform> StepExecutor<'a, P> {
     pub(super) fn new(
         dir: &'a PartitionDir<P>,
         config: &'a LogConfig,
         manifest: Option<ManifestState>,
         report: &'a mut OpenReport,
     ) -> Self {
-        Executor { dir, config, manifest, active_segment: None, commit_error: None, report }
+        StepExecutor { dir, config, manifest, active_segment: None, manifest_commit_error: None, report }
     }
 
-    pub(super) async fn run(&mut self, mut steps: Vec<Step>) -> Result<(), OpenError> {
+    pub(super) async fn run(&mut self, mut steps: Vec<RecoveryStep>) -> Result<(), OpenError> {
         assert!(
-            steps.is_sorted_by_key(|step| !step.saves_evidence()),
+            steps.is_sorted_by_key(|step| !step.saves_damage_evidence()),
             "the evidence is stored first"
         );
         if canary::is(Canary::LateEvidence) {
             steps.sort_by_key(|step| {
-                matches!(step, Step::RecordDamage(_) | Step::QuarantineAltered { .. })
+                matches!(step, RecoveryStep::RecordDamage(_) | RecoveryStep::QuarantineNonCrashDamage { .. })
             });
         }
         for step in steps {
@@ -57,38 +57,38 @@ impl<'a, P: Platform> Executor<'a, P> {
         Ok(())
     }
 
-    async fn run_step(&mut self, step: Step) -> Result<(), IoError> {
+    async fn run_step(&mut self, step: RecoveryStep) -> Result<(), IoError> {
         let dir = self.dir;
         match step {
-            Step::RecordDamage(offset) => {
+            RecoveryStep::RecordDamage(offset) => {
                 dir.create_marker_file(&SegmentNote::Damaged.file_name(offset)).await?
             }
-            Step::RecordFork(fork) => dir.create_marker_file(&fork.file_name()).await?,
-            Step::QuarantineAltered { offset, range } => {
+            RecoveryStep::RecordFork(fork) => dir.create_marker_file(&fork.file_name()).await?,
+            RecoveryStep::QuarantineNonCrashDamage { offset, range } => {
                 let tail = self.active_segment.as_ref().map(|(_, file)| (&**file, range));
                 self.report.altered = Some(dir.quarantine_altered_tail(offset, tail).await?);
             }
-            Step::QuarantineRange { segment, stem, range } => {
+            RecoveryStep::QuarantineRange { segment, file_stem: stem, range } => {
                 // Sync first. After a power cut the next attempt must see the same bytes, or it
                 // would quarantine a second copy.
                 let file = self.segment_file(segment).await?;
                 file.sync().await?;
                 self.report.quarantined.push(dir.quarantine_range(&stem, &file, range).await?);
             }
-            Step::QuarantineBatches(name, bytes) => {
+            RecoveryStep::QuarantineBatches(name, bytes) => {
                 self.report
                     .quarantined
                     .push(dir.quarantine_content(&name, FileContent::Bytes(&bytes)).await?);
                 self.report.quarantined.dedup();
             }
-            Step::CreateDirectory => dir.create_all().await?,
-            Step::Touch(name) => dir.touch(&name).await?,
-            Step::ReplaceFile(name, bytes) => {
+            RecoveryStep::CreateDirectory => dir.create_dir_all().await?,
+            RecoveryStep::Touch(name) => dir.touch(&name).await?,
+            RecoveryStep::ReplaceFile(name, bytes) => {
                 dir.write_atomically(name, FileContent::Bytes(&bytes)).await?
             }
-            Step::Rename(from, to) => dir.rename(&from, &to).await?,
-            Step::Remove(name) => dir.remove(&name).await?,
-            Step::RemoveLeftovers(names) => {
+            RecoveryStep::Rename(from, to) => dir.rename(&from, &to).await?,
+            RecoveryStep::Remove(name) => dir.remove(&name).await?,
+            RecoveryStep::RemoveLeftovers(names) => {
                 let left_before = self.report.left.len();
                 for name in &names {
                     self.report.left.extend(dir.remove(name).await.err().map(|_| dir.path(name)));
@@ -97,39 +97,39 @@ impl<'a, P: Platform> Executor<'a, P> {
                     dir.sync().await?;
                 }
             }
-            Step::SyncDirectory => dir.sync().await?,
-            Step::SyncQuarantine => dir.sync_quarantine().await?,
-            Step::CreateSegment(segment) => self.create_segment(segment).await?,
-            Step::RecreateSegment(segment) => {
+            RecoveryStep::SyncDirectory => dir.sync().await?,
+            RecoveryStep::SyncQuarantine => dir.sync_quarantine().await?,
+            RecoveryStep::CreateSegment(segment) => self.create_segment(segment).await?,
+            RecoveryStep::RecreateSegment(segment) => {
                 self.close_active().await?;
-                dir.write(COPY_FILE, FileContent::Bytes(&[])).await?;
+                dir.write(SEGMENT_COPY_FILE, FileContent::Bytes(&[])).await?;
                 dir.remove(&index_file_name(segment)).await?;
-                dir.rename(COPY_FILE, &segment_file_name(segment)).await?;
+                dir.rename(SEGMENT_COPY_FILE, &segment_file_name(segment)).await?;
                 dir.sync().await?;
                 self.open_as_active(segment).await?;
             }
-            Step::CloseActive => self.close_active().await?,
-            Step::SyncSegment(segment) => self.segment_file(segment).await?.sync().await?,
-            Step::Rewrite(unsynced, len) => {
+            RecoveryStep::CloseActiveSegment => self.close_active().await?,
+            RecoveryStep::SyncSegment(segment) => self.segment_file(segment).await?.sync().await?,
+            RecoveryStep::Rewrite(unsynced, len) => {
                 // A file that is hard-linked into a backup was durable when it was sealed, and must
                 // not change.
                 let file = self.segment_file(unsynced.segment).await?;
                 if !file.is_linked().await? {
                     Rewriter::new(dir, unsynced.segment, file).rewrite(&unsynced, len).await?;
-                    self.report.rewritten_bytes += unsynced.range.end - unsynced.range.start;
+                    self.report.rewritten_bytes += unsynced.positions.end - unsynced.positions.start;
                 }
             }
-            Step::Restore { position, bytes, len } => {
+            RecoveryStep::RestoreFromJournal { position, bytes, file_len: len } => {
                 let (segment, file) = self.active_segment();
                 Rewriter::new(dir, segment, file).overwrite(position, &bytes, len).await?;
             }
-            Step::BreakHardLink(len) => {
+            RecoveryStep::BreakHardLink(len) => {
                 let (segment, file) = self.active_segment();
                 self.replace_by_copy(segment, &file, len).await?;
                 self.open_as_active(segment).await?;
             }
-            Step::SetLen(len) => set_len_and_sync(&*self.active_segment().1, len).await?,
-            Step::ReleaseSpace { segment, len } => {
+            RecoveryStep::SetLen(len) => set_len_and_sync(&*self.active_segment().1, len).await?,
+            RecoveryStep::ReleasePreallocatedSpace { segment, len } => {
                 let file = dir.lock_segment(segment, false).await?;
                 let allocated = file.len().await?;
                 if allocated > len && allocated == align_up(allocated) && !file.is_linked().await? {
@@ -137,26 +137,26 @@ impl<'a, P: Platform> Executor<'a, P> {
                 }
                 file.close().await?;
             }
-            Step::TruncateSegment { end, must_copy } => {
+            RecoveryStep::TruncateSegment { end, must_replace_by_copy: must_copy } => {
                 self.truncate_segment(end, must_copy).await?
             }
-            Step::QuarantineSegment { segment, used } => {
+            RecoveryStep::QuarantineSegment { segment, used_bytes: used } => {
                 self.quarantine_segment(segment, used).await?
             }
-            Step::RemoveSegment(segment) => {
+            RecoveryStep::RemoveSegment(segment) => {
                 dir.remove(&index_file_name(segment)).await?;
                 dir.remove(&segment_file_name(segment)).await?;
                 dir.leave_marker_on_error(dir.sync().await, &segment_file_name(segment)).await?;
             }
-            Step::CreateManifest => dir.create_manifest().await?,
-            Step::RewriteManifest => dir.rewrite_manifest(self.manifest()).await?,
-            Step::AdvanceMark(mark) => drop(dir.advance_mark(self.manifest(), mark, true).await),
-            Step::CommitManifest(bounds) => {
+            RecoveryStep::CreateManifest => dir.create_manifest().await?,
+            RecoveryStep::RewriteManifest => dir.rewrite_manifest(self.manifest()).await?,
+            RecoveryStep::AdvanceDurableMark(mark) => drop(dir.advance_durable_mark(self.manifest(), mark, true).await),
+            RecoveryStep::CommitManifest(bounds) => {
                 dir.commit_manifest(self.manifest.get_or_insert(ManifestState::new(bounds)), bounds)
                     .await?
             }
-            Step::CommitAfterDamage(bounds) => {
-                self.commit_error = dir.commit_manifest(self.manifest(), bounds).await.err()
+            RecoveryStep::CommitMarkPastDamage(bounds) => {
+                self.manifest_commit_error = dir.commit_manifest(self.manifest(), bounds).await.err()
             }
         }
         Ok(())
@@ -177,7 +177,7 @@ impl<'a, P: Platform> Executor<'a, P> {
     }
 
     async fn close_active(&mut self) -> Result<(), IoError> {
-        close_if_last(self.active_segment.take().map(|(_, file)| file)).await
+        close_if_last_reference(self.active_segment.take().map(|(_, file)| file)).await
     }
 
     /// Returns the active file if it is `segment`, and otherwise opens `segment` without locking
@@ -202,22 +202,22 @@ impl<'a, P: Platform> Executor<'a, P> {
         Ok(())
     }
 
-    async fn quarantine_segment(&mut self, segment: u64, used: u64) -> Result<(), IoError> {
+    async fn quarantine_segment(&mut self, segment: u64, used_bytes: u64) -> Result<(), IoError> {
         let (dir, name) = (self.dir, segment_file_name(segment));
         let file = dir.lock_segment(segment, false).await?;
-        if used > 0 && !file.is_linked().await? {
-            set_len_and_sync(&file, used).await?;
+        if used_bytes > 0 && !file.is_linked().await? {
+            set_len_and_sync(&file, used_bytes).await?;
         }
         file.close().await?;
         // Remove the index, so that it is not applied to a later segment of the same name.
         dir.remove(&index_file_name(segment)).await?;
-        if used == 0 {
+        if used_bytes == 0 {
             dir.remove(&name).await?;
             self.report.blank_removed += 1;
         } else {
             let (_, kept) = dir.list_quarantined_copies(&name).await?;
             dir.rename(&name, &kept).await?;
-            self.report.cut_bytes += used;
+            self.report.cut_bytes += used_bytes;
             self.report.quarantined.push(dir.path(&kept));
             dir.leave_marker_on_error(dir.sync_quarantine().await, &name).await?;
         }
@@ -265,11 +265,11 @@ impl<'a, P: Platform> Executor<'a, P> {
         file: &FileOf<P>,
         len: u64,
     ) -> Result<(), IoError> {
-        self.dir.write(COPY_FILE, FileContent::Copy(file, 0..len)).await?;
-        self.dir.touch(COPY_INTENT).await?;
-        self.dir.rename(COPY_FILE, &segment_file_name(segment)).await?;
+        self.dir.write(SEGMENT_COPY_FILE, FileContent::RangeOfFile(file, 0..len)).await?;
+        self.dir.touch(COPY_INTENT_FILE).await?;
+        self.dir.rename(SEGMENT_COPY_FILE, &segment_file_name(segment)).await?;
         self.dir.sync().await?;
-        self.dir.remove(COPY_INTENT).await
+        self.dir.remove(COPY_INTENT_FILE).await
     }
 }
 

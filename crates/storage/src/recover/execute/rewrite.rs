@@ -14,10 +14,10 @@ use corelog_io::{BLOCK, File, IoError, IoOp, Platform, align_down, align_up};
 use crate::dir::{PartitionDir, write_padded};
 use crate::recover::survey::walk::UnsyncedBatches;
 use crate::resources::FileOf;
-use crate::segment::scanner::{BatchWalker, Damage, ReadFault, expect_at};
+use crate::segment::scanner::{BatchWalker, Damage, ReadFault, expect_batch_at_offset};
 
 /// Bytes read and written at once.
-const COPY_BYTES: usize = 256 << 10;
+const COPY_CHUNK_BYTES: usize = 256 << 10;
 
 /// Writes bytes at any position in a segment, including positions that are not block-aligned.
 pub(super) struct Rewriter<'a, P: Platform> {
@@ -26,7 +26,7 @@ pub(super) struct Rewriter<'a, P: Platform> {
     file: Rc<FileOf<P>>,
     /// Buffered bytes that will be written at `start`, which is a block boundary.
     unwritten: Vec<u8>,
-    start: u64,
+    write_position: u64,
 }
 
 impl<'a, P: Platform> Rewriter<'a, P> {
@@ -36,7 +36,7 @@ impl<'a, P: Platform> Rewriter<'a, P> {
             path: dir.path(&segment_file_name(segment)),
             file,
             unwritten: Vec::new(),
-            start: 0,
+            write_position: 0,
         }
     }
 
@@ -46,22 +46,22 @@ impl<'a, P: Platform> Rewriter<'a, P> {
         unsynced: &UnsyncedBatches,
         len: u64,
     ) -> Result<(), IoError> {
-        let expect = expect_at(self.dir.location.partition_id, unsynced.first_offset);
+        let expect = expect_batch_at_offset(self.dir.location.partition_id, unsynced.first_offset);
         let mut walker = BatchWalker::new(
             Rc::clone(&self.file),
-            unsynced.range.start,
-            unsynced.range.end,
+            unsynced.positions.start,
+            unsynced.positions.end,
             u64::MAX,
             expect,
-            COPY_BYTES,
+            COPY_CHUNK_BYTES,
         );
-        self.seek(unsynced.range.start).await?;
+        self.seek(unsynced.positions.start).await?;
         loop {
             match walker.next().await {
-                Ok(Some(found)) => self.push(&found.bytes.as_ref()[found.range]).await?,
+                Ok(Some(found)) => self.push(&found.bytes.as_ref()[found.range_in_buffer]).await?,
                 Ok(None) => break,
                 Err(ReadFault::Io(error)) => return Err(error),
-                Err(ReadFault::Damage(Damage { at, .. })) => {
+                Err(ReadFault::Damage(Damage { position: at, .. })) => {
                     return Err(self.unstable_read_error(at));
                 }
             }
@@ -90,19 +90,19 @@ impl<'a, P: Platform> Rewriter<'a, P> {
     }
 
     async fn seek(&mut self, position: u64) -> Result<(), IoError> {
-        self.start = align_down(position);
-        if position > self.start {
-            self.unwritten = self.read_block_twice(self.start).await?;
-            self.unwritten.truncate((position - self.start) as usize);
+        self.write_position = align_down(position);
+        if position > self.write_position {
+            self.unwritten = self.read_block_twice(self.write_position).await?;
+            self.unwritten.truncate((position - self.write_position) as usize);
         }
         Ok(())
     }
 
     async fn push(&mut self, bytes: &[u8]) -> Result<(), IoError> {
-        for bytes in bytes.chunks(COPY_BYTES) {
+        for bytes in bytes.chunks(COPY_CHUNK_BYTES) {
             self.unwritten.extend_from_slice(bytes);
-            if self.unwritten.len() >= COPY_BYTES {
-                self.write(COPY_BYTES).await?;
+            if self.unwritten.len() >= COPY_CHUNK_BYTES {
+                self.write_buffered(COPY_CHUNK_BYTES).await?;
             }
         }
         Ok(())
@@ -112,18 +112,18 @@ impl<'a, P: Platform> Rewriter<'a, P> {
     /// last block is first filled up with the file's existing bytes.
     async fn finish(&mut self, len: u64) -> Result<(), IoError> {
         let (end, filled) =
-            (self.start + self.unwritten.len() as u64, self.unwritten.len() % BLOCK);
+            (self.write_position + self.unwritten.len() as u64, self.unwritten.len() % BLOCK);
         if filled > 0 && len > end {
             let block = self.read_block_twice(align_down(end)).await?;
             self.unwritten.extend_from_slice(&block[filled..]);
         }
-        self.write(self.unwritten.len()).await
+        self.write_buffered(self.unwritten.len()).await
     }
 
     /// Writes the first `len` unwritten bytes.
-    async fn write(&mut self, len: usize) -> Result<(), IoError> {
-        let (bytes, at) = (self.unwritten.drain(..len), self.start);
-        self.start += len as u64;
+    async fn write_buffered(&mut self, len: usize) -> Result<(), IoError> {
+        let (bytes, at) = (self.unwritten.drain(..len), self.write_position);
+        self.write_position += len as u64;
         write_padded(&self.dir.shared, (&*self.file, &self.path), bytes.as_slice(), at).await
     }
 

@@ -17,7 +17,7 @@ use corelog_format::{Mark, gap_file_name, index_file_name, segment_file_name};
 use super::{PlannedLog, RecoveryContext, directory};
 use crate::canary::{self, Canary};
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
-use crate::recover::step::{COPY_INTENT, Step, TRUNCATE_INTENT};
+use crate::recover::step::{COPY_INTENT_FILE, RecoveryStep, TRUNCATE_INTENT_FILE};
 use crate::recover::survey::DirSurvey;
 use crate::recover::{OpenDamage, OpenReport};
 
@@ -28,14 +28,14 @@ pub(crate) enum ClosedLogChange {
     /// Truncates the damaged segment at `intact_end`, if it has a file, and continues the log in a
     /// new segment at `new_segment_offset`.
     TruncateDamaged {
-        kept: Option<Mark>,
-        end: u64,
+        intact_end: Option<Mark>,
+        new_segment_offset: u64,
     },
     /// Extends the log so that it spans at least the given offsets. The mark is the log's current
     /// end.
-    Extend(Mark, Range<u64>),
+    ExtendToCoverOffsets(Mark, Range<u64>),
     /// The log becomes empty, and continues at this offset.
-    Reset(u64),
+    ResetToOffset(u64),
     /// The log continues in this empty segment. Polls report the offsets before it as damaged.
     SkipTo(Mark),
 }
@@ -46,36 +46,36 @@ impl ClosedLogChange {
         survey: &DirSurvey,
         mut bounds: ManifestBounds,
         is_tiered: bool,
-    ) -> Vec<Step> {
-        let mut steps = Vec::from_iter(directory::finish_repairs(survey));
+    ) -> Vec<RecoveryStep> {
+        let mut steps = Vec::from_iter(directory::steps_for_interrupted_repairs(survey));
         let (begin, finish) =
-            (Step::Touch(TRUNCATE_INTENT.to_owned()), Step::Remove(TRUNCATE_INTENT.to_owned()));
+            (RecoveryStep::Touch(TRUNCATE_INTENT_FILE.to_owned()), RecoveryStep::Remove(TRUNCATE_INTENT_FILE.to_owned()));
         let truncate = |bounds: ManifestBounds, end| {
             truncation_steps(survey, &survey.segments, bounds.ending_at(end))
         };
         match self {
             ClosedLogChange::Truncate(end) => steps.extend(truncate(bounds, end)),
-            ClosedLogChange::TruncateDamaged { kept, end } => {
+            ClosedLogChange::TruncateDamaged { intact_end: kept, new_segment_offset: end } => {
                 // Truncate the damaged segment before the durable mark moves past it. After a
                 // crash, recovery would not remove batches from a segment before the mark.
-                steps.extend(kept.map(|end| Step::TruncateSegment { end, must_copy: false }));
+                steps.extend(kept.map(|end| RecoveryStep::TruncateSegment { end, must_replace_by_copy: false }));
                 steps.extend(truncate(
                     bounds,
                     empty_segment_mark(end, kept.map_or(0, |kept| kept.last_timestamp)),
                 ));
             }
-            ClosedLogChange::Extend(mut end, Range { start, end: end_offset }) => {
+            ClosedLogChange::ExtendToCoverOffsets(mut end, Range { start, end: end_offset }) => {
                 steps.push(begin);
                 if end_offset > end.next_offset {
                     end = empty_segment_mark(end_offset, end.last_timestamp);
-                    steps.push(Step::CreateSegment(end_offset));
+                    steps.push(RecoveryStep::CreateSegment(end_offset));
                 }
-                if start < bounds.start {
+                if start < bounds.start_offset {
                     let leftovers = survey.temporary_files.iter().chain(&survey.trimmed_files);
-                    steps.extend(leftovers.cloned().map(Step::Remove));
+                    steps.extend(leftovers.cloned().map(RecoveryStep::Remove));
                     // With tiering, the added offsets count as evicted, because their data is
                     // restored in the bucket and not on disk.
-                    if !is_tiered && bounds.start == bounds.local_start {
+                    if !is_tiered && bounds.start_offset == bounds.local_start_offset {
                         // Retention works by deleting segment files, so the missing range needs an
                         // empty one.
                         steps.extend(
@@ -83,87 +83,87 @@ impl ClosedLogChange {
                                 .segments
                                 .first()
                                 .is_none_or(|segment| *segment > start)
-                                .then_some(Step::CreateSegment(start)),
+                                .then_some(RecoveryStep::CreateSegment(start)),
                         );
-                        bounds.local_start = start;
+                        bounds.local_start_offset = start;
                     }
-                    bounds.start = start;
+                    bounds.start_offset = start;
                 }
-                steps.extend([Step::CommitManifest(bounds.ending_at(end)), finish]);
+                steps.extend([RecoveryStep::CommitManifest(bounds.ending_at(end)), finish]);
             }
-            ClosedLogChange::Reset(offset) => {
+            ClosedLogChange::ResetToOffset(offset) => {
                 if survey.segments.last().is_some_and(|last| *last >= offset) {
-                    steps.extend(truncate(bounds, empty_segment_mark(bounds.local_start, 0)));
+                    steps.extend(truncate(bounds, empty_segment_mark(bounds.local_start_offset, 0)));
                 }
                 steps.extend([
                     begin,
-                    Step::CreateSegment(offset),
-                    Step::CommitManifest(ManifestBounds::empty(empty_segment_mark(offset, 0))),
+                    RecoveryStep::CreateSegment(offset),
+                    RecoveryStep::CommitManifest(ManifestBounds::empty(empty_segment_mark(offset, 0))),
                 ]);
                 let segments = survey
                     .segments
                     .iter()
-                    .chain([&bounds.local_start])
+                    .chain([&bounds.local_start_offset])
                     .filter(|segment| **segment < offset);
                 let names = segments
                     .flat_map(|segment| [index_file_name(*segment), segment_file_name(*segment)]);
                 steps.extend(
                     names
-                        .chain(survey.records.accepted_gaps.iter().map(gap_file_name))
-                        .map(Step::Remove),
+                        .chain(survey.records.accepted_losses.iter().map(gap_file_name))
+                        .map(RecoveryStep::Remove),
                 );
-                steps.extend([Step::SyncDirectory, finish]);
+                steps.extend([RecoveryStep::SyncDirectory, finish]);
             }
             ClosedLogChange::SkipTo(end) => {
-                let lost = bounds.mark.next_offset;
-                steps.splice(..0, (lost < end.next_offset).then_some(Step::RecordDamage(lost)));
+                let lost = bounds.durable_mark.next_offset;
+                steps.splice(..0, (lost < end.next_offset).then_some(RecoveryStep::RecordDamage(lost)));
                 steps.extend([
-                    Step::CreateSegment(end.segment),
-                    Step::CommitManifest(bounds.ending_at(end)),
+                    RecoveryStep::CreateSegment(end.segment),
+                    RecoveryStep::CommitManifest(bounds.ending_at(end)),
                 ]);
             }
         }
-        steps.push(Step::CloseActive);
+        steps.push(RecoveryStep::CloseActiveSegment);
         steps
     }
 }
 
 /// Returns the steps that truncate `segments` at the mark in `bounds`.
-fn truncation_steps(survey: &DirSurvey, segments: &[u64], bounds: ManifestBounds) -> Vec<Step> {
-    let (end, mut steps) = (bounds.mark, vec![Step::Touch(TRUNCATE_INTENT.to_owned())]);
-    steps.extend((!canary::is(Canary::HighMark)).then_some(Step::CommitManifest(bounds)));
+fn truncation_steps(survey: &DirSurvey, segments: &[u64], bounds: ManifestBounds) -> Vec<RecoveryStep> {
+    let (end, mut steps) = (bounds.durable_mark, vec![RecoveryStep::Touch(TRUNCATE_INTENT_FILE.to_owned())]);
+    steps.extend((!canary::is(Canary::HighMark)).then_some(RecoveryStep::CommitManifest(bounds)));
     steps.extend(
         segments
             .iter()
             .copied()
             .rev()
             .take_while(|segment| *segment >= end.next_offset)
-            .map(Step::RemoveSegment),
+            .map(RecoveryStep::RemoveSegment),
     );
-    let gaps = survey.records.accepted_gaps.iter().filter(|gap| gap.end > end.next_offset);
-    steps.extend(gaps.map(gap_file_name).map(Step::Remove));
+    let gaps = survey.records.accepted_losses.iter().filter(|gap| gap.end > end.next_offset);
+    steps.extend(gaps.map(gap_file_name).map(RecoveryStep::Remove));
     steps.push(match end.position {
-        0 => Step::CreateSegment(end.segment),
-        _ => Step::TruncateSegment { end, must_copy: survey.has_copy_intent },
+        0 => RecoveryStep::CreateSegment(end.segment),
+        _ => RecoveryStep::TruncateSegment { end, must_replace_by_copy: survey.has_copy_intent_file },
     });
-    steps.extend([COPY_INTENT, TRUNCATE_INTENT].map(|name| Step::Remove(name.to_owned())));
+    steps.extend([COPY_INTENT_FILE, TRUNCATE_INTENT_FILE].map(|name| RecoveryStep::Remove(name.to_owned())));
     steps
 }
 
 /// Returns the steps that complete an interrupted truncation or align the log with its bucket, if
 /// any are needed. The directory must be surveyed again afterwards.
-pub(in crate::recover) fn follow_up_steps(
+pub(in crate::recover) fn plan_pending_truncation_or_bucket_alignment(
     context: &mut RecoveryContext<'_>,
     survey: &DirSurvey,
     outcome: &PlannedLog,
     report: &mut OpenReport,
-) -> Option<Vec<Step>> {
-    let (mut bounds, end) = (outcome.bounds, outcome.bounds.mark);
-    if survey.has_intent && !std::mem::replace(&mut context.progress.has_truncated, true) {
+) -> Option<Vec<RecoveryStep>> {
+    let (mut bounds, end) = (outcome.bounds, outcome.bounds.durable_mark);
+    if survey.has_intent_file && !std::mem::replace(&mut context.progress.has_truncated, true) {
         // A truncation was interrupted. Truncating again at the log's current end repeats every
         // change that may not be durable. One such change is the removal of the next segment, so
         // that file is created and removed again.
-        let mut steps = vec![Step::CloseActive, Step::Touch(segment_file_name(end.next_offset))];
+        let mut steps = vec![RecoveryStep::CloseActiveSegment, RecoveryStep::Touch(segment_file_name(end.next_offset))];
         steps.extend(truncation_steps(survey, &[end.next_offset], bounds.ending_at(end)));
         return Some(steps);
     }
@@ -171,29 +171,29 @@ pub(in crate::recover) fn follow_up_steps(
     // because the leader decides where their log ends.
     let remote = survey.records.remote.as_ref().filter(|_| !context.is_replica)?;
     let (is_behind, mut steps) = (end.next_offset < remote.end(), Vec::new());
-    if !(is_behind || bounds.start < remote.start)
+    if !(is_behind || bounds.start_offset < remote.start)
         || std::mem::replace(&mut context.progress.has_aligned_with_bucket, true)
     {
         return None;
     }
     if is_behind {
         report.add_damage([OpenDamage::MissingSegment { offset: end.next_offset }]);
-        bounds.mark =
+        bounds.durable_mark =
             empty_segment_mark(remote.end(), end.last_timestamp.max(remote.last_timestamp));
-        if end.next_offset == bounds.local_start {
-            bounds.local_start = remote.end();
+        if end.next_offset == bounds.local_start_offset {
+            bounds.local_start_offset = remote.end();
         } else {
-            steps.push(Step::RecordDamage(end.next_offset));
+            steps.push(RecoveryStep::RecordDamage(end.next_offset));
         }
         let fork =
-            Fork { offset: remote.end(), epoch: bounds.mark.last_timestamp.saturating_add(1) };
-        steps.extend([Step::RecordFork(fork), Step::CreateSegment(remote.end())]);
+            Fork { offset: remote.end(), epoch: bounds.durable_mark.last_timestamp.saturating_add(1) };
+        steps.extend([RecoveryStep::RecordFork(fork), RecoveryStep::CreateSegment(remote.end())]);
     }
-    bounds = bounds.starting_at(bounds.start.max(remote.start));
-    steps.push(Step::CommitManifest(bounds));
-    if is_behind && end.next_offset <= bounds.local_start {
+    bounds = bounds.starting_at(bounds.start_offset.max(remote.start));
+    steps.push(RecoveryStep::CommitManifest(bounds));
+    if is_behind && end.next_offset <= bounds.local_start_offset {
         // The old segments are now before the local start, or hold no batch.
-        steps.extend(outcome.segments.iter().copied().map(Step::RemoveSegment));
+        steps.extend(outcome.segments.iter().copied().map(RecoveryStep::RemoveSegment));
     }
     Some(steps)
 }

@@ -8,41 +8,41 @@ use corelog_format::{SegmentNote, segment_file_name};
 
 use super::{DiskSpace, RecoveryContext};
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
-use crate::recover::step::Step;
+use crate::recover::step::RecoveryStep;
 use crate::recover::survey::DirSurvey;
 use crate::recover::{OpenDamage, OpenReport};
 
 /// Returns the preparatory steps, and updates `survey` to the state that they will produce.
-pub(in crate::recover) fn prepare(
+pub(in crate::recover) fn plan_directory_preparation(
     context: &RecoveryContext<'_>,
     survey: &mut DirSurvey,
     report: &mut OpenReport,
-) -> Vec<Step> {
+) -> Vec<RecoveryStep> {
     // The process that left these files may have been killed before it synced them. A power cut
     // must not undo anything that this recovery relies on.
-    let mut steps = Vec::from_iter(survey.has_quarantine.then_some(Step::SyncQuarantine));
+    let mut steps = Vec::from_iter(survey.has_quarantine_dir.then_some(RecoveryStep::SyncQuarantine));
     steps.extend(
-        (survey.has_quarantine || survey.has_intent || survey.manifest_may_be_unsynced)
-            .then_some(Step::SyncDirectory),
+        (survey.has_quarantine_dir || survey.has_intent_file || survey.manifest_may_be_unsynced)
+            .then_some(RecoveryStep::SyncDirectory),
     );
     let has_leftovers = !survey.temporary_files.is_empty() || !survey.trimmed_files.is_empty();
     // A commit writes both slots of the manifest, and the cache can show them as equal even though
     // the second write failed. So if the directory shows any sign of a recent commit, the manifest
     // may not be durable.
     let may_follow_commit =
-        survey.bounds.is_some_and(|ManifestBounds { local_start, mark, .. }| {
-            survey.has_intent
+        survey.bounds.is_some_and(|ManifestBounds { local_start_offset: local_start, durable_mark: mark, .. }| {
+            survey.has_intent_file
                 || has_leftovers
-                || !survey.records.evicted_with_file.is_empty()
+                || !survey.records.evicted_segments_with_local_file.is_empty()
                 || (mark.position == 0 && mark.segment > local_start)
         });
     let mut may_be_unsynced = survey.manifest_may_be_unsynced || may_follow_commit;
     if may_be_unsynced && context.space == DiskSpace::Available {
-        steps.push(Step::RewriteManifest);
+        steps.push(RecoveryStep::RewriteManifest);
         (survey.manifest_may_be_unsynced, may_be_unsynced) = (false, false);
     }
-    steps.extend(finish_repairs(survey));
-    survey.repaired.clear();
+    steps.extend(steps_for_interrupted_repairs(survey));
+    survey.repaired_segments_and_original_exists.clear();
     // If the manifest is not durable, a power cut may restore the old start offset, which needs the
     // trimmed segments. Temporary files are not needed for that.
     let mut removable = if survey.manifest_may_be_unsynced {
@@ -57,35 +57,35 @@ pub(in crate::recover) fn prepare(
         let needed = survey.temporary_files.iter().chain(&survey.trimmed_files);
         report.left = needed.map(|name| context.location.dir.join(name)).collect();
     }
-    steps.extend((!removable.is_empty()).then_some(Step::RemoveLeftovers(removable)));
+    steps.extend((!removable.is_empty()).then_some(RecoveryStep::RemoveLeftovers(removable)));
     // On a full disk, an earlier recovery may have moved the mark past damage without recording the
     // damage or creating the new segment.
     if let (Some(mark), Some(&last)) = (survey.mark(), survey.segments.last())
-        && (mark.position == 0 && last < mark.segment && !survey.has_intent)
+        && (mark.position == 0 && last < mark.segment && !survey.has_intent_file)
         && context.space == DiskSpace::Available
-        && survey.records.damaged.insert(last)
+        && survey.records.damage_marker_offsets.insert(last)
     {
-        steps.insert(0, Step::RecordDamage(last));
+        steps.insert(0, RecoveryStep::RecordDamage(last));
     }
     let records = &mut survey.records;
     match survey.bucket_manifest.take() {
         Some(Some(remote)) => {
             steps.extend([
-                Step::ReplaceFile(MANIFEST_COPY_FILE, remote.encode()),
-                Step::SyncDirectory,
+                RecoveryStep::ReplaceFile(MANIFEST_COPY_FILE, remote.encode()),
+                RecoveryStep::SyncDirectory,
             ]);
             (records.remote, survey.has_remote_manifest_copy) = (Some(Box::new(remote)), true);
         }
         Some(None) if survey.is_new && records.forks.is_empty() => {
             records.forks.push(Fork { offset: 0, epoch: context.now_us });
-            steps.push(Step::RecordFork(records.forks[0]));
+            steps.push(RecoveryStep::RecordFork(records.forks[0]));
         }
         _ => {}
     }
-    report.ignored.clone_from(&survey.ignored);
+    report.ignored.clone_from(&survey.unrecognised_entries);
     if survey.is_new {
         if survey.has_remote_manifest_copy && (records.remote.is_none() || context.is_replica) {
-            steps.push(Step::Remove(MANIFEST_COPY_FILE.to_owned()));
+            steps.push(RecoveryStep::Remove(MANIFEST_COPY_FILE.to_owned()));
             records.remote = None;
         }
         return steps;
@@ -102,9 +102,9 @@ pub(in crate::recover) fn prepare(
         (survey.has_remote_manifest_copy && records.remote.is_none())
             .then_some(OpenDamage::RemoteManifestCopy),
     );
-    if let Some(bounds) = bounds_after_published(survey).filter(|_| !context.is_replica) {
-        steps.extend(survey.empty_last_segment.map(Step::RecreateSegment));
-        steps.extend([Step::CloseActive, Step::SyncDirectory, Step::CommitManifest(bounds)]);
+    if let Some(bounds) = bounds_with_mark_past_uploads(survey).filter(|_| !context.is_replica) {
+        steps.extend(survey.empty_last_segment.map(RecoveryStep::RecreateSegment));
+        steps.extend([RecoveryStep::CloseActiveSegment, RecoveryStep::SyncDirectory, RecoveryStep::CommitManifest(bounds)]);
         survey.bounds = Some(bounds);
     }
     steps
@@ -112,16 +112,16 @@ pub(in crate::recover) fn prepare(
 
 /// Returns the steps that resolve interrupted repairs. The repaired copy is installed if the
 /// original was already moved away, and is removed otherwise.
-pub(super) fn finish_repairs(survey: &DirSurvey) -> impl Iterator<Item = Step> {
-    survey.repaired.iter().flat_map(|&(segment, has_original)| {
+pub(super) fn steps_for_interrupted_repairs(survey: &DirSurvey) -> impl Iterator<Item = RecoveryStep> {
+    survey.repaired_segments_and_original_exists.iter().flat_map(|&(segment, has_original)| {
         let name = SegmentNote::Repaired.file_name(segment);
         [
             if has_original {
-                Step::Remove(name)
+                RecoveryStep::Remove(name)
             } else {
-                Step::Rename(name, segment_file_name(segment))
+                RecoveryStep::Rename(name, segment_file_name(segment))
             },
-            Step::SyncDirectory,
+            RecoveryStep::SyncDirectory,
         ]
     })
 }
@@ -129,20 +129,20 @@ pub(super) fn finish_repairs(survey: &DirSurvey) -> impl Iterator<Item = Step> {
 /// If the mark is outdated, returns the bounds with the mark moved after the published segments.
 /// Starting from an outdated mark, the walk would stop at an evicted segment and discard the files
 /// after it.
-fn bounds_after_published(survey: &DirSurvey) -> Option<ManifestBounds> {
+fn bounds_with_mark_past_uploads(survey: &DirSurvey) -> Option<ManifestBounds> {
     let (bounds, remote) = (survey.bounds?, survey.records.remote.as_ref()?);
     let later = *survey.segments.iter().find(|segment| **segment >= remote.end())?;
     let mut needed = remote
-        .from(bounds.mark.segment)
+        .from(bounds.durable_mark.segment)
         .iter()
         .map(|it| it.base)
-        .chain([bounds.mark.segment, remote.end()]);
-    let is_outdated = bounds.mark.segment < remote.end()
-        && bounds.mark.next_offset <= later
+        .chain([bounds.durable_mark.segment, remote.end()]);
+    let is_outdated = bounds.durable_mark.segment < remote.end()
+        && bounds.durable_mark.next_offset <= later
         && needed.any(|segment| survey.segments.binary_search(&segment).is_err());
     let last = remote.segments.last().filter(|last| !last.is_damaged && !last.time_goes_back);
     is_outdated.then_some(ManifestBounds {
-        mark: empty_segment_mark(later, last.map_or(0, |last| last.last_timestamp)),
+        durable_mark: empty_segment_mark(later, last.map_or(0, |last| last.last_timestamp)),
         ..bounds
     })
 }

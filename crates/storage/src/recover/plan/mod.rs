@@ -37,7 +37,7 @@ pub(super) enum DiskSpace {
     /// Only overwrites succeed, and perhaps the creation of empty files.
     Full,
     /// The disk is full and even overwrites fail, as on a copy-on-write file system.
-    NoWrites,
+    OverwritesFail,
     /// The file system is read-only. No step runs, and the log is served as it was found.
     ReadOnly,
 }
@@ -47,28 +47,28 @@ pub(super) enum DiskSpace {
 #[derive(Default)]
 pub(super) struct RecoveryProgress {
     /// The offset at which journaled batches were last restored.
-    pub(super) restored_at: Option<u64>,
+    pub(super) last_journal_restore_offset: Option<u64>,
     has_truncated: bool,
     has_aligned_with_bucket: bool,
-    pub(super) is_creating: bool,
+    pub(super) is_creating_log: bool,
 }
 
 impl RecoveryContext<'_> {
     /// The maximum number of rounds. After the first, there can be one to complete a truncation,
     /// one to align with the bucket, one per downgrade of [`DiskSpace`] and one per restored batch.
-    pub(super) fn rounds_max(&self) -> usize {
+    pub(super) fn recovery_rounds_max(&self) -> usize {
         6 + self.journaled.len()
     }
 
     /// Records that a step has failed for lack of space. Returns false if recovery cannot continue
     /// with fewer writes.
-    pub(super) fn downgrade_space(&mut self) -> bool {
+    pub(super) fn try_fall_back_to_fewer_writes(&mut self) -> bool {
         let downgraded =
-            if self.space == DiskSpace::Available { DiskSpace::Full } else { DiskSpace::NoWrites };
+            if self.space == DiskSpace::Available { DiskSpace::Full } else { DiskSpace::OverwritesFail };
         // A log cannot be served if it has not been created yet or lags behind its bucket.
         std::mem::replace(&mut self.space, downgraded) < downgraded
             && !self.progress.has_aligned_with_bucket
-            && !self.progress.is_creating
+            && !self.progress.is_creating_log
     }
 
     /// Plans later rounds for a read-only file system. Returns false if that was already tried, or

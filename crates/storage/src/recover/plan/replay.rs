@@ -20,7 +20,7 @@ use corelog_io::{IoError, IoOp};
 use super::RecoveryContext;
 use crate::journal::backlog::BacklogEntry;
 use crate::recover::OpenDamage;
-use crate::recover::step::Step;
+use crate::recover::step::RecoveryStep;
 use crate::recover::survey::walk::TailWalk;
 use crate::segment::set::log_path;
 
@@ -29,7 +29,7 @@ use crate::segment::set::log_path;
 pub(in crate::recover) fn quarantine_step(
     batches: &[BacklogEntry],
     tear: Option<JournalTear>,
-) -> Option<Step> {
+) -> Option<RecoveryStep> {
     let first = batches.first()?;
     let name = format!(
         "{}.journal-{}-{}{}.0",
@@ -38,7 +38,7 @@ pub(in crate::recover) fn quarantine_step(
         batches.len(),
         tear.map(|tear| tear.to_string()).unwrap_or_default()
     );
-    Some(Step::QuarantineBatches(name, batches.iter().flat_map(|it| &it.bytes).copied().collect()))
+    Some(RecoveryStep::QuarantineBatches(name, batches.iter().flat_map(|it| &it.bytes).copied().collect()))
 }
 
 /// Returns the journaled batches whose offsets recovery is about to skip because of damage.
@@ -46,7 +46,7 @@ pub(in crate::recover) fn quarantine_step(
 /// # Errors
 /// The segment is unreadable and some of those batches may exist only in the journal. A later
 /// attempt may be able to read the segment.
-pub(super) fn skipped_batches(
+pub(super) fn journaled_batches_in_damaged_range(
     context: &RecoveryContext<'_>,
     walked: &TailWalk,
     damage: &[OpenDamage],
@@ -56,7 +56,7 @@ pub(super) fn skipped_batches(
         return Ok(Vec::new());
     }
     let (from, to) =
-        (walked.end.next_offset, walked.known_end.max_with(walked.possible_end).next_offset);
+        (walked.end.next_offset, walked.known_end.max_with(walked.highest_possible_end).next_offset);
     let is_skipped = |entry: &&BacklogEntry| {
         !entry.bytes.is_empty() && entry.end_offset() > from && entry.base_offset < to
     };
@@ -77,18 +77,18 @@ pub(super) fn skipped_batches(
 
 /// A sequence of journaled batches with consecutive offsets.
 pub(crate) struct ReplayRun {
-    pub(crate) start: u64,
+    pub(crate) start_offset: u64,
     pub(crate) entries: Vec<BacklogEntry>,
 }
 
 /// Returns the journal's copies of the batches between the segments' durable end `from` and their
 /// `end`.
-fn unsynced_copies(entries: &[BacklogEntry], from: Mark, end: Mark) -> Vec<BacklogEntry> {
+fn journal_copies_of_unsynced_batches(entries: &[BacklogEntry], from: Mark, end: Mark) -> Vec<BacklogEntry> {
     let (mut next, mut last_us) = (from.next_offset, from.last_timestamp);
     let continues = |entry: &&BacklogEntry| {
         let is_next = entry.base_offset == next && entry.base_timestamp > last_us;
         (next, last_us) = (entry.end_offset(), entry.base_timestamp);
-        is_next && next <= end.next_offset && !entry.bytes.is_empty() && !entry.may_be_torn
+        is_next && next <= end.next_offset && !entry.bytes.is_empty() && !entry.may_follow_torn_write
     };
     let above = entries.iter().skip_while(|entry| entry.end_offset() <= from.next_offset);
     above.take_while(continues).cloned().collect()
@@ -98,16 +98,16 @@ pub(crate) struct ReplayPlan {
     /// The sequences of batches to replay. There is at least one, and only the last may be empty.
     pub(crate) runs: Vec<ReplayRun>,
     /// The log's end offset after the replay.
-    pub(crate) end: u64,
+    pub(crate) end_offset: u64,
     /// Journaled batches that are also in the segments, but could not be made durable there.
-    pub(crate) unsynced_copies: Vec<BacklogEntry>,
+    pub(crate) batches_unsynced_in_segments: Vec<BacklogEntry>,
     /// Valid batches that are not replayed and may exist nowhere else.
     pub(crate) unreplayed: Vec<BacklogEntry>,
     /// The location of the torn journal write, to be recorded if some `unreplayed` batches may
     /// follow it.
     pub(crate) tear: Option<JournalTear>,
     /// Offsets that are lost.
-    pub(crate) lost: Vec<Range<u64>>,
+    pub(crate) lost_offsets: Vec<Range<u64>>,
     /// New timestamps must be above this, so that a later replay never mistakes an unreplayed batch
     /// for the log's next one.
     pub(crate) timestamp_floor_us: u64,
@@ -125,13 +125,13 @@ impl ReplayPlan {
         tears: &[JournalTear],
     ) -> ReplayPlan {
         let torn_at = salt.and_then(|salt| JournalTear::first(tears, salt));
-        torn_at.inspect(|offset| apply_recorded_tear(&mut entries, *offset));
+        torn_at.inspect(|offset| mark_possibly_torn_from(&mut entries, *offset));
         let copies =
-            unsynced_from.map_or_else(Vec::new, |from| unsynced_copies(&entries, from, end));
+            unsynced_from.map_or_else(Vec::new, |from| journal_copies_of_unsynced_batches(&entries, from, end));
         let (mut runs, mut unreplayed, mut lost) =
             (Vec::new(), Vec::new(), Vec::<Range<u64>>::new());
-        let mut run = ReplayRun { start: end.next_offset, entries: Vec::new() };
-        let (mut next, mut last_us, mut timestamp_floor_us) = (run.start, None, end.last_timestamp);
+        let mut run = ReplayRun { start_offset: end.next_offset, entries: Vec::new() };
+        let (mut next, mut last_us, mut timestamp_floor_us) = (run.start_offset, None, end.last_timestamp);
         for entry in entries {
             timestamp_floor_us = timestamp_floor_us.max(entry.base_timestamp);
             let is_intact = !entry.bytes.is_empty();
@@ -140,11 +140,11 @@ impl ReplayPlan {
             }
             // The mark of a segment that recovery started after damage holds the time of that
             // recovery, not a batch's timestamp.
-            let has_recovery_timestamp = end.position == 0 && (is_damaged || !entry.may_be_torn);
+            let has_recovery_timestamp = end.position == 0 && (is_damaged || !entry.may_follow_torn_write);
             let after_us =
                 last_us.unwrap_or(if has_recovery_timestamp { 0 } else { end.last_timestamp });
             let fits = is_intact && entry.base_offset >= next && entry.base_timestamp > after_us;
-            if entry.may_be_torn && !(fits && entry.base_offset == next) {
+            if entry.may_follow_torn_write && !(fits && entry.base_offset == next) {
                 unreplayed.push(entry);
                 continue;
             }
@@ -154,7 +154,7 @@ impl ReplayPlan {
                     Some(gap) if gap.end == next => gap.end = start,
                     _ => lost.push(next..start),
                 }
-                let before = std::mem::replace(&mut run, ReplayRun { start, entries: Vec::new() });
+                let before = std::mem::replace(&mut run, ReplayRun { start_offset: start, entries: Vec::new() });
                 runs.extend((!before.entries.is_empty()).then_some(before));
             }
             next = entry.end_offset();
@@ -167,15 +167,15 @@ impl ReplayPlan {
         }
         runs.push(run);
         let offset = torn_at.map_or(next, |offset| offset.min(next));
-        let salt = salt.filter(|_| unreplayed.iter().any(|stray| stray.may_be_torn));
+        let salt = salt.filter(|_| unreplayed.iter().any(|stray| stray.may_follow_torn_write));
         let tear = salt.map(|salt| JournalTear { offset, salt });
         ReplayPlan {
             runs,
-            end: next,
-            unsynced_copies: copies,
+            end_offset: next,
+            batches_unsynced_in_segments: copies,
             unreplayed,
             tear,
-            lost,
+            lost_offsets: lost,
             timestamp_floor_us,
         }
     }
@@ -185,8 +185,8 @@ impl ReplayPlan {
 /// write there, which can no longer be detected because the journal has been damaged since. That
 /// damage may also have destroyed batches below `offset`, so an empty entry is inserted to keep
 /// their offsets reserved.
-fn apply_recorded_tear(entries: &mut Vec<BacklogEntry>, offset: u64) {
-    let Some(first) = entries.iter().position(|it| it.end_offset() > offset && !it.may_be_torn)
+fn mark_possibly_torn_from(entries: &mut Vec<BacklogEntry>, offset: u64) {
+    let Some(first) = entries.iter().position(|it| it.end_offset() > offset && !it.may_follow_torn_write)
     else {
         return;
     };
@@ -198,5 +198,5 @@ fn apply_recorded_tear(entries: &mut Vec<BacklogEntry>, offset: u64) {
         ..torn[0]
     });
     let intact = torn.into_iter().filter(|entry| !entry.bytes.is_empty());
-    entries.extend(intact.map(|entry| BacklogEntry { may_be_torn: true, ..entry }));
+    entries.extend(intact.map(|entry| BacklogEntry { may_follow_torn_write: true, ..entry }));
 }

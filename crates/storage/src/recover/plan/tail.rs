@@ -6,13 +6,13 @@ use corelog_format::{FormatError, Mark, segment_file_name};
 use super::{DiskSpace, PlannedLog, RecoveryContext, replay};
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
 use crate::error::OpenError;
-use crate::recover::step::{Step, TRUNCATE_INTENT};
+use crate::recover::step::{RecoveryStep, TRUNCATE_INTENT_FILE};
 use crate::recover::survey::DirSurvey;
-use crate::recover::survey::batch_search::LaterFile;
-use crate::recover::survey::torn::{SECTOR, STUB_BYTES};
+use crate::recover::survey::batch_search::LaterSegmentFile;
+use crate::recover::survey::torn::{SECTOR_BYTES, TRUNCATION_STUB_BYTES};
 use crate::recover::survey::walk::TailWalk;
 use crate::recover::decision_table::{
-    DurabilityProof, FollowingData, RecoveryAction, StopPosition, TailFacts, WalkStopReason,
+    DurabilityProof, DataAfterStop, RecoveryAction, StopPosition, TailFacts, WalkStopReason,
     find_rule,
 };
 use crate::recover::{OpenDamage, OpenReport, journal_bypass};
@@ -27,26 +27,26 @@ const CLOCK_STEP_MAX_US: u64 = 86_400_000_000;
 pub(in crate::recover) fn plan_creation(
     survey: &DirSurvey,
     report: &mut OpenReport,
-) -> (Vec<Step>, PlannedLog) {
+) -> (Vec<RecoveryStep>, PlannedLog) {
     assert!(survey.bounds.is_none() && survey.segments.len() <= 1, "a new log replaces nothing");
-    let (stop, position) = (WalkStopReason::Missing, StopPosition::NoManifest);
+    let (stop, position) = (WalkStopReason::MissingFile, StopPosition::NoManifest);
     let row = find_rule(TailFacts {
         stop,
         position,
         proof: DurabilityProof::None,
-        following: FollowingData::Nothing,
+        following: DataAfterStop::Nothing,
     });
-    (report.row, report.why, report.created) = (row.name, row.why, true);
+    (report.row, report.why, report.created) = (row.name, row.reason, true);
     let bounds = ManifestBounds::empty(empty_segment_mark(0, 0));
     // Remove and recreate the file, because a directory sync does not cover entries from an earlier
     // attempt whose sync failed.
-    let stale = Step::Remove(segment_file_name(0));
+    let stale = RecoveryStep::Remove(segment_file_name(0));
     let steps = vec![
-        Step::CreateDirectory,
+        RecoveryStep::CreateDirectory,
         stale,
-        Step::CreateManifest,
-        Step::CreateSegment(0),
-        Step::CommitManifest(bounds),
+        RecoveryStep::CreateManifest,
+        RecoveryStep::CreateSegment(0),
+        RecoveryStep::CommitManifest(bounds),
     ];
     (steps, PlannedLog { segments: vec![0], bounds, ..PlannedLog::default() })
 }
@@ -56,18 +56,18 @@ pub(in crate::recover) fn plan_creation(
 pub(in crate::recover) fn plan_restore_from_journal(
     context: &RecoveryContext<'_>,
     walked: &TailWalk,
-) -> Option<Vec<Step>> {
+) -> Option<Vec<RecoveryStep>> {
     let (Mark { position, next_offset: offset, .. }, len) = (walked.end, walked.file_len);
     let is_possible = walked.rule().action == RecoveryAction::Truncate
-        && !walked.is_linked
+        && !walked.is_hard_linked
         && find_newer_format(walked).is_none();
-    if !is_possible || context.progress.restored_at >= Some(offset) {
+    if !is_possible || context.progress.last_journal_restore_offset >= Some(offset) {
         return None;
     }
-    let bytes = journal_bypass::journal_copies(context.journaled, walked)?;
+    let bytes = journal_bypass::journal_copies_of_damaged_batches(context.journaled, walked)?;
     let range = position..position + bytes.len() as u64;
     (range.end <= len).then(|| {
-        vec![Step::QuarantineAltered { offset, range }, Step::Restore { position, bytes, len }]
+        vec![RecoveryStep::QuarantineNonCrashDamage { offset, range }, RecoveryStep::RestoreFromJournal { position, bytes, file_len: len }]
     })
 }
 
@@ -77,31 +77,31 @@ pub(in crate::recover) fn plan_tail_recovery(
     survey: &DirSurvey,
     walked: &TailWalk,
     report: &mut OpenReport,
-) -> Result<(Vec<Step>, PlannedLog), OpenError> {
+) -> Result<(Vec<RecoveryStep>, PlannedLog), OpenError> {
     if let Some((segment, why)) = find_newer_format(walked) {
         return Err(OpenError::NewerFormat { path: log_path(&context.location.dir, segment), why });
     }
     let row = walked.rule();
     if report.row.is_empty() {
-        (report.row, report.why, report.recovered_batches) = (row.name, row.why, walked.batches);
+        (report.row, report.why, report.recovered_batches) = (row.name, row.reason, walked.batches_above_mark);
     }
     let (action, has_space) = (row.action, context.space == DiskSpace::Available);
-    let mut plan = TailPlanner { context, survey, walked, action, has_space, steps: Vec::new() };
+    let mut plan = TailPlanner { context, survey, tail_walk: walked, action, has_disk_space: has_space, steps: Vec::new() };
     let outcome = match action {
-        RecoveryAction::NewSegment => plan.continue_after_damage(report)?,
-        RecoveryAction::Keep | RecoveryAction::Truncate => plan.continue_at_stop(),
+        RecoveryAction::NewSegment => plan.plan_new_segment_after_damage(report)?,
+        RecoveryAction::Keep | RecoveryAction::Truncate => plan.plan_log_end_at_walk_stop(),
         RecoveryAction::Create => unreachable!("a new log is not walked"),
     };
-    if walked.is_altered && context.space == DiskSpace::ReadOnly {
+    if walked.has_non_crash_damage && context.space == DiskSpace::ReadOnly {
         // A read-only file system cannot hold a quarantined copy, so report the alteration as
         // damage.
         report.add_damage(remaining_damage(walked));
     }
-    let end = outcome.bounds.mark;
+    let end = outcome.bounds.durable_mark;
     assert!(end.next_offset >= walked.end.next_offset, "no walked offset is issued again");
     assert_eq!(outcome.segments.last(), Some(&end.segment), "the log ends in its last segment");
-    let is_destructive = |step: &Step| {
-        matches!(step, Step::SetLen(_) | Step::QuarantineSegment { .. } | Step::RecreateSegment(_))
+    let is_destructive = |step: &RecoveryStep| {
+        matches!(step, RecoveryStep::SetLen(_) | RecoveryStep::QuarantineSegment { .. } | RecoveryStep::RecreateSegment(_))
     };
     assert!(
         has_space || !plan.steps.iter().any(is_destructive),
@@ -127,23 +127,23 @@ fn find_newer_format(walked: &TailWalk) -> Option<(u64, FormatError)> {
 struct TailPlanner<'a> {
     context: &'a RecoveryContext<'a>,
     survey: &'a DirSurvey,
-    walked: &'a TailWalk,
+    tail_walk: &'a TailWalk,
     action: RecoveryAction,
-    has_space: bool,
-    steps: Vec<Step>,
+    has_disk_space: bool,
+    steps: Vec<RecoveryStep>,
 }
 
 impl TailPlanner<'_> {
     /// Truncates the log where the walk stopped, and quarantines or removes the later files.
-    fn continue_at_stop(&mut self) -> PlannedLog {
-        let TailPlanner { context, survey, walked, .. } = *self;
+    fn plan_log_end_at_walk_stop(&mut self) -> PlannedLog {
+        let TailPlanner { context, survey, tail_walk: walked, .. } = *self;
         let (end, rest, mark) = (walked.end, walked.rest_of_file, survey.mark());
         assert!(
             mark.is_none_or(|it| (it.segment, it.position) <= (end.segment, end.position)),
             "synced bytes stay"
         );
         let mut outcome = self.planned_log(walked.kept_segments.clone(), end);
-        if !self.has_space {
+        if !self.has_disk_space {
             let unstored = mark.map(|mark| mark.next_offset..=end.next_offset);
             let synced = context
                 .synced_end
@@ -151,54 +151,54 @@ impl TailPlanner<'_> {
             // The stored mark is not used for an `enforce_fsync` topic, because polls would end
             // there and hide acknowledged batches.
             let durable = synced.or(mark.filter(|_| !context.config.enforce_fsync));
-            outcome.unsynced_from = durable.filter(|_| context.space >= DiskSpace::NoWrites);
+            outcome.unsynced_from = durable.filter(|_| context.space >= DiskSpace::OverwritesFail);
             if outcome.unsynced_from.is_none() {
-                self.make_durable();
+                self.plan_rewrites_and_syncs();
             }
             return outcome;
         }
-        let range = end.position..rest.used_end.max(end.position);
+        let range = end.position..rest.nonzero_data_end.max(end.position);
         self.steps.extend(
             walked
-                .is_altered
-                .then(|| Step::QuarantineAltered { offset: end.next_offset, range: range.clone() }),
+                .has_non_crash_damage
+                .then(|| RecoveryStep::QuarantineNonCrashDamage { offset: end.next_offset, range: range.clone() }),
         );
         if self.action == RecoveryAction::Truncate {
             let (segment, stem) =
                 (end.segment, format!("{}.from-{}", segment_file_name(end.segment), end.position));
             self.steps.extend(
-                (rest.end_bound.is_some() || rest.has_implausible_batches)
-                    .then_some(Step::QuarantineRange { segment, stem, range }),
+                (rest.end_bound.is_some() || rest.has_implausible_offsets)
+                    .then_some(RecoveryStep::QuarantineRange { segment, file_stem: stem, range }),
             );
             outcome.truncated_bytes = walked.file_len.saturating_sub(end.position);
         }
-        self.steps.extend(walked.is_linked.then_some(Step::BreakHardLink(walked.file_len)));
-        let len = self.make_durable();
+        self.steps.extend(walked.is_hard_linked.then_some(RecoveryStep::BreakHardLink(walked.file_len)));
+        let len = self.plan_rewrites_and_syncs();
         self.steps.extend(walked.later_files.iter().map(quarantine_step));
-        if walked.stop == WalkStopReason::Missing {
+        if walked.stop == WalkStopReason::MissingFile {
             // The durable mark already points at the missing segment, so after a crash nothing
             // would show that the new file may not be durable. An intent file therefore marks the
             // creation as in progress.
             self.steps.extend([
-                Step::Touch(TRUNCATE_INTENT.to_owned()),
-                Step::CreateSegment(end.segment),
+                RecoveryStep::Touch(TRUNCATE_INTENT_FILE.to_owned()),
+                RecoveryStep::CreateSegment(end.segment),
             ]);
             self.steps
-                .extend((!survey.has_intent).then(|| Step::Remove(TRUNCATE_INTENT.to_owned())));
+                .extend((!survey.has_intent_file).then(|| RecoveryStep::Remove(TRUNCATE_INTENT_FILE.to_owned())));
         } else if end.position == 0 && mark.is_none_or(|mark| mark.segment < end.segment) {
-            self.steps.push(Step::RecreateSegment(end.segment));
+            self.steps.push(RecoveryStep::RecreateSegment(end.segment));
         } else if len != end.position {
-            self.truncate(len);
+            self.plan_truncation(len);
         }
         match mark {
             Some(mark) if mark == end => {}
             // A mark inside a segment was stored after the segment's directory entry was synced, so
             // no directory sync is needed.
             Some(mark) if mark.segment == end.segment && mark.position > 0 => {
-                self.steps.push(Step::AdvanceMark(end))
+                self.steps.push(RecoveryStep::AdvanceDurableMark(end))
             }
-            Some(_) => self.steps.extend([Step::SyncDirectory, Step::AdvanceMark(end)]),
-            None => self.write_new_manifest(outcome.bounds),
+            Some(_) => self.steps.extend([RecoveryStep::SyncDirectory, RecoveryStep::AdvanceDurableMark(end)]),
+            None => self.plan_new_manifest(outcome.bounds),
         }
         outcome
     }
@@ -212,77 +212,77 @@ impl TailPlanner<'_> {
     /// So the file is truncated in two steps. The first leaves one byte of the old tail, which
     /// shows the next recovery that the truncation is unfinished. An `enforce_fsync` topic does not
     /// need this, because it syncs before its first write.
-    fn truncate(&mut self, len: u64) {
-        let Mark { segment, position, .. } = self.walked.end;
+    fn plan_truncation(&mut self, len: u64) {
+        let Mark { segment, position, .. } = self.tail_walk.end;
         let is_preallocated =
-            self.action == RecoveryAction::Keep && len.is_multiple_of(SECTOR as u64);
-        if !self.context.config.enforce_fsync && !is_preallocated && len > position + STUB_BYTES {
-            self.steps.push(Step::SetLen(position + STUB_BYTES));
-        } else if len == position + STUB_BYTES {
-            self.steps.push(Step::SyncSegment(segment));
+            self.action == RecoveryAction::Keep && len.is_multiple_of(SECTOR_BYTES as u64);
+        if !self.context.config.enforce_fsync && !is_preallocated && len > position + TRUNCATION_STUB_BYTES {
+            self.steps.push(RecoveryStep::SetLen(position + TRUNCATION_STUB_BYTES));
+        } else if len == position + TRUNCATION_STUB_BYTES {
+            self.steps.push(RecoveryStep::SyncSegment(segment));
         }
-        self.steps.push(Step::SetLen(position));
+        self.steps.push(RecoveryStep::SetLen(position));
     }
 
     /// Leaves the damage in place, and starts a new segment after every offset that may have been
     /// issued.
-    fn continue_after_damage(&mut self, report: &mut OpenReport) -> Result<PlannedLog, OpenError> {
-        let TailPlanner { context, survey, walked, .. } = *self;
+    fn plan_new_segment_after_damage(&mut self, report: &mut OpenReport) -> Result<PlannedLog, OpenError> {
+        let TailPlanner { context, survey, tail_walk: walked, .. } = *self;
         let (at, damage) =
-            (walked.known_end.max_with(walked.possible_end).next_offset, remaining_damage(walked));
-        if context.space < DiskSpace::NoWrites {
-            self.steps.extend(damage.iter().filter_map(OpenDamage::offset).map(Step::RecordDamage));
+            (walked.known_end.max_with(walked.highest_possible_end).next_offset, remaining_damage(walked));
+        if context.space < DiskSpace::OverwritesFail {
+            self.steps.extend(damage.iter().filter_map(OpenDamage::offset).map(RecoveryStep::RecordDamage));
         }
         self.steps.extend(replay::quarantine_step(
-            &replay::skipped_batches(context, walked, &damage)?,
+            &replay::journaled_batches_in_damaged_range(context, walked, &damage)?,
             None,
         ));
         report.add_damage(damage);
-        let (blank, kept): (Vec<LaterFile>, Vec<LaterFile>) =
-            walked.later_files.iter().filter(|it| it.segment != at).partition(|it| it.is_blank());
+        let (blank, kept): (Vec<LaterSegmentFile>, Vec<LaterSegmentFile>) =
+            walked.later_files.iter().filter(|it| it.segment != at).partition(|it| it.is_zero_filled());
         // A file that already has the new segment's name holds no valid batch, but its bytes are
         // quarantined.
         let conflicting_file = walked
             .remaining_files()
-            .skip(usize::from(walked.stop == WalkStopReason::Missing))
+            .skip(usize::from(walked.stop == WalkStopReason::MissingFile))
             .find(|it| it.segment == at);
         let used = conflicting_file
-            .filter(|_| self.has_space)
-            .map_or(0, |file| file.search_result.used_end);
-        self.steps.extend((used > 0).then(|| Step::QuarantineRange {
+            .filter(|_| self.has_disk_space)
+            .map_or(0, |file| file.search_result.nonzero_data_end);
+        self.steps.extend((used > 0).then(|| RecoveryStep::QuarantineRange {
             segment: at,
-            stem: segment_file_name(at),
+            file_stem: segment_file_name(at),
             range: 0..used,
         }));
-        self.make_durable();
-        self.steps.push(Step::CloseActive);
+        self.plan_rewrites_and_syncs();
+        self.steps.push(RecoveryStep::CloseActiveSegment);
         let segments =
             walked.kept_segments.iter().copied().chain(kept.iter().map(|file| file.segment));
         let outcome = self
             .planned_log(segments.collect(), empty_segment_mark(at, self.timestamp_upper_bound()));
-        if self.has_space {
+        if self.has_disk_space {
             self.steps.extend(blank.iter().map(quarantine_step));
             // In a sealed segment, preallocated space would count as damage.
-            if let Some(&LaterFile { segment, search_result }) =
+            if let Some(&LaterSegmentFile { segment, search_result }) =
                 kept.last().filter(|it| it.end_bound().next_offset == at)
-                && search_result.valid_end == search_result.used_end
-                && search_result.first_unreadable.is_none()
+                && search_result.valid_batches_end == search_result.nonzero_data_end
+                && search_result.first_unreadable_position.is_none()
             {
-                self.steps.push(Step::ReleaseSpace { segment, len: search_result.used_end });
+                self.steps.push(RecoveryStep::ReleasePreallocatedSpace { segment, len: search_result.nonzero_data_end });
             }
             self.steps.push(if conflicting_file.is_some() {
-                Step::RecreateSegment(at)
+                RecoveryStep::RecreateSegment(at)
             } else {
-                Step::CreateSegment(at)
+                RecoveryStep::CreateSegment(at)
             });
         }
         match survey.bounds {
             // Commit even if the new segment file cannot be created. Polls report this end offset,
             // so no lower offset may be issued later.
-            Some(_) if self.has_space || (blank.is_empty() && conflicting_file.is_none()) => {
-                self.steps.extend([Step::SyncDirectory, Step::CommitAfterDamage(outcome.bounds)])
+            Some(_) if self.has_disk_space || (blank.is_empty() && conflicting_file.is_none()) => {
+                self.steps.extend([RecoveryStep::SyncDirectory, RecoveryStep::CommitMarkPastDamage(outcome.bounds)])
             }
-            None if self.has_space => self.write_new_manifest(outcome.bounds),
+            None if self.has_disk_space => self.plan_new_manifest(outcome.bounds),
             _ => {}
         }
         Ok(PlannedLog { truncated_bytes: used, ..outcome })
@@ -291,9 +291,9 @@ impl TailPlanner<'_> {
     /// An upper bound on the timestamps before a new segment. An unreadable batch may have any
     /// timestamp up to now.
     fn timestamp_upper_bound(&self) -> u64 {
-        let (context, known) = (self.context, self.walked.known_end.last_timestamp);
+        let (context, known) = (self.context, self.tail_walk.known_end.last_timestamp);
         let plausible = known.max(context.now_us).saturating_add(CLOCK_STEP_MAX_US);
-        let found = Some(self.walked.possible_end.last_timestamp)
+        let found = Some(self.tail_walk.highest_possible_end.last_timestamp)
             .filter(|found| *found <= plausible)
             .unwrap_or(0);
         // A replica does not use the clock, because its next batch may have been timestamped by the
@@ -307,18 +307,18 @@ impl TailPlanner<'_> {
 
     /// Rewrites the batches that may not be durable, and syncs the other segments that the mark
     /// will move past. Returns the resulting length of the active file.
-    fn make_durable(&mut self) -> u64 {
-        let (walked, mut active_len) = (self.walked, self.walked.file_len);
-        let tail = if walked.is_proven_synced() { walked.valid_tail() } else { Vec::new() };
+    fn plan_rewrites_and_syncs(&mut self) -> u64 {
+        let (walked, mut active_len) = (self.tail_walk, self.tail_walk.file_len);
+        let tail = if walked.is_proven_synced() { walked.trailing_valid_batches() } else { Vec::new() };
         for batches in walked.unsynced.iter().chain(&tail) {
             let is_active = batches.segment == walked.end.segment;
             // Zeros after the last batch are truncated along with the rewrite. A damaged file keeps
             // its length, which is part of the evidence of the damage.
             let keeps_len = is_active
-                && (self.action != RecoveryAction::Keep || (walked.is_altered && !self.has_space));
-            let len = if keeps_len { batches.file_len } else { batches.range.end };
+                && (self.action != RecoveryAction::Keep || (walked.has_non_crash_damage && !self.has_disk_space));
+            let len = if keeps_len { batches.file_len } else { batches.positions.end };
             active_len = if is_active { len } else { active_len };
-            self.steps.push(Step::Rewrite(batches.clone(), len));
+            self.steps.push(RecoveryStep::Rewrite(batches.clone(), len));
         }
         let is_skipped = self.action == RecoveryAction::NewSegment;
         let is_unsynced = |segment: &u64| {
@@ -332,15 +332,15 @@ impl TailPlanner<'_> {
                 .copied()
                 .chain(later)
                 .filter(is_unsynced)
-                .map(Step::SyncSegment),
+                .map(RecoveryStep::SyncSegment),
         );
         active_len
     }
 
     /// Gives the log its first manifest, or replaces a damaged one in place.
-    fn write_new_manifest(&mut self, bounds: ManifestBounds) {
-        self.steps.extend((!self.survey.is_manifest_damaged).then_some(Step::CreateManifest));
-        self.steps.extend([Step::SyncDirectory, Step::CommitManifest(bounds)]);
+    fn plan_new_manifest(&mut self, bounds: ManifestBounds) {
+        self.steps.extend((!self.survey.is_manifest_damaged).then_some(RecoveryStep::CreateManifest));
+        self.steps.extend([RecoveryStep::SyncDirectory, RecoveryStep::CommitManifest(bounds)]);
     }
 
     fn planned_log(&self, mut segments: Vec<u64>, mark: Mark) -> PlannedLog {
@@ -356,27 +356,27 @@ impl TailPlanner<'_> {
             .map_or(u64::MAX, |remote| remote.start)
             .min(segments[0]);
         let adopted =
-            ManifestBounds { start, local_start: segments[0], adopted_end: mark.next_offset, mark };
-        let bounds = ManifestBounds { mark, ..self.survey.bounds.unwrap_or(adopted) };
+            ManifestBounds { start_offset: start, local_start_offset: segments[0], imported_end_offset: mark.next_offset, durable_mark: mark };
+        let bounds = ManifestBounds { durable_mark: mark, ..self.survey.bounds.unwrap_or(adopted) };
         PlannedLog { segments, bounds, ..PlannedLog::default() }
     }
 }
 
-fn quarantine_step(file: &LaterFile) -> Step {
-    Step::QuarantineSegment { segment: file.segment, used: file.search_result.used_end }
+fn quarantine_step(file: &LaterSegmentFile) -> RecoveryStep {
+    RecoveryStep::QuarantineSegment { segment: file.segment, used_bytes: file.search_result.nonzero_data_end }
 }
 
 /// Lists the damage that recovery leaves in the log.
 fn remaining_damage(walked: &TailWalk) -> Vec<OpenDamage> {
     let Mark { segment, position, next_offset, .. } = walked.end;
     let first = match (walked.stop, walked.format_error) {
-        (WalkStopReason::Missing, _) => OpenDamage::MissingSegment { offset: segment },
+        (WalkStopReason::MissingFile, _) => OpenDamage::MissingSegment { offset: segment },
         (WalkStopReason::Unreadable, _) => OpenDamage::Unreadable { segment, position },
         (_, Some(why)) => OpenDamage::Corrupt { segment, position, why },
         (_, None) => OpenDamage::MissingSegment { offset: next_offset },
     };
-    let unreadable = |LaterFile { segment, search_result }| {
-        Some(OpenDamage::Unreadable { segment, position: search_result.first_unreadable? })
+    let unreadable = |LaterSegmentFile { segment, search_result }| {
+        Some(OpenDamage::Unreadable { segment, position: search_result.first_unreadable_position? })
     };
     let others =
         walked.remaining_files().skip(usize::from(walked.stop == WalkStopReason::Unreadable));

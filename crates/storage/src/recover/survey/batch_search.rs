@@ -22,7 +22,7 @@ use corelog_io::{BLOCK, File, IoError, align_down, align_up};
 
 use crate::config::SEGMENT_BYTES_MAX;
 use crate::dir::manifest::empty_segment_mark;
-use crate::dir::slice_of_blocks;
+use crate::dir::extract_range_from_blocks;
 use crate::segment::scanner::{BatchWalker, Damage, ReadFault};
 
 /// Blocks searched at once: 1 MiB.
@@ -31,23 +31,23 @@ const READ_AHEAD_BLOCKS: u64 = (1 << 20) / BLOCK as u64;
 /// The end offset and last timestamp of some batches. Unreadable batches count with the highest
 /// offset that they could have. Their timestamps are estimated later, by the plan.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct EndBound {
+pub(crate) struct LogEndBound {
     pub(crate) next_offset: u64,
     pub(crate) last_timestamp: u64,
 }
 
-impl EndBound {
+impl LogEndBound {
     pub(crate) fn from_mark(mark: Mark) -> Self {
-        EndBound { next_offset: mark.next_offset, last_timestamp: mark.last_timestamp }
+        LogEndBound { next_offset: mark.next_offset, last_timestamp: mark.last_timestamp }
     }
 
     pub(crate) fn from_offset(next_offset: u64) -> Self {
-        EndBound { next_offset, last_timestamp: 0 }
+        LogEndBound { next_offset, last_timestamp: 0 }
     }
 
     /// Returns the higher offset and the higher timestamp of the two.
-    pub(crate) fn max_with(self, other: EndBound) -> Self {
-        EndBound {
+    pub(crate) fn max_with(self, other: LogEndBound) -> Self {
+        LogEndBound {
             next_offset: self.next_offset.max(other.next_offset),
             last_timestamp: self.last_timestamp.max(other.last_timestamp),
         }
@@ -59,19 +59,19 @@ impl EndBound {
 pub(crate) struct BatchSearchResult {
     /// The end of the valid batches, or `None` if there are none. If bytes were unreadable or the
     /// search budget ran out, the highest offset that the unsearched bytes could reach.
-    pub(crate) end_bound: Option<EndBound>,
+    pub(crate) end_bound: Option<LogEndBound>,
     /// Whether a valid batch was found whose offset is too high for the bytes skipped since the
     /// damage. Also set if the budget for finding such batches ran out.
-    pub(crate) has_implausible_batches: bool,
+    pub(crate) has_implausible_offsets: bool,
     /// The position after the last non-zero or unreadable byte, or 0 if there is none.
-    pub(crate) used_end: u64,
+    pub(crate) nonzero_data_end: u64,
     /// The position after the last valid batch.
-    pub(crate) valid_end: u64,
+    pub(crate) valid_batches_end: u64,
     /// The starting position and offset of the last sequence of valid batches. `None` if some bytes
     /// were not searched.
-    pub(crate) last_run: Option<(u64, u64)>,
+    pub(crate) last_run_position_and_offset: Option<(u64, u64)>,
     /// The position of the first block that the device failed to read.
-    pub(crate) first_unreadable: Option<u64>,
+    pub(crate) first_unreadable_position: Option<u64>,
     /// The error for a batch of a newer format, if one was found where it cannot be part of a
     /// payload.
     pub(crate) newer_format: Option<FormatError>,
@@ -79,55 +79,55 @@ pub(crate) struct BatchSearchResult {
 }
 
 impl BatchSearchResult {
-    fn extend_to(&mut self, bound: EndBound) {
+    fn extend_to(&mut self, bound: LogEndBound) {
         self.end_bound = Some(self.end_bound.unwrap_or_default().max_with(bound));
     }
 
     /// Assumes that the bytes from `from` up to position `end` hold as many messages as fit.
-    pub(super) fn assume_full(&mut self, from: Mark, end: u64) {
+    pub(super) fn assume_max_message_count(&mut self, from: Mark, end: u64) {
         let messages = end.saturating_sub(from.position) / FRAME_HEADER_LEN as u64;
-        self.extend_to(EndBound::from_offset(from.next_offset.saturating_add(messages)));
+        self.extend_to(LogEndBound::from_offset(from.next_offset.saturating_add(messages)));
     }
 }
 
 /// A segment file after the point where the walk stopped.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct LaterFile {
+pub(crate) struct LaterSegmentFile {
     pub(crate) segment: u64,
     pub(crate) search_result: BatchSearchResult,
 }
 
-impl LaterFile {
+impl LaterSegmentFile {
     /// Whether the file contains only zeros.
-    pub(crate) fn is_blank(&self) -> bool {
-        self.search_result.used_end == 0
+    pub(crate) fn is_zero_filled(&self) -> bool {
+        self.search_result.nonzero_data_end == 0
     }
 
     /// The end of the log that this file implies, by its name or by its contents.
-    pub(crate) fn end_bound(&self) -> EndBound {
-        EndBound::from_offset(self.segment)
+    pub(crate) fn end_bound(&self) -> LogEndBound {
+        LogEndBound::from_offset(self.segment)
             .max_with(self.search_result.end_bound.unwrap_or_default())
     }
 }
 
 /// The maximum size of a segment: a full segment plus one more batch. Data beyond this size is not
 /// searched, because a sparse file of terabytes would take too long.
-const LOG_BYTES_MAX: u64 = SEGMENT_BYTES_MAX + BATCH_BYTES_MAX;
+const SEGMENT_FILE_BYTES_MAX: u64 = SEGMENT_BYTES_MAX + BATCH_BYTES_MAX;
 
 /// Searches a whole file.
 pub(super) async fn search_later_file<F: File>(
     file: F,
     partition: u32,
     segment: u64,
-) -> Result<LaterFile, IoError> {
+) -> Result<LaterSegmentFile, IoError> {
     let (len, start) = (file.len().await?, empty_segment_mark(segment, 0));
-    let search = BatchSearch::new(Rc::new(file), partition, start, len.min(LOG_BYTES_MAX));
+    let search = BatchSearch::new(Rc::new(file), partition, start, len.min(SEGMENT_FILE_BYTES_MAX));
     let mut search_result = search.run(start).await?;
-    if len > LOG_BYTES_MAX {
-        search_result.assume_full(start, len);
-        search_result.used_end = len;
+    if len > SEGMENT_FILE_BYTES_MAX {
+        search_result.assume_max_message_count(start, len);
+        search_result.nonzero_data_end = len;
     }
-    Ok(LaterFile { segment, search_result })
+    Ok(LaterSegmentFile { segment, search_result })
 }
 
 /// The state of a search for valid batches in one file.
@@ -137,13 +137,13 @@ pub(super) struct BatchSearch<F: File> {
     /// The point where the intact log ends. A valid batch that does not continue the log may begin
     /// exactly there.
     start: Mark,
-    end: u64,
+    end_position: u64,
     /// The end of the last batch that certainly belongs to the log, as opposed to being embedded in
     /// a message's payload, and the highest offset known there.
-    last_certain_end: Mark,
+    last_trusted_batch_end: Mark,
     /// Limits on the bytes spent on candidates that fail verification. Candidates with an
     /// implausible offset use the second budget, so that they cannot exhaust the first.
-    budgets: [SearchBudget; 2],
+    failed_candidate_budgets: [SearchBudget; 2],
     result: BatchSearchResult,
 }
 
@@ -151,7 +151,7 @@ impl<F: File> BatchSearch<F> {
     pub(super) fn new(file: Rc<F>, partition_id: u32, start: Mark, end: u64) -> Self {
         let budgets = std::array::repeat(SearchBudget::of_file(end - start.position));
         let (partition_id, result) = (partition_id.into(), BatchSearchResult::default());
-        BatchSearch { file, partition_id, start, end, last_certain_end: start, budgets, result }
+        BatchSearch { file, partition_id, start, end_position: end, last_trusted_batch_end: start, failed_candidate_budgets: budgets, result }
     }
 
     /// Searches the file. `known` is the last position whose offset is known. If some bytes cannot
@@ -159,13 +159,13 @@ impl<F: File> BatchSearch<F> {
     pub(super) async fn run(mut self, known: Mark) -> Result<BatchSearchResult, IoError> {
         // `ahead` is the number of blocks to read beyond the current one.
         let (mut at, mut ahead) = (self.start.position, READ_AHEAD_BLOCKS);
-        while at < self.end {
-            let end = align_up((at + ahead * BLOCK as u64).max(at + 1)).min(self.end);
+        while at < self.end_position {
+            let end = align_up((at + ahead * BLOCK as u64).max(at + 1)).min(self.end_position);
             let start = align_down(at);
             match self.file.read_at(start, (align_up(end) - start) as usize).await {
                 Ok(blocks) => {
                     self.result.bytes_read += blocks.as_ref().len() as u64;
-                    let window = slice_of_blocks(blocks.as_ref(), at..end);
+                    let window = extract_range_from_blocks(blocks.as_ref(), at..end);
                     if window.is_empty() {
                         break;
                     }
@@ -176,14 +176,14 @@ impl<F: File> BatchSearch<F> {
                 // Shorter reads isolate the unreadable block.
                 Err(_) if ahead > 0 => ahead = u64::from(ahead > 1),
                 Err(_) => {
-                    self.result.first_unreadable.get_or_insert(start);
-                    (self.result.used_end, at, ahead) = (end, end, 1);
+                    self.result.first_unreadable_position.get_or_insert(start);
+                    (self.result.nonzero_data_end, at, ahead) = (end, end, 1);
                 }
             }
         }
-        if self.result.first_unreadable.is_some() || self.budgets[0].is_used_up() {
-            self.result.last_run = None;
-            self.result.assume_full(known, self.result.used_end);
+        if self.result.first_unreadable_position.is_some() || self.failed_candidate_budgets[0].is_used_up() {
+            self.result.last_run_position_and_offset = None;
+            self.result.assume_max_message_count(known, self.result.nonzero_data_end);
         }
         Ok(self.result)
     }
@@ -191,15 +191,15 @@ impl<F: File> BatchSearch<F> {
     /// Searches a window that begins at position `at`. Returns the position of the next window.
     async fn search_window(&mut self, window: &[u8], at: u64) -> Result<u64, IoError> {
         if let Some(last) = last_nonzero(window) {
-            self.result.used_end = self.result.used_end.max(at + last as u64 + 1);
+            self.result.nonzero_data_end = self.result.nonzero_data_end.max(at + last as u64 + 1);
         }
         // Windows overlap, so that no header is split between them.
         let end = at + window.len() as u64;
         let whole = window.len().saturating_sub(BATCH_HEADER_LEN - 1) as u64;
-        let next = if end == self.end || whole == 0 { end } else { at + whole };
+        let next = if end == self.end_position || whole == 0 { end } else { at + whole };
         let mut from = at;
         while from < next
-            && !self.budgets[0].is_used_up()
+            && !self.failed_candidate_budgets[0].is_used_up()
             && let Some((skipped, header)) = next_any_header(&window[(from - at) as usize..])
         {
             from += skipped as u64;
@@ -216,59 +216,59 @@ impl<F: File> BatchSearch<F> {
         header: BatchHeader,
     ) -> Result<Option<u64>, IoError> {
         let (skipped, next_offset) =
-            (at - self.last_certain_end.position, self.last_certain_end.next_offset);
+            (at - self.last_trusted_batch_end.position, self.last_trusted_batch_end.next_offset);
         let anchor = Anchor { partition_id: self.partition_id, next_offset };
         let (class, is_certain) = (anchor.classify(&header, skipped), !may_be_payload(skipped));
         let is_implausible = !is_certain && class == Continuity::OutOfReach;
         if class == Continuity::OtherPartition
             || (!is_certain && header.base_offset < self.start.next_offset)
             || (is_implausible
-                && (self.result.has_implausible_batches || self.result.end_bound.is_some()))
-            || header.batch_length > self.end - at
+                && (self.result.has_implausible_offsets || self.result.end_bound.is_some()))
+            || header.batch_length > self.end_position - at
         {
             return Ok(None);
         }
-        let run = self.verify_run(at).await?;
-        let (found, budget) = (&mut self.result, &mut self.budgets[usize::from(is_implausible)]);
+        let run = self.verify_consecutive_batches(at).await?;
+        let (found, budget) = (&mut self.result, &mut self.failed_candidate_budgets[usize::from(is_implausible)]);
         found.bytes_read += run.bytes_read;
         if run.end_bound.is_none() {
             budget.charge(run.bytes_read);
         }
-        found.has_implausible_batches |=
+        found.has_implausible_offsets |=
             is_implausible && (run.end_bound.is_some() || budget.is_used_up());
         let Some(bound) = run.end_bound.filter(|_| !is_implausible) else { return Ok(None) };
         if is_certain {
             found.newer_format = found.newer_format.or(run.newer_format);
-            self.last_certain_end.position = run.valid_end;
-            self.last_certain_end.next_offset = next_offset.max(bound.next_offset);
+            self.last_trusted_batch_end.position = run.valid_batches_end;
+            self.last_trusted_batch_end.next_offset = next_offset.max(bound.next_offset);
         }
         found.extend_to(bound);
-        found.last_run = run.newer_format.is_none().then_some((at, header.base_offset));
-        (found.used_end, found.valid_end) = (found.used_end.max(run.valid_end), run.valid_end);
-        Ok(Some(run.valid_end))
+        found.last_run_position_and_offset = run.newer_format.is_none().then_some((at, header.base_offset));
+        (found.nonzero_data_end, found.valid_batches_end) = (found.nonzero_data_end.max(run.valid_batches_end), run.valid_batches_end);
+        Ok(Some(run.valid_batches_end))
     }
 
     /// Verifies consecutive batches from position `from`. Stops after a batch of a newer format.
-    async fn verify_run(&self, from: u64) -> Result<BatchSearchResult, IoError> {
+    async fn verify_consecutive_batches(&self, from: u64) -> Result<BatchSearchResult, IoError> {
         let partition_id = Some(self.partition_id);
         let expect = Expect { partition_id, time_may_go_back: true, ..Expect::default() };
-        let mut walker = BatchWalker::new(Rc::clone(&self.file), from, self.end, 0, expect, BLOCK);
+        let mut walker = BatchWalker::new(Rc::clone(&self.file), from, self.end_position, 0, expect, BLOCK);
         let mut run = BatchSearchResult::default();
         while run.newer_format.is_none() {
             match walker.next().await {
                 Ok(Some(found)) => {
                     let next_offset = found.header.end_offset().unwrap_or(u64::MAX);
-                    run.extend_to(EndBound {
+                    run.extend_to(LogEndBound {
                         next_offset,
                         last_timestamp: found.header.base_timestamp,
                     });
-                    run.valid_end = walker.position();
+                    run.valid_batches_end = walker.position();
                 }
-                Err(ReadFault::Damage(Damage { at, why, .. }))
+                Err(ReadFault::Damage(Damage { position: at, why, .. }))
                     if let FormatErrorKind::NewerFormat { len, end_offset } = why.kind =>
                 {
-                    run.extend_to(EndBound::from_offset(end_offset));
-                    (run.valid_end, run.newer_format) = (at + len, Some(why));
+                    run.extend_to(LogEndBound::from_offset(end_offset));
+                    (run.valid_batches_end, run.newer_format) = (at + len, Some(why));
                 }
                 Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error),
                 Ok(None) | Err(_) => break,

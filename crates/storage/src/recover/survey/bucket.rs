@@ -13,7 +13,7 @@ use crate::tier::{TierError, has_elapsed, manifest_rebuild};
 
 /// How long recovery waits for the object store. After a timeout, other partitions fail at once for
 /// the same period.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const MANIFEST_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fetches the bucket's manifest for a partition without local files. Returns `None` if the bucket
 /// holds none of its messages.
@@ -24,12 +24,12 @@ pub(crate) async fn fetch_published_manifest<P: Platform>(
     let Some(tier) = shared.tier().filter(|_| !shared.has_replicas()) else { return Ok(None) };
     let failed = |why| IoError::new(IoOp::Fetch, tier.store.location(), why);
     let failed_store = |error: TierError| failed(io::Error::other(error.to_string()));
-    if !has_elapsed(TIMEOUT, tier.last_recovery_timeout_us.get(), tier.now_us()) {
+    if !has_elapsed(MANIFEST_FETCH_TIMEOUT, tier.recovery_fetch_timed_out_at_us.get(), tier.now_us()) {
         return Err(failed(ErrorKind::TimedOut.into()));
     }
     let fetch = manifest_rebuild::fetch_manifest(&*tier.store, location.incarnation);
-    let Some(fetched) = run_with_deadline(tier.platform.clock().sleep(TIMEOUT), fetch).await else {
-        tier.last_recovery_timeout_us.set(tier.now_us());
+    let Some(fetched) = run_with_deadline(tier.platform.clock().sleep(MANIFEST_FETCH_TIMEOUT), fetch).await else {
+        tier.recovery_fetch_timed_out_at_us.set(tier.now_us());
         return Err(failed(ErrorKind::TimedOut.into()));
     };
     let mut fetched = fetched.map_err(failed_store)?;

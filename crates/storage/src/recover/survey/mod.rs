@@ -19,10 +19,10 @@ use corelog_format::{
 };
 use corelog_io::{File, IoError, Platform, found};
 
-use super::step::{COPY_FILE, COPY_INTENT, TRUNCATE_INTENT};
+use super::step::{SEGMENT_COPY_FILE, COPY_INTENT_FILE, TRUNCATE_INTENT_FILE};
 use crate::config::Place;
 use crate::consumers::{
-    CONSUMERS_FILE, CONSUMERS_PARTIAL_MARKER, CONSUMERS_TEMPORARY_FILE, IGGY_OFFSETS_DIR,
+    CONSUMERS_FILE, INCOMPLETE_OFFSETS_MARKER, CONSUMERS_TEMPORARY_FILE, IGGY_OFFSETS_DIR,
     OffsetFileListing,
 };
 use crate::dir::manifest::{LoadedManifest, MANIFEST_FILE, ManifestBounds, ManifestState};
@@ -33,22 +33,22 @@ use crate::segment::audit::SegmentAudit;
 /// The information in a partition's directory, other than the log itself, that the running
 /// partition needs.
 #[derive(Default)]
-pub(crate) struct DirRecords {
+pub(crate) struct PartitionDirMetadata {
     pub(crate) offset_files: OffsetFileListing,
     /// Offsets whose loss an operator has accepted.
-    pub(crate) accepted_gaps: Vec<Range<u64>>,
+    pub(crate) accepted_losses: Vec<Range<u64>>,
     pub(crate) forks: Vec<Fork>,
     /// The torn journal writes at which earlier replays stopped. Read only if there are batches to
     /// replay.
     pub(crate) tears: Vec<JournalTear>,
     /// The number of batches at the end of the journal whose offsets the log has since issued
     /// again.
-    pub(crate) superseded_batches: usize,
+    pub(crate) superseded_journal_batch_count: usize,
     /// One offset for each segment that is recorded as damaged.
-    pub(crate) damaged: BTreeSet<u64>,
+    pub(crate) damage_marker_offsets: BTreeSet<u64>,
     /// Evicted segments that have a local file, because an eviction was interrupted or an operator
     /// has put the file back.
-    pub(crate) evicted_with_file: BTreeSet<u64>,
+    pub(crate) evicted_segments_with_local_file: BTreeSet<u64>,
     /// The local copy of the bucket's manifest, if it is valid.
     pub(crate) remote: Option<Box<RemoteManifest>>,
 }
@@ -63,26 +63,26 @@ pub(super) struct DirSurvey {
     /// First offsets of the local segments, ascending.
     pub(super) segments: Vec<u64>,
     /// Segments with a complete repaired copy, and for each whether the original is still in place.
-    pub(super) repaired: Vec<(u64, bool)>,
+    pub(super) repaired_segments_and_original_exists: Vec<(u64, bool)>,
     /// The names of incomplete temporary files. `trimmed_files` lists the leftover files of trimmed
     /// segments.
     pub(super) temporary_files: Vec<String>,
     pub(super) trimmed_files: Vec<String>,
-    pub(super) ignored: Vec<OsString>,
-    pub(super) records: DirRecords,
+    pub(super) unrecognised_entries: Vec<OsString>,
+    pub(super) records: PartitionDirMetadata,
     /// Whether the local copy of the bucket's manifest exists, even if it is damaged.
     pub(super) has_remote_manifest_copy: bool,
-    /// The bucket's manifest, fetched only if [`DirSurvey::needs_end_from_bucket`]. `Some(None)` if
+    /// The bucket's manifest, fetched only if [`DirSurvey::needs_log_end_from_bucket`]. `Some(None)` if
     /// the bucket holds nothing.
     pub(super) bucket_manifest: Option<Option<RemoteManifest>>,
     /// The last segment, if it is empty and the mark's segment is before the end of the published
     /// segments.
     pub(super) empty_last_segment: Option<u64>,
-    pub(super) has_quarantine: bool,
-    /// Whether a truncation or a copy of the last segment was interrupted. `has_copy_intent` is set
+    pub(super) has_quarantine_dir: bool,
+    /// Whether a truncation or a copy of the last segment was interrupted. `has_copy_intent_file` is set
     /// only for a copy.
-    pub(super) has_intent: bool,
-    pub(super) has_copy_intent: bool,
+    pub(super) has_intent_file: bool,
+    pub(super) has_copy_intent_file: bool,
     /// Whether nothing was ever stored in this directory. Also true after an interrupted creation.
     pub(super) is_new: bool,
 }
@@ -101,28 +101,28 @@ impl DirSurvey {
         };
         let mut indexes = Vec::new();
         for (name, is_no_file) in names {
-            if !name.to_str().is_some_and(|name| survey.classify(name, !is_no_file, &mut indexes)) {
-                survey.ignored.push(name);
+            if !name.to_str().is_some_and(|name| survey.record_dir_entry(name, !is_no_file, &mut indexes)) {
+                survey.unrecognised_entries.push(name);
             }
         }
-        for (segment, has_original) in &mut survey.repaired {
+        for (segment, has_original) in &mut survey.repaired_segments_and_original_exists {
             *has_original = survey.segments.contains(segment);
             survey.segments.extend((!*has_original).then_some(*segment));
         }
         survey.segments.sort_unstable();
-        survey.ignored.sort_unstable();
+        survey.unrecognised_entries.sort_unstable();
         if survey.has_remote_manifest_copy {
             survey.records.remote = dir.remote_manifest().await?.map(Box::new);
         }
         match dir.manifest().await? {
             LoadedManifest::Valid(manifest) => {
                 (survey.bounds, survey.manifest_may_be_unsynced) =
-                    (Some(manifest.bounds()), !manifest.is_settled());
+                    (Some(manifest.bounds()), !manifest.are_slots_consistent());
                 let first = survey.first_local_offset(dir, manifest.bounds()).await?;
-                survey.separate_old_files(manifest.bounds().start, first, indexes);
+                survey.separate_trimmed_and_evicted_files(manifest.bounds().start_offset, first, indexes);
                 if let (Some(remote), Some(&last)) =
                     (&survey.records.remote, survey.segments.last())
-                    && manifest.bounds().mark.segment < remote.end()
+                    && manifest.bounds().durable_mark.segment < remote.end()
                 {
                     survey.empty_last_segment =
                         survey.is_segment_empty(dir, last).await?.then_some(last);
@@ -140,7 +140,7 @@ impl DirSurvey {
         Ok((survey, None))
     }
 
-    pub(super) async fn read_tears<P: Platform>(
+    pub(super) async fn read_recorded_journal_tears<P: Platform>(
         &mut self,
         dir: &DirReader<'_, P>,
     ) -> Result<(), IoError> {
@@ -151,7 +151,7 @@ impl DirSurvey {
     }
 
     /// Records one directory entry in the survey. Returns false if the name is not recognised.
-    fn classify(&mut self, name: &str, is_file: bool, indexes: &mut Vec<u64>) -> bool {
+    fn record_dir_entry(&mut self, name: &str, is_file: bool, indexes: &mut Vec<u64>) -> bool {
         let records = &mut self.records;
         match name {
             CONSUMERS_FILE => {
@@ -159,27 +159,27 @@ impl DirSurvey {
                 records.offset_files.has_offsets_file = true;
                 return is_file;
             }
-            QUARANTINE_DIR if !is_file => self.has_quarantine = true,
+            QUARANTINE_DIR if !is_file => self.has_quarantine_dir = true,
             IGGY_OFFSETS_DIR if !is_file => records.offset_files.has_iggy_dir = true,
             _ if let Some(fork) = Fork::parse(name) => records.forks.push(fork),
-            _ if let Some(gap) = parse_gap_file_name(name) => records.accepted_gaps.push(gap),
+            _ if let Some(gap) = parse_gap_file_name(name) => records.accepted_losses.push(gap),
             _ if !is_file => return false,
             _ if parse_generation_file_name(name).is_some() => {}
             MANIFEST_FILE | manifest_copy::TEMPORARY_FILE => {}
             MANIFEST_COPY_FILE => self.has_remote_manifest_copy = true,
-            CONSUMERS_PARTIAL_MARKER => records.offset_files.has_partial_marker = true,
+            INCOMPLETE_OFFSETS_MARKER => records.offset_files.has_incomplete_offsets_marker = true,
             CONSUMERS_TEMPORARY_FILE => records.offset_files.has_temporary_file = true,
-            TRUNCATE_INTENT => self.has_intent = true,
-            COPY_INTENT => (self.has_intent, self.has_copy_intent) = (true, true),
-            COPY_FILE | swap::TEMPORARY_FILE => self.temporary_files.push(name.to_owned()),
+            TRUNCATE_INTENT_FILE => self.has_intent_file = true,
+            COPY_INTENT_FILE => (self.has_intent_file, self.has_copy_intent_file) = (true, true),
+            SEGMENT_COPY_FILE | swap::TEMPORARY_FILE => self.temporary_files.push(name.to_owned()),
             _ if name.ends_with(MARKER_TEMPORARY_SUFFIX) => {
                 self.temporary_files.push(name.to_owned())
             }
             _ => match parse_file_name(name).ok_or_else(|| SegmentNote::parse(name)) {
                 Ok((segment, FileKind::Log)) => self.segments.push(segment),
                 Ok((segment, FileKind::Index)) => indexes.push(segment),
-                Err(Some((segment, SegmentNote::Repaired))) => self.repaired.push((segment, false)),
-                Err(Some((offset, SegmentNote::Damaged))) => records.damaged.extend([offset]),
+                Err(Some((segment, SegmentNote::Repaired))) => self.repaired_segments_and_original_exists.push((segment, false)),
+                Err(Some((offset, SegmentNote::Damaged))) => records.damage_marker_offsets.extend([offset]),
                 Err(_) => return false,
             },
         }
@@ -192,10 +192,10 @@ impl DirSurvey {
         dir: &DirReader<'_, P>,
         bounds: ManifestBounds,
     ) -> Result<u64, IoError> {
-        let start = bounds.local_start;
+        let start = bounds.local_start_offset;
         let segment =
             self.segments.iter().copied().rfind(|segment| *segment <= start).unwrap_or(start);
-        if segment == start || bounds.mark.segment <= segment {
+        if segment == start || bounds.durable_mark.segment <= segment {
             return Ok(segment);
         }
         // `segment` begins below `start`. Either it contains `start`, or it is a leftover of a trim
@@ -216,7 +216,7 @@ impl DirSurvey {
 
     /// Removes the files below `first` from the segment list. Files below `start` were trimmed. The
     /// others were only evicted, and may be the last remaining copy.
-    fn separate_old_files(&mut self, start: u64, first: u64, mut indexes: Vec<u64>) {
+    fn separate_trimmed_and_evicted_files(&mut self, start: u64, first: u64, mut indexes: Vec<u64>) {
         let (evicted, trimmed): (BTreeSet<u64>, _) = self
             .segments
             .extract_if(.., |segment| *segment < first)
@@ -226,17 +226,17 @@ impl DirSurvey {
         self.trimmed_files.extend(trimmed.into_iter().map(segment_file_name));
         self.trimmed_files.extend(
             self.records
-                .accepted_gaps
+                .accepted_losses
                 .extract_if(.., |gap| gap.end <= start)
                 .map(|gap| gap_file_name(&gap)),
         );
-        self.records.evicted_with_file = evicted;
+        self.records.evicted_segments_with_local_file = evicted;
     }
 
     /// The name of the file that holds `segment`. After an interrupted repair, that is the repaired
     /// copy.
     fn file_name(&self, segment: u64) -> String {
-        match self.repaired.contains(&(segment, false)) {
+        match self.repaired_segments_and_original_exists.contains(&(segment, false)) {
             true => SegmentNote::Repaired.file_name(segment),
             false => segment_file_name(segment),
         }
@@ -253,11 +253,11 @@ impl DirSurvey {
     }
 
     pub(super) fn mark(&self) -> Option<Mark> {
-        self.bounds.map(|bounds| bounds.mark)
+        self.bounds.map(|bounds| bounds.durable_mark)
     }
 
     /// Whether local files are lost, so that only the bucket can show which offsets were issued.
-    pub(super) fn needs_end_from_bucket(&self, location: &Place) -> bool {
+    pub(super) fn needs_log_end_from_bucket(&self, location: &Place) -> bool {
         self.records.remote.is_none()
             && match self.mark() {
                 Some(mark) => mark.position == 0 && !self.segments.contains(&mark.segment),

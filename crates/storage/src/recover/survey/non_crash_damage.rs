@@ -8,40 +8,40 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::{File, IoError};
 
 use super::DirSurvey;
-use super::torn::{SECTOR, STUB_BYTES, is_torn};
+use super::torn::{SECTOR_BYTES, TRUNCATION_STUB_BYTES, is_torn};
 use super::walk::TailWalk;
 use crate::config::{LogConfig, Place};
-use crate::dir::read_range;
+use crate::dir::read_range_double_checked;
 use crate::recover::decision_table::WalkStopReason;
 use crate::segment::audit::READ_BYTES;
 
 /// A defect in a log's tail that a crash cannot have caused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Alteration {
+pub(crate) enum NonCrashDamage {
     /// The first invalid batch does not look like a torn write.
-    Batch,
+    CorruptBatch,
     /// A segment file is missing, unexpected, or has the wrong length.
-    Files,
+    InconsistentFiles,
 }
 
-pub(super) async fn find_alteration<F: File>(
+pub(super) async fn find_non_crash_damage<F: File>(
     location: &Place,
     config: &LogConfig,
     survey: &DirSurvey,
     walked: &TailWalk,
     file: Option<&F>,
-) -> Result<Option<Alteration>, IoError> {
+) -> Result<Option<NonCrashDamage>, IoError> {
     if survey.mark().is_none() {
         return Ok(None);
     }
     let (position, is_aligned) =
-        (walked.end.position, walked.file_len.is_multiple_of(SECTOR as u64));
+        (walked.end.position, walked.file_len.is_multiple_of(SECTOR_BYTES as u64));
     let stored = walked.file_len.saturating_sub(position);
     // Recovery truncates in two steps, and the first leaves one byte of the old tail. A crash
     // therefore explains such a stub, and also zeros after it, which an interrupted rewrite may
     // add.
-    let is_stub = walked.rest_of_file.used_end <= position + STUB_BYTES && !config.enforce_fsync;
-    if let Some(file) = file.filter(|_| walked.stop != WalkStopReason::End && !is_stub) {
+    let is_stub = walked.rest_of_file.nonzero_data_end <= position + TRUNCATION_STUB_BYTES && !config.enforce_fsync;
+    if let Some(file) = file.filter(|_| walked.stop != WalkStopReason::EndOfBatches && !is_stub) {
         let mut bytes = Vec::new();
         read_sectors(file, position, BATCH_HEADER_LEN as u64, &mut bytes).await?;
         if let Ok(header) = BatchHeader::parse(&bytes) {
@@ -51,18 +51,18 @@ pub(super) async fn find_alteration<F: File>(
         // leave the file too short.
         let may_be_short = is_aligned && !config.enforce_fsync;
         if !is_torn(bytes, (location.partition_id, walked.end), stored, may_be_short) {
-            return Ok(Some(Alteration::Batch));
+            return Ok(Some(NonCrashDamage::CorruptBatch));
         }
     }
     // A segment is durable before the next one is created, so a crash cannot explain data in a
     // later file.
-    let has_successor = walked.later_files.iter().any(|later| !later.is_blank());
+    let has_successor = walked.later_files.iter().any(|later| !later.is_zero_filled());
     // A crash explains two states only if an intent file shows that a truncation was in progress:
     // - A missing file, because a segment's file is durable before the mark moves to it.
     // - For an `enforce_fsync` topic, invalid bytes in a file of unaligned length, because the file
     //   gets its exact length only after all of its batches are durable.
     let needs_intent = file.is_none() || (config.enforce_fsync && !is_aligned && stored > 0);
-    Ok((has_successor || (needs_intent && !survey.has_intent)).then_some(Alteration::Files))
+    Ok((has_successor || (needs_intent && !survey.has_intent_file)).then_some(NonCrashDamage::InconsistentFiles))
 }
 
 /// Extends `bytes`, which begin at file position `start`, to at least `len` bytes and up to a
@@ -73,10 +73,10 @@ async fn read_sectors<F: File>(
     len: u64,
     bytes: &mut Vec<u8>,
 ) -> Result<(), IoError> {
-    let end = (start + len).next_multiple_of(SECTOR as u64);
+    let end = (start + len).next_multiple_of(SECTOR_BYTES as u64);
     for at in (start + bytes.len() as u64..end).step_by(READ_BYTES as usize) {
         let len = (end - at).min(READ_BYTES);
-        bytes.extend_from_slice(&read_range(file, at..at + len).await?);
+        bytes.extend_from_slice(&read_range_double_checked(file, at..at + len).await?);
         bytes.resize((at + len - start) as usize, 0);
     }
     Ok(())

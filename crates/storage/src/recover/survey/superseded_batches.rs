@@ -14,13 +14,13 @@ use crate::dir::DirReader;
 use crate::dir::manifest::ManifestBounds;
 use crate::journal::backlog::BacklogEntry;
 use crate::recover::plan::RecoveryContext;
-use crate::resources::scheduler::close_if_last;
-use crate::segment::scanner::walk_to;
+use crate::resources::scheduler::close_if_last_reference;
+use crate::segment::scanner::find_batch_with_last_offset;
 
 impl DirSurvey {
     /// Returns the index of the first journaled batch whose offsets the log has since issued again.
     /// Reads segments only if the log has a recorded fork.
-    pub(in crate::recover) async fn first_superseded<P: Platform>(
+    pub(in crate::recover) async fn first_superseded_journal_batch<P: Platform>(
         &self,
         dir: &DirReader<'_, P>,
         &RecoveryContext { journaled, config, .. }: &RecoveryContext<'_>,
@@ -30,7 +30,7 @@ impl DirSurvey {
         forks.sort_unstable();
         for fork in forks.into_iter().filter(|fork| *fork < last.end_offset()) {
             let reissued_us = match self.timestamp_at(dir, fork, config.index_step).await? {
-                None if first.base_offset <= fork => self.timestamp_after_removed(fork),
+                None if first.base_offset <= fork => self.mark_timestamp_if_offset_removed(fork),
                 stored => stored,
             };
             if reissued_us > Some(last.base_timestamp) {
@@ -54,17 +54,17 @@ impl DirSurvey {
         let Some(file) = found(dir.open(&self.file_name(segment)).await)? else { return Ok(None) };
         let (len, file) = (file.len().await?, Rc::new(file));
         let reached =
-            walk_to(&file, len, dir.location.partition_id, segment..offset + 1, hint).await?;
-        close_if_last(Some(file)).await?;
+            find_batch_with_last_offset(&file, len, dir.location.partition_id, segment..offset + 1, hint).await?;
+        close_if_last_reference(Some(file)).await?;
         Ok(reached.map(|reached| reached.batch.base_timestamp))
     }
 
     /// The timestamp of the last durable batch, if the batch at `offset` was evicted or trimmed.
-    fn timestamp_after_removed(&self, offset: u64) -> Option<u64> {
-        let ManifestBounds { local_start, mark, .. } = self.bounds?;
+    fn mark_timestamp_if_offset_removed(&self, offset: u64) -> Option<u64> {
+        let ManifestBounds { local_start_offset: local_start, durable_mark: mark, .. } = self.bounds?;
         // If the segment was started after a loss, the timestamp in its mark is only an upper
         // bound.
-        let may_follow_loss = !self.records.damaged.is_empty()
+        let may_follow_loss = !self.records.damage_marker_offsets.is_empty()
             || !self.segments.contains(&mark.segment)
             || self.records.forks.iter().any(|fork| fork.offset >= mark.next_offset);
         (offset < local_start && (mark.position > 0 || !may_follow_loss))

@@ -12,36 +12,36 @@ use corelog_format::layout::{batch_header, frame_header};
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, Mark, first_nonzero};
 
 /// The smallest unit that a device writes atomically.
-pub(crate) const SECTOR: usize = 512;
+pub(crate) const SECTOR_BYTES: usize = 512;
 /// Recovery truncates a tail in two steps. The first leaves this many bytes, so that an interrupted
 /// truncation is noticed and repeated.
-pub(crate) const STUB_BYTES: u64 = 1;
+pub(crate) const TRUNCATION_STUB_BYTES: u64 = 1;
 /// The maximum number of bytes hashed in the search for a flipped bit in a frame. This is enough
 /// for any frame of up to 8 KiB.
 const BIT_FLIP_SEARCH_BYTES: usize = 1 << 29;
 /// The two length fields of a frame header.
-const LENGTH_FIELDS: Range<usize> = frame_header::USER_HEADERS_LENGTH.at..frame_header::RESERVED.at;
+const FRAME_LENGTH_FIELDS: Range<usize> = frame_header::USER_HEADERS_LENGTH.at..frame_header::RESERVED.at;
 
 /// Records which sectors of a batch contain only zeros.
-struct BlankSectors {
+struct ZeroedSectors {
     /// The position of the batch in its first sector.
-    start_in_sector: usize,
-    sectors: Vec<bool>,
+    batch_start_in_sector: usize,
+    is_zeroed_by_sector: Vec<bool>,
 }
 
-impl BlankSectors {
-    fn new(bytes: &[u8], position: u64) -> BlankSectors {
-        let start_in_sector = (position % SECTOR as u64) as usize;
-        let (first, rest) = bytes.split_at(SECTOR - start_in_sector);
-        let sectors = [first].into_iter().chain(rest.chunks(SECTOR));
-        BlankSectors {
-            start_in_sector,
-            sectors: sectors.map(|sector| first_nonzero(sector).is_none()).collect(),
+impl ZeroedSectors {
+    fn new(bytes: &[u8], position: u64) -> ZeroedSectors {
+        let start_in_sector = (position % SECTOR_BYTES as u64) as usize;
+        let (first, rest) = bytes.split_at(SECTOR_BYTES - start_in_sector);
+        let sectors = [first].into_iter().chain(rest.chunks(SECTOR_BYTES));
+        ZeroedSectors {
+            batch_start_in_sector: start_in_sector,
+            is_zeroed_by_sector: sectors.map(|sector| first_nonzero(sector).is_none()).collect(),
         }
     }
 
     fn contains(&self, at: usize) -> bool {
-        self.sectors[(self.start_in_sector + at) / SECTOR]
+        self.is_zeroed_by_sector[(self.batch_start_in_sector + at) / SECTOR_BYTES]
     }
 
     fn overlaps(&self, mut range: Range<usize>) -> bool {
@@ -59,7 +59,7 @@ pub(super) fn is_torn(
     stored: u64,
     may_be_short: bool,
 ) -> bool {
-    let blanks = BlankSectors::new(&bytes, end.position);
+    let blanks = ZeroedSectors::new(&bytes, end.position);
     let known = [u64::from(partition_id), end.next_offset].map(u64::to_le_bytes).concat();
     if !may_be_short && stored < BATCH_HEADER_LEN as u64 {
         return false;
@@ -94,7 +94,7 @@ pub(super) fn is_torn(
 
 /// The frame at the start of `bytes`, if its stated length fits.
 fn first_frame(bytes: &[u8]) -> Option<&[u8]> {
-    let lengths = bytes.get(LENGTH_FIELDS)?.as_chunks().0.iter();
+    let lengths = bytes.get(FRAME_LENGTH_FIELDS)?.as_chunks().0.iter();
     let len: usize = lengths.map(|length| u32::from_le_bytes(*length) as usize).sum();
     bytes.get(..FRAME_HEADER_LEN + len)
 }
@@ -105,12 +105,12 @@ fn has_valid_checksum(frame: &[u8]) -> bool {
 
 /// Whether flipping one bit outside the blank sectors makes the frame in `range` valid. That proves
 /// that the zeros are real content, and that the write was not torn.
-fn has_flipped_bit(batch: &mut [u8], range: Range<usize>, blanks: &BlankSectors) -> bool {
+fn has_flipped_bit(batch: &mut [u8], range: Range<usize>, blanks: &ZeroedSectors) -> bool {
     let start = range.start;
     let written = |range: Range<usize>| range.filter(|at| !blanks.contains(*at));
     let is_cheap = 8 * written(range.clone()).count() * range.len() <= BIT_FLIP_SEARCH_BYTES;
     let searched =
-        if is_cheap { range } else { start + LENGTH_FIELDS.start..start + LENGTH_FIELDS.end };
+        if is_cheap { range } else { start + FRAME_LENGTH_FIELDS.start..start + FRAME_LENGTH_FIELDS.end };
     written(searched).any(|at| {
         (0..8).any(|bit| {
             batch[at] ^= 1 << bit;

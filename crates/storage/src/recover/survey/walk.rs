@@ -9,22 +9,22 @@ use corelog_format::{
 };
 use corelog_io::{BLOCK, File, IoError, Platform, align_down};
 
-use super::non_crash_damage::Alteration;
-use super::batch_search::{self, BatchSearch, BatchSearchResult, EndBound, LaterFile};
+use super::non_crash_damage::NonCrashDamage;
+use super::batch_search::{self, BatchSearch, BatchSearchResult, LogEndBound, LaterSegmentFile};
 use super::{DirSurvey, non_crash_damage};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::dir::manifest::empty_segment_mark;
-use crate::dir::{DirReader, read_range};
+use crate::dir::{DirReader, read_range_double_checked};
 use crate::recover::journal_bypass;
 use crate::recover::plan::{DiskSpace, RecoveryContext};
 use crate::recover::decision_table::{
-    DurabilityProof, FollowingData, RecoveryAction, RecoveryRule, StopPosition, TailFacts,
+    DurabilityProof, DataAfterStop, RecoveryAction, RecoveryRule, StopPosition, TailFacts,
     WalkStopReason, find_rule,
 };
 use crate::resources::FileOf;
 use crate::segment::index::SparseIndex;
-use crate::segment::scanner::{BatchWalker, Damage, ReadFault, expect_at};
+use crate::segment::scanner::{BatchWalker, Damage, ReadFault, expect_batch_at_offset};
 
 /// Bytes read at once.
 const READ_BYTES: usize = 1 << 20;
@@ -47,23 +47,23 @@ pub(crate) struct TailWalk {
     pub(crate) kept_segments: Vec<u64>,
     /// The batches that are not known to be synced.
     pub(crate) unsynced: Vec<UnsyncedBatches>,
-    pub(crate) batches: u64,
+    pub(crate) batches_above_mark: u64,
     /// The result of searching the bytes after `end` in the same file.
     pub(crate) rest_of_file: BatchSearchResult,
     /// The later files, which do not continue the log.
-    pub(crate) later_files: Vec<LaterFile>,
+    pub(crate) later_files: Vec<LaterSegmentFile>,
     /// The end according to the durable mark or the walk, whichever is later.
-    pub(crate) known_end: EndBound,
+    pub(crate) known_end: LogEndBound,
     /// The furthest end that later batches, file names and unreadable bytes could imply.
-    pub(crate) possible_end: EndBound,
+    pub(crate) highest_possible_end: LogEndBound,
     pub(crate) bytes_read: u64,
     /// Whether the tail has damage that a crash cannot have caused. This field and the following
     /// ones are set only if appends will continue at `end`, and not in a new segment.
-    pub(crate) is_altered: bool,
+    pub(crate) has_non_crash_damage: bool,
     /// Whether the file is hard-linked into a backup.
-    pub(crate) is_linked: bool,
+    pub(crate) is_hard_linked: bool,
     /// The bytes from the last block boundary to `end`.
-    pub(crate) last_block: Vec<u8>,
+    pub(crate) partial_last_block: Vec<u8>,
 }
 
 /// Consecutive batches of one segment that are not known to be synced.
@@ -73,7 +73,7 @@ pub(crate) struct UnsyncedBatches {
     /// The offset of the first batch.
     pub(crate) first_offset: u64,
     /// The byte range of the batches in the file.
-    pub(crate) range: Range<u64>,
+    pub(crate) positions: Range<u64>,
     pub(crate) file_len: u64,
 }
 
@@ -88,7 +88,7 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         // Walking into a segment implies that the previous one is durable. That holds for an empty
         // file created by a segment roll, but not for one left by an interrupted truncation.
         let is_placeholder = async || {
-            let is_last = survey.has_intent
+            let is_last = survey.has_intent_file
                 && survey.bounds.is_some()
                 && survey.segments.last() == Some(&segment);
             Ok::<_, IoError>(is_last && survey.is_segment_empty(dir, segment).await?)
@@ -96,12 +96,12 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         // Zero-filled files that do not continue the log were preallocated, and do not stop the
         // walk.
         if walked.is_intact()
-            && walked.later_files.iter().all(LaterFile::is_blank)
+            && walked.later_files.iter().all(LaterSegmentFile::is_zero_filled)
             && (file.is_none() || (segment == walked.end.next_offset && !is_placeholder().await?))
         {
             let locked = file.insert(Rc::new(match space {
-                DiskSpace::ReadOnly => dir.lock_read_only(segment).await?,
-                _ => dir.lock(segment, config.enforce_fsync).await?,
+                DiskSpace::ReadOnly => dir.lock_segment_read_only(segment).await?,
+                _ => dir.lock_segment(segment, config.enforce_fsync).await?,
             }));
             walked.walk_segment(dir, config, survey, (segment, locked)).await?;
         } else {
@@ -112,21 +112,21 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         }
     }
     if let Some(file) = &file {
-        walked.search_rest(dir.location.partition_id, survey, file).await?;
+        walked.search_rest_of_file(dir.location.partition_id, survey, file).await?;
     }
-    walked.known_end = walked.known_end.max_with(EndBound::from_mark(walked.end));
+    walked.known_end = walked.known_end.max_with(LogEndBound::from_mark(walked.end));
     let bounds =
-        walked.later_files.iter().map(LaterFile::end_bound).chain(walked.rest_of_file.end_bound);
-    walked.possible_end = bounds.fold(walked.possible_end, EndBound::max_with);
+        walked.later_files.iter().map(LaterSegmentFile::end_bound).chain(walked.rest_of_file.end_bound);
+    walked.highest_possible_end = bounds.fold(walked.highest_possible_end, LogEndBound::max_with);
     walked.bytes_read +=
         walked.remaining_files().map(|file| file.search_result.bytes_read).sum::<u64>();
-    if walked.stop != WalkStopReason::Unreadable && journal_bypass::proves_sync(journaled, &walked) {
+    if walked.stop != WalkStopReason::Unreadable && journal_bypass::journal_proves_tail_synced(journaled, &walked) {
         walked.proof = DurabilityProof::Synced;
-    } else if journal_bypass::is_replayable(journaled, &walked) {
+    } else if journal_bypass::is_rest_of_tail_in_journal(journaled, &walked) {
         walked.proof = DurabilityProof::Journaled;
     }
     if walked.rule().action != RecoveryAction::NewSegment {
-        let alteration = Box::pin(non_crash_damage::find_alteration(
+        let alteration = Box::pin(non_crash_damage::find_non_crash_damage(
             dir.location,
             config,
             survey,
@@ -138,23 +138,23 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         // interrupted truncation must be completed.
         let may_truncate = is_replica
             || journaled.iter().any(|it| it.end_offset() > walked.end.next_offset)
-            || survey.has_intent;
-        if alteration == Some(Alteration::Batch)
+            || survey.has_intent_file;
+        if alteration == Some(NonCrashDamage::CorruptBatch)
             && !may_truncate
             && walked.was_segment_closed(survey)
         {
             walked.proof = DurabilityProof::Synced;
             return Ok((walked, file));
         }
-        walked.is_altered = alteration.is_some();
+        walked.has_non_crash_damage = alteration.is_some();
         if let Some(file) = file.as_deref() {
-            walked.is_linked = file.is_linked().await?;
+            walked.is_hard_linked = file.is_linked().await?;
             let block = align_down(walked.end.position)..walked.end.position;
             if !block.is_empty() {
-                walked.last_block = read_range(file, block.clone()).await?;
+                walked.partial_last_block = read_range_double_checked(file, block.clone()).await?;
             }
             assert_eq!(
-                walked.last_block.len(),
+                walked.partial_last_block.len(),
                 block.count(),
                 "the walk has just read these bytes"
             );
@@ -183,11 +183,11 @@ impl TailWalk {
         let is_missing = survey.segments.binary_search(&end.segment).is_err();
         TailWalk {
             end,
-            stop: if is_missing { WalkStopReason::Missing } else { WalkStopReason::End },
+            stop: if is_missing { WalkStopReason::MissingFile } else { WalkStopReason::EndOfBatches },
             stop_position: match survey.bounds {
                 Some(_) if is_missing && end.position > 0 => StopPosition::BelowMark,
                 Some(_) => StopPosition::AboveMark,
-                None if survey.is_manifest_damaged => StopPosition::ManifestLost,
+                None if survey.is_manifest_damaged => StopPosition::ManifestDamaged,
                 None => StopPosition::NoManifest,
             },
             kept_segments: survey
@@ -196,7 +196,7 @@ impl TailWalk {
                 .copied()
                 .take_while(|log| *log < end.segment)
                 .collect(),
-            known_end: survey.mark().map(EndBound::from_mark).unwrap_or_default(),
+            known_end: survey.mark().map(LogEndBound::from_mark).unwrap_or_default(),
             ..TailWalk::default()
         }
     }
@@ -207,25 +207,25 @@ impl TailWalk {
     }
 
     fn is_intact(&self) -> bool {
-        self.stop == WalkStopReason::End && self.stop_position != StopPosition::BelowMark
+        self.stop == WalkStopReason::EndOfBatches && self.stop_position != StopPosition::BelowMark
     }
 
     /// The rest of the last file that was walked, and the later files.
-    pub(crate) fn remaining_files(&self) -> impl Iterator<Item = LaterFile> {
-        [LaterFile { segment: self.end.segment, search_result: self.rest_of_file }]
+    pub(crate) fn remaining_files(&self) -> impl Iterator<Item = LaterSegmentFile> {
+        [LaterSegmentFile { segment: self.end.segment, search_result: self.rest_of_file }]
             .into_iter()
             .chain(self.later_files.iter().copied())
     }
 
     /// Returns the valid batches after `end` that continue without a break to the end of the last
     /// file.
-    pub(crate) fn valid_tail(&self) -> Vec<UnsyncedBatches> {
+    pub(crate) fn trailing_valid_batches(&self) -> Vec<UnsyncedBatches> {
         let (mut tail, mut end) = (Vec::new(), None);
         for file in self.remaining_files() {
-            let BatchSearchResult { last_run, valid_end, used_end, .. } = file.search_result;
+            let BatchSearchResult { last_run_position_and_offset: last_run, valid_batches_end: valid_end, nonzero_data_end: used_end, .. } = file.search_result;
             let run = last_run.filter(|_| used_end <= valid_end);
             let continues =
-                end == Some(file.segment) && (file.is_blank() || run == Some((0, file.segment)));
+                end == Some(file.segment) && (file.is_zero_filled() || run == Some((0, file.segment)));
             if !continues {
                 tail.clear();
             }
@@ -234,7 +234,7 @@ impl TailWalk {
                 tail.push(UnsyncedBatches {
                     segment: file.segment,
                     first_offset,
-                    range,
+                    positions: range,
                     file_len: valid_end,
                 });
             }
@@ -247,18 +247,18 @@ impl TailWalk {
     /// means that the mark is outdated. A segment counts as closed if it has a successor, or has
     /// neither padding nor preallocated space.
     fn was_segment_closed(&self, survey: &DirSurvey) -> bool {
-        let (tail, stop) = (self.valid_tail(), self.end);
+        let (tail, stop) = (self.trailing_valid_batches(), self.end);
         let Some(first) = tail.first() else { return false };
-        let follows = (first.segment, first.range.start) > (stop.segment, stop.position)
+        let follows = (first.segment, first.positions.start) > (stop.segment, stop.position)
             && first.first_offset > stop.next_offset;
         // An interrupted recovery may have padded the file, which hides that it was closed. It
         // records the damage first, so a damage marker counts as evidence too.
         let is_closed = first.segment > stop.segment
-            || first.range.end == self.file_len
-            || survey.records.damaged.contains(&stop.segment);
+            || first.positions.end == self.file_len
+            || survey.records.damage_marker_offsets.contains(&stop.segment);
         // Polls may not find valid batches between two damaged ranges, so such batches must be
         // quarantined instead.
-        let hides = |file: LaterFile| {
+        let hides = |file: LaterSegmentFile| {
             file.segment < first.segment && file.search_result.end_bound.is_some()
         };
         follows && is_closed && !self.remaining_files().any(hides)
@@ -267,16 +267,16 @@ impl TailWalk {
     /// Returns the rule of the recovery table that applies.
     pub(crate) fn rule(&self) -> &'static RecoveryRule {
         let is_unreadable =
-            self.remaining_files().any(|file| file.search_result.first_unreadable.is_some());
+            self.remaining_files().any(|file| file.search_result.first_unreadable_position.is_some());
         let following = match &self.later_files[..] {
             later
                 if self.rest_of_file.end_bound.is_some()
-                    || !later.iter().all(LaterFile::is_blank) =>
+                    || !later.iter().all(LaterSegmentFile::is_zero_filled) =>
             {
-                FollowingData::Bytes
+                DataAfterStop::PossibleBatches
             }
-            [] => FollowingData::Nothing,
-            _ => FollowingData::BlankFiles,
+            [] => DataAfterStop::Nothing,
+            _ => DataAfterStop::ZeroFilledFiles,
         };
         let stop = if is_unreadable { WalkStopReason::Unreadable } else { self.stop };
         find_rule(TailFacts { stop, position: self.stop_position, proof: self.proof, following })
@@ -320,7 +320,7 @@ impl TailWalk {
                 // Batches adopted from another server may have decreasing timestamps, and are below
                 // the durable mark. `Self::walk_batches` checks the timestamps above the mark.
                 time_may_go_back: survey.bounds.is_none() || from.last_timestamp == 0,
-                ..expect_at(dir.location.partition_id, from.next_offset)
+                ..expect_batch_at_offset(dir.location.partition_id, from.next_offset)
             };
             let mut walker = BatchWalker::new(
                 Rc::clone(file),
@@ -331,7 +331,7 @@ impl TailWalk {
                 READ_BYTES,
             );
             self.end = from;
-            let is_below_mark = self.batches(&mut walker, config, mark).await?;
+            let is_below_mark = self.walk_batches(&mut walker, config, mark).await?;
             self.bytes_read += walker.bytes_read;
             if entry.is_none() || self.end.position > from.position {
                 break is_below_mark;
@@ -349,7 +349,7 @@ impl TailWalk {
             self.unsynced.push(UnsyncedBatches {
                 segment,
                 first_offset,
-                range: durable_to..self.end.position,
+                positions: durable_to..self.end.position,
                 file_len: self.file_len,
             });
         }
@@ -359,14 +359,14 @@ impl TailWalk {
 
     /// Advances `end` over the walker's batches and records why the walk stops. Returns true if it
     /// stops below the mark.
-    async fn batches<F: File>(
+    async fn walk_batches<F: File>(
         &mut self,
         walker: &mut BatchWalker<F>,
         config: &LogConfig,
         mark: Option<Mark>,
     ) -> Result<bool, IoError> {
         let durable_to = mark.map_or(0, |mark| mark.position);
-        (self.stop, self.format_error) = (WalkStopReason::End, None);
+        (self.stop, self.format_error) = (WalkStopReason::EndOfBatches, None);
         let (why, is_below_mark) = loop {
             let found = match walker.next().await {
                 Ok(Some(found)) => found,
@@ -376,7 +376,7 @@ impl TailWalk {
                     return Ok(self.end.position < durable_to);
                 }
                 Err(ReadFault::Io(error)) => return Err(error),
-                Err(ReadFault::Damage(Damage { why, below_mark, .. })) => break (why, below_mark),
+                Err(ReadFault::Damage(Damage { why, is_below_durable_mark: below_mark, .. })) => break (why, below_mark),
             };
             let (position, BatchHeader { base_offset, base_timestamp, .. }) =
                 (found.position, found.header);
@@ -394,7 +394,7 @@ impl TailWalk {
             if position < durable_to && walker.position() > durable_to {
                 break (mismatch_error(position, "batch_length", durable_to, position), true);
             }
-            self.batches += u64::from(position >= durable_to);
+            self.batches_above_mark += u64::from(position >= durable_to);
             self.index.record_batch(
                 IndexEntry { base_offset, base_timestamp, position },
                 config.index_step,
@@ -414,13 +414,13 @@ impl TailWalk {
             FormatErrorKind::Truncated { have: 0, .. }
                 if is_below_mark && why.field == "batch_header" =>
             {
-                WalkStopReason::End
+                WalkStopReason::EndOfBatches
             }
             // A damaged length inside a batch gives the same error, but then the file has more bytes.
             FormatErrorKind::Truncated { have, .. }
                 if have == self.file_len.saturating_sub(self.end.position) =>
             {
-                WalkStopReason::Incomplete
+                WalkStopReason::IncompleteBatch
             }
             _ => WalkStopReason::Damage,
         };
@@ -428,7 +428,7 @@ impl TailWalk {
     }
 
     /// Searches the rest of `file` to find which offsets it may hold.
-    async fn search_rest<F: File>(
+    async fn search_rest_of_file<F: File>(
         &mut self,
         partition_id: u32,
         survey: &DirSurvey,
@@ -449,7 +449,7 @@ impl TailWalk {
                     WalkStopReason::Damage,
                     Some(mismatch_error(position, "segment_length", self.file_len, position)),
                 );
-                self.rest_of_file.assume_full(self.end, self.file_len);
+                self.rest_of_file.assume_max_message_count(self.end, self.file_len);
             }
             return Ok(());
         }
@@ -463,7 +463,7 @@ impl TailWalk {
             // The damaged batch may have been acknowledged, so the offsets in its header must not
             // be reused.
             let bytes =
-                match read_range(&**file, position..position + BATCH_HEADER_LEN as u64).await {
+                match read_range_double_checked(&**file, position..position + BATCH_HEADER_LEN as u64).await {
                     Err(error) if error.is_unreadable() => return Ok(()),
                     read => read?,
                 };
@@ -474,7 +474,7 @@ impl TailWalk {
                 .ok()
                 .filter(fits)
                 .and_then(|header| header.end_offset());
-            self.possible_end = EndBound::from_offset(end.unwrap_or(0));
+            self.highest_possible_end = LogEndBound::from_offset(end.unwrap_or(0));
         }
         Ok(())
     }

@@ -11,14 +11,14 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
-use super::estimate::{DeviceEstimate, Estimator, Sample};
+use super::estimate::{DeviceEstimate, Estimator, CompletionSample};
 use super::flushes::FlushPacer;
 
 /// The minimum and maximum period of the check for hung requests. Within these bounds, the period
 /// is the highest recent latency.
-pub(super) const HANG_CHECK_BOUNDS_US: [u64; 2] = [50_000, 1_000_000];
+pub(super) const HANG_CHECK_PERIOD_BOUNDS_US: [u64; 2] = [50_000, 1_000_000];
 /// A shard counts as active for this long after it has used the device.
-const ACTIVE_FOR_US: u64 = 200_000;
+const SHARD_ACTIVITY_TIMEOUT_US: u64 = 200_000;
 
 /// The I/O budgets of the devices that several shards use. Clones share them.
 #[derive(Clone, Default)]
@@ -26,45 +26,45 @@ pub struct Devices(Arc<Mutex<HashMap<u64, Arc<Mutex<Device>>>>>);
 
 impl Devices {
     pub(super) fn get(&self, id: u64) -> Arc<Mutex<Device>> {
-        Arc::clone(lock(&self.0).entry(id).or_default())
+        Arc::clone(lock_ignoring_poison(&self.0).entry(id).or_default())
     }
 }
 
 /// Locks `mutex` even if it is poisoned, because a shard that panics must not stop the others.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A shard's claim on the device's budget for its next I/O. As in weighted fair queueing, the claim
 /// with the earliest virtual finish time is granted first.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Bid {
-    pub(super) virtual_finish: u64,
+pub(super) struct BudgetRequest {
+    pub(super) virtual_finish_time: u64,
     pub(super) cost: usize,
 }
 
 /// A shard's completions since its last report.
 #[derive(Default)]
 pub(super) struct Completions {
-    pub(super) sample: Sample,
+    pub(super) sample: CompletionSample,
     pub(super) cost: usize,
-    pub(super) oldest_generation: Option<u64>,
+    pub(super) oldest_request_epoch: Option<u64>,
 }
 
 #[derive(Default)]
 struct ShardUsage {
     /// The cost that the shard had in flight at its last report: first of the requests started in
     /// the current epoch, then of those started in the previous one.
-    cost: [usize; 2],
+    in_flight_cost_by_epoch: [usize; 2],
     /// The cost that was granted to the shard and that it has not collected yet.
-    granted: usize,
+    uncollected_grant_cost: usize,
     waker: Option<Waker>,
     active_until_us: u64,
 }
 
 #[derive(Default)]
 pub(super) struct Device {
-    pub(super) generation: u64,
+    pub(super) request_epoch: u64,
     /// The latest virtual time of any shard.
     pub(super) virtual_time: u64,
     pub(super) flushes: FlushPacer,
@@ -72,19 +72,19 @@ pub(super) struct Device {
     shards: Vec<ShardUsage>,
     /// The pending budget requests and their shards, in the order in which they will be granted.
     /// Each shard has at most one.
-    bids: Vec<(Bid, usize)>,
+    budget_requests_with_shard: Vec<(BudgetRequest, usize)>,
     /// This field and `uncollected_grant_cost` are sums over all `shards`.
-    in_flight: usize,
-    granted: usize,
-    reported_us: u64,
+    in_flight_cost: usize,
+    uncollected_grant_cost: usize,
+    last_report_at_us: u64,
     /// The oldest epoch among the requests that have completed since the last hang check.
-    oldest_completed_generation: Option<u64>,
-    slowest_us: u64,
+    oldest_completed_request_epoch: Option<u64>,
+    max_latency_us: u64,
     /// Whether no request completed between the last two hang checks, so that a probe request is
     /// let through.
-    is_probing: bool,
-    period_us: u64,
-    period_ends_us: u64,
+    is_probing_for_hang: bool,
+    hang_check_period_us: u64,
+    next_hang_check_at_us: u64,
 }
 
 impl Device {
@@ -99,132 +99,132 @@ impl Device {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.in_flight + self.granted == 0
+        self.in_flight_cost + self.uncollected_grant_cost == 0
     }
 
     /// The cost that a shard may start or complete without reporting it. It is chosen so that the
     /// device's count is wrong by at most a quarter of the budget.
-    pub(super) fn lease_size(&self) -> usize {
-        self.estimator.estimate.budget / (4 * self.shards.len())
+    pub(super) fn unreported_cost_max(&self) -> usize {
+        self.estimator.estimate.in_flight_budget / (4 * self.shards.len())
     }
 
     /// Records the requests that `shard` has completed, and the `cost` that it has in flight now.
-    pub(super) fn report(
+    pub(super) fn record_shard_report(
         &mut self,
         shard: usize,
         mut completed: Completions,
         cost: [usize; 2],
         now_us: u64,
     ) {
-        let elapsed_us = now_us.saturating_sub(self.reported_us);
-        self.reported_us += elapsed_us;
+        let elapsed_us = now_us.saturating_sub(self.last_report_at_us);
+        self.last_report_at_us += elapsed_us;
         // The shards' busy times overlap and cannot be summed, so the device counts as busy for the
         // whole time since the last report. If no cost was known to be in flight, use the shard's
         // own figure instead, because a shard may run a few requests without reporting them.
         let busy_us = &mut completed.sample.busy_us;
-        *busy_us = if self.in_flight > 0 { elapsed_us } else { elapsed_us.min(*busy_us) };
+        *busy_us = if self.in_flight_cost > 0 { elapsed_us } else { elapsed_us.min(*busy_us) };
         let own = &mut self.shards[shard];
-        let others = self.in_flight - own.cost[0] - own.cost[1];
-        (own.cost, own.active_until_us) = (cost, now_us + ACTIVE_FOR_US);
-        self.in_flight = others + cost[0] + cost[1];
-        self.oldest_completed_generation =
-            self.oldest_completed_generation.into_iter().chain(completed.oldest_generation).min();
-        if self.is_probing && self.is_previous_generation_overtaken() {
-            self.begin_generation();
+        let others = self.in_flight_cost - own.in_flight_cost_by_epoch[0] - own.in_flight_cost_by_epoch[1];
+        (own.in_flight_cost_by_epoch, own.active_until_us) = (cost, now_us + SHARD_ACTIVITY_TIMEOUT_US);
+        self.in_flight_cost = others + cost[0] + cost[1];
+        self.oldest_completed_request_epoch =
+            self.oldest_completed_request_epoch.into_iter().chain(completed.oldest_request_epoch).min();
+        if self.is_probing_for_hang && self.have_only_newer_requests_completed() {
+            self.begin_request_epoch();
         }
-        self.slowest_us = self.slowest_us.max(completed.sample.slowest_us);
-        if self.estimator.add(&completed.sample, others == 0) {
+        self.max_latency_us = self.max_latency_us.max(completed.sample.max_latency_us);
+        if self.estimator.add_sample(&completed.sample, others == 0) {
             let active = self.shards.iter().filter(|shard| shard.active_until_us > now_us);
-            self.estimator.end_round(active.count(), now_us);
+            self.estimator.end_measurement_round(active.count(), now_us);
         }
     }
 
     /// Replaces the pending budget request of `shard` with `bid`, and grants all pending requests
     /// that fit in the budget. Returns the cost granted to `shard`, which then counts as in flight.
     /// If that is 0, the later call that grants `bid` adds `waker` to its `woken` list.
-    pub(super) fn submit_bid(
+    pub(super) fn submit_budget_request(
         &mut self,
         shard: usize,
-        bid: Option<Bid>,
+        bid: Option<BudgetRequest>,
         waker: Option<&Waker>,
         woken: &mut Vec<Waker>,
     ) -> usize {
         let own = &mut self.shards[shard];
-        let earlier = std::mem::take(&mut own.granted);
+        let earlier = std::mem::take(&mut own.uncollected_grant_cost);
         own.waker = None;
-        self.granted -= earlier;
-        self.bids.retain(|(_, bidder)| *bidder != shard);
+        self.uncollected_grant_cost -= earlier;
+        self.budget_requests_with_shard.retain(|(_, bidder)| *bidder != shard);
         match bid {
             Some(bid) if bid.cost <= earlier => self.grant(bid, shard, woken),
             Some(bid) => {
-                let at = self.bids.partition_point(|(other, bidder)| {
-                    (other.virtual_finish, *bidder) < (bid.virtual_finish, shard)
+                let at = self.budget_requests_with_shard.partition_point(|(other, bidder)| {
+                    (other.virtual_finish_time, *bidder) < (bid.virtual_finish_time, shard)
                 });
-                self.bids.insert(at, (bid, shard));
+                self.budget_requests_with_shard.insert(at, (bid, shard));
             }
             None => {}
         }
-        while !self.bids.is_empty()
-            && self.in_flight + self.granted < self.estimator.estimate.budget
+        while !self.budget_requests_with_shard.is_empty()
+            && self.in_flight_cost + self.uncollected_grant_cost < self.estimator.estimate.in_flight_budget
         {
-            let (bid, bidder) = self.bids.remove(0);
+            let (bid, bidder) = self.budget_requests_with_shard.remove(0);
             self.grant(bid, bidder, woken);
         }
         let own = &mut self.shards[shard];
-        let collected = std::mem::take(&mut own.granted);
-        own.cost[0] += collected;
+        let collected = std::mem::take(&mut own.uncollected_grant_cost);
+        own.in_flight_cost_by_epoch[0] += collected;
         own.waker = waker.filter(|_| bid.is_some() && collected == 0).cloned();
-        self.granted -= collected;
-        self.in_flight += collected;
+        self.uncollected_grant_cost -= collected;
+        self.in_flight_cost += collected;
         collected
     }
 
     /// Grants the requested cost, plus up to `unreported_cost_max` for further I/O if the budget
     /// allows.
-    fn grant(&mut self, bid: Bid, shard: usize, woken: &mut Vec<Waker>) {
-        let free = self.estimator.estimate.budget.saturating_sub(self.in_flight + self.granted);
-        let cost = free.clamp(bid.cost, bid.cost + self.lease_size());
-        self.shards[shard].granted = cost;
-        self.granted += cost;
+    fn grant(&mut self, bid: BudgetRequest, shard: usize, woken: &mut Vec<Waker>) {
+        let free = self.estimator.estimate.in_flight_budget.saturating_sub(self.in_flight_cost + self.uncollected_grant_cost);
+        let cost = free.clamp(bid.cost, bid.cost + self.unreported_cost_max());
+        self.shards[shard].uncollected_grant_cost = cost;
+        self.uncollected_grant_cost += cost;
         woken.extend(self.shards[shard].waker.take());
     }
 
     /// Checks for hung requests if the period has ended. Returns true if the caller should start a
     /// request as a probe.
-    pub(super) fn tick(&mut self, now_us: u64) -> bool {
-        if now_us < self.period_ends_us {
+    pub(super) fn check_for_hung_requests(&mut self, now_us: u64) -> bool {
+        if now_us < self.next_hang_check_at_us {
             return false;
         }
-        if self.is_previous_generation_overtaken()
-            || self.shards.iter().all(|shard| shard.cost[1] == 0)
+        if self.have_only_newer_requests_completed()
+            || self.shards.iter().all(|shard| shard.in_flight_cost_by_epoch[1] == 0)
         {
-            self.begin_generation();
+            self.begin_request_epoch();
         }
-        self.is_probing = self.oldest_completed_generation.take().is_none();
-        if !self.is_probing {
-            self.period_us = std::mem::take(&mut self.slowest_us);
+        self.is_probing_for_hang = self.oldest_completed_request_epoch.take().is_none();
+        if !self.is_probing_for_hang {
+            self.hang_check_period_us = std::mem::take(&mut self.max_latency_us);
         }
-        self.period_ends_us =
-            now_us + self.period_us.clamp(HANG_CHECK_BOUNDS_US[0], HANG_CHECK_BOUNDS_US[1]);
-        self.is_probing
+        self.next_hang_check_at_us =
+            now_us + self.hang_check_period_us.clamp(HANG_CHECK_PERIOD_BOUNDS_US[0], HANG_CHECK_PERIOD_BOUNDS_US[1]);
+        self.is_probing_for_hang
     }
 
     /// True if requests have completed since the last hang check, and all of them started in the
     /// current epoch. Older requests that are still in flight then count as hung.
-    fn is_previous_generation_overtaken(&self) -> bool {
-        self.oldest_completed_generation == Some(self.generation)
+    fn have_only_newer_requests_completed(&self) -> bool {
+        self.oldest_completed_request_epoch == Some(self.request_epoch)
     }
 
     /// Starts a new epoch. Requests from before the epoch that is ending no longer count as in
     /// flight.
-    fn begin_generation(&mut self) {
-        self.generation += 1;
+    fn begin_request_epoch(&mut self) {
+        self.request_epoch += 1;
         // Revoke uncollected grants, so that a stalled shard does not hold budget. Such a shard has
         // been woken, and requests budget again when it runs.
-        self.granted = 0;
+        self.uncollected_grant_cost = 0;
         for shard in &mut self.shards {
-            self.in_flight -= shard.cost[1];
-            (shard.cost, shard.granted) = ([0, shard.cost[0]], 0);
+            self.in_flight_cost -= shard.in_flight_cost_by_epoch[1];
+            (shard.in_flight_cost_by_epoch, shard.uncollected_grant_cost) = ([0, shard.in_flight_cost_by_epoch[0]], 0);
         }
     }
 }

@@ -6,23 +6,23 @@
 
 use super::request::{IoRequest, REQUEST_OVERHEAD_BYTES, Transfer};
 
-const BUDGET_MIN: usize = 256 << 10;
-pub(super) const BUDGET_INITIAL: usize = 4 << 20;
-const BUDGET_MAX: usize = 32 << 20;
+const IN_FLIGHT_BUDGET_MIN: usize = 256 << 10;
+pub(super) const IN_FLIGHT_BUDGET_INITIAL: usize = 4 << 20;
+const IN_FLIGHT_BUDGET_PER_SHARD_MAX: usize = 32 << 20;
 /// With one active shard, the target latency is twice the latency of the idle device, within these
 /// bounds.
-const HORIZON_BOUNDS_US: [u64; 2] = [5_000, 50_000];
+const TARGET_LATENCY_BOUNDS_US: [u64; 2] = [5_000, 50_000];
 /// The second and the third active shard each extend the target latency by this much, because
 /// budget that is granted to a shard is unused while its thread waits for a CPU.
-const SHARD_HANDOVER_US: u64 = 5_000;
+const TARGET_LATENCY_PER_EXTRA_SHARD_US: u64 = 5_000;
 /// A round of measurement has at least this much busy time and this many requests.
-const ROUND_US: u64 = 20_000;
-const ROUND_REQUESTS: u64 = 4;
+const MEASUREMENT_ROUND_BUSY_US_MIN: u64 = 20_000;
+const MEASUREMENT_ROUND_REQUESTS_MIN: u64 = 4;
 /// The budget is the highest estimate of this many measurement rounds, because a shard that is
 /// waiting for a CPU makes the device look slow.
-const ROUNDS_KEPT: usize = 4;
+const MEASUREMENT_ROUNDS_KEPT: usize = 4;
 /// Measured device limits are discarded if the device has not been saturated for this long.
-const LIMITS_EXPIRY_US: u64 = 600_000_000;
+const MEASURED_CAPACITY_EXPIRY_US: u64 = 600_000_000;
 
 /// A shard's share of the throughput that the device delivered when it was last the bottleneck.
 #[derive(Debug, Clone, Copy, Default)]
@@ -39,28 +39,28 @@ pub(crate) struct DeviceCapacity {
 #[derive(Clone, Copy)]
 pub(super) struct DeviceEstimate {
     /// The cost that all shards together may have in flight.
-    pub(super) budget: usize,
+    pub(super) in_flight_budget: usize,
     /// The budget that a single shard's target latency would give. It measures the device's speed
     /// independently of the number of shards.
-    pub(super) base_budget: usize,
+    pub(super) single_shard_budget: usize,
     /// The number of shards that used the device recently, but at least one.
     pub(super) active_shards: usize,
     requests_per_second: Option<f64>,
     bytes_per_second: Option<f64>,
     /// The lowest latency of any small request, and of a small synced write. Each is `None` until
     /// such a request has run alone on the device.
-    idle_latency_us: [Option<u64>; 2],
+    idle_latency_us_any_and_synced: [Option<u64>; 2],
 }
 
 impl Default for DeviceEstimate {
     fn default() -> Self {
         DeviceEstimate {
-            budget: BUDGET_INITIAL,
-            base_budget: BUDGET_INITIAL,
+            in_flight_budget: IN_FLIGHT_BUDGET_INITIAL,
+            single_shard_budget: IN_FLIGHT_BUDGET_INITIAL,
             active_shards: 1,
             requests_per_second: None,
             bytes_per_second: None,
-            idle_latency_us: [None; 2],
+            idle_latency_us_any_and_synced: [None; 2],
         }
     }
 }
@@ -77,58 +77,58 @@ impl DeviceEstimate {
 
     /// Returns the sample for one completed request. `was_alone` is set if its shard had no other
     /// request in flight.
-    pub(super) fn sample(&self, request: IoRequest, latency_us: u64, was_alone: bool) -> Sample {
+    pub(super) fn sample_for_request(&self, request: IoRequest, latency_us: u64, was_alone: bool) -> CompletionSample {
         let is_synced = request.transfer == Transfer::SyncedWrite;
-        let idle_us = self.idle_latency_us[usize::from(is_synced)].or(self.idle_latency_us[0]);
-        let base_us = (2 * idle_us.unwrap_or(0)).clamp(HORIZON_BOUNDS_US[0], HORIZON_BOUNDS_US[1]);
-        let horizon_us = match self.active_shards {
+        let idle_us = self.idle_latency_us_any_and_synced[usize::from(is_synced)].or(self.idle_latency_us_any_and_synced[0]);
+        let base_us = (2 * idle_us.unwrap_or(0)).clamp(TARGET_LATENCY_BOUNDS_US[0], TARGET_LATENCY_BOUNDS_US[1]);
+        let target_latency_us = match self.active_shards {
             // With many shards, small buffered writes saturate a device at a low data rate. A lower
             // target latency does not reduce their throughput, because they grow while they wait in
             // the scheduler.
-            3.. if request.gains_by_waiting() => {
+            3.. if request.coalesces_while_queued() => {
                 (2 * idle_us.unwrap_or(0)).clamp(base_us / 2, base_us)
             }
-            _ if request.gains_by_waiting() => base_us,
+            _ if request.coalesces_while_queued() => base_us,
             // On a slow device, a second shard does not extend the target latency. One request may
             // always exceed the budget, and it keeps the device busy until the other shard runs.
-            2 if self.base_budget < BUDGET_INITIAL => base_us,
-            active => base_us + (active.min(3) as u64 - 1) * SHARD_HANDOVER_US,
+            2 if self.single_shard_budget < IN_FLIGHT_BUDGET_INITIAL => base_us,
+            active => base_us + (active.min(3) as u64 - 1) * TARGET_LATENCY_PER_EXTRA_SHARD_US,
         };
-        let horizon = |us: u64| HorizonSum { us, weighted_by_cost: us * request.cost() as u64 };
+        let target_sum = |us: u64| TargetLatencySum { unweighted_us: us, weighted_by_cost: us * request.cost() as u64 };
         let uncontended_us = (was_alone && request.is_small()).then_some(latency_us);
-        Sample {
+        CompletionSample {
             requests: 1,
             bytes: request.bytes as u64,
-            latency_us,
-            slowest_us: latency_us,
-            horizons: [horizon_us, base_us].map(horizon),
+            total_latency_us: latency_us,
+            max_latency_us: latency_us,
+            target_latency_sums: [target_latency_us, base_us].map(target_sum),
             uncontended_latency_us: [uncontended_us, uncontended_us.filter(|_| is_synced)],
-            ..Sample::default()
+            ..CompletionSample::default()
         }
     }
 }
 
 /// The sum of the requests' target latencies, both unweighted and weighted by cost.
 #[derive(Clone, Copy, Default)]
-struct HorizonSum {
-    us: u64,
+struct TargetLatencySum {
+    unweighted_us: u64,
     weighted_by_cost: u64,
 }
 
 /// Sums over completed requests.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Sample {
+pub(super) struct CompletionSample {
     pub(super) busy_us: u64,
-    pub(super) had_queue: bool,
-    pub(super) slowest_us: u64,
+    pub(super) had_queued_requests: bool,
+    pub(super) max_latency_us: u64,
     requests: u64,
     bytes: u64,
-    latency_us: u64,
+    total_latency_us: u64,
     /// The sums of the target latencies from which `in_flight_budget` and `single_shard_budget` are
     /// computed, in that order.
-    horizons: [HorizonSum; 2],
+    target_latency_sums: [TargetLatencySum; 2],
     /// The lowest latencies of small requests that ran alone. They are candidates for
-    /// [`DeviceEstimate::idle_latency_us`].
+    /// [`DeviceEstimate::idle_latency_us_any_and_synced`].
     uncontended_latency_us: [Option<u64>; 2],
 }
 
@@ -136,16 +136,16 @@ fn min_option(one: Option<u64>, other: Option<u64>) -> Option<u64> {
     one.into_iter().chain(other).min()
 }
 
-impl Sample {
-    pub(super) fn add(&mut self, other: &Sample) {
+impl CompletionSample {
+    pub(super) fn add(&mut self, other: &CompletionSample) {
         self.busy_us += other.busy_us;
-        self.had_queue |= other.had_queue;
-        self.slowest_us = self.slowest_us.max(other.slowest_us);
+        self.had_queued_requests |= other.had_queued_requests;
+        self.max_latency_us = self.max_latency_us.max(other.max_latency_us);
         self.requests += other.requests;
         self.bytes += other.bytes;
-        self.latency_us += other.latency_us;
-        for (sum, part) in self.horizons.iter_mut().zip(other.horizons) {
-            sum.us += part.us;
+        self.total_latency_us += other.total_latency_us;
+        for (sum, part) in self.target_latency_sums.iter_mut().zip(other.target_latency_sums) {
+            sum.unweighted_us += part.unweighted_us;
             sum.weighted_by_cost = sum.weighted_by_cost.saturating_add(part.weighted_by_cost);
         }
         self.uncontended_latency_us = [0, 1].map(|kind| {
@@ -154,8 +154,8 @@ impl Sample {
     }
 
     fn is_saturated(&self) -> bool {
-        let is_loaded = self.had_queue || self.latency_us >= 2 * self.busy_us;
-        is_loaded && 3 * self.latency_us > self.horizons[1].us
+        let is_loaded = self.had_queued_requests || self.total_latency_us >= 2 * self.busy_us;
+        is_loaded && 3 * self.total_latency_us > self.target_latency_sums[1].unweighted_us
     }
 }
 
@@ -163,62 +163,62 @@ impl Sample {
 pub(super) struct Estimator {
     pub(super) estimate: DeviceEstimate,
     last_saturated_us: u64,
-    round: Sample,
+    current_round: CompletionSample,
     /// The most recent measurement rounds, each with the `in_flight_budget` and the
     /// `single_shard_budget` estimated from it.
-    rounds: [(Sample, [usize; 2]); ROUNDS_KEPT],
+    recent_rounds_with_budgets: [(CompletionSample, [usize; 2]); MEASUREMENT_ROUNDS_KEPT],
 }
 
 impl Estimator {
     /// Adds a shard's sample to the current round. `is_alone` is set if no other shard has requests
     /// in flight. Returns true if the round is complete.
-    pub(super) fn add(&mut self, sample: &Sample, is_alone: bool) -> bool {
+    pub(super) fn add_sample(&mut self, sample: &CompletionSample, is_alone: bool) -> bool {
         for (idle_us, uncontended_us) in
-            self.estimate.idle_latency_us.iter_mut().zip(sample.uncontended_latency_us)
+            self.estimate.idle_latency_us_any_and_synced.iter_mut().zip(sample.uncontended_latency_us)
         {
             *idle_us =
                 min_option(*idle_us, uncontended_us.filter(|_| is_alone || idle_us.is_some()));
         }
-        self.round.add(sample);
+        self.current_round.add(sample);
         // End a round only on a completion. Otherwise its busy time would include work on
         // unfinished requests, which understates the device's throughput.
         sample.requests > 0
-            && self.round.busy_us >= ROUND_US
-            && self.round.requests >= ROUND_REQUESTS
+            && self.current_round.busy_us >= MEASUREMENT_ROUND_BUSY_US_MIN
+            && self.current_round.requests >= MEASUREMENT_ROUND_REQUESTS_MIN
     }
 
-    pub(super) fn end_round(&mut self, active: usize, now_us: u64) {
-        let (round, estimate) = (std::mem::take(&mut self.round), &mut self.estimate);
+    pub(super) fn end_measurement_round(&mut self, active: usize, now_us: u64) {
+        let (round, estimate) = (std::mem::take(&mut self.current_round), &mut self.estimate);
         estimate.active_shards = active.max(1);
-        self.rounds.rotate_right(1);
-        self.rounds[0].0 = round;
+        self.recent_rounds_with_budgets.rotate_right(1);
+        self.recent_rounds_with_budgets[0].0 = round;
         // The scheduler may have held requests back to meet a lower target latency than a single
         // shard's. Low latency then does not show that the device can sustain
         // `single_shard_budget`.
-        let is_short = round.had_queue && round.horizons[0].us < round.horizons[1].us;
+        let is_short = round.had_queued_requests && round.target_latency_sums[0].unweighted_us < round.target_latency_sums[1].unweighted_us;
         for (at, budget) in
-            [&mut estimate.budget, &mut estimate.base_budget].into_iter().enumerate()
+            [&mut estimate.in_flight_budget, &mut estimate.single_shard_budget].into_iter().enumerate()
         {
-            let horizon = round.horizons[at];
+            let target_sum = round.target_latency_sums[at];
             // A device that meets the target latency has not shown its limit, so its budget is not
             // lowered.
-            let keeps_up = round.latency_us < horizon.us && (at == 0 || !is_short);
-            let least = if keeps_up { *budget } else { BUDGET_MIN };
-            let supported = (horizon.weighted_by_cost / round.busy_us) as usize;
-            self.rounds[0].1[at] = supported.max(least).min(BUDGET_MAX * estimate.active_shards);
-            *budget = self.rounds.iter().map(|round| round.1[at]).fold(0, usize::max);
+            let keeps_up = round.total_latency_us < target_sum.unweighted_us && (at == 0 || !is_short);
+            let least = if keeps_up { *budget } else { IN_FLIGHT_BUDGET_MIN };
+            let supported = (target_sum.weighted_by_cost / round.busy_us) as usize;
+            self.recent_rounds_with_budgets[0].1[at] = supported.max(least).min(IN_FLIGHT_BUDGET_PER_SHARD_MAX * estimate.active_shards);
+            *budget = self.recent_rounds_with_budgets.iter().map(|round| round.1[at]).fold(0, usize::max);
         }
-        if self.rounds.iter().all(|round| round.0.is_saturated()) {
+        if self.recent_rounds_with_budgets.iter().all(|round| round.0.is_saturated()) {
             self.last_saturated_us = now_us;
             self.learn_capacity();
-        } else if now_us.saturating_sub(self.last_saturated_us) > LIMITS_EXPIRY_US {
+        } else if now_us.saturating_sub(self.last_saturated_us) > MEASURED_CAPACITY_EXPIRY_US {
             (estimate.requests_per_second, estimate.bytes_per_second) = (None, None);
         }
     }
 
     fn learn_capacity(&mut self) {
-        let mut sum = Sample::default();
-        self.rounds.iter().for_each(|round| sum.add(&round.0));
+        let mut sum = CompletionSample::default();
+        self.recent_rounds_with_budgets.iter().for_each(|round| sum.add(&round.0));
         let (known, amount) = match (sum.bytes / sum.requests) as usize / REQUEST_OVERHEAD_BYTES {
             0 => (&mut self.estimate.requests_per_second, sum.requests),
             1..8 => return,

@@ -73,12 +73,12 @@ impl<P: Platform> File for ScheduledFile<P> {
     }
 
     async fn close(self) -> Result<(), IoError> {
-        close_if_last(Some(self.file)).await
+        close_if_last_reference(Some(self.file)).await
     }
 }
 
 /// Closes `file`, if this is its last handle.
-pub(crate) async fn close_if_last<F: File>(file: Option<Rc<F>>) -> Result<(), IoError> {
+pub(crate) async fn close_if_last_reference<F: File>(file: Option<Rc<F>>) -> Result<(), IoError> {
     let Some(file) = file.and_then(Rc::into_inner) else { return Ok(()) };
     file.close().await
 }

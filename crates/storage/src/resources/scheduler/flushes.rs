@@ -7,43 +7,43 @@
 
 const TARGET_FLUSH_US: u64 = 40_000;
 /// The number of bytes written between two flushes starts at this value, and stays within
-/// `THRESHOLD_BOUNDS`.
-const THRESHOLD_INITIAL: u64 = 32 << 20;
-const THRESHOLD_BOUNDS: [u64; 2] = [8 << 20, 1 << 30];
+/// `FLUSH_THRESHOLD_BYTES_BOUNDS`.
+const FLUSH_THRESHOLD_BYTES_INITIAL: u64 = 32 << 20;
+const FLUSH_THRESHOLD_BYTES_BOUNDS: [u64; 2] = [8 << 20, 1 << 30];
 /// A write load counts as sustained once it has lasted this long or a flush was slow. ext4 would
 /// flush after 5 s.
-const BURST_US: u64 = 4_000_000;
+const UNFLUSHED_BURST_MAX_US: u64 = 4_000_000;
 /// A write load counts as ended if writing `FLUSH_THRESHOLD_BYTES_BOUNDS[0]` bytes takes longer
 /// than this. A hung sync also delays the next sync by at most this long.
-const LOAD_TIMEOUT_US: u64 = 2_000_000;
+const WRITE_LOAD_IDLE_TIMEOUT_US: u64 = 2_000_000;
 
 #[derive(Default)]
 pub(super) struct FlushPacer {
     /// Bytes written since the last sync began.
     unflushed_bytes: u64,
     threshold_bytes: Option<u64>,
-    recent_bytes: u64,
-    load_ends_us: u64,
-    burst_ends_us: u64,
-    flushing_until_us: u64,
+    bytes_since_idle_deadline_reset: u64,
+    idle_deadline_us: u64,
+    burst_grace_ends_at_us: u64,
+    running_flush_deadline_us: u64,
 }
 
 impl FlushPacer {
     /// Counts written bytes. Returns true if the caller should sync its file.
     pub(super) fn record_write(&mut self, bytes: u64, now_us: u64) -> bool {
-        self.recent_bytes += bytes;
-        let is_new = now_us >= self.load_ends_us;
+        self.bytes_since_idle_deadline_reset += bytes;
+        let is_new = now_us >= self.idle_deadline_us;
         if is_new {
-            self.burst_ends_us = now_us + BURST_US;
+            self.burst_grace_ends_at_us = now_us + UNFLUSHED_BURST_MAX_US;
         }
-        if is_new || self.recent_bytes >= THRESHOLD_BOUNDS[0] {
-            (self.recent_bytes, self.load_ends_us) = (0, now_us + LOAD_TIMEOUT_US);
+        if is_new || self.bytes_since_idle_deadline_reset >= FLUSH_THRESHOLD_BYTES_BOUNDS[0] {
+            (self.bytes_since_idle_deadline_reset, self.idle_deadline_us) = (0, now_us + WRITE_LOAD_IDLE_TIMEOUT_US);
         }
         self.unflushed_bytes += bytes;
-        let is_due = self.unflushed_bytes >= self.threshold_bytes.unwrap_or(THRESHOLD_INITIAL)
-            && now_us >= self.burst_ends_us.max(self.flushing_until_us);
+        let is_due = self.unflushed_bytes >= self.threshold_bytes.unwrap_or(FLUSH_THRESHOLD_BYTES_INITIAL)
+            && now_us >= self.burst_grace_ends_at_us.max(self.running_flush_deadline_us);
         if is_due {
-            self.flushing_until_us = now_us + LOAD_TIMEOUT_US;
+            self.running_flush_deadline_us = now_us + WRITE_LOAD_IDLE_TIMEOUT_US;
         }
         is_due
     }
@@ -54,21 +54,21 @@ impl FlushPacer {
     }
 
     pub(super) fn end_sync(&mut self, bytes: u64, took_us: u64, now_us: u64) {
-        self.flushing_until_us = 0;
+        self.running_flush_deadline_us = 0;
         // The duration of a small flush does not show the device's flush rate.
-        if bytes < THRESHOLD_BOUNDS[0] {
+        if bytes < FLUSH_THRESHOLD_BYTES_BOUNDS[0] {
             return;
         }
         // The threshold grows by at most an eighth, because a fast flush may only mean that
         // something else, such as the file system, has just flushed the device.
-        let most = self.threshold_bytes.unwrap_or(THRESHOLD_INITIAL) / 8 * 9;
+        let most = self.threshold_bytes.unwrap_or(FLUSH_THRESHOLD_BYTES_INITIAL) / 8 * 9;
         self.threshold_bytes = Some(
             (bytes / took_us.max(1) * TARGET_FLUSH_US)
                 .min(most)
-                .clamp(THRESHOLD_BOUNDS[0], THRESHOLD_BOUNDS[1]),
+                .clamp(FLUSH_THRESHOLD_BYTES_BOUNDS[0], FLUSH_THRESHOLD_BYTES_BOUNDS[1]),
         );
         if took_us > 2 * TARGET_FLUSH_US {
-            (self.burst_ends_us, self.load_ends_us) = (0, now_us + LOAD_TIMEOUT_US);
+            (self.burst_grace_ends_at_us, self.idle_deadline_us) = (0, now_us + WRITE_LOAD_IDLE_TIMEOUT_US);
         }
     }
 }

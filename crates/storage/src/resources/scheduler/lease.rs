@@ -8,20 +8,20 @@ use std::sync::{Arc, Mutex};
 use std::task::Waker;
 
 use super::class::IoClass;
-use super::device::{Bid, Completions, Device, lock};
+use super::device::{BudgetRequest, Completions, Device, lock_ignoring_poison};
 use super::estimate::{DeviceCapacity, DeviceEstimate};
 use super::flushes::FlushPacer;
 use super::request::{IoRequest, Transfer};
 
 /// A shard's budget lease and its copy of the device's estimate expire after this long.
-const LEASE_US: u64 = 5_000;
+const LEASE_DURATION_US: u64 = 5_000;
 
 /// A request in flight.
 pub(super) struct StartedRequest {
     pub(super) request: IoRequest,
-    at_us: u64,
-    generation: u64,
-    was_alone: bool,
+    started_at_us: u64,
+    request_epoch: u64,
+    was_only_request_in_flight: bool,
 }
 
 /// Sums over requests in flight.
@@ -30,7 +30,7 @@ pub(super) struct InFlightLoad {
     cost: usize,
     pub(super) read_bytes: usize,
     pub(super) write_bytes: usize,
-    pub(super) awaited_bytes: usize,
+    pub(super) awaited_write_bytes: usize,
 }
 
 impl InFlightLoad {
@@ -41,7 +41,7 @@ impl InFlightLoad {
             _ => apply(&mut self.write_bytes, request.bytes),
         }
         if request.class == IoClass::Awaited {
-            apply(&mut self.awaited_bytes, request.bytes);
+            apply(&mut self.awaited_write_bytes, request.bytes);
         }
     }
 }
@@ -54,19 +54,19 @@ pub(super) struct BudgetLease {
     device: Arc<Mutex<Device>>,
     shard_index: usize,
     /// The I/O cost that the shard may still start without requesting more budget.
-    credit: usize,
-    size: usize,
+    remaining_cost: usize,
+    unreported_cost_max: usize,
     expires_us: u64,
     /// Whether the device currently counts any cost of this shard as in flight.
-    is_counted_by_device: bool,
+    has_reported_cost_in_flight: bool,
     /// `waker` is woken when the device grants this request.
-    bid: Option<Bid>,
+    pending_budget_request: Option<BudgetRequest>,
     waker: Option<Waker>,
     /// The load of the requests in flight, by the epoch in which they started. Requests from
     /// earlier epochs are considered hung, and do not count.
-    loads: [InFlightLoad; 2],
-    generation: u64,
-    completed: Completions,
+    current_and_previous_epoch_load: [InFlightLoad; 2],
+    request_epoch: u64,
+    unreported_completions: Completions,
     busy_since_us: u64,
     write_latency_us: u64,
     /// A scratch list that is empty between calls, and is kept to reuse its allocation.
@@ -76,7 +76,7 @@ pub(super) struct BudgetLease {
 impl BudgetLease {
     pub(super) fn new(device: Arc<Mutex<Device>>) -> Self {
         let mut lease = BudgetLease::default();
-        lease.shard_index = lock(&device).add_shard();
+        lease.shard_index = lock_ignoring_poison(&device).add_shard();
         lease.device = device;
         lease
     }
@@ -86,16 +86,16 @@ impl BudgetLease {
     }
 
     pub(super) fn with_flush_pacer<T>(&self, with: impl FnOnce(&mut FlushPacer) -> T) -> T {
-        with(&mut lock(&self.device).flushes)
+        with(&mut lock_ignoring_poison(&self.device).flushes)
     }
 
-    pub(super) fn in_flight(&self, of: fn(&InFlightLoad) -> usize) -> usize {
-        self.loads.iter().map(of).sum()
+    pub(super) fn sum_in_flight(&self, of: fn(&InFlightLoad) -> usize) -> usize {
+        self.current_and_previous_epoch_load.iter().map(of).sum()
     }
 
     /// True if no shard is known to have a request in flight.
     pub(super) fn is_device_idle(&self) -> bool {
-        self.in_flight(|load| load.cost) == 0 && lock(&self.device).is_idle()
+        self.sum_in_flight(|load| load.cost) == 0 && lock_ignoring_poison(&self.device).is_idle()
     }
 
     /// Sets the task to wake on a grant. It also expires the lease, so that the next call checks
@@ -108,103 +108,103 @@ impl BudgetLease {
     /// the request for which the shard is awaiting budget, so the scheduler's task is woken to
     /// choose again.
     pub(super) fn record_queued(&mut self, is_first: bool) {
-        self.completed.sample.had_queue = true;
-        if let Some(waker) = self.waker.as_ref().filter(|_| is_first && self.bid.is_some()) {
+        self.unreported_completions.sample.had_queued_requests = true;
+        if let Some(waker) = self.waker.as_ref().filter(|_| is_first && self.pending_budget_request.is_some()) {
             waker.wake_by_ref();
         }
     }
 
     fn is_report_due(&self, now_us: u64) -> bool {
-        let has_become_idle = self.completed.cost > 0 && self.in_flight(|load| load.cost) == 0;
+        let has_become_idle = self.unreported_completions.cost > 0 && self.sum_in_flight(|load| load.cost) == 0;
         now_us >= self.expires_us
-            || self.completed.cost > self.size
-            || (has_become_idle && self.is_counted_by_device)
+            || self.unreported_completions.cost > self.unreported_cost_max
+            || (has_become_idle && self.has_reported_cost_in_flight)
     }
 
     /// Returns true if the I/O may start. Otherwise the budget request `bid` stays pending at the
     /// device.
-    pub(super) fn acquire(&mut self, bid: Bid, now_us: u64) -> bool {
-        if self.is_report_due(now_us) || (self.credit < bid.cost && self.bid != Some(bid)) {
+    pub(super) fn acquire(&mut self, bid: BudgetRequest, now_us: u64) -> bool {
+        if self.is_report_due(now_us) || (self.remaining_cost < bid.cost && self.pending_budget_request != Some(bid)) {
             self.report_and_renew(Some(bid), now_us);
         }
-        self.credit >= bid.cost
+        self.remaining_cost >= bid.cost
     }
 
     /// Gives unused budget back to the device for other shards. Called when no request is ready.
-    pub(super) fn release(&mut self, now_us: u64) {
-        if self.is_report_due(now_us) || self.bid.is_some() || self.credit > self.size {
+    pub(super) fn release_unused_budget(&mut self, now_us: u64) {
+        if self.is_report_due(now_us) || self.pending_budget_request.is_some() || self.remaining_cost > self.unreported_cost_max {
             self.report_and_renew(None, now_us);
         }
     }
 
-    /// See [`Device::tick`].
-    pub(super) fn tick(&mut self, now_us: u64) -> bool {
-        let is_probing = lock(&self.device).tick(now_us);
-        self.report_and_renew(self.bid, now_us);
+    /// See [`Device::check_for_hung_requests`].
+    pub(super) fn check_for_hung_requests(&mut self, now_us: u64) -> bool {
+        let is_probing = lock_ignoring_poison(&self.device).check_for_hung_requests(now_us);
+        self.report_and_renew(self.pending_budget_request, now_us);
         is_probing
     }
 
     /// Reports completions to the device, replaces the pending budget request with `bid`, and
     /// renews the lease.
-    fn report_and_renew(&mut self, bid: Option<Bid>, now_us: u64) {
-        let mut device = lock(&self.device);
+    fn report_and_renew(&mut self, bid: Option<BudgetRequest>, now_us: u64) {
+        let mut device = lock_ignoring_poison(&self.device);
         let mut catch_up = |generation: u64| {
-            self.loads = match generation - std::mem::replace(&mut self.generation, generation) {
-                0 => self.loads,
-                1 => [InFlightLoad::default(), self.loads[0]],
+            self.current_and_previous_epoch_load = match generation - std::mem::replace(&mut self.request_epoch, generation) {
+                0 => self.current_and_previous_epoch_load,
+                1 => [InFlightLoad::default(), self.current_and_previous_epoch_load[0]],
                 _ => Default::default(),
             };
-            self.loads.map(|load| load.cost)
+            self.current_and_previous_epoch_load.map(|load| load.cost)
         };
         self.virtual_time = self.virtual_time.max(device.virtual_time);
         device.virtual_time = self.virtual_time;
-        let cost = catch_up(device.generation);
-        device.report(self.shard_index, std::mem::take(&mut self.completed), cost, now_us);
+        let cost = catch_up(device.request_epoch);
+        device.record_shard_report(self.shard_index, std::mem::take(&mut self.unreported_completions), cost, now_us);
         // The report may have started a new request epoch.
-        let cost = catch_up(device.generation);
+        let cost = catch_up(device.request_epoch);
         let granted =
-            device.submit_bid(self.shard_index, bid, self.waker.as_ref(), &mut self.wakers_to_wake);
-        (self.estimate, self.size) = (device.estimate(), device.lease_size());
+            device.submit_budget_request(self.shard_index, bid, self.waker.as_ref(), &mut self.wakers_to_wake);
+        (self.estimate, self.unreported_cost_max) = (device.estimate(), device.unreported_cost_max());
         drop(device);
-        self.credit = if bid.is_some() { granted } else { self.credit.min(self.size) };
-        self.bid = bid.filter(|_| granted == 0);
-        self.is_counted_by_device = granted > 0 || cost != [0; 2];
-        self.expires_us = now_us + LEASE_US;
+        self.remaining_cost = if bid.is_some() { granted } else { self.remaining_cost.min(self.unreported_cost_max) };
+        self.pending_budget_request = bid.filter(|_| granted == 0);
+        self.has_reported_cost_in_flight = granted > 0 || cost != [0; 2];
+        self.expires_us = now_us + LEASE_DURATION_US;
         self.wakers_to_wake.drain(..).for_each(Waker::wake);
     }
 
-    pub(super) fn start(&mut self, request: IoRequest, now_us: u64) -> StartedRequest {
-        let was_alone = self.in_flight(|load| load.cost) == 0;
+    pub(super) fn record_request_start(&mut self, request: IoRequest, now_us: u64) -> StartedRequest {
+        let was_alone = self.sum_in_flight(|load| load.cost) == 0;
         if was_alone {
             self.busy_since_us = now_us;
         }
-        self.loads[0].apply_request(request, |sum, part| *sum += part);
+        self.current_and_previous_epoch_load[0].apply_request(request, |sum, part| *sum += part);
         // A request that probes for a hung device starts without budget. Expire the lease, so that
         // the next call reports its cost to the device.
-        if request.cost() > self.credit {
+        if request.cost() > self.remaining_cost {
             self.expires_us = 0;
         }
-        self.credit = self.credit.saturating_sub(request.cost());
-        StartedRequest { request, at_us: now_us, generation: self.generation, was_alone }
+        self.remaining_cost = self.remaining_cost.saturating_sub(request.cost());
+        StartedRequest { request, started_at_us: now_us, request_epoch: self.request_epoch, was_only_request_in_flight: was_alone }
     }
 
     /// Records that a request completed at `now_us`, or was abandoned if that is `None`.
-    pub(super) fn end(&mut self, started: &StartedRequest, now_us: Option<u64>) {
+    pub(super) fn record_request_end(&mut self, started: &StartedRequest, now_us: Option<u64>) {
         let request = started.request;
-        if let Some(load) = self.loads.get_mut((self.generation - started.generation) as usize) {
+        if let Some(load) = self.current_and_previous_epoch_load.get_mut((self.request_epoch - started.request_epoch) as usize) {
             load.apply_request(request, |sum, part| *sum -= part);
         }
-        self.completed.cost += request.cost();
+        self.unreported_completions.cost += request.cost();
         let Some(now_us) = now_us else { return };
-        let oldest = self.completed.oldest_generation.get_or_insert(started.generation);
-        *oldest = started.generation.min(*oldest);
-        let latency_us = now_us.saturating_sub(started.at_us);
+        let oldest = self.unreported_completions.oldest_request_epoch.get_or_insert(started.request_epoch);
+        *oldest = started.request_epoch.min(*oldest);
+        let latency_us = now_us.saturating_sub(started.started_at_us);
         if request.transfer != Transfer::Read {
             self.write_latency_us = (15 * self.write_latency_us + latency_us) / 16;
         }
-        let mut sample = self.estimate.sample(request, latency_us, started.was_alone);
+        let mut sample = self.estimate.sample_for_request(request, latency_us, started.was_only_request_in_flight);
         sample.busy_us = now_us.saturating_sub(std::mem::replace(&mut self.busy_since_us, now_us));
-        self.completed.sample.add(&sample);
+        self.unreported_completions.sample.add(&sample);
     }
 }
 

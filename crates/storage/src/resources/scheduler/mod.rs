@@ -36,12 +36,12 @@ use std::time::Duration;
 
 use corelog_io::{Clock, Platform, Spawn};
 
-pub(crate) use self::file::{ScheduledFile, close_if_last};
+pub(crate) use self::file::{ScheduledFile, close_if_last_reference};
 pub use class::{IoClass, IoQueueStats};
 pub use device::Devices;
 pub(crate) use estimate::DeviceCapacity;
 pub(crate) use request::{IoRequest, Transfer};
-pub(crate) use unsynced::{SyncableLog, TimedSyncGuard, UnsyncedAge};
+pub(crate) use unsynced::{SyncableLog, TimedSyncGuard, UnsyncedAgeTracker};
 pub(crate) use writer::{ScheduledWriter, WriterState};
 
 use self::lease::{BudgetLease, StartedRequest};
@@ -61,14 +61,14 @@ pub(super) struct Scheduler<P: Platform> {
     queue: RefCell<FairQueue<Waiter<P>>>,
     buffered: Rc<BufferedTotals>,
     /// Partitions whose next append must wait until less data is buffered.
-    throttled: RefCell<VecDeque<Weak<dyn ScheduledWriter>>>,
+    throttled_writers: RefCell<VecDeque<Weak<dyn ScheduledWriter>>>,
     is_task_running: Cell<bool>,
     pacing: Pacing,
     sync_timer: SyncTimer,
     /// The event-loop iteration in which the last segment write started. The next field is the same
     /// for reads.
-    last_write_iteration: Cell<Option<u64>>,
-    last_read_iteration: Cell<Option<u64>>,
+    last_write_loop_iteration: Cell<Option<u64>>,
+    last_read_loop_iteration: Cell<Option<u64>>,
 }
 
 enum Waiter<P: Platform> {
@@ -93,12 +93,12 @@ impl<P: Platform> Scheduler<P> {
                 write_bytes_max,
             )),
             buffered: Rc::default(),
-            throttled: RefCell::default(),
+            throttled_writers: RefCell::default(),
             is_task_running: Cell::new(false),
             pacing: Pacing::default(),
             sync_timer: SyncTimer::default(),
-            last_write_iteration: Cell::new(None),
-            last_read_iteration: Cell::new(None),
+            last_write_loop_iteration: Cell::new(None),
+            last_read_loop_iteration: Cell::new(None),
         })
     }
 }
@@ -114,20 +114,20 @@ impl<P: Platform> IoTicket<P> {
     /// Reports the request as completed, and starts the next queued requests.
     pub(crate) fn complete(mut self) {
         let now_us = self.shared.monotonic_us();
-        self.end(Some(now_us));
+        self.record_request_end(Some(now_us));
         self.shared.dispatch(now_us);
     }
 
-    fn end(&mut self, now_us: Option<u64>) {
+    fn record_request_end(&mut self, now_us: Option<u64>) {
         if let Some(started) = self.started.take() {
-            self.shared.scheduler.queue.borrow_mut().end(&started, now_us);
+            self.shared.scheduler.queue.borrow_mut().record_request_end(&started, now_us);
         }
     }
 }
 
 impl<P: Platform> Drop for IoTicket<P> {
     fn drop(&mut self) {
-        self.end(None);
+        self.record_request_end(None);
     }
 }
 
@@ -136,14 +136,14 @@ impl<P: Platform> Shared<P> {
     pub(crate) fn on_device(mut self, device: u64) -> Self {
         let new = || Scheduler::new(&self.inner.devices, device, self.inner.limits.flying_bytes);
         self.scheduler =
-            Rc::clone(self.inner.schedulers.borrow_mut().entry(device).or_insert_with(new));
+            Rc::clone(self.inner.schedulers_by_device.borrow_mut().entry(device).or_insert_with(new));
         self
     }
 
     /// The scheduler's counters by class, summed over all devices.
     pub fn io_queues(&self) -> Vec<(IoClass, IoQueueStats)> {
         let mut sums = class::CLASS_TABLE.map(|row| (row.0, IoQueueStats::default())).to_vec();
-        for scheduler in self.inner.schedulers.borrow().values() {
+        for scheduler in self.inner.schedulers_by_device.borrow().values() {
             scheduler.queue.borrow().add_stats(&mut sums, self.monotonic_us());
         }
         sums
@@ -152,10 +152,10 @@ impl<P: Platform> Shared<P> {
     /// Bytes of segment writes in flight.
     pub fn bytes_in_flight(&self) -> usize {
         self.inner
-            .schedulers
+            .schedulers_by_device
             .borrow()
             .values()
-            .map(|scheduler| scheduler.queue.borrow().segment_bytes)
+            .map(|scheduler| scheduler.queue.borrow().in_flight_segment_write_bytes)
             .sum()
     }
 
@@ -165,14 +165,14 @@ impl<P: Platform> Shared<P> {
 
     /// The total request cost (bytes plus a fixed amount per request) that the device completes in
     /// about 5 ms.
-    fn base_budget(&self) -> usize {
-        self.scheduler.queue.borrow().lease.estimate.base_budget
+    fn single_shard_io_budget(&self) -> usize {
+        self.scheduler.queue.borrow().lease.estimate.single_shard_budget
     }
 
     /// This shard's share of `single_shard_io_budget`, which is divided equally among the active
     /// shards.
-    fn budget_share(&self) -> usize {
-        self.base_budget() / self.scheduler.queue.borrow().lease.estimate.active_shards
+    fn io_budget_per_shard(&self) -> usize {
+        self.single_shard_io_budget() / self.scheduler.queue.borrow().lease.estimate.active_shards
     }
 
     fn monotonic_us(&self) -> u64 {
@@ -182,22 +182,22 @@ impl<P: Platform> Shared<P> {
     /// The size of the largest sequential request that does not delay other requests for long. It
     /// is a power of two.
     pub(crate) fn max_request_bytes(&self) -> usize {
-        match self.base_budget() {
-            estimate::BUDGET_INITIAL.. => 1 << 30,
+        match self.single_shard_io_budget() {
+            estimate::IN_FLIGHT_BUDGET_INITIAL.. => 1 << 30,
             budget => 1 << (budget / 2).max(REQUEST_BYTES_MIN).ilog2(),
         }
     }
 
     /// Like `max_request_bytes`, but also within the current limit on reads in flight.
     pub(crate) fn max_read_bytes(&self) -> usize {
-        let limit = self.scheduler.queue.borrow().read_limit(self.monotonic_us());
+        let limit = self.scheduler.queue.borrow().in_flight_read_bytes_limit(self.monotonic_us());
         self.max_request_bytes().min(1 << limit.ilog2())
     }
 
     /// True if enough reads wait to keep the device busy without reading further ahead.
-    pub(super) fn has_read_backlog(&self) -> bool {
+    pub(super) fn is_read_queue_saturated(&self) -> bool {
         let queue = self.scheduler.queue.borrow();
-        queue.waiting_poll_bytes >= self.base_budget().min(queue.read_limit(self.monotonic_us()))
+        queue.waiting_poll_bytes >= self.single_shard_io_budget().min(queue.in_flight_read_bytes_limit(self.monotonic_us()))
     }
 
     /// Queues a request immediately, without waiting for the future to be polled. An urgent
@@ -210,7 +210,7 @@ impl<P: Platform> Shared<P> {
     ) -> impl Future<Output = Option<IoTicket<P>>> + use<P> {
         let (request, now_us) = (IoRequest { class, transfer, bytes }, self.monotonic_us());
         let admitted = if self.scheduler.queue.borrow_mut().admit(request, now_us) {
-            Ok(self.start_request(request, request.lane(), now_us))
+            Ok(self.start_request(request, request.queue_lane(), now_us))
         } else {
             let (promise, ticket) = Promise::new();
             self.enqueue(request, is_urgent, Waiter::Task(promise));
@@ -240,7 +240,7 @@ impl<P: Platform> Shared<P> {
     /// Waits until the most recently started reads have been submitted to the kernel. Call it
     /// before verifying a window, or the device would be idle during the verification.
     pub(crate) async fn wait_for_read_submission(&self) {
-        if self.scheduler.last_read_iteration.get() == Some(self.platform().spawn().turns()) {
+        if self.scheduler.last_read_loop_iteration.get() == Some(self.platform().spawn().turns()) {
             self.platform().spawn().turn_to_io().await;
         }
     }
@@ -248,11 +248,11 @@ impl<P: Platform> Shared<P> {
     fn start_request(&self, request: IoRequest, lane: usize, now_us: u64) -> IoTicket<P> {
         let scheduler = &self.scheduler;
         if request.transfer == Transfer::Read {
-            scheduler.last_read_iteration.set(Some(self.platform().spawn().turns()));
+            scheduler.last_read_loop_iteration.set(Some(self.platform().spawn().turns()));
         }
         IoTicket {
             shared: self.clone(),
-            started: Some(scheduler.queue.borrow_mut().start(request, lane, now_us)),
+            started: Some(scheduler.queue.borrow_mut().record_request_start(request, lane, now_us)),
         }
     }
 
@@ -269,13 +269,13 @@ impl<P: Platform> Shared<P> {
             let next = self.scheduler.queue.borrow_mut().pop(now_us, Waiter::current_write_len);
             match next {
                 Some((request, Waiter::Task(promise))) => {
-                    promise.resolve(self.start_request(request, request.lane(), now_us))
+                    promise.resolve(self.start_request(request, request.queue_lane(), now_us))
                 }
                 Some((request, Waiter::Writer(writer))) => {
-                    writer::resume(&writer, WriterPermission::Write(request.lane()))
+                    writer::resume_with_permission(&writer, WriterPermission::WriteInLane(request.queue_lane()))
                 }
                 None if let Some(writer) = self.next_throttled_writer() => {
-                    writer::resume(&writer, WriterPermission::Append)
+                    writer::resume_with_permission(&writer, WriterPermission::Append)
                 }
                 None => return,
             }
@@ -291,7 +291,7 @@ impl<P: Platform> Shared<P> {
             let mut period = pin!(
                 self.platform()
                     .clock()
-                    .sleep(Duration::from_micros(device::HANG_CHECK_BOUNDS_US[0]))
+                    .sleep(Duration::from_micros(device::HANG_CHECK_PERIOD_BOUNDS_US[0]))
             );
             poll_fn(|cx| {
                 scheduler.queue.borrow_mut().lease.set_waker(Some(cx.waker()));
@@ -299,7 +299,7 @@ impl<P: Platform> Shared<P> {
                 period.as_mut().poll(cx)
             })
             .await;
-            scheduler.queue.borrow_mut().tick(self.monotonic_us());
+            scheduler.queue.borrow_mut().check_for_hung_requests(self.monotonic_us());
             self.dispatch(self.monotonic_us());
             scheduler.is_task_running.set(!scheduler.queue.borrow().is_empty());
         }

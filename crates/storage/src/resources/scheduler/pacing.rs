@@ -12,35 +12,35 @@ use corelog_io::{File, IoError, Platform};
 use crate::resources::{FileOf, Shared};
 
 /// A shard reports written bytes in amounts of this size, so that it rarely takes the device's lock.
-const REPORT_BYTES: usize = 256 << 10;
+const UNREPORTED_WRITE_BYTES_MAX: usize = 256 << 10;
 /// The fraction of a device's IOPS that timer-triggered writes may use once the device has reached
 /// its limit.
 const TIMED_WRITE_IOPS_SHARE: f64 = 0.25;
-/// Pacing extends `flush_after` by at most this factor, and not beyond `DELAY_MAX`.
-const DELAY_FACTOR_MAX: u32 = 60;
-const DELAY_MAX: Duration = Duration::from_millis(300);
+/// Pacing extends `flush_after` by at most this factor, and not beyond `WRITE_DELAY_MAX`.
+const WRITE_DELAY_FACTOR_MAX: u32 = 60;
+const WRITE_DELAY_MAX: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
 pub(super) struct Pacing {
     unreported_bytes: Cell<usize>,
     /// The earliest time for the shard's next timer-triggered write.
     next_write_us: Cell<u64>,
-    /// The time and the shard's appended bytes when the current measurement of `fill_us` began.
-    fill_start: Cell<(u64, u64)>,
-    fill_us: Cell<u64>,
+    /// The time and the shard's appended bytes when the current measurement of `last_buffer_fill_duration_us` began.
+    buffer_fill_start_us_and_bytes: Cell<(u64, u64)>,
+    last_buffer_fill_duration_us: Cell<u64>,
 }
 
 impl Pacing {
     /// Estimates how many microseconds the shard takes to append `bytes`. `appended` is its running
     /// total of appended bytes.
-    fn time_to_fill(&self, bytes: u64, appended: u64, now_us: u64) -> u64 {
-        let (since_us, before) = self.fill_start.get();
+    fn estimate_buffer_fill_us(&self, bytes: u64, appended: u64, now_us: u64) -> u64 {
+        let (since_us, before) = self.buffer_fill_start_us_and_bytes.get();
         let elapsed_us = now_us.saturating_sub(since_us);
         if appended - before >= bytes {
-            self.fill_start.set((now_us, appended));
-            self.fill_us.set(elapsed_us);
+            self.buffer_fill_start_us_and_bytes.set((now_us, appended));
+            self.last_buffer_fill_duration_us.set(elapsed_us);
         }
-        self.fill_us.get().max(elapsed_us)
+        self.last_buffer_fill_duration_us.get().max(elapsed_us)
     }
 }
 
@@ -54,9 +54,9 @@ impl<P: Platform> Shared<P> {
         // A heavy load is delayed less, so that pacing uses at most half of the allowed write
         // buffering.
         let held_max = self.max_buffered_bytes() as u64 / 2;
-        let fill_us = self.scheduler.pacing.time_to_fill(held_max, self.counts().bytes, now_us);
+        let fill_us = self.scheduler.pacing.estimate_buffer_fill_us(held_max, self.counts().bytes, now_us);
         let wait = Duration::from_micros(next_us.get().saturating_sub(now_us).min(fill_us));
-        let wait = wait.min(flush_after.saturating_mul(DELAY_FACTOR_MAX)).min(DELAY_MAX);
+        let wait = wait.min(flush_after.saturating_mul(WRITE_DELAY_FACTOR_MAX)).min(WRITE_DELAY_MAX);
         next_us
             .set(now_us + wait.as_micros() as u64 + (1e6 / (TIMED_WRITE_IOPS_SHARE * rate)) as u64);
         wait.max(flush_after)
@@ -64,10 +64,10 @@ impl<P: Platform> Shared<P> {
 
     /// Counts a write that has reached the device's cache. Returns true if enough data is unflushed
     /// that the caller should sync its file.
-    pub(crate) fn count_unsynced(&self, bytes: usize) -> bool {
+    pub(crate) fn record_write_and_check_sync_due(&self, bytes: usize) -> bool {
         let unreported = &self.scheduler.pacing.unreported_bytes;
         unreported.update(|sum| sum + bytes);
-        unreported.get() >= REPORT_BYTES && {
+        unreported.get() >= UNREPORTED_WRITE_BYTES_MAX && {
             let (bytes, now_us) = (unreported.take() as u64, self.monotonic_us());
             self.scheduler
                 .queue

@@ -5,65 +5,65 @@
 use std::collections::VecDeque;
 
 use super::class::{CLASS_COUNT, IoClass, IoQueueStats};
-use super::device::Bid;
+use super::device::BudgetRequest;
 use super::lease::{BudgetLease, StartedRequest};
-use super::request::{IoRequest, LANES, Transfer};
+use super::request::{IoRequest, QUEUE_LANE_COUNT, Transfer};
 
 /// The maximum number of bytes of reads in flight. Each such read holds a buffer.
-const READ_BYTES_MAX: usize = 8 << 20;
+const IN_FLIGHT_READ_BYTES_MAX: usize = 8 << 20;
 /// After a write that a producer waited for, reads stay limited for this long, because the
 /// producer's next write is likely to follow.
-const NEXT_AWAITED_WRITE_US: u64 = 1_000;
+const READ_THROTTLE_AFTER_WRITE_US: u64 = 1_000;
 
 struct Lane<W> {
     /// The queued requests, each with its arrival time and its waiter.
     waiting: VecDeque<(IoRequest, u64, W)>,
     /// The virtual time at which the lane's next request starts.
-    virtual_start: u64,
+    virtual_start_time: u64,
 }
 
 pub(super) struct FairQueue<W> {
     pub(super) lease: BudgetLease,
-    lanes: [Lane<W>; LANES],
+    lanes: [Lane<W>; QUEUE_LANE_COUNT],
     stats: [IoQueueStats; CLASS_COUNT],
-    waiting: usize,
+    waiting_requests: usize,
     /// The total size of the queued poll and read-ahead requests, in bytes.
     pub(super) waiting_poll_bytes: usize,
-    awaited_until_us: u64,
-    write_bytes_max: usize,
+    reads_throttled_until_us: u64,
+    in_flight_write_bytes_max: usize,
     /// Bytes of segment writes in flight, including hung ones.
-    pub(super) segment_bytes: usize,
+    pub(super) in_flight_segment_write_bytes: usize,
     /// The cost that may start regardless of all limits, to probe whether the device still
     /// responds.
-    probe_allowance: usize,
+    hang_probe_cost_allowance: usize,
 }
 
 impl<W> FairQueue<W> {
     pub(super) fn new(lease: BudgetLease, write_bytes_max: usize) -> Self {
         FairQueue {
             lease,
-            lanes: std::array::from_fn(|_| Lane { waiting: VecDeque::new(), virtual_start: 0 }),
+            lanes: std::array::from_fn(|_| Lane { waiting: VecDeque::new(), virtual_start_time: 0 }),
             stats: Default::default(),
-            waiting: 0,
+            waiting_requests: 0,
             waiting_poll_bytes: 0,
-            awaited_until_us: 0,
-            write_bytes_max: write_bytes_max.max(1),
-            segment_bytes: 0,
-            probe_allowance: 0,
+            reads_throttled_until_us: 0,
+            in_flight_write_bytes_max: write_bytes_max.max(1),
+            in_flight_segment_write_bytes: 0,
+            hang_probe_cost_allowance: 0,
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting == 0
+        self.waiting_requests == 0
     }
 
     /// The number of bytes of reads that may be in flight. A producer that waits for each write
     /// never has another one queued, so fair queueing alone would let reads fill the device's own
     /// queue and delay its next write. Reads are therefore limited while such writes occur.
-    pub(super) fn read_limit(&self, now_us: u64) -> usize {
-        match self.lease.in_flight(|load| load.awaited_bytes) {
-            0 if now_us >= self.awaited_until_us => READ_BYTES_MAX,
-            awaited => (awaited / 2).clamp(super::REQUEST_BYTES_MIN, READ_BYTES_MAX),
+    pub(super) fn in_flight_read_bytes_limit(&self, now_us: u64) -> usize {
+        match self.lease.sum_in_flight(|load| load.awaited_write_bytes) {
+            0 if now_us >= self.reads_throttled_until_us => IN_FLIGHT_READ_BYTES_MAX,
+            awaited => (awaited / 2).clamp(super::REQUEST_BYTES_MIN, IN_FLIGHT_READ_BYTES_MAX),
         }
     }
 
@@ -71,48 +71,48 @@ impl<W> FairQueue<W> {
     fn is_within_limits(&self, transfer: Transfer, now_us: u64) -> bool {
         match transfer {
             Transfer::Read => {
-                self.lease.in_flight(|load| load.read_bytes) < self.read_limit(now_us)
+                self.lease.sum_in_flight(|load| load.read_bytes) < self.in_flight_read_bytes_limit(now_us)
             }
-            _ => self.lease.in_flight(|load| load.write_bytes) < self.write_bytes_max,
+            _ => self.lease.sum_in_flight(|load| load.write_bytes) < self.in_flight_write_bytes_max,
         }
     }
 
     /// The virtual finish time and the lane of the next request that is within the shard's limits.
-    fn next_lane(&self, now_us: u64) -> Option<(u64, usize)> {
+    fn next_finish_time_and_lane(&self, now_us: u64) -> Option<(u64, usize)> {
         if self.is_empty() {
             return None;
         }
         let ready = self.lanes.iter().enumerate().filter_map(|(at, lane)| {
             let (request, ..) = lane.waiting.front()?;
-            (self.probe_allowance > 0 || self.is_within_limits(request.transfer, now_us))
-                .then(|| (lane.virtual_start + request.virtual_duration(), at))
+            (self.hang_probe_cost_allowance > 0 || self.is_within_limits(request.transfer, now_us))
+                .then(|| (lane.virtual_start_time + request.virtual_duration(), at))
         });
         ready.min()
     }
 
     /// True if `request` may start now. Otherwise it must be queued.
     pub(super) fn admit(&mut self, request: IoRequest, now_us: u64) -> bool {
-        let lane = &mut self.lanes[request.lane()];
+        let lane = &mut self.lanes[request.queue_lane()];
         // Move an idle lane up to the current virtual time, so that it cannot save up its share for
         // a later burst.
         if lane.waiting.is_empty() {
-            lane.virtual_start = lane.virtual_start.max(self.lease.virtual_time);
+            lane.virtual_start_time = lane.virtual_start_time.max(self.lease.virtual_time);
         }
-        let bid = Bid {
-            virtual_finish: lane.virtual_start + request.virtual_duration(),
+        let bid = BudgetRequest {
+            virtual_finish_time: lane.virtual_start_time + request.virtual_duration(),
             cost: request.cost(),
         };
         self.is_within_limits(request.transfer, now_us)
-            && self.next_lane(now_us).is_none()
+            && self.next_finish_time_and_lane(now_us).is_none()
             && self.lease.acquire(bid, now_us)
     }
 
     pub(super) fn push(&mut self, request: IoRequest, is_urgent: bool, waiter: W, now_us: u64) {
-        let waiting = &mut self.lanes[request.lane()].waiting;
+        let waiting = &mut self.lanes[request.queue_lane()].waiting;
         self.lease.record_queued(waiting.is_empty());
         waiting.insert(if is_urgent { 0 } else { waiting.len() }, (request, now_us, waiter));
-        self.waiting += 1;
-        self.waiting_poll_bytes += request.poll_bytes();
+        self.waiting_requests += 1;
+        self.waiting_poll_bytes += request.poll_read_bytes();
     }
 
     /// Dequeues the next request and its waiter, if the device has capacity. `current_len` returns
@@ -122,9 +122,9 @@ impl<W> FairQueue<W> {
         now_us: u64,
         current_len: fn(&W) -> Option<usize>,
     ) -> Option<(IoRequest, W)> {
-        let Some((virtual_finish, lane)) = self.next_lane(now_us) else {
-            self.probe_allowance = 0;
-            self.lease.release(now_us);
+        let Some((virtual_finish, lane)) = self.next_finish_time_and_lane(now_us) else {
+            self.hang_probe_cost_allowance = 0;
+            self.lease.release_unused_budget(now_us);
             return None;
         };
         let (request, since_us, waiter) =
@@ -132,19 +132,19 @@ impl<W> FairQueue<W> {
                 let cost =
                     IoRequest { bytes: current_len(waiter).unwrap_or(request.bytes), ..*request }
                         .cost();
-                self.probe_allowance > 0 || self.lease.acquire(Bid { virtual_finish, cost }, now_us)
+                self.hang_probe_cost_allowance > 0 || self.lease.acquire(BudgetRequest { virtual_finish_time: virtual_finish, cost }, now_us)
             })?;
         self.stats[request.class as usize].delay_us += now_us.saturating_sub(since_us);
-        self.waiting -= 1;
-        self.waiting_poll_bytes -= request.poll_bytes();
+        self.waiting_requests -= 1;
+        self.waiting_poll_bytes -= request.poll_read_bytes();
         Some((request, waiter))
     }
 
     /// Starts `request`, and charges it to the `lane` in which it was scheduled.
-    pub(super) fn start(&mut self, request: IoRequest, lane: usize, now_us: u64) -> StartedRequest {
-        self.segment_bytes += request.segment_bytes();
-        self.probe_allowance = self.probe_allowance.saturating_sub(request.cost());
-        let due = &mut self.lanes[lane].virtual_start;
+    pub(super) fn record_request_start(&mut self, request: IoRequest, lane: usize, now_us: u64) -> StartedRequest {
+        self.in_flight_segment_write_bytes += request.segment_write_bytes();
+        self.hang_probe_cost_allowance = self.hang_probe_cost_allowance.saturating_sub(request.cost());
+        let due = &mut self.lanes[lane].virtual_start_time;
         self.lease.virtual_time = self.lease.virtual_time.max(*due);
         // A lane that was blocked by the shard's limits also moves up to the current virtual time,
         // so that it cannot save up its share.
@@ -152,22 +152,22 @@ impl<W> FairQueue<W> {
         let stats = &mut self.stats[request.class as usize];
         stats.requests += 1;
         stats.bytes += request.bytes as u64;
-        self.lease.start(request, now_us)
+        self.lease.record_request_start(request, now_us)
     }
 
     /// Records that a request completed at `now_us`, or was abandoned if that is `None`.
-    pub(super) fn end(&mut self, started: &StartedRequest, now_us: Option<u64>) {
-        self.segment_bytes -= started.request.segment_bytes();
-        self.lease.end(started, now_us);
+    pub(super) fn record_request_end(&mut self, started: &StartedRequest, now_us: Option<u64>) {
+        self.in_flight_segment_write_bytes -= started.request.segment_write_bytes();
+        self.lease.record_request_end(started, now_us);
         if let Some(now_us) = now_us.filter(|_| started.request.class == IoClass::Awaited) {
-            self.awaited_until_us = now_us + NEXT_AWAITED_WRITE_US;
+            self.reads_throttled_until_us = now_us + READ_THROTTLE_AFTER_WRITE_US;
         }
     }
 
     /// Checks for hung requests, if any requests are queued.
-    pub(super) fn tick(&mut self, now_us: u64) {
-        if !self.is_empty() && self.lease.tick(now_us) {
-            self.probe_allowance = super::REQUEST_BYTES_MIN;
+    pub(super) fn check_for_hung_requests(&mut self, now_us: u64) {
+        if !self.is_empty() && self.lease.check_for_hung_requests(now_us) {
+            self.hang_probe_cost_allowance = super::REQUEST_BYTES_MIN;
         }
     }
 

@@ -7,7 +7,7 @@ use super::class::{CLASS_COUNT, IoClass};
 pub(super) const REQUEST_OVERHEAD_BYTES: usize = 32 << 10;
 /// One lane (queue) per I/O class, plus one that lets small `IoClass::Awaited` writes overtake
 /// large ones.
-pub(super) const LANES: usize = CLASS_COUNT + 1;
+pub(super) const QUEUE_LANE_COUNT: usize = CLASS_COUNT + 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transfer {
@@ -50,13 +50,13 @@ impl IoRequest {
     }
 
     /// True if waiting saves the device work, because later batches join the write.
-    pub(super) fn gains_by_waiting(self) -> bool {
+    pub(super) fn coalesces_while_queued(self) -> bool {
         self.is_small()
             && self.transfer == Transfer::Write
             && matches!(self.class, IoClass::Buffered | IoClass::Journal)
     }
 
-    pub(super) fn lane(self) -> usize {
+    pub(super) fn queue_lane(self) -> usize {
         if self.class == IoClass::Awaited && self.is_small() {
             CLASS_COUNT
         } else {
@@ -64,11 +64,11 @@ impl IoRequest {
         }
     }
 
-    pub(super) fn poll_bytes(self) -> usize {
+    pub(super) fn poll_read_bytes(self) -> usize {
         if matches!(self.class, IoClass::Poll | IoClass::ReadAhead) { self.bytes } else { 0 }
     }
 
-    pub(super) fn segment_bytes(self) -> usize {
+    pub(super) fn segment_write_bytes(self) -> usize {
         let is_segment =
             matches!(self.class, IoClass::Awaited | IoClass::Buffered | IoClass::Drain);
         if is_segment { self.bytes } else { 0 }

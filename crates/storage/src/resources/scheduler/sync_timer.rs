@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use corelog_io::{Clock, Platform, Spawn};
 
-use super::unsynced::{SyncableLog, UnsyncedAge, UnsyncedLogs};
+use super::unsynced::{SyncableLog, UnsyncedAgeTracker, UnsyncedLogs};
 use crate::resources::Shared;
-use crate::signal::first_of;
+use crate::signal::wait_for_either;
 
 /// The interval between timed syncs on a busy device, for all shards together.
-const BUSY_PERIOD_US: u64 = 100_000;
+const BUSY_DEVICE_SYNC_INTERVAL_US: u64 = 100_000;
 /// A shard may also sync after this many writes or appended bytes, so that a fast device is synced
 /// more often. On such a device the two flushes of a sync can take as long as a hundred writes.
 const WRITES_PER_SYNC: u64 = 4_000;
@@ -27,7 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The next sync waits at most this long for the previous one, whose file may hang.
 const PREVIOUS_SYNC_TIMEOUT: Duration = Duration::from_millis(250);
 /// The maximum number of timed syncs in flight. Each may hold a file descriptor for its manifest.
-const IN_FLIGHT_MAX: usize = 4;
+const SYNCS_IN_FLIGHT_MAX: usize = 4;
 
 /// A time, and the shard's write and byte counters at that time.
 #[derive(Clone, Copy, Default)]
@@ -53,12 +53,12 @@ impl<P: Platform> Shared<P> {
     /// An upper bound on the age of the oldest unsynced batch, in microseconds, or 0 if there is none. Partitions with
     /// a fault do not count.
     pub fn unsynced_age_us(&self) -> u64 {
-        let schedulers = self.inner.schedulers.borrow();
-        let oldest_us = schedulers.values().filter_map(|it| it.sync_timer.logs.oldest_us()).min();
+        let schedulers = self.inner.schedulers_by_device.borrow();
+        let oldest_us = schedulers.values().filter_map(|it| it.sync_timer.logs.oldest_unsynced_since_us()).min();
         oldest_us.map_or(0, |oldest_us| self.monotonic_us().saturating_sub(oldest_us).max(1))
     }
 
-    pub(crate) fn new_unsynced_age(&self) -> UnsyncedAge {
+    pub(crate) fn new_unsynced_age_tracker(&self) -> UnsyncedAgeTracker {
         self.scheduler.sync_timer.logs.register()
     }
 
@@ -69,10 +69,10 @@ impl<P: Platform> Shared<P> {
         log: &Rc<L>,
         unsynced: Range<u64>,
     ) {
-        if !log.age().record_progress(unsynced.start, unsynced.end) {
+        if !log.unsynced_age_tracker().record_progress(unsynced.start, unsynced.end) {
             return;
         }
-        log.age().advance(self.monotonic_us(), Rc::<L>::downgrade(log));
+        log.unsynced_age_tracker().update_unsynced_since(self.monotonic_us(), Rc::<L>::downgrade(log));
         if let Some(interval) = self.inner.sync_interval.get()
             && !self.scheduler.sync_timer.is_running.replace(true)
         {
@@ -84,21 +84,21 @@ impl<P: Platform> Shared<P> {
         let (timer, clock) = (&self.scheduler.sync_timer, self.platform().clock());
         let (mut last_sync, mut last_check) =
             (CounterSnapshot::default(), CounterSnapshot::default());
-        while let Some(queued_us) = timer.logs.next_queued_us() {
+        while let Some(queued_us) = timer.logs.next_log_queued_at_us() {
             let (time_us, counts) = (self.monotonic_us(), self.counts());
             let now = CounterSnapshot { time_us, writes: counts.writes, bytes: counts.bytes };
             let waited = Duration::from_micros(time_us.saturating_sub(queued_us));
             let has_appended = std::mem::replace(&mut last_check, now).bytes != now.bytes;
             if waited < interval {
                 clock.sleep(interval - waited).await;
-            } else if timer.logs.in_flight() < IN_FLIGHT_MAX
+            } else if timer.logs.syncs_in_flight() < SYNCS_IN_FLIGHT_MAX
                 && (self.may_sync_under_load(last_sync, now)
                     || self.has_spare_capacity(has_appended))
             {
                 last_sync = now;
                 let ended = timer.logs.sync_ended.wait();
                 timer.logs.sync_next(time_us);
-                first_of(ended, clock.sleep(PREVIOUS_SYNC_TIMEOUT)).await;
+                wait_for_either(ended, clock.sleep(PREVIOUS_SYNC_TIMEOUT)).await;
             } else {
                 clock.sleep(CHECK_INTERVAL).await;
             }
@@ -108,7 +108,7 @@ impl<P: Platform> Shared<P> {
 
     fn may_sync_under_load(&self, last_sync: CounterSnapshot, now: CounterSnapshot) -> bool {
         let shards = self.scheduler.queue.borrow().lease.estimate.active_shards as u64;
-        now.time_us.saturating_sub(last_sync.time_us) >= shards * BUSY_PERIOD_US
+        now.time_us.saturating_sub(last_sync.time_us) >= shards * BUSY_DEVICE_SYNC_INTERVAL_US
             || now.writes - last_sync.writes >= WRITES_PER_SYNC
             || now.bytes - last_sync.bytes >= BYTES_PER_SYNC
     }

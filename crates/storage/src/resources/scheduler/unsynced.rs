@@ -8,60 +8,60 @@ use crate::signal::Signal;
 
 /// A log that the sync timer can sync: a partition or a journal.
 pub(crate) trait SyncableLog {
-    fn age(&self) -> &UnsyncedAge;
+    fn unsynced_age_tracker(&self) -> &UnsyncedAgeTracker;
     /// Starts making all appended data durable, and drops `sync` when that has finished.
     fn sync_all(self: Rc<Self>, sync: TimedSyncGuard);
 }
 
 /// A monotonic time in microseconds, and the id of a log.
-type TimeKey = (u64, u64);
+type TimeAndLogId = (u64, u64);
 
 /// One shard's unsynced logs on one device.
 #[derive(Default)]
 pub(super) struct UnsyncedLogs {
-    by_age: RefCell<BTreeSet<TimeKey>>,
+    by_age: RefCell<BTreeSet<TimeAndLogId>>,
     /// The same logs, in the order of their next syncs. A log whose sync fails or hangs keeps its age, but goes to
     /// the back of this queue.
-    queue: RefCell<BTreeMap<TimeKey, Weak<dyn SyncableLog>>>,
+    sync_queue: RefCell<BTreeMap<TimeAndLogId, Weak<dyn SyncableLog>>>,
     /// The ids of the logs whose timed sync is in flight.
-    syncing: RefCell<Vec<u64>>,
+    syncing_log_ids: RefCell<Vec<u64>>,
     pub(super) sync_ended: Rc<Signal>,
     next_id: Cell<u64>,
 }
 
 impl UnsyncedLogs {
-    pub(super) fn register(self: &Rc<Self>) -> UnsyncedAge {
+    pub(super) fn register(self: &Rc<Self>) -> UnsyncedAgeTracker {
         let id = self.next_id.replace(self.next_id.get() + 1);
-        UnsyncedAge { logs: Rc::clone(self), id, end: Cell::new(0), times: Cell::new(None) }
+        UnsyncedAgeTracker { logs: Rc::clone(self), log_id: id, log_end: Cell::new(0), times: Cell::new(None) }
     }
 
     /// When the oldest unsynced batch was appended.
-    pub(super) fn oldest_us(&self) -> Option<u64> {
+    pub(super) fn oldest_unsynced_since_us(&self) -> Option<u64> {
         self.by_age.borrow().first().map(|key| key.0)
     }
 
     /// When the next log to be synced began to wait. This never decreases.
-    pub(super) fn next_queued_us(&self) -> Option<u64> {
-        self.queue.borrow().first_key_value().map(|(key, _)| key.0)
+    pub(super) fn next_log_queued_at_us(&self) -> Option<u64> {
+        self.sync_queue.borrow().first_key_value().map(|(key, _)| key.0)
     }
 
-    pub(super) fn in_flight(&self) -> usize {
-        self.syncing.borrow().len()
+    pub(super) fn syncs_in_flight(&self) -> usize {
+        self.syncing_log_ids.borrow().len()
     }
 
     /// Starts the sync of the next log, unless its previous one is still in flight.
     pub(super) fn sync_next(self: &Rc<Self>, now_us: u64) {
-        let next = self.queue.borrow_mut().pop_first();
+        let next = self.sync_queue.borrow_mut().pop_first();
         let Some(log) = next.and_then(|(_, log)| log.upgrade()) else { return };
-        let age = log.age();
+        let age = log.unsynced_age_tracker();
         let Some(times) = age.times.get() else { return };
-        let is_syncing = self.syncing.borrow().contains(&age.id);
-        let checkpoint = if is_syncing { times.checkpoint } else { (age.end.get(), now_us) };
-        age.set(UnsyncedTimes { queued_us: now_us, checkpoint, ..times }, Rc::downgrade(&log));
+        let is_syncing = self.syncing_log_ids.borrow().contains(&age.log_id);
+        let checkpoint = if is_syncing { times.sampled_log_end_and_time_us } else { (age.log_end.get(), now_us) };
+        age.set(UnsyncedTimes { queued_at_us: now_us, sampled_log_end_and_time_us: checkpoint, ..times }, Rc::downgrade(&log));
         if !is_syncing {
-            let id = age.id;
-            self.syncing.borrow_mut().push(id);
-            log.sync_all(TimedSyncGuard { logs: Rc::clone(self), id });
+            let id = age.log_id;
+            self.syncing_log_ids.borrow_mut().push(id);
+            log.sync_all(TimedSyncGuard { logs: Rc::clone(self), log_id: id });
         }
     }
 }
@@ -69,12 +69,12 @@ impl UnsyncedLogs {
 /// Counts a timed sync as in flight until it is dropped.
 pub(crate) struct TimedSyncGuard {
     logs: Rc<UnsyncedLogs>,
-    id: u64,
+    log_id: u64,
 }
 
 impl Drop for TimedSyncGuard {
     fn drop(&mut self) {
-        self.logs.syncing.borrow_mut().retain(|id| *id != self.id);
+        self.logs.syncing_log_ids.borrow_mut().retain(|id| *id != self.log_id);
         self.logs.sync_ended.raise();
     }
 }
@@ -82,63 +82,63 @@ impl Drop for TimedSyncGuard {
 #[derive(Clone, Copy)]
 struct UnsyncedTimes {
     /// A lower bound on the append time of the oldest unsynced batch.
-    since_us: u64,
-    queued_us: u64,
+    unsynced_since_us: u64,
+    queued_at_us: u64,
     /// An earlier end of the log, and the time at which it was recorded. That time becomes
     /// `unsynced_since_us` once the log is durable up to that end, which avoids storing a time per
     /// batch.
-    checkpoint: (u64, u64),
+    sampled_log_end_and_time_us: (u64, u64),
 }
 
 /// One log's entry in [`UnsyncedLogs`].
-pub(crate) struct UnsyncedAge {
+pub(crate) struct UnsyncedAgeTracker {
     logs: Rc<UnsyncedLogs>,
-    id: u64,
-    end: Cell<u64>,
+    log_id: u64,
+    log_end: Cell<u64>,
     /// `None` while the whole log is durable.
     times: Cell<Option<UnsyncedTimes>>,
 }
 
-impl UnsyncedAge {
+impl UnsyncedAgeTracker {
     /// Records that the log ends at `end` and is durable up to `durable`. Returns true if the
-    /// caller must call [`UnsyncedAge::advance`].
+    /// caller must call [`UnsyncedAgeTracker::update_unsynced_since`].
     #[inline]
     pub(super) fn record_progress(&self, durable: u64, end: u64) -> bool {
-        self.end.set(end);
+        self.log_end.set(end);
         if durable >= end {
             self.clear();
             return false;
         }
-        self.times.get().is_none_or(|times| durable >= times.checkpoint.0)
+        self.times.get().is_none_or(|times| durable >= times.sampled_log_end_and_time_us.0)
     }
 
     /// Updates the log's age after it received its first unsynced batch, or after its oldest
     /// batches were synced.
-    pub(super) fn advance(&self, now_us: u64, log: Weak<dyn SyncableLog>) {
+    pub(super) fn update_unsynced_since(&self, now_us: u64, log: Weak<dyn SyncableLog>) {
         let (since_us, queued_us) = match self.times.get() {
-            Some(times) => (times.checkpoint.1, times.checkpoint.1.max(times.queued_us)),
+            Some(times) => (times.sampled_log_end_and_time_us.1, times.sampled_log_end_and_time_us.1.max(times.queued_at_us)),
             None => (now_us, now_us),
         };
-        self.set(UnsyncedTimes { since_us, queued_us, checkpoint: (self.end.get(), now_us) }, log);
+        self.set(UnsyncedTimes { unsynced_since_us: since_us, queued_at_us: queued_us, sampled_log_end_and_time_us: (self.log_end.get(), now_us) }, log);
     }
 
     fn set(&self, times: UnsyncedTimes, log: Weak<dyn SyncableLog>) {
         self.clear();
         self.times.set(Some(times));
-        self.logs.by_age.borrow_mut().insert((times.since_us, self.id));
-        self.logs.queue.borrow_mut().insert((times.queued_us, self.id), log);
+        self.logs.by_age.borrow_mut().insert((times.unsynced_since_us, self.log_id));
+        self.logs.sync_queue.borrow_mut().insert((times.queued_at_us, self.log_id), log);
     }
 
     #[inline]
     fn clear(&self) {
         if let Some(times) = self.times.take() {
-            self.logs.by_age.borrow_mut().remove(&(times.since_us, self.id));
-            self.logs.queue.borrow_mut().remove(&(times.queued_us, self.id));
+            self.logs.by_age.borrow_mut().remove(&(times.unsynced_since_us, self.log_id));
+            self.logs.sync_queue.borrow_mut().remove(&(times.queued_at_us, self.log_id));
         }
     }
 }
 
-impl Drop for UnsyncedAge {
+impl Drop for UnsyncedAgeTracker {
     fn drop(&mut self) {
         self.clear();
     }

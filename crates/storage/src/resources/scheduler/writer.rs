@@ -11,24 +11,24 @@ use std::rc::{Rc, Weak};
 
 use corelog_io::{Platform, Spawn};
 
-use super::estimate::BUDGET_INITIAL;
-use super::request::{LANES, REQUEST_OVERHEAD_BYTES};
+use super::estimate::IN_FLIGHT_BUDGET_INITIAL;
+use super::request::{QUEUE_LANE_COUNT, REQUEST_OVERHEAD_BYTES};
 use super::{IoClass, IoRequest, IoTicket, REQUEST_BYTES_MIN, Waiter};
 use crate::resources::Shared;
 
 /// The amount of data that may be buffered, in multiples of the device's budget: about 50 ms of its
 /// time.
-const BUFFERED_BUDGETS: usize = 10;
+const BUFFER_TO_IO_BUDGET_RATIO: usize = 10;
 /// With many partitions, more data must be buffered to fill each write. Buffering is limited to
 /// this many budgets (about a second of the device's time), and to `BUFFERED_BYTES_MAX`.
-const BUFFERED_BUDGETS_MAX: usize = 200;
+const BUFFER_TO_IO_BUDGET_RATIO_MAX: usize = 200;
 const BUFFERED_BYTES_MAX: usize = 16 << 20;
 
 /// A permission that a partition waits for from the scheduler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriterPermission {
     /// To write, in this lane.
-    Write(usize),
+    WriteInLane(usize),
     /// To buffer one more batch.
     Append,
 }
@@ -36,8 +36,8 @@ pub(super) enum WriterPermission {
 impl WriterPermission {
     fn bit(self) -> u16 {
         match self {
-            WriterPermission::Write(lane) => 1 << lane,
-            WriterPermission::Append => 1 << LANES,
+            WriterPermission::WriteInLane(lane) => 1 << lane,
+            WriterPermission::Append => 1 << QUEUE_LANE_COUNT,
         }
     }
 }
@@ -55,31 +55,31 @@ pub(super) struct BufferedTotals {
     bytes: Cell<usize>,
     writers: Cell<usize>,
     /// Like `bytes`, but for writes of any class.
-    unwritten: Cell<usize>,
+    unwritten_bytes_of_any_class: Cell<usize>,
     /// Bytes that may be appended even though too much is buffered. Each write adds a fraction of
     /// its size, so that producers slow down instead of stopping.
-    credit: Cell<isize>,
+    append_credit_bytes: Cell<isize>,
 }
 
 /// One partition's state in the scheduler.
 pub(crate) struct WriterState {
     /// A bit set of the permissions that the partition waits for. There can be several, because its
     /// I/O class may change while it waits.
-    waiting_for: Cell<u16>,
+    awaited_permission_bits: Cell<u16>,
     granted: Cell<Option<WriterPermission>>,
     /// The length of the queued write.
     pub(super) next_write_bytes: Cell<usize>,
     /// This field and the next are the partition's contribution to `totals`.
-    bytes: Cell<usize>,
-    unwritten: Cell<usize>,
+    buffered_bytes: Cell<usize>,
+    unwritten_bytes_of_any_class: Cell<usize>,
     totals: Rc<BufferedTotals>,
 }
 
 impl WriterState {
     fn set_queued_bytes(&self, unwritten: usize, is_buffered: bool) {
-        self.totals.unwritten.update(|all| all + unwritten - self.unwritten.replace(unwritten));
+        self.totals.unwritten_bytes_of_any_class.update(|all| all + unwritten - self.unwritten_bytes_of_any_class.replace(unwritten));
         let bytes = if is_buffered { unwritten } else { 0 };
-        let before = self.bytes.replace(bytes);
+        let before = self.buffered_bytes.replace(bytes);
         self.totals.bytes.update(|all| all + bytes - before);
         self.totals.writers.update(|all| all + usize::from(bytes > 0) - usize::from(before > 0));
     }
@@ -87,7 +87,7 @@ impl WriterState {
     /// Marks the partition as waiting for `permission`. Returns false if it was already waiting for
     /// it.
     fn begin_waiting(&self, permission: WriterPermission) -> bool {
-        self.waiting_for.replace(self.waiting_for.get() | permission.bit()) & permission.bit() == 0
+        self.awaited_permission_bits.replace(self.awaited_permission_bits.get() | permission.bit()) & permission.bit() == 0
     }
 }
 
@@ -97,10 +97,10 @@ impl Drop for WriterState {
     }
 }
 
-pub(super) fn resume(writer: &Weak<dyn ScheduledWriter>, permission: WriterPermission) {
+pub(super) fn resume_with_permission(writer: &Weak<dyn ScheduledWriter>, permission: WriterPermission) {
     let Some(writer) = writer.upgrade() else { return };
     let state = writer.state();
-    state.waiting_for.update(|bits| bits & !permission.bit());
+    state.awaited_permission_bits.update(|bits| bits & !permission.bit());
     state.granted.set(Some(permission));
     if permission != WriterPermission::Append {
         state.set_queued_bytes(0, false);
@@ -114,18 +114,18 @@ pub(super) fn resume(writer: &Weak<dyn ScheduledWriter>, permission: WriterPermi
 impl<P: Platform> Shared<P> {
     pub(crate) fn new_writer_state(&self) -> WriterState {
         WriterState {
-            waiting_for: Cell::new(0),
+            awaited_permission_bits: Cell::new(0),
             granted: Cell::new(None),
             next_write_bytes: Cell::new(0),
-            bytes: Cell::new(0),
-            unwritten: Cell::new(0),
+            buffered_bytes: Cell::new(0),
+            unwritten_bytes_of_any_class: Cell::new(0),
             totals: Rc::clone(&self.scheduler.buffered),
         }
     }
 
     /// True if `writer` may start `request` now. Otherwise it must call [`Shared::queue_write`].
     pub(crate) fn may_write(&self, writer: &WriterState, request: IoRequest) -> bool {
-        matches!(writer.granted.get(), Some(WriterPermission::Write(_)))
+        matches!(writer.granted.get(), Some(WriterPermission::WriteInLane(_)))
             || self.scheduler.queue.borrow_mut().admit(request, self.monotonic_us())
     }
 
@@ -139,7 +139,7 @@ impl<P: Platform> Shared<P> {
     ) -> bool {
         writer.state().set_queued_bytes(unwritten, request.class == IoClass::Buffered);
         writer.state().next_write_bytes.set(request.bytes);
-        let is_new = writer.state().begin_waiting(WriterPermission::Write(request.lane()));
+        let is_new = writer.state().begin_waiting(WriterPermission::WriteInLane(request.queue_lane()));
         if is_new {
             self.enqueue(request, false, Waiter::Writer(Rc::<W>::downgrade(writer)));
         }
@@ -149,17 +149,17 @@ impl<P: Platform> Shared<P> {
     /// Counts the write that [`Shared::may_write`] has allowed.
     pub(crate) fn start_write(&self, writer: &WriterState, request: IoRequest) -> IoTicket<P> {
         let lane = match writer.granted.get() {
-            Some(WriterPermission::Write(lane)) => lane,
-            _ => request.lane(),
+            Some(WriterPermission::WriteInLane(lane)) => lane,
+            _ => request.queue_lane(),
         };
         writer.granted.update(|permission| {
             permission.filter(|permission| *permission == WriterPermission::Append)
         });
         writer.set_queued_bytes(0, false);
         if request.class == IoClass::Buffered {
-            writer.totals.credit.update(|credit| credit.min(0) + 3 * request.bytes as isize / 4);
+            writer.totals.append_credit_bytes.update(|credit| credit.min(0) + 3 * request.bytes as isize / 4);
         }
-        self.scheduler.last_write_iteration.set(Some(self.platform().spawn().turns()));
+        self.scheduler.last_write_loop_iteration.set(Some(self.platform().spawn().turns()));
         self.start_request(request, lane, self.monotonic_us())
     }
 
@@ -167,22 +167,22 @@ impl<P: Platform> Shared<P> {
     /// slow one must not take them all.
     pub(crate) fn may_hold_write_buffers(&self, bytes: usize) -> bool {
         let held =
-            self.scheduler.buffered.unwritten.get() + self.scheduler.queue.borrow().segment_bytes;
+            self.scheduler.buffered.unwritten_bytes_of_any_class.get() + self.scheduler.queue.borrow().in_flight_segment_write_bytes;
         bytes <= REQUEST_OVERHEAD_BYTES
             || held < BUFFERED_BYTES_MAX
-            || self.inner.schedulers.borrow().len() == 1
+            || self.inner.schedulers_by_device.borrow().len() == 1
     }
 
     /// Whether a segment write was started in this event-loop iteration, so that it may not have
     /// been submitted to the kernel yet.
     pub(crate) fn has_unsubmitted_write(&self) -> bool {
-        self.scheduler.last_write_iteration.get() == Some(self.platform().spawn().turns())
+        self.scheduler.last_write_loop_iteration.get() == Some(self.platform().spawn().turns())
     }
 
     /// Whether requests are queued for a device so slow that copying data is cheaper than issuing
     /// another write.
     pub(crate) fn is_congested(&self) -> bool {
-        !self.scheduler.queue.borrow().is_empty() && self.base_budget() < BUDGET_INITIAL
+        !self.scheduler.queue.borrow().is_empty() && self.single_shard_io_budget() < IN_FLIGHT_BUDGET_INITIAL
     }
 
     /// True if `writer` may acknowledge one more batch before writing it. Otherwise it is resumed when it may.
@@ -191,15 +191,15 @@ impl<P: Platform> Shared<P> {
         writer: &Rc<W>,
         bytes: usize,
     ) -> bool {
-        let (state, mut throttled) = (writer.state(), self.scheduler.throttled.borrow_mut());
+        let (state, mut throttled) = (writer.state(), self.scheduler.throttled_writers.borrow_mut());
         if state.granted.get() == Some(WriterPermission::Append) {
             state.granted.set(None);
-            if self.is_backed_up() {
-                state.totals.credit.update(|credit| credit - bytes as isize);
+            if self.is_over_buffering_limit() {
+                state.totals.append_credit_bytes.update(|credit| credit - bytes as isize);
             }
             return true;
         }
-        let is_free = throttled.is_empty() && !self.is_backed_up();
+        let is_free = throttled.is_empty() && !self.is_over_buffering_limit();
         if !is_free && state.begin_waiting(WriterPermission::Append) {
             throttled.push_back(Rc::<W>::downgrade(writer));
         }
@@ -209,22 +209,22 @@ impl<P: Platform> Shared<P> {
     /// The maximum number of bytes that one sequential writer may have acknowledged but not yet
     /// written.
     pub(crate) fn max_buffered_bytes(&self) -> usize {
-        (BUFFERED_BUDGETS * self.budget_share()).max(REQUEST_BYTES_MIN)
+        (BUFFER_TO_IO_BUDGET_RATIO * self.io_budget_per_shard()).max(REQUEST_BYTES_MIN)
     }
 
-    fn is_backed_up(&self) -> bool {
+    fn is_over_buffering_limit(&self) -> bool {
         let buffered = &self.scheduler.buffered;
         let (bytes, writers) = (buffered.bytes.get(), buffered.writers.get());
         let useful = self.max_buffered_bytes().max(writers * REQUEST_BYTES_MIN / 2);
         bytes > useful.min(BUFFERED_BYTES_MAX)
-            || bytes + writers * REQUEST_OVERHEAD_BYTES > BUFFERED_BUDGETS_MAX * self.budget_share()
+            || bytes + writers * REQUEST_OVERHEAD_BYTES > BUFFER_TO_IO_BUDGET_RATIO_MAX * self.io_budget_per_shard()
             // The I/O budget has a lower bound, which overestimates a very slow device. So also
             // check whether the queued writes would take over a second at the measured IOPS.
             || self.device_capacity().requests_per_second.is_some_and(|rate| writers as f64 > rate)
     }
 
     pub(super) fn next_throttled_writer(&self) -> Option<Weak<dyn ScheduledWriter>> {
-        let has_credit = self.scheduler.buffered.credit.get() > 0;
-        self.scheduler.throttled.borrow_mut().pop_front_if(|_| has_credit || !self.is_backed_up())
+        let has_credit = self.scheduler.buffered.append_credit_bytes.get() > 0;
+        self.scheduler.throttled_writers.borrow_mut().pop_front_if(|_| has_credit || !self.is_over_buffering_limit())
     }
 }

@@ -32,7 +32,7 @@ pub(crate) async fn load<F: File>(opened: Result<F, IoError>, step: u64) -> Opti
         let requested = align_up(len - at).min(READ_BYTES as u64) as usize;
         let bytes = file.read_at(at, requested).await.ok()?;
         let bytes = bytes.as_ref();
-        if !builder.add(bytes) || bytes.len() < requested {
+        if !builder.add_encoded_entries(bytes) || bytes.len() < requested {
             break;
         }
         at += READ_BYTES as u64;
@@ -45,10 +45,10 @@ pub(crate) async fn load<F: File>(opened: Result<F, IoError>, step: u64) -> Opti
 pub(super) struct BoundedIndexBuilder {
     index: SparseIndex,
     /// The offset and position of the last entry that was read.
-    last: Option<(u64, u64)>,
+    last_offset_and_position: Option<(u64, u64)>,
     /// The number of entries that were read.
     entries_seen: usize,
-    step: u64,
+    entry_interval_bytes: u64,
     max_entries: usize,
 }
 
@@ -56,30 +56,30 @@ impl BoundedIndexBuilder {
     pub(super) fn new(step: u64, max_entries: usize) -> Self {
         BoundedIndexBuilder {
             index: SparseIndex::default(),
-            last: None,
+            last_offset_and_position: None,
             entries_seen: 0,
-            step,
+            entry_interval_bytes: step,
             max_entries,
         }
     }
 
     /// Adds the entries in one piece of the file. Returns false at an entry that does not ascend,
     /// such as padding, a torn entry or garbage.
-    pub(super) fn add(&mut self, piece: &[u8]) -> bool {
+    pub(super) fn add_encoded_entries(&mut self, piece: &[u8]) -> bool {
         for raw in piece.as_chunks().0 {
             let entry = IndexEntry::decode(raw);
             let key = (entry.base_offset, entry.position);
-            let ascends = self.last.is_none_or(|last| last.0 < key.0 && last.1 < key.1);
+            let ascends = self.last_offset_and_position.is_none_or(|last| last.0 < key.0 && last.1 < key.1);
             if !ascends || *raw == [0; INDEX_ENTRY_LEN] || entry.position > POSITION_MAX {
                 return false;
             }
-            self.last = Some(key);
+            self.last_offset_and_position = Some(key);
             self.entries_seen += 1;
-            self.index.record_batch(entry, self.step);
+            self.index.record_batch(entry, self.entry_interval_bytes);
             while self.index.entries().len() > self.max_entries {
-                self.step = self.step.saturating_mul(2);
+                self.entry_interval_bytes = self.entry_interval_bytes.saturating_mul(2);
                 let all = std::mem::take(&mut self.index);
-                all.entries().iter().for_each(|entry| self.index.record_batch(*entry, self.step));
+                all.entries().iter().for_each(|entry| self.index.record_batch(*entry, self.entry_interval_bytes));
             }
         }
         true
@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    fn bytes(entries: impl Iterator<Item = (u64, u64)>) -> Vec<u8> {
+    fn encode_entries(entries: impl Iterator<Item = (u64, u64)>) -> Vec<u8> {
         let entry = |(n, position)| IndexEntry { base_offset: n, base_timestamp: n + 1, position };
         entries.flat_map(|e| entry(e).encode()).collect()
     }
@@ -117,23 +117,23 @@ mod tests {
     #[test]
     fn more_entries_than_fit_are_thinned_out_evenly() {
         let mut builder = BoundedIndexBuilder::new(100, 8);
-        assert!(builder.add(&bytes((0..20).map(|n| (n, n * 50)))));
+        assert!(builder.add_encoded_entries(&encode_entries((0..20).map(|n| (n, n * 50)))));
         assert_eq!(positions(&builder.index), [0, 200, 400, 600, 800]);
-        assert!(builder.add(&bytes((20..40).map(|n| (n, n * 50)))));
+        assert!(builder.add_encoded_entries(&encode_entries((20..40).map(|n| (n, n * 50)))));
         assert_eq!(positions(&builder.index), [0, 400, 800, 1200, 1600]);
-        assert!(!builder.add(&bytes([(41, 3_000), (0, 0), (42, 5_000)].into_iter())));
-        assert!(!builder.add(&bytes([(12, 9_000)].into_iter())), "it goes back");
+        assert!(!builder.add_encoded_entries(&encode_entries([(41, 3_000), (0, 0), (42, 5_000)].into_iter())));
+        assert!(!builder.add_encoded_entries(&encode_entries([(12, 9_000)].into_iter())), "it goes back");
         assert_eq!(positions(&builder.index), [0, 400, 800, 1200, 1600, 3000]);
     }
 
     #[test]
-    fn huge_positions_do_not_overflow_the_step_or_exceed_the_entry_limit() {
+    fn huge_positions_do_not_overflow_the_entry_interval_or_exceed_the_entry_limit() {
         let mut builder = BoundedIndexBuilder::new(u64::MAX / 4, 2);
-        builder.add(&bytes((0..9).map(|n| (n, n * (u64::MAX / 9)))));
+        builder.add_encoded_entries(&encode_entries((0..9).map(|n| (n, n * (u64::MAX / 9)))));
         assert!(builder.index.entries().len() <= 2, "{:?}", builder.index);
     }
 
-    async fn load_at<D: Disk>(disk: &D, path: &Path, step: u64) -> Option<SparseIndex> {
+    async fn load_from_path<D: Disk>(disk: &D, path: &Path, step: u64) -> Option<SparseIndex> {
         load(disk.open(path, Open::default()).await, step).await
     }
 
@@ -165,9 +165,9 @@ mod tests {
         let disk = sim.platform().disk().clone();
         let path = Path::new("/0.index");
         sim.run(async {
-            assert_eq!(load_at(&disk, path, 4096).await, Some(SparseIndex::default()), "none");
-            write_index_file(&disk, path, bytes((0..count).map(|n| (n, n * 5_000))), true).await;
-            let index = load_at(&disk, path, 64 << 10).await.unwrap();
+            assert_eq!(load_from_path(&disk, path, 4096).await, Some(SparseIndex::default()), "none");
+            write_index_file(&disk, path, encode_entries((0..count).map(|n| (n, n * 5_000))), true).await;
+            let index = load_from_path(&disk, path, 64 << 10).await.unwrap();
             let last = index.entries().last().unwrap();
             assert!(last.position > (count - 20) * 5_000, "{last:?}");
             assert!(index.entries().len() as u64 <= count * 5_000 / (64 << 10) + 1);
@@ -180,9 +180,9 @@ mod tests {
         let disk = sim.platform().disk().clone();
         let path = Path::new("/0.index");
         sim.run(async {
-            write_index_file(&disk, path, bytes((0..200).map(|n| (n, n * 5_000))), false).await;
+            write_index_file(&disk, path, encode_entries((0..200).map(|n| (n, n * 5_000))), false).await;
             let before = sim.disk().bytes(IoOp::Read);
-            assert_eq!(load_at(&disk, path, 4096).await.unwrap().entries().len(), 200);
+            assert_eq!(load_from_path(&disk, path, 4096).await.unwrap().entries().len(), 200);
             assert_eq!(sim.disk().bytes(IoOp::Read) - before, 8192);
         });
     }
@@ -197,16 +197,16 @@ mod tests {
             let path = Path::new("/0.index");
             sim.run(async {
                 let file =
-                    write_index_file(&disk, path, bytes((0..400).map(|n| (n, n * 500))), false)
+                    write_index_file(&disk, path, encode_entries((0..400).map(|n| (n, n * 500))), false)
                         .await;
-                let mut index = load_at(&disk, path, step).await.unwrap();
+                let mut index = load_from_path(&disk, path, step).await.unwrap();
                 assert_eq!(index.is_unsaved(), step > 500, "{step}: some were left out");
                 let entry = IndexEntry { base_offset: 400, base_timestamp: 9, position: 1 << 20 };
                 index.record_batch(entry, step);
                 let write = index.prepare_write(|len| disk.alloc(len)).unwrap();
                 index.mark_saved(write.run(&file).await.unwrap());
                 assert!(!index.is_unsaved());
-                assert_eq!(load_at(&disk, path, step).await.unwrap(), index, "{step}");
+                assert_eq!(load_from_path(&disk, path, step).await.unwrap(), index, "{step}");
             });
         }
     }

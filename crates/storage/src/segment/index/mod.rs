@@ -79,7 +79,7 @@ impl SparseIndex {
 
     /// Returns the last entry at or after offset `from` whose batch is older than `timestamp`. If
     /// timestamps ascend from `from` on, a search for `timestamp` can start at this entry.
-    pub(crate) fn before_time(&self, from: u64, timestamp: u64) -> Option<IndexEntry> {
+    pub(crate) fn last_entry_before_time(&self, from: u64, timestamp: u64) -> Option<IndexEntry> {
         let entries = &self.entries[self.entries.partition_point(|e| e.base_offset < from)..];
         let count = entries.partition_point(|entry| entry.base_timestamp < timestamp);
         entries[..count].last().copied()
@@ -123,7 +123,7 @@ impl SparseIndex {
         let bytes = &encoded[start % INDEX_ENTRY_LEN..];
         buf.as_mut()[..bytes.len()].copy_from_slice(bytes);
         buf.as_mut()[bytes.len()..].fill(0);
-        Some(IndexWrite { at: start as u64, bytes: buf.freeze(len), entries })
+        Some(IndexWrite { file_position: start as u64, bytes: buf.freeze(len), entries_after_write: entries })
     }
 
     pub(crate) fn mark_saved(&mut self, entries: usize) {
@@ -139,17 +139,17 @@ pub(crate) fn encode(entries: &[IndexEntry]) -> Vec<u8> {
 
 /// One write of an index file.
 pub(crate) struct IndexWrite<S> {
-    at: u64,
+    file_position: u64,
     bytes: S,
-    entries: usize,
+    entries_after_write: usize,
 }
 
 impl<S: corelog_io::SharedBytes> IndexWrite<S> {
     /// Performs the write, and truncates the padding so that other readers see no all-zero entries.
     pub(crate) async fn run<F: File<Bytes = S>>(self, file: &F) -> Result<usize, IoError> {
-        file.write_at(self.bytes, self.at).await?;
-        file.set_len((self.entries * INDEX_ENTRY_LEN) as u64).await?;
-        Ok(self.entries)
+        file.write_at(self.bytes, self.file_position).await?;
+        file.set_len((self.entries_after_write * INDEX_ENTRY_LEN) as u64).await?;
+        Ok(self.entries_after_write)
     }
 }
 
@@ -163,7 +163,7 @@ mod tests {
 
     fn parse(bytes: &[u8]) -> SparseIndex {
         let mut loaded = load::BoundedIndexBuilder::new(1, usize::MAX);
-        loaded.add(bytes);
+        loaded.add_encoded_entries(bytes);
         loaded.into_index()
     }
 
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_index_keeps_one_entry_per_step() {
+    fn the_index_keeps_one_entry_per_configured_byte_interval() {
         let mut index = SparseIndex::default();
         for position in (0..400_000).step_by(10_000) {
             let n = position / 10_000;
@@ -202,10 +202,10 @@ mod tests {
         assert_eq!(index.at_offset(9), Some(entry(0)));
         assert_eq!(index.at_offset(10), Some(entry(1)));
         assert_eq!(index.at_offset(u64::MAX), Some(entry(2)));
-        assert_eq!(index.before_time(0, 1000), None);
-        assert_eq!(index.before_time(0, 1001), Some(entry(0)));
-        assert_eq!(index.before_time(1, 1001), None);
-        assert_eq!(index.before_time(1, 1002), Some(entry(1)));
+        assert_eq!(index.last_entry_before_time(0, 1000), None);
+        assert_eq!(index.last_entry_before_time(0, 1001), Some(entry(0)));
+        assert_eq!(index.last_entry_before_time(1, 1001), None);
+        assert_eq!(index.last_entry_before_time(1, 1002), Some(entry(1)));
         assert_eq!(index.at_position(65535), Some(entry(0)));
         let later = parse(&encode(&[entry(3)]));
         assert_eq!(later.at_offset(29), None);

@@ -16,16 +16,16 @@ use corelog_storage::{
     SharedLimits,
 };
 
-fn partition_place(number: usize) -> Place {
+fn partition_location(number: usize) -> Place {
     let dir = PathBuf::from(format!("/streams/1/topics/2/partitions/{number}"));
-    Place { dir, ..default_place() }
+    Place { dir, ..default_location() }
 }
 
 /// An observer that records the path of each `Notice::NoFile`.
 #[derive(Default)]
-struct NoFileObserver(RefCell<Vec<PathBuf>>);
+struct ReopenFailureRecorder(RefCell<Vec<PathBuf>>);
 
-impl Observer for NoFileObserver {
+impl Observer for ReopenFailureRecorder {
     fn notice(&self, notice: &Notice<'_>) {
         if let Notice::NoFile(error) = notice {
             self.0.borrow_mut().push(error.path.clone());
@@ -34,7 +34,7 @@ impl Observer for NoFileObserver {
 }
 
 fn first_segment_path(number: usize) -> PathBuf {
-    partition_place(number).dir.join(format!("{:020}.log", 0))
+    partition_location(number).dir.join(format!("{:020}.log", 0))
 }
 
 /// Opens `count` partitions on one shard, with at most `active_files` handles for appending.
@@ -52,14 +52,14 @@ async fn open_partitions_with_observer(
     count: usize,
     active_files: usize,
     config: &LogConfig,
-    observer: &Rc<NoFileObserver>,
+    observer: &Rc<ReopenFailureRecorder>,
 ) -> (Vec<Log>, Shared<SimPlatform>) {
     let limits = SharedLimits { active_files, cache_bytes: 64 << 10, ..SharedLimits::default() };
     let shared =
-        Shared::new(platform.clone(), limits).observed_by(Rc::<NoFileObserver>::clone(observer));
+        Shared::new(platform.clone(), limits).observed_by(Rc::<ReopenFailureRecorder>::clone(observer));
     let mut logs = Vec::new();
     for number in 0..count {
-        let opened = Log::open(shared.clone(), partition_place(number), config.clone()).await;
+        let opened = Log::open(shared.clone(), partition_location(number), config.clone()).await;
         logs.push(opened.unwrap().0);
     }
     (logs, shared)
@@ -77,10 +77,10 @@ async fn close_all(logs: &[Log]) {
 }
 
 /// The appends sent to one partition: each batch, its acknowledgement level and its reply.
-type SentAppends = Vec<(Bytes, Ack, Reply)>;
+type SentAppends = Vec<(Bytes, Ack, AppendReply)>;
 
 fn config_for_seed(seed: u64) -> LogConfig {
-    LogConfig { enforce_fsync: seed.is_multiple_of(3), ..small_segments() }
+    LogConfig { enforce_fsync: seed.is_multiple_of(3), ..small_segment_config() }
 }
 
 /// Appends to random partitions, with an occasional flush, poll or pause.
@@ -111,7 +111,7 @@ async fn run_random_workload(
 
 /// Checks that the log holds the acknowledged batches in order, and no batch that was never sent. A
 /// batch may be missing only if `must_survive` is false for its acknowledgement level.
-async fn check_log(log: &Log, sent: &SentAppends, must_survive: impl Fn(Ack) -> bool, what: &str) {
+async fn assert_log_matches_appends(log: &Log, sent: &SentAppends, must_survive: impl Fn(Ack) -> bool, what: &str) {
     let mut next = 0;
     let mut found = Vec::new();
     while next < log.watermarks().appended() {
@@ -157,7 +157,7 @@ fn ten_partitions_share_two_file_handles() {
             }
             for ((log, sent), number) in logs.iter().zip(&sent).zip(0..) {
                 assert!(sent.iter().all(|(_, _, reply)| reply.ok().is_some()), "seed {seed}");
-                check_log(log, sent, |_| true, &format!("seed {seed}, partition {number}")).await;
+                assert_log_matches_appends(log, sent, |_| true, &format!("seed {seed}, partition {number}")).await;
             }
             wait_for_io(platform).await;
             // Subtract the read handles (`open_handles`), which have their own limit.
@@ -201,7 +201,7 @@ fn a_crash_loses_no_acknowledged_batch_when_partitions_share_one_handle() {
                     true => ack == Ack::Durable || config.enforce_fsync,
                     false => ack != Ack::Appended || config.enforce_fsync,
                 };
-                check_log(log, sent, must_survive, &format!("seed {seed}, partition {number}"))
+                assert_log_matches_appends(log, sent, must_survive, &format!("seed {seed}, partition {number}"))
                     .await;
             }
             close_all(&logs).await;
@@ -217,8 +217,8 @@ fn appends_are_refused_without_data_loss_while_the_file_cannot_be_reopened() {
         let observer = Rc::default();
         let (logs, _) = open_partitions_with_observer(platform, 2, 1, &config, &observer).await;
         let (one, other) = (batch(1, &[1000]), batch(2, &[1000]));
-        append_wait(&logs[0], &one, Ack::Written).await;
-        append_wait(&logs[1], &other, Ack::Written).await;
+        append_and_flush(&logs[0], &one, Ack::Written).await;
+        append_and_flush(&logs[1], &other, Ack::Written).await;
         wait_for_io(platform).await;
         let fault = Fault::fail(errno::EACCES).of(IoOp::Open).on("partitions/0/").for_ever();
         let fault = sim.disk().inject(fault);
@@ -235,10 +235,10 @@ fn appends_are_refused_without_data_loss_while_the_file_cannot_be_reopened() {
             [(); 2].map(|()| first_segment_path(0)),
             "each attempt is told"
         );
-        append_wait(&logs[1], &batch(4, &[10]), Ack::Durable).await;
+        append_and_flush(&logs[1], &batch(4, &[10]), Ack::Durable).await;
         sim.disk().lift(fault);
         logs[0].flush(Ack::Durable).await.unwrap();
-        let appended = append_wait(&logs[0], &batch(5, &[1000]), Ack::Durable).await;
+        let appended = append_and_flush(&logs[0], &batch(5, &[1000]), Ack::Durable).await;
         assert_eq!(appended.base_offset, 1);
         close_all(&logs).await;
     });
@@ -252,7 +252,7 @@ fn a_partition_is_closed_even_if_closing_its_file_fails() {
     sim.run(async {
         let (logs, shared) = open_partitions(sim.platform(), 2, 2, &config).await;
         for log in &logs {
-            append_wait(log, &batch(1, &[1000]), Ack::Written).await;
+            append_and_flush(log, &batch(1, &[1000]), Ack::Written).await;
         }
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Close).on("0.log"));
         let closed = logs[0].close().await;
@@ -273,7 +273,7 @@ fn a_hung_write_does_not_block_partitions_that_share_the_other_handles() {
         let hang = sim.disk().inject(Fault::stall().of(IoOp::Write).on("partitions/3/").for_ever());
         let hung = append(&logs[3], &batch(9, &[100]), Ack::Written);
         for tag in 0..30 {
-            append_wait(&logs[tag as usize % 3], &batch(tag, &[100]), Ack::Written).await;
+            append_and_flush(&logs[tag as usize % 3], &batch(tag, &[100]), Ack::Written).await;
             assert!(shared.active_handles() <= 2);
         }
         assert!(hung.get().is_none());
@@ -292,7 +292,7 @@ fn idle_partitions_release_their_handles_when_descriptors_run_out() {
         sim.disk().set_open_files_max(12);
         let (logs, shared) = open_partitions(platform, 30, 1000, &config).await;
         for (log, tag) in logs.iter().zip(0..) {
-            append_wait(log, &batch(tag, &[100]), Ack::Written).await;
+            append_and_flush(log, &batch(tag, &[100]), Ack::Written).await;
         }
         assert!((1..=12).contains(&shared.active_handles()), "{}", shared.active_handles());
         close_all(&logs).await;
@@ -300,17 +300,17 @@ fn idle_partitions_release_their_handles_when_descriptors_run_out() {
 }
 
 #[test]
-fn a_close_syncs_a_parked_partition_but_not_an_unchanged_one() {
+fn a_close_syncs_a_partition_that_released_its_handle_but_not_an_unchanged_one() {
     let (sim, config) = (Sim::new(4), LogConfig::default());
     sim.run(async {
         let platform = sim.platform();
         let (logs, _) = open_partitions(platform, 3, 1, &config).await;
         for (log, tag) in logs.iter().zip(0..) {
-            append_wait(log, &batch(tag, &[3000]), Ack::Written).await;
+            append_and_flush(log, &batch(tag, &[3000]), Ack::Written).await;
         }
         close_all(&logs).await;
         for number in 0..3 {
-            let log = partition_place(number).dir.join(format!("{:020}.log", 0));
+            let log = partition_location(number).dir.join(format!("{:020}.log", 0));
             let bytes = sim.disk().durable_contents(log).unwrap();
             assert_eq!(batch_offsets_in(&bytes), [0], "durable, and cut to its length");
         }
@@ -334,9 +334,9 @@ fn waiting_for_a_handle_does_not_wait_for_another_partitions_flush_timer() {
         let platform = sim.platform();
         let (logs, _) = open_partitions(platform, 5, 1, &config).await;
         let send = |log| append(log, &batch(1, &[100]), Ack::Appended);
-        let replies: Vec<Reply> = logs.iter().map(send).collect();
+        let replies: Vec<AppendReply> = logs.iter().map(send).collect();
         platform.clock().sleep(Duration::from_secs(1)).await;
-        assert_eq!(replies.iter().filter_map(Reply::ok).count(), 5, "all at once");
+        assert_eq!(replies.iter().filter_map(AppendReply::ok).count(), 5, "all at once");
         for log in &logs {
             let reply = send(log);
             platform.clock().sleep(Duration::from_secs(1)).await;

@@ -12,9 +12,9 @@ fn polls_return_appended_batches_byte_for_byte() {
     for seed in 0..30 {
         run(seed, |platform| async move {
             let mut rng = Rng::new(seed);
-            let config = LogConfig { enforce_fsync: seed % 5 == 4, ..small_segments() };
+            let config = LogConfig { enforce_fsync: seed % 5 == 4, ..small_segment_config() };
             let log = open(&platform, config).await;
-            let mut model = Model::default();
+            let mut model = LogModel::default();
             let mut waiting = Vec::new();
             for _ in 0..150 {
                 let bytes = random_batch(&mut rng, 40_000);
@@ -32,15 +32,15 @@ fn polls_return_appended_batches_byte_for_byte() {
                 model.push(bytes, reply.ok().expect("answered after a flush"));
             }
             let marks = log.watermarks();
-            assert_eq!((marks.durable(), marks.appended()), (model.end(), model.end()));
+            assert_eq!((marks.durable(), marks.appended()), (model.end_offset(), model.end_offset()));
             assert!(log.stats().segments > 1, "segments were rolled");
-            model.check_all(&log, &mut rng).await;
+            model.assert_matches(&log, &mut rng).await;
             log.close().await.unwrap();
 
-            let (log, report) = try_open(&platform, small_segments()).await.unwrap();
+            let (log, report) = try_open(&platform, small_segment_config()).await.unwrap();
             assert_eq!(report.recovered_batches, 0, "a clean close leaves nothing to recover");
-            assert_eq!(log.watermarks().durable(), model.end());
-            model.check_all(&log, &mut rng).await;
+            assert_eq!(log.watermarks().durable(), model.end_offset());
+            model.assert_matches(&log, &mut rng).await;
         });
     }
 }
@@ -53,7 +53,7 @@ fn offsets_are_contiguous_and_timestamps_increase_despite_clock_jumps() {
         let (mut offset, mut time) = (0, 0);
         for i in 0..200 {
             sim.clock().step([-5_000_000, 3, 0, 700_000][i % 4]);
-            let appended = append_wait(&log, &batch(i as u64, &[10; 3]), Ack::Appended).await;
+            let appended = append_and_flush(&log, &batch(i as u64, &[10; 3]), Ack::Appended).await;
             assert_eq!(appended.base_offset, offset);
             assert!(appended.base_timestamp > time);
             (offset, time) = (offset + 3, appended.base_timestamp);
@@ -68,7 +68,7 @@ fn poll_start_positions_resolve_the_same_in_memory_and_on_disk() {
         for flushed in [0, 50, 100] {
             let disk = platform.disk().clone();
             let (log, _) =
-                open_with_limits(&platform, small_segments(), limits.clone()).await.unwrap();
+                open_with_limits(&platform, small_segment_config(), limits.clone()).await.unwrap();
             let mut times = Vec::new();
             for i in 0..100_u64 {
                 if i == flushed {
@@ -76,7 +76,7 @@ fn poll_start_positions_resolve_the_same_in_memory_and_on_disk() {
                     // Stall all writes, so that later batches stay in memory.
                     disk.inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
                 }
-                let appended = append_wait(&log, &batch(i, &[20; 5]), Ack::Appended).await;
+                let appended = append_and_flush(&log, &batch(i, &[20; 5]), Ack::Appended).await;
                 times.push(appended.base_timestamp);
             }
             if flushed == 100 {
@@ -88,7 +88,7 @@ fn poll_start_positions_resolve_the_same_in_memory_and_on_disk() {
                 let log = log.clone();
                 async move {
                     let got = poll(&log, from, 1, 1).await.unwrap();
-                    got.next.checked_sub(u64::from(got.messages)).filter(|_| got.messages > 0)
+                    got.next_offset.checked_sub(u64::from(got.message_count)).filter(|_| got.message_count > 0)
                 }
             };
             assert_eq!(first(From::First).await, Some(0));
@@ -114,10 +114,10 @@ fn a_poll_from_the_middle_of_a_batch_returns_a_valid_batch() {
     run(4, |platform| async move {
         for (cache_bytes, flush) in [(1 << 20, false), (1 << 20, true), (0, true)] {
             let limits = SharedLimits { cache_bytes, ..SharedLimits::default() };
-            let (log, _) = open_with_limits(&platform, small_segments(), limits).await.unwrap();
+            let (log, _) = open_with_limits(&platform, small_segment_config(), limits).await.unwrap();
             let bytes = batch(1, &[300, 0, 5_000, 40, 7]);
-            let appended = append_wait(&log, &bytes, Ack::Written).await;
-            let tail = append_wait(&log, &batch(2, &[3_000; 2]), Ack::Appended).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Written).await;
+            let tail = append_and_flush(&log, &batch(2, &[3_000; 2]), Ack::Appended).await;
             if flush {
                 log.flush(Ack::Durable).await.unwrap();
             }
@@ -125,11 +125,11 @@ fn a_poll_from_the_middle_of_a_batch_returns_a_valid_batch() {
                 for count in 1..=6_u32 {
                     let start = appended.base_offset + from;
                     let got = poll(&log, From::Offset(start), count, usize::MAX).await.unwrap();
-                    assert_eq!(got.messages, count.min(7 - from as u32));
+                    assert_eq!(got.message_count, count.min(7 - from as u32));
                     let batches = got.batches();
                     assert_eq!(batches[0].first_offset(), start);
                     let frames: Vec<_> = batches.iter().flat_map(|b| b.frames()).collect();
-                    assert_eq!(frames.len(), got.messages as usize);
+                    assert_eq!(frames.len(), got.message_count as usize);
                     assert_eq!(batches[0].header().base_timestamp, appended.base_timestamp);
                 }
             }
@@ -142,19 +142,19 @@ fn a_poll_from_the_middle_of_a_batch_returns_a_valid_batch() {
 #[test]
 fn a_batch_larger_than_a_segment_is_stored_and_polled_whole() {
     run(5, |platform| async move {
-        let log = open(&platform, small_segments()).await;
-        let mut model = Model::default();
+        let log = open(&platform, small_segment_config()).await;
+        let mut model = LogModel::default();
         for (tag, len) in [(1, 10), (2, 3 << 20), (3, 10), (4, 1 << 20), (5, 10)] {
             let bytes = batch(tag, &[len]);
-            let appended = append_wait(&log, &bytes, Ack::Durable).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             model.push(bytes, appended);
         }
-        model.check_all(&log, &mut Rng::new(5)).await;
+        model.assert_matches(&log, &mut Rng::new(5)).await;
         let got = poll(&log, From::Offset(1), 1, 1).await.unwrap();
         assert_eq!(got.bytes.len(), 256 + 48 + (3 << 20), "one batch at least, however long");
         log.close().await.unwrap();
-        let log = open(&platform, small_segments()).await;
-        model.check_all(&log, &mut Rng::new(6)).await;
+        let log = open(&platform, small_segment_config()).await;
+        model.assert_matches(&log, &mut Rng::new(6)).await;
     });
 }
 
@@ -187,7 +187,7 @@ fn buffered_appends_are_written_at_the_time_count_and_size_thresholds() {
 fn a_durable_flush_syncs_previously_written_data() {
     run(7, |platform| async move {
         let log = open(&platform, LogConfig::default()).await;
-        append_wait(&log, &batch(1, &[10]), Ack::Written).await;
+        append_and_flush(&log, &batch(1, &[10]), Ack::Written).await;
         let syncs = platform.disk().count(IoOp::Sync);
         log.flush(Ack::Durable).await.unwrap();
         assert!(platform.disk().count(IoOp::Sync) > syncs, "nothing to write, but to sync");
@@ -199,7 +199,7 @@ fn a_durable_flush_syncs_previously_written_data() {
 fn durable_appends_share_syncs_and_rewrite_the_partial_last_block() {
     run(8, |platform| async move {
         let log = open(&platform, LogConfig::default()).await;
-        append_wait(&log, &batch(0, &[10]), Ack::Durable).await;
+        append_and_flush(&log, &batch(0, &[10]), Ack::Durable).await;
         let before = log.stats();
         let replies: Vec<_> =
             (1..=64).map(|tag| append(&log, &batch(tag, &[100]), Ack::Durable)).collect();
@@ -212,14 +212,14 @@ fn durable_appends_share_syncs_and_rewrite_the_partial_last_block() {
 }
 
 #[test]
-fn large_batches_are_not_copied_again_while_the_disk_keeps_up() {
+fn large_batches_carry_over_less_than_a_block_each_between_write_buffers() {
     for messages in [100, 1000] {
         for ack in [Ack::Appended, Ack::Written, Ack::Durable] {
             run(8, move |platform| async move {
                 let log = open(&platform, LogConfig::default()).await;
                 let sent = batch(0, &vec![1000; messages]);
                 for _ in 0..10 {
-                    append_wait(&log, &sent, ack).await;
+                    append_and_flush(&log, &sent, ack).await;
                 }
                 log.flush(Ack::Written).await.unwrap();
                 let carried = log.stats().bytes_carried;
@@ -236,12 +236,12 @@ fn enforce_fsync_delays_acknowledgement_and_visibility_until_data_is_durable() {
         let log = open(&platform, config).await;
         let reply = append(&log, &batch(1, &[10]), Ack::Appended);
         assert!(reply.get().is_none(), "appended is not enough");
-        assert_eq!(poll(&log, From::First, 10, 1000).await.unwrap().messages, 0);
+        assert_eq!(poll(&log, From::First, 10, 1000).await.unwrap().message_count, 0);
         let changed = log.changed();
         changed.await;
         assert_eq!(log.watermarks().durable(), 1);
         assert!(reply.ok().is_some());
-        assert_eq!(poll(&log, From::First, 10, 1000).await.unwrap().messages, 1);
+        assert_eq!(poll(&log, From::First, 10, 1000).await.unwrap().message_count, 1);
         assert!(log.stats().bytes_zeroed > 0, "blocks are written before the tail reaches them");
     });
 }
@@ -249,7 +249,7 @@ fn enforce_fsync_delays_acknowledgement_and_visibility_until_data_is_durable() {
 #[test]
 fn a_close_leaves_unpadded_segments_and_matching_indexes() {
     run(10, |platform| async move {
-        let log = open(&platform, small_segments()).await;
+        let log = open(&platform, small_segment_config()).await;
         let mut rng = Rng::new(10);
         for _ in 0..200 {
             append(&log, &random_batch(&mut rng, 40_000), Ack::Appended);
@@ -296,7 +296,7 @@ fn a_close_leaves_unpadded_segments_and_matching_indexes() {
 #[test]
 fn reopening_and_closing_leaves_segments_and_indexes_unchanged() {
     run(11, |platform| async move {
-        let log = open(&platform, small_segments()).await;
+        let log = open(&platform, small_segment_config()).await;
         let mut rng = Rng::new(11);
         // The batches are much smaller than the index step, so most of them, including the last
         // few, have no index entry.
@@ -311,7 +311,7 @@ fn reopening_and_closing_leaves_segments_and_indexes_unchanged() {
         };
         let before = snapshot(&platform);
         for _ in 0..5 {
-            open(&platform, small_segments()).await.close().await.unwrap();
+            open(&platform, small_segment_config()).await.close().await.unwrap();
         }
         assert!(before == snapshot(&platform), "logs and indexes are the same bytes");
     });
@@ -321,9 +321,9 @@ fn reopening_and_closing_leaves_segments_and_indexes_unchanged() {
 fn a_full_buffer_pool_loses_no_appends() {
     run(12, |platform| async move {
         platform.disk().buffers().set_limit(96 << 10);
-        let log = open(&platform, small_segments()).await;
+        let log = open(&platform, small_segment_config()).await;
         let mut rng = Rng::new(12);
-        let mut model = Model::default();
+        let mut model = LogModel::default();
         let mut waiting = Vec::new();
         for _ in 0..60 {
             let bytes = random_batch(&mut rng, 60_000);
@@ -333,7 +333,7 @@ fn a_full_buffer_pool_loses_no_appends() {
         for (bytes, reply) in waiting {
             model.push(bytes, reply.ok().unwrap());
         }
-        model.check_all(&log, &mut rng).await;
+        model.assert_matches(&log, &mut rng).await;
     });
 }
 
@@ -342,23 +342,23 @@ fn a_batch_larger_than_the_buffer_pool_is_written_in_parts() {
     run(15, |platform| async move {
         platform.disk().buffers().set_limit(64 << 10);
         let log = open(&platform, LogConfig::default()).await;
-        let mut model = Model::default();
+        let mut model = LogModel::default();
         for (tag, len) in [(1, 100), (2, 2 << 20), (3, 100), (4, 300 << 10)] {
             let bytes = batch(tag, &[len]);
             let reply = append(&log, &bytes, Ack::Appended);
             while reply.get().is_none() {
                 let end = log.readable_end();
                 let got = poll(&log, From::Last(1), 1, 1).await.unwrap();
-                assert_eq!(got.messages > 0, end > 0, "what polls may see can be served");
+                assert_eq!(got.message_count > 0, end > 0, "what polls may see can be served");
                 platform.clock().sleep(Duration::from_micros(100)).await;
             }
             model.push(bytes, reply.ok().unwrap());
             let end = log.readable_end();
-            assert_eq!(poll(&log, From::Last(1), 1, 1).await.unwrap().next, end);
+            assert_eq!(poll(&log, From::Last(1), 1, 1).await.unwrap().next_offset, end);
         }
         log.flush(Ack::Written).await.unwrap();
         platform.disk().buffers().set_limit(64 << 20);
-        model.check_all(&log, &mut Rng::new(15)).await;
+        model.assert_matches(&log, &mut Rng::new(15)).await;
     });
 }
 
@@ -367,7 +367,7 @@ fn an_append_waits_while_the_clock_exceeds_the_timestamp_upper_bound() {
     let sim = Sim::new(13);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        append_wait(&log, &batch(1, &[10]), Ack::Appended).await;
+        append_and_flush(&log, &batch(1, &[10]), Ack::Appended).await;
         assert_eq!(log.stats().stalls, 0);
         sim.clock().hold_ceiling(true);
         let ceiling = sim.clock().ceiling_us();

@@ -15,17 +15,17 @@ fn the_index_is_stored_by_one_task_at_a_time() {
     for (seed, how) in ["seal", "close"].into_iter().enumerate() {
         let sim = Sim::new(seed as u64);
         let end = sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
-            append_wait(&log, &batch(1, &[400_000]), Ack::Durable).await;
+            let log = open(sim.platform(), small_segment_config()).await;
+            append_and_flush(&log, &batch(1, &[400_000]), Ack::Durable).await;
             let slow = Fault::delay(Duration::from_millis(300)).of(IoOp::Write).on(".index");
             sim.disk().inject(slow);
             sim.clock().sleep(Duration::from_millis(1_010)).await;
             // The timer that stores the durable mark has fired, and its index write is now in
             // flight.
-            append_wait(&log, &batch(2, &[400_000]), Ack::Durable).await;
+            append_and_flush(&log, &batch(2, &[400_000]), Ack::Durable).await;
             if how == "seal" {
-                append_wait(&log, &batch(3, &[400_000]), Ack::Durable).await;
-                append_wait(&log, &batch(4, &[100]), Ack::Durable).await;
+                append_and_flush(&log, &batch(3, &[400_000]), Ack::Durable).await;
+                append_and_flush(&log, &batch(4, &[100]), Ack::Durable).await;
             }
             log.close().await.unwrap();
             log.watermarks().appended()
@@ -36,7 +36,7 @@ fn the_index_is_stored_by_one_task_at_a_time() {
             assert_eq!(sim.disk().contents(index_file(3)).unwrap().len(), 24, "the next one's");
         }
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             assert_eq!(log.watermarks().appended(), end);
         });
     }
@@ -49,7 +49,7 @@ fn closing_a_poisoned_partition_waits_for_its_in_flight_io() {
         let sim = Sim::new(seed as u64);
         sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
-            append_wait(&log, &batch(0, &[700_000]), Ack::Written).await;
+            append_and_flush(&log, &batch(0, &[700_000]), Ack::Written).await;
             let delay = Fault::delay(Duration::from_millis(500)).of(slow).on(".log");
             sim.disk().inject(delay);
             append(&log, &batch(1, &[10]), Ack::Durable);
@@ -72,7 +72,7 @@ fn closing_a_poisoned_partition_waits_for_its_manifest_write() {
     let sim = Sim::new(3);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+        append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         sim.disk().inject(Fault::delay(Duration::from_secs(2)).of(IoOp::Write).on("manifest"));
         sim.clock().sleep(Duration::from_millis(1_100)).await;
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
@@ -82,7 +82,7 @@ fn closing_a_poisoned_partition_waits_for_its_manifest_write() {
         // The reopened partition writes to the same manifest file, so it would race with a manifest
         // write that the close had left in flight.
         let log = open(sim.platform(), LogConfig::default()).await;
-        append_wait(&log, &batch(3, &[10]), Ack::Durable).await;
+        append_and_flush(&log, &batch(3, &[10]), Ack::Durable).await;
         log.close().await.unwrap();
         sim.clock().sleep(Duration::from_secs(3)).await;
     });
@@ -93,17 +93,17 @@ fn manifest_and_index_are_stored_when_the_cache_fills_the_buffer_pool() {
     let sim = Sim::new(5);
     sim.run(async {
         sim.disk().buffers().set_limit(64 << 10);
-        let log = open(sim.platform(), small_segments()).await;
-        let mut model = Model::default();
+        let log = open(sim.platform(), small_segment_config()).await;
+        let mut model = LogModel::default();
         for tag in 0..40 {
             let bytes = batch(tag, &[60_000]);
-            let appended = append_wait(&log, &bytes, Ack::Durable).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             model.push(bytes, appended);
         }
         log.close().await.expect("the cache gives way to the mark");
-        let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+        let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(report.recovered_batches, 0);
-        model.check_all(&log, &mut Rng::new(5)).await;
+        model.assert_matches(&log, &mut Rng::new(5)).await;
         assert!(sim.disk().contents(index_file(0)).unwrap().len() > 24 * 10);
     });
 }
@@ -112,8 +112,8 @@ fn manifest_and_index_are_stored_when_the_cache_fills_the_buffer_pool() {
 fn an_append_after_a_segment_roll_does_not_wait_for_the_manifest() {
     let sim = Sim::new(6);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        append_wait(&log, &batch(1, &[1 << 20]), Ack::Written).await;
+        let log = open(sim.platform(), small_segment_config()).await;
+        append_and_flush(&log, &batch(1, &[1 << 20]), Ack::Written).await;
         sim.clock().sleep(Duration::from_millis(100)).await;
         sim.disk().inject(Fault::stall().of(IoOp::Write).on("manifest").for_ever());
         let reply = append(&log, &batch(2, &[10]), Ack::Written);
@@ -127,8 +127,8 @@ fn an_append_after_a_segment_roll_does_not_wait_for_the_manifest() {
 fn tasks_do_not_pile_up_while_a_manifest_write_hangs() {
     let sim = Sim::new(7);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        append_wait(&log, &batch(0, &[1 << 20]), Ack::Durable).await;
+        let log = open(sim.platform(), small_segment_config()).await;
+        append_and_flush(&log, &batch(0, &[1 << 20]), Ack::Durable).await;
         sim.disk().inject(Fault::stall().of(IoOp::Write).on("manifest").for_ever());
         // The stored durable mark lags by a whole segment, so every sync requests an immediate
         // manifest write.

@@ -8,25 +8,25 @@ use corelog_io::Clock;
 use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, AppendError, Appended, From, LogConfig, SharedLimits};
 
-fn config() -> LogConfig {
-    LogConfig { index_step: 4096, ..small_segments() }
+fn dense_index_config() -> LogConfig {
+    LogConfig { index_step: 4096, ..small_segment_config() }
 }
 
 /// Creates a log of one batch at offset `first`, as if taken over from a long-running server.
-fn create_log_starting_at(sim: &Sim, first: u64) -> Model {
+fn create_log_starting_at(sim: &Sim, first: u64) -> LogModel {
     let bytes = batch(1, &[100]);
     let appended = Appended { base_offset: first, base_timestamp: 5_000, message_count: 1 };
-    let stored = as_stored(&bytes, PARTITION, first, appended.base_timestamp);
+    let stored = stamp_batch_header(&bytes, PARTITION_ID, first, appended.base_timestamp);
     sim.disk().put(log_file(first), &stored).unwrap();
-    Model { batches: vec![(bytes, appended)] }
+    LogModel { batches: vec![(bytes, appended)] }
 }
 
 async fn open_without_cache(sim: &Sim) -> Log {
     let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
-    open_with_limits(sim.platform(), config(), limits).await.unwrap().0
+    open_with_limits(sim.platform(), dense_index_config(), limits).await.unwrap().0
 }
 
-async fn check_lookups(log: &Log, model: &Model, rng: &mut Rng) {
+async fn check_lookups(log: &Log, model: &LogModel, rng: &mut Rng) {
     for (bytes, appended) in &model.batches {
         let poll_starts =
             [From::Offset(appended.base_offset), From::Timestamp(appended.base_timestamp)];
@@ -35,13 +35,13 @@ async fn check_lookups(log: &Log, model: &Model, rng: &mut Rng) {
             assert_same_batch(&got.batches()[0], bytes, *appended);
         }
     }
-    let (end, last) = (model.end(), model.batches.last().unwrap().1);
+    let (end, last) = (model.end_offset(), model.batches.last().unwrap().1);
     let got = poll(log, From::Last(last.message_count), u32::MAX, 1 << 20).await.unwrap();
-    assert_eq!((got.batches()[0].first_offset(), got.next), (last.base_offset, end));
-    assert_eq!(poll(log, From::Offset(end), 9, 9).await.unwrap().messages, 0);
+    assert_eq!((got.batches()[0].first_offset(), got.next_offset), (last.base_offset, end));
+    assert_eq!(poll(log, From::Offset(end), 9, 9).await.unwrap().message_count, 0);
     let late = From::Timestamp(last.base_timestamp + 1);
-    assert_eq!(poll(log, late, 9, 9).await.unwrap().messages, 0);
-    model.check_all(log, rng).await;
+    assert_eq!(poll(log, late, 9, 9).await.unwrap().message_count, 0);
+    model.assert_matches(log, rng).await;
 }
 
 #[test]
@@ -55,12 +55,12 @@ fn every_lookup_works_for_any_first_offset() {
             let log = open_without_cache(&sim).await;
             for tag in 0..200 {
                 let bytes = batch(tag, &[2_000; 4]);
-                model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Appended).await);
+                model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Appended).await);
             }
             check_lookups(&log, &model, &mut rng).await;
             log.close().await.unwrap();
         });
-        assert_eq!(model.end(), first + 801);
+        assert_eq!(model.end_offset(), first + 801);
         assert!(segment_offsets(&sim).len() > 1, "segments were rolled");
         let segments = segment_offsets(&sim);
         for round in 0..2 {
@@ -92,7 +92,7 @@ fn appends_are_refused_when_offsets_are_exhausted() {
                 let fits = if round == 0 { batches } else { 0 };
                 for tag in 0..fits {
                     let bytes = batch(tag, &vec![10; count as usize]);
-                    model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+                    model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
                 }
                 let bytes = batch(9, &vec![10; count as usize]);
                 let refused = append(&log, &bytes, Ack::Appended);
@@ -101,7 +101,7 @@ fn appends_are_refused_when_offsets_are_exhausted() {
                 let AppendError::OffsetsExhausted { next_offset } = refused else {
                     panic!("{refused}");
                 };
-                assert_eq!(next_offset, model.end());
+                assert_eq!(next_offset, model.end_offset());
                 assert!(log.fault().is_none(), "a refusal, not a fault");
                 check_lookups(&log, &model, &mut Rng::new(count)).await;
             });

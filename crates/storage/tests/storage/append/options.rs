@@ -7,10 +7,10 @@ use crate::common::*;
 use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, From, LogConfig, Retention, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
-const HEADER_BYTES: usize = 256 + 48;
+const BATCH_OVERHEAD_BYTES: usize = 256 + 48;
 const SEGMENT_LEN: usize = SEGMENT_BYTES_MIN as usize;
 
-fn one_of<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
+fn choose_random<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
     list[rng.index(list.len())]
 }
 
@@ -18,16 +18,16 @@ fn one_of<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
 /// inside it.
 fn random_config(rng: &mut Rng) -> LogConfig {
     LogConfig {
-        segment_bytes: one_of(
+        segment_bytes: choose_random(
             rng,
             &[SEGMENT_BYTES_MIN, SEGMENT_BYTES_MIN + 512, 3 << 20, SEGMENT_BYTES_MAX, 0, 1 << 31],
         ),
         enforce_fsync: rng.chance(1, 2),
-        messages_required_to_save: one_of(rng, &[1, 2, 1_024, 16_777_216, 0, u32::MAX]),
-        size_of_messages_required_to_save: one_of(rng, &[1, 511, 4_097, 1 << 20, 1 << 30, 0]),
+        messages_required_to_save: choose_random(rng, &[1, 2, 1_024, 16_777_216, 0, u32::MAX]),
+        size_of_messages_required_to_save: choose_random(rng, &[1, 511, 4_097, 1 << 20, 1 << 30, 0]),
         preallocate_segments: rng.chance(1, 4),
-        flush_after: Duration::from_micros(one_of(rng, &[1, 5_000, 60_000_000, 0])),
-        index_step: one_of(rng, &[4 << 10, 5_000, 64 << 10, 1 << 30, 1]),
+        flush_after: Duration::from_micros(choose_random(rng, &[1, 5_000, 60_000_000, 0])),
+        index_step: choose_random(rng, &[4 << 10, 5_000, 64 << 10, 1 << 30, 1]),
         verify_reads: rng.chance(3, 4),
     }
 }
@@ -36,23 +36,23 @@ fn random_config(rng: &mut Rng) -> LogConfig {
 fn check_config_works(config: &LogConfig, seed: u64) {
     let sim = Sim::new(seed);
     let mut rng = Rng::new(seed);
-    let mut model = Model::default();
+    let mut model = LogModel::default();
     sim.run(async {
         let log = open(sim.platform(), config.clone()).await;
         for tag in 0..12 {
             let payload =
-                one_of(&mut rng, &[1, 4_096 - HEADER_BYTES, 300_000, SEGMENT_LEN - HEADER_BYTES]);
+                choose_random(&mut rng, &[1, 4_096 - BATCH_OVERHEAD_BYTES, 300_000, SEGMENT_LEN - BATCH_OVERHEAD_BYTES]);
             let bytes = batch(tag, &[payload]);
-            let appended = append_wait(&log, &bytes, Ack::Durable).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             model.push(bytes, appended);
         }
-        model.check_all(&log, &mut rng).await;
+        model.assert_matches(&log, &mut rng).await;
     });
     sim.disk().power_cut(seed);
     sim.run(async {
         let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
         assert!(report.damage.is_empty(), "seed {seed}, {config:?}: {report:?}");
-        model.check_all(&log, &mut rng).await;
+        model.assert_matches(&log, &mut rng).await;
         let all = Retention { sealed_bytes: Some(0), ..Retention::default() };
         let start = log.retain(all).await.unwrap().start;
         let got = poll(&log, From::First, 1, 1).await.unwrap();
@@ -88,17 +88,17 @@ fn batches_as_long_as_a_segment_or_longer_are_not_split() {
     for preallocate_segments in [false, true] {
         for len in [SEGMENT_LEN - 1, SEGMENT_LEN, SEGMENT_LEN + 1, 3 * SEGMENT_LEN + 5] {
             let sim = Sim::new(len as u64);
-            let config = LogConfig { preallocate_segments, ..small_segments() };
-            let mut model = Model::default();
+            let config = LogConfig { preallocate_segments, ..small_segment_config() };
+            let mut model = LogModel::default();
             sim.run(async {
                 let log = open(sim.platform(), config.clone()).await;
                 for tag in 0..6 {
-                    let bytes = batch(tag, &[len - HEADER_BYTES]);
+                    let bytes = batch(tag, &[len - BATCH_OVERHEAD_BYTES]);
                     assert_eq!(bytes.len(), len);
-                    let appended = append_wait(&log, &bytes, Ack::Durable).await;
+                    let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
                     model.push(bytes, appended);
                 }
-                model.check_all(&log, &mut Rng::new(1)).await;
+                model.assert_matches(&log, &mut Rng::new(1)).await;
             });
             // A segment that is one byte short of its size accepts one more batch.
             let step = if len < SEGMENT_LEN { 2 } else { 1 };
@@ -111,14 +111,14 @@ fn batches_as_long_as_a_segment_or_longer_are_not_split() {
             sim.run(async {
                 let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
                 assert!(report.damage.is_empty(), "{what}: {report:?}");
-                model.check_all(&log, &mut Rng::new(2)).await;
+                model.assert_matches(&log, &mut Rng::new(2)).await;
                 // The size of a sealed segment counts only its batches, not preallocated space.
                 let budget = Some((len * step) as u64);
                 let rule = Retention { sealed_bytes: budget, ..Retention::default() };
                 log.retain(rule).await.unwrap();
                 let sealed: u64 = log.sealed_segments().await.iter().filter_map(|s| s.bytes).sum();
                 assert_eq!(Some(sealed), budget, "{what}");
-                assert_eq!(append_wait(&log, &batch(9, &[1]), Ack::Durable).await.base_offset, 6);
+                assert_eq!(append_and_flush(&log, &batch(9, &[1]), Ack::Durable).await.base_offset, 6);
                 log.close().await.unwrap();
             });
         }

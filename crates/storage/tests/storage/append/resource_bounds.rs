@@ -11,7 +11,7 @@ use corelog_storage::{Ack, From, LogConfig, Partition, Place, Shared, SharedLimi
 fn sim_with_segments(count: u64) -> Sim {
     let sim = Sim::new(count);
     for offset in 0..count {
-        let stored = as_stored(&batch(offset, &[100]), PARTITION, offset, 5_000 + offset);
+        let stored = stamp_batch_header(&batch(offset, &[100]), PARTITION_ID, offset, 5_000 + offset);
         sim.disk().put(log_file(offset), &stored).unwrap();
     }
     sim
@@ -28,19 +28,19 @@ fn handles_do_not_grow_with_the_number_of_segments() {
         let mut next = 0;
         while next < 5_000 {
             let got = poll(&log, From::Offset(next), 100, 1 << 20).await.unwrap();
-            assert!(got.next > next);
-            next = got.next;
+            assert!(got.next_offset > next);
+            next = got.next_offset;
             let open = sim.disk().open_files();
             assert!(open <= 40 + 2, "{open} files are open at {next}");
         }
         let mut rng = Rng::new(1);
         for _ in 0..300 {
             let time = From::Timestamp(5_000 + rng.below(5_000));
-            assert_eq!(poll(&log, time, 1, 1).await.unwrap().messages, 1);
+            assert_eq!(poll(&log, time, 1, 1).await.unwrap().message_count, 1);
             assert!(sim.disk().open_files() <= 42, "{}", sim.disk().open_files());
         }
         assert!(sim.disk().open_files() > 30, "as many as are allowed are kept");
-        append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+        append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         log.close().await.unwrap();
     });
     assert_eq!(sim.disk().open_files(), 0);
@@ -53,7 +53,7 @@ fn a_descriptor_shortage_returns_errors_and_damages_nothing() {
     let sim = sim_with_segments(100);
     for max in 0..8 {
         sim.disk().set_open_files_max(max);
-        let opened = sim.run(try_open(sim.platform(), small_segments()));
+        let opened = sim.run(try_open(sim.platform(), small_segment_config()));
         if let Ok((log, _)) = opened {
             sim.run(async {
                 for offset in 0..100 {
@@ -63,7 +63,7 @@ fn a_descriptor_shortage_returns_errors_and_damages_nothing() {
                         error.source.raw_os_error() == Some(24)
                     };
                     assert!(
-                        got.as_ref().is_ok_and(|got| got.next == offset + 1)
+                        got.as_ref().is_ok_and(|got| got.next_offset == offset + 1)
                             || got.as_ref().is_err_and(is_limit),
                         "{max}: {got:?}"
                     );
@@ -76,12 +76,12 @@ fn a_descriptor_shortage_returns_errors_and_damages_nothing() {
     }
     sim.disk().set_open_files_max(usize::MAX);
     sim.run(async {
-        let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+        let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(report.damage, []);
         for offset in 0..100 {
-            assert_eq!(poll(&log, From::Offset(offset), 1, 1).await.unwrap().next, offset + 1);
+            assert_eq!(poll(&log, From::Offset(offset), 1, 1).await.unwrap().next_offset, offset + 1);
         }
-        let appended = append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+        let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         assert_eq!(appended.base_offset, 100);
     });
 }
@@ -93,12 +93,12 @@ fn cached_read_handles_are_closed_when_descriptors_run_out() {
     let sim = sim_with_segments(100);
     sim.run(async {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let opened = Log::open(shared.clone(), default_place(), small_segments()).await;
+        let opened = Log::open(shared.clone(), default_location(), small_segment_config()).await;
         let (log, _) = opened.unwrap();
         let fill = async |offsets: std::ops::Range<u64>| {
             for offset in offsets {
                 let got = poll(&log, From::Offset(offset), 1, 1).await.unwrap();
-                assert_eq!(got.next, offset + 1);
+                assert_eq!(got.next_offset, offset + 1);
             }
         };
         fill(0..30).await;
@@ -112,12 +112,12 @@ fn cached_read_handles_are_closed_when_descriptors_run_out() {
 
         for tag in 0..30 {
             fill(0..30).await;
-            append_wait(&log, &batch(tag, &[100_000]), Ack::Durable).await;
+            append_and_flush(&log, &batch(tag, &[100_000]), Ack::Durable).await;
         }
         assert!(log.stats().segments > 101, "it rolled: {:?}", log.stats());
         fill(0..30).await;
-        let other = Place { dir: default_place().dir.join("other"), ..default_place() };
-        let (other, report) = Log::open(shared.clone(), other, small_segments()).await.unwrap();
+        let other = Place { dir: default_location().dir.join("other"), ..default_location() };
+        let (other, report) = Log::open(shared.clone(), other, small_segment_config()).await.unwrap();
         assert!(report.created && report.damage.is_empty(), "{report:?}");
         fill(0..30).await;
         other.close().await.unwrap();
@@ -136,11 +136,11 @@ fn readers_at_the_tail_are_served_mostly_from_memory() {
         let mut at = [0_u64; 2];
         for tag in 0..500 {
             let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
-            append_wait(&log, &random_batch(&mut rng, 100_000), ack).await;
+            append_and_flush(&log, &random_batch(&mut rng, 100_000), ack).await;
             for (reader, next) in at.iter_mut().enumerate() {
                 if (tag + reader) % (1 + reader * 7) == 0 {
                     while *next < log.readable_end() {
-                        *next = poll(&log, From::Offset(*next), 100, 1 << 20).await.unwrap().next;
+                        *next = poll(&log, From::Offset(*next), 100, 1 << 20).await.unwrap().next_offset;
                     }
                 }
             }
@@ -170,9 +170,9 @@ fn buffers_stay_within_the_limits_whatever_the_number_of_partitions() {
             let shared = Shared::new(sim.platform().clone(), limits.clone());
             let mut logs = Vec::new();
             for partition in 0..count {
-                let dir = default_place().dir.with_file_name(partition.to_string());
-                let place = Place { dir, partition_id: partition as u32, ..default_place() };
-                let config = LogConfig { flush_after: Duration::from_secs(60), ..small_segments() };
+                let dir = default_location().dir.with_file_name(partition.to_string());
+                let place = Place { dir, partition_id: partition as u32, ..default_location() };
+                let config = LogConfig { flush_after: Duration::from_secs(60), ..small_segment_config() };
                 let opened = Partition::open(shared.clone(), place, config).await;
                 let (log, _): (Log, _) = opened.unwrap();
                 logs.push(log);
@@ -220,7 +220,7 @@ fn recovery_of_the_largest_batch_releases_its_buffers() {
         assert!(sim.disk().bytes(IoOp::Read) - before < 4 * largest as u64);
         let (written, read) = (sim.disk().buffers().used(), sim.disk().read_bytes_held());
         assert!(written + read <= 1 << 20, "{written} and {read} bytes are held");
-        model.check_all(&log, &mut Rng::new(5)).await;
+        model.assert_matches(&log, &mut Rng::new(5)).await;
         sim.clock().sleep(Duration::from_secs(1)).await;
         let read = sim.disk().read_bytes_held();
         assert!(read <= 32 << 20, "{read} bytes are held after it was read: within the cache");

@@ -71,8 +71,8 @@ fn the_end_offset_does_not_move_back_when_segment_creation_lacks_space() {
             assert!(!report.read_only);
             let now = log.watermarks().appended();
             assert!(now >= end, "closed {close}: {now} < {end}, {report:?}");
-            append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
-            assert!(poll(&log, From::Offset(0), 9, 1).await.unwrap().messages > 0);
+            append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
+            assert!(poll(&log, From::Offset(0), 9, 1).await.unwrap().message_count > 0);
             log.close().await.unwrap();
         });
     }

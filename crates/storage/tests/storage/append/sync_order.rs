@@ -16,7 +16,7 @@ fn is_segment_event(event: &Event) -> bool {
 #[test]
 fn recovered_batches_are_synced_before_they_are_served_or_marked_durable() {
     for enforce_fsync in [false, true] {
-        let config = LogConfig { enforce_fsync, ..small_segments() };
+        let config = LogConfig { enforce_fsync, ..small_segment_config() };
         let sim = Sim::new(1);
         let model = fill_and_kill(&sim, config.clone(), &[600_000, 700_000, 800_000, 30, 40]);
         assert!(segment_offsets(&sim).len() > 1);
@@ -44,10 +44,10 @@ fn recovered_batches_are_synced_before_they_are_served_or_marked_durable() {
                 let other = Sim::from_image(seed, &sim.disk().image_of_power_cut(seed));
                 other.run(async {
                     let log = open(other.platform(), config.clone()).await;
-                    model.check_all(&log, &mut Rng::new(seed)).await;
+                    model.assert_matches(&log, &mut Rng::new(seed)).await;
                 });
             }
-            model.check_all(&log, &mut Rng::new(1)).await;
+            model.assert_matches(&log, &mut Rng::new(1)).await;
         });
     }
 }
@@ -67,7 +67,7 @@ fn a_durable_acknowledgement_waits_until_all_earlier_bytes_are_synced() {
             }
         }
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             let mut waiting = Vec::new();
             for tag in 0..40 {
                 let bytes = random_batch(&mut rng, 200_000);

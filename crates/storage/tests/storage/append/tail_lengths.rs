@@ -6,11 +6,11 @@ use corelog_format::{Expect, Step, scan};
 use corelog_io::sim::{Rng, Sim};
 use corelog_io::{BLOCK, align_up};
 use corelog_storage::{Ack, LogConfig};
-use corelog_testkit::campaign_cases;
+use corelog_testkit::sampled_or_all_cases;
 
 /// Returns the position at which an external reader finds the end of the batches. Panics unless
 /// only zeros follow.
-fn end_of_batches(bytes: &[u8]) -> u64 {
+fn batches_end_position(bytes: &[u8]) -> u64 {
     for step in scan(bytes, 0, Expect::default()) {
         match step {
             Step::Batch { .. } => {}
@@ -26,19 +26,19 @@ fn a_scan_finds_the_end_of_the_data_for_every_batch_length() {
     let config = LogConfig::default;
     // Append two batches and vary the length of the first. The second then begins at every position
     // in a block, with and without sharing the block with the first.
-    for size in campaign_cases(1..=8193, 7) {
+    for size in sampled_or_all_cases(1..=8193, 7) {
         let sim = Sim::new(size as u64);
-        let mut model = Model::default();
+        let mut model = LogModel::default();
         sim.run(async {
             let log = open(sim.platform(), config()).await;
             for (tag, len) in [(1, size), (2, 30)] {
                 let bytes = batch(tag, &[len]);
-                model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+                model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
                 let end = *batch_positions(&model).last().unwrap();
                 // Check the file as a concurrent reader sees it, and as it would be after a power
                 // cut now.
                 let file = sim.disk().contents(log_file(0)).unwrap();
-                assert_eq!(end_of_batches(&file), end, "size {size}");
+                assert_eq!(batches_end_position(&file), end, "size {size}");
                 assert!(file.len() as u64 >= align_up(end), "whole blocks are written");
                 let durable = sim.disk().durable_contents(log_file(0)).unwrap();
                 assert!(durable[..end as usize] == file[..end as usize], "size {size}");
@@ -51,7 +51,7 @@ fn a_scan_finds_the_end_of_the_data_for_every_batch_length() {
         sim.run(async {
             let log = open(sim.platform(), config()).await;
             assert_eq!(log.watermarks().appended(), 2);
-            model.check_all(&log, &mut Rng::new(1)).await;
+            model.assert_matches(&log, &mut Rng::new(1)).await;
             log.close().await.unwrap();
         });
     }
@@ -67,12 +67,12 @@ fn durable_bytes_survive_a_torn_rewrite_of_their_block() {
             let config = LogConfig { enforce_fsync, ..LogConfig::default() };
             let sim = Sim::new(seed);
             let mut rng = Rng::new(seed);
-            let mut model = Model::default();
+            let mut model = LogModel::default();
             let log = sim.run(async {
                 let log = open(sim.platform(), config.clone()).await;
                 for tag in 0..rng.between(1, 4) {
                     let bytes = batch(tag, &[rng.below(1_200) as usize]);
-                    model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+                    model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
                 }
                 log
             });
@@ -92,23 +92,23 @@ fn durable_bytes_survive_a_torn_rewrite_of_their_block() {
                 let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
                 assert_eq!(report.damage, [], "seed {seed}");
                 let all = log.watermarks().appended();
-                assert!(all >= model.end() && all <= model.end() + 1, "seed {seed}: {all}");
-                assert!(reply.ok().is_none() || all > model.end(), "seed {seed}: answered");
-                kept[usize::from(all > model.end())] += 1;
-                model.add_unacknowledged(&log).await;
-                model.check_all(&log, &mut Rng::new(seed)).await;
+                assert!(all >= model.end_offset() && all <= model.end_offset() + 1, "seed {seed}: {all}");
+                assert!(reply.ok().is_none() || all > model.end_offset(), "seed {seed}: answered");
+                kept[usize::from(all > model.end_offset())] += 1;
+                model.add_unacknowledged_batches(&log).await;
+                model.assert_matches(&log, &mut Rng::new(seed)).await;
                 // This append rewrites the tail block again, now after recovery.
                 let bytes = batch(7, &[30]);
-                let appended = append_wait(&log, &bytes, Ack::Durable).await;
+                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
                 assert_eq!(appended.base_offset, all);
                 model.push(bytes, appended);
-                model.check_all(&log, &mut Rng::new(seed)).await;
+                model.assert_matches(&log, &mut Rng::new(seed)).await;
             });
             sim.disk().power_cut(seed);
             sim.run(async {
                 let log = open(sim.platform(), config.clone()).await;
-                assert_eq!(log.watermarks().appended(), model.end(), "seed {seed}");
-                model.check_all(&log, &mut Rng::new(seed)).await;
+                assert_eq!(log.watermarks().appended(), model.end_offset(), "seed {seed}");
+                model.assert_matches(&log, &mut Rng::new(seed)).await;
             });
         }
         assert!(kept.iter().all(|count| *count > 20), "torn and whole: {kept:?}");

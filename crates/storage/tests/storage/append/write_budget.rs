@@ -12,7 +12,7 @@ use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, AdmittedBatch, From, Place, Shared, SharedLimits};
 
 /// Returns limits that allow only one write in flight.
-fn single_write_limits() -> SharedLimits {
+fn one_write_in_flight_limits() -> SharedLimits {
     SharedLimits { flying_bytes: 1, write_bytes: 64 << 10, ..SharedLimits::default() }
 }
 
@@ -20,18 +20,18 @@ async fn open_partitions(sim: &Sim, count: u32, limits: SharedLimits) -> Vec<Pan
     let shared = Shared::new(sim.platform().clone(), limits);
     let mut logs = Vec::new();
     for number in 0..count {
-        let dir = default_place().dir.with_file_name(number.to_string());
-        let place = Place { dir, partition_id: number, ..default_place() };
-        let opened = PanicTestLog::open(shared.clone(), place, small_segments()).await;
+        let dir = default_location().dir.with_file_name(number.to_string());
+        let place = Place { dir, partition_id: number, ..default_location() };
+        let opened = PanicTestLog::open(shared.clone(), place, small_segment_config()).await;
         logs.push(opened.expect("the partition opens").0);
     }
     logs
 }
 
-fn append_written(log: &PanicTestLog, tag: u64, bytes: usize) -> Reply {
-    let reply = Reply::default();
+fn append_with_written_ack(log: &PanicTestLog, tag: u64, bytes: usize) -> AppendReply {
+    let reply = AppendReply::default();
     let batch = AdmittedBatch::admit(batch(tag, &[bytes])).unwrap();
-    log.append(batch, Ack::Written, ReplySlot::Recording(reply.clone()));
+    log.append(batch, Ack::Written, ReplyCallback::Recording(reply.clone()));
     reply
 }
 
@@ -66,7 +66,7 @@ fn partitions_share_the_write_budget_and_all_appends_complete() {
             // Each partition fills three segments, so it rolls while others hold the write budget.
             let peak = peak_writes_in_flight(&sim, &logs, async {
                 for tag in 0..12 {
-                    replies.extend(logs.iter().map(|log| append_written(log, tag, 250_000)));
+                    replies.extend(logs.iter().map(|log| append_with_written_ack(log, tag, 250_000)));
                 }
                 for log in &logs {
                     log.flush(Ack::Written).await.unwrap();
@@ -87,11 +87,11 @@ fn partitions_share_the_write_budget_and_all_appends_complete() {
             (peak, waits)
         })
     };
-    let (peak, waits) = peak_and_waits(single_write_limits());
+    let (peak, waits) = peak_and_waits(one_write_in_flight_limits());
     assert_eq!(peak, 1);
     assert!(waits >= 5, "who waited for room was counted: {waits}");
     let (peak, waits) =
-        peak_and_waits(SharedLimits { flying_bytes: 1 << 30, ..single_write_limits() });
+        peak_and_waits(SharedLimits { flying_bytes: 1 << 30, ..one_write_in_flight_limits() });
     assert!(peak > 10, "without the limit each has several: {peak}");
     assert_eq!(waits, 0);
 }
@@ -100,9 +100,9 @@ fn partitions_share_the_write_budget_and_all_appends_complete() {
 fn a_close_waits_for_appends_that_are_queued_for_the_write_budget() {
     let sim = Sim::new(32);
     sim.run(async {
-        let logs = open_partitions(&sim, 1, single_write_limits()).await;
+        let logs = open_partitions(&sim, 1, one_write_in_flight_limits()).await;
         sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Write).times(1));
-        let replies: Vec<_> = (0..3).map(|tag| append_written(&logs[0], tag, 150_000)).collect();
+        let replies: Vec<_> = (0..3).map(|tag| append_with_written_ack(&logs[0], tag, 150_000)).collect();
         logs[0].close().await.unwrap();
         for reply in replies {
             assert!(reply.ok().is_some(), "{:?}", reply.get());
@@ -115,23 +115,23 @@ fn a_write_that_fails_or_panics_releases_its_write_budget() {
     for (seed, panics) in [(33, false), (34, true)] {
         let sim = Sim::new(seed);
         sim.run(async {
-            let logs = open_partitions(&sim, 4, single_write_limits()).await;
-            logs.iter().for_each(|log| drop(append_written(log, 0, 10)));
+            let logs = open_partitions(&sim, 4, one_write_in_flight_limits()).await;
+            logs.iter().for_each(|log| drop(append_with_written_ack(log, 0, 10)));
             for log in &logs {
                 log.flush(Ack::Written).await.unwrap();
             }
             if panics {
                 let batch = AdmittedBatch::admit(batch(1, &[10])).unwrap();
-                logs[0].append(batch, Ack::Written, ReplySlot::Panicking);
+                logs[0].append(batch, Ack::Written, ReplyCallback::Panicking);
             } else {
                 let fault = Fault::fail(errno::EIO).of(IoOp::Write).on("partitions/0/");
                 sim.disk().inject(fault);
-                append_written(&logs[0], 1, 200_000);
+                append_with_written_ack(&logs[0], 1, 200_000);
             }
             // Each of these appends needs several writes, and all but the first write wait for the
             // budget.
             let others: Vec<_> =
-                logs[1..].iter().map(|log| append_written(log, 1, 200_000)).collect();
+                logs[1..].iter().map(|log| append_with_written_ack(log, 1, 200_000)).collect();
             sim.clock().sleep(Duration::from_secs(1)).await;
             assert_eq!(sim.take_panics().len(), usize::from(panics));
             assert!(logs[0].fault().is_some());
@@ -151,13 +151,13 @@ fn acknowledgements_arrive_in_append_order() {
     let sim = Sim::new(35);
     sim.run(async {
         let mut rng = Rng::new(35);
-        let limits = SharedLimits { flying_bytes: 4 << 10, ..single_write_limits() };
+        let limits = SharedLimits { flying_bytes: 4 << 10, ..one_write_in_flight_limits() };
         let logs = open_partitions(&sim, 3, limits).await;
-        let mut sent: Vec<Vec<Reply>> = vec![Vec::new(); logs.len()];
+        let mut sent: Vec<Vec<AppendReply>> = vec![Vec::new(); logs.len()];
         for tag in 0..60 {
             let at = rng.index(logs.len());
             let bytes = rng.between(10, 100_000) as usize;
-            sent[at].push(append_written(&logs[at], tag, bytes));
+            sent[at].push(append_with_written_ack(&logs[at], tag, bytes));
             if rng.chance(1, 3) {
                 sim.clock().sleep(Duration::from_micros(rng.below(200))).await;
             }

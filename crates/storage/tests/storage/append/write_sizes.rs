@@ -10,7 +10,7 @@ use corelog_storage::{Ack, LogConfig};
 const MIB: u64 = 1 << 20;
 
 /// Returns the position and length of each `op` on the first segment.
-fn traced_ranges(sim: &Sim, op: IoOp) -> Vec<(u64, u64)> {
+fn traced_positions_and_lengths(sim: &Sim, op: IoOp) -> Vec<(u64, u64)> {
     let events = sim.disk().trace().into_iter();
     let events = events.filter(|event| event.op == op && event.path == log_file(0));
     events.map(|event| (event.at.unwrap(), event.len as u64)).collect()
@@ -21,18 +21,18 @@ fn streaming_writes_and_allocations_are_aligned_to_the_maximum_write_size() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        let (odd, long, mut model) = (batch(1, &[13_000]), batch(2, &[700_000]), Model::default());
-        model.push(odd.clone(), append_wait(&log, &odd, Ack::Written).await);
-        let replies: Vec<Reply> = (0..40).map(|_| append(&log, &long, Ack::Written)).collect();
+        let (odd, long, mut model) = (batch(1, &[13_000]), batch(2, &[700_000]), LogModel::default());
+        model.push(odd.clone(), append_and_flush(&log, &odd, Ack::Written).await);
+        let replies: Vec<AppendReply> = (0..40).map(|_| append(&log, &long, Ack::Written)).collect();
         log.flush(Ack::Written).await.unwrap();
-        let writes = traced_ranges(&sim, IoOp::Write);
+        let writes = traced_positions_and_lengths(&sim, IoOp::Write);
         assert!(writes.iter().all(|(at, len)| at % MIB + len <= MIB), "{writes:?}");
         assert!(writes.iter().filter(|(_, len)| *len == MIB).count() >= 20, "{writes:?}");
-        let lengths = traced_ranges(&sim, IoOp::Allocate);
+        let lengths = traced_positions_and_lengths(&sim, IoOp::Allocate);
         let [.., (before, _), (last, _)] = lengths[..] else { panic!("{lengths:?}") };
         assert!(before.is_multiple_of(MIB) && (last - before).is_power_of_two(), "{lengths:?}");
         replies.iter().for_each(|reply| model.push(long.clone(), reply.ok().unwrap()));
-        model.check_all(&log, &mut Rng::new(1)).await;
+        model.assert_matches(&log, &mut Rng::new(1)).await;
     });
 }
 
@@ -42,7 +42,7 @@ fn a_single_batch_below_the_write_size_takes_one_write_at_any_position() {
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         for tag in 0..6 {
-            append_wait(&log, &batch(tag, &[700_000]), Ack::Written).await;
+            append_and_flush(&log, &batch(tag, &[700_000]), Ack::Written).await;
         }
         assert_eq!(log.stats().writes, 6);
     });
@@ -53,7 +53,7 @@ fn a_single_batch_below_the_write_size_takes_one_write_at_any_position() {
 fn count_burst_writes(flush_after: Duration) -> u64 {
     let sim = Sim::new(3);
     sim.run(async {
-        let config = LogConfig { flush_after, preallocate_segments: true, ..small_segments() };
+        let config = LogConfig { flush_after, preallocate_segments: true, ..small_segment_config() };
         let log = open(sim.platform(), config).await;
         let mut writes = Vec::new();
         for _ in 0..11 {
@@ -67,7 +67,7 @@ fn count_burst_writes(flush_after: Duration) -> u64 {
 }
 
 #[test]
-fn a_repeated_burst_takes_one_write_only_if_flush_after_is_short() {
+fn recurring_append_bursts_take_one_write_each_only_if_the_flush_interval_is_short() {
     assert_eq!(count_burst_writes(Duration::from_millis(5)), 10);
     assert!(count_burst_writes(Duration::from_secs(1)) >= 20);
 }
@@ -79,7 +79,7 @@ fn large_durable_batches_are_written_once() {
         let log =
             open(sim.platform(), LogConfig { enforce_fsync: true, ..LogConfig::default() }).await;
         for tag in 0..20 {
-            append_wait(&log, &batch(tag, &[1_000_000]), Ack::Durable).await;
+            append_and_flush(&log, &batch(tag, &[1_000_000]), Ack::Durable).await;
         }
         let stats = log.stats();
         assert!(stats.bytes_written + stats.bytes_zeroed <= stats.bytes * 11 / 10, "{stats:?}");

@@ -12,7 +12,7 @@ use corelog_storage::{Ack, Appended, From, LogConfig, SharedLimits};
 use zero_hash::{XXH3_SECRET_PREFIX, force_zero_hash};
 
 /// Bytes 32 to 47 of XXH3's secret, as two little-endian numbers.
-const XXH3_SECRET_AT_32: [u64; 2] = [0x78e5_c0cc_4ee6_79cb, 0x2172_ffcc_7dd0_5a82];
+const XXH3_SECRET_BYTES_32_TO_47: [u64; 2] = [0x78e5_c0cc_4ee6_79cb, 0x2172_ffcc_7dd0_5a82];
 
 /// Returns the bytes that the batch checksum covers, for a batch of `messages` empty messages.
 fn checksummed_bytes(batch: &[u8], messages: usize) -> Vec<u8> {
@@ -42,15 +42,15 @@ fn a_frame_whose_checksum_is_zero_is_stored_and_recovered() {
     for cache_bytes in [0, 1 << 20] {
         let sim = Sim::new(1);
         let limits = SharedLimits { cache_bytes, ..SharedLimits::default() };
-        let mut model = Model::default();
+        let mut model = LogModel::default();
         sim.run(async {
             let opened = open_with_limits(sim.platform(), LogConfig::default(), limits).await;
             let (log, _) = opened.unwrap();
             for (tag, ack) in [(0, Ack::Appended), (1, Ack::Written), (2, Ack::Durable)] {
                 for bytes in [batch_with_zero_frame_checksum(), batch(tag, &[0])] {
-                    model.push(bytes.clone(), append_wait(&log, &bytes, ack).await);
+                    model.push(bytes.clone(), append_and_flush(&log, &bytes, ack).await);
                 }
-                model.check_all(&log, &mut Rng::new(tag)).await;
+                model.assert_matches(&log, &mut Rng::new(tag)).await;
             }
         });
         sim.disk().process_kill(1);
@@ -59,9 +59,9 @@ fn a_frame_whose_checksum_is_zero_is_stored_and_recovered() {
                 let opened = try_open(sim.platform(), LogConfig::default()).await;
                 let (log, report) = opened.unwrap();
                 assert_eq!((report.damage, report.cut_bytes), (Vec::new(), 0));
-                model.check_all(&log, &mut Rng::new(round)).await;
+                model.assert_matches(&log, &mut Rng::new(round)).await;
                 let bytes = batch_with_zero_frame_checksum();
-                model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+                model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
                 log.close().await.unwrap();
             });
             let file = sim.disk().contents(log_file(0)).unwrap();
@@ -80,9 +80,9 @@ const MESSAGES_PER_BATCH: usize = 6;
 fn stored_batch_with_zero_checksum(offset: u64, tag: u64) -> (Bytes, Bytes, Appended) {
     let sent = batch(tag, &[0; MESSAGES_PER_BATCH]);
     let mut stored = sent.to_vec();
-    stored[..8].copy_from_slice(&u64::from(PARTITION).to_le_bytes());
+    stored[..8].copy_from_slice(&u64::from(PARTITION_ID).to_le_bytes());
     stored[8..16].copy_from_slice(&offset.to_le_bytes());
-    force_zero_hash(&mut stored, 16, XXH3_SECRET_AT_32, |batch| {
+    force_zero_hash(&mut stored, 16, XXH3_SECRET_BYTES_32_TO_47, |batch| {
         xxh3(&checksummed_bytes(batch, MESSAGES_PER_BATCH))
     });
     update_batch_checksum(&mut stored, MESSAGES_PER_BATCH);
@@ -102,7 +102,7 @@ fn a_batch_whose_checksum_is_zero_is_found_by_every_lookup() {
     let (stored, sent, appended) = made.find(|made| made.2.base_timestamp < 1 << 50).unwrap();
     let sim = Sim::new(2);
     sim.disk().put(log_file(0), &stored).unwrap();
-    let mut model = Model { batches: vec![(sent, appended)] };
+    let mut model = LogModel { batches: vec![(sent, appended)] };
     for round in 0..3 {
         sim.run(async {
             let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
@@ -113,9 +113,9 @@ fn a_batch_whose_checksum_is_zero_is_found_by_every_lookup() {
                 let got = poll(&log, from, u32::MAX, 1).await.unwrap();
                 assert_eq!(got.batches()[0].header().base_timestamp, appended.base_timestamp);
             }
-            model.check_all(&log, &mut Rng::new(round)).await;
+            model.assert_matches(&log, &mut Rng::new(round)).await;
             let bytes = batch(90 + round, &[30]);
-            model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+            model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
             if round == 1 {
                 log.close().await.unwrap();
             }

@@ -17,20 +17,20 @@ use corelog_storage::{
     OpenReport, Partition, Place, PollError, PollQuery, Shared, SharedLimits,
 };
 
-pub type Log = Partition<SimPlatform, Reply>;
+pub type Log = Partition<SimPlatform, AppendReply>;
 
 /// A slot that receives the result of an append, for the test to inspect.
 #[derive(Clone, Default)]
-pub struct Reply(pub Rc<RefCell<Option<Result<Appended, AppendError>>>>);
+pub struct AppendReply(pub Rc<RefCell<Option<Result<Appended, AppendError>>>>);
 
-impl Answer for Reply {
+impl Answer for AppendReply {
     fn answer(self, result: Result<Appended, AppendError>) {
         let before = self.0.borrow_mut().replace(result);
         assert!(before.is_none(), "answered twice");
     }
 }
 
-impl Reply {
+impl AppendReply {
     pub fn get(&self) -> Option<Result<Appended, AppendError>> {
         self.0.borrow().clone()
     }
@@ -40,26 +40,26 @@ impl Reply {
     }
 }
 
-pub const PARTITION: u32 = 7;
+pub const PARTITION_ID: u32 = 7;
 
-pub fn default_place() -> Place {
+pub fn default_location() -> Place {
     Place {
         root: PathBuf::from("/"),
         dir: PathBuf::from("/streams/1/topics/2/partitions/7"),
-        partition_id: PARTITION,
+        partition_id: PARTITION_ID,
         incarnation: 3,
     }
 }
 
 pub fn log_file(first_offset: u64) -> PathBuf {
-    default_place().dir.join(format!("{first_offset:020}.log"))
+    default_location().dir.join(format!("{first_offset:020}.log"))
 }
 
 pub fn index_file(first_offset: u64) -> PathBuf {
-    default_place().dir.join(format!("{first_offset:020}.index"))
+    default_location().dir.join(format!("{first_offset:020}.index"))
 }
 
-pub fn small_segments() -> LogConfig {
+pub fn small_segment_config() -> LogConfig {
     LogConfig { segment_bytes: 1 << 20, index_step: 16 << 10, ..LogConfig::default() }
 }
 
@@ -75,7 +75,7 @@ pub async fn open_with_limits(
     config: LogConfig,
     limits: SharedLimits,
 ) -> Result<(Log, OpenReport), OpenError> {
-    Log::open(Shared::new(platform.clone(), limits), default_place(), config).await
+    Log::open(Shared::new(platform.clone(), limits), default_location(), config).await
 }
 
 pub async fn open(platform: &SimPlatform, config: LogConfig) -> Log {
@@ -83,10 +83,10 @@ pub async fn open(platform: &SimPlatform, config: LogConfig) -> Log {
 }
 
 /// Builds a producer's batch with one message per payload size. `tag` seeds the contents.
-pub fn batch(tag: u64, payloads: &[usize]) -> Bytes {
+pub fn batch(tag: u64, payload_sizes: &[usize]) -> Bytes {
     let mut builder = BatchBuilder::new();
     let mut rng = Rng::new(tag);
-    for (i, len) in payloads.iter().enumerate() {
+    for (i, len) in payload_sizes.iter().enumerate() {
         let mut payload = vec![0; *len];
         rng.fill(&mut payload);
         let message = Message::new(&payload)
@@ -104,14 +104,14 @@ pub fn random_batch(rng: &mut Rng, bytes_max: u64) -> Bytes {
     batch(rng.next_u64(), &sizes)
 }
 
-pub fn append(log: &Log, bytes: &Bytes, ack: Ack) -> Reply {
-    let reply = Reply::default();
+pub fn append(log: &Log, bytes: &Bytes, ack: Ack) -> AppendReply {
+    let reply = AppendReply::default();
     log.append(AdmittedBatch::admit(bytes.clone()).unwrap(), ack, reply.clone());
     reply
 }
 
 /// Appends a batch and waits until it and all earlier batches have reached `ack`.
-pub async fn append_wait(log: &Log, bytes: &Bytes, ack: Ack) -> Appended {
+pub async fn append_and_flush(log: &Log, bytes: &Bytes, ack: Ack) -> Appended {
     let reply = append(log, bytes, ack);
     log.flush(ack).await.unwrap();
     reply.get().expect("a flush covers what was appended before it").unwrap()
@@ -131,14 +131,14 @@ pub async fn poll(
     let polled = log.poll(query(from, messages, bytes)).await?;
     let mut joined = Vec::new();
     polled.pieces.iter().for_each(|piece| joined.extend_from_slice(piece.as_ref()));
-    Ok(PollResult { bytes: joined, messages: polled.messages, next: polled.next_offset })
+    Ok(PollResult { bytes: joined, message_count: polled.messages, next_offset: polled.next_offset })
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PollResult {
     pub bytes: Vec<u8>,
-    pub messages: u32,
-    pub next: u64,
+    pub message_count: u32,
+    pub next_offset: u64,
 }
 
 impl PollResult {
@@ -157,25 +157,25 @@ impl PollResult {
 
 /// The expected contents of a log: the appended batches, in order.
 #[derive(Default, Clone)]
-pub struct Model {
+pub struct LogModel {
     /// Each batch as the producer sent it, with its append result.
     pub batches: Vec<(Bytes, Appended)>,
 }
 
-impl Model {
+impl LogModel {
     pub fn push(&mut self, bytes: Bytes, appended: Appended) {
         self.batches.push((bytes, appended));
     }
 
-    pub fn end(&self) -> u64 {
+    pub fn end_offset(&self) -> u64 {
         self.batches.last().map_or(0, |(_, a)| a.base_offset + u64::from(a.message_count))
     }
 
     /// Adds the batches that the log holds beyond the model's end. Their appends were never
     /// acknowledged.
-    pub async fn add_unacknowledged(&mut self, log: &Log) {
-        while self.end() < log.watermarks().appended() {
-            let got = poll(log, From::Offset(self.end()), 1, 1).await.unwrap();
+    pub async fn add_unacknowledged_batches(&mut self, log: &Log) {
+        while self.end_offset() < log.watermarks().appended() {
+            let got = poll(log, From::Offset(self.end_offset()), 1, 1).await.unwrap();
             let header = *got.batches()[0].header();
             let BatchHeader { base_offset, base_timestamp, message_count, .. } = header;
             let appended = Appended { base_offset, base_timestamp, message_count };
@@ -185,18 +185,18 @@ impl Model {
 
     /// Reads all of the model's batches from the log, in polls with random size limits, and
     /// compares every byte.
-    pub async fn check_all(&self, log: &Log, rng: &mut Rng) {
+    pub async fn assert_matches(&self, log: &Log, rng: &mut Rng) {
         let mut next = self.batches.first().map_or(0, |(_, a)| a.base_offset);
         let mut batches = self.batches.iter();
-        while next < self.end() {
+        while next < self.end_offset() {
             let max = rng.between(1, 300_000) as usize;
             let got = poll(log, From::Offset(next), u32::MAX, max).await.unwrap();
-            assert!(got.messages > 0, "a poll below the end serves something");
+            assert!(got.message_count > 0, "a poll below the end serves something");
             for served in got.batches() {
                 let (bytes, appended) = batches.next().expect("nothing that was not appended");
                 assert_same_batch(&served, bytes, *appended);
             }
-            next = got.next;
+            next = got.next_offset;
         }
         assert!(batches.next().is_none(), "nothing is missing");
     }
@@ -204,7 +204,7 @@ impl Model {
 
 /// Returns a producer's batch as a server stores it: with the given partition id, base offset and
 /// base timestamp in its header, and an updated checksum.
-pub fn as_stored(bytes: &[u8], partition_id: u32, base_offset: u64, base_timestamp: u64) -> Bytes {
+pub fn stamp_batch_header(bytes: &[u8], partition_id: u32, base_offset: u64, base_timestamp: u64) -> Bytes {
     let mut admitted = corelog_format::admit(bytes).unwrap();
     let header = admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
     [&header[..], &bytes[header.len()..]].concat().into()
@@ -214,7 +214,7 @@ pub fn as_stored(bytes: &[u8], partition_id: u32, base_offset: u64, base_timesta
 /// the server sets: partition id, base offset, base timestamp and checksum.
 pub fn assert_same_batch(served: &Batch<'_>, bytes: &Bytes, appended: Appended) {
     let header = served.header();
-    assert_eq!(header.partition_id, u64::from(PARTITION));
+    assert_eq!(header.partition_id, u64::from(PARTITION_ID));
     assert_eq!(header.base_offset, appended.base_offset);
     assert_eq!(header.base_timestamp, appended.base_timestamp);
     assert_eq!(header.message_count, appended.message_count);
@@ -242,12 +242,12 @@ pub fn file_name(path: &Path) -> String {
 
 /// Opens the log, appends one batch per payload size, and closes it, which makes the batches
 /// durable.
-pub async fn fill_and_close(platform: &SimPlatform, config: LogConfig, batches: &[usize]) -> Model {
+pub async fn fill_and_close(platform: &SimPlatform, config: LogConfig, payload_sizes: &[usize]) -> LogModel {
     let log = open(platform, config).await;
-    let mut model = Model::default();
-    for (tag, len) in batches.iter().enumerate() {
+    let mut model = LogModel::default();
+    for (tag, len) in payload_sizes.iter().enumerate() {
         let bytes = batch(tag as u64, &[*len]);
-        let appended = append_wait(&log, &bytes, Ack::Written).await;
+        let appended = append_and_flush(&log, &bytes, Ack::Written).await;
         model.push(bytes, appended);
     }
     log.close().await.unwrap();
@@ -256,13 +256,13 @@ pub async fn fill_and_close(platform: &SimPlatform, config: LogConfig, batches: 
 
 /// Like `fill_and_close`, but kills the process instead of closing, so the durable mark lags behind
 /// the data.
-pub fn fill_and_kill(sim: &Sim, config: LogConfig, batches: &[usize]) -> Model {
+pub fn fill_and_kill(sim: &Sim, config: LogConfig, payload_sizes: &[usize]) -> LogModel {
     let model = sim.run(async {
         let log = open(sim.platform(), config).await;
-        let mut model = Model::default();
-        for (tag, len) in batches.iter().enumerate() {
+        let mut model = LogModel::default();
+        for (tag, len) in payload_sizes.iter().enumerate() {
             let bytes = batch(tag as u64, &[*len]);
-            let appended = append_wait(&log, &bytes, Ack::Written).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Written).await;
             model.push(bytes, appended);
         }
         model
@@ -278,9 +278,9 @@ pub fn consumer(id: u32) -> ConsumerKey {
 
 /// Opens a log and appends `messages` batches of one message each.
 pub async fn log_with_messages(sim: &Sim, messages: u64) -> Log {
-    let log = open(sim.platform(), small_segments()).await;
+    let log = open(sim.platform(), small_segment_config()).await;
     for tag in 0..messages {
-        append_wait(&log, &batch(tag, &[100]), Ack::Written).await;
+        append_and_flush(&log, &batch(tag, &[100]), Ack::Written).await;
     }
     log
 }
@@ -288,13 +288,13 @@ pub async fn log_with_messages(sim: &Sim, messages: u64) -> Log {
 /// Returns the first offsets of the segments in the partition's directory.
 pub fn segment_offsets(sim: &Sim) -> Vec<u64> {
     let names = sim.disk().files();
-    let names = names.iter().filter(|p| p.parent() == Some(&default_place().dir));
+    let names = names.iter().filter(|p| p.parent() == Some(&default_location().dir));
     names.filter_map(|p| file_name(p).strip_suffix(".log")?.parse().ok()).collect()
 }
 
 /// Returns the start position of each of the model's batches, followed by the end position of the
 /// last. Assumes a single segment.
-pub fn batch_positions(model: &Model) -> Vec<u64> {
+pub fn batch_positions(model: &LogModel) -> Vec<u64> {
     let mut at = 0;
     let mut starts = vec![0];
     for (bytes, _) in &model.batches {
@@ -304,60 +304,60 @@ pub fn batch_positions(model: &Model) -> Vec<u64> {
     starts
 }
 
-/// Opens the log and checks that exactly the first `expect` batches of `model` remain. Then appends
+/// Opens the log and checks that exactly the first `surviving_batches` batches of `model` remain. Then appends
 /// one more batch, reopens the log and checks it again.
-pub fn assert_recovers_prefix(sim: &Sim, model: &Model, expect: usize, what: &str) {
+pub fn assert_recovers_prefix(sim: &Sim, model: &LogModel, surviving_batches: usize, what: &str) {
     sim.run(async {
         let platform = sim.platform();
         let (log, report) = try_open(platform, LogConfig::default()).await.unwrap();
         assert_eq!(report.damage, [], "{what}");
-        let mut left = Model { batches: model.batches[..expect].to_vec() };
-        assert_eq!(log.watermarks().appended(), left.end(), "{what}");
+        let mut left = LogModel { batches: model.batches[..surviving_batches].to_vec() };
+        assert_eq!(log.watermarks().appended(), left.end_offset(), "{what}");
         let len = sim.disk().durable_contents(log_file(0)).unwrap().len() as u64;
         assert_eq!(
             len,
             *batch_positions(&left).last().unwrap(),
             "{what}: what is no log is cut, durably"
         );
-        left.check_all(&log, &mut Rng::new(1)).await;
+        left.assert_matches(&log, &mut Rng::new(1)).await;
         let bytes = batch(999, &[100]);
-        let appended = append_wait(&log, &bytes, Ack::Durable).await;
-        assert_eq!(appended.base_offset, left.end(), "{what}");
+        let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
+        assert_eq!(appended.base_offset, left.end_offset(), "{what}");
         left.push(bytes, appended);
         log.close().await.unwrap();
         let log = open(platform, LogConfig::default()).await;
-        left.check_all(&log, &mut Rng::new(2)).await;
+        left.assert_matches(&log, &mut Rng::new(2)).await;
         log.close().await.unwrap();
         let file = sim.disk().contents(log_file(0)).unwrap();
         assert_eq!(
             batch_offsets_in(&file).len(),
-            expect + 1,
+            surviving_batches + 1,
             "{what}: nothing of the tail came back"
         );
     });
 }
 
-/// A receiver of an append result that either records it in a `Reply` or panics.
-pub enum ReplySlot {
-    Recording(Reply),
+/// A receiver of an append result that either records it in a `AppendReply` or panics.
+pub enum ReplyCallback {
+    Recording(AppendReply),
     Panicking,
 }
 
-impl Answer for ReplySlot {
+impl Answer for ReplyCallback {
     fn answer(self, result: Result<Appended, AppendError>) {
         match self {
-            ReplySlot::Recording(reply) => reply.answer(result),
-            ReplySlot::Panicking => panic!("an answer that panics"),
+            ReplyCallback::Recording(reply) => reply.answer(result),
+            ReplyCallback::Panicking => panic!("an answer that panics"),
         }
     }
 }
 
 /// A partition whose reply callbacks can be made to panic.
-pub type PanicTestLog = Partition<SimPlatform, ReplySlot>;
+pub type PanicTestLog = Partition<SimPlatform, ReplyCallback>;
 
 /// Scrubs the whole log, and returns how many segment copies were found damaged and how many were
 /// repaired.
-pub async fn scrub(log: &Log, bytes_per_second: u64) -> (u64, u64) {
+pub async fn scrub_and_count_damage(log: &Log, bytes_per_second: u64) -> (u64, u64) {
     let (mut next, mut found) = (Some(0), (0, 0));
     while let Some(offset) = next {
         let step = log.scrub(offset, bytes_per_second).await.unwrap();
@@ -369,7 +369,7 @@ pub async fn scrub(log: &Log, bytes_per_second: u64) -> (u64, u64) {
 
 /// Panics if any recovery on this disk has classified a tail as altered, that is, changed in a way
 /// that no crash explains.
-pub fn assert_unaltered(sim: &Sim, what: &str) {
+pub fn assert_no_altered_tail_files(sim: &Sim, what: &str) {
     let copy = sim.disk().files().into_iter().find(|path| file_name(path).contains(".altered"));
     assert_eq!(copy, None, "{what}");
 }

@@ -14,33 +14,33 @@ use super::*;
 /// A disk state and the expected outcome of recovering from it.
 pub struct RecoveryCase {
     /// The name of the row in the recovery table.
-    pub row: &'static str,
-    pub image: Image,
+    pub recovery_table_row: &'static str,
+    pub disk_image: Image,
     /// Faults that stay injected during recovery and afterwards.
     pub faults: Vec<Fault>,
     /// The batches that polls must return when they skip damage.
-    pub served: Model,
+    pub expected_batches: LogModel,
     /// The allowed range for the offset of the next append.
-    pub next_offset: RangeInclusive<u64>,
+    pub allowed_next_offsets: RangeInclusive<u64>,
     /// The kinds of damage that recovery must report, in order.
-    pub damage: &'static [&'static str],
+    pub expected_damage_kinds: &'static [&'static str],
     /// The frames of the intact batches that recovery must move to quarantine.
-    pub quarantined: Vec<Bytes>,
+    pub quarantined_frames: Vec<Bytes>,
     /// The first offsets of the segments after recovery, including a new active segment if recovery
     /// starts one.
-    pub segments: Vec<u64>,
+    pub expected_segment_offsets: Vec<u64>,
     /// The first offset and contents of each segment that recovery must not modify.
     pub unchanged_segments: Vec<(u64, Vec<u8>)>,
 }
 
 /// How the previous run ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum PreviousRun {
+enum PreviousShutdown {
     /// The log was closed, so the durable mark is at its end.
     Closed,
     /// The process was killed. The durable mark is still at the start, because the manifest could
     /// not be stored.
-    KilledWithMarkAtStart,
+    KilledBeforeMarkAdvanced,
 }
 
 /// Payload sizes that put offset 0 in segment 0 and the other batches in segment 1.
@@ -51,24 +51,24 @@ const LONG_PAYLOAD_SIZES: [usize; 4] = [1 << 20, 5_000, 9_000, 70];
 /// A log on a simulated disk that is being modified to build a `RecoveryCase`.
 struct CaseBuilder {
     sim: Sim,
-    model: Model,
+    model: LogModel,
 }
 
 impl CaseBuilder {
-    fn new(sizes: &[usize], previous_run: PreviousRun) -> CaseBuilder {
+    fn new(sizes: &[usize], previous_run: PreviousShutdown) -> CaseBuilder {
         let sim = Sim::new(11);
-        let mut model = Model::default();
+        let mut model = LogModel::default();
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
-            if previous_run == PreviousRun::KilledWithMarkAtStart {
+            let log = open(sim.platform(), small_segment_config()).await;
+            if previous_run == PreviousShutdown::KilledBeforeMarkAdvanced {
                 let full = Fault::fail(errno::ENOSPC).of(IoOp::Open).on(MANIFEST_FILE);
                 sim.disk().inject(full.for_ever());
             }
             for (tag, len) in sizes.iter().enumerate() {
                 let bytes = batch(tag as u64, &[*len]);
-                model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+                model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
             }
-            if previous_run == PreviousRun::Closed {
+            if previous_run == PreviousShutdown::Closed {
                 log.close().await.unwrap();
             }
         });
@@ -102,7 +102,7 @@ impl CaseBuilder {
     fn add_stray_segment(&self) -> (Bytes, Appended) {
         let bytes = batch(77, &[150]);
         let time = self.model.batches[0].1.base_timestamp;
-        let file = [&as_stored(&bytes, PARTITION, 9, time)[..], &[0; 5_000]].concat();
+        let file = [&stamp_batch_header(&bytes, PARTITION_ID, 9, time)[..], &[0; 5_000]].concat();
         self.sim.disk().put(log_file(9), &file).unwrap();
         (bytes, Appended { base_offset: 9, base_timestamp: time, message_count: 1 })
     }
@@ -111,7 +111,7 @@ impl CaseBuilder {
     /// be served, the next append at offset `next`, segments that start at the offsets in `logs`,
     /// and no damage or quarantine.
     fn build(self, row: &'static str, served: usize, next: u64, logs: &[u64]) -> RecoveryCase {
-        let served = Model { batches: self.model.batches[..served].to_vec() };
+        let served = LogModel { batches: self.model.batches[..served].to_vec() };
         // All batches are durable. A power cut with a fixed seed decides which other unsynced
         // changes of the killed run survive.
         let image = self.sim.disk().image_of_power_cut(5);
@@ -120,25 +120,25 @@ impl CaseBuilder {
             .filter_map(|log| Some((log, image.contents(log_file(log)).ok()?)))
             .collect();
         RecoveryCase {
-            row,
-            image,
+            recovery_table_row: row,
+            disk_image: image,
             faults: Vec::new(),
-            served,
-            next_offset: next..=next,
-            damage: &[],
-            quarantined: Vec::new(),
-            segments: logs.to_vec(),
+            expected_batches: served,
+            allowed_next_offsets: next..=next,
+            expected_damage_kinds: &[],
+            quarantined_frames: Vec::new(),
+            expected_segment_offsets: logs.to_vec(),
             unchanged_segments,
         }
     }
 }
 
 fn manifest_path() -> PathBuf {
-    default_place().dir.join(MANIFEST_FILE)
+    default_location().dir.join(MANIFEST_FILE)
 }
 
 /// Returns the row names of the recovery table in `INTERNALS.md`.
-pub fn row_names() -> Vec<&'static str> {
+pub fn recovery_table_row_names() -> Vec<&'static str> {
     let document = include_str!("../../../INTERNALS.md");
     let rows = document.lines().skip_while(|line| !line.starts_with("| row | the walk stops"));
     rows.skip(2).map_while(|line| line.strip_prefix("| `")?.split('`').next()).collect()
@@ -146,16 +146,16 @@ pub fn row_names() -> Vec<&'static str> {
 
 /// Returns the case for `row`. Panics if the row has none.
 pub fn recovery_case(row: &'static str) -> RecoveryCase {
-    let with_mark = case_above_mark(row).or_else(|| case_below_mark(row));
-    let found = with_mark.or_else(|| case_without_mark(row));
+    let with_mark = case_above_durable_mark(row).or_else(|| case_below_durable_mark(row));
+    let found = with_mark.or_else(|| case_without_durable_mark(row));
     found.unwrap_or_else(|| panic!("no situation for the row {row}: write one"))
 }
 
-fn case_above_mark(row: &'static str) -> Option<RecoveryCase> {
-    use PreviousRun::{Closed, KilledWithMarkAtStart};
+fn case_above_durable_mark(row: &'static str) -> Option<RecoveryCase> {
+    use PreviousShutdown::{Closed, KilledBeforeMarkAdvanced};
     Some(match row {
         "whole" => {
-            let builder = CaseBuilder::new(&PAYLOAD_SIZES, KilledWithMarkAtStart);
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, KilledBeforeMarkAdvanced);
             // Two blank segments: one just created, and one created in advance with preallocated
             // space.
             builder.sim.disk().put(log_file(8), &[]).unwrap();
@@ -163,7 +163,7 @@ fn case_above_mark(row: &'static str) -> Option<RecoveryCase> {
             allow_truncation(builder.build(row, 4, 4, &[0, 1]))
         }
         "torn tail" => {
-            let builder = CaseBuilder::new(&PAYLOAD_SIZES, KilledWithMarkAtStart);
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, KilledBeforeMarkAdvanced);
             builder
                 .sim
                 .disk()
@@ -171,13 +171,13 @@ fn case_above_mark(row: &'static str) -> Option<RecoveryCase> {
                 .unwrap();
             let (stray, _) = builder.add_stray_segment();
             let quarantined = vec![builder.frames_of(3), stray.slice(256..)];
-            RecoveryCase { quarantined, ..allow_truncation(builder.build(row, 2, 2, &[0, 1])) }
+            RecoveryCase { quarantined_frames: quarantined, ..allow_truncation(builder.build(row, 2, 2, &[0, 1])) }
         }
         "stray segment" => {
-            let builder = CaseBuilder::new(&PAYLOAD_SIZES, KilledWithMarkAtStart);
+            let builder = CaseBuilder::new(&PAYLOAD_SIZES, KilledBeforeMarkAdvanced);
             let (stray, _) = builder.add_stray_segment();
             RecoveryCase {
-                quarantined: vec![stray.slice(256..)],
+                quarantined_frames: vec![stray.slice(256..)],
                 ..allow_truncation(builder.build(row, 4, 4, &[0, 1]))
             }
         }
@@ -190,12 +190,12 @@ fn case_above_mark(row: &'static str) -> Option<RecoveryCase> {
             builder.sim.disk().overwrite(manifest_path(), 0, &next.encode()).unwrap();
             let (stray, _) = builder.add_stray_segment();
             RecoveryCase {
-                quarantined: vec![stray.slice(256..)],
+                quarantined_frames: vec![stray.slice(256..)],
                 ..builder.build(row, 1, 1, &[0, 1])
             }
         }
         "unreadable" => {
-            let builder = CaseBuilder::new(&LONG_PAYLOAD_SIZES, KilledWithMarkAtStart);
+            let builder = CaseBuilder::new(&LONG_PAYLOAD_SIZES, KilledBeforeMarkAdvanced);
             let sector = builder.position_of(2).next_multiple_of(4096)
                 ..builder.position_of(2).next_multiple_of(4096) + 1;
             assert!(sector.end < builder.position_of(3));
@@ -204,46 +204,46 @@ fn case_above_mark(row: &'static str) -> Option<RecoveryCase> {
             // least 48 bytes, which bounds the number of messages from the unreadable batch to the
             // end of the data.
             let most = 2 + (builder.position_of(4) - builder.position_of(2)) / 48;
-            let case = builder.build(row, 4, 4, &[0, 1]).without_batch(2);
+            let case = builder.build(row, 4, 4, &[0, 1]).expect_batch_skipped(2);
             let faults = vec![bad.over(sector).for_ever()];
-            RecoveryCase { faults, next_offset: 4..=most, damage: &["Unreadable"], ..case }
+            RecoveryCase { faults, allowed_next_offsets: 4..=most, expected_damage_kinds: &["Unreadable"], ..case }
         }
         _ => return None,
     })
 }
 
-fn case_below_mark(row: &'static str) -> Option<RecoveryCase> {
-    use PreviousRun::Closed;
+fn case_below_durable_mark(row: &'static str) -> Option<RecoveryCase> {
+    use PreviousShutdown::Closed;
     Some(match row {
         "corrupt" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
             builder.sim.disk().flip_bit(log_file(1), builder.position_of(2) + 300, 3).unwrap();
             RecoveryCase {
-                damage: &["Corrupt"],
-                ..builder.build(row, 4, 4, &[0, 1, 4]).without_batch(2)
+                expected_damage_kinds: &["Corrupt"],
+                ..builder.build(row, 4, 4, &[0, 1, 4]).expect_batch_skipped(2)
             }
         }
         "cut short" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
             builder.sim.disk().truncate(log_file(1), builder.position_of(3)).unwrap();
-            RecoveryCase { damage: &["Corrupt"], ..builder.build(row, 3, 4, &[0, 1, 4]) }
+            RecoveryCase { expected_damage_kinds: &["Corrupt"], ..builder.build(row, 3, 4, &[0, 1, 4]) }
         }
         "missing segment" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
             builder.delete(log_file(1));
-            RecoveryCase { damage: &["MissingSegment"], ..builder.build(row, 1, 4, &[0, 4]) }
+            RecoveryCase { expected_damage_kinds: &["MissingSegment"], ..builder.build(row, 1, 4, &[0, 4]) }
         }
         _ => return None,
     })
 }
 
-fn case_without_mark(row: &'static str) -> Option<RecoveryCase> {
-    use PreviousRun::Closed;
+fn case_without_durable_mark(row: &'static str) -> Option<RecoveryCase> {
+    use PreviousShutdown::Closed;
     Some(match row {
         "new" => {
             let sim = Sim::new(1);
             sim.disk().put(log_file(0), &[]).unwrap();
-            CaseBuilder { sim, model: Model::default() }.build(row, 0, 0, &[0])
+            CaseBuilder { sim, model: LogModel::default() }.build(row, 0, 0, &[0])
         }
         "adopted" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
@@ -262,8 +262,8 @@ fn case_without_mark(row: &'static str) -> Option<RecoveryCase> {
             // Make a batch's length point far beyond the end of the file.
             builder.sim.disk().flip_bit(log_file(1), builder.position_of(2) + 32 + 2, 4).unwrap();
             RecoveryCase {
-                damage: &["Corrupt"],
-                ..builder.build(row, 4, 4, &[0, 1, 4]).without_batch(2)
+                expected_damage_kinds: &["Corrupt"],
+                ..builder.build(row, 4, 4, &[0, 1, 4]).expect_batch_skipped(2)
             }
         }
         "damage without a mark" => {
@@ -273,15 +273,15 @@ fn case_without_mark(row: &'static str) -> Option<RecoveryCase> {
             let damage = &["Manifest", "Corrupt"];
             // The damaged batch is the last one and the manifest is corrupt, so recovery can learn
             // only from that batch's header that offset 3 is taken.
-            RecoveryCase { damage, ..builder.build(row, 3, 4, &[0, 1, 4]) }
+            RecoveryCase { expected_damage_kinds: damage, ..builder.build(row, 3, 4, &[0, 1, 4]) }
         }
         "gap without a mark" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
             builder.delete(manifest_path());
             let (bytes, appended) = builder.add_stray_segment();
             let mut case = builder.build(row, 4, 10, &[0, 1, 9, 10]);
-            case.served.push(bytes, appended);
-            RecoveryCase { damage: &["MissingSegment"], ..case }
+            case.expected_batches.push(bytes, appended);
+            RecoveryCase { expected_damage_kinds: &["MissingSegment"], ..case }
         }
         "no log left" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
@@ -289,7 +289,7 @@ fn case_without_mark(row: &'static str) -> Option<RecoveryCase> {
             builder.delete(log_file(0));
             builder.delete(log_file(1));
             RecoveryCase {
-                damage: &["Manifest", "MissingSegment"],
+                expected_damage_kinds: &["Manifest", "MissingSegment"],
                 ..builder.build(row, 0, 0, &[0])
             }
         }
@@ -315,14 +315,14 @@ fn damage_kind(damage: &OpenDamage) -> &'static str {
 
 impl RecoveryCase {
     /// Expects polls to skip the batch at index `damaged` and to serve the batches after it.
-    fn without_batch(mut self, damaged: usize) -> RecoveryCase {
-        self.served.batches.remove(damaged);
+    fn expect_batch_skipped(mut self, damaged: usize) -> RecoveryCase {
+        self.expected_batches.batches.remove(damaged);
         self
     }
 
     /// Returns a simulator with this case's disk image and faults.
-    pub fn sim(&self, seed: u64) -> Sim {
-        let sim = Sim::from_image(seed, &self.image);
+    pub fn build_sim(&self, seed: u64) -> Sim {
+        let sim = Sim::from_image(seed, &self.disk_image);
         self.reset_faults(&sim);
         sim
     }
@@ -338,39 +338,39 @@ impl RecoveryCase {
     /// Opens the log, kills the process and opens the log again. Each time, checks the served
     /// batches, the next offset and the directory's contents. If `is_first_recovery`, also checks
     /// the recovery table row and the damage that the first open reports.
-    pub fn check_recovery(&self, sim: &Sim, fresh: bool, what: &str) {
-        let mut served = self.served.clone();
+    pub fn check_recovery(&self, sim: &Sim, is_first_recovery: bool, what: &str) {
+        let mut served = self.expected_batches.clone();
         sim.run(async {
-            let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
-            if fresh {
-                assert_eq!(report.row, self.row, "{what}");
+            let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
+            if is_first_recovery {
+                assert_eq!(report.row, self.recovery_table_row, "{what}");
                 let damage: Vec<&str> = report.damage.iter().map(damage_kind).collect();
-                assert_eq!(damage, self.damage, "{what}");
+                assert_eq!(damage, self.expected_damage_kinds, "{what}");
             }
             assert!(!report.read_only, "{what}");
-            self.check_served(&log, &served, what).await;
+            self.check_served_batches(&log, &served, what).await;
             let end = log.watermarks().appended();
-            assert!(self.next_offset.contains(&end), "{what}: goes on at {end}");
+            assert!(self.allowed_next_offsets.contains(&end), "{what}: goes on at {end}");
             let bytes = batch(99, &[10]);
-            let appended = append_wait(&log, &bytes, Ack::Durable).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             assert_eq!(appended.base_offset, end, "{what}");
-            let before = self.served.batches.last().map_or(0, |(_, a)| a.base_timestamp);
+            let before = self.expected_batches.batches.last().map_or(0, |(_, a)| a.base_timestamp);
             assert!(appended.base_timestamp > before, "{what}: time goes on");
             served.push(bytes, appended);
         });
         sim.disk().process_kill(7);
         let logs_now = segment_offsets(sim);
-        let new = (self.row == "unreadable").then(|| served.batches.last().unwrap().1.base_offset);
-        let expected: Vec<u64> = self.segments.iter().copied().chain(new).collect();
+        let new = (self.recovery_table_row == "unreadable").then(|| served.batches.last().unwrap().1.base_offset);
+        let expected: Vec<u64> = self.expected_segment_offsets.iter().copied().chain(new).collect();
         assert_eq!(logs_now, expected, "{what}");
         self.check_quarantine(sim, what);
         sim.run(async {
-            let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+            let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
             assert_eq!((report.cut_bytes, report.quarantined.len()), (0, 0), "{what}: once");
-            self.check_served(&log, &served, what).await;
-            assert_eq!(log.watermarks().appended(), served.end(), "{what}: opened again");
+            self.check_served_batches(&log, &served, what).await;
+            assert_eq!(log.watermarks().appended(), served.end_offset(), "{what}: opened again");
             log.close().await.unwrap();
-            let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+            let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
             assert_eq!((report.row, report.damage), ("whole", Vec::new()), "{what}: closed");
             log.close().await.unwrap();
         });
@@ -379,11 +379,11 @@ impl RecoveryCase {
         for (log, bytes) in &self.unchanged_segments {
             let now = sim.disk().contents(log_file(*log)).unwrap();
             assert!(now.starts_with(bytes), "{what}: segment {log} is left as it is");
-            let is_last = self.segments.last() == Some(log);
+            let is_last = self.expected_segment_offsets.last() == Some(log);
             // Without a valid manifest, recovery rewrites a segment in whole blocks and then
             // truncates it to its original length. An interruption between the two steps leaves
             // zero padding.
-            let is_rewritten = !fresh && self.damage.contains(&"Manifest");
+            let is_rewritten = !is_first_recovery && self.expected_damage_kinds.contains(&"Manifest");
             let longer = &now[bytes.len()..];
             let zeros = longer.len() <= 4 * 4096 && longer.iter().all(|byte| *byte == 0);
             let is_same = longer.is_empty() || is_rewritten && zeros;
@@ -392,7 +392,7 @@ impl RecoveryCase {
         assert_eq!(sim.disk().open_files(), 0, "{what}");
     }
 
-    async fn check_served(&self, log: &Log, served: &Model, what: &str) {
+    async fn check_served_batches(&self, log: &Log, served: &LogModel, what: &str) {
         let mut batches = served.batches.iter();
         let mut next = 0;
         while next < log.watermarks().appended() {
@@ -402,8 +402,8 @@ impl RecoveryCase {
                         let (bytes, appended) = batches.next().expect("nothing but what is served");
                         assert_same_batch(&batch, bytes, *appended);
                     }
-                    assert!(got.next > next, "{what}");
-                    next = got.next;
+                    assert!(got.next_offset > next, "{what}");
+                    next = got.next_offset;
                 }
                 Err(
                     PollError::Corrupt { resume_offset, .. }
@@ -422,24 +422,24 @@ impl RecoveryCase {
     /// Checks that the quarantine holds each expected batch exactly once, with no partial copies
     /// and no preallocated zeros.
     fn check_quarantine(&self, sim: &Sim, what: &str) {
-        let dir = default_place().dir.join("quarantine");
+        let dir = default_location().dir.join("quarantine");
         let files = sim.disk().files().into_iter().filter(|path| path.starts_with(&dir));
         let (altered, names): (Vec<PathBuf>, _) =
             files.partition(|path| file_name(path).ends_with(".altered"));
         // Recovery writes an `.altered` file for a tail that no crash can explain. Count these
         // files only in cases without damage: recovering from damage on a full disk can leave the
         // durable mark in a segment that was never created, which also produces one.
-        if self.damage.is_empty() {
+        if self.expected_damage_kinds.is_empty() {
             // Every case that quarantines batches has a stray segment beyond the end of the log. No
             // crash leaves such a segment, so recovery writes an `.altered` file.
             assert_eq!(
                 altered.len(),
-                usize::from(!self.quarantined.is_empty()),
+                usize::from(!self.quarantined_frames.is_empty()),
                 "{what}: {altered:?}"
             );
         }
-        assert_eq!(names.len(), self.quarantined.len(), "{what}: {names:?}");
-        for frames in &self.quarantined {
+        assert_eq!(names.len(), self.quarantined_frames.len(), "{what}: {names:?}");
+        for frames in &self.quarantined_frames {
             let holding = names.iter().filter(|path| {
                 assert!(!file_name(path).ends_with("tmp"), "{what}: half a copy");
                 sim.disk().contents(path).unwrap().ends_with(frames)
@@ -451,7 +451,7 @@ impl RecoveryCase {
 
 /// Checks that a partition that was opened read-only serves polls and refuses appends.
 pub async fn check_read_only(case: &RecoveryCase, log: &Log, what: &str) {
-    case.check_served(log, &case.served, what).await;
+    case.check_served_batches(log, &case.expected_batches, what).await;
     let refused = append(log, &batch(5, &[10]), Ack::Appended);
     let error = refused.get().expect("answered at once");
     assert!(matches!(error, Err(AppendError::Poisoned(_))), "{what}: {error:?}");

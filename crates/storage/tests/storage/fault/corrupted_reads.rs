@@ -6,26 +6,26 @@ use corelog_storage::{Ack, From, OnGap, Policy};
 
 use crate::common::*;
 
-const PAYLOADS: [usize; 3] = [3_500; 3];
+const PAYLOAD_SIZES: [usize; 3] = [3_500; 3];
 
 /// Opens the log that `prepare` creates, once for each read that recovery makes, with a bit flipped
 /// in that read. Then appends a batch and checks all contents.
-fn assert_survives_each_bad_read(prepare: impl Fn(&Sim) -> Model) {
+fn assert_survives_each_bad_read(prepare: impl Fn(&Sim) -> LogModel) {
     let is_hit = |nth: u64, seed| {
         let sim = Sim::new(seed);
         let mut model = prepare(&sim);
         sim.run(async {
             let fault = sim.disk().inject(Fault::flip_read().from_nth(nth));
-            let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+            let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
             let hits = sim.disk().hits(fault);
             sim.disk().lift(fault);
-            assert_eq!(log.watermarks().appended(), model.end(), "read {nth}: {report:?}");
+            assert_eq!(log.watermarks().appended(), model.end_offset(), "read {nth}: {report:?}");
             assert!(report.damage.is_empty() && report.quarantined.is_empty(), "{report:?}");
             let bytes = batch(9, &[10]);
-            model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+            model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
             log.close().await.unwrap();
-            let log = open(sim.platform(), small_segments()).await;
-            model.check_all(&log, &mut Rng::new(seed)).await;
+            let log = open(sim.platform(), small_segment_config()).await;
+            model.assert_matches(&log, &mut Rng::new(seed)).await;
             hits > 0
         })
     };
@@ -37,19 +37,19 @@ fn assert_survives_each_bad_read(prepare: impl Fn(&Sim) -> Model) {
 #[test]
 fn one_corrupted_read_is_harmless_when_opening_after_a_close() {
     assert_survives_each_bad_read(|sim| {
-        sim.run(fill_and_close(sim.platform(), small_segments(), &PAYLOADS))
+        sim.run(fill_and_close(sim.platform(), small_segment_config(), &PAYLOAD_SIZES))
     });
 }
 
 #[test]
 fn one_corrupted_read_is_harmless_when_opening_after_a_kill() {
-    assert_survives_each_bad_read(|sim| fill_and_kill(sim, small_segments(), &PAYLOADS));
+    assert_survives_each_bad_read(|sim| fill_and_kill(sim, small_segment_config(), &PAYLOAD_SIZES));
 }
 
 #[test]
 fn one_corrupted_read_is_harmless_when_a_backup_hard_links_the_segment() {
     assert_survives_each_bad_read(|sim| {
-        let model = sim.run(fill_and_close(sim.platform(), small_segments(), &PAYLOADS));
+        let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &PAYLOAD_SIZES));
         sim.disk().hard_link(log_file(0)).unwrap();
         model
     });
@@ -66,7 +66,7 @@ fn one_corrupted_read_loses_no_consumer_offset() {
         for round in 0..32 {
             log.close().await.unwrap();
             sim.disk().inject(Fault::flip_read().on("consumer_offsets").from_nth(1 + round % 4));
-            log = open(sim.platform(), small_segments()).await;
+            log = open(sim.platform(), small_segment_config()).await;
             assert_eq!(log.consumer_offset(consumer(199)).unwrap(), Some(1));
         }
     });
@@ -77,13 +77,13 @@ fn one_corrupted_read_does_not_make_a_poll_skip_an_intact_batch() {
     let counted = (0..16).map(|seed| {
         let sim = Sim::new(seed);
         sim.run(async {
-            fill_and_close(sim.platform(), small_segments(), &PAYLOADS).await;
+            fill_and_close(sim.platform(), small_segment_config(), &PAYLOAD_SIZES).await;
             let (log, mut policy) =
-                (open(sim.platform(), small_segments()).await, Policy::default());
+                (open(sim.platform(), small_segment_config()).await, Policy::default());
             policy.on_gap = OnGap::Skip;
             log.set_policy(policy);
             sim.disk().inject(Fault::flip_read().on(".log"));
-            assert_eq!(poll(&log, From::Offset(1), 1, 1).await.unwrap().next, 2);
+            assert_eq!(poll(&log, From::Offset(1), 1, 1).await.unwrap().next_offset, 2);
             log.stats().corrupt_reads
         })
     });

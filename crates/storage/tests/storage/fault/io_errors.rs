@@ -8,7 +8,7 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, AdmittedBatch, AppendError, From, LogConfig, Shared, SharedLimits};
 
-fn expect_error(reply: &Reply) -> AppendError {
+fn expect_error(reply: &AppendReply) -> AppendError {
     reply.get().expect("answered").expect_err("refused")
 }
 
@@ -18,10 +18,10 @@ fn a_failed_write_poisons_the_partition_but_earlier_batches_are_served() {
     sim.run(async {
         let disk = sim.disk();
         let log = open(sim.platform(), LogConfig::default()).await;
-        let mut model = Model::default();
+        let mut model = LogModel::default();
         for tag in 0..5 {
             let bytes = batch(tag, &[1_000]);
-            let appended = append_wait(&log, &bytes, Ack::Written).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Written).await;
             model.push(bytes, appended);
         }
         let fault = disk.inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log").for_ever());
@@ -35,19 +35,19 @@ fn a_failed_write_poisons_the_partition_but_earlier_batches_are_served() {
         let AppendError::Poisoned(kept) = expect_error(&later) else { panic!("{:?}", later.get()) };
         assert_eq!(kept.error.source.raw_os_error(), Some(errno::EIO));
         assert_eq!(log.readable_end(), 5);
-        model.check_all(&log, &mut Rng::new(1)).await;
+        model.assert_matches(&log, &mut Rng::new(1)).await;
         assert!(log.close().await.is_err());
         assert_eq!(disk.open_files(), 0);
 
         disk.lift(fault);
         let log = open(sim.platform(), LogConfig::default()).await;
         assert!(log.watermarks().appended() >= 5);
-        let mut served = Model { batches: model.batches.clone() };
+        let mut served = LogModel { batches: model.batches.clone() };
         let bytes = batch(10, &[10]);
-        let appended = append_wait(&log, &bytes, Ack::Durable).await;
+        let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
         if appended.base_offset == 5 {
             served.push(bytes, appended);
-            served.check_all(&log, &mut Rng::new(2)).await;
+            served.assert_matches(&log, &mut Rng::new(2)).await;
         }
     });
 }
@@ -60,7 +60,7 @@ fn a_failed_sync_is_not_retried_and_acknowledges_no_append() {
             let disk = sim.disk();
             let config = LogConfig { enforce_fsync, ..LogConfig::default() };
             let log = open(sim.platform(), config).await;
-            let appended = append_wait(&log, &batch(1, &[500]), Ack::Durable).await;
+            let appended = append_and_flush(&log, &batch(1, &[500]), Ack::Durable).await;
             // With `enforce_fsync` the write does the sync, so the write must fail instead.
             let op = if enforce_fsync { IoOp::Write } else { IoOp::Sync };
             disk.inject(Fault::fail(errno::EIO).of(op).on(".log"));
@@ -90,10 +90,10 @@ fn a_full_disk_refuses_appends_without_using_offsets_until_space_returns() {
         let sim = Sim::new(seed);
         sim.run(async {
             let disk = sim.disk();
-            let config = LogConfig { preallocate_segments, ..small_segments() };
+            let config = LogConfig { preallocate_segments, ..small_segment_config() };
             let log = open(sim.platform(), config).await;
-            let mut model = Model::default();
-            let fill = async |model: &mut Model, tag: u64| {
+            let mut model = LogModel::default();
+            let fill = async |model: &mut LogModel, tag: u64| {
                 let bytes = batch(tag, &[50_000]);
                 let reply = append(&log, &bytes, Ack::Appended);
                 log.flush(Ack::Written).await.unwrap();
@@ -114,18 +114,18 @@ fn a_full_disk_refuses_appends_without_using_offsets_until_space_returns() {
                 assert!(tag < 200, "the disk never fills");
             };
             assert!(full, "the disk's own error is kept");
-            assert!(model.end() > 40, "most of the space was used: {}", model.end());
-            assert_eq!(log.watermarks().appended(), model.end(), "no offset was used");
-            model.check_all(&log, &mut Rng::new(seed)).await;
+            assert!(model.end_offset() > 40, "most of the space was used: {}", model.end_offset());
+            assert_eq!(log.watermarks().appended(), model.end_offset(), "no offset was used");
+            model.assert_matches(&log, &mut Rng::new(seed)).await;
             assert!(fill(&mut model, 300).await.is_err(), "still full");
             disk.set_capacity(16 << 20);
             for tag in 400..430 {
                 fill(&mut model, tag).await.expect("space is back");
             }
-            model.check_all(&log, &mut Rng::new(seed)).await;
+            model.assert_matches(&log, &mut Rng::new(seed)).await;
             log.close().await.unwrap();
-            let log = open(sim.platform(), small_segments()).await;
-            model.check_all(&log, &mut Rng::new(seed)).await;
+            let log = open(sim.platform(), small_segment_config()).await;
+            model.assert_matches(&log, &mut Rng::new(seed)).await;
         });
     }
 }
@@ -136,11 +136,11 @@ fn a_failed_segment_creation_is_retried_by_later_appends() {
         let sim = Sim::new(code as u64);
         sim.run(async {
             let disk = sim.disk();
-            let log = open(sim.platform(), small_segments()).await;
-            let mut model = Model::default();
+            let log = open(sim.platform(), small_segment_config()).await;
+            let mut model = LogModel::default();
             for tag in 0..20 {
                 let bytes = batch(tag, &[60_000]);
-                let appended = append_wait(&log, &bytes, Ack::Written).await;
+                let appended = append_and_flush(&log, &bytes, Ack::Written).await;
                 model.push(bytes, appended);
             }
             let fault = disk.inject(Fault::fail(code).of(IoOp::Open).on(".log").for_ever());
@@ -160,10 +160,10 @@ fn a_failed_segment_creation_is_retried_by_later_appends() {
             disk.lift(fault);
             for tag in 40..50 {
                 let bytes = batch(tag, &[60_000]);
-                let appended = append_wait(&log, &bytes, Ack::Written).await;
+                let appended = append_and_flush(&log, &bytes, Ack::Written).await;
                 model.push(bytes, appended);
             }
-            model.check_all(&log, &mut Rng::new(1)).await;
+            model.assert_matches(&log, &mut Rng::new(1)).await;
         });
     }
 }
@@ -174,27 +174,27 @@ fn index_and_manifest_errors_do_not_affect_appends() {
         let sim = Sim::new(6);
         let model = sim.run(async {
             let disk = sim.disk();
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             for op in [IoOp::Open, IoOp::Write, IoOp::Sync] {
                 disk.inject(Fault::fail(errno::ENOSPC).of(op).on(part).for_ever());
             }
-            let mut model = Model::default();
+            let mut model = LogModel::default();
             for tag in 0..60 {
                 let bytes = batch(tag, &[60_000]);
-                let appended = append_wait(&log, &bytes, Ack::Durable).await;
+                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
                 model.push(bytes, appended);
             }
-            model.check_all(&log, &mut Rng::new(1)).await;
+            model.assert_matches(&log, &mut Rng::new(1)).await;
             disk.lift_all();
             model
         });
         sim.disk().power_cut(6);
         sim.run(async {
-            let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+            let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
             assert_eq!(report.damage, []);
-            model.check_all(&log, &mut Rng::new(2)).await;
-            let appended = append_wait(&log, &batch(99, &[10]), Ack::Durable).await;
-            assert_eq!(appended.base_offset, model.end());
+            model.assert_matches(&log, &mut Rng::new(2)).await;
+            let appended = append_and_flush(&log, &batch(99, &[10]), Ack::Durable).await;
+            assert_eq!(appended.base_offset, model.end_offset());
         });
     }
 }
@@ -203,7 +203,7 @@ fn index_and_manifest_errors_do_not_affect_appends() {
 fn a_failed_directory_sync_during_a_roll_poisons_the_partition() {
     let sim = Sim::new(7);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir).for_ever());
         let mut last = None;
         for tag in 0..30 {
@@ -222,10 +222,10 @@ fn a_read_error_is_an_error_and_not_an_empty_poll() {
         let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
         let (log, _) =
             open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
-        let mut model = Model::default();
+        let mut model = LogModel::default();
         for tag in 0..3 {
             let bytes = batch(tag, &[1_000]);
-            let appended = append_wait(&log, &bytes, Ack::Written).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Written).await;
             model.push(bytes, appended);
         }
         // The fault must be permanent. A poll retries a failed read with a shorter range, because
@@ -234,7 +234,7 @@ fn a_read_error_is_an_error_and_not_an_empty_poll() {
         let error = poll(&log, From::First, 1, 1).await.unwrap_err();
         assert!(error.to_string().contains("read"), "{error}");
         sim.disk().lift(fault);
-        model.check_all(&log, &mut Rng::new(1)).await;
+        model.assert_matches(&log, &mut Rng::new(1)).await;
         // The flipped bit may fall in another batch of the block, so poll until it hits the first
         // batch.
         let flips = sim.disk().inject(Fault::flip_read().of(IoOp::Read).on(".log").for_ever());
@@ -246,7 +246,7 @@ fn a_read_error_is_an_error_and_not_an_empty_poll() {
         };
         sim.disk().lift(flips);
         assert!(matches!(error, corelog_storage::PollError::Corrupt { segment: 0, .. }));
-        model.check_all(&log, &mut Rng::new(2)).await;
+        model.assert_matches(&log, &mut Rng::new(2)).await;
     });
 }
 
@@ -255,7 +255,7 @@ fn slow_syncs_block_neither_polls_nor_appends() {
     let sim = Sim::new(9);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        append_wait(&log, &batch(0, &[10]), Ack::Durable).await;
+        append_and_flush(&log, &batch(0, &[10]), Ack::Durable).await;
         let slow = Fault::delay(Duration::from_millis(200)).of(IoOp::Sync).on(".log").for_ever();
         sim.disk().inject(slow);
         let before = (sim.clock().elapsed(), log.stats().syncs);
@@ -264,7 +264,7 @@ fn slow_syncs_block_neither_polls_nor_appends() {
         let appended = append(&log, &batch(200, &[10]), Ack::Appended);
         sim.clock().sleep(Duration::from_millis(1)).await;
         assert!(appended.ok().is_some());
-        assert_eq!(poll(&log, From::Last(1), 1, 1).await.unwrap().messages, 1);
+        assert_eq!(poll(&log, From::Last(1), 1, 1).await.unwrap().message_count, 1);
         assert!(sim.clock().elapsed() - before.0 < Duration::from_millis(20));
         log.flush(Ack::Durable).await.unwrap();
         assert!(durable.iter().all(|reply| reply.ok().is_some()));
@@ -280,11 +280,11 @@ fn a_durable_flush_covers_the_sealed_and_the_new_segment() {
     for (seed, ack) in (0..40).zip([Ack::Appended, Ack::Written].into_iter().cycle()) {
         let sim = Sim::new(seed);
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
-            let mut model = Model::default();
+            let log = open(sim.platform(), small_segment_config()).await;
+            let mut model = LogModel::default();
             for tag in 0..15 + seed / 4 {
                 let bytes = batch(tag, &[60_000]);
-                model.push(bytes.clone(), append_wait(&log, &bytes, ack).await);
+                model.push(bytes.clone(), append_and_flush(&log, &bytes, ack).await);
             }
             if seed % 4 < 2 {
                 log.flush(Ack::Written).await.unwrap();
@@ -294,9 +294,9 @@ fn a_durable_flush_covers_the_sealed_and_the_new_segment() {
                 for cut_seed in 0..5 {
                     let other = Sim::from_image(seed, &sim.disk().image_of_power_cut(cut_seed));
                     other.run(async {
-                        let log = open(other.platform(), small_segments()).await;
-                        assert_eq!(log.watermarks().appended(), model.end(), "seed {seed}");
-                        model.check_all(&log, &mut Rng::new(cut_seed)).await;
+                        let log = open(other.platform(), small_segment_config()).await;
+                        assert_eq!(log.watermarks().appended(), model.end_offset(), "seed {seed}");
+                        model.assert_matches(&log, &mut Rng::new(cut_seed)).await;
                     });
                 }
             }
@@ -309,25 +309,25 @@ fn a_task_panic_poisons_the_partition_and_fails_pending_appends() {
     let sim = Sim::new(10);
     sim.run(async {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let opened = PanicTestLog::open(shared, default_place(), LogConfig::default()).await;
+        let opened = PanicTestLog::open(shared, default_location(), LogConfig::default()).await;
         let (log, _) = opened.unwrap();
         let admit = |tag| AdmittedBatch::admit(batch(tag, &[10])).unwrap();
         // This first append allocates file space, so the next two need not wait for an allocation
         // and each gets its own write.
-        log.append(admit(0), Ack::Written, ReplySlot::Recording(Reply::default()));
+        log.append(admit(0), Ack::Written, ReplyCallback::Recording(AppendReply::default()));
         log.flush(Ack::Written).await.unwrap();
-        log.append(admit(1), Ack::Written, ReplySlot::Panicking);
-        let waiting = Reply::default();
+        log.append(admit(1), Ack::Written, ReplyCallback::Panicking);
+        let waiting = AppendReply::default();
         sim.disk().inject(Fault::delay(Duration::from_millis(5)).of(IoOp::Write).from_nth(1));
         sim.clock().sleep(Duration::from_micros(1)).await;
-        log.append(admit(2), Ack::Written, ReplySlot::Recording(waiting.clone()));
+        log.append(admit(2), Ack::Written, ReplyCallback::Recording(waiting.clone()));
         sim.clock().sleep(Duration::from_secs(1)).await;
         let panics = sim.take_panics();
         assert_eq!(panics.len(), 1, "{panics:?}");
         assert!(log.fault().is_some());
         assert!(matches!(expect_error(&waiting), AppendError::Poisoned(_)), "{:?}", waiting.get());
-        let later = Reply::default();
-        log.append(admit(3), Ack::Appended, ReplySlot::Recording(later.clone()));
+        let later = AppendReply::default();
+        log.append(admit(3), Ack::Appended, ReplyCallback::Recording(later.clone()));
         assert!(matches!(expect_error(&later), AppendError::Poisoned(_)));
         assert!(log.close().await.is_err());
     });

@@ -8,7 +8,7 @@ use corelog_storage::{Ack, LogConfig, OpenError};
 
 /// Creates a partition with the `nth` operation failing. Returns whether the fault was hit, and the
 /// result.
-async fn create_with_fault(sim: &Sim, code: i32, nth: u64) -> (bool, Result<Log, OpenError>) {
+async fn create_partition_with_fault(sim: &Sim, code: i32, nth: u64) -> (bool, Result<Log, OpenError>) {
     let fault = sim.disk().inject(Fault::fail(code).from_nth(nth));
     let opened = try_open(sim.platform(), LogConfig::default()).await.map(|(log, _)| log);
     let was_hit = sim.disk().hits(fault) > 0;
@@ -22,7 +22,7 @@ fn partition_creation_can_be_retried_after_a_failure_at_any_step() {
         for nth in 1.. {
             let sim = Sim::new(nth);
             let was_hit = sim.run(async {
-                let (was_hit, opened) = create_with_fault(&sim, code, nth).await;
+                let (was_hit, opened) = create_partition_with_fault(&sim, code, nth).await;
                 match opened {
                     Ok(log) => log.close().await.unwrap(),
                     Err(OpenError::Io(error)) => {
@@ -38,7 +38,7 @@ fn partition_creation_can_be_retried_after_a_failure_at_any_step() {
             sim.run(async {
                 let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
                 assert_eq!(report.damage, [], "{nth}");
-                let appended = append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+                let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
                 assert_eq!(appended.base_offset, 0);
                 log.close().await.unwrap();
             });
@@ -70,9 +70,9 @@ fn directory_entries_are_recreated_after_a_failed_directory_sync() {
                 assert!(opened.is_err());
                 drop(opened);
                 let log = open(sim.platform(), LogConfig::default()).await;
-                let mut model = Model::default();
+                let mut model = LogModel::default();
                 let bytes = batch(1, &[5_000]);
-                let appended = append_wait(&log, &bytes, Ack::Durable).await;
+                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
                 model.push(bytes, appended);
                 Some(model)
             });
@@ -82,7 +82,7 @@ fn directory_entries_are_recreated_after_a_failed_directory_sync() {
                 let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
                 assert_eq!(report.damage, [], "{nth} {cut}");
                 assert_eq!(log.watermarks().appended(), 1, "{nth} {cut}");
-                model.check_all(&log, &mut Rng::new(1)).await;
+                model.assert_matches(&log, &mut Rng::new(1)).await;
             });
         }
     }
@@ -93,7 +93,7 @@ fn an_empty_log_does_not_open_until_its_first_manifest_is_durable() {
     let sim = Sim::new(1);
     sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[]));
     // Simulate a creation that was interrupted before it wrote the second manifest slot.
-    sim.disk().zero(default_place().dir.join("manifest"), 4_096..8_192).unwrap();
+    sim.disk().zero(default_location().dir.join("manifest"), 4_096..8_192).unwrap();
     let fault =
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("manifest").for_ever());
     let opened = sim.run(try_open(sim.platform(), LogConfig::default())).map(drop);

@@ -6,7 +6,7 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_storage::{Ack, Appended, From, LogConfig, PollError, SharedLimits};
 
 /// Opens a log and fills several segments with batches of one message each.
-async fn uncached_multi_segment_log(sim: &Sim) -> (Log, Model) {
+async fn uncached_multi_segment_log(sim: &Sim) -> (Log, LogModel) {
     // Disable caching, so that every poll reads from the disk.
     let limits = SharedLimits {
         cache_bytes: 0,
@@ -14,12 +14,12 @@ async fn uncached_multi_segment_log(sim: &Sim) -> (Log, Model) {
         loaded_indexes: 1,
         ..SharedLimits::default()
     };
-    let config = LogConfig { index_step: 4096, ..small_segments() };
+    let config = LogConfig { index_step: 4096, ..small_segment_config() };
     let (log, _) = open_with_limits(sim.platform(), config, limits).await.unwrap();
-    let mut model = Model::default();
+    let mut model = LogModel::default();
     for tag in 0..45 {
         let bytes = batch(tag, &[70_000]);
-        let appended = append_wait(&log, &bytes, Ack::Written).await;
+        let appended = append_and_flush(&log, &bytes, Ack::Written).await;
         model.push(bytes, appended);
     }
     (log, model)
@@ -58,7 +58,7 @@ fn a_poll_returns_correct_data_or_the_error_when_any_operation_fails() {
                     sim.disk().lift(fault);
                     match result {
                         Ok(got) => {
-                            assert_eq!(got.messages, 1, "{from:?}: an empty answer, {op:?} {nth}");
+                            assert_eq!(got.message_count, 1, "{from:?}: an empty answer, {op:?} {nth}");
                             let (bytes, appended) = &model.batches[expected];
                             assert_same_batch(&got.batches()[0], bytes, *appended);
                         }
@@ -76,7 +76,7 @@ fn a_poll_returns_correct_data_or_the_error_when_any_operation_fails() {
             }
         }
         assert!(failed > 40, "{failed}");
-        model.check_all(&log, &mut Rng::new(1)).await;
+        model.assert_matches(&log, &mut Rng::new(1)).await;
     });
 }
 
@@ -86,13 +86,13 @@ fn an_unreadable_disk_still_accepts_appends_and_serves_from_memory() {
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).for_ever());
-        let mut model = Model::default();
+        let mut model = LogModel::default();
         for tag in 0..20 {
             let bytes = batch(tag, &[10_000]);
-            let appended = append_wait(&log, &bytes, Ack::Durable).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             model.push(bytes, appended);
         }
-        model.check_all(&log, &mut Rng::new(1)).await;
+        model.assert_matches(&log, &mut Rng::new(1)).await;
         assert!(log.fault().is_none(), "a failed read harms nothing");
     });
 }

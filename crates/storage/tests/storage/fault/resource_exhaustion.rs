@@ -9,26 +9,26 @@ use corelog_storage::{
     Shared, SharedLimits,
 };
 
-fn append_error(reply: &Reply) -> Option<AppendError> {
+fn append_error(reply: &AppendReply) -> Option<AppendError> {
     reply.get().expect("answered").err()
 }
 
 /// Opens `count` partitions on one shard, each with an empty model.
-async fn open_partitions(sim: &Sim, count: u32, config: &LogConfig) -> Vec<(Log, Model)> {
+async fn open_partitions(sim: &Sim, count: u32, config: &LogConfig) -> Vec<(Log, LogModel)> {
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
     let mut logs = Vec::new();
     for number in 0..count {
-        let dir = default_place().dir.join(number.to_string());
-        let place = Place { dir, ..default_place() };
+        let dir = default_location().dir.join(number.to_string());
+        let place = Place { dir, ..default_location() };
         let (log, _) = Log::open(shared.clone(), place, config.clone()).await.unwrap();
-        logs.push((log, Model::default()));
+        logs.push((log, LogModel::default()));
     }
     logs
 }
 
 /// Appends `each` batches to every log at once. Returns the number that were refused for lack of
 /// space.
-async fn append_burst(logs: &mut [(Log, Model)], each: u64, tag: u64) -> u64 {
+async fn append_and_count_refusals(logs: &mut [(Log, LogModel)], each: u64, tag: u64) -> u64 {
     let mut calls = Vec::new();
     for i in 0..each {
         for (number, (log, _)) in logs.iter().enumerate() {
@@ -45,7 +45,7 @@ async fn append_burst(logs: &mut [(Log, Model)], each: u64, tag: u64) -> u64 {
     for (number, bytes, reply) in calls {
         match reply.get().expect("a flush covers it") {
             Ok(appended) => {
-                assert_eq!(appended.base_offset, logs[number].1.end(), "offsets have no gap");
+                assert_eq!(appended.base_offset, logs[number].1.end_offset(), "offsets have no gap");
                 logs[number].1.push(bytes, appended);
             }
             Err(AppendError::StorageFull(error)) => {
@@ -65,36 +65,36 @@ fn appends_to_several_partitions_are_refused_until_space_returns() {
     {
         let sim = Sim::new(seed);
         sim.run(async {
-            let config = LogConfig { enforce_fsync, preallocate_segments, ..small_segments() };
+            let config = LogConfig { enforce_fsync, preallocate_segments, ..small_segment_config() };
             let mut logs = open_partitions(&sim, 3, &config).await;
-            assert_eq!(append_burst(&mut logs, 3, 0).await, 0);
+            assert_eq!(append_and_count_refusals(&mut logs, 3, 0).await, 0);
             for round in 1..4 {
                 // Leave a little space each round, so that it runs out both when extending a
                 // segment and when creating one.
                 sim.disk().set_capacity(sim.disk().used() + round * 300_000);
-                let full = append_burst(&mut logs, 30, round * 1_000).await;
+                let full = append_and_count_refusals(&mut logs, 30, round * 1_000).await;
                 assert!(full > 10, "round {round}: {full}");
                 for (log, model) in &logs {
                     assert!(log.fault().is_none());
-                    assert_eq!(log.watermarks().appended(), model.end(), "no offset was used");
-                    model.check_all(log, &mut Rng::new(seed)).await;
+                    assert_eq!(log.watermarks().appended(), model.end_offset(), "no offset was used");
+                    model.assert_matches(log, &mut Rng::new(seed)).await;
                 }
                 sim.disk().set_capacity(u64::MAX);
-                assert_eq!(append_burst(&mut logs, 12, round * 5_000).await, 0, "round {round}");
+                assert_eq!(append_and_count_refusals(&mut logs, 12, round * 5_000).await, 0, "round {round}");
             }
             for (log, model) in &logs {
-                model.check_all(log, &mut Rng::new(seed)).await;
+                model.assert_matches(log, &mut Rng::new(seed)).await;
                 log.close().await.unwrap();
             }
             let sizes: u64 = logs.iter().flat_map(|l| &l.1.batches).map(|b| b.0.len() as u64).sum();
             assert!(sim.disk().used() < sizes + (1 << 20), "nothing reserved is left behind");
             for (number, (_, model)) in logs.iter().enumerate() {
-                let dir = default_place().dir.join(number.to_string());
+                let dir = default_location().dir.join(number.to_string());
                 let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-                let place = Place { dir, ..default_place() };
+                let place = Place { dir, ..default_location() };
                 let (log, report) = Log::open(shared, place, config.clone()).await.unwrap();
                 assert_eq!(report.damage, []);
-                model.check_all(&log, &mut Rng::new(seed)).await;
+                model.assert_matches(&log, &mut Rng::new(seed)).await;
             }
         });
     }
@@ -146,7 +146,7 @@ fn enospc_when_writing_to_reserved_space_poisons_the_partition() {
         sim.run(async {
             let config = LogConfig { enforce_fsync, ..LogConfig::default() };
             let log = open(sim.platform(), config).await;
-            append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+            append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
             sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log"));
             let reply = append(&log, &batch(2, &[10]), Ack::Written);
             assert!(log.flush(Ack::Written).await.is_err());
@@ -157,16 +157,16 @@ fn enospc_when_writing_to_reserved_space_poisons_the_partition() {
 }
 
 #[test]
-fn no_error_removes_or_truncates_durable_data() {
+fn io_errors_never_remove_or_truncate_durable_data() {
     let ops = [IoOp::Write, IoOp::Sync, IoOp::Allocate, IoOp::SetLen, IoOp::Open, IoOp::SyncDir];
     for code in [errno::ENOSPC, errno::EIO] {
         for op in ops {
             for nth in 1..6 {
                 let sim = Sim::new(nth);
                 let before = sim.run(async {
-                    let log = open(sim.platform(), small_segments()).await;
+                    let log = open(sim.platform(), small_segment_config()).await;
                     for tag in 0..25 {
-                        append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
+                        append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
                     }
                     let before: Vec<_> = segment_offsets(&sim)
                         .iter()
@@ -220,8 +220,8 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
     sim.run(async {
         let limits = SharedLimits { cache_bytes: 0, open_files: 2, ..SharedLimits::default() };
         let shared = Shared::new(sim.platform().clone(), limits);
-        let (log, _) = Log::open(shared.clone(), default_place(), small_segments()).await.unwrap();
-        let mut model = Model::default();
+        let (log, _) = Log::open(shared.clone(), default_location(), small_segment_config()).await.unwrap();
+        let mut model = LogModel::default();
         let mut rng = Rng::new(6);
         let (mut appends, mut polls, mut opens, mut unread) = (0, 0, 0, 0);
         for round in 0..60_u64 {
@@ -243,7 +243,7 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
                     Err(error) => panic!("{error}"),
                 }
             }
-            let offset = rng.below(model.end());
+            let offset = rng.below(model.end_offset());
             match poll(&log, From::Offset(offset), 1, 1).await {
                 Ok(got) => assert_eq!(got.batches()[0].header().base_offset, offset),
                 Err(PollError::Io(error)) => {
@@ -253,10 +253,10 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
                 Err(error) => panic!("{error}"),
             }
             let other = Place {
-                dir: default_place().dir.join(format!("o{}", round % 3)),
-                ..default_place()
+                dir: default_location().dir.join(format!("o{}", round % 3)),
+                ..default_location()
             };
-            match Log::open(shared.clone(), other, small_segments()).await {
+            match Log::open(shared.clone(), other, small_segment_config()).await {
                 Ok((other, _)) => unread += u32::from(!try_append_and_close(other).await),
                 Err(OpenError::Io(error)) => {
                     assert_eq!((error.op, error.source.raw_os_error()), (IoOp::Open, Some(24)));
@@ -266,7 +266,7 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
             }
             sim.disk().set_open_files_max(usize::MAX);
             if round % 10 == 9 {
-                model.check_all(&log, &mut rng).await;
+                model.assert_matches(&log, &mut rng).await;
             }
         }
         let error_counts = [appends, polls, opens, unread];
@@ -279,8 +279,8 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
         );
         assert!(log.fault().is_none());
         log.close().await.unwrap();
-        let log = open(sim.platform(), small_segments()).await;
-        model.check_all(&log, &mut rng).await;
+        let log = open(sim.platform(), small_segment_config()).await;
+        model.assert_matches(&log, &mut rng).await;
     });
 }
 
@@ -291,7 +291,7 @@ fn a_failed_preallocation_frees_its_blocks_for_other_partitions() {
         let config = LogConfig { preallocate_segments: true, ..LogConfig::default() };
         let mut logs = open_partitions(&sim, 2, &config).await;
         sim.disk().set_capacity(4 << 20);
-        assert_eq!(append_burst(&mut logs[..1], 1, 0).await, 0);
-        assert_eq!(append_burst(&mut logs[1..], 1, 100).await, 0);
+        assert_eq!(append_and_count_refusals(&mut logs[..1], 1, 0).await, 0);
+        assert_eq!(append_and_count_refusals(&mut logs[1..], 1, 100).await, 0);
     });
 }

@@ -8,7 +8,7 @@ use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, AppendError, From, LogConfig, Place, Shared, SharedLimits};
 
 async fn open_named_partition(shared: &Shared<SimPlatform>, name: &str, config: LogConfig) -> Log {
-    let place = Place { dir: default_place().dir.with_file_name(name), ..default_place() };
+    let place = Place { dir: default_location().dir.with_file_name(name), ..default_location() };
     Log::open(shared.clone(), place, config).await.unwrap().0
 }
 
@@ -24,31 +24,31 @@ fn hung_io_blocks_only_its_own_partition() {
             // Use small segments only for operations that occur in a segment roll, so that the
             // stuck partition reaches them.
             let rolls = matches!(op, IoOp::SetLen | IoOp::Open);
-            let config = if rolls { small_segments() } else { LogConfig::default() };
+            let config = if rolls { small_segment_config() } else { LogConfig::default() };
             let stuck = open_named_partition(&shared, "stuck", config).await;
-            let healthy = open_named_partition(&shared, "well", small_segments()).await;
-            append_wait(&stuck, &batch(0, &[10]), Ack::Durable).await;
+            let healthy = open_named_partition(&shared, "well", small_segment_config()).await;
+            append_and_flush(&stuck, &batch(0, &[10]), Ack::Durable).await;
             sim.disk().inject(Fault::stall().of(op).on("/stuck/").for_ever());
             let _waiting: Vec<_> = (0..60)
                 .map(|tag| append(&stuck, &batch(tag, &[1_000_000]), Ack::Written))
                 .collect();
             let _durable = append(&stuck, &batch(99, &[10]), Ack::Durable);
             sim.clock().sleep(Duration::from_secs(5)).await;
-            let mut model = Model::default();
+            let mut model = LogModel::default();
             for tag in 0..40 {
                 let bytes = batch(tag, &[60_000]);
                 let before = sim.clock().elapsed();
-                let appended = append_wait(&healthy, &bytes, Ack::Durable).await;
+                let appended = append_and_flush(&healthy, &bytes, Ack::Durable).await;
                 assert!(sim.clock().elapsed() - before < Duration::from_secs(2), "{op:?}");
                 model.push(bytes, appended);
             }
-            model.check_all(&healthy, &mut Rng::new(1)).await;
+            model.assert_matches(&healthy, &mut Rng::new(1)).await;
             assert!(healthy.trim(u64::MAX).await.unwrap().segments > 0);
             healthy.close().await.unwrap();
             assert!(stuck.watermarks().durable() >= 1, "and it can still be asked");
             if op != IoOp::Read {
                 let got = poll(&stuck, From::First, 1, 1).await.unwrap();
-                assert_eq!(got.messages, 1, "{op:?}");
+                assert_eq!(got.message_count, 1, "{op:?}");
             }
             sim.disk().lift_all();
             stuck.flush(Ack::Durable).await.unwrap();
@@ -66,13 +66,13 @@ fn a_failed_manifest_write_is_retried_until_the_durable_mark_catches_up() {
     {
         let sim = Sim::new(2);
         let model = sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             let fault = sim.disk().inject(Fault::fail(code).of(op).on("manifest").for_ever());
-            let mut model = Model::default();
+            let mut model = LogModel::default();
             let started = sim.clock().elapsed();
             for tag in 0..80 {
                 let bytes = batch(tag, &[60_000]);
-                let appended = append_wait(&log, &bytes, Ack::Durable).await;
+                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
                 model.push(bytes, appended);
                 sim.clock().sleep(Duration::from_millis(50)).await;
             }
@@ -87,7 +87,7 @@ fn a_failed_manifest_write_is_retried_until_the_durable_mark_catches_up() {
             sim.disk().lift(fault);
             for tag in 80..83 {
                 let bytes = batch(tag, &[100]);
-                let appended = append_wait(&log, &bytes, Ack::Durable).await;
+                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
                 model.push(bytes, appended);
                 sim.clock().sleep(Duration::from_millis(1_500)).await;
             }
@@ -95,9 +95,9 @@ fn a_failed_manifest_write_is_retried_until_the_durable_mark_catches_up() {
         });
         sim.disk().power_cut(2);
         sim.run(async {
-            let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+            let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
             assert!(report.recovered_batches <= 1, "{report:?}");
-            model.check_all(&log, &mut Rng::new(2)).await;
+            model.assert_matches(&log, &mut Rng::new(2)).await;
         });
     }
 }
@@ -108,7 +108,7 @@ fn a_poisoned_partition_reports_its_first_fault() {
     let sim = Sim::new(3);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        append_wait(&log, &batch(0, &[10]), Ack::Durable).await;
+        append_and_flush(&log, &batch(0, &[10]), Ack::Durable).await;
         // Two writes are in flight. The second fails first with `EIO`, and the first fails later
         // with `EROFS`.
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log").from_nth(2));

@@ -10,18 +10,18 @@ fn timestamps_of_batches_lost_to_a_fault_are_not_reused() {
     let sim = Sim::new(900);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        let kept = append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+        let kept = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         // The clock goes back, so each timestamp is now the previous one plus a microsecond.
         sim.clock().step(-10_000_000);
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
-        let lost: Vec<Reply> =
+        let lost: Vec<AppendReply> =
             (0..5).map(|tag| append(&log, &batch(tag, &[10]), Ack::Appended)).collect();
-        let last = lost.iter().filter_map(Reply::ok).map(|appended| appended.base_timestamp).max();
+        let last = lost.iter().filter_map(AppendReply::ok).map(|appended| appended.base_timestamp).max();
         let last = last.expect("answered when appended");
         assert!(last > kept.base_timestamp);
         assert!(log.flush(Ack::Written).await.is_err(), "the write fails");
         let (log, _) = log.reopen().await.unwrap();
-        let next = append_wait(&log, &batch(7, &[10]), Ack::Durable).await;
+        let next = append_and_flush(&log, &batch(7, &[10]), Ack::Durable).await;
         assert!(next.base_timestamp > last, "{} was given away as {last}", next.base_timestamp);
         log.close().await.unwrap();
     });
@@ -33,18 +33,18 @@ fn timestamps_keep_increasing_after_damage_and_a_backward_clock_step() {
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         for tag in 0..3 {
-            append_wait(&log, &batch(tag, &[10]), Ack::Durable).await;
+            append_and_flush(&log, &batch(tag, &[10]), Ack::Durable).await;
         }
         // When the clock is set back, timestamps keep increasing and so run ahead of it. They never
         // exceed the clock's durably stored upper bound.
-        let last = append_wait(&log, &batch(4, &[10]), Ack::Durable).await.base_timestamp;
+        let last = append_and_flush(&log, &batch(4, &[10]), Ack::Durable).await.base_timestamp;
         log.close().await.unwrap();
         sim.clock().step(-1_000_000);
         sim.disk().flip_bit(log_file(0), 300, 1).unwrap();
         sim.disk().delete(index_file(0)).ok();
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert_eq!(report.damage.len(), 1, "{report:?}");
-        let next = append_wait(&log, &batch(7, &[10]), Ack::Durable).await;
+        let next = append_and_flush(&log, &batch(7, &[10]), Ack::Durable).await;
         assert!(next.base_timestamp > last, "{} behind {last}", next.base_timestamp);
         log.close().await.unwrap();
     });
@@ -59,7 +59,7 @@ fn a_timestamp_lookup_in_unreadable_data_returns_an_error() {
         let log = open(sim.platform(), LogConfig::default()).await;
         let mut times = Vec::new();
         for tag in 0..3 {
-            times.push(append_wait(&log, &batch(tag, &[10]), Ack::Durable).await.base_timestamp);
+            times.push(append_and_flush(&log, &batch(tag, &[10]), Ack::Durable).await.base_timestamp);
         }
         log.close().await.unwrap();
         let manifest = log_file(0).with_file_name("manifest");

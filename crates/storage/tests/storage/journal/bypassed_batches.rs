@@ -3,20 +3,20 @@
 use corelog_format::JOURNAL_RING_AT;
 use corelog_io::sim::{Fault, Sim, errno};
 
-use super::damage::assert_gap;
+use super::damage::assert_one_batch_lost;
 use super::test_shard::{JOURNAL_FILE, ShardSetup, TestShard};
-use crate::common::Model;
+use crate::common::LogModel;
 
-const SMALL_PAYLOAD: usize = 3_000;
-const LARGE_PAYLOAD: usize = 70_000;
+const SMALL_PAYLOAD_BYTES: usize = 3_000;
+const LARGE_PAYLOAD_BYTES: usize = 70_000;
 
 /// Appends one durable batch per entry of `sizes`, then restarts with the durable mark below them
 /// all and a bit flipped in each batch whose index is in `damaged`.
 fn restart_with_damage<'a>(sim: &'a Sim, sizes: &[usize], damaged: &[usize]) -> TestShard<'a> {
-    TestShard::try_open(sim, ShardSetup::new(1), kill_and_damage(sim, sizes, damaged)).unwrap()
+    TestShard::try_open(sim, ShardSetup::new(1), append_kill_and_corrupt(sim, sizes, damaged)).unwrap()
 }
 
-pub(crate) fn kill_and_damage(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> Vec<Model> {
+pub(crate) fn append_kill_and_corrupt(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> Vec<LogModel> {
     let mut shard = ShardSetup::new(1).start(sim);
     let initial_manifest = sim.disk().contents("/p0/manifest").unwrap();
     let mut head = None;
@@ -48,14 +48,14 @@ fn damage_in_a_large_batch_loses_only_that_batch() {
         let sim = Sim::new(lost as u64);
         let mut shard = restart_with_damage(
             &sim,
-            &[vec![LARGE_PAYLOAD; large], vec![SMALL_PAYLOAD; 2]].concat(),
+            &[vec![LARGE_PAYLOAD_BYTES; large], vec![SMALL_PAYLOAD_BYTES; 2]].concat(),
             &[lost],
         );
-        assert_eq!(shard.replayed_batches(), [2]);
-        assert_ne!(shard.reports[0].damage, []);
-        assert_gap(&sim, &shard, 0, lost);
-        shard.append_rounds(1, 0..1, SMALL_PAYLOAD);
-        assert_gap(&sim, &shard.cut_power(), 0, lost);
+        assert_eq!(shard.replayed_batch_counts(), [2]);
+        assert_ne!(shard.open_reports[0].damage, []);
+        assert_one_batch_lost(&sim, &shard, 0, lost);
+        shard.append_rounds(1, 0..1, SMALL_PAYLOAD_BYTES);
+        assert_one_batch_lost(&sim, &shard.restart_after_power_cut(), 0, lost);
     }
 }
 
@@ -66,17 +66,17 @@ fn damage_in_a_journaled_batch_is_reported_and_loses_nothing() {
         let shard = restart_with_damage(
             &sim,
             &[
-                SMALL_PAYLOAD,
-                SMALL_PAYLOAD,
-                LARGE_PAYLOAD,
-                SMALL_PAYLOAD,
-                LARGE_PAYLOAD,
-                SMALL_PAYLOAD,
+                SMALL_PAYLOAD_BYTES,
+                SMALL_PAYLOAD_BYTES,
+                LARGE_PAYLOAD_BYTES,
+                SMALL_PAYLOAD_BYTES,
+                LARGE_PAYLOAD_BYTES,
+                SMALL_PAYLOAD_BYTES,
             ],
             damaged,
         );
-        assert!(sim.disk().exists(shard.reports[0].altered.as_ref().unwrap()));
-        shard.assert_survives();
+        assert!(sim.disk().exists(shard.open_reports[0].altered.as_ref().unwrap()));
+        shard.assert_survives_power_cut();
     }
 }
 
@@ -85,15 +85,15 @@ fn the_batches_after_the_damage_are_rewritten_before_they_count_as_durable() {
     let sim = Sim::new(1);
     let shard = restart_with_damage(
         &sim,
-        &[LARGE_PAYLOAD, LARGE_PAYLOAD, SMALL_PAYLOAD, LARGE_PAYLOAD],
+        &[LARGE_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES],
         &[0],
     );
-    let report = &shard.reports[0];
+    let report = &shard.open_reports[0];
     assert!(
-        report.rewritten_bytes > 2 * LARGE_PAYLOAD as u64 && report.quarantined.is_empty(),
+        report.rewritten_bytes > 2 * LARGE_PAYLOAD_BYTES as u64 && report.quarantined.is_empty(),
         "{report:?}"
     );
-    assert_gap(&sim, &shard.cut_power(), 0, 0);
+    assert_one_batch_lost(&sim, &shard.restart_after_power_cut(), 0, 0);
 }
 
 #[test]
@@ -102,21 +102,21 @@ fn two_damaged_batches_cause_truncation_and_a_journal_replay() {
         let sim = Sim::new(1);
         let shard = restart_with_damage(
             &sim,
-            &[LARGE_PAYLOAD, LARGE_PAYLOAD, SMALL_PAYLOAD, SMALL_PAYLOAD, LARGE_PAYLOAD],
+            &[LARGE_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES],
             &[0, second],
         );
-        assert_eq!((shard.replayed_batches(), shard.reports[0].altered.is_some()), (vec![2], true));
+        assert_eq!((shard.replayed_batch_counts(), shard.open_reports[0].altered.is_some()), (vec![2], true));
     }
 }
 
 /// Injects `fault` at each disk operation of the startup in turn, ends the run with `crash`, and
 /// checks that the next startup loses nothing.
-fn assert_restore_survives(fault: impl Fn() -> Fault, crash: impl Fn(&Sim, u64)) {
+fn assert_restore_survives_fault(fault: impl Fn() -> Fault, crash: impl Fn(&Sim, u64)) {
     for nth in 1.. {
         let sim = Sim::new(nth);
-        let models = kill_and_damage(
+        let models = append_kill_and_corrupt(
             &sim,
-            &[SMALL_PAYLOAD, SMALL_PAYLOAD, LARGE_PAYLOAD, SMALL_PAYLOAD],
+            &[SMALL_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES, SMALL_PAYLOAD_BYTES],
             &[1],
         );
         let batch = models[0].batches[0].0.len();
@@ -129,7 +129,7 @@ fn assert_restore_survives(fault: impl Fn() -> Fault, crash: impl Fn(&Sim, u64))
         crash(&sim, nth);
         drop(first);
         sim.disk().lift_all();
-        TestShard::try_open(&sim, ShardSetup::new(1), models).unwrap().assert_survives();
+        TestShard::try_open(&sim, ShardSetup::new(1), models).unwrap().assert_survives_power_cut();
         let evidence = sim.disk().contents(format!("/p0/quarantine/{:020}.altered", 1)).unwrap();
         assert!(evidence == damaged[batch..2 * batch], "operation {nth}");
     }
@@ -137,14 +137,14 @@ fn assert_restore_survives(fault: impl Fn() -> Fault, crash: impl Fn(&Sim, u64))
 
 #[test]
 fn an_interrupted_restore_from_the_journal_loses_nothing() {
-    assert_restore_survives(Fault::halt, |sim, seed| sim.disk().process_kill(seed));
-    assert_restore_survives(Fault::halt, |sim, seed| sim.disk().power_cut(seed));
+    assert_restore_survives_fault(Fault::halt, |sim, seed| sim.disk().process_kill(seed));
+    assert_restore_survives_fault(Fault::halt, |sim, seed| sim.disk().power_cut(seed));
 }
 
 #[test]
 fn a_full_disk_postpones_the_restore_from_the_journal() {
     for times in [1, 1_000] {
         let full = || Fault::fail(errno::ENOSPC).times(times);
-        assert_restore_survives(full, |sim, seed| sim.disk().power_cut(seed));
+        assert_restore_survives_fault(full, |sim, seed| sim.disk().power_cut(seed));
     }
 }

@@ -8,19 +8,19 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, AdmittedBatch, AppendError, From, Position};
 
-use super::test_shard::{ShardSetup, TestShard, incarnation};
+use super::test_shard::{ShardSetup, TestShard, incarnation_of};
 use crate::common::*;
 
-const BATCHES: u64 = 40;
+const BATCH_COUNT: u64 = 40;
 
 /// Returns batch `number`, which has two messages. A few batches are too long for the journal.
 fn numbered_batch(seed: u64, number: u64) -> bytes::Bytes {
     batch(number, &[10, if (seed + number).is_multiple_of(29) { 600_000 } else { 500 }])
 }
 
-fn append_conditionally(shard: &TestShard<'_>, seed: u64, number: u64, ack: Ack) -> Reply {
+fn append_at_expected_offset(shard: &TestShard<'_>, seed: u64, number: u64, ack: Ack) -> AppendReply {
     let (position, reply) =
-        (Position { incarnation: incarnation(0), offset: 2 * number }, Reply::default());
+        (Position { incarnation: incarnation_of(0), offset: 2 * number }, AppendReply::default());
     let batch = AdmittedBatch::admit(numbered_batch(seed, number)).unwrap().only_at(position);
     shard.run(async { shard.logs[0].append(batch, ack, reply.clone()) });
     reply
@@ -30,18 +30,18 @@ fn append_conditionally(shard: &TestShard<'_>, seed: u64, number: u64, ack: Ack)
 /// conflicts, failed appends and journaled batches.
 fn run_retrying_writer(seed: u64, direct_partitions: usize) -> [u64; 3] {
     let (sim, mut rng) = (Sim::new(seed), Rng::new(seed));
-    let mut shard = ShardSetup { direct_partitions, ..ShardSetup::new(1) }.start(&sim);
+    let mut shard = ShardSetup { max_partitions_without_journal: direct_partitions, ..ShardSetup::new(1) }.start(&sim);
     let (mut stored, [mut conflicts, mut failures, mut journaled]) = (0, [0; 3]);
     for _round in 0..2_000 {
         let fault = Fault::fail(errno::EIO).of([IoOp::Write, IoOp::Sync][rng.index(2)]);
         let fault = rng.chance(1, 8).then(|| sim.disk().inject(fault));
         let mut replies = Vec::new();
-        for number in stored..BATCHES.min(stored + 1 + rng.below(4)) {
+        for number in stored..BATCH_COUNT.min(stored + 1 + rng.below(4)) {
             // Simulate an earlier attempt whose reply the writer never received.
             if rng.chance(1, 2) {
-                append_conditionally(&shard, seed, number, Ack::Appended);
+                append_at_expected_offset(&shard, seed, number, Ack::Appended);
             }
-            replies.push((number, append_conditionally(&shard, seed, number, Ack::Durable)));
+            replies.push((number, append_at_expected_offset(&shard, seed, number, Ack::Durable)));
         }
         sim.run(async { sim.clock().sleep(Duration::from_micros(1 << rng.below(16))).await });
         let failures_before = failures;
@@ -57,10 +57,10 @@ fn run_retrying_writer(seed: u64, direct_partitions: usize) -> [u64; 3] {
             stored = number + 1;
         }
         fault.into_iter().for_each(|fault| sim.disk().lift(fault));
-        if failures > failures_before || stored == BATCHES || rng.chance(1, 4) {
+        if failures > failures_before || stored == BATCH_COUNT || rng.chance(1, 4) {
             journaled += shard.stats().batches;
             shard = match rng.chance(1, 2) {
-                true => shard.cut_power(),
+                true => shard.restart_after_power_cut(),
                 false => shard.restart(|| sim.disk().process_kill(seed)),
             };
             assert!(
@@ -69,12 +69,12 @@ fn run_retrying_writer(seed: u64, direct_partitions: usize) -> [u64; 3] {
             );
             shard.replace_journal();
         }
-        if stored == BATCHES {
+        if stored == BATCH_COUNT {
             break;
         }
     }
-    assert_eq!(shard.logs[0].watermarks().appended(), 2 * BATCHES, "seed {seed}");
-    for number in 0..BATCHES {
+    assert_eq!(shard.logs[0].watermarks().appended(), 2 * BATCH_COUNT, "seed {seed}");
+    for number in 0..BATCH_COUNT {
         let got = shard.run(poll(&shard.logs[0], From::Offset(2 * number), 2, 1)).unwrap();
         assert!(
             got.batches()[0].bytes()[BATCH_HEADER_LEN..]

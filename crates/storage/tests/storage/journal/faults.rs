@@ -11,24 +11,24 @@ use corelog_io::sim::{Fault, Sim, errno};
 use corelog_storage::{Ack, AppendError, Condition, OpenDamage};
 
 use super::test_shard::{JOURNAL_FILE, PendingAppend, RING_BYTES, ShardSetup, TestShard, partition_dir};
-use crate::common::{PARTITION, as_stored};
+use crate::common::{PARTITION_ID, stamp_batch_header};
 
-fn is_poisoned(errors: &[AppendError]) -> bool {
+fn is_single_poisoned_error(errors: &[AppendError]) -> bool {
     matches!(errors, [AppendError::Poisoned(_)])
 }
 
-fn group_write_fault() -> Fault {
+fn ring_write_fault() -> Fault {
     Fault::fail(errno::EIO).of(IoOp::Write).over(JOURNAL_RING_AT..JOURNAL_RING_AT + RING_BYTES)
 }
 
 /// Asserts that the journal is active again, accepts batches from every partition, and has lost
 /// nothing.
-fn assert_resumed(mut shard: TestShard<'_>) {
-    assert_eq!((shard.notices().last(), shard.stats().is_active), (Some(&"resumed"), true));
+fn assert_journal_resumed(mut shard: TestShard<'_>) {
+    assert_eq!((shard.journal_notices().last(), shard.stats().is_active), (Some(&"resumed"), true));
     let (before, count) = (shard.stats().batches, shard.logs.len());
     shard.append_rounds(2, 0..count, 100);
     assert!(shard.stats().batches >= before + count as u64, "{:?}", shard.stats());
-    shard.assert_survives();
+    shard.assert_survives_power_cut();
 }
 
 /// Partition 0 hits the fault and partition 1 has an unsynced record, so both are poisoned.
@@ -37,11 +37,11 @@ fn assert_poisons_unsynced_partitions(seed: u64, fault: Fault, ack: Ack) {
     let sim = Sim::new(seed);
     let mut shard = ShardSetup::new(3).start(&sim);
     shard.append_rounds(2, 0..3, 100);
-    shard.append_round(1..2, &[100], Ack::Written);
+    shard.append_to_each(1..2, &[100], Ack::Written);
     sim.disk().inject(fault.on(JOURNAL_FILE));
-    let sent = shard.send(0..1, &[100], ack);
-    assert!(is_poisoned(&shard.await_replies(sent)));
-    assert!(is_poisoned(&shard.try_append_round(1..2, 100)));
+    let sent = shard.start_appends(0..1, &[100], ack);
+    assert!(is_single_poisoned_error(&shard.await_replies(sent)));
+    assert!(is_single_poisoned_error(&shard.try_append_to_each(1..2, 100)));
     assert_eq!(shard.logs[0].watermarks().durable(), 2);
     shard.check_partition(1);
 
@@ -50,13 +50,13 @@ fn assert_poisons_unsynced_partitions(seed: u64, fault: Fault, ack: Ack) {
     shard.sleep(3_000);
     let stats = shard.stats();
     assert_eq!((stats.is_active, stats.batches, stats.faults), (false, journaled, 1));
-    assert_eq!((stats.backlog_partitions, shard.notices()), (2, vec!["failed"]));
+    assert_eq!((stats.backlog_partitions, shard.journal_notices()), (2, vec!["failed"]));
 
     (0..2).for_each(|partition| shard.reopen(partition));
     assert_eq!(shard.logs[0].watermarks().durable(), 3, "what was stamped is drained");
-    sim.run(shard.models[0].add_unacknowledged(&shard.logs[0]));
+    sim.run(shard.models[0].add_unacknowledged_batches(&shard.logs[0]));
     shard.sleep(3_000);
-    assert_resumed(shard);
+    assert_journal_resumed(shard);
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn a_failed_journal_write_poisons_partitions_with_unsynced_records_until_reopene
     // Use `Ack::Written`, because a sync could make partition 1's record durable before the write
     // fails.
     (0..4).for_each(|seed| {
-        assert_poisons_unsynced_partitions(seed, group_write_fault(), Ack::Written)
+        assert_poisons_unsynced_partitions(seed, ring_write_fault(), Ack::Written)
     });
 }
 
@@ -80,21 +80,21 @@ fn a_failed_journal_sync_poisons_partitions_with_unsynced_records_until_reopened
 }
 
 #[test]
-fn a_flush_succeeds_if_only_a_later_journal_group_fails() {
+fn a_flush_succeeds_even_though_a_later_journal_write_fails() {
     let sim = Sim::new(8);
     let mut shard = ShardSetup::new(2).start(&sim);
-    shard.append_round(0..1, &[100], Ack::Written);
+    shard.append_to_each(0..1, &[100], Ack::Written);
     sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Sync).on(JOURNAL_FILE));
-    sim.disk().inject(group_write_fault().on(JOURNAL_FILE).for_ever());
+    sim.disk().inject(ring_write_fault().on(JOURNAL_FILE).for_ever());
     // Stall the drains, because a drain would also complete the flush.
     let drains = sim.disk().inject(Fault::stall().on(".log").for_ever());
     // This durable append triggers the delayed sync, which covers partition 0's batch. Its own
     // journal write fails.
-    let lost = shard.send(1..2, &[100], Ack::Durable);
+    let lost = shard.start_appends(1..2, &[100], Ack::Durable);
     shard.sleep(10);
     assert_eq!(shard.logs[0].watermarks().durable(), 0);
     sim.run(async { shard.logs[0].flush(Ack::Durable).await }).unwrap();
-    assert!(is_poisoned(&shard.await_replies(lost)));
+    assert!(is_single_poisoned_error(&shard.await_replies(lost)));
     sim.disk().lift(drains);
 }
 
@@ -104,9 +104,9 @@ fn a_poisoned_partition_wakes_readers_when_the_journal_writes_its_batch() {
     let mut shard = ShardSetup::new(1).start(&sim);
     sim.disk().inject(Fault::delay(Duration::from_millis(200)).of(IoOp::Write).on(JOURNAL_FILE));
     sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
-    shard.append_round(0..1, &[100], Ack::Appended);
-    let sent = shard.send(0..1, &[70_000], Ack::Written);
-    assert!(is_poisoned(&shard.await_replies(sent)));
+    shard.append_to_each(0..1, &[100], Ack::Appended);
+    let sent = shard.start_appends(0..1, &[70_000], Ack::Written);
+    assert!(is_single_poisoned_error(&shard.await_replies(sent)));
     shard.sleep(100);
     assert_eq!(shard.logs[0].readable_end(), 0);
     let changed = pin!(shard.logs[0].changed());
@@ -122,8 +122,8 @@ fn reopened_on_a_full_disk(sim: &Sim, enforce_fsync: bool) -> TestShard<'_> {
     setup.config.enforce_fsync = enforce_fsync;
     let mut shard = setup.start(sim);
     shard.append_rounds(2, 0..1, 100);
-    sim.disk().inject(group_write_fault().on(JOURNAL_FILE));
-    assert!(is_poisoned(&shard.try_append_round(0..1, 20_000)));
+    sim.disk().inject(ring_write_fault().on(JOURNAL_FILE));
+    assert!(is_single_poisoned_error(&shard.try_append_to_each(0..1, 20_000)));
     sim.disk().set_capacity(sim.disk().used());
     shard.reopen(0);
     shard
@@ -143,7 +143,7 @@ fn reopening_on_a_full_disk_serves_only_acknowledged_batches() {
             sim.disk().power_cut(1);
             sim.disk().set_capacity(u64::MAX);
         });
-        shard.check_all();
+        shard.check_all_partitions();
     }
 }
 
@@ -155,8 +155,8 @@ fn reopening_again_resumes_the_journal_once_a_full_disk_has_space() {
     shard.reopen(0);
     shard.sleep(10_000);
     assert_eq!(shard.logs[0].watermarks().durable(), 3);
-    sim.run(shard.models[0].add_unacknowledged(&shard.logs[0]));
-    assert_resumed(shard);
+    sim.run(shard.models[0].add_unacknowledged_batches(&shard.logs[0]));
+    assert_journal_resumed(shard);
 }
 
 #[test]
@@ -164,11 +164,11 @@ fn a_close_completes_appends_that_wait_for_a_slow_journal() {
     let sim = Sim::new(9);
     let mut shard = ShardSetup::new(1).start(&sim);
     sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Write).on(JOURNAL_FILE));
-    let sent = shard.send(0..1, &[100], Ack::Durable);
+    let sent = shard.start_appends(0..1, &[100], Ack::Durable);
     assert_eq!(shard.stats().batches, 1);
-    assert!(shard.close());
+    assert!(shard.try_close());
     assert!(shard.await_replies(sent).is_empty());
-    shard.cut_power().check_all();
+    shard.restart_after_power_cut().check_all_partitions();
 }
 
 #[test]
@@ -180,13 +180,13 @@ fn a_power_cut_after_a_failed_journal_sync_loses_nothing_durable() {
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(JOURNAL_FILE));
         // An append that need not be durable makes the journal group use a separate sync call
         // instead of a synchronous write.
-        drop(shard.send(0..1, &[100], Ack::Written));
-        assert!(is_poisoned(&shard.try_append_round(0..1, 100)));
+        drop(shard.start_appends(0..1, &[100], Ack::Written));
+        assert!(is_single_poisoned_error(&shard.try_append_to_each(0..1, 100)));
         shard.append_rounds(2, 1..2, 100);
         shard.sleep(2_000);
-        let mut shard = shard.cut_power();
-        sim.run(shard.models[0].add_unacknowledged(&shard.logs[0]));
-        shard.assert_survives();
+        let mut shard = shard.restart_after_power_cut();
+        sim.run(shard.models[0].add_unacknowledged_batches(&shard.logs[0]));
+        shard.assert_survives_power_cut();
     }
 }
 
@@ -198,26 +198,26 @@ fn a_failed_journal_head_write_poisons_no_synced_partition() {
     sim.disk()
         .inject(Fault::fail(errno::EIO).of(IoOp::Write).on(JOURNAL_FILE).over(0..JOURNAL_RING_AT));
     shard.sleep(4_000);
-    assert_eq!(shard.notices(), ["failed", "resumed"]);
-    assert_resumed(shard);
+    assert_eq!(shard.journal_notices(), ["failed", "resumed"]);
+    assert_journal_resumed(shard);
 }
 
 /// Fills the disk, then appends until both partitions have failed to drain.
 fn shard_on_full_disk(sim: &Sim) -> TestShard<'_> {
     let mut shard = ShardSetup::new(2).start(sim);
     sim.disk().set_capacity(sim.disk().used());
-    assert!((0..40).any(|_| shard.try_append_round(0..2, 3_000).len() == 2), "{:?}", shard.stats());
-    assert!(shard.models.iter().all(|model| model.end() > 10));
+    assert!((0..40).any(|_| shard.try_append_to_each(0..2, 3_000).len() == 2), "{:?}", shard.stats());
+    assert!(shard.models.iter().all(|model| model.end_offset() > 10));
     assert_storage_full(&mut shard);
     shard
 }
 
 fn assert_storage_full(shard: &mut TestShard<'_>) {
-    let errors = shard.try_append_round(0..2, 100);
+    let errors = shard.try_append_to_each(0..2, 100);
     let is_full = matches!(errors[..], [AppendError::StorageFull(_), AppendError::StorageFull(_)]);
     assert!(is_full, "{errors:?}");
     assert!(shard.logs.iter().all(|log| log.fault().is_none()));
-    shard.check_all();
+    shard.check_all_partitions();
 }
 
 #[test]
@@ -234,30 +234,30 @@ fn enospc_in_a_drain_serves_the_backlog_and_refuses_appends_until_there_is_space
     assert_eq!((before.backlog_bytes, before.used_bytes), (0, 0));
     shard.append_rounds(1, 0..2, 100);
     assert_eq!(shard.stats().batches, before.batches + 2);
-    shard.assert_survives();
+    shard.assert_survives_power_cut();
 }
 
 #[test]
-fn enospc_in_a_drain_makes_a_close_keep_the_journal() {
+fn a_close_keeps_the_journal_for_replay_if_a_full_disk_prevents_draining() {
     let sim = Sim::new(3);
     let shard = shard_on_full_disk(&sim);
-    shard.close();
-    let mut shard = shard.cut_power();
+    shard.try_close();
+    let mut shard = shard.restart_after_power_cut();
     assert_eq!(shard.stats().replays, 2, "the disk is still full");
     assert_storage_full(&mut shard);
     sim.disk().set_capacity(u64::MAX);
     shard.sleep(10_000);
     shard.replace_journal();
     shard.append_rounds(1, 0..2, 100);
-    shard.assert_survives();
+    shard.assert_survives_power_cut();
 }
 
 /// Appends more than twice the ring's size to the other partitions while partition 0 cannot be
 /// drained, which stalls the journal.
 fn append_until_journal_stalls(shard: &mut TestShard<'_>) {
     shard.append_rounds(60, 1..4, 3_000);
-    assert_eq!((shard.notices(), shard.stats().is_active), (vec!["stalled"], false));
-    shard.check_all();
+    assert_eq!((shard.journal_notices(), shard.stats().is_active), (vec!["stalled"], false));
+    shard.check_all_partitions();
 }
 
 #[test]
@@ -268,15 +268,15 @@ fn a_failed_drain_refuses_appends_only_for_its_partition() {
         shard.append_rounds(2, 0..4, 100);
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(partition_dir(0)).for_ever());
         append_until_journal_stalls(&mut shard);
-        assert!(is_poisoned(&shard.try_append_round(0..1, 100)));
+        assert!(is_single_poisoned_error(&shard.try_append_to_each(0..1, 100)));
         sim.disk().lift_all();
         if is_reopened {
             shard.reopen(0);
             shard.sleep(3_000);
-            assert_resumed(shard);
+            assert_journal_resumed(shard);
         } else {
             // A failed write may leave some of its batches in the segment.
-            let report = &shard.assert_survives().reports[0];
+            let report = &shard.assert_survives_power_cut().open_reports[0];
             assert_eq!(report.recovered_batches + report.replayed_batches, 2);
         }
     }
@@ -289,13 +289,13 @@ fn a_hung_drain_delays_appends_only_for_its_partition() {
     shard.append_rounds(2, 0..4, 100);
     let hang = sim.disk().inject(Fault::stall().of(IoOp::Write).on(partition_dir(0)).for_ever());
     append_until_journal_stalls(&mut shard);
-    let waiting = shard.send(0..1, &[100], Ack::Durable);
+    let waiting = shard.start_appends(0..1, &[100], Ack::Durable);
     shard.append_rounds(5, 1..4, 100);
     assert!(waiting[0].reply.get().is_none());
     sim.disk().lift(hang);
     assert!(shard.await_replies(waiting).is_empty());
     shard.sleep(3_000);
-    assert_resumed(shard);
+    assert_journal_resumed(shard);
 }
 
 /// Sends three times the ring's size in appends while no drain can write.
@@ -304,7 +304,7 @@ fn shard_with_full_journal(sim: &Sim) -> (TestShard<'_>, Vec<PendingAppend>) {
     sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
     let mut sent = Vec::new();
     for _ in 0..32 {
-        sent.extend(shard.send(0..8, &[3_000], Ack::Durable));
+        sent.extend(shard.start_appends(0..8, &[3_000], Ack::Durable));
         shard.sleep(5);
         assert!(shard.stats().backlog_bytes <= RING_BYTES, "{:?}", shard.stats());
     }
@@ -320,8 +320,8 @@ fn a_full_journal_applies_backpressure_and_bounds_the_backlog() {
     let (mut shard, sent) = shard_with_full_journal(&sim);
     sim.disk().lift_all();
     assert!(shard.await_replies(sent).is_empty());
-    assert!(shard.notices().is_empty() && shard.stats().waiting_partitions == 0);
-    shard.assert_survives();
+    assert!(shard.journal_notices().is_empty() && shard.stats().waiting_partitions == 0);
+    shard.assert_survives_power_cut();
 }
 
 #[test]
@@ -334,25 +334,25 @@ fn a_full_journal_does_not_overwrite_undrained_records() {
         sim.disk().power_cut(1);
         sim.disk().lift_all();
     });
-    shard.check_all();
+    shard.check_all_partitions();
 }
 
 #[test]
 fn the_sync_of_a_segment_roll_does_not_mask_a_failed_sync() {
     let sim = Sim::new(1);
     let mut shard = ShardSetup::new(1).start(&sim);
-    shard.append_round(0..1, &[1 << 20], Ack::Written);
+    shard.append_to_each(0..1, &[1 << 20], Ack::Written);
     sim.disk().inject(Fault::delay(Duration::from_secs(2)).of(IoOp::SetLen).on(".log"));
     sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(".log"));
-    let mut sent = shard.send(0..1, &[100], Ack::Written);
+    let mut sent = shard.start_appends(0..1, &[100], Ack::Written);
     // While the delayed roll is in progress, the partition stops bypassing the journal. Before it
     // journals the next append it must sync its segment, and that is the sync that fails.
     shard.sleep(1_500);
-    sent.extend(shard.send(0..1, &[100], Ack::Written));
+    sent.extend(shard.start_appends(0..1, &[100], Ack::Written));
     shard.sleep(1_500);
     assert_eq!((shard.await_replies(sent).len(), shard.logs[0].watermarks().durable()), (2, 0));
     shard.reopen(0);
-    shard.assert_survives();
+    shard.assert_survives_power_cut();
 }
 
 #[test]
@@ -361,13 +361,13 @@ fn a_torn_drain_is_replayed_although_the_manifest_is_lost() {
     let mut shard = ShardSetup::new(1).start(&sim);
     shard.append_rounds(3, 0..1, 1_000);
     let (bytes, at) = shard.models[0].batches[0].clone();
-    let mut torn = as_stored(&bytes, PARTITION, 0, at.base_timestamp)[..512].to_vec();
+    let mut torn = stamp_batch_header(&bytes, PARTITION_ID, 0, at.base_timestamp)[..512].to_vec();
     torn.resize(64 << 10, 0);
     let shard = shard.restart(|| {
         sim.disk().process_kill(1);
         sim.disk().put(partition_dir(0) + "00000000000000000000.log", &torn).unwrap();
         sim.disk().put(partition_dir(0) + "manifest", &[7; 8192]).unwrap();
     });
-    assert_eq!(shard.reports[0].damage, [OpenDamage::Manifest]);
-    shard.assert_survives();
+    assert_eq!(shard.open_reports[0].damage, [OpenDamage::Manifest]);
+    shard.assert_survives_power_cut();
 }

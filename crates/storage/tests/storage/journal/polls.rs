@@ -11,7 +11,7 @@ use super::test_shard::{ShardSetup, TestShard};
 use crate::common::*;
 
 /// The payload sizes of the three messages in a small batch.
-const SMALL_PAYLOADS: [usize; 3] = [50, 0, 700];
+const SMALL_PAYLOAD_SIZES: [usize; 3] = [50, 0, 700];
 
 /// Polls exactly `messages` messages from `offset` on, and returns their bytes.
 fn poll_exactly(shard: &TestShard<'_>, offset: u64, messages: u64) -> Vec<u8> {
@@ -20,9 +20,9 @@ fn poll_exactly(shard: &TestShard<'_>, offset: u64, messages: u64) -> Vec<u8> {
         let left = (offset + messages - next) as u32;
         let got = shard.run(poll(&shard.logs[0], From::Offset(next), left, 1 << 20)).unwrap();
         let verified: u32 = got.batches().iter().map(|batch| batch.header().message_count).sum();
-        assert!((1..=left).contains(&got.messages) && verified == got.messages, "at {next}");
-        next += u64::from(got.messages);
-        assert_eq!(got.next, next);
+        assert!((1..=left).contains(&got.message_count) && verified == got.message_count, "at {next}");
+        next += u64::from(got.message_count);
+        assert_eq!(got.next_offset, next);
         bytes.extend(got.bytes);
     }
     bytes
@@ -33,8 +33,8 @@ fn poll_exactly(shard: &TestShard<'_>, offset: u64, messages: u64) -> Vec<u8> {
 fn poll_from_every_offset(shard: &TestShard<'_>) -> Vec<(u64, u64, Vec<u8>)> {
     let (log, model) = (&shard.logs[0], &shard.models[0]);
     let first = |from| shard.run(log.poll(query(from, 1, 1))).unwrap().first_offset;
-    let end = model.end();
-    shard.check_all();
+    let end = model.end_offset();
+    shard.check_all_partitions();
     assert_eq!((first(From::First), first(From::Offset(end))), (Some(0), None));
     for (_, appended) in &model.batches {
         let next = appended.base_offset + u64::from(appended.message_count);
@@ -66,25 +66,25 @@ fn polls_return_the_same_data_from_segment_tail_and_backlog() {
         let mut shard = setup.start(&sim);
         let mut slices = Vec::new();
         let mut add = |shard: &mut TestShard<'_>, count, sizes: &[usize], ack| {
-            (0..count).for_each(|_| shard.append_round(0..1, sizes, ack));
+            (0..count).for_each(|_| shard.append_to_each(0..1, sizes, ack));
             slices.extend(poll_from_every_offset(shard));
         };
         // First all batches are in the backlog. After the restart, they are in a segment and a new
         // backlog.
-        add(&mut shard, 3, &SMALL_PAYLOADS, Ack::Durable);
-        shard = shard.cut_power();
+        add(&mut shard, 3, &SMALL_PAYLOAD_SIZES, Ack::Durable);
+        shard = shard.restart_after_power_cut();
         shard.replace_journal();
-        add(&mut shard, 3, &SMALL_PAYLOADS, Ack::Appended);
+        add(&mut shard, 3, &SMALL_PAYLOAD_SIZES, Ack::Appended);
         assert_eq!(shard.stats().batches, 3);
         // A large batch moves the backlog to the tail buffer, and a new backlog then follows it.
         add(&mut shard, 1, &[70_000, 10], Ack::Appended);
-        add(&mut shard, 2, &SMALL_PAYLOADS, Ack::Appended);
+        add(&mut shard, 2, &SMALL_PAYLOAD_SIZES, Ack::Appended);
         shard.sleep(1_100);
-        add(&mut shard, 4, &SMALL_PAYLOADS, Ack::Written);
+        add(&mut shard, 4, &SMALL_PAYLOAD_SIZES, Ack::Written);
         assert!(shard.stats().batches >= 6 && shard.stats().backlog_bytes > 0);
         // After a close all batches are in the segment, and polls must return the same bytes.
-        assert!(shard.close());
-        let shard = shard.cut_power();
+        assert!(shard.try_close());
+        let shard = shard.restart_after_power_cut();
         for (offset, messages, bytes) in slices {
             assert!(poll_exactly(&shard, offset, messages) == bytes, "{messages} from {offset}");
         }
@@ -98,7 +98,7 @@ fn the_backlog_is_served_without_reading_a_file() {
     shard.append_rounds(5, 0..4, 100);
     assert_eq!(shard.stats().batches, 20);
     let reads = sim.disk().count(IoOp::Read);
-    shard.check_all();
+    shard.check_all_partitions();
     assert_eq!(sim.disk().count(IoOp::Read), reads);
 }
 
@@ -109,7 +109,7 @@ fn with_enforce_fsync_a_waiting_poll_returns_when_the_journal_is_synced() {
     setup.config.enforce_fsync = true;
     let mut shard = setup.start(&sim);
     let hang = sim.disk().inject(Fault::stall().of(IoOp::Write).for_ever());
-    let sent = shard.send(0..1, &[100], Ack::Appended);
+    let sent = shard.start_appends(0..1, &[100], Ack::Appended);
     shard.sleep(50);
     assert_eq!(shard.stats().batches, 1);
     assert_eq!((shard.logs[0].readable_end(), sent[0].reply.ok()), (0, None));

@@ -50,7 +50,7 @@ fn a_snapshot_includes_all_durable_batches_after_reopening_on_a_full_disk() {
         sim.disk().inject(full());
         for _ in 0..2 {
             shard.reopen(0);
-            shard.check_all();
+            shard.check_all_partitions();
             let snapshot = sim.run(async { shard.logs[0].snapshot().await }).unwrap();
             let held = (snapshot.end().next_offset, snapshot.journaled().count());
             assert_eq!(held, (1, 3), "{op:?}, enforce_fsync {enforce_fsync}");
@@ -67,7 +67,7 @@ fn a_snapshot_includes_all_recovered_batches_after_restarting_on_a_full_disk() {
     sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).for_ever());
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        assert!(log.fault().is_some() && log.watermarks().durable() < model.end());
-        assert_eq!(log.snapshot().await.unwrap().end().next_offset, model.end());
+        assert!(log.fault().is_some() && log.watermarks().durable() < model.end_offset());
+        assert_eq!(log.snapshot().await.unwrap().end().next_offset, model.end_offset());
     });
 }

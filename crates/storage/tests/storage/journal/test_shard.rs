@@ -24,25 +24,25 @@ pub(super) const RING_BYTES: u64 = 256 << 10;
 
 #[derive(Clone)]
 pub(super) struct ShardSetup {
-    pub(super) partitions: usize,
-    pub(super) direct_partitions: usize,
+    pub(super) partition_count: usize,
+    pub(super) max_partitions_without_journal: usize,
     pub(super) config: LogConfig,
     pub(super) limits: SharedLimits,
-    pub(super) accepts_loss: bool,
+    pub(super) accepts_journal_loss: bool,
 }
 
 impl ShardSetup {
     /// Returns a setup in which every small batch is journaled.
     pub(super) fn new(partitions: usize) -> ShardSetup {
-        let (config, limits) = (small_segments(), SharedLimits::default());
-        ShardSetup { partitions, direct_partitions: 0, config, limits, accepts_loss: false }
+        let (config, limits) = (small_segment_config(), SharedLimits::default());
+        ShardSetup { partition_count: partitions, max_partitions_without_journal: 0, config, limits, accepts_journal_loss: false }
     }
 
     pub(super) fn start(self, sim: &Sim) -> TestShard<'_> {
         sim.disk().put("/journal/other", b"").unwrap();
-        let models = vec![Model::default(); self.partitions];
+        let models = vec![LogModel::default(); self.partition_count];
         let shard = TestShard::open(sim, self, models);
-        assert!(shard.recovered.is_absent);
+        assert!(shard.recovered_journal.is_absent);
         shard.replace_journal();
         shard
     }
@@ -52,7 +52,7 @@ impl ShardSetup {
 pub(super) struct PendingAppend {
     partition: usize,
     bytes: Bytes,
-    pub(super) reply: Reply,
+    pub(super) reply: AppendReply,
 }
 
 pub(super) struct TestShard<'a> {
@@ -62,16 +62,16 @@ pub(super) struct TestShard<'a> {
     pub(super) journal: Journal<SimPlatform>,
     pub(super) logs: Vec<Log>,
     /// The acknowledged batches of each partition.
-    pub(super) models: Vec<Model>,
-    pub(super) reports: Vec<OpenReport>,
+    pub(super) models: Vec<LogModel>,
+    pub(super) open_reports: Vec<OpenReport>,
     /// The result of reading the previous run's journal. Its `replays` for these partitions have
     /// been removed and applied.
-    pub(super) recovered: Recovered,
-    notices: Rc<RefCell<Vec<&'static str>>>,
+    pub(super) recovered_journal: Recovered,
+    journal_notices: Rc<RefCell<Vec<&'static str>>>,
     rng: Rng,
 }
 
-pub(super) fn incarnation(partition: usize) -> u64 {
+pub(super) fn incarnation_of(partition: usize) -> u64 {
     10 + partition as u64
 }
 
@@ -81,7 +81,7 @@ pub(super) fn partition_dir(partition: usize) -> String {
 }
 
 impl<'a> TestShard<'a> {
-    fn open(sim: &'a Sim, setup: ShardSetup, models: Vec<Model>) -> Self {
+    fn open(sim: &'a Sim, setup: ShardSetup, models: Vec<LogModel>) -> Self {
         TestShard::try_open(sim, setup, models).unwrap()
     }
 
@@ -90,7 +90,7 @@ impl<'a> TestShard<'a> {
     pub(super) fn try_open(
         sim: &'a Sim,
         setup: ShardSetup,
-        models: Vec<Model>,
+        models: Vec<LogModel>,
     ) -> Result<Self, Option<OpenError>> {
         let shared = Shared::new(sim.platform().clone(), setup.limits.clone());
         let notices = Rc::new(RefCell::new(Vec::new()));
@@ -105,15 +105,15 @@ impl<'a> TestShard<'a> {
         });
         let mut recovered = sim.run(journal.read(Path::new(JOURNAL_FILE))).unwrap();
         let (mut logs, mut reports) = (Vec::new(), Vec::new());
-        for number in 0..setup.partitions {
-            let incarnation = incarnation(number);
-            let may_have_lost = recovered.may_have_lost(incarnation) && !setup.accepts_loss;
+        for number in 0..setup.partition_count {
+            let incarnation = incarnation_of(number);
+            let may_have_lost = recovered.may_have_lost(incarnation) && !setup.accepts_journal_loss;
             let mut replay = recovered.replays.remove(&incarnation).unwrap_or_default();
             if may_have_lost {
                 replay = replay.in_doubt(recovered.loss.clone().unwrap());
             }
             journal.restore(incarnation, replay);
-            let place = Place { dir: format!("/p{number}").into(), incarnation, ..default_place() };
+            let place = Place { dir: format!("/p{number}").into(), incarnation, ..default_location() };
             let config = setup.config.clone();
             let opening = Log::open_journaled(shared.clone(), journal.clone(), place, config);
             let (log, report) = sim.run_until_halt(1 << 24, opening).ok_or(None)??;
@@ -128,9 +128,9 @@ impl<'a> TestShard<'a> {
             journal,
             logs,
             models,
-            reports,
-            recovered,
-            notices,
+            open_reports: reports,
+            recovered_journal: recovered,
+            journal_notices: notices,
             rng,
         })
     }
@@ -142,7 +142,7 @@ impl<'a> TestShard<'a> {
             self.sim.disk().delete(JOURNAL_FILE).unwrap();
         }
         let mut config = JournalConfig::new(JOURNAL_FILE.into(), RING_BYTES, self.sim.steps());
-        config.direct_partitions = self.setup.direct_partitions;
+        config.direct_partitions = self.setup.max_partitions_without_journal;
         self.sim.run(self.journal.create(&config)).unwrap();
         self.journal.start();
     }
@@ -155,27 +155,27 @@ impl<'a> TestShard<'a> {
         TestShard::open(sim, setup, models)
     }
 
-    pub(super) fn cut_power(self) -> Self {
+    pub(super) fn restart_after_power_cut(self) -> Self {
         let sim = self.sim;
         self.restart(|| sim.disk().power_cut(sim.steps()))
     }
 
     /// Asserts that every acknowledged batch is served, both now and after a power cut.
-    pub(super) fn assert_survives(self) -> Self {
-        self.check_all();
-        let shard = self.cut_power();
-        assert!(shard.recovered.loss.is_none(), "{:?}", shard.recovered.loss);
-        assert_eq!(shard.recovered.damaged_batches, 0);
-        for report in &shard.reports {
+    pub(super) fn assert_survives_power_cut(self) -> Self {
+        self.check_all_partitions();
+        let shard = self.restart_after_power_cut();
+        assert!(shard.recovered_journal.loss.is_none(), "{:?}", shard.recovered_journal.loss);
+        assert_eq!(shard.recovered_journal.damaged_batches, 0);
+        for report in &shard.open_reports {
             assert!(report.damage.is_empty() && !report.read_only, "{report:?}");
             assert_eq!(report.altered, None);
         }
-        shard.check_all();
+        shard.check_all_partitions();
         shard
     }
 
     /// Closes the partitions and the journal. Returns whether every partition closed cleanly.
-    pub(super) fn close(&self) -> bool {
+    pub(super) fn try_close(&self) -> bool {
         let failed = self.logs.iter().filter(|log| self.sim.run(log.close()).is_err()).count();
         self.sim.run(self.journal.close()).unwrap();
         failed == 0
@@ -196,7 +196,7 @@ impl<'a> TestShard<'a> {
     }
 
     /// Appends one batch to each of `partitions`, all in one event-loop iteration.
-    pub(super) fn send(
+    pub(super) fn start_appends(
         &mut self,
         partitions: Range<usize>,
         sizes: &[usize],
@@ -222,7 +222,7 @@ impl<'a> TestShard<'a> {
         for PendingAppend { partition, bytes, reply } in sent {
             match reply.get().unwrap() {
                 Ok(appended) => {
-                    assert_eq!(appended.base_offset, self.models[partition].end());
+                    assert_eq!(appended.base_offset, self.models[partition].end_offset());
                     self.models[partition].push(bytes, appended);
                 }
                 Err(error) => errors.push(error),
@@ -232,17 +232,17 @@ impl<'a> TestShard<'a> {
     }
 
     /// Appends a durable message of `len` bytes to each of `partitions`, and returns the errors.
-    pub(super) fn try_append_round(
+    pub(super) fn try_append_to_each(
         &mut self,
         partitions: Range<usize>,
         len: usize,
     ) -> Vec<AppendError> {
-        let sent = self.send(partitions, &[len], Ack::Durable);
+        let sent = self.start_appends(partitions, &[len], Ack::Durable);
         self.await_replies(sent)
     }
 
-    pub(super) fn append_round(&mut self, partitions: Range<usize>, sizes: &[usize], ack: Ack) {
-        let sent = self.send(partitions, sizes, ack);
+    pub(super) fn append_to_each(&mut self, partitions: Range<usize>, sizes: &[usize], ack: Ack) {
+        let sent = self.start_appends(partitions, sizes, ack);
         let errors = self.await_replies(sent);
         assert!(errors.is_empty(), "{errors:?}");
     }
@@ -250,17 +250,17 @@ impl<'a> TestShard<'a> {
     /// Appends `count` rounds of one durable message of `len` bytes per partition. Each round forms
     /// its own journal group.
     pub(super) fn append_rounds(&mut self, count: usize, partitions: Range<usize>, len: usize) {
-        (0..count).for_each(|_| self.append_round(partitions.clone(), &[len], Ack::Durable));
+        (0..count).for_each(|_| self.append_to_each(partitions.clone(), &[len], Ack::Durable));
     }
 
     /// Checks that the partition holds exactly the acknowledged batches.
     pub(super) fn check_partition(&self, partition: usize) {
         let (log, model) = (&self.logs[partition], &self.models[partition]);
-        assert_eq!(log.watermarks().appended(), model.end(), "partition {partition}");
-        self.sim.run(model.check_all(log, &mut Rng::new(partition as u64)));
+        assert_eq!(log.watermarks().appended(), model.end_offset(), "partition {partition}");
+        self.sim.run(model.assert_matches(log, &mut Rng::new(partition as u64)));
     }
 
-    pub(super) fn check_all(&self) {
+    pub(super) fn check_all_partitions(&self) {
         (0..self.logs.len()).for_each(|partition| self.check_partition(partition));
     }
 
@@ -268,12 +268,12 @@ impl<'a> TestShard<'a> {
         self.journal.stats()
     }
 
-    pub(super) fn notices(&self) -> Vec<&'static str> {
-        self.notices.borrow().clone()
+    pub(super) fn journal_notices(&self) -> Vec<&'static str> {
+        self.journal_notices.borrow().clone()
     }
 
-    pub(super) fn replayed_batches(&self) -> Vec<u64> {
-        self.reports.iter().map(|report| report.replayed_batches).collect()
+    pub(super) fn replayed_batch_counts(&self) -> Vec<u64> {
+        self.open_reports.iter().map(|report| report.replayed_batches).collect()
     }
 
     fn find_record(&self, partition: usize, offset: u64) -> JournalRecord {
@@ -281,17 +281,17 @@ impl<'a> TestShard<'a> {
         let (slots, ring) = bytes.split_at(JOURNAL_RING_AT as usize);
         let (head, _) = JournalHead::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..]).unwrap().unwrap();
         let mut records = scan_journal(&head, ring, &[]).records.into_iter();
-        let key = (incarnation(partition), offset);
+        let key = (incarnation_of(partition), offset);
         records.find(|record| (record.incarnation, record.base_offset) == key).expect("journaled")
     }
 
     /// Returns the position of a batch's record header in the journal file.
-    pub(super) fn header_position(&self, partition: usize, offset: u64) -> u64 {
+    pub(super) fn record_header_position(&self, partition: usize, offset: u64) -> u64 {
         JOURNAL_RING_AT + self.find_record(partition, offset).position % RING_BYTES
     }
 
     /// Returns the position of a batch's last payload byte in the journal file.
-    pub(super) fn payload_position(&self, partition: usize, offset: u64) -> u64 {
+    pub(super) fn last_payload_byte_position(&self, partition: usize, offset: u64) -> u64 {
         JOURNAL_RING_AT + self.find_record(partition, offset).batch.end as u64 - 1
     }
 }

@@ -30,9 +30,9 @@ fn appends_to_many_partitions_share_one_journal_write_and_sync() {
         let mut shard = setup.start(&sim);
         // Warm up first. The journal's first durable write also zero-fills the space after it, and
         // that extra write must not be counted below.
-        shard.append_round(0..64, &[100], ack);
+        shard.append_to_each(0..64, &[100], ack);
         sim.disk().clear_trace();
-        shard.append_round(0..64, &[100], ack);
+        shard.append_to_each(0..64, &[100], ack);
         let trace = sim.disk().trace();
         assert_eq!(
             (count_calls(&sim, IoOp::Write, JOURNAL_FILE), trace.len()),
@@ -42,12 +42,12 @@ fn appends_to_many_partitions_share_one_journal_write_and_sync() {
         assert_eq!(trace[0].dsync, syncs == 1);
         let stats = shard.stats();
         assert_eq!((stats.batches, stats.writes, stats.syncs), (128, 2, 2 * syncs as u64));
-        shard.check_all();
+        shard.check_all_partitions();
     }
 }
 
 #[test]
-fn the_journal_is_zero_filled_once_without_overwriting_a_group() {
+fn the_journal_is_zero_filled_once_without_overwriting_records() {
     let sim = Sim::new(1);
     let mut shard = ShardSetup::new(2).start(&sim);
     let last_block = JOURNAL_RING_AT + RING_BYTES - 4096..JOURNAL_RING_AT + RING_BYTES;
@@ -57,7 +57,7 @@ fn the_journal_is_zero_filled_once_without_overwriting_a_group() {
     shard.append_rounds(40, 0..2, 100);
     shard.sleep(500);
     assert_eq!((sim.disk().hits(zeros), shard.stats().drains > 0), (1, true));
-    shard.assert_survives();
+    shard.assert_survives_power_cut();
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn a_drain_of_several_writes_allocates_and_syncs_once() {
     let mut shard = setup.start(&sim);
     sim.disk().clear_trace();
     while count_calls(&sim, IoOp::Write, ".log") == 0 {
-        shard.append_round(0..1, &[7_000], Ack::Durable);
+        shard.append_to_each(0..1, &[7_000], Ack::Durable);
     }
     shard.sleep(100);
     assert!(count_calls(&sim, IoOp::Write, ".log") > 4);
@@ -76,17 +76,17 @@ fn a_drain_of_several_writes_allocates_and_syncs_once() {
         (count_calls(&sim, IoOp::Allocate, ".log"), count_calls(&sim, IoOp::Sync, ".log")),
         (1, 1)
     );
-    shard.assert_survives();
+    shard.assert_survives_power_cut();
 }
 
 #[test]
-fn a_durable_journal_group_also_syncs_an_earlier_unsynced_group() {
+fn a_durable_append_also_syncs_earlier_journal_writes_of_other_partitions() {
     let sim = Sim::new(1);
     let mut shard = ShardSetup::new(2).start(&sim);
-    shard.append_round(0..1, &[100], Ack::Written);
-    shard.append_round(1..2, &[100], Ack::Durable);
+    shard.append_to_each(0..1, &[100], Ack::Written);
+    shard.append_to_each(1..2, &[100], Ack::Durable);
     assert!(shard.logs.iter().all(|log| log.watermarks().durable() == 1));
-    assert_eq!(shard.assert_survives().replayed_batches(), [1, 1]);
+    assert_eq!(shard.assert_survives_power_cut().replayed_batch_counts(), [1, 1]);
 }
 
 #[test]
@@ -99,26 +99,26 @@ fn the_largest_journaled_batch_size_grows_with_the_ack_level() {
         (17_000, Ack::Durable, true),
     ] {
         let sim = Sim::new(3);
-        let mut shard = ShardSetup { direct_partitions: 1, ..ShardSetup::new(2) }.start(&sim);
-        shard.append_round(0..2, &[len], ack);
+        let mut shard = ShardSetup { max_partitions_without_journal: 1, ..ShardSetup::new(2) }.start(&sim);
+        shard.append_to_each(0..2, &[len], ack);
         assert_eq!(shard.stats().batches > 0, is_journaled, "{len} {ack:?}");
-        shard.check_all();
+        shard.check_all_partitions();
     }
 }
 
 #[test]
-fn unawaited_batches_become_durable_after_a_flush_or_a_timeout() {
+fn buffered_appends_become_durable_in_the_journal_after_a_flush_or_a_timeout() {
     for is_flushed in [false, true] {
         let sim = Sim::new(2);
         let mut shard = ShardSetup::new(4).start(&sim);
-        shard.append_round(0..4, &[100], Ack::Appended);
+        shard.append_to_each(0..4, &[100], Ack::Appended);
         match is_flushed {
             true => sim.run(async { shard.logs[0].flush(Ack::Durable).await }).unwrap(),
             false => shard.sleep(2_100),
         }
         assert!(shard.logs.iter().all(|log| log.watermarks().durable() == 1));
         assert_eq!(count_calls(&sim, IoOp::Write, ".log"), 0);
-        assert_eq!(shard.assert_survives().replayed_batches(), [1; 4]);
+        assert_eq!(shard.assert_survives_power_cut().replayed_batch_counts(), [1; 4]);
     }
 }
 
@@ -131,13 +131,13 @@ fn batches_of_64_kib_bypass_the_journal() {
     shard.append_rounds(3, 0..1, limit);
     assert_eq!((shard.stats().batches, count_calls(&sim, IoOp::Write, JOURNAL_FILE)), (0, 0));
     shard.append_rounds(1, 1..2, limit - 1);
-    assert_eq!(shard.assert_survives().replayed_batches(), [0, 1]);
+    assert_eq!(shard.assert_survives_power_cut().replayed_batch_counts(), [0, 1]);
 }
 
 #[test]
 fn the_journal_is_bypassed_while_few_partitions_are_active() {
     let sim = Sim::new(4);
-    let mut shard = ShardSetup { direct_partitions: 8, ..ShardSetup::new(9) }.start(&sim);
+    let mut shard = ShardSetup { max_partitions_without_journal: 8, ..ShardSetup::new(9) }.start(&sim);
     sim.disk().clear_trace();
     shard.append_rounds(5, 0..8, 100);
     assert_eq!((shard.stats().batches, count_calls(&sim, IoOp::Write, JOURNAL_FILE)), (0, 0));
@@ -147,7 +147,7 @@ fn the_journal_is_bypassed_while_few_partitions_are_active() {
     shard.sleep(2_100);
     shard.append_rounds(2, 0..8, 100);
     assert_eq!(shard.stats().batches, 19, "the ninth is no longer active");
-    shard.assert_survives();
+    shard.assert_survives_power_cut();
 }
 
 #[test]
@@ -163,12 +163,12 @@ fn a_partition_switches_between_the_journal_and_its_segment_without_loss() {
                 // Either one large batch or a burst of small batches makes the partition bypass the
                 // journal.
                 let (count, len) = if switch == 0 { (1, 70_000) } else { (8, 10_000) };
-                let burst = (0..count).flat_map(|_| shard.send(0..1, &[len], Ack::Written));
+                let burst = (0..count).flat_map(|_| shard.start_appends(0..1, &[len], Ack::Written));
                 let burst = burst.collect();
                 assert!(shard.await_replies(burst).is_empty());
                 let before = shard.stats().batches;
                 shard.append_rounds(1, 0..1, 100);
-                shard.append_round(
+                shard.append_to_each(
                     0..1,
                     &[100],
                     if switch + 1 == switches { Ack::Durable } else { Ack::Written },
@@ -180,7 +180,7 @@ fn a_partition_switches_between_the_journal_and_its_segment_without_loss() {
                 assert!(shard.stats().batches >= before + 2, "{:?}", shard.stats());
             }
         }
-        shard.assert_survives();
+        shard.assert_survives_power_cut();
     }
 }
 
@@ -188,21 +188,21 @@ fn a_partition_switches_between_the_journal_and_its_segment_without_loss() {
 fn a_clean_close_drains_every_backlog_to_its_segment() {
     let sim = Sim::new(5);
     let mut shard = ShardSetup::new(4).start(&sim);
-    (0..3).for_each(|_| shard.append_round(0..4, &[100], Ack::Appended));
+    (0..3).for_each(|_| shard.append_to_each(0..4, &[100], Ack::Appended));
     assert_eq!(shard.stats().backlog_partitions, 4);
-    assert!(shard.close());
+    assert!(shard.try_close());
     assert_eq!(sim.disk().open_files(), 0);
     for partition in 0..4 {
         let segment = sim.disk().durable_contents(format!("/p{partition}/{:020}.log", 0)).unwrap();
         assert_eq!(batch_offsets_in(&segment), [0, 1, 2]);
     }
-    let shard = shard.cut_power();
-    assert_eq!(shard.replayed_batches(), [0; 4]);
-    shard.check_all();
+    let shard = shard.restart_after_power_cut();
+    assert_eq!(shard.replayed_batch_counts(), [0; 4]);
+    shard.check_all_partitions();
 }
 
 #[test]
-fn more_partitions_than_active_files_are_journaled_and_drained() {
+fn journaling_and_draining_work_with_more_partitions_than_file_handles() {
     let sim = Sim::new(6);
     let mut setup = ShardSetup::new(24);
     setup.limits.active_files = 2;
@@ -213,8 +213,8 @@ fn more_partitions_than_active_files_are_journaled_and_drained() {
     }
     let stats = shard.stats();
     assert!(stats.batches == 720 && stats.drains >= 48, "{stats:?}");
-    assert!(shard.notices().is_empty());
-    shard.assert_survives();
+    assert!(shard.journal_notices().is_empty());
+    shard.assert_survives_power_cut();
 }
 
 #[test]
@@ -228,16 +228,16 @@ fn journal_wraparounds_lose_nothing_and_replay_nothing_twice() {
         for _ in 0..3 {
             while shard.stats().bytes_written < 6 * RING_BYTES {
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
-                shard.append_round(0..3, &[rng.index(12_000), rng.index(100)], ack);
-                assert!(shard.stats().backlog_bytes <= RING_BYTES && shard.notices().is_empty());
-                assert!(shard.models[0].end() < 2_000, "the journal is not used");
+                shard.append_to_each(0..3, &[rng.index(12_000), rng.index(100)], ack);
+                assert!(shard.stats().backlog_bytes <= RING_BYTES && shard.journal_notices().is_empty());
+                assert!(shard.models[0].end_offset() < 2_000, "the journal is not used");
             }
             shard.append_rounds(1, 0..3, 100);
             assert_eq!(sim.disk().contents(JOURNAL_FILE).unwrap().len() as u64, RING_BYTES + 8_192);
-            shard = shard.assert_survives();
-            replayed += shard.replayed_batches().iter().sum::<u64>();
-            shard = shard.assert_survives();
-            assert_eq!(shard.replayed_batches(), [0; 3]);
+            shard = shard.assert_survives_power_cut();
+            replayed += shard.replayed_batch_counts().iter().sum::<u64>();
+            shard = shard.assert_survives_power_cut();
+            assert_eq!(shard.replayed_batch_counts(), [0; 3]);
             shard.replace_journal();
         }
         assert!(replayed > 0);

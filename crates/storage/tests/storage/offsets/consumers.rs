@@ -17,7 +17,7 @@ use corelog_storage::{
 
 const OFFSETS_FILE: &str = "consumer_offsets";
 
-fn group(id: u32) -> ConsumerKey {
+fn consumer_group(id: u32) -> ConsumerKey {
     ConsumerKey { kind: ConsumerKind::ConsumerGroup, id }
 }
 
@@ -28,20 +28,20 @@ fn stored_offsets_persist_and_are_separate_for_consumers_and_groups() {
         let log = log_with_messages(&sim, 10).await;
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), None);
         log.store_offset(consumer(1), 4, Ack::Durable).await.unwrap();
-        log.store_offset(group(1), 7, Ack::Appended).await.unwrap();
+        log.store_offset(consumer_group(1), 7, Ack::Appended).await.unwrap();
         log.store_offset(consumer(2), 9, Ack::Appended).await.unwrap();
         log.store_offset(consumer(2), 0, Ack::Appended).await.unwrap();
         log.delete_offset(consumer(1), Ack::Appended).await.unwrap();
         let error = log.delete_offset(consumer(1), Ack::Appended).await.unwrap_err();
         assert!(matches!(error, OffsetError::NothingStored), "{error}");
         let stored_offsets = |log: &Log| {
-            [consumer(1), group(1), consumer(2)].map(|key| log.consumer_offset(key).unwrap())
+            [consumer(1), consumer_group(1), consumer(2)].map(|key| log.consumer_offset(key).unwrap())
         };
         assert_eq!(stored_offsets(&log), [None, Some(7), Some(0)]);
         log.close().await.unwrap();
-        let error = log.store_offset(group(1), 1, Ack::Appended).await.unwrap_err();
+        let error = log.store_offset(consumer_group(1), 1, Ack::Appended).await.unwrap_err();
         assert!(matches!(error, OffsetError::Closed), "{error}");
-        let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+        let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(stored_offsets(&log), [None, Some(7), Some(0)]);
         assert!(report.ignored.is_empty() && report.damage.is_empty(), "{report:?}");
         log.close().await.unwrap();
@@ -61,11 +61,11 @@ fn a_consumer_name_is_hashed_to_its_key() {
 fn an_offset_beyond_the_last_message_cannot_be_stored() {
     let sim = Sim::new(2);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         let empty = log.store_offset(consumer(1), 0, Ack::Appended).await.unwrap_err();
         assert!(matches!(empty, OffsetError::OutOfRange { offset: 0, last: None }), "{empty}");
         for tag in 0..60 {
-            append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
+            append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
         }
         assert!(log.trim(40).await.unwrap().start > 0);
         // An offset below the log's start is allowed: the consumer then continues at the first
@@ -85,31 +85,31 @@ fn the_offset_table_grows_up_to_the_consumer_limit() {
     sim.run(async {
         let limits = SharedLimits { consumers: 600, ..SharedLimits::default() };
         let (log, _) =
-            open_with_limits(sim.platform(), small_segments(), limits.clone()).await.unwrap();
-        append_wait(&log, &batch(1, &[100; 8]), Ack::Durable).await;
+            open_with_limits(sim.platform(), small_segment_config(), limits.clone()).await.unwrap();
+        append_and_flush(&log, &batch(1, &[100; 8]), Ack::Durable).await;
         for id in 0..600 {
             let ack = if id % 50 == 0 { Ack::Durable } else { Ack::Appended };
             log.store_offset(consumer(id * 7), u64::from(id) % 8, ack).await.unwrap();
         }
-        let error = log.store_offset(group(0), 1, Ack::Appended).await.unwrap_err();
+        let error = log.store_offset(consumer_group(0), 1, Ack::Appended).await.unwrap_err();
         assert!(matches!(error, OffsetError::TooMany { max: 600 }), "{error}");
         log.store_offset(consumer(7), 0, Ack::Appended).await.unwrap();
         // Deleting an offset frees its entry in the table.
         log.delete_offset(consumer(0), Ack::Appended).await.unwrap();
-        log.store_offset(group(0), 1, Ack::Appended).await.unwrap();
+        log.store_offset(consumer_group(0), 1, Ack::Appended).await.unwrap();
         let error = log.store_offset(consumer(0), 0, Ack::Appended).await.unwrap_err();
         assert!(matches!(error, OffsetError::TooMany { max: 600 }), "{error}");
-        log.delete_offset(group(0), Ack::Appended).await.unwrap();
+        log.delete_offset(consumer_group(0), Ack::Appended).await.unwrap();
         log.store_offset(consumer(0), 0, Ack::Appended).await.unwrap();
         log.close().await.unwrap();
-        let (log, _) = open_with_limits(sim.platform(), small_segments(), limits).await.unwrap();
+        let (log, _) = open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
         for id in 0..600 {
             let stored = log.consumer_offset(consumer(id * 7)).unwrap();
             assert_eq!(stored, Some(if id == 1 { 0 } else { u64::from(id) % 8 }), "{id}");
         }
         log.close().await.unwrap();
     });
-    let file = sim.disk().contents(default_place().dir.join(OFFSETS_FILE)).unwrap();
+    let file = sim.disk().contents(default_location().dir.join(OFFSETS_FILE)).unwrap();
     assert_eq!(file.len(), 2 * 16_384);
 }
 
@@ -120,25 +120,25 @@ fn no_offset_is_stored_for_a_deleted_group() {
     let sim = Sim::new(11);
     sim.run(async {
         let log = log_with_messages(&sim, 3).await;
-        let all = [group(0), group(1), group(2), consumer(0)];
+        let all = [consumer_group(0), consumer_group(1), consumer_group(2), consumer(0)];
         for key in all {
             log.store_offset(key, 1, Ack::Appended).await.unwrap();
         }
         log.keep_groups(&Arc::from([1]), 3);
         let stored_offsets = |log: &Log| all.map(|key| log.consumer_offset(key).unwrap());
         assert_eq!(stored_offsets(&log), [None, Some(1), None, Some(1)]);
-        let error = log.store_offset(group(2), 1, Ack::Durable).await.unwrap_err();
+        let error = log.store_offset(consumer_group(2), 1, Ack::Durable).await.unwrap_err();
         assert!(matches!(error, OffsetError::GroupIsGone { id: 2 }), "{error}");
-        for key in [group(1), group(3), consumer(2)] {
+        for key in [consumer_group(1), consumer_group(3), consumer(2)] {
             log.store_offset(key, 2, Ack::Durable).await.unwrap();
         }
         // Simulate a committing poll of a deleted group that was already in flight at the deletion.
         let late = PollQuery::new(From::Offset(0), 9, 1 << 20);
-        let late = PollQuery { commit: Some(group(0)), ..late };
+        let late = PollQuery { commit: Some(consumer_group(0)), ..late };
         assert_eq!(log.poll(late).await.unwrap().messages, 3);
         assert_eq!(stored_offsets(&log), [None, Some(2), None, Some(1)]);
         log.close().await.unwrap();
-        let (log, _) = try_open(sim.platform(), small_segments()).await.unwrap();
+        let (log, _) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(stored_offsets(&log), [None, Some(2), None, Some(1)]);
     });
 }
@@ -151,7 +151,7 @@ fn offsets_of_deleted_groups_do_not_return_after_a_power_cut() {
     sim.run(async {
         let log = log_with_messages(&sim, 3).await;
         log.flush(Ack::Durable).await.unwrap();
-        for key in [group(0), group(1)] {
+        for key in [consumer_group(0), consumer_group(1)] {
             log.store_offset(key, 1, Ack::Durable).await.unwrap();
         }
         log.keep_groups(&Arc::from([1]), 2);
@@ -159,8 +159,8 @@ fn offsets_of_deleted_groups_do_not_return_after_a_power_cut() {
     });
     sim.disk().power_cut(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        let stored_offsets = [group(0), group(1)].map(|key| log.consumer_offset(key).unwrap());
+        let log = open(sim.platform(), small_segment_config()).await;
+        let stored_offsets = [consumer_group(0), consumer_group(1)].map(|key| log.consumer_offset(key).unwrap());
         assert_eq!(stored_offsets, [None, Some(1)]);
         log.close().await.unwrap();
     });
@@ -178,10 +178,10 @@ fn a_stored_offset_survives_a_power_cut_if_its_store_waited_for_durability() {
         (true, Ack::Durable),
     ] {
         let sim = Sim::new(15);
-        let config = LogConfig { enforce_fsync, ..small_segments() };
+        let config = LogConfig { enforce_fsync, ..small_segment_config() };
         sim.run(async {
             let log = open(sim.platform(), config.clone()).await;
-            append_wait(&log, &batch(1, &[10; 3]), Ack::Durable).await;
+            append_and_flush(&log, &batch(1, &[10; 3]), Ack::Durable).await;
             log.store_offset(consumer(1), 2, ack).await.unwrap();
         });
         sim.disk().power_cut(1);
@@ -249,7 +249,7 @@ fn offsets_survive_a_power_cut_right_after_the_table_grows() {
             for cut in 0..10 {
                 let other = Sim::from_image(cut, &sim.disk().image_of_power_cut(cut));
                 other.run(async {
-                    let log = open(other.platform(), small_segments()).await;
+                    let log = open(other.platform(), small_segment_config()).await;
                     for id in 0..=id {
                         let stored = log.consumer_offset(consumer(id)).unwrap();
                         assert_eq!(stored, Some(u64::from(id % 10)), "{id}, grown {grown} times");
@@ -265,25 +265,25 @@ fn offsets_survive_a_power_cut_right_after_the_table_grows() {
 /// The offsets that each consumer stored, and how many of those stores are guaranteed to be
 /// durable.
 #[derive(Default, Clone)]
-struct StoreHistory {
+struct OffsetStoreHistory {
     /// Each consumer's stored values, in order. `None` is a deletion.
-    values: BTreeMap<u32, Vec<Option<u64>>>,
+    offsets_by_consumer: BTreeMap<u32, Vec<Option<u64>>>,
     /// For each consumer, the number of values up to the last one that was acknowledged as durable.
-    durable_counts: BTreeMap<u32, usize>,
+    durable_store_count_by_consumer: BTreeMap<u32, usize>,
 }
 
 /// Runs random stores and appends, with enough consumers to make the offsets file grow.
-async fn run_random_stores(sim: &Sim, history: &RefCell<StoreHistory>, mut rng: Rng) {
+async fn store_random_offsets(sim: &Sim, history: &RefCell<OffsetStoreHistory>, mut rng: Rng) {
     let log = open(sim.platform(), LogConfig::default()).await;
     for tag in 0..200 {
         let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
-        append_wait(&log, &batch(tag, &[50]), ack).await;
+        append_and_flush(&log, &batch(tag, &[50]), ack).await;
         let id = if rng.below(2) == 0 { rng.below(5) as u32 } else { tag as u32 * 3 + 100 };
-        let is_set = history.borrow().values.get(&id).is_some_and(|set| set.last() != Some(&None));
+        let is_set = history.borrow().offsets_by_consumer.get(&id).is_some_and(|set| set.last() != Some(&None));
         let value = if is_set && rng.below(8) == 0 { None } else { Some(rng.below(tag + 1)) };
         let number = {
             let mut history = history.borrow_mut();
-            let set = history.values.entry(id).or_default();
+            let set = history.offsets_by_consumer.entry(id).or_default();
             set.push(value);
             set.len()
         };
@@ -293,12 +293,12 @@ async fn run_random_stores(sim: &Sim, history: &RefCell<StoreHistory>, mut rng: 
             None => log.delete_offset(consumer(id), ack).await.unwrap(),
         }
         if ack == Ack::Durable {
-            history.borrow_mut().durable_counts.insert(id, number);
+            history.borrow_mut().durable_store_count_by_consumer.insert(id, number);
         }
     }
     log.close().await.unwrap();
-    let all: Vec<_> = history.borrow().values.iter().map(|(id, set)| (*id, set.len())).collect();
-    history.borrow_mut().durable_counts.extend(all);
+    let all: Vec<_> = history.borrow().offsets_by_consumer.iter().map(|(id, set)| (*id, set.len())).collect();
+    history.borrow_mut().durable_store_count_by_consumer.extend(all);
 }
 
 /// The run ends at a random point, by a kill or a power cut. Each consumer then has its last
@@ -309,10 +309,10 @@ fn durable_offsets_survive_a_crash_at_any_point() {
     for seed in 0..150 {
         let sim = Sim::new(seed);
         let mut rng = Rng::new(seed);
-        let history = RefCell::new(StoreHistory::default());
+        let history = RefCell::new(OffsetStoreHistory::default());
         let (steps, is_power_cut) = (rng.between(50, 1_500), rng.below(2) == 0);
         let ended =
-            sim.run_until_halt(steps, run_random_stores(&sim, &history, Rng::new(seed + 1)));
+            sim.run_until_halt(steps, store_random_offsets(&sim, &history, Rng::new(seed + 1)));
         halted += u32::from(ended.is_none());
         match is_power_cut {
             true => sim.disk().power_cut(seed),
@@ -323,11 +323,11 @@ fn durable_offsets_survive_a_crash_at_any_point() {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert!(report.damage.is_empty(), "seed {seed}: {report:?}");
             let last = log.readable_end().checked_sub(1);
-            for (id, set) in &history.values {
-                let from = history.durable_counts.get(id).map_or(0, |count| count - 1);
+            for (id, set) in &history.offsets_by_consumer {
+                let from = history.durable_store_count_by_consumer.get(id).map_or(0, |count| count - 1);
                 let stored = log.consumer_offset(consumer(*id)).unwrap();
                 let mut allowed: Vec<_> = set[from..].to_vec();
-                if !history.durable_counts.contains_key(id) {
+                if !history.durable_store_count_by_consumer.contains_key(id) {
                     allowed.push(None);
                 }
                 let clamp = |value: &Option<u64>| value.and_then(|v| last.map(|last| v.min(last)));
@@ -353,24 +353,24 @@ fn an_offset_beyond_the_end_is_clamped_before_any_append() {
             let log = log_with_messages(&sim, 3).await;
             log.flush(Ack::Durable).await.unwrap();
             for tag in 3..40 {
-                append_wait(&log, &batch(tag, &[5_000]), Ack::Appended).await;
+                append_and_flush(&log, &batch(tag, &[5_000]), Ack::Appended).await;
             }
-            log.store_offset(group(1), 39, Ack::Durable).await.unwrap();
+            log.store_offset(consumer_group(1), 39, Ack::Durable).await.unwrap();
         });
         sim.disk().power_cut(seed);
         let last = sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             let last = log.readable_end() - 1;
-            assert_eq!(log.consumer_offset(group(1)).unwrap(), Some(last.min(39)));
+            assert_eq!(log.consumer_offset(consumer_group(1)).unwrap(), Some(last.min(39)));
             for tag in 40..80 {
-                append_wait(&log, &batch(tag, &[10]), Ack::Written).await;
+                append_and_flush(&log, &batch(tag, &[10]), Ack::Written).await;
             }
             last
         });
         sim.disk().process_kill(1);
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
-            assert_eq!(log.consumer_offset(group(1)).unwrap(), Some(last.min(39)), "seed {seed}");
+            let log = open(sim.platform(), small_segment_config()).await;
+            assert_eq!(log.consumer_offset(consumer_group(1)).unwrap(), Some(last.min(39)), "seed {seed}");
             log.close().await.unwrap();
         });
     }
@@ -381,21 +381,21 @@ fn appends_are_refused_while_a_clamped_offset_cannot_be_stored() {
     let sim = Sim::new(5);
     sim.run(async {
         let log = log_with_messages(&sim, 30).await;
-        log.store_offset(group(1), 29, Ack::Durable).await.unwrap();
+        log.store_offset(consumer_group(1), 29, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
         sim.disk().truncate(log_file(0), 0).unwrap();
-        sim.disk().delete(default_place().dir.join("manifest")).unwrap();
+        sim.disk().delete(default_location().dir.join("manifest")).unwrap();
         let fault =
             sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(OFFSETS_FILE).for_ever());
-        let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+        let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert!(report.read_only, "{report:?}");
         assert_eq!(log.readable_end(), 0, "the log is gone");
         let refused = append(&log, &batch(1, &[10]), Ack::Appended).get().unwrap();
         assert!(refused.is_err(), "{refused:?}");
         sim.disk().lift(fault);
         let (log, _) = log.reopen().await.unwrap();
-        append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
-        assert_eq!(log.consumer_offset(group(1)).unwrap(), None);
+        append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
+        assert_eq!(log.consumer_offset(consumer_group(1)).unwrap(), None);
         log.close().await.unwrap();
     });
 }
@@ -413,13 +413,13 @@ fn a_failed_offset_store_is_reported_and_retried() {
         assert_eq!(io.source.raw_os_error(), Some(errno::EIO));
         assert!(io.path.ends_with(OFFSETS_FILE), "{error}");
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(5), "it counts all the same");
-        append_wait(&log, &batch(99, &[10]), Ack::Durable).await;
+        append_and_flush(&log, &batch(99, &[10]), Ack::Durable).await;
         sim.disk().lift(fault);
         sim.clock().sleep(Duration::from_secs(3)).await;
     });
     sim.disk().process_kill(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(5));
         log.close().await.unwrap();
     });
@@ -435,24 +435,24 @@ fn unreadable_offsets_return_an_error_instead_of_none() {
         let fault = sim
             .disk()
             .inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on(OFFSETS_FILE).for_ever());
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         let error = log.consumer_offset(consumer(1)).unwrap_err();
         assert!(matches!(error, OffsetError::Unreadable(_)), "{error}");
         let error = log.store_offset(consumer(1), 1, Ack::Durable).await.unwrap_err();
         assert!(matches!(error, OffsetError::Unreadable(_)), "{error}");
         let next = log.poll(query(From::Next(consumer(1)), 1, 1)).await.map(drop).unwrap_err();
         assert!(matches!(next, PollError::Offsets(_)), "{next}");
-        assert_eq!(poll(&log, From::First, 1, 1).await.unwrap().messages, 1);
+        assert_eq!(poll(&log, From::First, 1, 1).await.unwrap().message_count, 1);
         sim.disk().lift(fault);
         log.close().await.unwrap();
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(4));
         log.close().await.unwrap();
     });
 }
 
 #[test]
-fn one_damaged_offsets_slot_falls_back_to_the_other_and_two_are_reported() {
+fn the_offsets_file_survives_one_damaged_slot_and_reports_damage_to_both() {
     let sim = Sim::new(8);
     sim.run(async {
         let log = log_with_messages(&sim, 10).await;
@@ -460,47 +460,47 @@ fn one_damaged_offsets_slot_falls_back_to_the_other_and_two_are_reported() {
         log.store_offset(consumer(1), 2, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
         // The first store created the file and wrote slot A. The second store wrote slot B.
-        sim.disk().flip_bit(default_place().dir.join(OFFSETS_FILE), 4096 + 60, 0).unwrap();
-        let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+        sim.disk().flip_bit(default_location().dir.join(OFFSETS_FILE), 4096 + 60, 0).unwrap();
+        let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(1));
         assert!(report.damage.is_empty());
         log.close().await.unwrap();
-        sim.disk().flip_bit(default_place().dir.join(OFFSETS_FILE), 60, 0).unwrap();
-        let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+        sim.disk().flip_bit(default_location().dir.join(OFFSETS_FILE), 60, 0).unwrap();
+        let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), None);
         assert_eq!(report.damage, [OpenDamage::ConsumerOffsets]);
         log.store_offset(consumer(1), 3, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
-        let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+        let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!((log.consumer_offset(consumer(1)).unwrap(), report.damage.len()), (Some(3), 0));
         log.close().await.unwrap();
     });
 }
 
 #[test]
-fn offset_files_of_the_reference_server_are_imported() {
+fn offset_files_of_apache_iggy_are_imported() {
     let sim = Sim::new(9);
     sim.run(async {
         log_with_messages(&sim, 50).await.close().await.unwrap();
-        let dir = default_place().dir.join("offsets");
+        let dir = default_location().dir.join("offsets");
         let put = |path: &str, bytes: &[u8]| sim.disk().put(dir.join(path), bytes).unwrap();
         put("consumers/7", &OffsetRecord { offset: 41 }.encode());
         put("consumers/8", &900_u64.to_le_bytes());
         put("consumers/9", &[1; 16]);
         put("consumers/notes", b"hello");
         put("groups/7", &OffsetRecord { offset: 3 }.encode());
-        let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+        let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert!(report.ignored.is_empty(), "{report:?}");
         let stored_offsets = |log: &Log| {
-            [consumer(7), consumer(8), consumer(9), group(7)]
+            [consumer(7), consumer(8), consumer(9), consumer_group(7)]
                 .map(|key| log.consumer_offset(key).unwrap())
         };
         let wanted = [Some(41), Some(49), None, Some(3)];
         assert_eq!(stored_offsets(&log), wanted);
-        log.delete_offset(group(7), Ack::Durable).await.unwrap();
+        log.delete_offset(consumer_group(7), Ack::Durable).await.unwrap();
         log.close().await.unwrap();
         // From now on Corelog's own offsets file applies, and the imported files are ignored.
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(stored_offsets(&log), [wanted[0], wanted[1], None, None]);
         log.close().await.unwrap();
     });
@@ -535,7 +535,7 @@ fn a_poll_from_next_continues_after_the_stored_offset() {
         assert_eq!(polled.first_offset, Some(5));
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(4), "this poll stores nothing");
         // A consumer without a stored offset begins at the start of the log.
-        let polled = log.poll(query(From::Next(group(1)), 1, 1)).await.unwrap();
+        let polled = log.poll(query(From::Next(consumer_group(1)), 1, 1)).await.unwrap();
         assert_eq!(polled.first_offset, Some(0));
         log.close().await.unwrap();
     });

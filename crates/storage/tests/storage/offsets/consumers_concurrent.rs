@@ -17,9 +17,9 @@ const OFFSETS_FILE: &str = "consumer_offsets";
 fn an_offset_stored_while_a_deletion_is_queued_protects_its_segments() {
     let sim = Sim::new(13);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         for tag in 0..80 {
-            append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
+            append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
         }
         sim.clock().sleep(Duration::from_secs(3)).await;
         let segments = segment_offsets(&sim);
@@ -60,11 +60,11 @@ fn a_failed_directory_sync_during_an_offset_store_poisons_the_partition() {
         assert!(refused.is_err(), "{refused:?}");
         let (log, _) = log.reopen().await.unwrap();
         log.store_offset(consumer(1), 6, Ack::Durable).await.unwrap();
-        append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+        append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
     });
     sim.disk().power_cut(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(6));
         log.close().await.unwrap();
     });
@@ -82,7 +82,7 @@ fn the_offsets_file_is_recreated_after_a_partly_failed_growth() {
             log.store_offset(consumer(id), 1, Ack::Appended).await.unwrap();
         }
         log.store_offset(consumer(0), 2, Ack::Durable).await.unwrap();
-        let before = sim.disk().contents(default_place().dir.join(OFFSETS_FILE)).unwrap().len();
+        let before = sim.disk().contents(default_location().dir.join(OFFSETS_FILE)).unwrap().len();
         let stall = sim.disk().inject(Fault::stall().of(IoOp::Rename).on(OFFSETS_FILE));
         for id in 250..300 {
             log.store_offset(consumer(id), 1, Ack::Appended).await.unwrap();
@@ -97,7 +97,7 @@ fn the_offsets_file_is_recreated_after_a_partly_failed_growth() {
         assert!(matches!(error, OffsetError::Io(_)), "{error}");
         sim.disk().set_open_files_max(usize::MAX);
         assert!(
-            sim.disk().contents(default_place().dir.join(OFFSETS_FILE)).unwrap().len() > before
+            sim.disk().contents(default_location().dir.join(OFFSETS_FILE)).unwrap().len() > before
         );
         for id in 100..300 {
             log.delete_offset(consumer(id), Ack::Appended).await.unwrap();
@@ -107,7 +107,7 @@ fn the_offsets_file_is_recreated_after_a_partly_failed_growth() {
     });
     sim.disk().process_kill(1);
     sim.run(async {
-        let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+        let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert!(report.damage.is_empty(), "{report:?}");
         let stored_offsets =
             [0, 1, 2, 99, 100].map(|id| log.consumer_offset(consumer(id)).unwrap());
@@ -124,9 +124,9 @@ fn a_consumer_skips_no_message_after_reopening() {
     for (messages, killed) in (0..40).map(|n| (n % 20 + 10, n < 20)) {
         let sim = Sim::new(messages);
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             for tag in 0..messages {
-                append_wait(&log, &batch(tag, &[60_000]), Ack::Written).await;
+                append_and_flush(&log, &batch(tag, &[60_000]), Ack::Written).await;
             }
             if !killed {
                 log.close().await.unwrap();
@@ -134,7 +134,7 @@ fn a_consumer_skips_no_message_after_reopening() {
         });
         sim.disk().process_kill(messages);
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             append(&log, &batch(messages, &[100]), Ack::Appended);
             let writer = log.clone();
             let clock = sim.clock().clone();
@@ -170,9 +170,9 @@ fn the_first_message_after_reopening_is_served_before_it_is_written() {
     for (messages, killed) in (0..20).map(|n| (n % 10 * 2 + 1, n < 10)) {
         let sim = Sim::new(messages);
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             for tag in 0..messages {
-                append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
+                append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
             }
             if !killed {
                 log.close().await.unwrap();
@@ -180,7 +180,7 @@ fn the_first_message_after_reopening_is_served_before_it_is_written() {
         });
         sim.disk().process_kill(messages);
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
             let (writer, clock) = (log.clone(), sim.clock().clone());
             sim.platform().spawn().spawn(async move {

@@ -22,27 +22,27 @@ async fn open_with_sparse_offsets_file(sim: &Sim, consumers: u32) -> Log {
     log_with_messages(sim, 10).await.close().await.unwrap();
     let entry = |id| OffsetEntry { kind: ConsumerKind::Consumer, id, offset: 1 };
     let (entries, mut slot) = ((0..consumers).map(entry).collect(), [0; SLOT_LEN]);
-    OffsetTable { sequence: 1, incarnation: default_place().incarnation, entries }
+    OffsetTable { sequence: 1, incarnation: default_location().incarnation, entries }
         .encode(&mut slot);
-    sim.disk().put(default_place().dir.join(OFFSETS_FILE), &slot).unwrap();
+    sim.disk().put(default_location().dir.join(OFFSETS_FILE), &slot).unwrap();
     let how = Open { write: true, ..Open::default() };
-    let file = sim.disk().open(&default_place().dir.join(OFFSETS_FILE), how).await.unwrap();
+    let file = sim.disk().open(&default_location().dir.join(OFFSETS_FILE), how).await.unwrap();
     file.set_len(2 * SLOT_LEN as u64).await.unwrap();
     file.sync().await.unwrap();
     file.close().await.unwrap();
-    open(sim.platform(), small_segments()).await
+    open(sim.platform(), small_segment_config()).await
 }
 
 fn offset_after_power_cut(sim: &Sim, seed: u64, id: u32) -> Option<u64> {
     let copy = Sim::from_image(seed, &sim.disk().image_of_power_cut(seed));
     copy.run(async {
-        let (log, report) = try_open(copy.platform(), small_segments()).await.unwrap();
+        let (log, report) = try_open(copy.platform(), small_segment_config()).await.unwrap();
         assert_eq!(report.damage, [], "seed {seed}");
         log.consumer_offset(consumer(id)).unwrap()
     })
 }
 
-async fn advance_and_delete_on_full_disk(sim: &Sim, log: &Log) {
+async fn assert_offset_updates_work_on_full_disk(sim: &Sim, log: &Log) {
     fill_disk(sim);
     log.store_offset(consumer(0), 5, Ack::Durable).await.unwrap();
     assert_eq!(offset_after_power_cut(sim, 1, 0), Some(5));
@@ -61,9 +61,9 @@ fn offsets_advance_on_a_full_disk_even_after_the_file_failed_to_grow() {
         log.store_offset(consumer(0), 1, Ack::Durable).await.unwrap();
         fill_disk(&sim);
         log.store_offset(consumer(253), 1, Ack::Durable).await.unwrap_err();
-        assert!(!sim.disk().exists(default_place().dir.join("consumer_offsets.tmp")));
+        assert!(!sim.disk().exists(default_location().dir.join("consumer_offsets.tmp")));
         log.delete_offset(consumer(253), Ack::Durable).await.unwrap();
-        advance_and_delete_on_full_disk(&sim, &log).await;
+        assert_offset_updates_work_on_full_disk(&sim, &log).await;
     });
 }
 
@@ -73,7 +73,7 @@ fn a_sparse_offsets_file_is_fully_allocated_after_startup() {
     sim.run(async {
         let log = open_with_sparse_offsets_file(&sim, 200).await;
         sim.clock().sleep(Duration::from_secs(2)).await;
-        advance_and_delete_on_full_disk(&sim, &log).await;
+        assert_offset_updates_work_on_full_disk(&sim, &log).await;
     });
 }
 
@@ -82,7 +82,7 @@ fn a_sparse_offsets_file_is_overwritten_in_place_until_there_is_space() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open_with_sparse_offsets_file(&sim, 29).await;
-        advance_and_delete_on_full_disk(&sim, &log).await;
+        assert_offset_updates_work_on_full_disk(&sim, &log).await;
         sim.disk().set_capacity(u64::MAX);
         log.store_offset(consumer(0), 7, Ack::Durable).await.unwrap();
         assert_eq!(offset_after_power_cut(&sim, 1, 0), Some(7));
@@ -90,7 +90,7 @@ fn a_sparse_offsets_file_is_overwritten_in_place_until_there_is_space() {
 }
 
 #[test]
-fn the_only_allocated_offsets_slot_is_overwritten_only_if_the_write_cannot_tear() {
+fn a_sparse_offsets_file_is_overwritten_in_place_only_if_the_write_cannot_tear() {
     for (consumers, id, is_safe) in [(29, 28, true), (29, 29, false), (30, 29, false)] {
         let sim = Sim::new(1);
         let ended = sim.run_until_halt(u64::MAX, async {

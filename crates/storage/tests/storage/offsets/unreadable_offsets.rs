@@ -26,11 +26,11 @@ fn fail_offsets_file_opens(sim: &Sim) -> FaultId {
 }
 
 /// Injects a harmless fault whose hit count is the number of times that the offsets file is opened.
-fn count_opens(sim: &Sim) -> FaultId {
+fn start_counting_opens(sim: &Sim) -> FaultId {
     sim.disk().inject(Fault::delay(Duration::ZERO).of(IoOp::Open).on(OFFSETS_FILE).for_ever())
 }
 
-fn append_error(log: &Log) -> Option<AppendError> {
+fn append_and_get_error(log: &Log) -> Option<AppendError> {
     append(log, &batch(99, &[10]), Ack::Durable).get().expect("answered at once").err()
 }
 
@@ -42,9 +42,9 @@ fn stored_offset(log: &Log, key: ConsumerKey) -> Option<u64> {
 fn unreadable_offsets_are_retried_and_the_partition_resumes() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         for tag in 0..40 {
-            append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
+            append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
         }
         log.store_offset(consumer(1), 30, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
@@ -52,7 +52,7 @@ fn unreadable_offsets_are_retried_and_the_partition_resumes() {
         assert!(segments.len() > 2 && segments[1] <= 30, "{segments:?}");
 
         let fault = fail_offsets_file_opens(&sim);
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         sim.clock().sleep(Duration::from_secs(5)).await;
         let error = log.consumer_offset(consumer(1)).unwrap_err();
         assert!(matches!(error, OffsetError::Unreadable(_)), "{error}");
@@ -60,8 +60,8 @@ fn unreadable_offsets_are_retried_and_the_partition_resumes() {
         assert!(matches!(error, OffsetError::Unreadable(_)), "{error}");
         let next = log.poll(query(From::Next(consumer(1)), 1, 1)).await.map(drop).unwrap_err();
         assert!(matches!(next, PollError::Offsets(_)), "{next}");
-        assert_eq!(poll(&log, From::First, 1, 1).await.unwrap().messages, 1);
-        let error = append_error(&log);
+        assert_eq!(poll(&log, From::First, 1, 1).await.unwrap().message_count, 1);
+        let error = append_and_get_error(&log);
         assert!(matches!(error, Some(AppendError::Offsets(_))), "{error:?}");
         assert_eq!(log.stats().append_errors, 1);
         assert_eq!(log.delete_segments(9).await.unwrap().segments, 0, "nobody knows what may go");
@@ -70,9 +70,9 @@ fn unreadable_offsets_are_retried_and_the_partition_resumes() {
         sim.disk().lift(fault);
         sim.clock().sleep(RETRY_WAIT).await;
         assert_eq!(stored_offset(&log, consumer(1)), Some(30));
-        assert_eq!(append_wait(&log, &batch(40, &[10]), Ack::Durable).await.base_offset, 40);
+        assert_eq!(append_and_flush(&log, &batch(40, &[10]), Ack::Durable).await.base_offset, 40);
         assert!(log.delete_segments(9).await.unwrap().segments > 0);
-        let opens = count_opens(&sim);
+        let opens = start_counting_opens(&sim);
         sim.clock().sleep(Duration::from_secs(10)).await;
         assert_eq!(sim.disk().hits(opens), 0, "once is enough");
         log.close().await.unwrap();
@@ -89,16 +89,16 @@ fn an_offset_beyond_the_end_is_clamped_before_any_append() {
             let log = log_with_messages(&sim, 3).await;
             log.flush(Ack::Durable).await.unwrap();
             for tag in 3..40 {
-                append_wait(&log, &batch(tag, &[5_000]), Ack::Appended).await;
+                append_and_flush(&log, &batch(tag, &[5_000]), Ack::Appended).await;
             }
             log.store_offset(consumer(1), 39, Ack::Durable).await.unwrap();
         });
         sim.disk().power_cut(seed);
         let last = sim.run(async {
             let fault = fail_offsets_file_opens(&sim);
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             let last = log.readable_end() - 1;
-            assert!(append_error(&log).is_some());
+            assert!(append_and_get_error(&log).is_some());
             // The offsets can be read now, but the clamped offset cannot be stored, because writes
             // to the file fail.
             sim.disk().lift(fault);
@@ -107,20 +107,20 @@ fn an_offset_beyond_the_end_is_clamped_before_any_append() {
             sim.clock().sleep(RETRY_WAIT).await;
             if let Some(full) = full {
                 assert!(sim.disk().hits(full) > 0);
-                assert!(append_error(&log).is_some());
+                assert!(append_and_get_error(&log).is_some());
                 assert!(log.consumer_offset(consumer(1)).is_err());
                 sim.disk().lift(full);
                 sim.clock().sleep(RETRY_WAIT).await;
             }
             assert_eq!(stored_offset(&log, consumer(1)), Some(last.min(39)), "seed {seed}");
             for tag in 40..80 {
-                append_wait(&log, &batch(tag, &[10]), Ack::Written).await;
+                append_and_flush(&log, &batch(tag, &[10]), Ack::Written).await;
             }
             last
         });
         sim.disk().process_kill(1);
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             assert_eq!(stored_offset(&log, consumer(1)), Some(last.min(39)), "seed {seed}");
             log.close().await.unwrap();
         });
@@ -139,7 +139,7 @@ fn groups_deleted_while_offsets_are_unreadable_lose_their_offsets() {
         }
         log.close().await.unwrap();
         let fault = fail_offsets_file_opens(&sim);
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         log.keep_groups(&Arc::from([2]), 3);
         sim.disk().lift(fault);
         sim.clock().sleep(RETRY_WAIT).await;
@@ -150,7 +150,7 @@ fn groups_deleted_while_offsets_are_unreadable_lose_their_offsets() {
     });
     sim.disk().process_kill(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(stored_offset(&log, ConsumerKey::group(1)), None, "that is durable");
         log.close().await.unwrap();
     });
@@ -166,14 +166,14 @@ fn idle_handles_are_closed_to_open_the_offsets_file() {
         log.close().await.unwrap();
         let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
         let shared = Shared::new(sim.platform().clone(), limits);
-        let other = Place { dir: default_place().dir.join("other"), ..default_place() };
-        let (other, _) = Log::open(shared.clone(), other, small_segments()).await.unwrap();
+        let other = Place { dir: default_location().dir.join("other"), ..default_location() };
+        let (other, _) = Log::open(shared.clone(), other, small_segment_config()).await.unwrap();
         for tag in 0..40 {
-            append_wait(&other, &batch(tag, &[60_000]), Ack::Durable).await;
+            append_and_flush(&other, &batch(tag, &[60_000]), Ack::Durable).await;
         }
-        assert_eq!(poll(&other, From::First, 1, 1).await.unwrap().messages, 1);
+        assert_eq!(poll(&other, From::First, 1, 1).await.unwrap().message_count, 1);
         sim.disk().inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on(OFFSETS_FILE));
-        let (log, _) = Log::open(shared, default_place(), small_segments()).await.unwrap();
+        let (log, _) = Log::open(shared, default_location(), small_segment_config()).await.unwrap();
         assert_eq!(stored_offset(&log, consumer(1)), Some(4), "without a second's delay");
         log.close().await.unwrap();
     });
@@ -187,17 +187,17 @@ fn an_offsets_file_from_a_newer_release_is_left_unchanged() {
         let log = log_with_messages(&sim, 10).await;
         log.store_offset(consumer(1), 4, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
-        let path = default_place().dir.join(OFFSETS_FILE);
+        let path = default_location().dir.join(OFFSETS_FILE);
         let mut newer = sim.disk().contents(&path).unwrap();
         newer[16] = 2;
         let sum = checksum::xxh3(&newer[16..SLOT_LEN]);
         newer[8..16].copy_from_slice(&sum.to_le_bytes());
         sim.disk().put(&path, &newer).unwrap();
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         let error = log.consumer_offset(consumer(1)).unwrap_err();
         assert!(matches!(error, OffsetError::Unreadable(_)), "{error}");
-        assert!(matches!(append_error(&log), Some(AppendError::Offsets(_))));
-        let opens = count_opens(&sim);
+        assert!(matches!(append_and_get_error(&log), Some(AppendError::Offsets(_))));
+        let opens = start_counting_opens(&sim);
         sim.clock().sleep(Duration::from_secs(10)).await;
         assert_eq!(sim.disk().hits(opens), 0);
         log.close().await.unwrap();
@@ -232,16 +232,16 @@ fn a_close_does_not_wait_for_read_retries_and_observers_are_notified() {
         let shared = shared.observed_by(observer);
         for pause_ms in [0, 10, 1_000] {
             let (log, _) =
-                Log::open(shared.clone(), default_place(), LogConfig::default()).await.unwrap();
+                Log::open(shared.clone(), default_location(), LogConfig::default()).await.unwrap();
             sim.clock().sleep(Duration::from_millis(pause_ms)).await;
             log.close().await.unwrap();
-            assert!(matches!(append_error(&log), Some(AppendError::Closed)));
+            assert!(matches!(append_and_get_error(&log), Some(AppendError::Closed)));
         }
         let (log, _) =
-            Log::open(shared.clone(), default_place(), LogConfig::default()).await.unwrap();
+            Log::open(shared.clone(), default_location(), LogConfig::default()).await.unwrap();
         sim.disk().lift(fault);
         // The file becomes corrupt before the next retry reads it.
-        sim.disk().put(default_place().dir.join(OFFSETS_FILE), &[0xA5; 8192]).unwrap();
+        sim.disk().put(default_location().dir.join(OFFSETS_FILE), &[0xA5; 8192]).unwrap();
         sim.clock().sleep(RETRY_WAIT).await;
         assert_eq!(stored_offset(&log, consumer(1)), None);
         log.close().await.unwrap();

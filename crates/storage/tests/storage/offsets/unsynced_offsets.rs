@@ -15,32 +15,32 @@ const SYNC_WAIT: Duration = Duration::from_millis(1_100);
 const DURABLE_OFFSET: u64 = 3;
 const UNSYNCED_OFFSET: u64 = 39;
 /// A number of consumers that is large enough to make the offsets file grow.
-const MANY_CONSUMERS: u32 = 400;
+const CONSUMERS_TO_GROW_FILE: u32 = 400;
 
-/// Kills a process while it stores [`UNSYNCED_OFFSET`], in the old file or, if `grows`, in a new
+/// Kills a process while it stores [`UNSYNCED_OFFSET`], in the old file or, if `grows_file`, in a new
 /// one. The offset is then readable, but a power cut can undo it. Returns `None` if the seed does
 /// not produce that state.
-fn kill_during_store(seed: u64, grows: bool) -> Option<Sim> {
+fn kill_during_store(seed: u64, grows_file: bool) -> Option<Sim> {
     let sim = Sim::new(seed);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         for tag in 0..60 {
-            append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
+            append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
         }
         log.store_offset(consumer(1), 0, Ack::Durable).await.unwrap();
         log.store_offset(consumer(1), DURABLE_OFFSET, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
     });
-    let halt = match grows {
+    let halt = match grows_file {
         // The new file has been renamed into place, but the rename is not durable yet.
         true => Fault::halt().of(IoOp::SyncDir).on("partitions"),
         false => Fault::halt().of(IoOp::Write).on(OFFSETS_FILE),
     };
     sim.run_until_halt(u64::MAX, async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         sim.clock().sleep(SYNC_WAIT).await;
         sim.disk().inject(halt);
-        let others = if grows { 2..MANY_CONSUMERS } else { 2..2 };
+        let others = if grows_file { 2..CONSUMERS_TO_GROW_FILE } else { 2..2 };
         for id in others {
             log.store_offset(consumer(id), UNSYNCED_OFFSET, Ack::Appended).await.unwrap();
         }
@@ -67,13 +67,13 @@ fn sims_killed_during_store() -> Vec<Sim> {
 fn open_after_power_cut(sim: &Sim, cut_seed: u64) -> (Option<u64>, OpenReport) {
     let other = Sim::from_image(cut_seed, &sim.disk().image_of_power_cut(cut_seed));
     other.run(async {
-        let (log, report) = try_open(other.platform(), small_segments()).await.unwrap();
+        let (log, report) = try_open(other.platform(), small_segment_config()).await.unwrap();
         (log.consumer_offset(consumer(1)).unwrap(), report)
     })
 }
 
 fn offset_in_file(sim: &Sim) -> Option<u64> {
-    let bytes = sim.disk().contents(default_place().dir.join(OFFSETS_FILE)).unwrap();
+    let bytes = sim.disk().contents(default_location().dir.join(OFFSETS_FILE)).unwrap();
     let (table, ..) = corelog_format::OffsetTable::pick(&bytes).unwrap().unwrap();
     table.entries.iter().find(|entry| entry.id == 1).map(|entry| entry.offset)
 }
@@ -92,7 +92,7 @@ fn assert_offset_is_durable(sim: &Sim, what: &str) {
 fn offsets_found_at_startup_become_durable_within_a_second_or_on_close() {
     for sim in sims_killed_during_store() {
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(UNSYNCED_OFFSET));
             log.close().await.unwrap();
         });
@@ -100,7 +100,7 @@ fn offsets_found_at_startup_become_durable_within_a_second_or_on_close() {
     }
     for sim in sims_killed_during_store() {
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             sim.clock().sleep(SYNC_WAIT).await;
             assert_offset_is_durable(&sim, "a second later");
             let syncs = sim.disk().count(IoOp::Sync);
@@ -119,7 +119,7 @@ fn a_power_cut_during_the_first_store_keeps_the_old_or_new_offset() {
     for (number, sim) in sims_killed_during_store().iter().enumerate() {
         sim.disk().inject(Fault::halt().of(IoOp::Write).on(OFFSETS_FILE));
         let ended = sim.run_until_halt(u64::MAX, async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             log.store_offset(consumer(1), UNSYNCED_OFFSET + 1, Ack::Durable).await.unwrap();
         });
         assert!(ended.is_none(), "it stops while it writes");
@@ -135,7 +135,7 @@ fn a_power_cut_during_the_first_store_keeps_the_old_or_new_offset() {
     // An acknowledged store survives, whether or not the file's rename was durable at startup.
     for sim in sims_killed_during_store() {
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             log.store_offset(consumer(1), UNSYNCED_OFFSET + 1, Ack::Durable).await.unwrap();
             for cut_seed in 0..20 {
                 assert_eq!(
@@ -154,7 +154,7 @@ fn a_power_cut_during_the_first_store_keeps_the_old_or_new_offset() {
 fn segments_are_deleted_only_below_durable_consumer_offsets() {
     for sim in sims_killed_during_store() {
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             let start = log.delete_segments(9).await.unwrap().start;
             assert!(start > DURABLE_OFFSET + 1, "{start}");
             assert_offset_is_durable(&sim, "segments were deleted");
@@ -168,7 +168,7 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
             let fault = sim.disk().inject(fault);
             let made = Fault::fail(errno::EIO).of(IoOp::Open).on("consumer_offsets.tmp");
             sim.disk().inject(made.for_ever());
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             assert_eq!(log.delete_segments(9).await.unwrap().segments, 0);
             assert!(sim.disk().hits(fault) > 0);
             sim.disk().lift_all();
@@ -181,9 +181,9 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
     // previous durable offset limits which segments are deleted.
     let sim = Sim::new(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         for tag in 0..60 {
-            append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
+            append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
         }
         log.store_offset(consumer(1), DURABLE_OFFSET, Ack::Durable).await.unwrap();
         log.store_offset(consumer(1), UNSYNCED_OFFSET, Ack::Appended).await.unwrap();
@@ -206,7 +206,7 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
 fn the_offsets_file_is_replaced_after_a_failed_sync() {
     for sim in sims_killed_during_store().into_iter().take(4) {
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             let fault =
                 sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(OFFSETS_FILE).times(1));
             let renames = sim.disk().count(IoOp::Rename);

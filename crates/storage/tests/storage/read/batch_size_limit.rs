@@ -10,10 +10,10 @@ fn an_oversized_batch_reports_its_length_and_is_neither_served_nor_committed() {
         let (sim, long) = (Sim::new(1), batch(2, &[payload]));
         sim.run(async {
             let shared = Shared::new(sim.platform().clone(), Default::default());
-            let open = || Log::open(shared.clone(), default_place(), LogConfig::default());
+            let open = || Log::open(shared.clone(), default_location(), LogConfig::default());
             let mut log = open().await.unwrap().0;
             for bytes in [&batch(1, &[10]), &long] {
-                append_wait(&log, bytes, Ack::Written).await;
+                append_and_flush(&log, bytes, Ack::Written).await;
             }
             if is_cold {
                 log.close().await.unwrap();

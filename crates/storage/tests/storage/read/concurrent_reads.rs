@@ -11,7 +11,7 @@ use corelog_io::{Clock, Disk, IoOp};
 use corelog_storage::{Ack, From, LogConfig, Shared, SharedLimits};
 
 /// Returns limits under which written batches do not stay in memory.
-fn no_cache() -> SharedLimits {
+fn no_cache_limits() -> SharedLimits {
     SharedLimits { cache_bytes: 0, ..SharedLimits::default() }
 }
 
@@ -20,14 +20,14 @@ fn a_poll_by_time_finds_the_first_batch_that_is_only_in_memory() {
     let sim = Sim::new(1);
     sim.run(async {
         let (log, _) =
-            open_with_limits(sim.platform(), LogConfig::default(), no_cache()).await.unwrap();
-        append_wait(&log, &batch(1, &[1_000]), Ack::Written).await;
+            open_with_limits(sim.platform(), LogConfig::default(), no_cache_limits()).await.unwrap();
+        append_and_flush(&log, &batch(1, &[1_000]), Ack::Written).await;
         sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
-        let unwritten = append_wait(&log, &batch(2, &[1_000]), Ack::Appended).await;
+        let unwritten = append_and_flush(&log, &batch(2, &[1_000]), Ack::Appended).await;
         let got = poll(&log, From::Timestamp(unwritten.base_timestamp), 1, 1).await.unwrap();
-        assert_eq!((got.messages, got.next), (1, unwritten.base_offset + 1));
+        assert_eq!((got.message_count, got.next_offset), (1, unwritten.base_offset + 1));
         let after = poll(&log, From::Timestamp(unwritten.base_timestamp + 1), 1, 1).await.unwrap();
-        assert_eq!(after.messages, 0);
+        assert_eq!(after.message_count, 0);
         sim.disk().lift_all();
     });
 }
@@ -36,15 +36,15 @@ fn a_poll_by_time_finds_the_first_batch_that_is_only_in_memory() {
 fn a_poll_by_time_finds_the_first_batch_of_a_segment_that_is_only_in_memory() {
     let sim = Sim::new(2);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        append_wait(&log, &batch(1, &[1 << 20]), Ack::Written).await;
+        let log = open(sim.platform(), small_segment_config()).await;
+        append_and_flush(&log, &batch(1, &[1 << 20]), Ack::Written).await;
         let first = append(&log, &batch(2, &[100]), Ack::Appended);
         log.flush(Ack::Appended).await.unwrap();
         sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
         let first = first.ok().unwrap();
         assert_eq!((log.stats().segments, log.watermarks().written()), (2, 1));
         let got = poll(&log, From::Timestamp(first.base_timestamp), 1, 1).await.unwrap();
-        assert_eq!((got.messages, got.next), (1, first.base_offset + 1));
+        assert_eq!((got.message_count, got.next_offset), (1, first.base_offset + 1));
         sim.disk().lift_all();
     });
 }
@@ -55,14 +55,14 @@ fn a_batch_longer_than_the_cache_is_served_while_its_writes_are_in_flight() {
     // stay in memory.
     let sim = Sim::new(3);
     sim.run(async {
-        let limits = SharedLimits { writes_in_flight: 1, ..no_cache() };
+        let limits = SharedLimits { writes_in_flight: 1, ..no_cache_limits() };
         let (log, _) =
             open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
-        append_wait(&log, &batch(1, &[100]), Ack::Written).await;
+        append_and_flush(&log, &batch(1, &[100]), Ack::Written).await;
         let slow = Fault::delay(Duration::from_millis(50)).of(IoOp::Write).on(".log");
         sim.disk().inject(slow.from_nth(2).for_ever());
         let long = batch(2, &[3 << 20]);
-        let appended = append_wait(&log, &long, Ack::Appended).await;
+        let appended = append_and_flush(&log, &long, Ack::Appended).await;
         sim.clock().sleep(Duration::from_millis(20)).await;
         assert_eq!(log.watermarks().written(), 1, "its end is still in flight");
         for from in [From::Timestamp(appended.base_timestamp), From::Offset(1), From::Last(1)] {
@@ -80,7 +80,7 @@ fn a_poll_in_progress_holds_no_file_lock_after_a_close() {
         let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
         let (log, _) =
             open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
-        append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+        append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         sim.disk().inject(Fault::delay(Duration::from_millis(500)).of(IoOp::Read).on(".log"));
         let mut pending_poll = Box::pin(poll(&log, From::First, 1, 1));
         let begun = poll_fn(|cx| Poll::Ready(pending_poll.as_mut().poll(cx).is_pending()));
@@ -88,7 +88,7 @@ fn a_poll_in_progress_holds_no_file_lock_after_a_close() {
         sim.clock().sleep(Duration::from_millis(10)).await;
         log.close().await.unwrap();
         open(sim.platform(), LogConfig::default()).await.close().await.unwrap();
-        assert_eq!(pending_poll.await.unwrap().messages, 1, "and the poll ends well");
+        assert_eq!(pending_poll.await.unwrap().message_count, 1, "and the poll ends well");
     });
 }
 
@@ -98,14 +98,14 @@ fn a_poll_that_outlives_its_partition_leaves_no_stale_file_handle() {
     // created, while a poll of the old partition is still opening a segment.
     let sim = Sim::new(5);
     sim.run(async {
-        let shared = Shared::new(sim.platform().clone(), no_cache());
+        let shared = Shared::new(sim.platform().clone(), no_cache_limits());
         let open = async || {
-            let opened = Log::open(shared.clone(), default_place(), small_segments()).await;
+            let opened = Log::open(shared.clone(), default_location(), small_segment_config()).await;
             opened.unwrap().0
         };
         let log = open().await;
-        append_wait(&log, &batch(1, &[1 << 20]), Ack::Written).await;
-        append_wait(&log, &batch(2, &[10]), Ack::Written).await;
+        append_and_flush(&log, &batch(1, &[1 << 20]), Ack::Written).await;
+        append_and_flush(&log, &batch(2, &[10]), Ack::Written).await;
         sim.disk().inject(Fault::delay(Duration::from_millis(500)).of(IoOp::Open).on("00.log"));
         let mut pending_poll = Box::pin(poll(&log, From::First, 1, 1));
         let begun = poll_fn(|cx| Poll::Ready(pending_poll.as_mut().poll(cx).is_pending()));
@@ -114,12 +114,12 @@ fn a_poll_that_outlives_its_partition_leaves_no_stale_file_handle() {
         assert_eq!(shared.open_handles(), 0);
         let _ = pending_poll.await;
         assert_eq!(shared.open_handles(), 0, "what opened late is not kept");
-        sim.disk().rename(&default_place().dir, Path::new("/trash")).await.unwrap();
+        sim.disk().rename(&default_location().dir, Path::new("/trash")).await.unwrap();
 
         let log = open().await;
         let bytes = batch(3, &[1 << 20]);
-        let appended = append_wait(&log, &bytes, Ack::Written).await;
-        append_wait(&log, &batch(4, &[10]), Ack::Written).await;
+        let appended = append_and_flush(&log, &bytes, Ack::Written).await;
+        append_and_flush(&log, &batch(4, &[10]), Ack::Written).await;
         let got = poll(&log, From::First, 1, 1).await.unwrap();
         assert_same_batch(&got.batches()[0], &bytes, appended);
         drop(log);
@@ -138,7 +138,7 @@ fn the_readable_end_never_moves_back_while_buffers_are_scarce() {
         let sim = Sim::new(seed);
         sim.run(async {
             sim.disk().buffers().set_limit(12 << 10);
-            let limits = SharedLimits { write_bytes: 4 << 10, ..no_cache() };
+            let limits = SharedLimits { write_bytes: 4 << 10, ..no_cache_limits() };
             let (log, _) =
                 open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
             let replies: Vec<_> =

@@ -12,7 +12,7 @@ use corelog_storage::{Ack, From, LogConfig, PollError, SharedLimits};
 type DamageFn = fn(&Sim, PathBuf);
 
 /// The ways to damage an index file, each with a name.
-const INDEX_DAMAGE: &[(&str, DamageFn)] = &[
+const INDEX_DAMAGE_CASES: &[(&str, DamageFn)] = &[
     ("missing", |sim, index| sim.disk().delete(index).unwrap()),
     ("empty", |sim, index| sim.disk().truncate(index, 0).unwrap()),
     ("zeros", |sim, index| sim.disk().zero(index, 0..240).unwrap()),
@@ -59,7 +59,7 @@ const INDEX_DAMAGE: &[(&str, DamageFn)] = &[
 fn lookups_are_correct_with_any_kind_of_index_damage() {
     let sizes = [700; 200];
     let config = LogConfig { index_step: 4096, ..LogConfig::default() };
-    for (seed, (what, damage_index)) in INDEX_DAMAGE.iter().enumerate() {
+    for (seed, (what, damage_index)) in INDEX_DAMAGE_CASES.iter().enumerate() {
         for how in ["closed", "killed", "sealed"] {
             let sim = Sim::new(seed as u64);
             let mut config = config.clone();
@@ -86,7 +86,7 @@ fn lookups_are_correct_with_any_kind_of_index_damage() {
     }
 }
 
-async fn check_lookups(sim: &Sim, config: LogConfig, model: &Model, what: &str) {
+async fn check_lookups(sim: &Sim, config: LogConfig, model: &LogModel, what: &str) {
     let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
     let (log, report) = open_with_limits(sim.platform(), config, limits).await.unwrap();
     assert_eq!(report.damage, [], "{what}");
@@ -97,15 +97,15 @@ async fn check_lookups(sim: &Sim, config: LogConfig, model: &Model, what: &str) 
         let got = poll(&log, From::Timestamp(time), 1, 1).await.unwrap();
         assert_eq!(got.batches()[0].first_offset(), offset, "{what}");
     }
-    model.check_all(&log, &mut Rng::new(3)).await;
+    model.assert_matches(&log, &mut Rng::new(3)).await;
     log.close().await.unwrap();
 }
 
 #[test]
 fn an_unusable_sealed_index_is_rebuilt_in_memory_and_on_disk() {
-    let config = LogConfig { index_step: 4096, ..small_segments() };
+    let config = LogConfig { index_step: 4096, ..small_segment_config() };
     let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
-    for (what, damage_index) in INDEX_DAMAGE {
+    for (what, damage_index) in INDEX_DAMAGE_CASES {
         let harmless = ["zero tail", "ahead of the log", "times of other batches"];
         for writable in [true, false] {
             let sim = Sim::new(5);
@@ -126,11 +126,11 @@ fn an_unusable_sealed_index_is_rebuilt_in_memory_and_on_disk() {
                 sim.clock().sleep(Duration::from_millis(500)).await;
                 let before = log.stats().disk_read_bytes;
                 let got = poll(&log, From::Offset(110), 1, 1).await.unwrap();
-                assert_eq!(got.next, 111);
+                assert_eq!(got.next_offset, 111);
                 let read = log.stats().disk_read_bytes - before;
                 assert!(read < 60_000, "{what}: {read} bytes read for one batch");
                 assert!(log.fault().is_none());
-                model.check_all(&log, &mut Rng::new(1)).await;
+                model.assert_matches(&log, &mut Rng::new(1)).await;
                 log.close().await.unwrap();
             });
             let now = sim.disk().contents(index_file(0)).ok();
@@ -147,14 +147,14 @@ fn an_unusable_sealed_index_is_rebuilt_in_memory_and_on_disk() {
 /// part of the enclosing batch, but must not be accepted as a batch themselves.
 #[test]
 fn an_index_entry_that_points_into_a_verified_payload_is_rejected() {
-    let config = LogConfig { index_step: 4096, ..small_segments() };
+    let config = LogConfig { index_step: 4096, ..small_segment_config() };
     let sim = Sim::new(9);
     // The forged batch is valid except for its checksums, and has the offset of the next real
     // batch.
     let wanted = 8;
     let forged = [
         &BatchHeader {
-            partition_id: u64::from(PARTITION),
+            partition_id: u64::from(PARTITION_ID),
             base_offset: wanted,
             base_timestamp: 1_700_000_000_000_000,
             origin_timestamp: 1,
@@ -173,7 +173,7 @@ fn an_index_entry_that_points_into_a_verified_payload_is_rejected() {
         for tag in 0..160 {
             let mut builder = BatchBuilder::new();
             builder.push(Message::new(&payload).id(1 + tag)).unwrap();
-            append_wait(&log, &builder.finish().unwrap().into(), Ack::Written).await;
+            append_and_flush(&log, &builder.finish().unwrap().into(), Ack::Written).await;
         }
         log.close().await.unwrap();
     });
@@ -188,7 +188,7 @@ fn an_index_entry_that_points_into_a_verified_payload_is_rejected() {
         let log = open(sim.platform(), config.clone()).await;
         assert!(segment_offsets(&sim).len() > 1, "the first one is sealed");
         let around = poll(&log, From::Offset(0), 20, 1 << 20).await.unwrap();
-        assert_eq!(around.messages, 20, "all of it is verified and kept");
+        assert_eq!(around.message_count, 20, "all of it is verified and kept");
         let got = poll(&log, From::Offset(wanted), 1, 1).await.unwrap();
         assert_eq!(got.batches()[0].first_offset(), wanted);
         assert_eq!(got.bytes.len(), 256 + 48 + payload.len());
@@ -198,7 +198,7 @@ fn an_index_entry_that_points_into_a_verified_payload_is_rejected() {
 
 #[test]
 fn the_index_of_a_damaged_sealed_segment_is_not_replaced() {
-    let config = LogConfig { index_step: 4096, ..small_segments() };
+    let config = LogConfig { index_step: 4096, ..small_segment_config() };
     let sim = Sim::new(6);
     sim.run(fill_and_close(sim.platform(), config.clone(), &[7_000; 200]));
     let index = sim.disk().contents(index_file(0)).unwrap();

@@ -46,16 +46,16 @@ async fn peak_held_read_bytes<T>(sim: &Sim, work: impl Future<Output = T>) -> (T
 #[test]
 fn a_scanning_poll_releases_the_buffers_that_it_has_passed() {
     let sim = Sim::new(1);
-    sim.run(fill_and_close(sim.platform(), small_segments(), &[20_000; 60]));
+    sim.run(fill_and_close(sim.platform(), small_segment_config(), &[20_000; 60]));
     // Without an index, the poll scans all earlier batches.
     sim.disk().delete(index_file(0)).unwrap();
     sim.run(async {
         let (log, _) =
-            open_with_limits(sim.platform(), small_segments(), no_cache_limits()).await.unwrap();
+            open_with_limits(sim.platform(), small_segment_config(), no_cache_limits()).await.unwrap();
         sim.disk().set_delay_us(1_000..=1_000);
         let one = poll(&log, From::Offset(40), 1, 1);
         let (got, held) = peak_held_read_bytes(&sim, one).await;
-        assert_eq!(got.unwrap().messages, 1);
+        assert_eq!(got.unwrap().message_count, 1);
         assert!(log.stats().disk_read_bytes > 500_000, "many windows were passed");
         assert_eq!(held, 0, "held while the next window was waited for");
     });
@@ -64,14 +64,14 @@ fn a_scanning_poll_releases_the_buffers_that_it_has_passed() {
 #[test]
 fn a_poll_over_its_buffer_budget_stops_at_the_end_of_a_segment() {
     let sim = Sim::new(2);
-    let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[200_000; 12]));
+    let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[200_000; 12]));
     let next = segment_offsets(&sim)[1];
     sim.run(async {
         let limits = SharedLimits { held_bytes: 0, ..no_cache_limits() };
-        let (log, _) = open_with_limits(sim.platform(), small_segments(), limits).await.unwrap();
+        let (log, _) = open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
         let got = poll(&log, From::Offset(next - 1), u32::MAX, 1 << 20).await.unwrap();
-        assert_eq!(got.next, next, "the next segment would have to be waited for");
-        model.check_all(&log, &mut corelog_io::sim::Rng::new(1)).await;
+        assert_eq!(got.next_offset, next, "the next segment would have to be waited for");
+        model.assert_matches(&log, &mut corelog_io::sim::Rng::new(1)).await;
     });
 }
 
@@ -83,7 +83,7 @@ fn a_poisoned_partition_releases_the_buffers_of_unwritten_batches() {
         let (log, _) =
             open_with_limits(sim.platform(), LogConfig::default(), limits).await.unwrap();
         let kept = batch(1, &[10_000]);
-        append_wait(&log, &kept, Ack::Written).await;
+        append_and_flush(&log, &kept, Ack::Written).await;
         let before = sim.disk().buffers().used();
         sim.disk().set_delay_us(1_000..=1_000);
         let fault = Fault::fail(errno::EIO).of(IoOp::Write).on(".log").for_ever();
@@ -95,7 +95,7 @@ fn a_poisoned_partition_releases_the_buffers_of_unwritten_batches() {
         assert!(log.fault().is_some());
         let held = sim.disk().buffers().used();
         assert!(held <= before, "{held} bytes of buffers for nobody, {before} before the fault");
-        assert_eq!(poll(&log, From::First, 9, 1 << 20).await.unwrap().messages, 1);
+        assert_eq!(poll(&log, From::First, 9, 1 << 20).await.unwrap().message_count, 1);
         sim.disk().lift(fault);
         let (log, _) = log.reopen().await.unwrap();
         assert!(log.watermarks().appended() >= 1);
@@ -117,7 +117,7 @@ fn an_idle_partition_holds_no_buffers_beyond_the_cache_budget() {
                     writes_in_flight: 2,
                     ..SharedLimits::default()
                 };
-                let config = LogConfig { enforce_fsync, ..small_segments() };
+                let config = LogConfig { enforce_fsync, ..small_segment_config() };
                 let (log, _) = open_with_limits(sim.platform(), config, limits).await.unwrap();
                 for tag in 0..200 {
                     append(
@@ -177,7 +177,7 @@ fn polls_that_share_a_failed_read_retry_it_or_return_its_error() {
             .await;
             for got in [first.unwrap(), second.unwrap()] {
                 match got {
-                    Ok(got) => assert!(!fails && got.messages == 1),
+                    Ok(got) => assert!(!fails && got.message_count == 1),
                     Err(PollError::Unreadable { error, .. }) => {
                         assert!(fails, "the read of the batch alone works: {error}");
                         assert_eq!(error.source.raw_os_error(), Some(errno::EIO), "{error}");
@@ -199,7 +199,7 @@ fn a_close_succeeds_while_readers_hold_all_buffers() {
         let log = open(sim.platform(), LogConfig::default()).await;
         let mut views = Vec::new();
         while sim.disk().buffers().alloc(4096).is_some() {
-            let offset = append_wait(&log, &batch(1, &[3_000]), Ack::Durable).await.base_offset;
+            let offset = append_and_flush(&log, &batch(1, &[3_000]), Ack::Durable).await.base_offset;
             views.push(log.poll(query(From::Offset(offset), 1, 1)).await.unwrap());
             assert!(views.len() < 100, "the views hold what they show");
         }

@@ -12,17 +12,17 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, From, LogConfig, PollError, Retention, SharedLimits};
 
-/// Writes segments as another server would, with one batch per timestamp and `each` batches per
+/// Writes segments as another server would, with one batch per timestamp and `batches_per_segment` batches per
 /// segment. Returns the batches' base offsets.
-fn write_segments(sim: &Sim, times: &[u64], payload: usize, each: usize) -> Vec<u64> {
+fn write_segments(sim: &Sim, times: &[u64], payload: usize, batches_per_segment: usize) -> Vec<u64> {
     let mut files: Vec<(u64, Vec<u8>)> = Vec::new();
     for (i, time) in times.iter().enumerate() {
         let (bytes, offset) = (batch(i as u64, &[payload; 3]), i as u64 * 3);
-        if i % each == 0 {
+        if i % batches_per_segment == 0 {
             files.push((offset, Vec::new()));
         }
         let file = &mut files.last_mut().unwrap().1;
-        file.extend_from_slice(&as_stored(&bytes, PARTITION, offset, *time));
+        file.extend_from_slice(&stamp_batch_header(&bytes, PARTITION_ID, offset, *time));
     }
     for (offset, bytes) in &files {
         sim.disk().put(log_file(*offset), bytes).unwrap();
@@ -54,12 +54,12 @@ async fn open_without_cache(sim: &Sim) -> Log {
 
 async fn offset_at_time(log: &Log, time: u64) -> Option<u64> {
     let got = poll(log, From::Timestamp(time), 1, 1).await.unwrap();
-    (got.messages > 0).then(|| got.next - u64::from(got.messages))
+    (got.message_count > 0).then(|| got.next_offset - u64::from(got.message_count))
 }
 
 /// Returns the timestamps to look up: each of `times`, its two neighbours, and the extremes of
 /// `u64`.
-fn probe_times(times: &[u64]) -> Vec<u64> {
+fn timestamps_to_look_up(times: &[u64]) -> Vec<u64> {
     let beside = times.iter().flat_map(|t| [t.saturating_sub(1), *t, t.saturating_add(1)]);
     beside.chain([0, 1, u64::MAX - 1, u64::MAX]).collect()
 }
@@ -77,7 +77,7 @@ fn lookups_match_a_linear_scan_when_timestamps_never_decrease() {
             sim.run(async {
                 for round in 0..2 {
                     let log = open_without_cache(&sim).await;
-                    for time in probe_times(times) {
+                    for time in timestamps_to_look_up(times) {
                         let scanned = times.iter().position(|have| *have >= time);
                         let scanned = scanned.map(|i| offsets[i]);
                         let what = format!("{time} of {times:?}, {each} a segment, {round}");
@@ -117,7 +117,7 @@ fn lookups_match_a_linear_scan_when_timestamps_go_backwards() {
                     let log = open_without_cache(&sim).await;
                     for moment in 0..2 {
                         let have: Vec<u64> = all.iter().map(|(_, time)| *time).collect();
-                        for time in probe_times(&have) {
+                        for time in timestamps_to_look_up(&have) {
                             let what = format!("{time} of {have:?}, {each} a segment, {round}");
                             let found = offset_at_time(&log, time).await;
                             assert_eq!(found, linear_lookup(&all, time), "{what}, {moment}");
@@ -125,15 +125,15 @@ fn lookups_match_a_linear_scan_when_timestamps_go_backwards() {
                         // Append new batches, whose timestamps ascend.
                         for i in 0..5 * (1 - moment) {
                             let bytes = batch(i, &[rng.below(5_000) as usize]);
-                            let appended = append_wait(&log, &bytes, Ack::Durable).await;
+                            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
                             all.push((appended.base_offset, appended.base_timestamp));
                         }
                     }
                     let mut next = 0;
                     while next < log.watermarks().appended() {
                         let got = poll(&log, From::Offset(next), u32::MAX, 1 << 20).await.unwrap();
-                        assert!(got.next > next);
-                        next = got.next;
+                        assert!(got.next_offset > next);
+                        next = got.next_offset;
                     }
                     log.close().await.unwrap();
                 }
@@ -196,7 +196,7 @@ async fn reopen_without_cache(sim: &Sim, log: Log) -> Log {
 
 /// A lookup skips a damaged batch. It reports the damage only if that batch might be the result.
 #[test]
-fn damage_among_unordered_timestamps_hides_no_other_batch() {
+fn lookups_among_unordered_timestamps_find_intact_batches_despite_a_damaged_one() {
     let times: Vec<u64> = (0..60).map(|i| 100 * i + [0, 250, 30][i as usize % 3]).collect();
     // The damaged batch is, in turn: the first of the log, a batch with a new highest timestamp, a
     // batch with a lower timestamp than an earlier one, the last of a segment, and the first of the
@@ -211,10 +211,10 @@ fn damage_among_unordered_timestamps_hides_no_other_batch() {
         sim.run(async {
             let log = open_without_cache(&sim).await;
             let mut hidden = 0;
-            for time in probe_times(&times) {
+            for time in timestamps_to_look_up(&times) {
                 let scanned = all.iter().position(|(_, have)| *have >= time);
                 let got = match poll(&log, From::Timestamp(time), 1, 1).await {
-                    Ok(got) => (got.messages > 0).then(|| got.next - u64::from(got.messages)),
+                    Ok(got) => (got.message_count > 0).then(|| got.next_offset - u64::from(got.message_count)),
                     Err(PollError::Corrupt { resume_offset, .. }) => {
                         hidden += 1;
                         assert_eq!(resume_offset, Some(offsets[damaged + 1]), "{time} {damaged}");
@@ -250,14 +250,14 @@ fn lookup_results_with_fault(
                 sim.disk().flip_bit(log_file(0), position, 0).unwrap();
             }
             sim.disk().inject(fault.clone().on("00.log").from_nth(1 + seed % 16));
-            poll(&log, From::Timestamp(time), 1, 1).await.ok().map(|got| got.next - 1)
+            poll(&log, From::Timestamp(time), 1, 1).await.ok().map(|got| got.next_offset - 1)
         })
     };
     (0..160).filter_map(look_up).collect()
 }
 
 #[test]
-fn a_bad_read_after_damage_does_not_hide_the_damage() {
+fn a_timestamp_lookup_of_a_damaged_batch_fails_even_with_transient_read_faults() {
     for fault in [Fault::flip_read(), Fault::fail(errno::EIO).of(IoOp::Read).times(2)] {
         let results =
             lookup_results_with_fault(&fault, &[100, 200, 300, 400, 500], Some(9_000), 200);
@@ -278,7 +278,7 @@ fn a_corrupted_read_does_not_hide_an_intact_batch() {
 }
 
 #[test]
-fn a_misread_length_does_not_hide_an_intact_batch() {
+fn a_timestamp_lookup_finds_a_batch_whose_length_field_was_misread_once() {
     let sim = Sim::new(1);
     write_segments(&sim, &[100, 500, 200, 600], 10, 3);
     let length = sim.disk().contents(log_file(0)).unwrap().len() / 3 + BATCH_LENGTH.at;
@@ -306,7 +306,7 @@ fn zeroed_batches_at_the_end_are_reported_as_corrupt() {
         sim.run(async {
             let log = open_without_cache(&sim).await;
             sim.disk().overwrite(log_file(0), len as u64, &vec![0; 2 * len]).unwrap();
-            let served = poll(&log, From::Timestamp(400), 1, 1).await.map(|got| got.messages);
+            let served = poll(&log, From::Timestamp(400), 1, 1).await.map(|got| got.message_count);
             assert!(matches!(served, Err(PollError::Corrupt { .. })), "{payload}: {served:?}");
         });
     }
@@ -319,8 +319,8 @@ fn origin_timestamps_affect_neither_lookups_nor_segment_age() {
     let ten_years = 10 * 365 * 86_400 * 1_000_000_u64;
     let sim = Sim::new(3);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        let now = append_wait(&log, &batch(0, &[10]), Ack::Appended).await.base_timestamp;
+        let log = open(sim.platform(), small_segment_config()).await;
+        let now = append_and_flush(&log, &batch(0, &[10]), Ack::Appended).await.base_timestamp;
         let claims = [0, 1, now / 1_000_000, now / 1_000, now + ten_years, u64::MAX];
         let mut kept: Vec<(u64, u64)> = Vec::new();
         for (round, claim) in claims.iter().cycle().take(60).enumerate() {
@@ -329,7 +329,7 @@ fn origin_timestamps_affect_neither_lookups_nor_segment_age() {
             let message = Message::new(&payload).id(1 + round as u128).origin_timestamp(*claim);
             builder.push(message).unwrap();
             let bytes: Bytes = builder.finish().unwrap().into();
-            let appended = append_wait(&log, &bytes, Ack::Durable).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             let clock = now..now + 3_600_000_000;
             assert!(clock.contains(&appended.base_timestamp), "our time, not {claim}");
             kept.push((appended.base_timestamp, appended.base_offset));
@@ -338,7 +338,7 @@ fn origin_timestamps_affect_neither_lookups_nor_segment_age() {
             assert_eq!(batches[0].first_offset(), appended.base_offset);
             assert_eq!(batches[0].header().origin_timestamp, *claim, "given back as it came");
             let late = From::Timestamp(appended.base_timestamp + 1);
-            assert_eq!(poll(&log, late, 1, 1).await.unwrap().messages, 0);
+            assert_eq!(poll(&log, late, 1, 1).await.unwrap().message_count, 0);
         }
         let sealed = log.sealed_segments().await;
         assert!(sealed.len() >= 2);
@@ -347,7 +347,7 @@ fn origin_timestamps_affect_neither_lookups_nor_segment_age() {
             assert_eq!(one.last_timestamp, last.0);
         }
         sim.clock().step(-3_600_000_000);
-        let after = append_wait(&log, &batch(1, &[10]), Ack::Durable).await.base_timestamp;
+        let after = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await.base_timestamp;
         assert!(after > kept.last().unwrap().0, "an hour back is not seen");
     });
 }

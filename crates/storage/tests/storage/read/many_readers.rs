@@ -30,7 +30,7 @@ fn check_read_amplification(
             LogConfig::default()
         };
         for number in 0..partitions {
-            let place = Place { dir: format!("/{number}").into(), ..default_place() };
+            let place = Place { dir: format!("/{number}").into(), ..default_location() };
             let open =
                 async || Log::open(shared.clone(), place.clone(), config.clone()).await.unwrap().0;
             let log = open().await;

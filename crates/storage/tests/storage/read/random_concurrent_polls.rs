@@ -40,7 +40,7 @@ async fn run_random_reader(
         };
         let got = poll(&log, from, 1 + rng.below(40) as u32, rng.below(200_000) as usize).await;
         let got = got.unwrap_or_else(|error| panic!("seed {seed}: {from:?}: {error}"));
-        next = if got.messages > 0 { got.next } else { rng.below(end + 1) };
+        next = if got.message_count > 0 { got.next_offset } else { rng.below(end + 1) };
         let now = acknowledged.borrow().clone();
         for batch in got.batches() {
             let header = *batch.header();
@@ -57,17 +57,17 @@ async fn run_random_reader(
         }
         match from {
             From::Offset(offset) if offset < end => {
-                assert!(got.messages > 0, "seed {seed}: nothing at {offset} of {end}");
+                assert!(got.message_count > 0, "seed {seed}: nothing at {offset} of {end}");
                 assert_eq!(got.batches()[0].first_offset(), offset, "seed {seed}");
             }
             From::Timestamp(time) => {
                 let first = known.iter().find(|(_, t, _)| *t >= time).map(|(base, _, _)| *base);
                 if let Some(base) = first.filter(|base| *base < end) {
                     assert!(
-                        got.messages > 0,
+                        got.message_count > 0,
                         "seed {seed}: none at {time}, offset {base}; end {end}, now {}, next {}",
                         log.readable_end(),
-                        got.next
+                        got.next_offset
                     );
                     // A batch that is not acknowledged yet may precede the expected one.
                     let batches = got.batches();
@@ -88,7 +88,7 @@ fn run_random_workload(seed: u64) {
     let config = LogConfig {
         enforce_fsync: rng.chance(1, 4),
         verify_reads: rng.chance(3, 4),
-        ..small_segments()
+        ..small_segment_config()
     };
     let limits = SharedLimits {
         cache_bytes: [0, 8 << 10, 64 << 10, 16 << 20][rng.index(4)],

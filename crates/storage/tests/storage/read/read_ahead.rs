@@ -13,7 +13,7 @@ use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, From, LogConfig, Place, PollError, Shared, SharedLimits};
 
 const PAYLOAD_LEN: usize = 20_000;
-const BATCHES: u64 = 300;
+const BATCH_COUNT: u64 = 300;
 
 /// Returns limits with read windows of 128 KiB and a read-ahead budget of `ahead` bytes.
 fn read_ahead_limits(ahead: usize) -> SharedLimits {
@@ -27,26 +27,26 @@ fn read_ahead_limits(ahead: usize) -> SharedLimits {
 
 /// Writes and closes a log with one segment of 6 MB, and makes every later disk operation take 1
 /// ms.
-fn write_6_mb_log(sim: &Sim) -> Model {
-    let batches = vec![PAYLOAD_LEN; BATCHES as usize];
+fn write_6_mb_log(sim: &Sim) -> LogModel {
+    let batches = vec![PAYLOAD_LEN; BATCH_COUNT as usize];
     let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &batches));
     sim.disk().set_delay_us(1_000..=1_000);
     model
 }
 
-async fn open_with_shared(
+async fn open_log_and_shard_state(
     sim: &Sim,
     limits: SharedLimits,
 ) -> (Log, Shared<corelog_io::sim::SimPlatform>) {
     let shared = Shared::new(sim.platform().clone(), limits);
-    let opened = Log::open(shared.clone(), default_place(), LogConfig::default()).await;
+    let opened = Log::open(shared.clone(), default_location(), LogConfig::default()).await;
     (opened.unwrap().0, shared)
 }
 
 /// Reads `from..to` in polls of 100,000 bytes and compares every batch.
 async fn read_and_compare(
     log: &Log,
-    model: &Model,
+    model: &LogModel,
     from: u64,
     to: u64,
 ) -> Result<(), (u64, PollError)> {
@@ -58,8 +58,8 @@ async fn read_and_compare(
             let (bytes, appended) = &model.batches[served.first_offset() as usize];
             assert_same_batch(&served, bytes, *appended);
         }
-        assert!(got.next > next, "a poll below the end serves something");
-        next = got.next;
+        assert!(got.next_offset > next, "a poll below the end serves something");
+        next = got.next_offset;
     }
     Ok(())
 }
@@ -76,9 +76,9 @@ fn read_ahead_halves_the_time_of_a_sequential_scan() {
         let sim = Sim::new(1);
         let model = write_6_mb_log(&sim);
         sim.run(async {
-            let (log, _) = open_with_shared(&sim, read_ahead_limits(ahead)).await;
+            let (log, _) = open_log_and_shard_state(&sim, read_ahead_limits(ahead)).await;
             let began = sim.clock().now_us();
-            read_and_compare(&log, &model, 0, BATCHES).await.unwrap();
+            read_and_compare(&log, &model, 0, BATCH_COUNT).await.unwrap();
             (sim.clock().now_us() - began, log.stats().disk_read_bytes)
         })
     };
@@ -86,7 +86,7 @@ fn read_ahead_halves_the_time_of_a_sequential_scan() {
     let (ahead, ahead_bytes) = time_and_bytes(1 << 20);
     assert!(ahead * 2 < serial, "{ahead} us with reads ahead, {serial} us without");
     // Consecutive read windows overlap by one block. Apart from that, nothing is read twice.
-    let file = BATCHES * (PAYLOAD_LEN as u64 + 304);
+    let file = BATCH_COUNT * (PAYLOAD_LEN as u64 + 304);
     for bytes in [serial_bytes, ahead_bytes] {
         assert!((file..file + file / 15).contains(&bytes), "{bytes} bytes of {file}");
     }
@@ -97,10 +97,10 @@ fn random_polls_cause_no_read_ahead_and_a_short_scan_causes_little() {
     let sim = Sim::new(2);
     write_6_mb_log(&sim);
     sim.run(async {
-        let (log, shared) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
+        let (log, shared) = open_log_and_shard_state(&sim, read_ahead_limits(1 << 20)).await;
         // Poll single batches that are far apart.
         for offset in [10, 200, 90, 280] {
-            assert_eq!(poll(&log, From::Offset(offset), 1, 1).await.unwrap().messages, 1);
+            assert_eq!(poll(&log, From::Offset(offset), 1, 1).await.unwrap().message_count, 1);
         }
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert!(bytes_read_since(&log, 0) <= 4 * (128 << 10), "{}", bytes_read_since(&log, 0));
@@ -122,18 +122,18 @@ fn ten_readers_that_follow_each_other_read_the_file_once() {
     let sim = Sim::new(3);
     let model = write_6_mb_log(&sim);
     sim.run(async {
-        let (log, shared) = open_with_shared(&sim, read_ahead_limits(512 << 10)).await;
+        let (log, shared) = open_log_and_shard_state(&sim, read_ahead_limits(512 << 10)).await;
         // Each reader lags a few polls behind the previous one, and the cache is smaller than the
         // log.
-        for step in 0..BATCHES / 10 + 10 {
+        for step in 0..BATCH_COUNT / 10 + 10 {
             for lag in 0..10 {
                 let Some(at) = step.checked_sub(lag) else { continue };
-                let (from, to) = (at * 10, (at * 10 + 10).min(BATCHES));
+                let (from, to) = (at * 10, (at * 10 + 10).min(BATCH_COUNT));
                 read_and_compare(&log, &model, from, to).await.unwrap();
                 assert!(shared.cached_bytes() <= 4 << 20, "{}", shared.cached_bytes());
             }
         }
-        let file = BATCHES * (PAYLOAD_LEN as u64 + 304);
+        let file = BATCH_COUNT * (PAYLOAD_LEN as u64 + 304);
         let bytes = log.stats().disk_read_bytes;
         assert!((file..file + file / 15).contains(&bytes), "{bytes} bytes of {file}");
     });
@@ -145,15 +145,15 @@ fn a_single_scan_longer_than_the_cache_stops_evicting_other_data() {
     let model = write_6_mb_log(&sim);
     sim.run(async {
         let limits = SharedLimits { cache_bytes: 1 << 20, ..read_ahead_limits(256 << 10) };
-        let (log, _) = open_with_shared(&sim, limits).await;
+        let (log, _) = open_log_and_shard_state(&sim, limits).await;
         let other = async || poll(&log, From::Offset(0), 1, 1).await.unwrap();
         let mut next = 0;
         while next < 100 {
-            next = poll(&log, From::Offset(next), u32::MAX, 100_000).await.unwrap().next;
+            next = poll(&log, From::Offset(next), u32::MAX, 100_000).await.unwrap().next_offset;
         }
         other().await;
-        read_and_compare(&log, &model, next, BATCHES).await.unwrap();
-        let (bytes, file) = (log.stats().disk_read_bytes, BATCHES * (PAYLOAD_LEN as u64 + 304));
+        read_and_compare(&log, &model, next, BATCH_COUNT).await.unwrap();
+        let (bytes, file) = (log.stats().disk_read_bytes, BATCH_COUNT * (PAYLOAD_LEN as u64 + 304));
         assert!(bytes < file + file / 10, "nothing went too early: {bytes} bytes of {file}");
         other().await;
         assert_eq!(bytes_read_since(&log, bytes), 0);
@@ -166,13 +166,13 @@ fn a_long_scan_keeps_its_data_cached_for_a_lagging_reader() {
     write_6_mb_log(&sim);
     sim.run(async {
         let limits = SharedLimits { cache_bytes: 2 << 20, ..read_ahead_limits(256 << 10) };
-        let (log, _) = open_with_shared(&sim, limits).await;
-        for leader in 0..BATCHES {
+        let (log, _) = open_log_and_shard_state(&sim, limits).await;
+        for leader in 0..BATCH_COUNT {
             for offset in [Some(leader), leader.checked_sub(20)].into_iter().flatten() {
                 poll(&log, From::Offset(offset), 1, 1).await.unwrap();
             }
         }
-        let (bytes, file) = (log.stats().disk_read_bytes, BATCHES * (PAYLOAD_LEN as u64 + 304));
+        let (bytes, file) = (log.stats().disk_read_bytes, BATCH_COUNT * (PAYLOAD_LEN as u64 + 304));
         assert!(bytes < file + file / 10, "{bytes} bytes of {file}");
     });
 }
@@ -182,7 +182,7 @@ fn concurrent_polls_share_one_read() {
     let sim = Sim::new(4);
     write_6_mb_log(&sim);
     sim.run(async {
-        let (log, _) = open_with_shared(&sim, read_ahead_limits(0)).await;
+        let (log, _) = open_log_and_shard_state(&sim, read_ahead_limits(0)).await;
         poll(&log, From::Offset(200), 1, 1).await.unwrap();
         let one = log.stats().disk_read_bytes;
         let reads = sim.disk().count(IoOp::Read);
@@ -191,7 +191,7 @@ fn concurrent_polls_share_one_read() {
                 let (log, done) = (log.clone(), Rc::new(std::cell::Cell::new(0)));
                 let seen = Rc::clone(&done);
                 sim.platform().spawn().spawn(async move {
-                    done.set(poll(&log, From::Offset(20), 1, 1).await.unwrap().messages);
+                    done.set(poll(&log, From::Offset(20), 1, 1).await.unwrap().message_count);
                 });
                 seen
             })
@@ -208,7 +208,7 @@ fn a_read_ahead_error_reaches_only_a_poll_that_needs_the_data() {
     let sim = Sim::new(5);
     let model = write_6_mb_log(&sim);
     sim.run(async {
-        let (log, _) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
+        let (log, _) = open_log_and_shard_state(&sim, read_ahead_limits(1 << 20)).await;
         read_and_compare(&log, &model, 0, 20).await.unwrap();
         // The next three read-ahead reads fail. Each is repeated when a poll needs its data.
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log").times(3));
@@ -218,13 +218,13 @@ fn a_read_ahead_error_reaches_only_a_poll_that_needs_the_data() {
         // Now all reads fail. The data already read ahead is served, and then a poll returns the
         // error.
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log").for_ever());
-        let (at, error) = read_and_compare(&log, &model, 150, BATCHES).await.unwrap_err();
-        assert!(at > 155 && at < BATCHES, "{at}");
+        let (at, error) = read_and_compare(&log, &model, 150, BATCH_COUNT).await.unwrap_err();
+        assert!(at > 155 && at < BATCH_COUNT, "{at}");
         let PollError::Unreadable { error, .. } = error else { panic!("{error}") };
         assert_eq!(error.source.raw_os_error(), Some(errno::EIO));
         assert!(error.at.is_some(), "{error}");
         sim.disk().lift(fault);
-        read_and_compare(&log, &model, at, BATCHES).await.unwrap();
+        read_and_compare(&log, &model, at, BATCH_COUNT).await.unwrap();
     });
 }
 
@@ -234,12 +234,12 @@ fn a_bit_flipped_during_read_ahead_is_neither_served_nor_cached() {
         let sim = Sim::new(seed);
         let model = write_6_mb_log(&sim);
         sim.run(async {
-            let (log, _) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
+            let (log, _) = open_log_and_shard_state(&sim, read_ahead_limits(1 << 20)).await;
             read_and_compare(&log, &model, 0, 20).await.unwrap();
             let fault = sim.disk().inject(Fault::flip_read().on(".log"));
             let mut next = 20;
             let mut errors = 0;
-            while let Err((at, error)) = read_and_compare(&log, &model, next, BATCHES).await {
+            while let Err((at, error)) = read_and_compare(&log, &model, next, BATCH_COUNT).await {
                 assert!(matches!(error, PollError::Corrupt { segment: 0, .. }), "{error}");
                 errors += 1;
                 assert!(errors == 1, "it is read again");
@@ -260,7 +260,7 @@ fn closing_or_dropping_a_partition_frees_its_cached_data_despite_pending_reads()
         let sim = Sim::new(6);
         let model = write_6_mb_log(&sim);
         sim.run(async {
-            let (log, shared) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
+            let (log, shared) = open_log_and_shard_state(&sim, read_ahead_limits(1 << 20)).await;
             read_and_compare(&log, &model, 0, 40).await.unwrap();
             sim.disk().inject(Fault::stall().of(IoOp::Read).on(".log").for_ever());
             let mut pending_poll = Box::pin(poll(&log, From::Offset(250), 1, 1));
@@ -276,7 +276,7 @@ fn closing_or_dropping_a_partition_frees_its_cached_data_despite_pending_reads()
                 assert_eq!(shared.cached_bytes(), 0);
                 sim.disk().lift_all();
                 assert_eq!(
-                    pending_poll.await.unwrap().messages,
+                    pending_poll.await.unwrap().message_count,
                     1,
                     "it ends well, with its own window"
                 );
@@ -295,14 +295,14 @@ fn a_poll_over_its_buffer_budget_returns_early_instead_of_waiting() {
     let model = write_6_mb_log(&sim);
     sim.run(async {
         let (log, _) =
-            open_with_shared(&sim, SharedLimits { held_bytes: 0, ..read_ahead_limits(0) }).await;
+            open_log_and_shard_state(&sim, SharedLimits { held_bytes: 0, ..read_ahead_limits(0) }).await;
         let got = poll(&log, From::First, u32::MAX, 1 << 20).await.unwrap();
-        assert!((1..10).contains(&got.messages), "{}: one window's", got.messages);
-        read_and_compare(&log, &model, 0, BATCHES).await.unwrap();
+        assert!((1..10).contains(&got.message_count), "{}: one window's", got.message_count);
+        read_and_compare(&log, &model, 0, BATCH_COUNT).await.unwrap();
         log.close().await.unwrap();
-        let (log, _) = open_with_shared(&sim, read_ahead_limits(0)).await;
+        let (log, _) = open_log_and_shard_state(&sim, read_ahead_limits(0)).await;
         let got = poll(&log, From::First, u32::MAX, 1 << 20).await.unwrap();
-        assert!(got.messages > 40, "{}", got.messages);
+        assert!(got.message_count > 40, "{}", got.message_count);
     });
 }
 
@@ -310,22 +310,22 @@ fn a_poll_over_its_buffer_budget_returns_early_instead_of_waiting() {
 fn cached_indexes_are_bounded_per_shard_and_trimming_frees_cached_data() {
     let sim = Sim::new(8);
     let other =
-        Place { dir: default_place().dir.with_file_name("8"), partition_id: 8, ..default_place() };
+        Place { dir: default_location().dir.with_file_name("8"), partition_id: 8, ..default_location() };
     sim.run(async {
         let limits = SharedLimits { loaded_indexes: 3, ..read_ahead_limits(256 << 10) };
         let shared = Shared::new(sim.platform().clone(), limits);
         let mut logs = Vec::new();
-        for place in [default_place(), other] {
-            let log = Log::open(shared.clone(), place, small_segments()).await.unwrap().0;
+        for place in [default_location(), other] {
+            let log = Log::open(shared.clone(), place, small_segment_config()).await.unwrap().0;
             for tag in 0..60 {
-                append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
+                append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
             }
             assert!(log.stats().segments > 3);
             logs.push(log);
         }
         for log in &logs {
             for offset in 0..60 {
-                assert_eq!(poll(log, From::Offset(offset), 1, 1).await.unwrap().messages, 1);
+                assert_eq!(poll(log, From::Offset(offset), 1, 1).await.unwrap().message_count, 1);
             }
         }
         assert_eq!(shared.loaded_indexes(), 3);
@@ -343,7 +343,7 @@ fn cached_indexes_are_bounded_per_shard_and_trimming_frees_cached_data() {
 #[test]
 fn a_timestamp_lookup_reports_only_damage_on_its_search_path() {
     let sim = Sim::new(9);
-    let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[60_000; 80]));
+    let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
     let segments = segment_offsets(&sim);
     assert!(segments.len() >= 5);
     // Damage the first batch of every segment except the first and the last.
@@ -351,7 +351,7 @@ fn a_timestamp_lookup_reports_only_damage_on_its_search_path() {
         sim.disk().flip_bit(log_file(*segment), 300, 1).unwrap();
     }
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         for (at, (_, appended)) in model.batches.iter().enumerate() {
             let segment_index = segments.iter().rposition(|first| *first <= at as u64).unwrap();
             let got = poll(&log, From::Timestamp(appended.base_timestamp), 1, 1).await;
@@ -379,14 +379,14 @@ fn a_sequential_reader_sees_every_batch_during_appends_and_rolls() {
             let mut rng = Rng::new(seed);
             let limits = SharedLimits { cache_bytes: 64 << 10, ..read_ahead_limits(128 << 10) };
             let (log, _) =
-                open_with_limits(sim.platform(), small_segments(), limits).await.unwrap();
-            let (mut model, mut next) = (Model::default(), 0);
+                open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
+            let (mut model, mut next) = (LogModel::default(), 0);
             for _ in 0..200 {
                 let bytes = random_batch(&mut rng, 30_000);
-                let appended = append_wait(&log, &bytes, Ack::Written).await;
+                let appended = append_and_flush(&log, &bytes, Ack::Written).await;
                 model.push(bytes, appended);
                 // The reader mostly lags behind the batches that are still in memory.
-                while model.end() - next > rng.below(200) {
+                while model.end_offset() - next > rng.below(200) {
                     let max = rng.between(1, 200_000) as usize;
                     let got = poll(&log, From::Offset(next), u32::MAX, max).await.unwrap();
                     for served in got.batches() {
@@ -395,12 +395,12 @@ fn a_sequential_reader_sees_every_batch_during_appends_and_rolls() {
                         let (bytes, appended) = &model.batches[at];
                         assert_same_batch(&served, bytes, *appended);
                     }
-                    assert!(got.next > next);
-                    next = got.next;
+                    assert!(got.next_offset > next);
+                    next = got.next_offset;
                 }
             }
             assert!(log.stats().segments > 2 && log.stats().disk_read_bytes > 0);
-            model.check_all(&log, &mut rng).await;
+            model.assert_matches(&log, &mut rng).await;
         });
     }
 }
@@ -412,7 +412,7 @@ fn reading_a_batch_larger_than_the_cache_empties_the_cache() {
     sizes.push(5 << 20);
     let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &sizes));
     sim.run(async {
-        let (log, shared) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
+        let (log, shared) = open_log_and_shard_state(&sim, read_ahead_limits(1 << 20)).await;
         read_and_compare(&log, &model, 0, 40).await.unwrap();
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert!(shared.cached_bytes() > 1 << 20, "read ahead, for nobody yet");
@@ -428,7 +428,7 @@ fn a_failed_large_read_is_retried_for_only_the_requested_batch() {
     let sim = Sim::new(11);
     let model = write_6_mb_log(&sim);
     sim.run(async {
-        let (log, _) = open_with_shared(&sim, read_ahead_limits(0)).await;
+        let (log, _) = open_log_and_shard_state(&sim, read_ahead_limits(0)).await;
         // The first read covers a whole 128 KiB window and fails. The retry covers only the batch
         // and succeeds.
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log"));
@@ -446,23 +446,23 @@ fn a_failed_large_read_is_retried_for_only_the_requested_batch() {
 }
 
 #[test]
-fn a_cached_window_is_not_used_for_data_written_after_it_was_read() {
+fn a_cached_file_range_is_not_used_for_data_written_after_it_was_read() {
     let sim = Sim::new(12);
     sim.run(async {
         let limits = SharedLimits { cache_bytes: 512 << 10, ..read_ahead_limits(128 << 10) };
-        let (log, _) = open_with_shared(&sim, limits).await;
-        let mut model = Model::default();
+        let (log, _) = open_log_and_shard_state(&sim, limits).await;
+        let mut model = LogModel::default();
         // In each round, the end of the file is read and cached while its last block is only partly
         // filled.
         for round in 0..10 {
             for tag in 0..20 {
                 let bytes = batch(round * 100 + tag, &[PAYLOAD_LEN]);
-                let appended = append_wait(&log, &bytes, Ack::Written).await;
+                let appended = append_and_flush(&log, &bytes, Ack::Written).await;
                 model.push(bytes, appended);
             }
             for back in [15, 25, 40] {
-                let from = model.end().saturating_sub(back);
-                read_and_compare(&log, &model, from, model.end()).await.unwrap();
+                let from = model.end_offset().saturating_sub(back);
+                read_and_compare(&log, &model, from, model.end_offset()).await.unwrap();
             }
         }
         assert!(log.stats().disk_read_bytes > 0);
@@ -477,7 +477,7 @@ fn a_large_poll_of_cached_data_yields_to_other_tasks() {
     let sim = Sim::new(13);
     let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[50; 4_000]));
     sim.run(async {
-        let (log, _) = open_with_shared(&sim, SharedLimits::default()).await;
+        let (log, _) = open_log_and_shard_state(&sim, SharedLimits::default()).await;
         read_and_compare(&log, &model, 0, 4_000).await.unwrap();
         let before = log.stats().disk_read_bytes;
         let mut waits = 0;
@@ -487,7 +487,7 @@ fn a_large_poll_of_cached_data_yields_to_other_tasks() {
             waits += u32::from(polled.is_pending());
             polled
         });
-        assert_eq!(got.await.unwrap().next, 4_000);
+        assert_eq!(got.await.unwrap().next_offset, 4_000);
         assert_eq!(bytes_read_since(&log, before), 0, "nothing to wait for");
         assert_eq!(waits, 7, "one yield after each 512 batches");
     });
@@ -499,12 +499,12 @@ fn verification_during_read_ahead_does_not_miss_damage() {
     let model = write_6_mb_log(&sim);
     sim.disk().flip_bit(log_file(0), 50 * (PAYLOAD_LEN as u64 + 304) + 9_000, 1).unwrap();
     sim.run(async {
-        let (log, _) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
+        let (log, _) = open_log_and_shard_state(&sim, read_ahead_limits(1 << 20)).await;
         for from in (0..48).step_by(4) {
             read_and_compare(&log, &model, from, from + 4).await.unwrap();
             sim.clock().sleep(Duration::from_millis(10)).await;
         }
-        let failed = read_and_compare(&log, &model, 48, BATCHES).await;
+        let failed = read_and_compare(&log, &model, 48, BATCH_COUNT).await;
         assert!(matches!(failed, Err((50, PollError::Corrupt { .. }))), "{failed:?}");
     });
 }

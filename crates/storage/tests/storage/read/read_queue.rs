@@ -12,11 +12,11 @@ use crate::common::*;
 
 /// Opens `count` logs in `/0/`, `/1/` and so on. Each has `batches` batches of 100 KB, none of them
 /// cached.
-async fn cold_logs(sim: &Sim, count: u64, batches: u64) -> (Shared<SimPlatform>, Vec<Log>) {
+async fn create_uncached_logs(sim: &Sim, count: u64, batches: u64) -> (Shared<SimPlatform>, Vec<Log>) {
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
     let (bytes, mut logs) = (batch(1, &[1000; 100]), Vec::new());
     for number in 0..count {
-        let place = Place { dir: format!("/{number}").into(), ..default_place() };
+        let place = Place { dir: format!("/{number}").into(), ..default_location() };
         let open = async || Log::open(shared.clone(), place.clone(), LogConfig::default()).await;
         let log = open().await.unwrap().0;
         (0..batches).for_each(|_| _ = append(&log, &bytes, Ack::Appended));
@@ -48,7 +48,7 @@ fn spawn_readers(sim: &Sim, logs: &[Log]) -> Rc<Cell<usize>> {
 fn many_readers_with_large_polls_get_large_reads() {
     let sim = Sim::new(1);
     sim.run(async {
-        let (shared, logs) = cold_logs(&sim, 64, 60).await;
+        let (shared, logs) = create_uncached_logs(&sim, 64, 60).await;
         let finished = spawn_readers(&sim, &logs);
         sim.clock().sleep(Duration::from_secs(60)).await;
         assert_eq!(finished.get(), 64);
@@ -62,7 +62,7 @@ fn many_readers_with_large_polls_get_large_reads() {
 fn reads_that_hang_do_not_block_other_partitions() {
     let sim = Sim::new(2);
     sim.run(async {
-        let (_, logs) = cold_logs(&sim, 2, 100).await;
+        let (_, logs) = create_uncached_logs(&sim, 2, 100).await;
         let hang = Fault::stall().of(IoOp::Read).on("/0/00000000000000000000.log").for_ever();
         let hang = sim.disk().inject(hang);
         let (log, stuck) = (logs[0].clone(), Rc::new(Cell::new(true)));
@@ -86,7 +86,7 @@ fn reads_in_flight_are_limited_and_more_strictly_during_a_write() {
     let started = |is_writing: bool| {
         let sim = Sim::new(3);
         sim.run(async {
-            let (_, logs) = cold_logs(&sim, 16, 20).await;
+            let (_, logs) = create_uncached_logs(&sim, 16, 20).await;
             sim.clock().sleep(Duration::from_secs(1)).await;
             let slow = |op| Fault::delay(Duration::from_secs(1)).of(op).on(".log").for_ever();
             sim.disk().inject(slow(IoOp::Read));

@@ -14,10 +14,10 @@ use corelog_storage::{Ack, AppendError, From, LogConfig, SharedLimits};
 fn repeated_polls_return_the_same_bytes_in_any_order() {
     for cache_bytes in [0, 1 << 20, 32 << 20] {
         let sim = Sim::new(1);
-        let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[9_000; 300]));
+        let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[9_000; 300]));
         sim.run(async {
             let limits = SharedLimits { cache_bytes, ..SharedLimits::default() };
-            let opened = open_with_limits(sim.platform(), small_segments(), limits).await;
+            let opened = open_with_limits(sim.platform(), small_segment_config(), limits).await;
             let (log, _) = opened.unwrap();
             // The pairs of offsets are in the same segment or in different ones, ascending or
             // descending, and adjacent or far apart.
@@ -54,33 +54,33 @@ fn a_reader_gets_every_offset_exactly_once_after_reopening() {
             for is_concurrent in [false, true] {
                 let sim = Sim::new(round as u64);
                 let mut model = match killed {
-                    true => fill_and_kill(&sim, small_segments(), &[length]),
-                    false => sim.run(fill_and_close(sim.platform(), small_segments(), &[length])),
+                    true => fill_and_kill(&sim, small_segment_config(), &[length]),
+                    false => sim.run(fill_and_close(sim.platform(), small_segment_config(), &[length])),
                 };
                 sim.run(async {
                     let config =
-                        LogConfig { flush_after: Duration::from_secs(60), ..small_segments() };
+                        LogConfig { flush_after: Duration::from_secs(60), ..small_segment_config() };
                     let log = open(sim.platform(), config).await;
                     let count = if is_concurrent { 50 } else { 1 };
                     let (appending, clock) = (log.clone(), sim.clock().clone());
                     sim.platform().spawn().spawn(async move {
                         for tag in 0..count {
                             let ack = if tag % 9 == 8 { Ack::Durable } else { Ack::Appended };
-                            append_wait(&appending, &batch(tag, &[3_000, 10]), ack).await;
+                            append_and_flush(&appending, &batch(tag, &[3_000, 10]), ack).await;
                             clock.sleep(Duration::from_micros(tag * 17 % 300)).await;
                         }
                     });
                     let mut next = 0;
                     while next < 1 + 2 * count {
                         let got = poll(&log, From::Offset(next), 3, 1 << 20).await.unwrap();
-                        if got.messages == 0 {
-                            assert_eq!(got.next, next, "nothing is jumped over");
+                        if got.message_count == 0 {
+                            assert_eq!(got.next_offset, next, "nothing is jumped over");
                             log.changed().await;
                             continue;
                         }
                         assert_eq!(got.batches()[0].first_offset(), next, "none is left out");
-                        next += u64::from(got.messages);
-                        assert_eq!(got.next, next, "and none comes twice");
+                        next += u64::from(got.message_count);
+                        assert_eq!(got.next_offset, next, "and none comes twice");
                     }
                     assert!(
                         killed || is_concurrent || log.watermarks().written() == 1,
@@ -102,15 +102,15 @@ fn polls_find_the_end_of_the_log_during_segment_rolls() {
     let sim = Sim::new(3);
     sim.run(async {
         let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
-        let opened = open_with_limits(sim.platform(), small_segments(), limits).await;
+        let opened = open_with_limits(sim.platform(), small_segment_config(), limits).await;
         let (log, _) = opened.unwrap();
-        let first = append_wait(&log, &batch(0, &[1 << 20]), Ack::Appended).await;
+        let first = append_and_flush(&log, &batch(0, &[1 << 20]), Ack::Appended).await;
         assert_eq!(first.base_offset, 0);
         let running = Rc::new(Cell::new(true));
         let (appending, done) = (log.clone(), Rc::clone(&running));
         sim.platform().spawn().spawn(async move {
             for tag in 1..120 {
-                append_wait(&appending, &batch(tag, &[500_000, 500_000]), Ack::Written).await;
+                append_and_flush(&appending, &batch(tag, &[500_000, 500_000]), Ack::Written).await;
             }
             done.set(false);
         });
@@ -118,15 +118,15 @@ fn polls_find_the_end_of_the_log_during_segment_rolls() {
         while running.get() || rounds < 1_000 {
             let end = log.readable_end();
             let got = poll(&log, From::Last(1), 9, 1).await.unwrap();
-            assert!(got.messages > 0 && got.next > end - 1, "{end}");
+            assert!(got.message_count > 0 && got.next_offset > end - 1, "{end}");
             let count = rng.between(1, 9) as u32;
             let got = poll(&log, From::Last(count), 1, 1).await.unwrap();
-            let at = got.next - u64::from(got.messages);
+            let at = got.next_offset - u64::from(got.message_count);
             assert!(at + u64::from(count) >= end || at == 0, "{count} before {end}: {at}");
             let end = log.readable_end();
             let got = poll(&log, From::Offset(end), 9, 1).await.unwrap();
-            assert!(got.messages == 0 || got.next > end);
-            assert!(got.messages > 0 || got.next == end, "the next offset is the end");
+            assert!(got.message_count == 0 || got.next_offset > end);
+            assert!(got.message_count > 0 || got.next_offset == end, "the next offset is the end");
             sim.clock().sleep(Duration::from_micros(rng.below(2_000))).await;
             rounds += 1;
         }
@@ -141,9 +141,9 @@ fn a_failed_first_append_does_not_affect_later_appends() {
     for (code, op) in [(errno::ENOSPC, IoOp::Allocate), (errno::EIO, IoOp::Write)] {
         for killed in [false, true] {
             let sim = Sim::new(4);
-            let mut model = Model::default();
+            let mut model = LogModel::default();
             sim.run(async {
-                let log = open(sim.platform(), small_segments()).await;
+                let log = open(sim.platform(), small_segment_config()).await;
                 sim.disk().inject(Fault::fail(code).of(op).on(".log"));
                 let failed = append(&log, &batch(1, &[3 << 20]), Ack::Durable);
                 let _ = log.flush(Ack::Durable).await;
@@ -157,7 +157,7 @@ fn a_failed_first_append_does_not_affect_later_appends() {
                 // The batch must be stored even though nobody waits for its reply.
                 drop(append(&log, &batch(2, &[50]), Ack::Durable));
                 let bytes = batch(3, &[60]);
-                let appended = append_wait(&log, &bytes, Ack::Durable).await;
+                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
                 assert_eq!(appended.base_offset, 1, "behind the one that nobody waited for");
                 model.push(bytes, appended);
                 if !killed {
@@ -166,11 +166,11 @@ fn a_failed_first_append_does_not_affect_later_appends() {
             });
             sim.disk().process_kill(4);
             sim.run(async {
-                let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+                let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
                 assert_eq!(report.damage, []);
                 let got = poll(&log, From::First, 9, 1 << 20).await.unwrap();
-                assert_eq!((got.messages, got.batches()[0].first_offset()), (2, 0));
-                model.check_all(&log, &mut Rng::new(4)).await;
+                assert_eq!((got.message_count, got.batches()[0].first_offset()), (2, 0));
+                model.assert_matches(&log, &mut Rng::new(4)).await;
             });
         }
     }

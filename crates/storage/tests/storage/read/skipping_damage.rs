@@ -14,7 +14,7 @@ async fn read_skipping_damage(log: &Log) -> (Vec<u64>, usize) {
             Ok(got) if got.batches().is_empty() => return (offsets, damages),
             Ok(got) => {
                 offsets.extend(got.batches().iter().map(|b| b.header().base_offset));
-                next = got.next;
+                next = got.next_offset;
             }
             Err(
                 PollError::Corrupt { resume_offset, .. }
@@ -34,20 +34,20 @@ async fn read_skipping_damage(log: &Log) -> (Vec<u64>, usize) {
 /// of a batch is damaged, reading resumes at the next batch.
 #[test]
 fn reading_resumes_right_after_a_single_damaged_batch() {
-    const COUNT: u64 = 60;
+    const BATCH_COUNT: u64 = 60;
     for victim in [0, 1, 17, 58, 59] {
         // These positions within a batch hit the header fields that a scan relies on, a reserved
         // field, the frame's header and its payload.
         for byte in [0, 8, 9, 16, 40, 100, 256, 280, 310] {
             let sim = Sim::new(victim);
             let config = LogConfig::default();
-            sim.run(fill_and_close(sim.platform(), config.clone(), &[500; COUNT as usize]));
-            let len = sim.disk().contents(log_file(0)).unwrap().len() as u64 / COUNT;
+            sim.run(fill_and_close(sim.platform(), config.clone(), &[500; BATCH_COUNT as usize]));
+            let len = sim.disk().contents(log_file(0)).unwrap().len() as u64 / BATCH_COUNT;
             sim.disk().flip_bit(log_file(0), victim * len + byte, 3).unwrap();
             sim.run(async {
                 let log = open(sim.platform(), config).await;
                 let (offsets, damages) = read_skipping_damage(&log).await;
-                let rest: Vec<u64> = (0..COUNT).filter(|offset| *offset != victim).collect();
+                let rest: Vec<u64> = (0..BATCH_COUNT).filter(|offset| *offset != victim).collect();
                 assert_eq!((offsets, damages), (rest, 1), "batch {victim}, byte {byte}");
                 log.close().await.unwrap();
             });
@@ -59,27 +59,27 @@ fn reading_resumes_right_after_a_single_damaged_batch() {
 /// its frames if the header is damaged.
 #[test]
 fn intact_batches_between_two_damaged_ones_are_served() {
-    const COUNT: u64 = 30;
+    const BATCH_COUNT: u64 = 30;
     // Positions within a batch: a byte of the base offset, and a byte of the payload.
-    const HEADER_BYTE: u64 = 8;
-    const PAYLOAD_BYTE: u64 = 310;
+    const HEADER_BYTE_POSITION: u64 = 8;
+    const PAYLOAD_BYTE_POSITION: u64 = 310;
     for (first, second) in [(0, 2), (3, 4), (3, 10), (20, 29), (0, 29)] {
         for flipped_bytes in [
-            (PAYLOAD_BYTE, PAYLOAD_BYTE),
-            (PAYLOAD_BYTE, HEADER_BYTE),
-            (HEADER_BYTE, PAYLOAD_BYTE),
-            (HEADER_BYTE, HEADER_BYTE),
+            (PAYLOAD_BYTE_POSITION, PAYLOAD_BYTE_POSITION),
+            (PAYLOAD_BYTE_POSITION, HEADER_BYTE_POSITION),
+            (HEADER_BYTE_POSITION, PAYLOAD_BYTE_POSITION),
+            (HEADER_BYTE_POSITION, HEADER_BYTE_POSITION),
         ] {
             let sim = Sim::new(first);
             let config = LogConfig::default();
-            sim.run(fill_and_close(sim.platform(), config.clone(), &[500; COUNT as usize]));
-            let len = sim.disk().contents(log_file(0)).unwrap().len() as u64 / COUNT;
+            sim.run(fill_and_close(sim.platform(), config.clone(), &[500; BATCH_COUNT as usize]));
+            let len = sim.disk().contents(log_file(0)).unwrap().len() as u64 / BATCH_COUNT;
             sim.disk().flip_bit(log_file(0), first * len + flipped_bytes.0, 3).unwrap();
             sim.disk().flip_bit(log_file(0), second * len + flipped_bytes.1, 3).unwrap();
             let is_hidden = |offset: u64| offset == first || offset == second;
             sim.run(async {
                 let log = open(sim.platform(), config).await;
-                let rest: Vec<u64> = (0..COUNT).filter(|offset| !is_hidden(*offset)).collect();
+                let rest: Vec<u64> = (0..BATCH_COUNT).filter(|offset| !is_hidden(*offset)).collect();
                 let (offsets, _) = read_skipping_damage(&log).await;
                 assert_eq!(offsets, rest, "batches {first} and {second}, bytes {flipped_bytes:?}");
                 log.close().await.unwrap();
@@ -125,7 +125,7 @@ fn batches_outside_unreadable_blocks_are_still_served() {
             assert_eq!(offsets, rest, "{round}: {bad:?}");
             assert_eq!(damages, bad.len(), "{round}: {bad:?}");
             sim.disk().lift_all();
-            model.check_all(&log, &mut Rng::new(1)).await;
+            model.assert_matches(&log, &mut Rng::new(1)).await;
             log.close().await.unwrap();
         });
     }
@@ -156,7 +156,7 @@ fn reading_does_not_resume_at_a_batch_embedded_in_a_payload() {
 #[test]
 fn a_missing_first_segment_is_reported_and_does_not_move_the_log_start() {
     let sim = Sim::new(2);
-    let config = small_segments();
+    let config = small_segment_config();
     let model = sim.run(fill_and_close(sim.platform(), config.clone(), &[400_000; 8]));
     let second = segment_offsets(&sim)[1];
     sim.disk().delete(log_file(0)).unwrap();
@@ -169,7 +169,7 @@ fn a_missing_first_segment_is_reported_and_does_not_move_the_log_start() {
                 Err(PollError::Corrupt { resume_offset, .. }) => {
                     assert_eq!(resume_offset, Some(second), "{from:?}");
                 }
-                other => panic!("{from:?}: {:?}", other.map(|got| got.next)),
+                other => panic!("{from:?}: {:?}", other.map(|got| got.next_offset)),
             }
         }
         let (offsets, damages) = read_skipping_damage(&log).await;
@@ -198,15 +198,15 @@ fn an_index_that_points_beyond_a_truncated_segment_is_not_trusted() {
 fn a_stray_segment_that_starts_inside_a_batch_is_reported_as_corrupt() {
     let sim = Sim::new(1);
     sim.run(async {
-        let (log, mut times) = (open(sim.platform(), small_segments()).await, Vec::new());
+        let (log, mut times) = (open(sim.platform(), small_segment_config()).await, Vec::new());
         while segment_offsets(&sim).len() < 3 {
-            times.push(append_wait(&log, &batch(1, &[5_000; 2]), Ack::Durable).await.base_timestamp);
+            times.push(append_and_flush(&log, &batch(1, &[5_000; 2]), Ack::Durable).await.base_timestamp);
         }
         log.close().await.unwrap();
         let next = segment_offsets(&sim)[1];
         sim.disk().put(log_file(3), &[]).unwrap();
-        let log = open(sim.platform(), small_segments()).await;
-        assert_eq!(poll(&log, From::First, 1_000, 8 << 20).await.unwrap().next, 4);
+        let log = open(sim.platform(), small_segment_config()).await;
+        assert_eq!(poll(&log, From::First, 1_000, 8 << 20).await.unwrap().next_offset, 4);
         for from in [From::Offset(4), From::Timestamp(times[2])] {
             let error = poll(&log, from, 1, 1).await.unwrap_err();
             assert!(

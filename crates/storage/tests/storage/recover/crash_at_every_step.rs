@@ -11,11 +11,11 @@ use corelog_io::sim::{Fault, Image, Rng, Sim};
 use corelog_storage::{Ack, From, LogConfig, SharedLimits};
 
 fn config(preallocate_segments: bool) -> LogConfig {
-    LogConfig { index_step: 16 << 10, preallocate_segments, ..small_segments() }
+    LogConfig { index_step: 16 << 10, preallocate_segments, ..small_segment_config() }
 }
 
 /// Returns a closed log with three sealed segments and part of a fourth. One index is missing.
-fn initial_image() -> (Image, Model) {
+fn initial_image() -> (Image, LogModel) {
     let sim = Sim::new(1);
     let model = sim.run(fill_and_close(sim.platform(), config(false), &[300_000; 14]));
     sim.disk().delete(index_file(segment_offsets(&sim)[1])).unwrap();
@@ -23,7 +23,7 @@ fn initial_image() -> (Image, Model) {
 }
 
 /// Runs the workload. Once the trim is acknowledged, sets `start` to the log's new start offset.
-async fn run_workload(sim: &Sim, preallocate: bool, model: &RefCell<Model>, start: &Cell<u64>) {
+async fn run_workload(sim: &Sim, preallocate: bool, model: &RefCell<LogModel>, start: &Cell<u64>) {
     let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
     let opened = open_with_limits(sim.platform(), config(preallocate), limits).await;
     let (log, _) = opened.unwrap();
@@ -33,7 +33,7 @@ async fn run_workload(sim: &Sim, preallocate: bool, model: &RefCell<Model>, star
     poll(&log, From::Offset(segments[2] - 1), 1, 1).await.unwrap();
     for tag in 100..108 {
         let bytes = batch(tag, &[300_000]);
-        let appended = append_wait(&log, &bytes, Ack::Durable).await;
+        let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
         model.borrow_mut().push(bytes, appended);
     }
     start.set(log.trim(segments[1]).await.unwrap().start);
@@ -76,7 +76,7 @@ fn no_acknowledged_data_is_lost_by_a_crash_at_any_step() {
 
 /// Asserts that every batch from the start offset on is present, once and in order, and that
 /// appends succeed. Returns the start offset.
-fn check_recovered_log(sim: &Sim, mut model: Model, start: u64, context: &str) -> u64 {
+fn check_recovered_log(sim: &Sim, mut model: LogModel, start: u64, context: &str) -> u64 {
     let mut first = 0;
     for round in 0..2 {
         sim.run(async {
@@ -87,12 +87,12 @@ fn check_recovered_log(sim: &Sim, mut model: Model, start: u64, context: &str) -
             model.batches.retain(|(_, appended)| appended.base_offset >= first);
             assert_eq!(model.batches[0].1.base_offset, first, "{context}");
             let end = log.watermarks().appended();
-            assert!((model.end()..=model.end() + 1).contains(&end), "{context}: {end}");
-            model.add_unacknowledged(&log).await;
-            model.check_all(&log, &mut Rng::new(round)).await;
+            assert!((model.end_offset()..=model.end_offset() + 1).contains(&end), "{context}: {end}");
+            model.add_unacknowledged_batches(&log).await;
+            model.assert_matches(&log, &mut Rng::new(round)).await;
             let bytes = batch(900 + round, &[70]);
-            model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
-            model.check_all(&log, &mut Rng::new(round)).await;
+            model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+            model.assert_matches(&log, &mut Rng::new(round)).await;
             log.close().await.unwrap();
         });
         let temporary =

@@ -15,17 +15,17 @@ use corelog_format::BatchHeader;
 use corelog_io::sim::{Rng, Sim, SimPlatform};
 use corelog_io::{Clock, Platform};
 use corelog_storage::{Ack, Appended, From, LogConfig, SharedLimits};
-use corelog_testkit::campaign_seeds;
+use corelog_testkit::sampled_or_all_seeds;
 
 /// The expected state of one partition across several runs.
 #[derive(Default)]
 struct Oracle {
     /// The batches that must survive, by base offset: the producer's bytes and the append result.
-    must_survive: BTreeMap<u64, (Bytes, Appended)>,
+    required_batches_by_offset: BTreeMap<u64, (Bytes, Appended)>,
     /// The highest timestamp of any acknowledged batch.
     max_timestamp: u64,
     /// Offsets below this had to survive the last crash, and must never be reused.
-    surviving_end: u64,
+    min_end_offset: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,7 +39,7 @@ async fn run_random_workload(
     platform: &SimPlatform,
     log: &Log,
     rng: &mut Rng,
-    sent: &RefCell<Vec<(Bytes, Ack, Reply)>>,
+    sent: &RefCell<Vec<(Bytes, Ack, AppendReply)>>,
 ) {
     for _ in 0..rng.between(5, 80) {
         let bytes = random_batch(rng, 60_000);
@@ -53,7 +53,7 @@ async fn run_random_workload(
                 let end = log.readable_end();
                 let from = rng.below(end + 1);
                 let got = poll(log, From::Offset(from), 5, 10_000).await.unwrap();
-                assert!(got.messages > 0 || from >= end);
+                assert!(got.message_count > 0 || from >= end);
             }
             3 => {
                 let pause = Duration::from_micros(rng.below(9_000));
@@ -67,10 +67,10 @@ async fn run_random_workload(
 impl Oracle {
     /// Checks a freshly opened log: it must hold every batch that has to survive, and no batch that
     /// was never appended.
-    async fn check(&mut self, log: &Log, sent: &[(Bytes, Ack, Reply)], seed: u64) {
+    async fn check_recovered_log(&mut self, log: &Log, sent: &[(Bytes, Ack, AppendReply)], seed: u64) {
         let marks = log.watermarks();
         assert!(
-            marks.appended() >= self.surviving_end,
+            marks.appended() >= self.min_end_offset,
             "seed {seed}: offsets below the end are used"
         );
         let mut next = 0;
@@ -78,7 +78,7 @@ impl Oracle {
         while next < marks.appended() {
             let got = poll(log, From::Offset(next), u32::MAX, 1 << 20).await;
             let got = got.unwrap_or_else(|error| panic!("seed {seed}: poll at {next}: {error}"));
-            assert!(got.messages > 0, "seed {seed}: nothing at {next} of {}", marks.appended());
+            assert!(got.message_count > 0, "seed {seed}: nothing at {next} of {}", marks.appended());
             for batch in got.batches() {
                 let header = *batch.header();
                 assert_eq!(header.base_offset, next, "seed {seed}: dense");
@@ -91,7 +91,7 @@ impl Oracle {
             assert!(header.base_timestamp > time, "seed {seed}: time goes back");
             time = header.base_timestamp;
         }
-        for (offset, (bytes, appended)) in &self.must_survive {
+        for (offset, (bytes, appended)) in &self.required_batches_by_offset {
             let Some((header, frames)) = found.get(offset) else {
                 panic!("seed {seed}: acknowledged batch at {offset} is lost");
             };
@@ -106,26 +106,26 @@ impl Oracle {
             bytes.extend_from_slice(&frames);
             let BatchHeader { base_offset, base_timestamp, message_count, .. } = header;
             let appended = Appended { base_offset, base_timestamp, message_count };
-            self.must_survive.entry(offset).or_insert((bytes.into(), appended));
+            self.required_batches_by_offset.entry(offset).or_insert((bytes.into(), appended));
         }
-        self.surviving_end = marks.appended();
+        self.min_end_offset = marks.appended();
     }
 
     fn assert_no_unknown_batches(
         &self,
         found: &BTreeMap<u64, (BatchHeader, Vec<u8>)>,
-        sent: &[(Bytes, Ack, Reply)],
+        sent: &[(Bytes, Ack, AppendReply)],
         seed: u64,
     ) {
         for (offset, (_, frames)) in found {
-            let known = self.must_survive.contains_key(offset)
+            let known = self.required_batches_by_offset.contains_key(offset)
                 || sent.iter().any(|(bytes, _, _)| bytes[256..] == frames[..]);
             assert!(known, "seed {seed}: the batch at {offset} was never appended");
         }
     }
 
     /// Records the acknowledged batches that must survive this kind of crash.
-    fn record_crash(&mut self, sent: &[(Bytes, Ack, Reply)], crash: Crash, enforce_fsync: bool) {
+    fn record_crash(&mut self, sent: &[(Bytes, Ack, AppendReply)], crash: Crash, enforce_fsync: bool) {
         for (bytes, ack, reply) in sent {
             let Some(appended) = reply.ok() else { continue };
             self.max_timestamp = self.max_timestamp.max(appended.base_timestamp);
@@ -135,9 +135,9 @@ impl Oracle {
                 Crash::PowerCut => level == Ack::Durable,
             };
             if survives {
-                self.must_survive.insert(appended.base_offset, (bytes.clone(), appended));
+                self.required_batches_by_offset.insert(appended.base_offset, (bytes.clone(), appended));
                 let end = appended.base_offset + u64::from(appended.message_count);
-                self.surviving_end = self.surviving_end.max(end);
+                self.min_end_offset = self.min_end_offset.max(end);
             }
         }
     }
@@ -149,7 +149,7 @@ fn run_crash_cycles(seed: u64, count: usize) {
     let config = LogConfig {
         enforce_fsync: rng.chance(1, 3),
         preallocate_segments: rng.chance(1, 4),
-        ..small_segments()
+        ..small_segment_config()
     };
     let limits = SharedLimits {
         cache_bytes: [0, 64 << 10, 16 << 20][rng.index(3)],
@@ -190,17 +190,17 @@ fn run_crash_cycles(seed: u64, count: usize) {
             let opened = open_with_limits(sim.platform(), config.clone(), limits.clone()).await;
             let (log, report) = opened.unwrap_or_else(|e| panic!("seed {seed} life {cycle}: {e}"));
             assert_eq!(report.damage, [], "seed {seed} life {cycle}: no disk lied");
-            assert_unaltered(&sim, &format!("seed {seed} life {cycle}"));
-            oracle.check(&log, &sent, seed).await;
+            assert_no_altered_tail_files(&sim, &format!("seed {seed} life {cycle}"));
+            oracle.check_recovered_log(&log, &sent, seed).await;
             let bytes = batch(seed, &[10]);
-            let appended = append_wait(&log, &bytes, Ack::Durable).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             assert!(
-                appended.base_offset >= oracle.surviving_end,
+                appended.base_offset >= oracle.min_end_offset,
                 "seed {seed}: an offset used again"
             );
             assert!(appended.base_timestamp > oracle.max_timestamp, "seed {seed}: time goes back");
-            oracle.must_survive.insert(appended.base_offset, (bytes, appended));
-            oracle.surviving_end = appended.base_offset + 1;
+            oracle.required_batches_by_offset.insert(appended.base_offset, (bytes, appended));
+            oracle.min_end_offset = appended.base_offset + 1;
             if seed.is_multiple_of(2) {
                 log.close().await.unwrap();
             }
@@ -216,7 +216,7 @@ fn seeds() -> std::ops::Range<u64> {
     std::env::var("CORELOG_SEEDS")
         .ok()
         .and_then(|n| n.parse().ok())
-        .map_or_else(|| campaign_seeds(50, 150), |count| 0..count)
+        .map_or_else(|| sampled_or_all_seeds(50, 150), |count| 0..count)
 }
 
 #[test]

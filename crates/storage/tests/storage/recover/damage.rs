@@ -102,10 +102,10 @@ fn repeated_torn_tails_leave_no_bytes_after_new_appends() {
             let log = open(sim.platform(), LogConfig::default()).await;
             for tag in 0..2 {
                 let bytes = batch(100 * round + tag, &[30]);
-                let appended = append_wait(&log, &bytes, Ack::Durable).await;
+                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
                 model.push(bytes, appended);
             }
-            model.check_all(&log, &mut Rng::new(round)).await;
+            model.assert_matches(&log, &mut Rng::new(round)).await;
         });
         let file = sim.disk().contents(log_file(0)).unwrap();
         let end = *batch_positions(&model).last().unwrap() as usize;
@@ -122,8 +122,8 @@ async fn poll_all_skipping_damage(log: &Log) -> (Vec<u64>, Vec<(u64, u64)>) {
         match poll(log, From::Offset(next), u32::MAX, 1 << 20).await {
             Ok(got) => {
                 offsets.extend(got.batches().iter().map(|b| b.header().base_offset));
-                assert!(got.next > next);
-                next = got.next;
+                assert!(got.next_offset > next);
+                next = got.next_offset;
             }
             Err(PollError::Corrupt { segment, position, resume_offset, .. }) => {
                 damages.push((segment, position));
@@ -156,7 +156,7 @@ fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
             let end = log.watermarks().appended();
             assert_eq!(end, 40, "the offsets of what is damaged are not used again");
             let bytes = batch(1000, &[10]);
-            let appended = append_wait(&log, &bytes, Ack::Durable).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             assert_eq!(appended.base_offset, 40);
             let (offsets, damages) = poll_all_skipping_damage(&log).await;
             assert_eq!(damages, [(0, starts[victim as usize])]);
@@ -190,32 +190,32 @@ fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
 #[test]
 fn a_sealed_segment_that_is_damaged_or_missing_leaves_the_rest_readable() {
     let sim = Sim::new(8);
-    let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[60_000; 80]));
+    let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
     let sealed: Vec<u64> = segment_offsets(&sim);
     assert!(sealed.len() >= 4);
     sim.disk().flip_bit(log_file(sealed[1]), 5, 0).unwrap();
     sim.disk().delete(log_file(sealed[2])).unwrap();
     sim.run(async {
-        let (log, _) = try_open(sim.platform(), small_segments()).await.unwrap();
-        assert_eq!(log.watermarks().appended(), model.end());
+        let (log, _) = try_open(sim.platform(), small_segment_config()).await.unwrap();
+        assert_eq!(log.watermarks().appended(), model.end_offset());
         let (offsets, damages) = poll_all_skipping_damage(&log).await;
         assert_eq!(damages[0], (sealed[1], 0));
-        assert!(offsets.contains(&0) && offsets.contains(&(model.end() - 1)));
+        assert!(offsets.contains(&0) && offsets.contains(&(model.end_offset() - 1)));
         assert!(offsets.iter().any(|o| (sealed[1]..sealed[2]).contains(o)), "behind the damage");
         assert!(!offsets.iter().any(|o| (sealed[2]..sealed[3]).contains(o)), "the missing file");
-        let appended = append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
-        assert_eq!(appended.base_offset, model.end());
+        let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
+        assert_eq!(appended.base_offset, model.end_offset());
     });
 }
 
 #[test]
 fn manually_deleted_segments_are_reported_as_damage() {
     let sim = Sim::new(9);
-    let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[60_000; 80]));
+    let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
     let segments = segment_offsets(&sim);
     sim.disk().delete(log_file(segments[0])).unwrap();
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(log.watermarks().start(), 0, "the manifest says where the log begins");
         let (offsets, damages) = poll_all_skipping_damage(&log).await;
         assert_eq!((offsets[0], damages), (segments[1], vec![(segments[1], 0)]));
@@ -225,26 +225,26 @@ fn manually_deleted_segments_are_reported_as_damage() {
     // must never be reused.
     sim.disk().delete(log_file(*segments.last().unwrap())).unwrap();
     sim.run(async {
-        let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+        let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert!(matches!(report.damage[..], [OpenDamage::MissingSegment { .. }]));
-        let appended = append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
-        assert_eq!(appended.base_offset, model.end());
+        let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
+        assert_eq!(appended.base_offset, model.end_offset());
         let (offsets, _) = poll_all_skipping_damage(&log).await;
-        assert!(offsets.contains(&model.end()) && offsets.contains(&segments[1]));
+        assert!(offsets.contains(&model.end_offset()) && offsets.contains(&segments[1]));
     });
 }
 
 #[test]
-fn a_foreign_log_is_adopted_and_only_its_last_batch_may_be_truncated() {
+fn another_servers_log_opens_and_only_its_last_batch_may_be_truncated() {
     let stored = |partition: u32, offset: u64, time: u64, tag: u64| -> Bytes {
-        as_stored(&batch(tag, &[100]), partition, offset, time)
+        stamp_batch_header(&batch(tag, &[100]), partition, offset, time)
     };
     let put = |sim: &Sim, batches: &[Bytes], cut: usize| {
         let bytes = batches.concat();
         sim.disk().put(log_file(0), &bytes[..bytes.len() - cut]).unwrap();
     };
     // Logs written by other servers can have decreasing timestamps.
-    let batches: Vec<Bytes> = (0..5).map(|i| stored(PARTITION, i, 5_000 - i * 10, i)).collect();
+    let batches: Vec<Bytes> = (0..5).map(|i| stored(PARTITION_ID, i, 5_000 - i * 10, i)).collect();
     for (cut, kept_batches) in [(0, 5), (1, 4), (300, 4)] {
         let sim = Sim::new(cut as u64);
         put(&sim, &batches, cut);
@@ -254,7 +254,7 @@ fn a_foreign_log_is_adopted_and_only_its_last_batch_may_be_truncated() {
             assert_eq!(log.watermarks().appended(), kept_batches);
             let got = poll(&log, From::First, 100, 1 << 20).await.unwrap();
             assert_eq!(got.bytes, batches[..kept_batches as usize].concat(), "byte for byte");
-            let appended = append_wait(&log, &batch(9, &[5]), Ack::Durable).await;
+            let appended = append_and_flush(&log, &batch(9, &[5]), Ack::Durable).await;
             assert_eq!(appended.base_offset, kept_batches);
             log.close().await.unwrap();
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
@@ -270,7 +270,7 @@ fn a_foreign_log_is_adopted_and_only_its_last_batch_may_be_truncated() {
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert!(matches!(report.damage[..], [OpenDamage::Corrupt { segment: 0, .. }]));
-        let appended = append_wait(&log, &batch(9, &[5]), Ack::Durable).await;
+        let appended = append_and_flush(&log, &batch(9, &[5]), Ack::Durable).await;
         assert_eq!(appended.base_offset, 5, "behind everything that verifies");
         log.close().await.unwrap();
     });
@@ -282,14 +282,14 @@ fn a_misdirected_batch_of_another_partition_is_discarded() {
     let sim = Sim::new(12);
     let model = fill_and_kill(&sim, LogConfig::default(), &[10, 20]);
     let bytes = batch(5, &[100]);
-    let misdirected = as_stored(&bytes, PARTITION + 1, 2, u64::MAX / 2);
+    let misdirected = stamp_batch_header(&bytes, PARTITION_ID + 1, 2, u64::MAX / 2);
     let end = *batch_positions(&model).last().unwrap();
     sim.disk().overwrite(log_file(0), end, &misdirected).unwrap();
     assert_recovers_prefix(&sim, &model, 2, "misdirected write");
     // The same in an empty log, where no earlier batch shows the right partition ID.
     let sim = Sim::new(13);
     let nothing = fill_and_kill(&sim, LogConfig::default(), &[]);
-    sim.disk().put(log_file(0), &as_stored(&bytes, PARTITION + 1, 0, 5_000)).unwrap();
+    sim.disk().put(log_file(0), &stamp_batch_header(&bytes, PARTITION_ID + 1, 0, 5_000)).unwrap();
     assert_recovers_prefix(&sim, &nothing, 0, "misdirected write into an empty log");
 }
 
@@ -297,10 +297,10 @@ fn a_misdirected_batch_of_another_partition_is_discarded() {
 fn opening_fails_for_another_incarnation_but_not_for_a_damaged_manifest() {
     let sim = Sim::new(13);
     sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10]));
-    let path = default_place().dir.join(corelog_storage::MANIFEST_FILE);
+    let path = default_location().dir.join(corelog_storage::MANIFEST_FILE);
     let kept = sim.disk().contents(&path).unwrap();
     sim.run(async {
-        let other = corelog_storage::Place { incarnation: 4, ..default_place() };
+        let other = corelog_storage::Place { incarnation: 4, ..default_location() };
         let shared = corelog_storage::Shared::new(sim.platform().clone(), SharedLimits::default());
         let opened = Log::open(shared, other, LogConfig::default()).await;
         let Err(error) = opened.map(|_| ()) else { panic!("another incarnation was opened") };
@@ -325,7 +325,7 @@ fn opening_fails_for_another_incarnation_but_not_for_a_damaged_manifest() {
 fn corrupt_both_manifest_slots(sim: &Sim) {
     for slot in [0, 4096] {
         sim.disk()
-            .flip_bit(default_place().dir.join(corelog_storage::MANIFEST_FILE), slot + 20, 1)
+            .flip_bit(default_location().dir.join(corelog_storage::MANIFEST_FILE), slot + 20, 1)
             .unwrap();
     }
 }
@@ -390,7 +390,7 @@ fn files_with_unknown_names_are_ignored_and_reported() {
         "Thumbs.db",
         "99999999999999999999.log",
     ] {
-        sim.disk().put(default_place().dir.join(strange), b"junk").unwrap();
+        sim.disk().put(default_location().dir.join(strange), b"junk").unwrap();
     }
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
@@ -402,12 +402,12 @@ fn files_with_unknown_names_are_ignored_and_reported() {
 #[test]
 fn opening_reads_only_the_tail_of_a_large_log() {
     let sim = Sim::new(16);
-    let model = fill_and_kill(&sim, small_segments(), &[60_000; 200]);
+    let model = fill_and_kill(&sim, small_segment_config(), &[60_000; 200]);
     assert!(segment_offsets(&sim).len() > 10);
     let before = sim.disk().bytes(IoOp::Read);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        assert_eq!(log.watermarks().appended(), model.end());
+        let log = open(sim.platform(), small_segment_config()).await;
+        assert_eq!(log.watermarks().appended(), model.end_offset());
     });
     let read = sim.disk().bytes(IoOp::Read) - before;
     assert!(read < 3 << 20, "{read} bytes read of {} MiB", (200 * 60_000) >> 20);
@@ -440,7 +440,7 @@ fn a_partition_opens_cleanly_after_a_power_cut_during_its_creation() {
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert_eq!(report.damage, []);
-            let appended: Appended = append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+            let appended: Appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
             assert_eq!(appended.base_offset, 0);
         });
     }
@@ -456,7 +456,7 @@ fn recovery_bounds_its_search_through_a_tail_of_fake_headers() {
     let mut tail = Vec::new();
     for i in 0..tail_len / 256 {
         let header = BatchHeader {
-            partition_id: u64::from(PARTITION),
+            partition_id: u64::from(PARTITION_ID),
             base_offset: 1,
             base_timestamp: 1,
             origin_timestamp: 1,
@@ -494,7 +494,7 @@ fn a_whole_batch_with_an_implausible_offset_is_quarantined() {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert_eq!(report.row, "torn tail", "{report:?}");
         assert!(sim.disk().contents(&report.quarantined[0]).unwrap().ends_with(last));
-        let next = append_wait(&log, &batch(9, &[10]), Ack::Durable).await.base_offset;
+        let next = append_and_flush(&log, &batch(9, &[10]), Ack::Durable).await.base_offset;
         assert_eq!(next, 1);
         log.close().await.unwrap();
     });
@@ -504,7 +504,7 @@ fn a_whole_batch_with_an_implausible_offset_is_quarantined() {
 /// destroyed. If recovery truncates it, it is quarantined. If it stays in the file, its offsets are
 /// not reused.
 #[test]
-fn a_batch_after_a_missing_one_is_quarantined_or_keeps_its_offsets() {
+fn a_batch_after_a_gap_is_quarantined_with_a_manifest_and_kept_without_one() {
     for has_mark in [true, false] {
         let sim = Sim::new(1);
         fill_and_kill(&sim, LogConfig::default(), &[500; 3]);
@@ -515,11 +515,11 @@ fn a_batch_after_a_missing_one_is_quarantined_or_keeps_its_offsets() {
         bytes.drain(len..2 * len);
         sim.disk().put(log_file(0), &bytes).unwrap();
         if !has_mark {
-            sim.disk().delete(default_place().dir.join("manifest")).unwrap();
+            sim.disk().delete(default_location().dir.join("manifest")).unwrap();
         }
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
-            let next = append_wait(&log, &batch(9, &[10]), Ack::Durable).await.base_offset;
+            let next = append_and_flush(&log, &batch(9, &[10]), Ack::Durable).await.base_offset;
             if has_mark {
                 assert_eq!((report.row, next), ("torn tail", 1), "{report:?}");
                 let copy = sim.disk().contents(&report.quarantined[0]).unwrap();
@@ -549,11 +549,11 @@ fn offsets_of_whole_batches_are_not_reused_after_a_large_gap() {
         let mut last = bytes[57 * len..60 * len].to_vec();
         last[len + 20] ^= u8::from(damaged);
         sim.disk().put(log_file(0), &[&bytes[..len], &bytes[..before], &last].concat()).unwrap();
-        sim.disk().delete(default_place().dir.join("manifest")).unwrap();
+        sim.disk().delete(default_location().dir.join("manifest")).unwrap();
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert_eq!(report.damage.len(), 1, "{report:?}");
-            let next = append_wait(&log, &batch(9, &[10]), Ack::Durable).await.base_offset;
+            let next = append_and_flush(&log, &batch(9, &[10]), Ack::Durable).await.base_offset;
             assert_eq!(next, 60, "{before} bytes before, damaged {damaged}");
             log.close().await.unwrap();
         });

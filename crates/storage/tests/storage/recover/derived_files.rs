@@ -11,15 +11,15 @@ use corelog_format::{BatchHeader, Expect, IndexEntry, Step, scan};
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, From, LogConfig, MANIFEST_FILE, OpenDamage, PollError, SharedLimits};
-use corelog_testkit::campaign_seeds;
+use corelog_testkit::sampled_or_all_seeds;
 
-fn config() -> LogConfig {
-    LogConfig { index_step: 4096, ..small_segments() }
+fn dense_index_config() -> LogConfig {
+    LogConfig { index_step: 4096, ..small_segment_config() }
 }
 
 async fn open_without_cache(sim: &Sim) -> Log {
     let limits = SharedLimits { cache_bytes: 0, read_ahead_bytes: 0, ..SharedLimits::default() };
-    open_with_limits(sim.platform(), config(), limits).await.expect("it opens").0
+    open_with_limits(sim.platform(), dense_index_config(), limits).await.expect("it opens").0
 }
 
 /// Returns the contents of the files whose names end with `ending`.
@@ -52,7 +52,7 @@ fn check_indexes(sim: &Sim, config: &LogConfig) {
 
 /// Asserts that lookups by offset and by timestamp find a random sample of the batches, and that
 /// the whole log reads back.
-async fn check_lookups(log: &Log, model: &Model, rng: &mut Rng) {
+async fn check_lookups(log: &Log, model: &LogModel, rng: &mut Rng) {
     for (_, appended) in &model.batches {
         if rng.chance(1, 4) {
             let offset = appended.base_offset;
@@ -62,21 +62,21 @@ async fn check_lookups(log: &Log, model: &Model, rng: &mut Rng) {
             assert_eq!(got.batches()[0].first_offset(), offset);
         }
     }
-    model.check_all(log, rng).await;
+    model.assert_matches(log, rng).await;
 }
 
 #[test]
 fn a_log_without_indexes_or_manifest_is_recovered_from_its_batches() {
     let sim = Sim::new(1);
-    let model = sim.run(fill_and_close(sim.platform(), config(), &[7_000; 400]));
-    check_indexes(&sim, &config());
+    let model = sim.run(fill_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
+    check_indexes(&sim, &dense_index_config());
     let original = files_ending_with(&sim, ".index");
     assert!(original.len() >= 3);
     original.keys().for_each(|path| sim.disk().delete(path).unwrap());
-    sim.disk().delete(default_place().dir.join(MANIFEST_FILE)).unwrap();
+    sim.disk().delete(default_location().dir.join(MANIFEST_FILE)).unwrap();
     sim.run(async {
         let log = open_without_cache(&sim).await;
-        assert_eq!(log.watermarks().appended(), model.end());
+        assert_eq!(log.watermarks().appended(), model.end_offset());
         // Poll at random offsets, so that buffers are reused while the indexes are rebuilt.
         let mut rng = Rng::new(1);
         for _ in 0..100 {
@@ -91,7 +91,7 @@ fn a_log_without_indexes_or_manifest_is_recovered_from_its_batches() {
         check_lookups(&log, &model, &mut rng).await;
         log.close().await.unwrap();
     });
-    check_indexes(&sim, &config());
+    check_indexes(&sim, &dense_index_config());
     assert!(files_ending_with(&sim, ".index") == original, "made again, byte for byte");
 }
 
@@ -104,7 +104,7 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
         for killed in [false, true] {
             let context = format!("index {old_index}, manifest {old_manifest}, killed {killed}");
             let sim = Sim::new(2);
-            sim.run(fill_and_close(sim.platform(), config(), &[7_000; 100]));
+            sim.run(fill_and_close(sim.platform(), dense_index_config(), &[7_000; 100]));
             let old: Vec<_> = files_ending_with(&sim, ".index")
                 .into_iter()
                 .filter(|_| old_index)
@@ -112,11 +112,11 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
                 .collect();
             assert!(!old.is_empty());
             let mut model = sim.run(async {
-                let log = open(sim.platform(), config()).await;
-                let mut model = Model::default();
+                let log = open(sim.platform(), dense_index_config()).await;
+                let mut model = LogModel::default();
                 for tag in 0..400 {
                     let bytes = batch(tag, &[7_000]);
-                    model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+                    model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
                 }
                 let start = log.trim(segment_offsets(&sim)[2]).await.unwrap().start;
                 assert!(start > 100, "what the old files speak of is gone");
@@ -132,7 +132,7 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
             }
             for round in 0..3 {
                 sim.run(async {
-                    let (log, report) = try_open(sim.platform(), config()).await.unwrap();
+                    let (log, report) = try_open(sim.platform(), dense_index_config()).await.unwrap();
                     let is_missing_segment =
                         |d: &OpenDamage| matches!(d, OpenDamage::MissingSegment { .. });
                     let only_missing_segments = report.damage.iter().all(is_missing_segment);
@@ -141,7 +141,7 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
                     let first = model.batches[0].1.base_offset;
                     assert_eq!(
                         log.watermarks().appended(),
-                        model.end(),
+                        model.end_offset(),
                         "{context}, round {round}"
                     );
                     let got = poll(&log, From::First, 1, 1).await;
@@ -154,7 +154,7 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
                         Err(error) => panic!("{context}: {error}"),
                     }
                     let bytes = batch(round, &[30]);
-                    model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+                    model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
                     check_lookups(&log, &model, &mut Rng::new(round)).await;
                     if round == 1 {
                         log.close().await.unwrap();
@@ -169,11 +169,11 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
 #[test]
 fn an_index_of_another_segment_or_partition_is_not_used() {
     let sim = Sim::new(3);
-    let model = sim.run(fill_and_close(sim.platform(), config(), &[7_000; 400]));
+    let model = sim.run(fill_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
     let indexes = files_ending_with(&sim, ".index");
     let paths: Vec<_> = indexes.keys().cloned().collect();
     let other = Sim::new(4);
-    other.run(fill_and_close(other.platform(), config(), &[5_000; 400]));
+    other.run(fill_and_close(other.platform(), dense_index_config(), &[5_000; 400]));
     let foreign = other.disk().contents(index_file(0)).unwrap();
     for round in 0..3 {
         for (i, path) in paths.iter().enumerate() {
@@ -186,12 +186,12 @@ fn an_index_of_another_segment_or_partition_is_not_used() {
         }
         sim.run(async {
             let log = open_without_cache(&sim).await;
-            assert_eq!(log.watermarks().appended(), model.end());
+            assert_eq!(log.watermarks().appended(), model.end_offset());
             check_lookups(&log, &model, &mut Rng::new(round)).await;
             sim.clock().sleep(Duration::from_secs(1)).await;
             log.close().await.unwrap();
         });
-        check_indexes(&sim, &config());
+        check_indexes(&sim, &dense_index_config());
     }
 }
 
@@ -204,7 +204,7 @@ fn an_unreadable_index_does_not_change_poll_results() {
         (errno::EIO, IoOp::Read),
     ] {
         let sim = Sim::new(5);
-        let model = sim.run(fill_and_close(sim.platform(), config(), &[7_000; 400]));
+        let model = sim.run(fill_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
         let original = files_ending_with(&sim, ".index");
         let fault = Fault::fail(code).of(op).on(".index").for_ever();
         let fault = sim.disk().inject(fault);
@@ -233,18 +233,18 @@ fn an_unreadable_index_does_not_change_poll_results() {
 #[test]
 fn the_index_stays_correct_across_reopens_with_one_append_each() {
     let sim = Sim::new(6);
-    let mut model = Model::default();
+    let mut model = LogModel::default();
     for round in 0..40 {
         sim.run(async {
-            let log = open(sim.platform(), config()).await;
+            let log = open(sim.platform(), dense_index_config()).await;
             let bytes = batch(round, &[3_000 + 100 * round as usize]);
-            model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Written).await);
+            model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Written).await);
             if round % 3 > 0 {
                 log.close().await.unwrap();
             }
         });
         if round % 3 > 0 {
-            check_indexes(&sim, &config());
+            check_indexes(&sim, &dense_index_config());
         } else {
             sim.disk().process_kill(round);
         }
@@ -259,9 +259,9 @@ fn the_index_stays_correct_across_reopens_with_one_append_each() {
 #[test]
 fn zeros_in_an_index_do_not_change_a_segments_last_timestamp() {
     let sim = Sim::new(7);
-    let model = sim.run(fill_and_close(sim.platform(), config(), &[7_000; 400]));
+    let model = sim.run(fill_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
     let original = sim.run(async {
-        let log = open(sim.platform(), config()).await;
+        let log = open(sim.platform(), dense_index_config()).await;
         let original = log.sealed_segments().await;
         log.close().await.unwrap();
         original
@@ -274,13 +274,13 @@ fn zeros_in_an_index_do_not_change_a_segments_last_timestamp() {
             bytes.resize(keep + entries * 24, 0);
             sim.disk().put(index_file(0), &bytes).unwrap();
             sim.run(async {
-                let log = open(sim.platform(), config()).await;
+                let log = open(sim.platform(), dense_index_config()).await;
                 let actual = log.sealed_segments().await;
                 assert_eq!(actual, original, "{entries} zeros behind {keep}");
                 let last = model.batches[original[0].end_offset as usize - 1].1.base_timestamp;
                 assert_eq!(actual[0].last_timestamp, last);
                 let got = poll(&log, From::Timestamp(last), 1, 1).await.unwrap();
-                assert_eq!(got.next, original[0].end_offset);
+                assert_eq!(got.next_offset, original[0].end_offset);
                 log.close().await.unwrap();
             });
         }
@@ -290,12 +290,12 @@ fn zeros_in_an_index_do_not_change_a_segments_last_timestamp() {
 #[test]
 fn a_damaged_timestamp_in_an_index_does_not_postpone_expiry() {
     let sim = Sim::new(7);
-    let model = sim.run(fill_and_close(sim.platform(), config(), &[7_000; 400]));
+    let model = sim.run(fill_and_close(sim.platform(), dense_index_config(), &[7_000; 400]));
     // An entry ends with an 8-byte timestamp and an 8-byte position, so this is the second most
     // significant byte of the last entry's timestamp.
     let byte = sim.disk().contents(index_file(0)).unwrap().len() as u64 - 10;
     sim.disk().flip_bit(index_file(0), byte, 6).unwrap();
-    let first = sim.run(async { open(sim.platform(), config()).await.sealed_segments().await[0] });
+    let first = sim.run(async { open(sim.platform(), dense_index_config()).await.sealed_segments().await[0] });
     let last_batch = model.batches[first.end_offset as usize - 1].1;
     assert_eq!(first.last_timestamp, last_batch.base_timestamp);
 }
@@ -305,11 +305,11 @@ fn randomly_damaged_indexes_are_rebuilt_with_the_original_entries() {
     let sim = Sim::new(8);
     let mut sizes = Rng::new(8);
     let sizes: Vec<usize> = (0..500).map(|_| sizes.below(12_000) as usize).collect();
-    let model = sim.run(fill_and_close(sim.platform(), config(), &sizes));
-    check_indexes(&sim, &config());
+    let model = sim.run(fill_and_close(sim.platform(), dense_index_config(), &sizes));
+    check_indexes(&sim, &dense_index_config());
     let original = files_ending_with(&sim, ".index");
     let image = sim.disk().image_of_power_cut(1);
-    for seed in campaign_seeds(15, 150) {
+    for seed in sampled_or_all_seeds(15, 150) {
         let mut rng = Rng::new(seed);
         let sim = Sim::from_image(seed, &image);
         for (path, bytes) in &original {
@@ -370,13 +370,13 @@ fn index_entries_beyond_the_end_of_the_log_are_removed() {
         let sizes = [500; 60];
         let model = sim.run(async {
             let log = open(sim.platform(), config.clone()).await;
-            let mut model = Model::default();
+            let mut model = LogModel::default();
             let manifest_fault =
                 Fault::fail(errno::ENOSPC).of(IoOp::Open).on(MANIFEST_FILE).for_ever();
             let manifest_fault = sim.disk().inject(manifest_fault);
             for (tag, len) in sizes.iter().enumerate() {
                 let bytes = batch(tag as u64, &[*len]);
-                model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+                model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
             }
             let _ = log.close().await;
             sim.disk().lift(manifest_fault);
@@ -390,18 +390,18 @@ fn index_entries_beyond_the_end_of_the_log_are_removed() {
         for file_len in starts.iter().copied().chain(middles) {
             let sim = Sim::from_image(file_len, &image);
             if !has_manifest {
-                sim.disk().delete(default_place().dir.join(MANIFEST_FILE)).unwrap();
+                sim.disk().delete(default_location().dir.join(MANIFEST_FILE)).unwrap();
             }
             sim.disk().truncate(log_file(0), file_len).unwrap();
             let whole = starts[1..].iter().filter(|end| **end <= file_len).count();
-            let mut left = Model { batches: model.batches[..whole].to_vec() };
+            let mut left = LogModel { batches: model.batches[..whole].to_vec() };
             for round in 0..2 {
                 sim.run(async {
                     let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
                     assert_eq!(report.damage, [], "cut at {file_len}, manifest {has_manifest}");
-                    assert_eq!(log.watermarks().appended(), left.end(), "cut at {file_len}");
+                    assert_eq!(log.watermarks().appended(), left.end_offset(), "cut at {file_len}");
                     let bytes = batch(900 + round, &[900]);
-                    left.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+                    left.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
                     check_lookups(&log, &left, &mut Rng::new(file_len)).await;
                     log.close().await.unwrap();
                 });

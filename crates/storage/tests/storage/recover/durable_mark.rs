@@ -11,7 +11,7 @@ use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, LogConfig, MANIFEST_FILE, OpenDamage, OpenError, Place, Shared};
 
 fn manifest_path() -> std::path::PathBuf {
-    default_place().dir.join(MANIFEST_FILE)
+    default_location().dir.join(MANIFEST_FILE)
 }
 
 /// Decodes a manifest file. Returns the current manifest and the slot that holds it.
@@ -30,7 +30,7 @@ fn the_durable_mark_lags_by_at_most_one_second() {
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         for tag in 0..5 {
-            append_wait(&log, &batch(tag, &[1_000]), Ack::Durable).await;
+            append_and_flush(&log, &batch(tag, &[1_000]), Ack::Durable).await;
             sim.clock().sleep(Duration::from_millis(300)).await;
         }
         assert!(durable_mark(&sim).next_offset >= 1, "more than a second after the first one");
@@ -51,7 +51,7 @@ fn the_durable_mark_lags_by_at_most_64_mib() {
         let mut position = 0;
         let bytes = batch(1, &[4 << 20]);
         for _ in 0..40 {
-            append_wait(&log, &bytes, Ack::Durable).await;
+            append_and_flush(&log, &bytes, Ack::Durable).await;
             position += bytes.len() as u64;
             let lag = position - durable_mark(&sim).position;
             // Allow for batches that are synced while the manifest write is in flight.
@@ -66,14 +66,14 @@ fn the_durable_mark_lags_by_at_most_64_mib() {
 fn a_seal_moves_the_mark_and_a_close_sets_it_to_the_end() {
     let sim = Sim::new(3);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        append_wait(&log, &batch(1, &[1 << 20]), Ack::Written).await;
+        let log = open(sim.platform(), small_segment_config()).await;
+        append_and_flush(&log, &batch(1, &[1 << 20]), Ack::Written).await;
         assert_eq!(durable_mark(&sim).next_offset, 0);
-        append_wait(&log, &batch(2, &[10]), Ack::Written).await;
+        append_and_flush(&log, &batch(2, &[10]), Ack::Written).await;
         sim.clock().sleep(Duration::from_millis(100)).await;
         let Mark { segment, position, next_offset, .. } = durable_mark(&sim);
         assert_eq!((segment, position, next_offset), (1, 0, 1), "nobody asked for a sync");
-        let last = append_wait(&log, &batch(3, &[10]), Ack::Appended).await;
+        let last = append_and_flush(&log, &batch(3, &[10]), Ack::Appended).await;
         log.close().await.unwrap();
         let Mark { segment, position, next_offset, last_timestamp } = durable_mark(&sim);
         let len = sim.disk().durable_contents(log_file(1)).unwrap().len() as u64;
@@ -83,7 +83,7 @@ fn a_seal_moves_the_mark_and_a_close_sets_it_to_the_end() {
 }
 
 #[test]
-fn a_damaged_slot_does_not_turn_damage_in_a_closed_log_into_a_torn_tail() {
+fn a_corrupt_closed_log_is_not_truncated_even_if_one_manifest_slot_is_damaged() {
     for slot in [0, SLOT_LEN as u64] {
         let sim = Sim::new(3);
         let starts = batch_positions(&sim.run(fill_and_close(
@@ -104,7 +104,7 @@ fn a_damaged_slot_does_not_turn_damage_in_a_closed_log_into_a_torn_tail() {
 fn the_durable_mark_never_passes_the_synced_data() {
     for (seed, enforce_fsync) in [(1, false), (2, true), (3, false), (4, true)] {
         let sim = Sim::new(seed);
-        let config = LogConfig { enforce_fsync, ..small_segments() };
+        let config = LogConfig { enforce_fsync, ..small_segment_config() };
         let mut rng = Rng::new(seed);
         sim.run(async {
             let log = open(sim.platform(), config.clone()).await;
@@ -168,8 +168,8 @@ fn an_unreadable_manifest_slot_counts_as_damaged_and_is_rewritten() {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             let damage: &[OpenDamage] = if lost { &[OpenDamage::Manifest] } else { &[] };
             assert_eq!(report.damage, damage, "{bad:?}");
-            model.check_all(&log, &mut Rng::new(1)).await;
-            append_wait(&log, &batch(9, &[10]), Ack::Durable).await;
+            model.assert_matches(&log, &mut Rng::new(1)).await;
+            append_and_flush(&log, &batch(9, &[10]), Ack::Durable).await;
         });
         sim.disk().process_kill(1);
         sim.disk().lift(fault);
@@ -206,14 +206,14 @@ fn a_manifest_error_that_is_not_damage_fails_the_open_and_changes_nothing() {
             sim.disk().lift(fault);
             assert_eq!((sim.disk().contents(manifest_path()).unwrap(), sim.disk().files()), before);
             let log = open(sim.platform(), LogConfig::default()).await;
-            model.check_all(&log, &mut Rng::new(1)).await;
+            model.assert_matches(&log, &mut Rng::new(1)).await;
             log.close().await.unwrap();
         });
     }
 }
 
 #[test]
-fn another_incarnation_is_refused_even_with_one_damaged_slot() {
+fn another_incarnation_is_refused_even_with_one_damaged_manifest_slot() {
     let sim = Sim::new(8);
     sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10, 20]));
     for damaged in [None, Some(0), Some(4096)] {
@@ -222,7 +222,7 @@ fn another_incarnation_is_refused_even_with_one_damaged_slot() {
             sim.disk().flip_bit(manifest_path(), slot + 40, 1).unwrap();
         }
         sim.run(async {
-            let other = Place { incarnation: 4, ..default_place() };
+            let other = Place { incarnation: 4, ..default_location() };
             let shared = Shared::new(sim.platform().clone(), Default::default());
             let opened = Log::open(shared, other, LogConfig::default()).await.map(|_| ());
             let Err(OpenError::OtherIncarnation { found: 3, expected: 4, .. }) = opened else {

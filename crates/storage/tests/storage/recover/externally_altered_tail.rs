@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::Sim;
 use corelog_storage::{Ack, From, LogConfig, PollError};
-use corelog_testkit::campaign_cases;
+use corelog_testkit::sampled_or_all_cases;
 
 use crate::common::*;
 
@@ -14,14 +14,14 @@ use crate::common::*;
 struct KilledPartition {
     config: LogConfig,
     manifest: Vec<u8>,
-    log: Vec<u8>,
+    segment_contents: Vec<u8>,
     /// The position in the segment at which the second batch starts.
-    start: usize,
-    end: usize,
+    last_batch_start: usize,
+    last_batch_end: usize,
 }
 
 fn manifest_path() -> PathBuf {
-    default_place().dir.join("manifest")
+    default_location().dir.join("manifest")
 }
 
 impl KilledPartition {
@@ -35,17 +35,17 @@ impl KilledPartition {
         let manifest = sim.run(async {
             let log = open(sim.platform(), config.clone()).await;
             let manifest = sim.disk().contents(manifest_path()).unwrap();
-            append_wait(&log, &batch(1, &[start - 304]), Ack::Durable).await;
-            append_wait(&log, &last, Ack::Durable).await;
+            append_and_flush(&log, &batch(1, &[start - 304]), Ack::Durable).await;
+            append_and_flush(&log, &last, Ack::Durable).await;
             manifest
         });
         let (mut log, end) = (sim.disk().contents(log_file(0)).unwrap(), start + last.len());
         log.truncate(end.next_multiple_of(4096));
-        KilledPartition { config, manifest, log, start, end }
+        KilledPartition { config, manifest, segment_contents: log, last_batch_start: start, last_batch_end: end }
     }
 
-    fn modified_disk(&self, change: impl FnOnce(&mut Vec<u8>)) -> Sim {
-        let (sim, mut log) = (Sim::new(1), self.log.clone());
+    fn sim_with_modified_segment(&self, change: impl FnOnce(&mut Vec<u8>)) -> Sim {
+        let (sim, mut log) = (Sim::new(1), self.segment_contents.clone());
         change(&mut log);
         sim.disk().put(manifest_path(), &self.manifest).unwrap();
         sim.disk().put(log_file(0), &log).unwrap();
@@ -54,14 +54,14 @@ impl KilledPartition {
 
     /// Runs recovery and cuts the power. Returns the quarantined copy of the tail if recovery
     /// classified it as altered.
-    fn recover(&self, sim: &Sim) -> Option<Vec<u8>> {
+    fn recover_and_read_quarantine(&self, sim: &Sim) -> Option<Vec<u8>> {
         let end = sim.run(async { open(sim.platform(), self.config.clone()).await.bounds().end });
         sim.disk().power_cut(1);
-        sim.disk().contents(default_place().dir.join(format!("quarantine/{end:020}.altered"))).ok()
+        sim.disk().contents(default_location().dir.join(format!("quarantine/{end:020}.altered"))).ok()
     }
 
-    fn is_altered(&self, change: impl FnOnce(&mut Vec<u8>)) -> bool {
-        self.recover(&self.modified_disk(change)).is_some()
+    fn is_quarantined_as_altered(&self, change: impl FnOnce(&mut Vec<u8>)) -> bool {
+        self.recover_and_read_quarantine(&self.sim_with_modified_segment(change)).is_some()
     }
 }
 
@@ -73,15 +73,15 @@ fn every_flipped_bit_of_the_last_batch_is_detected() {
         [(true, 600, &[b"a", &[0; 600], b"z"]), (false, 500, &[b"abc"]), (true, 730, &[b""])];
     for (enforce_fsync, start, payloads) in cases {
         let killed = KilledPartition::new(enforce_fsync, start, payloads);
-        assert!(!killed.is_altered(|_| {}));
-        for bit in campaign_cases(8 * start..8 * killed.end, 7) {
-            assert!(killed.is_altered(|log| log[bit / 8] ^= 1 << (bit % 8)), "{start}: bit {bit}");
+        assert!(!killed.is_quarantined_as_altered(|_| {}));
+        for bit in sampled_or_all_cases(8 * start..8 * killed.last_batch_end, 7) {
+            assert!(killed.is_quarantined_as_altered(|log| log[bit / 8] ^= 1 << (bit % 8)), "{start}: bit {bit}");
         }
     }
 }
 
 #[test]
-fn no_combination_of_unwritten_sectors_counts_as_altered() {
+fn unwritten_sectors_in_any_combination_count_as_torn_not_as_externally_altered() {
     // These start positions put a sector boundary in every field of the batch header and of the
     // first frame header.
     for start in (720..=768).chain(970..=1024) {
@@ -92,47 +92,47 @@ fn no_combination_of_unwritten_sectors_counts_as_altered() {
                     log[start.max(512 * sector)..512 * (sector + 1)].fill(0);
                 }
             };
-            assert!(!killed.is_altered(tear), "{start}: {lost:b}");
+            assert!(!killed.is_quarantined_as_altered(tear), "{start}: {lost:b}");
         }
     }
 }
 
 #[test]
-fn a_file_length_that_no_crash_can_cause_counts_as_altered() {
+fn a_file_length_that_no_crash_can_cause_counts_as_externally_altered() {
     for enforce_fsync in [false, true] {
         let killed = KilledPartition::new(enforce_fsync, 600, &[&[9; 9000]]);
-        for len in [killed.start + 20, 5000, killed.end - 1] {
-            assert!(killed.is_altered(|log| log.truncate(len)), "{len}");
+        for len in [killed.last_batch_start + 20, 5000, killed.last_batch_end - 1] {
+            assert!(killed.is_quarantined_as_altered(|log| log.truncate(len)), "{len}");
         }
-        assert_eq!(killed.is_altered(|log| log.truncate(8192)), enforce_fsync);
+        assert_eq!(killed.is_quarantined_as_altered(|log| log.truncate(8192)), enforce_fsync);
         let sealed_and_zeroed = |log: &mut Vec<u8>| {
-            log.truncate(killed.end);
-            log[killed.start..].fill(0);
+            log.truncate(killed.last_batch_end);
+            log[killed.last_batch_start..].fill(0);
         };
-        assert_eq!(killed.is_altered(sealed_and_zeroed), enforce_fsync);
+        assert_eq!(killed.is_quarantined_as_altered(sealed_and_zeroed), enforce_fsync);
     }
 }
 
 #[test]
-fn a_missing_segment_or_an_unexpected_later_one_counts_as_altered() {
+fn a_missing_segment_or_an_unexpected_later_one_counts_as_externally_altered() {
     let killed = KilledPartition::new(true, 600, &[b"a"]);
     let sim = Sim::new(1);
     sim.disk().put(manifest_path(), &killed.manifest).unwrap();
-    assert_eq!(killed.recover(&sim), Some(Vec::new()));
-    let sim = killed.modified_disk(|log| log.truncate(killed.start));
-    sim.disk().put(log_file(2), &as_stored(&batch(2, &[10]), PARTITION, 2, 1)).unwrap();
-    assert_eq!(killed.recover(&sim), Some(Vec::new()));
+    assert_eq!(killed.recover_and_read_quarantine(&sim), Some(Vec::new()));
+    let sim = killed.sim_with_modified_segment(|log| log.truncate(killed.last_batch_start));
+    sim.disk().put(log_file(2), &stamp_batch_header(&batch(2, &[10]), PARTITION_ID, 2, 1)).unwrap();
+    assert_eq!(killed.recover_and_read_quarantine(&sim), Some(Vec::new()));
 }
 
 #[test]
-fn the_copy_of_an_altered_tail_survives_a_power_cut_at_every_step() {
+fn an_externally_altered_tail_is_quarantined_despite_a_power_cut_at_any_step() {
     let killed = KilledPartition::new(true, 600, &[&[9; 900]]);
     for steps in 1.. {
-        let sim = killed.modified_disk(|log| log.truncate(1500));
+        let sim = killed.sim_with_modified_segment(|log| log.truncate(1500));
         let opening = async { drop(open(sim.platform(), killed.config.clone()).await) };
         let is_done = sim.run_until_halt(steps, opening).is_some();
         sim.disk().power_cut(steps);
-        assert_eq!(killed.recover(&sim).unwrap(), killed.log[600..1500], "{steps}");
+        assert_eq!(killed.recover_and_read_quarantine(&sim).unwrap(), killed.segment_contents[600..1500], "{steps}");
         if is_done {
             break;
         }
@@ -143,13 +143,13 @@ fn the_copy_of_an_altered_tail_survives_a_power_cut_at_every_step() {
 fn a_torn_tail_does_not_mix_with_the_batches_that_replace_it() {
     let killed = KilledPartition::new(false, 9000, &[b"a"]);
     for (steps, seed) in (1..120).flat_map(|steps| (0..8).map(move |seed| (steps, seed))) {
-        let sim = killed.modified_disk(|log| log[8192..].fill(0));
+        let sim = killed.sim_with_modified_segment(|log| log[8192..].fill(0));
         let opening = || open(sim.platform(), killed.config.clone());
         let _ = sim.run_until_halt(steps, async { drop(opening().await) });
         sim.disk().process_kill(seed);
-        sim.run(async { append_wait(&opening().await, &batch(5, &[6000]), Ack::Written).await });
+        sim.run(async { append_and_flush(&opening().await, &batch(5, &[6000]), Ack::Written).await });
         sim.disk().power_cut(steps * 8 + seed);
-        assert_eq!(killed.recover(&sim), None, "{steps} {seed}");
+        assert_eq!(killed.recover_and_read_quarantine(&sim), None, "{steps} {seed}");
     }
 }
 
@@ -161,12 +161,12 @@ fn an_outdated_durable_mark_loses_no_intact_batch_of_a_closed_segment() {
     {
         let killed = KilledPartition::new(enforce_fsync, 600, &[b"kept"]);
         for steps in 1.. {
-            let sim = killed.modified_disk(|log| {
+            let sim = killed.sim_with_modified_segment(|log| {
                 log[byte] ^= 4;
-                log.truncate(if has_rolled { killed.start } else { killed.end });
+                log.truncate(if has_rolled { killed.last_batch_start } else { killed.last_batch_end });
             });
             if has_rolled {
-                sim.disk().put(log_file(1), &killed.log[killed.start..]).unwrap();
+                sim.disk().put(log_file(1), &killed.segment_contents[killed.last_batch_start..]).unwrap();
             }
             let opening = || try_open(sim.platform(), killed.config.clone());
             let is_done = sim.run_until_halt(steps, async { drop(opening().await) }).is_some();
@@ -176,8 +176,8 @@ fn an_outdated_durable_mark_loses_no_intact_batch_of_a_closed_segment() {
                 assert!(report.damage.len() + report.earlier_damage.len() > 0, "{report:?}");
                 let lost = poll(&log, From::Offset(0), 1, 1).await;
                 assert!(matches!(lost, Err(PollError::Corrupt { resume_offset: Some(1), .. })));
-                assert_eq!(poll(&log, From::Offset(1), 1, 1).await.unwrap().messages, 1);
-                assert_eq!(append_wait(&log, &batch(3, &[9]), Ack::Durable).await.base_offset, 2);
+                assert_eq!(poll(&log, From::Offset(1), 1, 1).await.unwrap().message_count, 1);
+                assert_eq!(append_and_flush(&log, &batch(3, &[9]), Ack::Durable).await.base_offset, 2);
             });
             if is_done {
                 break;

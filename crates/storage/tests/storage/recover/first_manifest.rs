@@ -25,7 +25,7 @@ fn a_manifest_that_is_only_in_the_page_cache_is_written_again() {
         sim.disk().lift_all();
         sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
-            append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+            append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         });
         sim.disk().power_cut(seed);
         sim.run(async {
@@ -41,7 +41,7 @@ fn a_manifest_that_is_only_in_the_page_cache_is_written_again() {
 /// A log written by another server has an unsynced directory entry. The process is killed at each
 /// step of opening that log for the first time. Later, the power fails after a durable append.
 #[test]
-fn log_and_manifest_survive_a_power_cut_after_a_killed_adoption() {
+fn an_imported_log_and_its_manifest_become_durable_despite_a_kill_in_the_first_open() {
     let (mut nth, mut was_halted) = (0, true);
     while was_halted {
         nth += 1;
@@ -60,15 +60,15 @@ fn log_and_manifest_survive_a_power_cut_after_a_killed_adoption() {
             sim.disk().lift_all();
             sim.run(async {
                 let log = open(sim.platform(), LogConfig::default()).await;
-                append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+                append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
                 // The durable mark advances within a second.
                 sim.platform().clock().sleep(Duration::from_secs(3)).await;
-                append_wait(&log, &batch(2, &[10]), Ack::Durable).await;
+                append_and_flush(&log, &batch(2, &[10]), Ack::Durable).await;
             });
             sim.disk().process_kill(seed);
             sim.run(async {
                 let log = open(sim.platform(), LogConfig::default()).await;
-                append_wait(&log, &batch(3, &[10]), Ack::Durable).await;
+                append_and_flush(&log, &batch(3, &[10]), Ack::Durable).await;
             });
             sim.disk().power_cut(seed);
             sim.run(async {
@@ -85,14 +85,14 @@ fn log_and_manifest_survive_a_power_cut_after_a_killed_adoption() {
 /// segment that holds the durable mark, or replaces that segment while the mark is at its start.
 /// Once the mark has moved into the restored segment, that segment must survive a power cut.
 #[test]
-fn a_restored_segment_survives_a_power_cut_once_the_mark_is_in_it() {
+fn a_restored_segment_survives_a_power_cut_once_the_durable_mark_points_into_it() {
     for (first, seed) in (0..2).flat_map(|first| (0..12).map(move |seed| (first, seed))) {
         let sim = Sim::new(seed);
         let last = sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
             let mut last = 0;
             if first > 0 {
-                last = append_wait(&log, &batch(1, &[10]), Ack::Durable).await.base_timestamp;
+                last = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await.base_timestamp;
             }
             log.close().await.unwrap();
             last
@@ -104,7 +104,7 @@ fn a_restored_segment_survives_a_power_cut_once_the_mark_is_in_it() {
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert_eq!((report.row, log.watermarks().appended()), ("whole", first + 1));
-            append_wait(&log, &batch(2, &[10]), Ack::Durable).await;
+            append_and_flush(&log, &batch(2, &[10]), Ack::Durable).await;
         });
         sim.disk().power_cut(seed);
         sim.run(async {
@@ -118,7 +118,7 @@ fn a_restored_segment_survives_a_power_cut_once_the_mark_is_in_it() {
 /// Writes and syncs a segment of one message, but does not sync its directory entry.
 async fn write_segment_without_dir_sync(sim: &Sim, first: u64, time: u64) {
     let disk = sim.platform().disk();
-    let stored = as_stored(&batch(0, &[100]), PARTITION, first, time);
+    let stored = stamp_batch_header(&batch(0, &[100]), PARTITION_ID, first, time);
     let mut block = disk.alloc(4096).unwrap();
     block.as_mut().fill(0);
     block.as_mut()[..stored.len()].copy_from_slice(&stored);

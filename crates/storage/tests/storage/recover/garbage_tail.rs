@@ -8,7 +8,7 @@ use corelog_format::BatchHeader;
 use corelog_format::checksum::xxh3;
 use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, From, LogConfig, PollError};
-use corelog_testkit::campaign_seeds;
+use corelog_testkit::sampled_or_all_seeds;
 
 /// The checksum covers the header bytes before it, the message count and the frame checksums.
 fn set_header_checksum(header: &mut [u8], frame_checksums: &[u8]) {
@@ -43,7 +43,7 @@ fn a_last_batch_with_any_wrong_length_is_a_torn_tail() {
             let at = batch_positions(&model)[2];
             assert_eq!(at, 660);
             let mut bytes = BatchHeader {
-                partition_id: u64::from(PARTITION),
+                partition_id: u64::from(PARTITION_ID),
                 base_offset: 2,
                 base_timestamp: u64::MAX / 2,
                 origin_timestamp: 1,
@@ -68,16 +68,16 @@ fn a_last_batch_with_any_wrong_length_is_a_torn_tail() {
 
 /// Returns a log of 24 durable batches. They are below the mark if `closed`, and above it
 /// otherwise.
-fn durable_log(closed: bool) -> (Sim, Model) {
+fn sim_with_durable_batches(closed: bool) -> (Sim, LogModel) {
     let sim = Sim::new(5);
     let mut rng = Rng::new(5);
     let sizes: Vec<usize> = (0..24).map(|_| rng.below(900) as usize).collect();
     let model = sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        let mut model = Model::default();
+        let mut model = LogModel::default();
         for (tag, len) in sizes.iter().enumerate() {
             let bytes = batch(tag as u64, &[*len]);
-            model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+            model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
         }
         if closed {
             log.close().await.unwrap();
@@ -111,10 +111,10 @@ fn damage_tail(sim: &Sim, end: u64, rng: &mut Rng) {
 #[test]
 fn a_log_with_random_tail_damage_opens_and_serves_no_garbage() {
     for closed in [true, false] {
-        let (sim, model) = durable_log(closed);
+        let (sim, model) = sim_with_durable_batches(closed);
         let image = sim.disk().image_of_power_cut(1);
         let end = *batch_positions(&model).last().unwrap();
-        for seed in campaign_seeds(500, 5_000) {
+        for seed in sampled_or_all_seeds(500, 5_000) {
             let mut rng = Rng::new(seed);
             let sim = Sim::from_image(seed, &image);
             damage_tail(&sim, end, &mut rng);
@@ -129,9 +129,9 @@ fn a_log_with_random_tail_damage_opens_and_serves_no_garbage() {
 
 /// Asserts that polls serve exactly the appended batches, that every gap is reported as damage, and
 /// that appends continue at the end.
-async fn check_recovered_log(log: &Log, model: &Model, closed: bool, seed: u64) {
+async fn check_recovered_log(log: &Log, model: &LogModel, closed: bool, seed: u64) {
     let end = log.watermarks().appended();
-    assert!(!closed || end >= model.end(), "seed {seed}: what was closed keeps its offsets");
+    assert!(!closed || end >= model.end_offset(), "seed {seed}: what was closed keeps its offsets");
     let mut next = 0;
     while next < end {
         match poll(log, From::Offset(next), u32::MAX, 1 << 20).await {
@@ -143,7 +143,7 @@ async fn check_recovered_log(log: &Log, model: &Model, closed: bool, seed: u64) 
                     assert_same_batch(&served, bytes, *appended);
                     next = offset + 1;
                 }
-                assert_eq!(got.next, next, "seed {seed}");
+                assert_eq!(got.next_offset, next, "seed {seed}");
             }
             Err(PollError::Corrupt { resume_offset, .. }) => {
                 assert!(closed, "seed {seed}: above the mark damage is cut");
@@ -155,7 +155,7 @@ async fn check_recovered_log(log: &Log, model: &Model, closed: bool, seed: u64) 
         }
     }
     let bytes: Bytes = batch(seed, &[10]);
-    let appended = append_wait(log, &bytes, Ack::Durable).await;
+    let appended = append_and_flush(log, &bytes, Ack::Durable).await;
     assert_eq!(appended.base_offset, end, "seed {seed}");
     let got = poll(log, From::Offset(end), 1, 1).await.unwrap();
     assert_same_batch(&got.batches()[0], &bytes, appended);

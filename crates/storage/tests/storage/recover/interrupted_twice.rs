@@ -3,7 +3,7 @@
 //! as an uninterrupted one, and they must survive a power cut.
 //!
 //! By default, each pair of steps is tested with only one pair of `Interruption` kinds, to save
-//! time. An exhaustive run (see `campaign_size`) uses all 16 pairs.
+//! time. An exhaustive run (see `sample_or_full_size`) uses all 16 pairs.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,9 +16,9 @@ use corelog_storage::canary::{self, Canary};
 use corelog_storage::{
     Ack, AdmittedBatch, From, Journal, MANIFEST_FILE, Place, Shared, SharedLimits,
 };
-use corelog_testkit::{campaign_part, campaign_size};
+use corelog_testkit::{selected_sample_index, sample_or_full_size};
 
-use super::recovery_fixtures::{StartupMode, build_directory};
+use super::recovery_fixtures::{StartupMode, build_partition_directory};
 use crate::common::*;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -42,38 +42,38 @@ struct RecoveredState {
     offset_range: (u64, u64),
     /// The hash of each checked message (the offsets below 12, and the last), or `None` if it is
     /// not served.
-    served_hashes: Vec<Option<u64>>,
-    damaged_segments: usize,
-    fork_marker_count: usize,
+    served_message_hashes: Vec<Option<u64>>,
+    damaged_segment_count: usize,
+    divergence_marker_count: usize,
     quarantine_hashes: BTreeSet<u64>,
 }
 
 struct RecoveryPlanCase {
-    image: Image,
-    startup: StartupMode,
-    place: Place,
+    disk_image: Image,
+    startup_mode: StartupMode,
+    location: Place,
 }
 
 impl RecoveryPlanCase {
     fn new(kind: &str) -> RecoveryPlanCase {
         let sim = Sim::new(1);
-        let startup = build_directory(&sim, kind);
+        let startup = build_partition_directory(&sim, kind);
         let place = match startup {
             StartupMode::Journaled => {
-                Place { dir: "/p0".into(), incarnation: 10, ..default_place() }
+                Place { dir: "/p0".into(), incarnation: 10, ..default_location() }
             }
-            _ => default_place(),
+            _ => default_location(),
         };
-        RecoveryPlanCase { image: sim.disk().image_of_power_cut(1), startup, place }
+        RecoveryPlanCase { disk_image: sim.disk().image_of_power_cut(1), startup_mode: startup, location: place }
     }
 
     async fn open(&self, sim: &Sim) -> Option<(Log, Shared<SimPlatform>)> {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-        let (place, config) = (self.place.clone(), small_segments());
-        if let StartupMode::TruncateOrReset(_) | StartupMode::ExtendWithHoles(_) = self.startup {
+        let (place, config) = (self.location.clone(), small_segment_config());
+        if let StartupMode::TruncateOrReset(_) | StartupMode::ExtendWithHoles(_) = self.startup_mode {
             shared.open_as_replicas();
         }
-        let opened = if let StartupMode::Journaled = self.startup {
+        let opened = if let StartupMode::Journaled = self.startup_mode {
             let journal = Journal::new(shared.clone(), |_| {});
             let mut recovered = journal.read(Path::new("/journal/0.journal")).await.ok()?;
             journal.restore(10, recovered.replays.remove(&10)?);
@@ -84,9 +84,9 @@ impl RecoveryPlanCase {
         Some((opened.ok()?.0, shared))
     }
 
-    async fn startup(&self, sim: &Sim) -> Option<Log> {
+    async fn run_startup(&self, sim: &Sim) -> Option<Log> {
         let (log, _) = self.open(sim).await?;
-        let plan = match &self.startup {
+        let plan = match &self.startup_mode {
             StartupMode::TruncateOrReset(cut) => Some(log.plan_cut(*cut).await.ok()?),
             StartupMode::ExtendWithHoles(offsets) => log.plan_holes(offsets.clone()).await.ok()?,
             _ => None,
@@ -98,9 +98,9 @@ impl RecoveryPlanCase {
     /// Runs one startup for each entry of `interruptions`, interrupted at the operation with the
     /// given number. Returns the resulting simulator.
     fn run_interrupted(&self, interruptions: &[(u64, Interruption)]) -> Result<Sim, String> {
-        let sim = Sim::from_image(1, &self.image);
-        match &self.startup {
-            StartupMode::HardLinked(segment) => sim.disk().hard_link(log_file(*segment)).unwrap(),
+        let sim = Sim::from_image(1, &self.disk_image);
+        match &self.startup_mode {
+            StartupMode::WithHardLinkedSegment(segment) => sim.disk().hard_link(log_file(*segment)).unwrap(),
             StartupMode::WithFault(fault) => drop(sim.disk().inject(fault.clone())),
             _ => {}
         }
@@ -112,7 +112,7 @@ impl RecoveryPlanCase {
             };
             let fault = sim.disk().inject(fault.from_nth(nth));
             sim.disk().clear_trace();
-            let log = sim.run_until_halt(1 << 24, self.startup(&sim));
+            let log = sim.run_until_halt(1 << 24, self.run_startup(&sim));
             let mut syncs = sim
                 .disk()
                 .trace()
@@ -139,10 +139,10 @@ impl RecoveryPlanCase {
 
     /// Returns the numbers of the operations that can change the disk, in the startup that follows
     /// `interruptions`.
-    fn mutating_steps(&self, interruptions: &[(u64, Interruption)]) -> Result<Vec<u64>, String> {
+    fn mutating_operation_numbers(&self, interruptions: &[(u64, Interruption)]) -> Result<Vec<u64>, String> {
         let sim = self.run_interrupted(interruptions)?;
         sim.disk().clear_trace();
-        sim.run(self.startup(&sim)).ok_or(format!("{interruptions:?}: the log does not open"))?;
+        sim.run(self.run_startup(&sim)).ok_or(format!("{interruptions:?}: the log does not open"))?;
         let steps = (1..).zip(sim.disk().trace()).filter(|(_, event)| match event.op {
             IoOp::SetLen => event.at.is_some(),
             IoOp::Open => !file_name(&event.path).ends_with("index"),
@@ -155,10 +155,10 @@ impl RecoveryPlanCase {
     /// another recovery. Unless `seed` is a multiple of three, a manifest slot is also damaged
     /// before that recovery.
     fn recovered_state(&self, sim: &Sim, seed: u64) -> Option<RecoveredState> {
-        let (log, disk, reply) = (sim.run(self.startup(sim))?, sim.disk(), Reply::default());
-        let next = as_stored(
+        let (log, disk, reply) = (sim.run(self.run_startup(sim))?, sim.disk(), AppendReply::default());
+        let next = stamp_batch_header(
             &batch(99, &[10]),
-            PARTITION,
+            PARTITION_ID,
             log.bounds().end,
             log.bounds().last_timestamp + 1_000,
         );
@@ -173,7 +173,7 @@ impl RecoveryPlanCase {
         reply.get()?.ok()?;
         disk.power_cut(seed);
         if let Some(slot) = (seed % 3).checked_sub(1) {
-            disk.flip_bit(self.place.dir.join(MANIFEST_FILE), slot * 4_096 + 20, 1).unwrap();
+            disk.flip_bit(self.location.dir.join(MANIFEST_FILE), slot * 4_096 + 20, 1).unwrap();
         }
         sim.run(async {
             let (log, shared) = self.open(sim).await?;
@@ -193,7 +193,7 @@ impl RecoveryPlanCase {
             let kept = disk
                 .files()
                 .into_iter()
-                .filter(|path| path.starts_with(self.place.dir.join("quarantine")));
+                .filter(|path| path.starts_with(self.location.dir.join("quarantine")));
             let kept = kept
                 .filter(|path| !file_name(path).ends_with("tmp"))
                 .map(|path| disk.contents(path).unwrap());
@@ -201,9 +201,9 @@ impl RecoveryPlanCase {
                 kept.filter(|bytes| !bytes.is_empty()).map(|bytes| xxh3(&bytes)).collect();
             Some(RecoveredState {
                 offset_range,
-                served_hashes,
-                damaged_segments,
-                fork_marker_count,
+                served_message_hashes: served_hashes,
+                damaged_segment_count: damaged_segments,
+                divergence_marker_count: fork_marker_count,
                 quarantine_hashes,
             })
         })
@@ -212,7 +212,7 @@ impl RecoveryPlanCase {
 
 /// Interrupts two consecutive startups at every combination of their steps. Each combination is
 /// tested with `pairs` (1, 4 or 16) of the 16 possible pairs of `Interruption`s.
-fn check_all_step_pairs(kind: &str, pairs: usize) -> Result<(), String> {
+fn check_double_interruptions(kind: &str, pairs: usize) -> Result<(), String> {
     let case = RecoveryPlanCase::new(kind);
     let expected = case
         .recovered_state(&case.run_interrupted(&[])?, 0)
@@ -227,8 +227,8 @@ fn check_all_step_pairs(kind: &str, pairs: usize) -> Result<(), String> {
             }
         }
     };
-    let part = campaign_part(16);
-    let steps = case.mutating_steps(&[])?;
+    let part = selected_sample_index(16);
+    let steps = case.mutating_operation_numbers(&[])?;
     assert!(steps.len() > 3, "{kind} changes nothing");
     for (first_index, first) in steps
         .iter()
@@ -238,7 +238,7 @@ fn check_all_step_pairs(kind: &str, pairs: usize) -> Result<(), String> {
         // Each call of `check` uses the next seed, and `seed % 3` selects the manifest slot to
         // damage. Three calls therefore cover no slot, the first and the second.
         (0..3).try_for_each(|_| check(&[first]))?;
-        for (step, nth) in case.mutating_steps(&[first])?.into_iter().enumerate() {
+        for (step, nth) in case.mutating_operation_numbers(&[first])?.into_iter().enumerate() {
             let is_chosen =
                 pairs > 1 || first_index % 4 == (first_index / 16 + step / 4 + part) % 4;
             for round in (0..pairs.div_ceil(4)).filter(|_| is_chosen) {
@@ -254,7 +254,7 @@ fn check_all_step_pairs(kind: &str, pairs: usize) -> Result<(), String> {
 
 fn assert_recovery_converges(kinds: &[&str]) {
     let failed = kinds.iter().filter_map(|kind| {
-        Some(format!("{kind}: {}\n", check_all_step_pairs(kind, campaign_size(1, 16)).err()?))
+        Some(format!("{kind}: {}\n", check_double_interruptions(kind, sample_or_full_size(1, 16)).err()?))
     });
     let failed: String = failed.collect();
     assert!(failed.is_empty(), "{failed}");
@@ -291,7 +291,7 @@ fn interrupted_recovery_converges_when_continuing_after_damage() {
 }
 
 #[test]
-fn interrupted_recovery_converges_when_completing_an_unfinished_change() {
+fn interrupted_recovery_converges_when_finishing_a_trim_or_a_segment_replacement() {
     assert_recovery_converges(&["trimmed", "swap", "swap, first missing", "cut.tmp", "unlink.tmp"]);
 }
 
@@ -319,7 +319,7 @@ fn the_convergence_check_fails_when_a_safeguard_is_disabled() {
         (Canary::LateEvidence, "flipped"),
     ] {
         canary::set(Some(safeguard));
-        assert!(check_all_step_pairs(kind, 4).is_err(), "{safeguard:?} is not caught by {kind}");
+        assert!(check_double_interruptions(kind, 4).is_err(), "{safeguard:?} is not caught by {kind}");
     }
     canary::set(None);
 }

@@ -16,7 +16,7 @@ fn run_and_cut_power(sim: &Sim, work: impl AsyncFnOnce(&Log)) -> usize {
     let damaged = sim.run(async {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
         let (log, report) =
-            Log::open(shared.clone(), default_place(), small_segments()).await.unwrap();
+            Log::open(shared.clone(), default_location(), small_segment_config()).await.unwrap();
         assert!(report.ignored.is_empty(), "{report:?}");
         sim.clock().sleep(Duration::from_secs(1)).await;
         let damaged = shared.damaged_segments();
@@ -38,7 +38,7 @@ fn damage_is_remembered_until_it_is_repaired_accepted_or_deleted() {
         write_manifest(&sim, [0, 0], 3, 4);
         sim.disk().flip_bit(log_file(0), BATCH_LEN + 900, 1).unwrap();
         let before = run_and_cut_power(&sim, async |log| match finder {
-            "scrub" => assert_eq!(scrub(log, 1 << 30).await, (1, 0)),
+            "scrub" => assert_eq!(scrub_and_count_damage(log, 1 << 30).await, (1, 0)),
             _ => assert!(poll(log, From::Offset(1), 1, 1).await.is_err()),
         });
         assert_eq!(
@@ -49,7 +49,7 @@ fn damage_is_remembered_until_it_is_repaired_accepted_or_deleted() {
         match resolution {
             "repair" => write_segment(&sim, 0..3),
             "accept" => {
-                sim.disk().put(default_place().dir.join(gap_file_name(&(1..2))), &[]).unwrap()
+                sim.disk().put(default_location().dir.join(gap_file_name(&(1..2))), &[]).unwrap()
             }
             _ => drop(run_and_cut_power(&sim, async |log| {
                 assert_eq!(log.trim(3).await.unwrap().start, 3)
@@ -66,7 +66,7 @@ fn damage_is_remembered_until_it_is_repaired_accepted_or_deleted() {
 }
 
 #[test]
-fn an_accepted_loss_survives_a_power_cut_and_timestamp_lookups_skip_it() {
+fn a_data_loss_stays_accepted_after_a_power_cut_and_lookups_skip_the_lost_batch() {
     let sim = Sim::new(1);
     write_segment(&sim, 0..5);
     write_manifest(&sim, [0, 0], 0, 5);

@@ -15,16 +15,16 @@ const PAYLOAD_SIZES: [usize; 4] = [1 << 20, 700, 600, 500];
 
 /// How the previous run ended, and whether its manifest survived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum PreviousRun {
+enum PreviousShutdown {
     Closed,
     Killed,
     ManifestLost,
 }
 
-fn simulate_previous_run(sim: &Sim, previous_run: PreviousRun, sizes: &[usize]) -> Model {
+fn simulate_previous_run(sim: &Sim, previous_run: PreviousShutdown, sizes: &[usize]) -> LogModel {
     match previous_run {
-        PreviousRun::Killed => fill_and_kill(sim, small_segments(), sizes),
-        _ => sim.run(fill_and_close(sim.platform(), small_segments(), sizes)),
+        PreviousShutdown::Killed => fill_and_kill(sim, small_segment_config(), sizes),
+        _ => sim.run(fill_and_close(sim.platform(), small_segment_config(), sizes)),
     }
 }
 
@@ -35,7 +35,7 @@ async fn served_offsets(log: &Log) -> Vec<u64> {
         match poll(log, From::Offset(next), u32::MAX, 1 << 22).await {
             Ok(got) => {
                 offsets.extend(got.batches().iter().map(|batch| batch.header().base_offset));
-                next = got.next;
+                next = got.next_offset;
             }
             Err(PollError::Corrupt { resume_offset: Some(resume), .. }) => {
                 assert!(resume > next, "stepping over goes forward");
@@ -49,32 +49,32 @@ async fn served_offsets(log: &Log) -> Vec<u64> {
 
 #[test]
 fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
-    for previous_run in [PreviousRun::Closed, PreviousRun::Killed, PreviousRun::ManifestLost] {
+    for previous_run in [PreviousShutdown::Closed, PreviousShutdown::Killed, PreviousShutdown::ManifestLost] {
         for sizes in [&PAYLOAD_SIZES[..2], &PAYLOAD_SIZES[..]] {
             let context = format!("{previous_run:?}, {} batches in it", sizes.len() - 1);
             let sim = Sim::new(1);
             let model = simulate_previous_run(&sim, previous_run, sizes);
             sim.disk().flip_bit(log_file(1), 9, 0).unwrap();
-            if previous_run == PreviousRun::ManifestLost {
-                sim.disk().delete(default_place().dir.join(MANIFEST_FILE)).unwrap();
+            if previous_run == PreviousShutdown::ManifestLost {
+                sim.disk().delete(default_location().dir.join(MANIFEST_FILE)).unwrap();
             }
             let damaged = sim.disk().contents(log_file(1)).unwrap();
             let intact = sim.disk().contents(log_file(0)).unwrap();
             // Damage above the mark is truncated, and the batches after it are quarantined. Damage
             // below the mark stays in the file, and polls skip it.
             let mut expected = vec![0];
-            if previous_run != PreviousRun::Killed {
-                expected.extend(2..model.end());
+            if previous_run != PreviousShutdown::Killed {
+                expected.extend(2..model.end_offset());
             }
-            let least = if previous_run == PreviousRun::Closed { model.end() } else { 1 };
+            let least = if previous_run == PreviousShutdown::Closed { model.end_offset() } else { 1 };
             for round in 0..3 {
                 sim.run(async {
-                    let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+                    let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
                     if round == 0 {
                         let is_expected_damage = |d: &OpenDamage| {
                             matches!(d, OpenDamage::Corrupt { segment: 1, position: 0, .. })
                         };
-                        let is_truncated = previous_run == PreviousRun::Killed;
+                        let is_truncated = previous_run == PreviousShutdown::Killed;
                         assert_eq!(
                             report.damage.iter().any(is_expected_damage),
                             !is_truncated,
@@ -83,12 +83,12 @@ fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
                         // Recovery quarantines the whole batches that it truncates. It also
                         // quarantines a file without any valid batch if the next segment needs that
                         // file's name.
-                        let moved = previous_run == PreviousRun::ManifestLost && sizes.len() == 2;
+                        let moved = previous_run == PreviousShutdown::ManifestLost && sizes.len() == 2;
                         assert_eq!(report.cut_bytes > 0, is_truncated || moved, "{context}");
                         let is_quarantined = moved || is_truncated && sizes.len() > 2;
                         assert_eq!(report.quarantined.is_empty(), !is_quarantined, "{context}");
                     }
-                    let next = append_wait(&log, &batch(90 + round, &[40]), Ack::Durable).await;
+                    let next = append_and_flush(&log, &batch(90 + round, &[40]), Ack::Durable).await;
                     assert!(next.base_offset >= least, "{context}: {}", next.base_offset);
                     assert!(expected.iter().all(|offset| *offset < next.base_offset), "{context}");
                     expected.push(next.base_offset);
@@ -110,40 +110,40 @@ fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
 
 #[test]
 fn the_newest_segment_may_be_empty_or_hold_only_zeros() {
-    for previous_run in [PreviousRun::Closed, PreviousRun::Killed, PreviousRun::ManifestLost] {
+    for previous_run in [PreviousShutdown::Closed, PreviousShutdown::Killed, PreviousShutdown::ManifestLost] {
         for zeros in [0, 1, 255, 256, 4096, 9_000, 1 << 20] {
             for sizes in [&[][..], &PAYLOAD_SIZES[..1], &PAYLOAD_SIZES[..]] {
                 let context = format!("{previous_run:?}, {zeros} zeros, {} batches", sizes.len());
                 let sim = Sim::new(2);
                 let mut model = simulate_previous_run(&sim, previous_run, sizes);
-                sim.disk().put(log_file(model.end()), &vec![0; zeros]).unwrap();
-                if previous_run == PreviousRun::ManifestLost {
-                    sim.disk().delete(default_place().dir.join(MANIFEST_FILE)).unwrap();
+                sim.disk().put(log_file(model.end_offset()), &vec![0; zeros]).unwrap();
+                if previous_run == PreviousShutdown::ManifestLost {
+                    sim.disk().delete(default_location().dir.join(MANIFEST_FILE)).unwrap();
                 }
                 for round in 0..3 {
                     sim.run(async {
-                        let opened = try_open(sim.platform(), small_segments()).await;
+                        let opened = try_open(sim.platform(), small_segment_config()).await;
                         let (log, report) = opened.unwrap();
                         // Without a manifest, recovery may infer from the name of the later file
                         // that batches are missing, and report damage.
-                        let gap = previous_run == PreviousRun::ManifestLost
+                        let gap = previous_run == PreviousShutdown::ManifestLost
                             && round == 0
                             && sizes.len() == 4;
                         assert!(gap || report.damage.is_empty(), "{context}: {:?}", report.damage);
-                        assert_eq!(log.watermarks().appended(), model.end(), "{context}");
+                        assert_eq!(log.watermarks().appended(), model.end_offset(), "{context}");
                         for poll_from in
-                            [From::Last(1), From::Offset(model.end().saturating_sub(1))]
+                            [From::Last(1), From::Offset(model.end_offset().saturating_sub(1))]
                         {
                             let got = poll(&log, poll_from, 9, 1).await.unwrap();
-                            assert_eq!(got.messages, u32::from(model.end() > 0), "{context}");
+                            assert_eq!(got.message_count, u32::from(model.end_offset() > 0), "{context}");
                         }
                         assert_eq!(
-                            poll(&log, From::Offset(model.end()), 9, 1).await.unwrap().messages,
+                            poll(&log, From::Offset(model.end_offset()), 9, 1).await.unwrap().message_count,
                             0
                         );
                         let bytes = batch(90 + round, &[40]);
-                        model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
-                        model.check_all(&log, &mut Rng::new(round)).await;
+                        model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+                        model.assert_matches(&log, &mut Rng::new(round)).await;
                     });
                     sim.disk().process_kill(round);
                 }
@@ -156,7 +156,7 @@ fn the_newest_segment_may_be_empty_or_hold_only_zeros() {
 fn a_crash_at_any_step_of_creating_a_segment_is_recovered() {
     let every = [(false, false), (false, true), (true, false), (true, true)];
     for (enforce_fsync, preallocate_segments) in every {
-        let config = LogConfig { enforce_fsync, preallocate_segments, ..small_segments() };
+        let config = LogConfig { enforce_fsync, preallocate_segments, ..small_segment_config() };
         let (mut stored, mut lost) = (0, 0);
         for step in 1.. {
             let mut completed = 0;
@@ -164,18 +164,18 @@ fn a_crash_at_any_step_of_creating_a_segment_is_recovered() {
             {
                 let context = format!("{config:?} step {step} power {is_power_cut}");
                 let sim = Sim::new(seed);
-                let model = RefCell::new(Model::default());
+                let model = RefCell::new(LogModel::default());
                 let log = sim.run(async {
                     let log = open(sim.platform(), config.clone()).await;
                     let bytes = batch(0, &[PAYLOAD_SIZES[0]]);
-                    let appended = append_wait(&log, &bytes, Ack::Durable).await;
+                    let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
                     model.borrow_mut().push(bytes, appended);
                     log
                 });
                 let halt = sim.disk().inject(Fault::halt().from_nth(step));
                 let next = batch(1, &[PAYLOAD_SIZES[1]]);
                 let done = sim.run_until_halt(u64::MAX >> 1, async {
-                    let appended = append_wait(&log, &next, Ack::Durable).await;
+                    let appended = append_and_flush(&log, &next, Ack::Durable).await;
                     model.borrow_mut().push(next.clone(), appended);
                     log.close().await.unwrap();
                 });
@@ -191,15 +191,15 @@ fn a_crash_at_any_step_of_creating_a_segment_is_recovered() {
                         let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
                         assert_eq!(report.damage, [], "{context}");
                         let end = log.watermarks().appended();
-                        assert!((model.end()..=2 + round).contains(&end), "{context}: end {end}");
+                        assert!((model.end_offset()..=2 + round).contains(&end), "{context}: end {end}");
                         if round == 0 {
                             lost += u32::from(end == 1);
                             stored += u32::from(end == 2);
                         }
-                        model.add_unacknowledged(&log).await;
+                        model.add_unacknowledged_batches(&log).await;
                         let bytes = batch(90 + round, &[40]);
-                        model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
-                        model.check_all(&log, &mut Rng::new(round)).await;
+                        model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+                        model.assert_matches(&log, &mut Rng::new(round)).await;
                     });
                     sim.disk().power_cut(seed);
                 }
@@ -235,10 +235,10 @@ fn a_failed_segment_creation_does_not_block_later_appends() {
 fn check_failed_segment_creation(context: &str, is_refusal: bool, inject_fault: impl Fn(&Sim)) {
     let sim = Sim::new(3);
     let mut model = sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        let mut model = Model::default();
+        let log = open(sim.platform(), small_segment_config()).await;
+        let mut model = LogModel::default();
         let bytes = batch(0, &[PAYLOAD_SIZES[0]]);
-        model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+        model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
         // Wait until the mark is stored, because that also needs a file descriptor.
         sim.clock().sleep(Duration::from_secs(3)).await;
         inject_fault(&sim);
@@ -253,7 +253,7 @@ fn check_failed_segment_creation(context: &str, is_refusal: bool, inject_fault: 
         sim.disk().set_open_files_max(usize::MAX);
         if log.fault().is_none() {
             let bytes = batch(1, &[10]);
-            let appended = append_wait(&log, &bytes, Ack::Durable).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             assert_eq!(appended.base_offset, 1, "{context}: no offset was used");
             model.push(bytes, appended);
         }
@@ -261,10 +261,10 @@ fn check_failed_segment_creation(context: &str, is_refusal: bool, inject_fault: 
     });
     sim.disk().process_kill(3);
     sim.run(async {
-        let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+        let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(report.damage, [], "{context}");
         let bytes = batch(2, &[10]);
-        model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
-        model.check_all(&log, &mut Rng::new(3)).await;
+        model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+        model.assert_matches(&log, &mut Rng::new(3)).await;
     });
 }

@@ -10,7 +10,7 @@ use corelog_storage::{Ack, From, LogConfig, OpenDamage, OpenError, SharedLimits}
 
 /// Returns a batch stamped with an offset and a timestamp, as a server stores it.
 fn stored_batch(offset: u64, time: u64, tag: u64) -> Bytes {
-    as_stored(&batch(tag, &[100]), PARTITION, offset, time)
+    stamp_batch_header(&batch(tag, &[100]), PARTITION_ID, offset, time)
 }
 
 #[test]
@@ -27,10 +27,10 @@ fn a_wrong_index_entry_at_the_end_does_not_change_the_end_offset() {
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert_eq!(report.damage, []);
-            assert_eq!(log.watermarks().appended(), model.end(), "the index said {wrong_offset}");
+            assert_eq!(log.watermarks().appended(), model.end_offset(), "the index said {wrong_offset}");
             let bytes = batch(77, &[10]);
-            model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
-            model.check_all(&log, &mut Rng::new(wrong_offset)).await;
+            model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
+            model.assert_matches(&log, &mut Rng::new(wrong_offset)).await;
         });
     }
 }
@@ -41,14 +41,14 @@ fn an_index_entry_for_a_lost_batch_does_not_break_timestamp_lookups() {
     let sim = Sim::new(4);
     let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
     let position = sim.disk().contents(log_file(0)).unwrap().len() as u64;
-    let entry = IndexEntry { base_offset: model.end(), base_timestamp: u64::MAX, position };
+    let entry = IndexEntry { base_offset: model.end_offset(), base_timestamp: u64::MAX, position };
     let mut index = sim.disk().contents(index_file(0)).unwrap();
     index.extend(entry.encode());
     sim.disk().put(index_file(0), &index).unwrap();
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         let time = model.batches[4].1.base_timestamp;
-        assert_eq!(poll(&log, From::Timestamp(time), 1, 1).await.unwrap().next, 5);
+        assert_eq!(poll(&log, From::Timestamp(time), 1, 1).await.unwrap().next_offset, 5);
     });
 }
 
@@ -57,9 +57,9 @@ fn timestamps_keep_increasing_after_an_empty_last_segment() {
     let sim = Sim::new(5);
     sim.run(async {
         // The disk is full, so the segment that the roll creates stays empty.
-        let log = open(sim.platform(), small_segments()).await;
-        let first = append_wait(&log, &batch(1, &[100]), Ack::Written).await;
-        let last = append_wait(&log, &batch(2, &[1 << 20]), Ack::Written).await;
+        let log = open(sim.platform(), small_segment_config()).await;
+        let first = append_and_flush(&log, &batch(1, &[100]), Ack::Written).await;
+        let last = append_and_flush(&log, &batch(2, &[1 << 20]), Ack::Written).await;
         sim.disk().set_capacity(sim.disk().used() + 8192);
         let refused = append(&log, &batch(3, &[100_000]), Ack::Appended);
         log.flush(Ack::Written).await.unwrap();
@@ -69,18 +69,18 @@ fn timestamps_keep_increasing_after_an_empty_last_segment() {
         sim.disk().set_capacity(u64::MAX);
         // Open twice, because the first open must preserve the last timestamp for the second.
         for _ in 0..2 {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             for appended in [first, last] {
                 let time = From::Timestamp(appended.base_timestamp);
                 let got = poll(&log, time, 1, 1).await.unwrap();
-                assert_eq!(got.next, appended.base_offset + 1, "found by its time");
+                assert_eq!(got.next_offset, appended.base_offset + 1, "found by its time");
             }
             log.close().await.unwrap();
         }
         // Set the clock back by a year, and reopen without any in-memory state.
         sim.clock().step(-31_536_000_000_000);
-        let log = open(sim.platform(), small_segments()).await;
-        let appended = append_wait(&log, &batch(4, &[10]), Ack::Written).await;
+        let log = open(sim.platform(), small_segment_config()).await;
+        let appended = append_and_flush(&log, &batch(4, &[10]), Ack::Written).await;
         assert!(appended.base_timestamp > last.base_timestamp, "time never goes back");
     });
 }
@@ -94,13 +94,13 @@ fn timestamps_keep_increasing_after_damage_in_the_last_segment() {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert!(matches!(report.damage[..], [OpenDamage::Corrupt { position: 0, .. }]));
         sim.clock().step(-31_536_000_000_000);
-        let appended = append_wait(&log, &batch(4, &[10]), Ack::Written).await;
+        let appended = append_and_flush(&log, &batch(4, &[10]), Ack::Written).await;
         assert!(appended.base_timestamp > model.batches[9].1.base_timestamp);
     });
 }
 
 #[test]
-fn a_foreign_log_with_a_damaged_length_in_its_middle_is_not_truncated() {
+fn an_imported_log_with_a_damaged_batch_length_in_its_middle_is_not_truncated() {
     // Without a mark, only an incomplete last batch may be truncated. A length that points beyond
     // the end of the file resembles such a batch, but here whole batches follow it.
     let batches: Vec<Bytes> = (0..5).map(|i| stored_batch(i, 5_000 + i, i)).collect();
@@ -113,7 +113,7 @@ fn a_foreign_log_with_a_damaged_length_in_its_middle_is_not_truncated() {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert!(matches!(report.damage[..], [OpenDamage::Corrupt { segment: 0, .. }]));
         assert_eq!((report.cut_bytes, report.quarantined.len()), (0, 0));
-        let appended = append_wait(&log, &batch(9, &[5]), Ack::Durable).await;
+        let appended = append_and_flush(&log, &batch(9, &[5]), Ack::Durable).await;
         assert_eq!(appended.base_offset, 5, "behind everything that verifies");
     });
     assert_eq!(sim.disk().contents(log_file(0)).unwrap().len(), bytes.len());
@@ -152,9 +152,9 @@ fn batches_forged_inside_a_payload_are_not_served_and_do_not_block_appends() {
         let sim = Sim::new(9);
         let outer = sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
-            append_wait(&log, &batch(1, &[10]), Ack::Written).await;
+            append_and_flush(&log, &batch(1, &[10]), Ack::Written).await;
             let outer = batch_with_payload(&stored_batch(offset, time, 7).repeat(3));
-            append_wait(&log, &outer, Ack::Written).await;
+            append_and_flush(&log, &outer, Ack::Written).await;
             log.close().await.unwrap();
             outer
         });
@@ -166,9 +166,9 @@ fn batches_forged_inside_a_payload_are_not_served_and_do_not_block_appends() {
             let end = log.watermarks().appended();
             assert!((2..=3).contains(&end), "the end moves by no more than the bytes could hold");
             let bytes = batch(8, &[10]);
-            let appended = append_wait(&log, &bytes, Ack::Durable).await;
+            let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             assert_eq!(appended.base_offset, end);
-            assert_eq!(poll(&log, From::First, 100, 1 << 20).await.unwrap().next, 1);
+            assert_eq!(poll(&log, From::First, 100, 1 << 20).await.unwrap().next_offset, 1);
             assert!(poll(&log, From::Offset(1), 100, 1 << 20).await.is_err());
             let got = poll(&log, From::Offset(end), 100, 1 << 20).await.unwrap();
             assert_same_batch(&got.batches()[0], &bytes, appended);
@@ -196,13 +196,13 @@ fn an_index_that_could_not_be_read_once_is_read_the_next_time() {
     let sim = Sim::new(11);
     let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
     sim.run(async {
-        fill_and_close(sim.platform(), small_segments(), &[5_000; 300]).await;
-        let opened = open_with_limits(sim.platform(), small_segments(), limits).await;
+        fill_and_close(sim.platform(), small_segment_config(), &[5_000; 300]).await;
+        let opened = open_with_limits(sim.platform(), small_segment_config(), limits).await;
         let (log, _) = opened.unwrap();
         let cost = async |offset: u64| {
             let before = log.stats().disk_read_bytes;
             let got = poll(&log, From::Offset(offset), 1, 1).await.unwrap();
-            assert_eq!(got.next, offset + 1);
+            assert_eq!(got.next_offset, offset + 1);
             log.stats().disk_read_bytes - before
         };
         sim.disk().inject(Fault::fail(errno::EACCES).of(IoOp::Open).on(".index"));
@@ -220,7 +220,7 @@ fn blank_segment_files_are_skipped_and_removed() {
         // lost, so all batches stay above the mark.
         let fault = Fault::lose_write().on("manifest").from_nth(2).for_ever();
         let fault = sim.disk().inject(fault);
-        let model = fill_and_kill(&sim, small_segments(), &[500_000, 500_000, 100_000, 10, 20]);
+        let model = fill_and_kill(&sim, small_segment_config(), &[500_000, 500_000, 100_000, 10, 20]);
         sim.disk().lift(fault);
         assert_eq!(segment_offsets(&sim), [0, 3]);
         for blank in [1, 2, 4, 7] {
@@ -228,10 +228,10 @@ fn blank_segment_files_are_skipped_and_removed() {
             sim.disk().put(index_file(blank), &[1; 24]).unwrap();
         }
         sim.run(async {
-            let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+            let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
             assert_eq!((report.row, report.blank_removed), ("whole", 4));
             assert_eq!((report.cut_bytes, report.quarantined.len()), (0, 0));
-            model.check_all(&log, &mut Rng::new(1)).await;
+            model.assert_matches(&log, &mut Rng::new(1)).await;
             assert_eq!(log.watermarks().appended(), 5);
         });
         assert_eq!(segment_offsets(&sim), [0, 3]);
@@ -250,7 +250,7 @@ fn removal_of_a_stray_segment_is_durable_even_if_the_mark_is_unchanged() {
             let left = sim.disk().image_of_power_cut(seed).files();
             assert!(!left.contains(&log_file(9)), "seed {seed}: {left:?}");
             let quarantined =
-                left.iter().filter(|path| path.starts_with(default_place().dir.join("quarantine")));
+                left.iter().filter(|path| path.starts_with(default_location().dir.join("quarantine")));
             // The quarantine holds two files: the stray segment, and the `.altered` record that
             // reports a change which no crash explains.
             assert_eq!(quarantined.count(), 2 * usize::from(!stray.is_empty()), "seed {seed}");

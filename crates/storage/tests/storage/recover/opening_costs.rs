@@ -8,7 +8,7 @@ use corelog_io::IoOp;
 use corelog_io::sim::Sim;
 use corelog_storage::{Ack, From, LogConfig};
 
-const OPS: [IoOp; 13] = [
+const COUNTED_IO_OPS: [IoOp; 13] = [
     IoOp::Open,
     IoOp::Lock,
     IoOp::Read,
@@ -24,10 +24,10 @@ const OPS: [IoOp; 13] = [
     IoOp::Remove,
 ];
 
-/// Opens the log. Returns the number of disk operations of each kind in `OPS`, and the number of
+/// Opens the log. Returns the number of disk operations of each kind in `COUNTED_IO_OPS`, and the number of
 /// bytes read.
-fn cost_of_opening(sim: &Sim, config: &LogConfig) -> ([u64; 13], u64) {
-    let now = || (OPS.map(|op| sim.disk().count(op)), sim.disk().bytes(IoOp::Read));
+fn measure_open_io(sim: &Sim, config: &LogConfig) -> ([u64; 13], u64) {
+    let now = || (COUNTED_IO_OPS.map(|op| sim.disk().count(op)), sim.disk().bytes(IoOp::Read));
     let before = now();
     let log = sim.run(open(sim.platform(), config.clone()));
     let after = now();
@@ -37,7 +37,7 @@ fn cost_of_opening(sim: &Sim, config: &LogConfig) -> ([u64; 13], u64) {
 }
 
 fn stored_batch(offset: u64) -> Bytes {
-    as_stored(&batch(offset, &[100]), PARTITION, offset, 5_000 + offset)
+    stamp_batch_header(&batch(offset, &[100]), PARTITION_ID, offset, 5_000 + offset)
 }
 
 /// Returns a simulator with a closed log of `count` segments. Each has one batch, except that the
@@ -50,7 +50,7 @@ fn sim_with_segments(count: u64) -> Sim {
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         assert_eq!(log.watermarks().appended(), count);
-        append_wait(&log, &batch(1, &[1_000]), Ack::Durable).await;
+        append_and_flush(&log, &batch(1, &[1_000]), Ack::Durable).await;
         log.close().await.unwrap();
         assert_eq!(log.stats().segments as u64, count);
     });
@@ -61,15 +61,15 @@ fn sim_with_segments(count: u64) -> Sim {
 fn the_cost_of_opening_does_not_depend_on_the_number_of_segments() {
     let costs = [1, 10, 100, 1_000].map(|count| {
         let sim = sim_with_segments(count);
-        let closed = cost_of_opening(&sim, &LogConfig::default());
+        let closed = measure_open_io(&sim, &LogConfig::default());
         // Also measure after a kill, which leaves batches above the mark.
         sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
-            append_wait(&log, &batch(1, &[1_000]), Ack::Written).await;
-            append_wait(&log, &batch(2, &[1_000]), Ack::Written).await;
+            append_and_flush(&log, &batch(1, &[1_000]), Ack::Written).await;
+            append_and_flush(&log, &batch(2, &[1_000]), Ack::Written).await;
         });
         sim.disk().process_kill(1);
-        (closed, cost_of_opening(&sim, &LogConfig::default()))
+        (closed, measure_open_io(&sim, &LogConfig::default()))
     });
     assert_eq!(costs[0], costs[1]);
     assert_eq!(costs[0], costs[2]);
@@ -79,8 +79,8 @@ fn the_cost_of_opening_does_not_depend_on_the_number_of_segments() {
 #[test]
 fn opening_a_cleanly_closed_log_writes_nothing() {
     let sim = sim_with_segments(3);
-    let (ops, _) = cost_of_opening(&sim, &LogConfig::default());
-    for (op, count) in OPS.into_iter().zip(ops) {
+    let (ops, _) = measure_open_io(&sim, &LogConfig::default());
+    for (op, count) in COUNTED_IO_OPS.into_iter().zip(ops) {
         let changes =
             !matches!(op, IoOp::Open | IoOp::Read | IoOp::SetLen | IoOp::Close | IoOp::List);
         assert!(!changes || count == 0, "{op:?}: {count}");
@@ -94,11 +94,11 @@ fn opening_after_a_kill_syncs_the_log_and_stores_the_mark() {
     let sim = sim_with_segments(3);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        append_wait(&log, &batch(1, &[1_000]), Ack::Written).await;
+        append_and_flush(&log, &batch(1, &[1_000]), Ack::Written).await;
     });
     sim.disk().process_kill(1);
-    let (ops, _) = cost_of_opening(&sim, &LogConfig::default());
-    let count = |op| ops[OPS.iter().position(|known| *known == op).unwrap()];
+    let (ops, _) = measure_open_io(&sim, &LogConfig::default());
+    let count = |op| ops[COUNTED_IO_OPS.iter().position(|known| *known == op).unwrap()];
     // One write for the log's blocks, and one for the manifest slot.
     assert_eq!((count(IoOp::Write), count(IoOp::Sync), count(IoOp::SyncDir)), (2, 1, 0), "{ops:?}");
 }
@@ -108,7 +108,7 @@ fn an_entirely_wrong_index_costs_only_a_few_extra_reads() {
     let config = LogConfig { index_step: 4096, ..LogConfig::default() };
     let sim = Sim::new(2);
     let model = sim.run(fill_and_close(sim.platform(), config.clone(), &[3_900; 1_000]));
-    let (intact_index_ops, _) = cost_of_opening(&sim, &config);
+    let (intact_index_ops, _) = measure_open_io(&sim, &config);
     let bytes = sim.disk().contents(index_file(0)).unwrap();
     assert!(bytes.len() > 24 * 900);
     for (i, raw) in bytes.chunks_exact(24).enumerate().skip(1) {
@@ -116,13 +116,13 @@ fn an_entirely_wrong_index_costs_only_a_few_extra_reads() {
         let entry = IndexEntry { position: entry.position + 1, ..entry };
         sim.disk().overwrite(index_file(0), i as u64 * 24, &entry.encode()).unwrap();
     }
-    let (wrong_index_ops, read) = cost_of_opening(&sim, &config);
+    let (wrong_index_ops, read) = measure_open_io(&sim, &config);
     let reads = wrong_index_ops[2] - intact_index_ops[2];
     assert!((5..25).contains(&reads), "{reads} reads of {} entries", bytes.len() / 24);
     assert!(read < 16 << 20, "{read} bytes read of 4 MiB");
     sim.run(async {
         let log = open(sim.platform(), config.clone()).await;
-        assert_eq!(log.watermarks().appended(), model.end());
+        assert_eq!(log.watermarks().appended(), model.end_offset());
         // The recovery scan has rebuilt the index.
         let before = log.stats().disk_read_bytes;
         poll(&log, From::Offset(500), 1, 1).await.unwrap();

@@ -9,7 +9,7 @@ use corelog_storage::{Ack, From, LogConfig, OpenDamage, PollError};
 
 /// Writes offsets 0..4 to one segment and kills the process, so that all are above the durable
 /// mark. Returns the simulator, the model, and the positions of the batch boundaries.
-fn fill_log_and_kill_process() -> (Sim, Model, [u64; 5]) {
+fn fill_log_and_kill_process() -> (Sim, LogModel, [u64; 5]) {
     let sim = Sim::new(1);
     let model = fill_and_kill(&sim, LogConfig::default(), &[5_000, 5_000, 9_000, 300]);
     let mut at = 0;
@@ -38,9 +38,9 @@ fn a_transient_read_error_during_recovery_loses_no_offset() {
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert_eq!(report.damage, [OpenDamage::Unreadable { segment: 0, position: 0 }]);
-        assert_eq!(log.watermarks().appended(), model.end());
+        assert_eq!(log.watermarks().appended(), model.end_offset());
         let got = poll(&log, From::First, 9, 1 << 20).await.unwrap();
-        assert_eq!(got.next, model.end());
+        assert_eq!(got.next_offset, model.end_offset());
         log.close().await.unwrap();
     });
 }
@@ -80,10 +80,10 @@ fn unreadable_batches_are_served_once_the_read_error_clears() {
             };
             assert_eq!(error.source.raw_os_error(), Some(code));
             assert!(resume_offset.is_some_and(|resume| resume > 2), "{resume_offset:?}");
-            assert_eq!(poll(&log, From::First, 9, 1 << 20).await.unwrap().messages, 2);
+            assert_eq!(poll(&log, From::First, 9, 1 << 20).await.unwrap().message_count, 2);
             let end = log.watermarks().appended();
             assert!(end > 4, "no batch in those bytes can have had this offset: {end}");
-            append_wait(&log, &batch(9, &[10]), Ack::Durable).await;
+            append_and_flush(&log, &batch(9, &[10]), Ack::Durable).await;
             log.close().await.unwrap();
             end
         });
@@ -91,7 +91,7 @@ fn unreadable_batches_are_served_once_the_read_error_clears() {
         sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
             let got = poll(&log, From::First, 9, 1 << 20).await.unwrap();
-            assert_eq!(got.next, 4, "every byte is still there");
+            assert_eq!(got.next_offset, 4, "every byte is still there");
             let got = poll(&log, From::Offset(end), 9, 1 << 20).await.unwrap();
             assert_eq!(got.batches()[0].first_offset(), end);
             model.batches.truncate(4);
@@ -123,7 +123,7 @@ fn a_torn_tail_before_a_bad_sector_is_not_truncated() {
             panic!("{:?}", report.damage)
         };
         assert_eq!((position, at), (starts[1], starts[2].next_multiple_of(4096)));
-        assert!(log.watermarks().appended() >= model.end());
+        assert!(log.watermarks().appended() >= model.end_offset());
         log.close().await.unwrap();
     });
     sim.disk().lift(fault);
@@ -143,24 +143,24 @@ fn a_bad_sector_below_the_mark_does_not_change_the_end_offset() {
     sim.run(async {
         let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
         assert!(matches!(report.damage[..], [OpenDamage::Unreadable { segment: 0, .. }]));
-        assert_eq!(log.watermarks().appended(), model.end(), "the mark knows the next offset");
+        assert_eq!(log.watermarks().appended(), model.end_offset(), "the mark knows the next offset");
         log.close().await.unwrap();
     });
     sim.disk().lift(fault);
     sim.run(async {
         let log = open(sim.platform(), config).await;
-        model.check_all(&log, &mut Rng::new(1)).await;
+        model.assert_matches(&log, &mut Rng::new(1)).await;
     });
 }
 
 #[test]
 fn without_space_for_the_quarantine_the_log_opens_read_only_and_loses_nothing() {
     let case = recovery_case("torn tail");
-    let sim = case.sim(3);
+    let sim = case.build_sim(3);
     let before = sim.disk().contents(log_file(1)).unwrap();
     sim.disk().set_capacity(sim.disk().used());
     sim.run(async {
-        let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+        let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert!(report.read_only && report.row == "torn tail");
         assert!(log.fault().unwrap().error.is_full());
         check_read_only(&case, &log, "full").await;
@@ -192,13 +192,13 @@ fn a_failure_to_store_the_mark_blocks_neither_opening_nor_appends() {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert_eq!(report.damage, []);
             let bytes = batch(9, &[10]);
-            model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+            model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
         });
         sim.disk().power_cut(1);
         sim.disk().lift(fault);
         sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
-            model.check_all(&log, &mut Rng::new(1)).await;
+            model.assert_matches(&log, &mut Rng::new(1)).await;
         });
     }
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::common::recovery_cases::{check_read_only, recovery_case, row_names};
+use crate::common::recovery_cases::{check_read_only, recovery_case, recovery_table_row_names};
 use crate::common::*;
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform};
@@ -15,13 +15,13 @@ type OpenOutcome = Option<Result<(Log, OpenReport), OpenError>>;
 /// Opens the partition with `fault` injected. Also returns whether the fault was triggered.
 fn open_with_fault(sim: &Sim, fault: Fault) -> (bool, OpenOutcome) {
     let fault = sim.disk().inject(fault);
-    let opened = sim.run_until_halt(1_000_000, try_open(sim.platform(), small_segments()));
+    let opened = sim.run_until_halt(1_000_000, try_open(sim.platform(), small_segment_config()));
     (sim.disk().hits(fault) > 0, opened)
 }
 
 #[test]
 fn recovery_interrupted_at_any_step_reaches_the_same_result() {
-    for row in row_names() {
+    for row in recovery_table_row_names() {
         let case = recovery_case(row);
         let mut steps = 0;
         for nth in 1.. {
@@ -29,7 +29,7 @@ fn recovery_interrupted_at_any_step_reaches_the_same_result() {
             for (is_power_cut, seed) in [(false, nth), (true, nth + 1_000)] {
                 let context =
                     format!("{row}, cut off at operation {nth}, power {is_power_cut}, seed {seed}");
-                let sim = case.sim(seed);
+                let sim = case.build_sim(seed);
                 // Interrupt the second attempt as well.
                 for at in [nth, 1 + seed % (steps + 1)] {
                     let (hit, opened) = open_with_fault(&sim, Fault::halt().from_nth(at));
@@ -58,12 +58,12 @@ fn recovery_that_fails_at_any_step_loses_nothing_and_succeeds_on_retry() {
         errno::EMFILE => op == IoOp::Open,
         _ => !matches!(op, IoOp::Read | IoOp::Sync | IoOp::SyncDir),
     };
-    for row in row_names() {
+    for row in recovery_table_row_names() {
         let case = recovery_case(row);
         for code in [errno::ENOSPC, errno::EMFILE] {
             for nth in 1.. {
                 let context = format!("{row}, error {code} at operation {nth}");
-                let sim = case.sim(nth);
+                let sim = case.build_sim(nth);
                 // A run without faults and with the same seed shows which operation is the nth.
                 let (_, opened) = open_with_fault(&sim, Fault::fail(0).on("nowhere"));
                 drop(opened);
@@ -71,7 +71,7 @@ fn recovery_that_fails_at_any_step_loses_nothing_and_succeeds_on_retry() {
                 if !can_fail_with(event.op, code) {
                     continue;
                 }
-                let sim = case.sim(nth);
+                let sim = case.build_sim(nth);
                 let (was_triggered, opened) =
                     open_with_fault(&sim, Fault::fail(code).from_nth(nth));
                 assert!(was_triggered, "{context}");
@@ -104,10 +104,10 @@ fn a_quarantined_segment_does_not_reappear_after_the_log_grows_past_it() {
         for seed in 0..6 {
             let context = format!("killed at {nth}, power cut {seed}");
             let sim = Sim::new(seed);
-            let mut model = sim.run(fill_and_close(sim.platform(), small_segments(), &[10, 10]));
+            let mut model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[10, 10]));
             let time = model.batches[1].1.base_timestamp;
             sim.disk()
-                .put(log_file(9), &as_stored(&batch(77, &[150]), PARTITION, 9, time))
+                .put(log_file(9), &stamp_batch_header(&batch(77, &[150]), PARTITION_ID, 9, time))
                 .unwrap();
             let (hit, opened) = open_with_fault(&sim, Fault::halt().from_nth(nth));
             was_triggered = hit;
@@ -115,22 +115,22 @@ fn a_quarantined_segment_does_not_reappear_after_the_log_grows_past_it() {
             sim.disk().process_kill(seed);
             sim.disk().lift_all();
             sim.run(async {
-                let log = open(sim.platform(), small_segments()).await;
+                let log = open(sim.platform(), small_segment_config()).await;
                 for tag in 0..24 {
                     let bytes = batch(tag, &[60_000]);
-                    model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+                    model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
                 }
                 // The durable mark advances within a second.
                 sim.platform().clock().sleep(Duration::from_secs(3)).await;
                 let bytes = batch(24, &[10]);
-                model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+                model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
             });
             sim.disk().power_cut(seed);
             sim.run(async {
-                let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+                let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
                 assert_eq!((&report.damage[..], &report.altered), (&[][..], &None), "{context}");
-                assert_eq!(log.watermarks().durable(), model.end(), "{context}");
-                model.check_all(&log, &mut Rng::new(seed)).await;
+                assert_eq!(log.watermarks().durable(), model.end_offset(), "{context}");
+                model.assert_matches(&log, &mut Rng::new(seed)).await;
             });
         }
     }

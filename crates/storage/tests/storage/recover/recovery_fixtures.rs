@@ -9,16 +9,16 @@ use corelog_io::sim::{Fault, Sim, errno};
 use corelog_storage::{Cut, MANIFEST_FILE};
 
 use crate::common::*;
-use crate::journal::bypassed_batches::kill_and_damage;
+use crate::journal::bypassed_batches::append_kill_and_corrupt;
 
 pub(super) const BATCH_LEN: u64 = 2_304;
 
 /// The extra setup or action of a test startup, besides opening the log.
 #[derive(Clone)]
 pub(super) enum StartupMode {
-    Plain,
+    OpenOnly,
     /// The segment with this first offset is hard-linked.
-    HardLinked(u64),
+    WithHardLinkedSegment(u64),
     /// This fault stays active in every startup.
     WithFault(Fault),
     Journaled,
@@ -28,14 +28,14 @@ pub(super) enum StartupMode {
 
 /// Writes a segment with one batch per offset.
 pub(super) fn write_segment(sim: &Sim, offsets: Range<u64>) {
-    let stored = |at| as_stored(&batch(at, &[2_000]), PARTITION, at, 100 + at);
+    let stored = |at| stamp_batch_header(&batch(at, &[2_000]), PARTITION_ID, at, 100 + at);
     sim.disk()
         .put(log_file(offsets.start), &offsets.flat_map(stored).collect::<Vec<u8>>())
         .unwrap();
 }
 
 fn write_file(sim: &Sim, name: &str, bytes: &[u8]) {
-    sim.disk().put(default_place().dir.join(name), bytes).unwrap();
+    sim.disk().put(default_location().dir.join(name), bytes).unwrap();
 }
 
 /// Writes a manifest. `starts` has the log's start offset for each of the two slots. The durable
@@ -83,14 +83,14 @@ fn write_bucket_manifest_copy(sim: &Sim, start: u64, segments: &[(u64, u64)]) {
 /// Builds the partition directory for the scenario named `kind`. Most names are comma-separated
 /// lists of changes, which are applied to a closed log whose two segments hold offsets 0..2 and
 /// 2..6.
-pub(super) fn build_directory(sim: &Sim, kind: &str) -> StartupMode {
+pub(super) fn build_partition_directory(sim: &Sim, kind: &str) -> StartupMode {
     let disk = sim.disk();
     let journaled = |sizes: &[usize], damaged: &[usize]| {
-        kill_and_damage(sim, sizes, damaged);
+        append_kill_and_corrupt(sim, sizes, damaged);
         StartupMode::Journaled
     };
     match kind {
-        "create" => return StartupMode::Plain,
+        "create" => return StartupMode::OpenOnly,
         "restore" => return journaled(&[300, 70_000, 300], &[0]),
         "proven" => return journaled(&[70_000, 70_000, 300], &[0]),
         "replay after a gap" => return journaled(&[70_000, 300, 70_000], &[0, 2]),
@@ -99,7 +99,7 @@ pub(super) fn build_directory(sim: &Sim, kind: &str) -> StartupMode {
     write_segment(sim, 0..2);
     write_segment(sim, 2..6);
     write_manifest(sim, [0, 0], 2, 6);
-    let mut startup = StartupMode::Plain;
+    let mut startup = StartupMode::OpenOnly;
     for change in kind.split(", ") {
         match change {
             "unmarked" => write_manifest(sim, [0, 0], 0, 1),
@@ -110,7 +110,7 @@ pub(super) fn build_directory(sim: &Sim, kind: &str) -> StartupMode {
             "stray" => write_segment(sim, 9..10),
             "missing" => disk.delete(log_file(2)).unwrap(),
             "never created" => write_manifest(sim, [0, 0], 6, 6),
-            "foreign" => disk.delete(default_place().dir.join(MANIFEST_FILE)).unwrap(),
+            "foreign" => disk.delete(default_location().dir.join(MANIFEST_FILE)).unwrap(),
             "manifest lost" => write_file(sim, MANIFEST_FILE, &[1; 2 * SLOT_LEN]),
             "trimmed" => write_manifest(sim, [0, 2], 2, 6),
             "swap" => write_file(
@@ -122,7 +122,7 @@ pub(super) fn build_directory(sim: &Sim, kind: &str) -> StartupMode {
             "cut.tmp" | "unlink.tmp" => write_file(sim, change, &[]),
             "bucket ahead" => write_bucket_manifest_copy(sim, 2, &[(2, 6), (6, 9)]),
             "first published" => write_bucket_manifest_copy(sim, 0, &[(0, 2)]),
-            "linked" => startup = StartupMode::HardLinked(2),
+            "linked" => startup = StartupMode::WithHardLinkedSegment(2),
             "unreadable" => {
                 let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(2)));
                 startup = StartupMode::WithFault(fault.over(4_096..4_097).for_ever());

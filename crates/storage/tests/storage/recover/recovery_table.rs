@@ -1,7 +1,7 @@
 //! Tests each row of the recovery table in `INTERNALS.md`: builds real files in that state, and
 //! checks that recovery takes the documented action.
 
-use crate::common::recovery_cases::{recovery_case, row_names};
+use crate::common::recovery_cases::{recovery_case, recovery_table_row_names};
 
 /// Defines one test per row, and `ROWS` for the test that detects untested rows.
 macro_rules! rows {
@@ -37,5 +37,5 @@ rows! {
 
 #[test]
 fn every_row_of_the_recovery_table_has_a_test() {
-    assert_eq!(row_names(), ROWS);
+    assert_eq!(recovery_table_row_names(), ROWS);
 }

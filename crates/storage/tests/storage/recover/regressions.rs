@@ -6,14 +6,14 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, From, LogConfig, OpenError};
 
-use super::recovery_fixtures::build_directory;
+use super::recovery_fixtures::build_partition_directory;
 use crate::common::*;
 
 /// Simulates several different power cuts, and runs `check` on the recovered log after each.
 fn check_after_power_cuts(sim: &Sim, check: impl AsyncFn(Log)) {
     for seed in 0..16 {
         let sim = Sim::from_image(seed, &sim.disk().image_of_power_cut(seed));
-        sim.run(async { check(open(sim.platform(), small_segments()).await).await });
+        sim.run(async { check(open(sim.platform(), small_segment_config()).await).await });
     }
 }
 
@@ -28,7 +28,7 @@ fn a_failed_retry_to_read_consumer_offsets_does_not_reset_them() {
             sim.disk().inject(Fault::fail(code).of(op).on("consumer_offsets").for_ever())
         };
         let (opens, reads) = (fail(errno::EMFILE, IoOp::Open), fail(errno::EIO, IoOp::Read));
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         for fault in [opens, reads] {
             assert!(sim.disk().hits(fault) > 0);
             log.consumer_offset(consumer(1)).expect_err("the offsets are unknown");
@@ -61,7 +61,7 @@ fn a_stored_offset_survives_an_earlier_failed_sync_of_its_directory() {
 /// were acknowledged as durable, so the open must fail.
 #[test]
 fn a_full_disk_fails_the_open_instead_of_hiding_synced_batches() {
-    let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync: true, ..small_segments() });
+    let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync: true, ..small_segment_config() });
     let model = fill_and_kill(&sim, config.clone(), &[100; 3]);
     let full = sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(".log").for_ever());
     sim.run(async {
@@ -70,7 +70,7 @@ fn a_full_disk_fails_the_open_instead_of_hiding_synced_batches() {
     });
     sim.disk().process_kill(1);
     sim.disk().lift(full);
-    sim.run(async { model.check_all(&open(sim.platform(), config).await, &mut Rng::new(1)).await });
+    sim.run(async { model.assert_matches(&open(sim.platform(), config).await, &mut Rng::new(1)).await });
 }
 
 #[test]
@@ -80,23 +80,23 @@ fn a_segment_is_recreated_if_recovery_failed_to_sync_its_directory_entry() {
             let mut was_visible = false;
             for nth in 1.. {
                 let sim = Sim::new(nth);
-                build_directory(&sim, kind);
+                build_partition_directory(&sim, kind);
                 let fault = sim.disk().inject(Fault::fail(code).of(IoOp::SyncDir).from_nth(nth));
-                drop(sim.run(try_open(sim.platform(), small_segments())));
+                drop(sim.run(try_open(sim.platform(), small_segment_config())));
                 if sim.disk().hits(fault) == 0 {
                     break;
                 }
                 sim.disk().process_kill(nth);
                 was_visible |= sim.disk().exists(log_file(6));
                 sim.run(async {
-                    let log = open(sim.platform(), small_segments()).await;
+                    let log = open(sim.platform(), small_segment_config()).await;
                     assert_eq!(
-                        append_wait(&log, &batch(6, &[10]), Ack::Durable).await.base_offset,
+                        append_and_flush(&log, &batch(6, &[10]), Ack::Durable).await.base_offset,
                         6
                     );
                 });
                 check_after_power_cuts(&sim, async |log| {
-                    let got = poll(&log, From::Offset(6), 1, 1).await.map(|got| got.messages);
+                    let got = poll(&log, From::Offset(6), 1, 1).await.map(|got| got.message_count);
                     assert!(matches!(got, Ok(1)), "{kind}, error {code} in sync {nth}: {got:?}");
                 });
             }

@@ -16,30 +16,30 @@ use corelog_storage::{
 /// The appends made so far and their replies, in offset order.
 #[derive(Default)]
 struct AppendHistory {
-    replies: Vec<(bytes::Bytes, Ack, Reply)>,
+    appends: Vec<(bytes::Bytes, Ack, AppendReply)>,
 }
 
 impl AppendHistory {
     fn append(&mut self, log: &Log, bytes: bytes::Bytes, ack: Ack) {
         let reply = append(log, &bytes, ack);
-        self.replies.push((bytes, ack, reply));
+        self.appends.push((bytes, ack, reply));
     }
 
     /// Returns the batches that must survive: all up to the last one that was acknowledged at level
     /// `min_ack` or higher.
-    fn guaranteed_batches(&self, least: Ack) -> Model {
+    fn guaranteed_batches(&self, min_ack: Ack) -> LogModel {
         let rank = |ack| matches!(ack, Ack::Written) as u8 + 2 * (ack == Ack::Durable) as u8;
         let kept = self
-            .replies
+            .appends
             .iter()
-            .rposition(|(_, ack, reply)| rank(*ack) >= rank(least) && reply.ok().is_some())
+            .rposition(|(_, ack, reply)| rank(*ack) >= rank(min_ack) && reply.ok().is_some())
             .map_or(0, |last| last + 1);
-        let mut model = Model::default();
-        for (bytes, _, reply) in &self.replies[..kept] {
+        let mut model = LogModel::default();
+        for (bytes, _, reply) in &self.appends[..kept] {
             // An append that failed to reach its own acknowledgement level must still survive if a
             // later one was acknowledged. Its offset follows from the previous batch.
             let appended = reply.ok().unwrap_or(Appended {
-                base_offset: model.end(),
+                base_offset: model.end_offset(),
                 base_timestamp: 0,
                 message_count: 1,
             });
@@ -50,18 +50,18 @@ impl AppendHistory {
 }
 
 /// Asserts that the log serves the batches of `model`, from offset 0 on, byte for byte.
-async fn assert_serves_model(log: &Log, model: &Model, context: &str) {
+async fn assert_serves_model(log: &Log, model: &LogModel, context: &str) {
     let mut next = 0;
     for (bytes, appended) in &model.batches {
         let got = poll(log, From::Offset(next), 1, 1).await;
         let got = got.unwrap_or_else(|error| panic!("{context}: at {next}: {error}"));
-        assert_eq!(got.messages, 1, "{context}: at {next} of {}", model.end());
+        assert_eq!(got.message_count, 1, "{context}: at {next} of {}", model.end_offset());
         let served = &got.batches()[0];
         let base_timestamp = served.header().base_timestamp;
         let known = appended.base_timestamp;
         assert!(known == 0 || known == base_timestamp, "{context}: at {next}");
         assert_same_batch(served, bytes, Appended { base_timestamp, ..*appended });
-        next = got.next;
+        next = got.next_offset;
     }
 }
 
@@ -72,7 +72,7 @@ struct FaultScenario {
     op: IoOp,
     path_pattern: &'static str,
     error_code: i32,
-    nth_max: u64,
+    max_failing_op_number: u64,
     enforce_fsync: bool,
 }
 
@@ -81,56 +81,56 @@ const SCENARIOS: [FaultScenario; 8] = [
         op: IoOp::Write,
         path_pattern: ".log",
         error_code: errno::EIO,
-        nth_max: 12,
+        max_failing_op_number: 12,
         enforce_fsync: false,
     },
     FaultScenario {
         op: IoOp::Write,
         path_pattern: ".log",
         error_code: errno::EIO,
-        nth_max: 12,
+        max_failing_op_number: 12,
         enforce_fsync: true,
     },
     FaultScenario {
         op: IoOp::Write,
         path_pattern: ".log",
         error_code: errno::ENOSPC,
-        nth_max: 12,
+        max_failing_op_number: 12,
         enforce_fsync: false,
     },
     FaultScenario {
         op: IoOp::Sync,
         path_pattern: ".log",
         error_code: errno::EIO,
-        nth_max: 12,
+        max_failing_op_number: 12,
         enforce_fsync: false,
     },
     FaultScenario {
         op: IoOp::Sync,
         path_pattern: ".log",
         error_code: errno::EIO,
-        nth_max: 12,
+        max_failing_op_number: 12,
         enforce_fsync: true,
     },
     FaultScenario {
         op: IoOp::SetLen,
         path_pattern: ".log",
         error_code: errno::EIO,
-        nth_max: 2,
+        max_failing_op_number: 2,
         enforce_fsync: false,
     },
     FaultScenario {
         op: IoOp::SyncDir,
         path_pattern: "7",
         error_code: errno::EIO,
-        nth_max: 2,
+        max_failing_op_number: 2,
         enforce_fsync: false,
     },
     FaultScenario {
         op: IoOp::Allocate,
         path_pattern: ".log",
         error_code: errno::EIO,
-        nth_max: 12,
+        max_failing_op_number: 12,
         enforce_fsync: false,
     },
 ];
@@ -141,13 +141,13 @@ async fn append_until_poisoned(
     scenario: FaultScenario,
     seed: u64,
 ) -> Option<(Log, AppendHistory, FaultId)> {
-    let config = LogConfig { enforce_fsync: scenario.enforce_fsync, ..small_segments() };
+    let config = LogConfig { enforce_fsync: scenario.enforce_fsync, ..small_segment_config() };
     let log = open(sim.platform(), config).await;
     let (mut rng, mut history) = (Rng::new(seed), AppendHistory::default());
     let fault = Fault::fail(scenario.error_code)
         .of(scenario.op)
         .on(scenario.path_pattern)
-        .from_nth(rng.between(1, scenario.nth_max));
+        .from_nth(rng.between(1, scenario.max_failing_op_number));
     let fault = sim.disk().inject(fault);
     for _ in 0..120 {
         let ack = [Ack::Appended, Ack::Written, Ack::Written, Ack::Durable][rng.index(4)];
@@ -183,12 +183,12 @@ fn acknowledged_batches_survive_a_fault_a_reopen_and_a_power_cut() {
                 // The next durable acknowledgement also covers every recovered batch.
                 let bytes = batch(99, &[700]);
                 let end = log.watermarks().appended();
-                let appended = append_wait(&log, &bytes, Ack::Durable).await;
+                let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
                 assert_eq!(appended.base_offset, end, "{context}");
-                let mut kept = Model::default();
-                for (bytes, _, _) in history.replies.iter().take(end as usize) {
+                let mut kept = LogModel::default();
+                for (bytes, _, _) in history.appends.iter().take(end as usize) {
                     let appended =
-                        Appended { base_offset: kept.end(), base_timestamp: 0, ..appended };
+                        Appended { base_offset: kept.end_offset(), base_timestamp: 0, ..appended };
                     kept.push(bytes.clone(), appended);
                 }
                 kept.push(bytes, appended);
@@ -198,7 +198,7 @@ fn acknowledged_batches_survive_a_fault_a_reopen_and_a_power_cut() {
             fault_counts[number] += 1;
             sim.disk().power_cut(seed + 7);
             sim.run(async {
-                let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+                let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
                 assert_eq!(report.damage, [], "{context}");
                 assert_serves_model(&log, &kept, &context).await;
             });
@@ -229,7 +229,7 @@ fn acknowledged_batches_survive_a_fault_a_restart_and_a_power_cut() {
                 corrupt_both_manifest_slots(&sim);
             }
             let end = sim.run(async {
-                let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+                let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
                 match lost {
                     // Without a manifest, a torn write may be reported as further damage.
                     true => assert_eq!(report.damage[0], OpenDamage::Manifest, "{context}"),
@@ -237,11 +237,11 @@ fn acknowledged_batches_survive_a_fault_a_restart_and_a_power_cut() {
                 }
                 assert_serves_model(&log, &history.guaranteed_batches(Ack::Written), &context)
                     .await;
-                append_wait(&log, &batch(99, &[700]), Ack::Durable).await.base_offset
+                append_and_flush(&log, &batch(99, &[700]), Ack::Durable).await.base_offset
             });
             sim.disk().power_cut(seed + 7);
             sim.run(async {
-                let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+                let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
                 assert_eq!(report.damage, [], "{context}");
                 assert_serves_model(&log, &history.guaranteed_batches(Ack::Written), &context)
                     .await;
@@ -253,7 +253,7 @@ fn acknowledged_batches_survive_a_fault_a_restart_and_a_power_cut() {
 
 /// Flips a bit in both manifest slots. The damage survives a power cut.
 fn corrupt_both_manifest_slots(sim: &Sim) {
-    let path = default_place().dir.join(MANIFEST_FILE);
+    let path = default_location().dir.join(MANIFEST_FILE);
     for slot in [0, SLOT_LEN as u64] {
         sim.disk().flip_bit(&path, slot + 40, 1).unwrap();
     }
@@ -274,7 +274,7 @@ fn durable_batches_survive_a_power_cut_right_after_a_fault() {
             sim.disk().power_cut(seed);
             sim.disk().lift_all();
             sim.run(async {
-                let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+                let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
                 assert_eq!(report.damage, [], "{context}");
                 assert_serves_model(&log, &history.guaranteed_batches(least), &context).await;
             });
@@ -287,9 +287,9 @@ fn reopening_a_healthy_or_closed_partition_is_refused() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        append_wait(&log, &batch(1, &[10]), Ack::Written).await;
+        append_and_flush(&log, &batch(1, &[10]), Ack::Written).await;
         assert!(matches!(log.reopen().await, Err(ReopenError::NotPoisoned)));
-        append_wait(&log, &batch(2, &[10]), Ack::Written).await;
+        append_and_flush(&log, &batch(2, &[10]), Ack::Written).await;
         log.close().await.unwrap();
         assert!(matches!(log.reopen().await, Err(ReopenError::Closed)));
     });
@@ -301,9 +301,9 @@ fn a_reopen_waits_for_in_flight_writes_while_polls_are_still_served() {
     let sim = Sim::new(2);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        let mut model = Model::default();
+        let mut model = LogModel::default();
         let bytes = batch(0, &[3_000_000]);
-        let appended = append_wait(&log, &bytes, Ack::Written).await;
+        let appended = append_and_flush(&log, &bytes, Ack::Written).await;
         model.push(bytes, appended);
         // The next batch needs several writes. One hangs and another fails.
         let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log"));
@@ -316,13 +316,13 @@ fn a_reopen_waits_for_in_flight_writes_while_polls_are_still_served() {
         sim.platform().spawn().spawn(async move { put.set(Some(old.reopen().await)) });
         sim.clock().sleep(Duration::from_secs(60)).await;
         assert!(new.take().is_none(), "the write may still land");
-        model.check_all(&log, &mut Rng::new(1)).await;
+        model.assert_matches(&log, &mut Rng::new(1)).await;
         assert!(matches!(log.reopen().await, Err(ReopenError::Closed)), "one at a time");
         sim.disk().lift(stall);
         sim.clock().sleep(Duration::from_secs(1)).await;
         let (log, _) = new.take().expect("it ends when the write has").unwrap();
-        model.check_all(&log, &mut Rng::new(1)).await;
-        append_wait(&log, &batch(3, &[10]), Ack::Durable).await;
+        model.assert_matches(&log, &mut Rng::new(1)).await;
+        append_and_flush(&log, &batch(3, &[10]), Ack::Durable).await;
         log.close().await.unwrap();
         assert_eq!(sim.disk().open_files(), 0);
     });
@@ -356,7 +356,7 @@ fn a_failed_reopen_reports_its_cause_and_loses_nothing() {
                 &format!("{op:?} {on}"),
             )
             .await;
-            append_wait(&log, &batch(9, &[10]), Ack::Durable).await;
+            append_and_flush(&log, &batch(9, &[10]), Ack::Durable).await;
         });
     }
 }
@@ -373,7 +373,7 @@ fn a_reopen_reports_damage_in_durable_batches_without_truncating() {
             history.append(&log, batch(tag, &[5_000]), Ack::Durable);
             log.flush(Ack::Durable).await.unwrap();
         }
-        let len = history.replies[0].0.len() as u64;
+        let len = history.appends[0].0.len() as u64;
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
         history.append(&log, batch(6, &[5_000]), Ack::Written);
         assert!(log.flush(Ack::Written).await.is_err());
@@ -381,9 +381,9 @@ fn a_reopen_reports_damage_in_durable_batches_without_truncating() {
         let (log, report) = log.reopen().await.unwrap();
         assert_eq!(report.damage.len(), 1, "{report:?}");
         assert_eq!(log.watermarks().appended(), 6);
-        assert_eq!(poll(&log, From::Offset(2), 1, 1).await.unwrap().messages, 1);
+        assert_eq!(poll(&log, From::Offset(2), 1, 1).await.unwrap().message_count, 1);
         assert!(poll(&log, From::Offset(3), 1, 1).await.is_err());
-        assert_eq!(append_wait(&log, &batch(9, &[10]), Ack::Durable).await.base_offset, 6);
+        assert_eq!(append_and_flush(&log, &batch(9, &[10]), Ack::Durable).await.base_offset, 6);
     });
 }
 

@@ -14,10 +14,10 @@ fn log_with_unreadable_tail(seed: u64) -> Sim {
     let sim = Sim::new(seed);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
-        append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+        append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         log.close().await.unwrap();
         let log = open(sim.platform(), LogConfig::default()).await;
-        append_wait(&log, &batch(2, &[9_000]), Ack::Written).await;
+        append_and_flush(&log, &batch(2, &[9_000]), Ack::Written).await;
     });
     sim.disk().process_kill(seed);
     sim.disk()
@@ -36,16 +36,16 @@ fn try_open_and_append(sim: &Sim) -> Option<u64> {
         let opened = try_open(sim.platform(), LogConfig::default()).await;
         let (log, _) = opened.ok().filter(|(_, report)| !report.read_only)?;
         fail_manifest_writes(sim, errno::ENOSPC);
-        Some(append_wait(&log, &batch(3, &[10]), Ack::Durable).await.base_offset)
+        Some(append_and_flush(&log, &batch(3, &[10]), Ack::Durable).await.base_offset)
     })
 }
 
-fn assert_serves(sim: &Sim, offset: u64) {
+fn assert_reopened_log_serves(sim: &Sim, offset: u64) {
     sim.disk().lift_all();
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert_eq!(log.watermarks().durable(), offset + 1, "{report:?}");
-        assert_eq!(poll(&log, From::Offset(offset), 9, 1 << 20).await.unwrap().messages, 1);
+        assert_eq!(poll(&log, From::Offset(offset), 9, 1 << 20).await.unwrap().message_count, 1);
     });
 }
 
@@ -64,7 +64,7 @@ fn appends_after_skipped_damage_survive_failed_manifest_writes() {
             offset
         });
         sim.disk().power_cut(seed);
-        assert_serves(&sim, offset.unwrap());
+        assert_reopened_log_serves(&sim, offset.unwrap());
     }
 }
 
@@ -90,7 +90,7 @@ fn appends_after_skipped_damage_survive_a_damaged_manifest_slot() {
         let sim = log_with_unreadable_tail(slot);
         let offset = try_open_and_append(&sim).unwrap();
         sim.disk().power_cut(slot);
-        sim.disk().flip_bit(default_place().dir.join(MANIFEST_FILE), slot + 20, 1).unwrap();
-        assert_serves(&sim, offset);
+        sim.disk().flip_bit(default_location().dir.join(MANIFEST_FILE), slot + 20, 1).unwrap();
+        assert_reopened_log_serves(&sim, offset);
     }
 }

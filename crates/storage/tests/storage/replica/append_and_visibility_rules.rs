@@ -8,20 +8,20 @@ use corelog_storage::{LogError, OffsetError, PollQuery, TrimError};
 use super::*;
 
 #[test]
-fn only_a_stamped_batch_that_continues_the_log_is_stored() {
+fn a_replica_stores_only_leader_batches_with_the_next_offset_and_a_later_timestamp() {
     let sim = Sim::new(1);
     let stored = sim.run(async {
         let (log, _) = open_replica(&sim).await;
         let stored = append_up_to(&log, 0, 2).await;
         let plain = batch(1, &[10]);
         for (partition, offset, time, expected) in [
-            (PARTITION + 1, 2, 5_000, "WrongPartition { expected: 7, found: 8 }"),
-            (PARTITION, 0, 5_000, "WrongOffset { expected: 2, found: 0 }"),
-            (PARTITION, 3, 5_000, "WrongOffset { expected: 2, found: 3 }"),
-            (PARTITION, 2, 1_000, "WrongTimestamp { last: 1000, found: 1000 }"),
-            (PARTITION, 2, 1 << 63, "WrongTimestamp { last: 1000, found: 9223372036854775808 }"),
+            (PARTITION_ID + 1, 2, 5_000, "WrongPartition { expected: 7, found: 8 }"),
+            (PARTITION_ID, 0, 5_000, "WrongOffset { expected: 2, found: 0 }"),
+            (PARTITION_ID, 3, 5_000, "WrongOffset { expected: 2, found: 3 }"),
+            (PARTITION_ID, 2, 1_000, "WrongTimestamp { last: 1000, found: 1000 }"),
+            (PARTITION_ID, 2, 1 << 63, "WrongTimestamp { last: 1000, found: 9223372036854775808 }"),
         ] {
-            let error = append_stamped(&log, &as_stored(&plain, partition, offset, time))
+            let error = append_from_leader(&log, &stamp_batch_header(&plain, partition, offset, time))
                 .await
                 .unwrap_err();
             assert_eq!(format!("{error:?}"), expected);
@@ -35,13 +35,13 @@ fn only_a_stamped_batch_that_continues_the_log_is_stored() {
 }
 
 #[test]
-fn local_timestamps_continue_above_a_stamped_batch_from_the_future() {
+fn local_timestamps_continue_above_a_future_timestamp_from_the_leader() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         let future = sim.clock().now_us() + 5_000_000;
-        append_stamped(&log, &as_stored(&batch(1, &[10]), PARTITION, 0, future)).await.unwrap();
-        let own = append_wait(&log, &batch(2, &[10]), Ack::Durable).await;
+        append_from_leader(&log, &stamp_batch_header(&batch(1, &[10]), PARTITION_ID, 0, future)).await.unwrap();
+        let own = append_and_flush(&log, &batch(2, &[10]), Ack::Durable).await;
         assert_eq!((own.base_offset, own.base_timestamp), (1, future + 1));
     });
 }
@@ -53,7 +53,7 @@ fn polls_consumer_offsets_and_trims_are_limited_to_the_visible_end() {
         let (log, _) = open_replica(&sim).await;
         append_up_to(&log, 0, 20).await;
         let served = async |from| {
-            poll(&log, from, u32::MAX, 8 << 20).await.map(|got| (got.messages, got.next))
+            poll(&log, from, u32::MAX, 8 << 20).await.map(|got| (got.message_count, got.next_offset))
         };
         assert_eq!(served(From::First).await.unwrap(), (0, 0));
         assert_eq!(log.trim(20).await.unwrap().start, 0);

@@ -63,7 +63,7 @@ async fn sleep_secs(sim: &Sim, seconds: u64) {
 }
 
 #[test]
-fn holes_on_both_sides_survive_a_restart_and_are_filled_without_a_poll() {
+fn missing_ranges_at_both_log_ends_are_fetched_in_the_background_after_a_restart() {
     for held in [0, 2, 8] {
         let sim = Sim::new(1);
         sim.run(async {
@@ -128,7 +128,7 @@ fn the_parts_of_a_hole_that_a_peer_has_are_served_and_filled() {
         }))));
         let lost = poll(&log, From::Offset(10), 1, 1).await;
         assert!(matches!(lost, Err(PollError::Corrupt { resume_offset: Some(16), .. })));
-        assert_eq!(poll(&log, From::Offset(17), 1, 1).await.unwrap().next, 18);
+        assert_eq!(poll(&log, From::Offset(17), 1, 1).await.unwrap().next_offset, 18);
         sleep_secs(&sim, 2).await;
         assert_eq!(missing_ranges(&log).await, [(0, 4), (10, 16), (20, 22)]);
         assert_eq!(log.bounds().last_timestamp, 29_000);
@@ -156,7 +156,7 @@ fn a_hole_beyond_the_visible_end_is_filled_soon_after_it_becomes_visible() {
 }
 
 #[test]
-fn a_replica_stays_refilling_while_a_peer_may_have_its_missing_messages() {
+fn a_replica_stays_in_the_refilling_state_while_a_peer_may_have_its_missing_messages() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = extend_with_holes(&open_replica(&sim).await.0, 0, 30).await;

@@ -20,23 +20,23 @@ const MESSAGES_PER_BATCH: u64 = 2;
 async fn open_replica(sim: &Sim) -> (Log, OpenReport) {
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
     shared.open_as_replicas();
-    Log::open(shared, default_place(), small_segments()).await.unwrap()
+    Log::open(shared, default_location(), small_segment_config()).await.unwrap()
 }
 
 /// Returns the batch that the leader of `term` stored at `offset`. Four batches fill a segment.
 /// Later terms have earlier timestamps.
 fn leader_batch(term: u64, offset: u64) -> Bytes {
     let time = 1_000 * (offset + 1) - term;
-    as_stored(
+    stamp_batch_header(
         &batch(term << 32 | offset, &[150_000; MESSAGES_PER_BATCH as usize]),
-        PARTITION,
+        PARTITION_ID,
         offset,
         time,
     )
 }
 
-pub(crate) async fn append_stamped(log: &Log, bytes: &Bytes) -> Result<Appended, AppendError> {
-    let reply = Reply::default();
+pub(crate) async fn append_from_leader(log: &Log, bytes: &Bytes) -> Result<Appended, AppendError> {
+    let reply = AppendReply::default();
     let batch = AdmittedBatch::admit(bytes.clone()).unwrap().already_stamped();
     log.append(batch, Ack::Durable, reply.clone());
     log.flush(Ack::Durable).await.unwrap();
@@ -48,7 +48,7 @@ pub(crate) async fn append_up_to(log: &Log, term: u64, end: u64) -> Vec<u8> {
     let mut all = Vec::new();
     for offset in (log.bounds().end..end).step_by(MESSAGES_PER_BATCH as usize) {
         let bytes = leader_batch(term, offset);
-        append_stamped(log, &bytes).await.unwrap();
+        append_from_leader(log, &bytes).await.unwrap();
         all.extend_from_slice(&bytes);
     }
     all

@@ -52,7 +52,7 @@ fn a_roll_does_not_continue_after_a_trim_has_failed_to_sync_the_directory() {
         let roll = disk.inject(Fault::stall().of(IoOp::Sync).on(file_name(&log_file(16))));
         for offset in [14, 16] {
             let batch = AdmittedBatch::admit(leader_batch(0, offset)).unwrap().already_stamped();
-            log.append(batch, Ack::Durable, Reply::default());
+            log.append(batch, Ack::Durable, AppendReply::default());
         }
         pause().await;
         let sync = disk.inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));

@@ -35,10 +35,10 @@ fn an_idle_log_expires_completely_and_keeps_its_next_offset() {
         sim.clock().sleep(HOUR).await;
         log.retain(ONE_HOUR_EXPIRY).await.unwrap();
         assert_eq!(segment_offsets(&sim), [5]);
-        assert_eq!(poll(&log, From::First, 9, 1).await.unwrap().messages, 0);
+        assert_eq!(poll(&log, From::First, 9, 1).await.unwrap().message_count, 0);
         log.close().await.unwrap();
-        let log = open(sim.platform(), small_segments()).await;
-        assert_eq!(append_wait(&log, &batch(1, &[1]), Ack::Durable).await.base_offset, 5);
+        let log = open(sim.platform(), small_segment_config()).await;
+        assert_eq!(append_and_flush(&log, &batch(1, &[1]), Ack::Durable).await.base_offset, 5);
     });
 }
 
@@ -47,10 +47,10 @@ fn the_size_limit_applies_without_a_retention_pass_and_keeps_the_newest_sealed_s
     for (limit_mib, kept) in [(0, 2), (4, 4)] {
         let sim = Sim::new(2);
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             set_policy_with(&log, |policy| policy.sealed_bytes = Some(limit_mib << 20));
             for tag in 0..200 {
-                append_wait(&log, &batch(tag, &[100_000]), Ack::Appended).await;
+                append_and_flush(&log, &batch(tag, &[100_000]), Ack::Appended).await;
                 assert!(segment_offsets(&sim).len() <= kept + 1, "{:?}", segment_offsets(&sim));
             }
             log.close().await.unwrap();
@@ -84,7 +84,7 @@ fn the_durable_offsets_policy_writes_consumer_offsets_before_acknowledging_them(
         let log = log_with_messages(&sim, 5).await;
         set_policy_with(&log, |policy| policy.durable_offsets = true);
         log.store_offset(consumer(1), 3, Ack::Appended).await.unwrap();
-        assert!(sim.disk().exists(default_place().dir.join("consumer_offsets")));
+        assert!(sim.disk().exists(default_location().dir.join("consumer_offsets")));
     });
 }
 
@@ -95,17 +95,17 @@ fn a_clock_jump_affects_only_the_partition_written_during_it() {
     sim.run(async {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
         let stamp = async |place| {
-            let (log, _) = Log::open(shared.clone(), place, small_segments()).await.unwrap();
-            let appended = append_wait(&log, &batch(1, &[1]), Ack::Durable).await;
+            let (log, _) = Log::open(shared.clone(), place, small_segment_config()).await.unwrap();
+            let appended = append_and_flush(&log, &batch(1, &[1]), Ack::Durable).await;
             log.close().await.unwrap();
             appended.base_timestamp
         };
         sim.clock().step(YEAR_US);
-        let ahead = stamp(default_place()).await;
+        let ahead = stamp(default_location()).await;
         sim.clock().step(-YEAR_US);
         assert!(
-            stamp(Place { dir: "/other".into(), ..default_place() }).await <= sim.clock().now_us()
+            stamp(Place { dir: "/other".into(), ..default_location() }).await <= sim.clock().now_us()
         );
-        assert!(stamp(default_place()).await > ahead);
+        assert!(stamp(default_location()).await > ahead);
     });
 }

@@ -15,15 +15,15 @@ use corelog_storage::{
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-fn older_than(expiry: Duration) -> Retention {
+fn age_based_retention(expiry: Duration) -> Retention {
     Retention { expiry: Some(expiry), ..Retention::default() }
 }
 
 /// Appends `count` batches. 18 of them fill a segment.
-async fn append_batches(log: &Log, model: &mut Model, count: u64) {
+async fn append_batches(log: &Log, model: &mut LogModel, count: u64) {
     for _ in 0..count {
-        let bytes = batch(model.end(), &[60_000]);
-        model.push(bytes.clone(), append_wait(log, &bytes, Ack::Durable).await);
+        let bytes = batch(model.end_offset(), &[60_000]);
+        model.push(bytes.clone(), append_and_flush(log, &bytes, Ack::Durable).await);
     }
 }
 
@@ -43,8 +43,8 @@ async fn run_retention_to_completion(log: &Log, rule: Retention) -> usize {
 fn segments_created_since_opening_expire_by_age() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        let mut model = Model::default();
+        let log = open(sim.platform(), small_segment_config()).await;
+        let mut model = LogModel::default();
         append_batches(&log, &mut model, 100).await;
         let segments = segment_offsets(&sim);
         assert_eq!(segments.len(), 6);
@@ -54,17 +54,17 @@ fn segments_created_since_opening_expire_by_age() {
         sim.clock().sleep(Duration::from_secs(60)).await;
         let age = Duration::from_micros(sim.clock().now_us() - first.last_timestamp);
         let tick = Duration::from_micros(1);
-        assert_eq!(log.retain(older_than(age + tick)).await.unwrap().segments, 0, "not yet");
-        assert_eq!(log.retain(older_than(age)).await.unwrap().segments, 1, "at the limit");
+        assert_eq!(log.retain(age_based_retention(age + tick)).await.unwrap().segments, 0, "not yet");
+        assert_eq!(log.retain(age_based_retention(age)).await.unwrap().segments, 1, "at the limit");
         // The age limit can change between passes.
-        assert_eq!(run_retention_to_completion(&log, older_than(HOUR)).await, 0);
-        assert_eq!(run_retention_to_completion(&log, older_than(Duration::from_secs(50))).await, 4);
+        assert_eq!(run_retention_to_completion(&log, age_based_retention(HOUR)).await, 0);
+        assert_eq!(run_retention_to_completion(&log, age_based_retention(Duration::from_secs(50))).await, 4);
         assert_eq!(segment_offsets(&sim), segments[5..], "the active one stays");
         // Segments that are created later expire too.
         append_batches(&log, &mut model, 40).await;
-        assert_eq!(run_retention_to_completion(&log, older_than(Duration::from_secs(50))).await, 0);
+        assert_eq!(run_retention_to_completion(&log, age_based_retention(Duration::from_secs(50))).await, 0);
         sim.clock().sleep(Duration::from_secs(51)).await;
-        assert_eq!(run_retention_to_completion(&log, older_than(Duration::from_secs(50))).await, 2);
+        assert_eq!(run_retention_to_completion(&log, age_based_retention(Duration::from_secs(50))).await, 2);
         assert_eq!(segment_offsets(&sim).len(), 1);
     });
 }
@@ -72,25 +72,25 @@ fn segments_created_since_opening_expire_by_age() {
 #[test]
 fn the_active_segment_is_deleted_only_after_it_is_sealed() {
     let sim = Sim::new(2);
-    let rule = Retention { sealed_bytes: Some(0), ..older_than(Duration::from_secs(1)) };
+    let rule = Retention { sealed_bytes: Some(0), ..age_based_retention(Duration::from_secs(1)) };
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        let first = append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+        let log = open(sim.platform(), small_segment_config()).await;
+        let first = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         for _ in 0..3 {
             sim.clock().sleep(HOUR).await;
             assert_eq!(run_retention_to_completion(&log, rule).await, 0);
             let got = poll(&log, From::First, 1, 1).await.unwrap();
             assert_eq!(got.batches()[0].header().base_timestamp, first.base_timestamp);
         }
-        append_wait(&log, &batch(2, &[1 << 20]), Ack::Durable).await;
-        append_wait(&log, &batch(3, &[10]), Ack::Durable).await;
+        append_and_flush(&log, &batch(2, &[1 << 20]), Ack::Durable).await;
+        append_and_flush(&log, &batch(3, &[10]), Ack::Durable).await;
         sim.clock().sleep(HOUR).await;
         assert_eq!(
             run_retention_to_completion(&log, rule).await,
             1,
             "it was sealed, and with it the first message"
         );
-        assert_eq!(poll(&log, From::First, 9, 1).await.unwrap().next, 3);
+        assert_eq!(poll(&log, From::First, 9, 1).await.unwrap().next_offset, 3);
         log.close().await.unwrap();
     });
 }
@@ -100,12 +100,12 @@ fn the_active_segment_is_deleted_only_after_it_is_sealed() {
 #[test]
 fn a_retention_pass_deletes_at_most_sixteen_segments() {
     let by_size = Retention { sealed_bytes: Some(3 << 20), ..Retention::default() };
-    for (rule, left) in [(older_than(HOUR), 0), (by_size, 2)] {
+    for (rule, left) in [(age_based_retention(HOUR), 0), (by_size, 2)] {
         let sim = Sim::new(9);
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             for tag in 0..41 {
-                append_wait(&log, &batch(tag, &[1 << 20]), Ack::Durable).await;
+                append_and_flush(&log, &batch(tag, &[1 << 20]), Ack::Durable).await;
             }
             sim.clock().sleep(HOUR).await;
             assert_eq!(segment_offsets(&sim).len(), 41, "each batch has a segment");
@@ -124,7 +124,7 @@ fn a_retention_pass_deletes_at_most_sixteen_segments() {
 fn producer_timestamps_do_not_affect_retention() {
     let sim = Sim::new(3);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         let now = sim.clock().now_us();
         let claims = [now + 10 * 365 * 86_400_000_000, now / 1_000_000, now / 1_000, 0, u64::MAX];
         for round in 0..90 {
@@ -133,25 +133,25 @@ fn producer_timestamps_do_not_affect_retention() {
             let message = Message::new(&payload).id(1);
             builder.push(message.origin_timestamp(claims[usize::from(round) % 5])).unwrap();
             let bytes: Bytes = builder.finish().unwrap().into();
-            append_wait(&log, &bytes, Ack::Durable).await;
+            append_and_flush(&log, &bytes, Ack::Durable).await;
         }
         let sealed = segment_offsets(&sim).len() - 1;
         assert!(sealed >= 4);
         sim.clock().sleep(HOUR - Duration::from_secs(60)).await;
         assert_eq!(
-            run_retention_to_completion(&log, older_than(HOUR)).await,
+            run_retention_to_completion(&log, age_based_retention(HOUR)).await,
             0,
             "a minute is left"
         );
         log.close().await.unwrap();
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(
-            run_retention_to_completion(&log, older_than(HOUR)).await,
+            run_retention_to_completion(&log, age_based_retention(HOUR)).await,
             0,
             "read from the files, too"
         );
         sim.clock().sleep(Duration::from_secs(61)).await;
-        assert_eq!(run_retention_to_completion(&log, older_than(HOUR)).await, sealed);
+        assert_eq!(run_retention_to_completion(&log, age_based_retention(HOUR)).await, sealed);
     });
 }
 
@@ -160,7 +160,7 @@ fn zeros_in_an_index_do_not_make_segments_expire_early() {
     for entries in [1, 2, 170, 171, 1_000] {
         for keeps in [true, false] {
             let sim = Sim::new(4);
-            let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[60_000; 80]));
+            let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[60_000; 80]));
             for first in segment_offsets(&sim) {
                 let mut bytes = sim.disk().contents(index_file(first)).unwrap();
                 bytes.truncate(if keeps { bytes.len() } else { 0 });
@@ -168,15 +168,15 @@ fn zeros_in_an_index_do_not_make_segments_expire_early() {
                 sim.disk().put(index_file(first), &bytes).unwrap();
             }
             sim.run(async {
-                let log = open(sim.platform(), small_segments()).await;
+                let log = open(sim.platform(), small_segment_config()).await;
                 sim.clock().sleep(HOUR).await;
-                let day = older_than(24 * HOUR);
+                let day = age_based_retention(24 * HOUR);
                 assert_eq!(
                     run_retention_to_completion(&log, day).await,
                     0,
                     "{entries} zeros, {keeps}"
                 );
-                model.check_all(&log, &mut Rng::new(4)).await;
+                model.assert_matches(&log, &mut Rng::new(4)).await;
                 sim.clock().sleep(24 * HOUR).await;
                 assert_eq!(
                     run_retention_to_completion(&log, day).await,
@@ -193,7 +193,7 @@ fn zeros_in_an_index_do_not_make_segments_expire_early() {
 fn damaged_or_unreadable_segments_do_not_block_retention() {
     for by_age in [false, true] {
         let sim = Sim::new(5);
-        let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[60_000; 200]));
+        let model = sim.run(fill_and_close(sim.platform(), small_segment_config(), &[60_000; 200]));
         let segments = segment_offsets(&sim);
         assert!(segments.len() > 8);
         sim.disk().truncate(log_file(segments[2]), 0).unwrap();
@@ -202,7 +202,7 @@ fn damaged_or_unreadable_segments_do_not_block_retention() {
         let fault = Fault::fail(errno::EACCES).of(IoOp::Open).on(&unreadable);
         sim.disk().inject(fault.for_ever());
         sim.run(async {
-            let (log, _) = try_open(sim.platform(), small_segments()).await.unwrap();
+            let (log, _) = try_open(sim.platform(), small_segment_config()).await.unwrap();
             // A poll of such a segment reports the problem.
             for damaged in [2, 3] {
                 let got = poll(&log, From::Offset(segments[damaged]), 1, 1).await;
@@ -213,7 +213,7 @@ fn damaged_or_unreadable_segments_do_not_block_retention() {
             assert!(error.to_string().contains(&unreadable), "{error}");
 
             let rule = match by_age {
-                true => older_than(HOUR),
+                true => age_based_retention(HOUR),
                 false => Retention { sealed_bytes: Some(2_500_000), ..Retention::default() },
             };
             if by_age {
@@ -231,8 +231,8 @@ fn damaged_or_unreadable_segments_do_not_block_retention() {
             assert_eq!(log.watermarks().start(), left[0]);
             let got = poll(&log, From::Offset(0), 1, 1).await.unwrap();
             assert_eq!(got.batches()[0].first_offset(), left[0], "the odd ones are behind us");
-            let appended = append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
-            assert_eq!(appended.base_offset, model.end());
+            let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
+            assert_eq!(appended.base_offset, model.end_offset());
         });
     }
 }
@@ -245,13 +245,13 @@ fn an_expired_log_keeps_its_next_offset_even_without_index_or_manifest() {
         for lost in [&[][..], &["index"], &["manifest"], &["index", "manifest"]] {
             let sim = Sim::new(6);
             let mut next = sim.run(async {
-                let log = open(sim.platform(), small_segments()).await;
-                let mut model = Model::default();
+                let log = open(sim.platform(), small_segment_config()).await;
+                let mut model = LogModel::default();
                 while segment_offsets(&sim).len() < 4 {
                     append_batches(&log, &mut model, 1).await;
                 }
                 if empty {
-                    append_wait(&log, &batch(9, &[1 << 20]), Ack::Durable).await;
+                    append_and_flush(&log, &batch(9, &[1 << 20]), Ack::Durable).await;
                     sim.disk().set_capacity(sim.disk().used() + 8_192);
                     let refused = append(&log, &batch(9, &[100_000]), Ack::Durable);
                     log.flush(Ack::Durable).await.unwrap();
@@ -259,7 +259,7 @@ fn an_expired_log_keeps_its_next_offset_even_without_index_or_manifest() {
                     sim.disk().set_capacity(u64::MAX);
                 }
                 sim.clock().sleep(HOUR).await;
-                run_retention_to_completion(&log, older_than(Duration::from_secs(1))).await;
+                run_retention_to_completion(&log, age_based_retention(Duration::from_secs(1))).await;
                 let marks = log.watermarks();
                 assert_eq!(marks.appended() - marks.start(), u64::from(!empty));
                 assert_eq!(segment_offsets(&sim), [marks.start()]);
@@ -277,10 +277,10 @@ fn an_expired_log_keeps_its_next_offset_even_without_index_or_manifest() {
                     }
                 }
                 sim.run(async {
-                    let log = open(sim.platform(), small_segments()).await;
+                    let log = open(sim.platform(), small_segment_config()).await;
                     let context = format!("empty {empty}, without {lost:?}, round {round}");
                     assert_eq!(log.watermarks().appended(), next, "{context}");
-                    let appended = append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
+                    let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
                     assert_eq!(appended.base_offset, next, "{context}");
                     next += 1;
                     if round == 1 {
@@ -288,28 +288,28 @@ fn an_expired_log_keeps_its_next_offset_even_without_index_or_manifest() {
                     }
                 });
             }
-            assert!(sim.disk().exists(default_place().dir.join(MANIFEST_FILE)));
+            assert!(sim.disk().exists(default_location().dir.join(MANIFEST_FILE)));
         }
     }
 }
 
 #[test]
 fn preallocation_is_bounded_by_the_segment_size() {
-    const BATCH_MAX: u64 = 200_000;
+    const MAX_PAYLOAD_BYTES: u64 = 200_000;
     for (enforce_fsync, preallocate_segments) in
         [(false, false), (false, true), (true, false), (true, true)]
     {
-        let config = LogConfig { enforce_fsync, preallocate_segments, ..small_segments() };
+        let config = LogConfig { enforce_fsync, preallocate_segments, ..small_segment_config() };
         let sim = Sim::new(7);
         sim.run(async {
             let log = open(sim.platform(), config.clone()).await;
             let mut rng = Rng::new(7);
             for _ in 0..120 {
-                append_wait(&log, &random_batch(&mut rng, BATCH_MAX), Ack::Written).await;
+                append_and_flush(&log, &random_batch(&mut rng, MAX_PAYLOAD_BYTES), Ack::Written).await;
                 let firsts = segment_offsets(&sim);
                 let (active, sealed) = firsts.split_last().unwrap();
                 let len = sim.disk().contents(log_file(*active)).unwrap().len() as u64;
-                let most = config.segment_bytes + align_up(BATCH_MAX + 8 * 48 + 256);
+                let most = config.segment_bytes + align_up(MAX_PAYLOAD_BYTES + 8 * 48 + 256);
                 assert!(len <= most, "{config:?}: {len} bytes");
                 assert!(!preallocate_segments || len >= config.segment_bytes, "{len} bytes");
                 for first in sealed {
@@ -342,8 +342,8 @@ fn check_disk_usage_of_idle_partitions() {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
         let mut all = Vec::new();
         for partition in 0..1_000_u32 {
-            let dir = default_place().dir.with_file_name(partition.to_string());
-            let place = Place { dir, partition_id: partition, ..default_place() };
+            let dir = default_location().dir.with_file_name(partition.to_string());
+            let place = Place { dir, partition_id: partition, ..default_location() };
             let opened = Partition::open(shared.clone(), place, LogConfig::default()).await;
             let (log, _): (Log, _) = opened.unwrap();
             all.push(log);
@@ -351,7 +351,7 @@ fn check_disk_usage_of_idle_partitions() {
         let used = sim.disk().used();
         assert!(used <= 1_000 * 8_192, "{used} bytes for a thousand manifests");
         for log in &all {
-            append_wait(log, &batch(1, &[100]), Ack::Written).await;
+            append_and_flush(log, &batch(1, &[100]), Ack::Written).await;
         }
         let used = sim.disk().used();
         // Per partition: 64 KiB preallocated, one block for the batch, and the manifest.
@@ -368,9 +368,9 @@ fn check_disk_usage_of_idle_partitions() {
 fn retention_deletes_old_or_excess_segments_only_after_they_are_consumed() {
     let sim = Sim::new(12);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         for tag in 0..100 {
-            append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
+            append_and_flush(&log, &batch(tag, &[60_000]), Ack::Durable).await;
         }
         let segments = segment_offsets(&sim);
         assert!(segments.len() >= 5, "{segments:?}");
@@ -394,7 +394,7 @@ fn retention_deletes_old_or_excess_segments_only_after_they_are_consumed() {
         assert!(log.retain(by_age).await.unwrap().segments > 0);
         assert_eq!(segment_offsets(&sim).len(), 1, "the active one always stays");
         assert_eq!(log.retain(Retention::default()).await.unwrap().segments, 0);
-        assert_eq!(append_wait(&log, &batch(1, &[10]), Ack::Durable).await.base_offset, 100);
+        assert_eq!(append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await.base_offset, 100);
         log.close().await.unwrap();
     });
 }

@@ -6,11 +6,11 @@ use corelog_storage::{Ack, Figures};
 
 /// Returns the expected segment count, bytes, messages and last offset for the batches from index
 /// `first` on.
-fn expected_counts(sim: &Sim, model: &Model, first: usize) -> (usize, u64, u64, Option<u64>) {
+fn expected_counts(sim: &Sim, model: &LogModel, first: usize) -> (usize, u64, u64, Option<u64>) {
     let kept = &model.batches[first..];
     let bytes = kept.iter().map(|(bytes, _)| bytes.len() as u64).sum();
     let messages = kept.iter().map(|(_, appended)| u64::from(appended.message_count)).sum();
-    (segment_offsets(sim).len(), bytes, messages, model.end().checked_sub(1))
+    (segment_offsets(sim).len(), bytes, messages, model.end_offset().checked_sub(1))
 }
 
 fn reported_counts(figures: Figures) -> (usize, u64, u64, Option<u64>) {
@@ -22,12 +22,12 @@ fn reported_counts(figures: Figures) -> (usize, u64, u64, Option<u64>) {
 fn reported_counts_follow_appends_rolls_trims_and_reopens() {
     let sim = Sim::new(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        let mut model = Model::default();
+        let log = open(sim.platform(), small_segment_config()).await;
+        let mut model = LogModel::default();
         assert_eq!(reported_counts(log.figures().await), (1, 0, 0, None));
         for _ in 0..45 {
-            let bytes = batch(model.end(), &[30_000, 30_000]);
-            let appended = append_wait(&log, &bytes, Ack::Appended).await;
+            let bytes = batch(model.end_offset(), &[30_000, 30_000]);
+            let appended = append_and_flush(&log, &bytes, Ack::Appended).await;
             model.push(bytes, appended);
             // Ignore the segment count: it may be off by one while a roll is in progress.
             let (_, bytes, messages, last) = reported_counts(log.figures().await);
@@ -38,7 +38,7 @@ fn reported_counts_follow_appends_rolls_trims_and_reopens() {
         assert_eq!(reported_counts(log.figures().await), expected_counts(&sim, &model, 0));
         log.close().await.unwrap();
 
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(reported_counts(log.figures().await), expected_counts(&sim, &model, 0));
         let segments = segment_offsets(&sim);
         assert_eq!(segments.len(), 3);
@@ -58,10 +58,10 @@ fn reported_counts_follow_appends_rolls_trims_and_reopens() {
 fn messages_that_polls_cannot_see_yet_are_not_counted() {
     let sim = Sim::new(2);
     sim.run(async {
-        let config = corelog_storage::LogConfig { enforce_fsync: true, ..small_segments() };
+        let config = corelog_storage::LogConfig { enforce_fsync: true, ..small_segment_config() };
         let log = open(sim.platform(), config).await;
         let bytes = batch(0, &[100, 100]);
-        append_wait(&log, &bytes, Ack::Appended).await;
+        append_and_flush(&log, &bytes, Ack::Appended).await;
         let second = append(&log, &bytes, Ack::Appended);
         let marks = log.watermarks();
         assert_eq!((marks.durable(), marks.appended()), (2, 4));

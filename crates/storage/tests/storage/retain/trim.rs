@@ -11,18 +11,18 @@ use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, AppendError, CloseError, From, LogConfig, SharedLimits, TrimError};
 
 /// Appends `count` batches. 18 of them fill a segment.
-async fn append_batches(log: &Log, model: &mut Model, count: u64) {
+async fn append_batches(log: &Log, model: &mut LogModel, count: u64) {
     for _ in 0..count {
-        let bytes = batch(model.end(), &[60_000]);
-        let appended = append_wait(log, &bytes, Ack::Durable).await;
+        let bytes = batch(model.end_offset(), &[60_000]);
+        let appended = append_and_flush(log, &bytes, Ack::Durable).await;
         model.push(bytes, appended);
     }
 }
 
 /// Returns `model` without the batches below offset `start`.
-fn trimmed_model(model: &Model, start: u64) -> Model {
+fn trimmed_model(model: &LogModel, start: u64) -> LogModel {
     let kept = model.batches.iter().filter(|(_, appended)| appended.base_offset >= start);
-    Model { batches: kept.cloned().collect() }
+    LogModel { batches: kept.cloned().collect() }
 }
 
 /// Asserts that exactly the given segments exist, and that no other segment has left an index file.
@@ -40,12 +40,12 @@ fn a_trim_deletes_only_segments_entirely_below_its_offset() {
     let sim = Sim::new(1);
     let (model, segments) = sim.run(async {
         let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
-        let (log, _) = open_with_limits(sim.platform(), small_segments(), limits).await.unwrap();
-        let mut model = Model::default();
+        let (log, _) = open_with_limits(sim.platform(), small_segment_config(), limits).await.unwrap();
+        let mut model = LogModel::default();
         append_batches(&log, &mut model, 70).await;
         let segments = segment_offsets(&sim);
         assert_eq!(segments.len(), 4);
-        model.check_all(&log, &mut Rng::new(1)).await;
+        model.assert_matches(&log, &mut Rng::new(1)).await;
         let before = sim.disk().open_files();
         for (up_to, start) in [(0, 0), (segments[1] - 1, 0), (segments[1], segments[1])] {
             let trimmed = log.trim(up_to).await.unwrap();
@@ -64,7 +64,7 @@ fn a_trim_deletes_only_segments_entirely_below_its_offset() {
         let gone = model.batches[3].1.base_timestamp;
         let got = poll(&log, From::Timestamp(gone), 1, 1).await.unwrap();
         assert_eq!(got.batches()[0].header().base_offset, segments[2]);
-        kept.check_all(&log, &mut Rng::new(2)).await;
+        kept.assert_matches(&log, &mut Rng::new(2)).await;
         let trimmed = log.trim(u64::MAX).await.unwrap();
         assert_eq!((trimmed.start, trimmed.segments), (segments[3], 1), "never the active one");
         append_batches(&log, &mut model, 30).await;
@@ -74,12 +74,12 @@ fn a_trim_deletes_only_segments_entirely_below_its_offset() {
     });
     sim.disk().power_cut(1);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         assert_segment_files(&sim, &segments);
         assert_eq!(log.watermarks().start(), model.batches[0].1.base_offset);
-        model.check_all(&log, &mut Rng::new(3)).await;
-        let appended = append_wait(&log, &batch(1, &[1]), Ack::Durable).await;
-        assert_eq!(appended.base_offset, model.end());
+        model.assert_matches(&log, &mut Rng::new(3)).await;
+        let appended = append_and_flush(&log, &batch(1, &[1]), Ack::Durable).await;
+        assert_eq!(appended.base_offset, model.end_offset());
     });
 }
 
@@ -87,19 +87,19 @@ fn a_trim_deletes_only_segments_entirely_below_its_offset() {
 fn a_fully_trimmed_log_keeps_its_offsets_after_a_power_cut() {
     let sim = Sim::new(2);
     let end = sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        let mut model = Model::default();
+        let log = open(sim.platform(), small_segment_config()).await;
+        let mut model = LogModel::default();
         append_batches(&log, &mut model, 17).await;
         // Append until the segment is full and the log rolls.
         while segment_offsets(&sim).len() == 1 {
             append_batches(&log, &mut model, 1).await;
         }
         assert_eq!(log.trim(u64::MAX).await.unwrap().segments, 1);
-        model.end()
+        model.end_offset()
     });
     for cut in 0..2 {
         sim.disk().power_cut(cut);
-        let next = sim.run(async { open(sim.platform(), small_segments()).await.watermarks() });
+        let next = sim.run(async { open(sim.platform(), small_segment_config()).await.watermarks() });
         assert_eq!((next.start() + 1, next.appended()), (end, end));
     }
 }
@@ -108,8 +108,8 @@ fn a_fully_trimmed_log_keeps_its_offsets_after_a_power_cut() {
 fn the_new_start_offset_is_durable_before_any_file_is_deleted() {
     let sim = Sim::new(3);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        let mut model = Model::default();
+        let log = open(sim.platform(), small_segment_config()).await;
+        let mut model = LogModel::default();
         append_batches(&log, &mut model, 40).await;
         sim.clock().sleep(Duration::from_secs(3)).await;
         sim.disk().clear_trace();
@@ -135,9 +135,9 @@ fn a_crash_at_any_step_of_a_trim_leaves_the_old_or_the_new_start() {
         let mut ended = 0;
         for (seed, is_power_cut) in [(step, false), (step + 1000, true), (step + 2000, true)] {
             let sim = Sim::new(seed);
-            let mut model = Model::default();
+            let mut model = LogModel::default();
             let old_log = sim.run(async {
-                let log = open(sim.platform(), small_segments()).await;
+                let log = open(sim.platform(), small_segment_config()).await;
                 append_batches(&log, &mut model, 60).await;
                 sim.clock().sleep(Duration::from_secs(3)).await;
                 log
@@ -152,7 +152,7 @@ fn a_crash_at_any_step_of_a_trim_leaves_the_old_or_the_new_start() {
                 false => sim.disk().process_kill(seed),
             }
             sim.run(async {
-                let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+                let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
                 assert_eq!(report.damage, [], "step {step} seed {seed}");
                 let start = log.watermarks().start();
                 let is_new = start == *segments.last().unwrap();
@@ -162,9 +162,9 @@ fn a_crash_at_any_step_of_a_trim_leaves_the_old_or_the_new_start() {
                 let kept = segments.iter().copied().filter(|s| *s >= start).collect::<Vec<_>>();
                 assert_segment_files(&sim, &kept);
                 let kept = trimmed_model(&model, start);
-                kept.check_all(&log, &mut Rng::new(seed)).await;
-                let appended = append_wait(&log, &batch(1, &[1]), Ack::Durable).await;
-                assert_eq!(appended.base_offset, model.end());
+                kept.assert_matches(&log, &mut Rng::new(seed)).await;
+                let appended = append_and_flush(&log, &batch(1, &[1]), Ack::Durable).await;
+                assert_eq!(appended.base_offset, model.end_offset());
             });
             ended += u32::from(done.is_some());
         }
@@ -180,8 +180,8 @@ fn a_trim_that_cannot_store_the_manifest_deletes_nothing() {
     for (code, op) in [(errno::ENOSPC, IoOp::Write), (errno::EIO, IoOp::Write), (24, IoOp::Open)] {
         let sim = Sim::new(4);
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
-            let mut model = Model::default();
+            let log = open(sim.platform(), small_segment_config()).await;
+            let mut model = LogModel::default();
             append_batches(&log, &mut model, 40).await;
             let (before, removals) = (segment_offsets(&sim), sim.disk().count(IoOp::Remove));
             let fault = sim.disk().inject(Fault::fail(code).of(op).on("manifest").for_ever());
@@ -194,7 +194,7 @@ fn a_trim_that_cannot_store_the_manifest_deletes_nothing() {
             assert_eq!(sim.disk().count(IoOp::Remove), removals);
             assert_eq!(log.watermarks().start(), 0);
             append_batches(&log, &mut model, 5).await;
-            model.check_all(&log, &mut Rng::new(1)).await;
+            model.assert_matches(&log, &mut Rng::new(1)).await;
             sim.disk().lift(fault);
             assert_eq!(log.trim(u64::MAX).await.unwrap().segments, 2);
         });
@@ -202,25 +202,25 @@ fn a_trim_that_cannot_store_the_manifest_deletes_nothing() {
 }
 
 #[test]
-fn recovery_makes_the_start_of_a_failed_trim_durable_before_it_removes_files() {
+fn the_start_offset_recovered_after_a_failed_trim_survives_a_power_cut() {
     let mut finished = 0;
     for seed in 0..16 {
         let sim = Sim::new(seed);
         let (model, start) = sim.run(async {
-            let model = fill_and_close(sim.platform(), small_segments(), &[1_100_000, 100]).await;
-            let log = open(sim.platform(), small_segments()).await;
+            let model = fill_and_close(sim.platform(), small_segment_config(), &[1_100_000, 100]).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("manifest"));
             assert!(matches!(log.trim(u64::MAX).await, Err(TrimError::Manifest(_))));
             sim.disk().inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on("manifest"));
             log.close().await.expect_err("the rollback fails");
-            (model, open(sim.platform(), small_segments()).await.watermarks().start())
+            (model, open(sim.platform(), small_segment_config()).await.watermarks().start())
         });
         finished += start;
         sim.disk().power_cut(seed);
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             assert_eq!(log.watermarks().start(), start, "seed {seed}");
-            trimmed_model(&model, start).check_all(&log, &mut Rng::new(1)).await;
+            trimmed_model(&model, start).assert_matches(&log, &mut Rng::new(1)).await;
         });
     }
     assert!(finished > 0, "no failed write became readable");
@@ -231,12 +231,12 @@ fn a_close_rolls_back_a_failed_trim() {
     for (op, nth) in [(IoOp::Close, 1), (IoOp::Open, 2), (IoOp::Write, 2), (IoOp::Close, 2)] {
         let sim = Sim::new(nth);
         sim.run(async {
-            let model = fill_and_close(sim.platform(), small_segments(), &[1_100_000, 100]).await;
-            let log = open(sim.platform(), small_segments()).await;
+            let model = fill_and_close(sim.platform(), small_segment_config(), &[1_100_000, 100]).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             sim.disk().inject(Fault::fail(errno::EIO).of(op).on("manifest").from_nth(nth));
             assert!(matches!(log.trim(u64::MAX).await, Err(TrimError::Manifest(_))));
             log.close().await.unwrap();
-            model.check_all(&open(sim.platform(), small_segments()).await, &mut Rng::new(1)).await;
+            model.assert_matches(&open(sim.platform(), small_segment_config()).await, &mut Rng::new(1)).await;
         });
     }
 }
@@ -245,8 +245,8 @@ fn a_close_rolls_back_a_failed_trim() {
 fn an_undeletable_segment_does_not_block_a_trim_and_is_never_served() {
     let sim = Sim::new(5);
     let (model, segments) = sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        let mut model = Model::default();
+        let log = open(sim.platform(), small_segment_config()).await;
+        let mut model = LogModel::default();
         append_batches(&log, &mut model, 60).await;
         let segments = segment_offsets(&sim);
         let undeletable = format!("{:020}.log", segments[1]);
@@ -262,11 +262,11 @@ fn an_undeletable_segment_does_not_block_a_trim_and_is_never_served() {
     sim.disk().process_kill(5);
     for removed in [false, true] {
         sim.run(async {
-            let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+            let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
             assert_eq!(report.damage, []);
             assert_eq!(report.left.len(), usize::from(!removed), "{:?}", report.left);
             assert_eq!(log.watermarks().start(), segments[3]);
-            trimmed_model(&model, segments[3]).check_all(&log, &mut Rng::new(1)).await;
+            trimmed_model(&model, segments[3]).assert_matches(&log, &mut Rng::new(1)).await;
             log.close().await.unwrap();
         });
     }
@@ -277,8 +277,8 @@ fn an_undeletable_segment_does_not_block_a_trim_and_is_never_served() {
 fn a_failed_directory_sync_poisons_the_log_but_keeps_the_new_start() {
     let sim = Sim::new(6);
     let segments = sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        let mut model = Model::default();
+        let log = open(sim.platform(), small_segment_config()).await;
+        let mut model = LogModel::default();
         append_batches(&log, &mut model, 40).await;
         let segments = segment_offsets(&sim);
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));
@@ -290,7 +290,7 @@ fn a_failed_directory_sync_poisons_the_log_but_keeps_the_new_start() {
     });
     sim.disk().power_cut(6);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
+        let log = open(sim.platform(), small_segment_config()).await;
         assert_eq!(log.watermarks().start(), segments[2]);
         assert_segment_files(&sim, &segments[2..]);
     });
@@ -300,8 +300,8 @@ fn a_failed_directory_sync_poisons_the_log_but_keeps_the_new_start() {
 fn a_close_waits_until_a_trim_has_deleted_its_files() {
     let sim = Sim::new(7);
     sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        let mut model = Model::default();
+        let log = open(sim.platform(), small_segment_config()).await;
+        let mut model = LogModel::default();
         append_batches(&log, &mut model, 40).await;
         let stall = sim.disk().inject(Fault::stall().of(IoOp::Remove).on(".log"));
         let trim = log.trim(u64::MAX);
@@ -330,9 +330,9 @@ fn polls_during_a_trim_serve_their_offset_or_the_new_start() {
         sim.disk().set_delay_us(10..=2_000);
         sim.run(async {
             let limits = SharedLimits { cache_bytes: 0, open_files: 1, ..SharedLimits::default() };
-            let config = LogConfig { index_step: 4096, ..small_segments() };
+            let config = LogConfig { index_step: 4096, ..small_segment_config() };
             let (log, _) = open_with_limits(sim.platform(), config, limits).await.unwrap();
-            let mut model = Model::default();
+            let mut model = LogModel::default();
             append_batches(&log, &mut model, 75).await;
             let running = Rc::new(Cell::new(4));
             for reader in 0..4 {
@@ -340,7 +340,7 @@ fn polls_during_a_trim_serve_their_offset_or_the_new_start() {
                 let (running, mut rng) = (Rc::clone(&running), Rng::new(seed * 10 + reader));
                 sim.platform().spawn().spawn(async move {
                     for _ in 0..30 {
-                        let wanted = rng.below(model.end());
+                        let wanted = rng.below(model.end_offset());
                         let poll_from = match rng.below(4) {
                             0 => From::First,
                             1 => From::Timestamp(model.batches[wanted as usize].1.base_timestamp),
@@ -377,7 +377,7 @@ fn trims_concurrent_with_rolls_leave_no_orphaned_files() {
     for seed in 0..20 {
         let sim = Sim::new(200 + seed);
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             let mut rng = Rng::new(seed);
             for tag in 0..80 {
                 append(&log, &batch(tag, &[100_000]), Ack::Appended);
@@ -401,8 +401,8 @@ fn trims_concurrent_with_rolls_leave_no_orphaned_files() {
 fn sealed_segments_report_their_size_and_last_timestamp() {
     let sim = Sim::new(8);
     let model = sim.run(async {
-        let log = open(sim.platform(), small_segments()).await;
-        let mut model = Model::default();
+        let log = open(sim.platform(), small_segment_config()).await;
+        let mut model = LogModel::default();
         assert_eq!(log.sealed_segments().await, []);
         append_batches(&log, &mut model, 60).await;
         model
@@ -435,7 +435,7 @@ fn sealed_segments_report_their_size_and_last_timestamp() {
                 3 => sim.disk().flip_bit(log_file(firsts[1]), 1_000_000, 0).unwrap(),
                 _ => {}
             }
-            let log = open(sim.platform(), small_segments()).await;
+            let log = open(sim.platform(), small_segment_config()).await;
             sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Open).on(".log"));
             let reported = log.sealed_segments().await;
             assert_eq!(
@@ -463,8 +463,8 @@ fn a_pending_index_is_not_written_after_its_segment_is_trimmed() {
     for seed in 0..16 {
         let sim = Sim::new(300 + seed);
         sim.run(async {
-            let log = open(sim.platform(), small_segments()).await;
-            let mut model = Model::default();
+            let log = open(sim.platform(), small_segment_config()).await;
+            let mut model = LogModel::default();
             append_batches(&log, &mut model, 10).await;
             let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on("manifest"));
             sim.clock().sleep(Duration::from_secs(2)).await;

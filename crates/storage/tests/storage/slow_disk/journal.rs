@@ -26,7 +26,7 @@ fn single_message_sends_need_few_writes_for_any_number_of_partitions() {
 fn batches_of_10_kb_use_the_journal_only_if_iops_are_scarce() {
     for (iops, is_used) in [(IOPS, true), (100_000, false)] {
         let shard = TestShard::new(500, iops).with_automatic_journal();
-        shard.sim.disk().set_throughput(iops, iops * (BANDWIDTH / IOPS));
+        shard.sim.disk().set_throughput(iops, iops * (BANDWIDTH_BYTES_PER_SEC / IOPS));
         shard.spawn_producer(0..500, 10_000, Ack::Appended, 250);
         shard.run_for_ms(1_500);
         let before = shard.journal.stats().batches;
@@ -65,8 +65,8 @@ fn a_flush_or_the_end_of_traffic_drains_the_journal() {
 }
 
 #[test]
-fn the_journal_adds_no_writes_for_periodic_bursts() {
-    for (pause, most) in [(3_000, 250), (25_000, 700)] {
+fn periodic_bursts_need_a_bounded_number_of_writes_with_the_automatic_journal() {
+    for (pause, max_writes) in [(3_000, 250), (25_000, 700)] {
         let (shard, bytes) = (TestShard::new(600, IOPS).with_automatic_journal(), batch(1, &[500]));
         let burst = || {
             let before = shard.sim.disk().count(IoOp::Write);
@@ -78,7 +78,7 @@ fn the_journal_adds_no_writes_for_periodic_bursts() {
             shard.sim.disk().count(IoOp::Write) - before
         };
         let writes = [(); 6].map(|()| burst());
-        assert!(writes[5] <= most, "{pause}: {writes:?}");
+        assert!(writes[5] <= max_writes, "{pause}: {writes:?}");
     }
 }
 

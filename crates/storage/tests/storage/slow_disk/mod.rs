@@ -22,7 +22,7 @@ use crate::common::*;
 
 /// Half the IOPS of a default cloud volume: what each shard gets if two shards share the volume.
 const IOPS: u64 = 1_500;
-const BANDWIDTH: u64 = 64_000_000;
+const BANDWIDTH_BYTES_PER_SEC: u64 = 64_000_000;
 
 struct TestShard {
     sim: Rc<Sim>,
@@ -33,7 +33,7 @@ struct TestShard {
 }
 
 /// The latencies of a client's requests, in milliseconds.
-type Latencies = Rc<RefCell<Vec<u128>>>;
+type LatenciesMs = Rc<RefCell<Vec<u128>>>;
 
 impl TestShard {
     fn new(partitions: u64, iops: u64) -> TestShard {
@@ -42,7 +42,7 @@ impl TestShard {
             &Devices::default(),
             0..partitions,
         );
-        shard.sim.disk().set_throughput(iops, BANDWIDTH);
+        shard.sim.disk().set_throughput(iops, BANDWIDTH_BYTES_PER_SEC);
         shard
     }
 
@@ -56,7 +56,7 @@ impl TestShard {
         let journal = Journal::new(shared.clone(), |notice| panic!("{notice:?}"));
         let open = |incarnation| {
             let place =
-                Place { dir: format!("/p{incarnation}").into(), incarnation, ..default_place() };
+                Place { dir: format!("/p{incarnation}").into(), incarnation, ..default_location() };
             let opening =
                 Log::open_journaled(shared.clone(), journal.clone(), place, LogConfig::default());
             sim.run(opening).unwrap().0
@@ -80,8 +80,8 @@ impl TestShard {
     }
 
     /// Repeats `request` until the shard is stopped.
-    fn spawn_request_loop(&self, mut request: impl AsyncFnMut() + 'static) -> Latencies {
-        let (latencies, clock) = (Latencies::default(), self.sim.clock().clone());
+    fn spawn_request_loop(&self, mut request: impl AsyncFnMut() + 'static) -> LatenciesMs {
+        let (latencies, clock) = (LatenciesMs::default(), self.sim.clock().clone());
         let (seen, is_stopped) = (Rc::clone(&latencies), Rc::clone(&self.is_stopped));
         self.sim.platform().spawn().spawn(async move {
             while !is_stopped.get() {
@@ -100,7 +100,7 @@ impl TestShard {
         bytes: usize,
         ack: Ack,
         pause_us: u64,
-    ) -> Latencies {
+    ) -> LatenciesMs {
         let (clock, bytes) = (self.sim.clock().clone(), batch(1, &[bytes]));
         let (logs, mut sent) = (self.logs[partitions].to_vec(), 0);
         self.spawn_request_loop(async move || {

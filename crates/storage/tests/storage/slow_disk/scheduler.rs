@@ -5,13 +5,13 @@ use corelog_storage::From;
 
 use super::*;
 
-fn take_max_latency(latencies: &Latencies) -> u128 {
+fn take_max_latency(latencies: &LatenciesMs) -> u128 {
     latencies.take().into_iter().max().expect("no request has completed")
 }
 
 /// Returns a shard whose disk is saturated by four bulk producers, and their latencies. Partition 4
 /// holds 24 MB that are not cached.
-fn saturated_shard(iops: u64) -> (TestShard, Vec<Latencies>) {
+fn saturated_shard(iops: u64) -> (TestShard, Vec<LatenciesMs>) {
     let shard = TestShard::new(6, iops);
     let bytes = batch(1, &[60_000]);
     shard.sim.run(async {
@@ -30,7 +30,7 @@ fn bulk_producers_get_the_bandwidth_with_smooth_backpressure() {
     for iops in [250, IOPS] {
         let (shard, bulk) = saturated_shard(iops);
         let (_, rate) = shard.run_for_ms(500);
-        assert!(rate > BANDWIDTH * 9 / 10, "{rate}");
+        assert!(rate > BANDWIDTH_BYTES_PER_SEC * 9 / 10, "{rate}");
         let slowest = bulk.iter().map(take_max_latency).max().unwrap();
         assert!(slowest <= 30, "{slowest} ms");
         assert!(shard.shared.bytes_in_flight() <= 1 << 20);
@@ -50,7 +50,7 @@ fn a_durable_append_and_a_cold_poll_overtake_bulk_writes() {
     let (log, mut offset) = (shard.logs[4].clone(), 300);
     let polls = shard.spawn_request_loop(async move || {
         offset = (offset + 293) % 300;
-        assert_eq!(poll(&log, From::Offset(offset), 1, 1).await.unwrap().messages, 1);
+        assert_eq!(poll(&log, From::Offset(offset), 1, 1).await.unwrap().message_count, 1);
     });
     shard.run_for_ms(500);
     let slowest = [&durable, &polls].map(take_max_latency);
@@ -62,14 +62,14 @@ fn io_classes_share_the_device_and_none_starves() {
     let (shard, _) = saturated_shard(IOPS);
     (0..4).for_each(|_| _ = shard.spawn_producer(5..6, 500_000, Ack::Written, 200));
     let log = shard.logs[4].clone();
-    shard.spawn_request_loop(async move || _ = scrub(&log, 1 << 30).await);
+    shard.spawn_request_loop(async move || _ = scrub_and_count_damage(&log, 1 << 30).await);
     let bytes = || {
         [IoClass::Awaited, IoClass::Buffered, IoClass::Scrub]
             .map(|class| shard.queue_stats(class).bytes)
     };
     let before = bytes();
     shard.run_for_ms(1_000);
-    let percent = [0, 1, 2].map(|at| (bytes()[at] - before[at]) * 100 / BANDWIDTH);
+    let percent = [0, 1, 2].map(|at| (bytes()[at] - before[at]) * 100 / BANDWIDTH_BYTES_PER_SEC);
     assert!(matches!(percent, [50..=65, 25..=35, 5..=11]), "{percent:?}");
 }
 
@@ -95,7 +95,7 @@ fn a_hung_file_takes_no_bandwidth_from_the_others() {
     shard.run_for_ms(1_200);
     bulk[0].borrow_mut().clear();
     let (_, rate) = shard.run_for_ms(300);
-    assert!(rate > BANDWIDTH * 8 / 10 && bulk[0].borrow().is_empty(), "{rate}");
+    assert!(rate > BANDWIDTH_BYTES_PER_SEC * 8 / 10 && bulk[0].borrow().is_empty(), "{rate}");
 }
 
 #[test]

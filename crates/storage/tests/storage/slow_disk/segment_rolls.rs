@@ -13,7 +13,7 @@ fn a_roll_does_not_stall_appends_for_a_whole_segment_flush() {
         let mut slowest = Duration::ZERO;
         while log.stats().segments < 2 {
             let began = sim.clock().elapsed();
-            append_wait(&log, &bytes, Ack::Appended).await;
+            append_and_flush(&log, &bytes, Ack::Appended).await;
             slowest = slowest.max(sim.clock().elapsed() - began);
         }
         assert!(slowest < Duration::from_millis(60), "{slowest:?}");

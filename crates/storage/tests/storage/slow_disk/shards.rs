@@ -5,9 +5,9 @@ use corelog_io::sim::Fault;
 use super::*;
 
 /// The IOPS and bytes per second of a default cloud volume.
-const VOLUME_LIMITS: (u64, u64) = (3_000, 125 << 20);
+const VOLUME_IOPS_AND_BANDWIDTH: (u64, u64) = (3_000, 125 << 20);
 
-struct Server {
+struct TestServer {
     sim: Rc<Sim>,
     shards: Vec<TestShard>,
     /// The number of partitions per shard that receive load. Each shard has one extra partition,
@@ -15,16 +15,16 @@ struct Server {
     partitions_per_shard: usize,
 }
 
-impl Server {
-    fn new(shards: usize, partitions: usize) -> Server {
+impl TestServer {
+    fn new(shards: usize, partitions: usize) -> TestServer {
         let (sim, devices) = (Rc::new(Sim::new(shards as u64)), Devices::default());
         let partitions_per_shard = partitions.div_ceil(shards);
         let first = |shard: usize| (shard * (partitions_per_shard + 1)) as u64;
         let shards = (0..shards)
             .map(|at| TestShard::with_devices(Rc::clone(&sim), &devices, first(at)..first(at + 1)))
             .collect();
-        sim.disk().set_throughput(VOLUME_LIMITS.0, VOLUME_LIMITS.1);
-        Server { sim, shards, partitions_per_shard }
+        sim.disk().set_throughput(VOLUME_IOPS_AND_BANDWIDTH.0, VOLUME_IOPS_AND_BANDWIDTH.1);
+        TestServer { sim, shards, partitions_per_shard }
     }
 
     /// Starts one producer of 500 KB batches per partition.
@@ -63,11 +63,11 @@ fn bulk_producers_saturate_the_device_without_delaying_a_small_append() {
     for (shards, ack) in
         [(1, Ack::Written), (8, Ack::Appended), (24, Ack::Written), (64, Ack::Appended)]
     {
-        let server = Server::new(shards, 32);
+        let server = TestServer::new(shards, 32);
         server.spawn_bulk_producers(ack);
         server.shards[0].run_for_ms(600);
         let (median, written) = server.measure_latency_and_bytes_written(500);
-        let percent = 200 * written.iter().sum::<u64>() / VOLUME_LIMITS.1;
+        let percent = 200 * written.iter().sum::<u64>() / VOLUME_IOPS_AND_BANDWIDTH.1;
         assert!(median <= 60 && percent >= 90, "{shards} shards: {median} ms, {percent} %");
     }
 }
@@ -75,7 +75,7 @@ fn bulk_producers_saturate_the_device_without_delaying_a_small_append() {
 #[test]
 fn a_second_shard_does_not_lengthen_the_queue_of_a_slow_device() {
     let in_flight = [1, 2].map(|shards| {
-        let server = Server::new(shards, 8);
+        let server = TestServer::new(shards, 8);
         server.spawn_bulk_producers(Ack::Appended);
         server.shards[0].run_for_ms(600);
         let sample = |_| {
@@ -90,7 +90,7 @@ fn a_second_shard_does_not_lengthen_the_queue_of_a_slow_device() {
 #[test]
 fn small_appends_across_many_partitions_keep_their_rate_and_low_latency() {
     for shards in [8, 64] {
-        let server = Server::new(shards, 256);
+        let server = TestServer::new(shards, 256);
         let produce = |shard: &TestShard| {
             shard.run_for_ms(1);
             shard.spawn_producer(
@@ -115,7 +115,7 @@ fn small_appends_across_many_partitions_keep_their_rate_and_low_latency() {
 
 #[test]
 fn only_the_first_device_flush_under_sustained_load_causes_a_long_stall() {
-    let server = Server::new(2, 4);
+    let server = TestServer::new(2, 4);
     let (disk, first) = (server.sim.disk(), &server.shards[0]);
     disk.set_throughput(100_000, 2_000_000_000);
     disk.set_flush_rate(300_000_000);
@@ -137,10 +137,10 @@ fn only_the_first_device_flush_under_sustained_load_causes_a_long_stall() {
 #[test]
 fn latency_settles_after_the_device_gets_ten_times_slower() {
     for shards in [1, 64] {
-        let server = Server::new(shards, 8);
+        let server = TestServer::new(shards, 8);
         server.spawn_bulk_producers(Ack::Appended);
         server.shards[0].run_for_ms(600);
-        server.sim.disk().set_throughput(VOLUME_LIMITS.0 / 10, VOLUME_LIMITS.1 / 10);
+        server.sim.disk().set_throughput(VOLUME_IOPS_AND_BANDWIDTH.0 / 10, VOLUME_IOPS_AND_BANDWIDTH.1 / 10);
         server.shards[0].run_for_ms(2_000);
         let (median, _) = server.measure_latency_and_bytes_written(1_000);
         // At the reduced bandwidth, a single 500 KB write takes 40 ms.
@@ -155,7 +155,7 @@ fn latency_settles_after_the_device_gets_ten_times_slower() {
 
 #[test]
 fn a_very_slow_device_is_not_mistaken_for_a_hung_one() {
-    let server = Server::new(32, 32);
+    let server = TestServer::new(32, 32);
     server.sim.disk().set_throughput(100, 4 << 20);
     server.spawn_bulk_producers(Ack::Written);
     server.shards[0].run_for_ms(4_000);
@@ -167,7 +167,7 @@ fn a_very_slow_device_is_not_mistaken_for_a_hung_one() {
 
 #[test]
 fn shards_get_equal_bandwidth_whatever_their_load() {
-    let server = Server::new(8, 64);
+    let server = TestServer::new(8, 64);
     for (number, shard) in server.shards.iter().enumerate() {
         (0..=number)
             .for_each(|at| _ = shard.spawn_producer(at..at + 1, 300_000, Ack::Appended, 200));
@@ -180,14 +180,14 @@ fn shards_get_equal_bandwidth_whatever_their_load() {
 
 #[test]
 fn a_hung_file_of_an_idle_shard_does_not_hold_the_io_budget() {
-    let server = Server::new(2, 2);
+    let server = TestServer::new(2, 2);
     server.sim.disk().inject(Fault::stall().of(IoOp::Write).on("/p2/").for_ever());
     append(&server.shards[1].logs[0], &batch(1, &[4_000_000]), Ack::Written);
     server.shards[0].run_for_ms(100);
     server.shards[0].spawn_producer(0..1, 500_000, Ack::Appended, 200);
     server.shards[0].run_for_ms(500);
     let (_, rate) = server.shards[0].run_for_ms(300);
-    assert!(rate > VOLUME_LIMITS.1 * 8 / 10, "{rate}");
+    assert!(rate > VOLUME_IOPS_AND_BANDWIDTH.1 * 8 / 10, "{rate}");
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn a_slow_or_hung_second_device_does_not_delay_the_first() {
         let sim = Rc::new(Sim::new(2));
         sim.disk().buffers().set_limit(48 << 20);
         sim.disk().add_device("/", 100, 4 << 20);
-        sim.disk().add_device("/p0", VOLUME_LIMITS.0, VOLUME_LIMITS.1);
+        sim.disk().add_device("/p0", VOLUME_IOPS_AND_BANDWIDTH.0, VOLUME_IOPS_AND_BANDWIDTH.1);
         let shard = TestShard::with_devices(sim, &Devices::default(), 0..9);
         for number in 1..9 {
             if is_hung {

@@ -36,7 +36,7 @@ fn a_lone_batch_is_synced_once_after_the_interval_despite_a_long_flush_delay() {
             journal.start();
         }
         let config = LogConfig { flush_after: Duration::from_secs(60), ..LogConfig::default() };
-        let opening = Log::open_journaled(shard.shared.clone(), journal, default_place(), config);
+        let opening = Log::open_journaled(shard.shared.clone(), journal, default_location(), config);
         let logs = [sim.run(opening).unwrap().0];
         let syncs = sim.disk().count(IoOp::Sync);
         append_to_each(&logs);
@@ -96,7 +96,7 @@ fn a_file_that_hangs_fails_or_cannot_be_opened_does_not_delay_the_others() {
         shard.shared = Shared::new(shard.sim.platform().clone(), limits);
         shard.shared.set_sync_interval(SYNC_INTERVAL);
         for index in 0..5 {
-            let place = Place { dir: format!("/p{index}").into(), ..default_place() };
+            let place = Place { dir: format!("/p{index}").into(), ..default_location() };
             let opening = Log::open(shard.shared.clone(), place, LogConfig::default());
             shard.logs.push(shard.sim.run(opening).unwrap().0);
             append_to_each(&shard.logs[index..]);
@@ -140,14 +140,14 @@ fn on_a_saturated_disk_the_unsynced_age_grows_and_appends_keep_their_rate() {
 }
 
 #[test]
-fn pacing_delays_a_write_by_at_most_300_ms() {
+fn a_write_that_is_postponed_to_save_iops_waits_at_most_300_ms() {
     let mut shard = TestShard::new(200, IOPS);
     // When IOPS are scarce, the shard multiplies `flush_after` by up to 60 in order to merge
     // writes. For 20 ms that would be 1.2 s, so the 300 ms limit has to take effect.
     let config = LogConfig { flush_after: Duration::from_millis(20), ..LogConfig::default() };
-    let opening = Log::open(shard.shared.clone(), default_place(), config);
+    let opening = Log::open(shard.shared.clone(), default_location(), config);
     let probe = shard.sim.run(opening).unwrap().0;
-    shard.sim.run(append_wait(&probe, &batch(1, &[100]), Ack::Written));
+    shard.sim.run(append_and_flush(&probe, &batch(1, &[100]), Ack::Written));
     shard.spawn_producer(0..200, 100, Ack::Appended, 200);
     shard.run_for_ms(3_000);
     shard.is_stopped.set(true);

@@ -20,15 +20,15 @@ use crate::common::{append, consumer, log_file, poll};
 const DAMAGED_OFFSET: u64 = 22;
 const BATCH_BYTES: usize = 2_352;
 /// The position of the inverted byte in the segment that holds the damaged batch.
-const DAMAGED_BYTE: usize = 3_000;
+const DAMAGED_BYTE_POSITION: usize = 3_000;
 
 type DiskSnapshot = Vec<(Vec<u8>, PathBuf)>;
 
 /// A repair source with an intact copy of the segment that holds [`DAMAGED_OFFSET`].
 #[derive(Debug)]
-struct IntactCopy(Bytes);
+struct IntactRepairSource(Bytes);
 
-impl RepairSource for IntactCopy {
+impl RepairSource for IntactRepairSource {
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
         let batches = self.0.chunks(BATCH_BYTES).map(Bytes::copy_from_slice);
         let batch = (20..30).step_by(2).zip(batches).find(|it| it.0 == offset & !1);
@@ -56,32 +56,32 @@ impl TestWorld {
         self.append_segment(&node, &mut model, 5, 1_000).await;
         node.log.close().await.unwrap();
         self.clear_store_faults();
-        self.sim.disk().put(log_file(20), &self.segment_with_damage_toggled()).unwrap();
+        self.sim.disk().put(log_file(20), &self.segment_with_one_byte_inverted()).unwrap();
     }
 
     /// Returns the segment that holds [`DAMAGED_OFFSET`] with one byte inverted, which adds or
     /// undoes the damage. The result is empty if the file is missing.
-    fn segment_with_damage_toggled(&self) -> Vec<u8> {
+    fn segment_with_one_byte_inverted(&self) -> Vec<u8> {
         let mut bytes = self.sim.disk().contents(log_file(20)).unwrap_or_default();
-        bytes.get_mut(DAMAGED_BYTE).into_iter().for_each(|byte| *byte = !*byte);
+        bytes.get_mut(DAMAGED_BYTE_POSITION).into_iter().for_each(|byte| *byte = !*byte);
         bytes
     }
 
     /// Returns a node whose partition is in `condition`, and a snapshot of the files that an
     /// operator would restore to bring the partition back into service.
-    async fn enter_condition(&self, condition: Condition) -> (Node, DiskSnapshot) {
+    async fn start_node_in_condition(&self, condition: Condition) -> (TestNode, DiskSnapshot) {
         let (older, config) = (self.snapshot_disk(), LogConfig::default());
         if let Condition::Reconciling | Condition::Starting = condition {
             let delay = Duration::from_secs((condition == Condition::Starting).into());
             self.store.set_rule(move |_, key| {
                 key.ends_with("manifest").then_some(StoreFault::Fail(delay))
             });
-            let node = self.open().await;
+            let node = self.open_node_without_claim().await;
             self.sleep_secs(1).await;
             return (node, older);
         }
         let mut node = self.start_node().await;
-        self.append_segment(&node, &mut Model::default(), 1, 100).await;
+        self.append_segment(&node, &mut LogModel::default(), 1, 100).await;
         node.log.close().await.unwrap();
         let (files, shared) = (self.snapshot_disk(), node.shared.clone());
         let inject = |op, file| {
@@ -103,7 +103,7 @@ impl TestWorld {
             }
             Condition::RestoredBackup => {
                 node.ownership.restrictions.set_backup();
-                node.log = Log::open(shared, default_place(), config).await.unwrap().0;
+                node.log = Log::open(shared, default_location(), config).await.unwrap().0;
             }
             Condition::BehindBucket => {
                 self.restore_disk(&older);
@@ -112,8 +112,8 @@ impl TestWorld {
             Condition::Diverged => {
                 self.restore_disk(&older);
                 self.start_outage(Duration::ZERO);
-                node = self.open().await;
-                self.append_segment(&node, &mut Model::default(), 3, 200).await;
+                node = self.open_node_without_claim().await;
+                self.append_segment(&node, &mut LogModel::default(), 3, 200).await;
                 self.clear_store_faults();
                 self.claim_bucket(&node).await.unwrap();
             }
@@ -131,13 +131,13 @@ impl TestWorld {
                     std::io::Error::other("see `corelog-broker losses`"),
                 );
                 journal
-                    .restore(default_place().incarnation, Replay::default().in_doubt(why.into()));
+                    .restore(default_location().incarnation, Replay::default().in_doubt(why.into()));
                 node.log =
-                    Log::open_journaled(shared, journal, default_place(), config).await.unwrap().0;
+                    Log::open_journaled(shared, journal, default_location(), config).await.unwrap().0;
             }
             Condition::DirectoryLost => {
                 self.restore_disk(&DiskSnapshot::new());
-                node.log = Log::open_lost(shared, default_place(), config).await.unwrap().0;
+                node.log = Log::open_lost(shared, default_location(), config).await.unwrap().0;
             }
         }
         self.sleep_secs(10).await;
@@ -174,8 +174,8 @@ impl TestWorld {
             }
             Operation::Backup => stringify_error(log.snapshot().await),
             Operation::Maintain => {
-                log.set_repair_source(Some(Arc::new(IntactCopy(
-                    self.segment_with_damage_toggled().into(),
+                log.set_repair_source(Some(Arc::new(IntactRepairSource(
+                    self.segment_with_one_byte_inverted().into(),
                 ))));
                 let _ = poll(log, From::Offset(DAMAGED_OFFSET), 1, 1).await;
                 self.sim.clock().sleep(Duration::from_millis(400)).await;
@@ -206,12 +206,12 @@ impl TestWorld {
 /// Runs `operation` in `condition`. Returns an error if the outcome differs from
 /// `Condition::verdict`, or if the operation still fails after the action that `Condition::remedy`
 /// recommends.
-async fn check_verdict(
+async fn check_operation_in_condition(
     world: &TestWorld,
     condition: Condition,
     operation: Operation,
 ) -> Result<(), String> {
-    let (node, files) = world.enter_condition(condition).await;
+    let (node, files) = world.start_node_in_condition(condition).await;
     assert_eq!(node.log.stats().condition, condition);
     let mut call = pin!(world.run_operation(&node.log, operation));
     let outcome = world.with_short_timeout(call.as_mut()).await;
@@ -254,7 +254,7 @@ async fn check_verdict(
 }
 
 #[test]
-fn every_operation_follows_its_verdict_in_every_condition() {
+fn every_operation_proceeds_waits_or_fails_as_specified_for_each_partition_condition() {
     use Operation::*;
     let mut wrong = Vec::new();
     for (position, &condition) in Condition::ALL.iter().enumerate() {
@@ -268,7 +268,7 @@ fn every_operation_follows_its_verdict_in_every_condition() {
             let mut world = TestWorld::new();
             world.sim.run(world.create_damaged_log());
             world.config.local_bytes = u64::MAX;
-            let result = world.sim.run(check_verdict(&world, condition, operation));
+            let result = world.sim.run(check_operation_in_condition(&world, condition, operation));
             wrong.extend(result.err().map(|why| format!("{condition:?}, {operation:?}: {why}")));
         }
     }
@@ -286,7 +286,7 @@ fn an_outdated_directory_does_not_reuse_offsets_that_the_bucket_holds() {
             node.log.close().await.unwrap();
             world.restore_disk(&older);
             (!has_manifest).then(|| world.remove_object(&manifest_key(3)));
-            let node = world.open().await;
+            let node = world.open_node_without_claim().await;
             let first = append(&node.log, &batch(0, &[1]), Ack::Appended);
             world.sleep_secs(1).await;
             world.claim_bucket(&node).await.unwrap();
@@ -307,7 +307,7 @@ fn an_outdated_directory_does_not_reuse_offsets_that_the_bucket_holds() {
 }
 
 #[test]
-fn an_unresponsive_store_delays_appends_once_per_shard_and_a_close_stores_them() {
+fn a_hung_store_delays_only_a_shards_first_log_and_closing_completes_waiting_appends() {
     let world = TestWorld::new();
     world.sim.run(async {
         let node = world.start_with_evicted_segments(1).await.0;
@@ -315,7 +315,7 @@ fn an_unresponsive_store_delays_appends_once_per_shard_and_a_close_stores_them()
         world.start_outage(Duration::from_secs(600));
         for (offset, seconds) in [(10, 5), (11, 0)] {
             let (began, shared) = (world.sim.clock().elapsed(), node.shared.clone());
-            let log = Log::open(shared, default_place(), LogConfig::default()).await.unwrap().0;
+            let log = Log::open(shared, default_location(), LogConfig::default()).await.unwrap().0;
             let reply = append(&log, &batch(0, &[1]), Ack::Appended);
             log.close().await.unwrap();
             let waited = (world.sim.clock().elapsed() - began).as_secs();
@@ -329,8 +329,8 @@ fn a_poll_of_a_poisoned_partition_does_not_wait_for_the_bucket_manifest() {
     let world = TestWorld::new();
     world.sim.run(async {
         world.start_with_evicted_segments(1).await.0.log.close().await.unwrap();
-        world.sim.disk().delete(default_place().dir.join("tier-manifest")).unwrap();
-        let log = world.open().await.log;
+        world.sim.disk().delete(default_location().dir.join("tier-manifest")).unwrap();
+        let log = world.open_node_without_claim().await.log;
         world.sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
         world.run_operation(&log, Operation::Append).await.unwrap_err();
         let error =
@@ -341,11 +341,11 @@ fn a_poll_of_a_poisoned_partition_does_not_wait_for_the_bucket_manifest() {
 }
 
 #[test]
-fn a_timestamp_lookup_in_a_damaged_segment_waits_for_the_bucket_comparison() {
+fn a_timestamp_lookup_in_a_damaged_segment_waits_for_reconciliation_with_the_bucket() {
     let world = TestWorld::new();
     world.sim.run(async {
         world.create_damaged_log().await;
-        let node = world.open().await;
+        let node = world.open_node_without_claim().await;
         let before = poll(&node.log, From::Offset(20), 1, 1).await.unwrap();
         let time = From::Timestamp(before.batches()[0].header().base_timestamp + 1);
         world.run_operation(&node.log, Operation::ConfirmLoss).await.unwrap();
@@ -383,7 +383,7 @@ async fn create_outdated_directory(world: &TestWorld) {
     world.run_operation(&node.log, Operation::Append).await.unwrap();
     node.log.close().await.unwrap();
     let (older, node) = (world.snapshot_disk(), world.start_node().await);
-    world.append_segment(&node, &mut Model::default(), 5, 1_000).await;
+    world.append_segment(&node, &mut LogModel::default(), 5, 1_000).await;
     node.log.close().await.unwrap();
     world.restore_disk(&older);
 }
@@ -395,7 +395,7 @@ fn an_outdated_directory_is_detected_after_a_store_outage_ends() {
     world.config.seal_after = None;
     world.sim.run(async {
         world.start_outage(Duration::ZERO);
-        let node = world.open().await;
+        let node = world.open_node_without_claim().await;
         world.sleep_secs(10).await;
         world.clear_store_faults();
         world.claim_bucket(&node).await.unwrap();
@@ -413,9 +413,9 @@ fn a_fenced_directory_does_not_reuse_offsets_that_the_bucket_holds() {
                 true => create_outdated_directory(&world).await,
                 false => drop(world.publish_and_close().await),
             }
-            world.owner.update(|owner| Owner { sequence: owner.sequence - 1, ..owner });
+            world.bucket_owner.update(|owner| Owner { sequence: owner.sequence - 1, ..owner });
             has_outage.then(|| world.start_outage(Duration::ZERO));
-            let node = world.open().await;
+            let node = world.open_node_without_claim().await;
             world.sleep_secs(1).await;
             world.clear_store_faults();
             assert!(matches!(world.claim_bucket(&node).await, Err(TierError::Fenced)));
@@ -428,11 +428,11 @@ fn a_fenced_directory_does_not_reuse_offsets_that_the_bucket_holds() {
 }
 
 #[test]
-fn a_read_only_node_does_not_accept_a_loss_that_the_bucket_may_cover() {
+fn a_read_only_node_refuses_to_mark_offsets_as_lost_if_the_bucket_may_hold_them() {
     let world = TestWorld::new();
     world.sim.run(async {
         create_outdated_directory(&world).await;
-        let node = world.open().await;
+        let node = world.open_node_without_claim().await;
         node.ownership.set_read_only();
         world.sim.disk().overwrite(log_file(0), 260, b"damage").unwrap();
         assert!(node.log.losses(LossQuery::Accept(0..1)).await.unwrap()[0].is_uncertain);
@@ -453,7 +453,7 @@ fn a_poll_of_a_missing_file_during_an_outage_reports_the_outage() {
 }
 
 #[test]
-fn retention_deletes_only_in_the_conditions_that_allow_it() {
+fn retention_deletes_segments_only_in_partition_states_that_allow_retention() {
     for &condition in Condition::ALL {
         if let Condition::Refilling | Condition::FilesRemoved = condition {
             continue;
@@ -461,7 +461,7 @@ fn retention_deletes_only_in_the_conditions_that_allow_it() {
         let world = TestWorld::new();
         world.sim.run(async {
             world.create_damaged_log().await;
-            let log = world.enter_condition(condition).await.0.log;
+            let log = world.start_node_in_condition(condition).await.0.log;
             let mut policy = corelog_storage::Policy::default();
             policy.ignore_consumers = true;
             log.set_policy(policy);
@@ -486,7 +486,7 @@ fn retention_during_an_outage_waits_only_if_consumer_offsets_must_be_restored() 
             }
             world.sleep_secs(70).await;
             log.close().await.unwrap();
-            let (disk, file) = (world.sim.disk(), default_place().dir.join("consumer_offsets"));
+            let (disk, file) = (world.sim.disk(), default_location().dir.join("consumer_offsets"));
             has_consumer.then(|| disk.delete(&file).unwrap());
             is_damaged.then(|| disk.put(&file, &[7; 8192]).unwrap());
             for (run, is_store_down) in [true, true, true, false].into_iter().enumerate() {
@@ -495,7 +495,7 @@ fn retention_during_an_outage_waits_only_if_consumer_offsets_must_be_restored() 
                 } else {
                     world.clear_store_faults()
                 }
-                let node = world.open().await;
+                let node = world.open_node_without_claim().await;
                 assert_eq!(world.claim_bucket(&node).await.is_err(), is_store_down);
                 world.sleep_secs(10).await;
                 let _ = world.run_operation(&node.log, Operation::Retain).await;
@@ -527,7 +527,7 @@ fn unreadable_consumer_offsets_that_prove_damaged_are_restored_from_the_bucket()
         world.sleep_secs(70).await;
         log.close().await.unwrap();
         let disk = world.sim.disk();
-        disk.put(default_place().dir.join("consumer_offsets"), &[7; 8192]).unwrap();
+        disk.put(default_location().dir.join("consumer_offsets"), &[7; 8192]).unwrap();
         disk.inject(Fault::fail(errno::EIO).of(IoOp::Open).on("consumer_offsets"));
         let node = world.start_node().await;
         world.sleep_secs(70).await;

@@ -6,7 +6,7 @@ use corelog_io::sim::Fault;
 use corelog_storage::{Ack, TierError, claim_partition, take_over};
 
 use super::TestWorld;
-use crate::common::{Model, append_wait, batch, default_place, segment_offsets};
+use crate::common::{LogModel, append_and_flush, batch, default_location, segment_offsets};
 
 #[test]
 fn a_crash_during_upload_eviction_or_trim_loses_nothing_and_the_work_resumes() {
@@ -16,7 +16,7 @@ fn a_crash_during_upload_eviction_or_trim_loses_nothing_and_the_work_resumes() {
         let (node, mut model) = world.sim.run(async {
             let (node, mut model) = world.start_with_evicted_segments(1).await;
             let bytes = batch(1, &[5_000, 5_000]);
-            model.push(bytes.clone(), append_wait(&node.log, &bytes, Ack::Durable).await);
+            model.push(bytes.clone(), append_and_flush(&node.log, &bytes, Ack::Durable).await);
             (node, model)
         });
         let ended = world.sim.run_until_halt(steps, async {
@@ -30,7 +30,7 @@ fn a_crash_during_upload_eviction_or_trim_loses_nothing_and_the_work_resumes() {
             true => world.sim.disk().power_cut(steps),
             false => world.sim.disk().process_kill(steps),
         }
-        let slots = world.sim.disk().contents(default_place().dir.join("manifest")).unwrap();
+        let slots = world.sim.disk().contents(default_location().dir.join("manifest")).unwrap();
         let (stored, _) = TieredManifest::pick(&slots[..4096], &slots[4096..]).unwrap().unwrap();
         assert!(stored.local.first_offset <= world.bucket_manifest().end(), "step {steps}");
         model.batches.retain(|(_, appended)| appended.base_offset >= stored.log_start);
@@ -55,13 +55,13 @@ fn a_crash_during_upload_eviction_or_trim_loses_nothing_and_the_work_resumes() {
 }
 
 #[test]
-fn an_eviction_that_recovery_has_seen_survives_a_power_cut() {
+fn an_interrupted_eviction_is_not_rolled_back_by_a_power_cut_after_recovery() {
     let mut finished = 0;
     for seed in 0..16 {
         let world = TestWorld::new();
-        let (disk, mut model) = (world.sim.disk(), Model::default());
+        let (disk, mut model) = (world.sim.disk(), LogModel::default());
         let ended = world.sim.run_until_halt(100_000, async {
-            let node = world.open().await;
+            let node = world.open_node_without_claim().await;
             world.append_segment(&node, &mut model, 5, 1_000).await;
             world.sleep_secs(2).await;
             disk.inject(Fault::halt().of(IoOp::Write).on("/manifest"));
@@ -70,9 +70,9 @@ fn an_eviction_that_recovery_has_seen_survives_a_power_cut() {
         });
         assert!(ended.is_none());
         disk.process_kill(seed);
-        world.sim.run(async { drop(world.open().await) });
+        world.sim.run(async { drop(world.open_node_without_claim().await) });
         let local_start = || {
-            let slots = disk.contents(default_place().dir.join("manifest")).unwrap();
+            let slots = disk.contents(default_location().dir.join("manifest")).unwrap();
             TieredManifest::pick(&slots[..4096], &slots[4096..])
                 .unwrap()
                 .unwrap()
@@ -99,7 +99,7 @@ fn a_restore_that_is_interrupted_at_any_step_can_be_repeated() {
     for steps in 0.. {
         let world = TestWorld::new();
         let (store, before) =
-            (world.store.shared(), world.sim.run(world.start_with_evicted_segments(2)).1.end());
+            (world.store.shared(), world.sim.run(world.start_with_evicted_segments(2)).1.end_offset());
         world.sim.disk().process_kill(1);
         let restore = async |owner| {
             let (catalog, ()) = take_over(&*store, owner, 0, |_| Ok::<_, TierError>(())).await?;

@@ -7,21 +7,21 @@ use corelog_format::tier::{MANIFEST_COPY_FILE, manifest_key};
 use corelog_io::sim::{StoreFault, StoreOp};
 use corelog_storage::{Ack, From, LogConfig, OnGap, OpenDamage, Policy, PollError};
 
-use super::{Node, TestWorld};
+use super::{TestNode, TestWorld};
 use crate::common::{
-    Model, append_wait, batch, default_place, index_file, log_file, poll, segment_offsets, try_open,
+    LogModel, append_and_flush, batch, default_location, index_file, log_file, poll, segment_offsets, try_open,
 };
 
-pub(super) fn modify_object(world: &TestWorld, key: &str, how: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn modify_object(world: &TestWorld, key: &str, modify: impl FnOnce(&mut Vec<u8>)) {
     world.store.with(|objects| {
         let mut bytes = objects[key].to_vec();
-        how(&mut bytes);
+        modify(&mut bytes);
         objects.insert(key.to_owned(), bytes.into());
     });
 }
 
 /// Polls the whole log, skipping damage. Returns the offset ranges that are reported as corrupt.
-pub(super) async fn corrupt_ranges(node: &Node) -> Vec<(u64, u64)> {
+pub(super) async fn corrupt_ranges(node: &TestNode) -> Vec<(u64, u64)> {
     let (mut next, mut lost) = (node.log.watermarks().start(), Vec::new());
     while next < node.log.readable_end() {
         next = match poll(&node.log, From::Offset(next), u32::MAX, 1 << 20).await {
@@ -61,17 +61,17 @@ fn object_damage_is_reported_with_a_resume_offset_even_without_verify_reads() {
     for (damage, expected) in rows {
         let world = TestWorld::new();
         world.sim.run(async {
-            let (node, mut model) = (world.start_node().await, Model::default());
+            let (node, mut model) = (world.start_node().await, LogModel::default());
             for _ in 0..3 {
                 world.append_segment(&node, &mut model, 5, 40_000).await;
             }
             node.log.close().await.unwrap();
             let config = LogConfig { verify_reads: false, ..LogConfig::default() };
-            let log = crate::common::Log::open(node.shared.clone(), default_place(), config)
+            let log = crate::common::Log::open(node.shared.clone(), default_location(), config)
                 .await
                 .unwrap()
                 .0;
-            let node = Node { log, ..node };
+            let node = TestNode { log, ..node };
             modify_object(&world, &world.object_key(1, FileKind::Log), damage);
             assert_eq!(corrupt_ranges(&node).await, [expected]);
             let time = model.batches[expected.0 as usize / 2].1.base_timestamp;
@@ -81,7 +81,7 @@ fn object_damage_is_reported_with_a_resume_offset_even_without_verify_reads() {
             policy.on_gap = OnGap::Skip;
             node.log.set_policy(policy);
             let skipped = poll(&node.log, From::Offset(expected.0), 1, 1).await.unwrap();
-            assert_eq!(skipped.next, expected.1 + 1);
+            assert_eq!(skipped.next_offset, expected.1 + 1);
         });
     }
 }
@@ -91,7 +91,7 @@ fn a_damaged_header_between_index_entries_loses_only_one_batch() {
     for loses_manifests in [false, true] {
         let world = TestWorld::new();
         world.sim.run(async {
-            let (node, mut model) = (world.start_node().await, Model::default());
+            let (node, mut model) = (world.start_node().await, LogModel::default());
             for _ in 0..2 {
                 // A batch has 4,352 bytes.
                 world.append_segment(&node, &mut model, 100, 2_000).await;
@@ -102,7 +102,7 @@ fn a_damaged_header_between_index_entries_loses_only_one_batch() {
             });
             if loses_manifests {
                 world.remove_object(&manifest_key(3));
-                world.sim.disk().delete(default_place().dir.join(MANIFEST_COPY_FILE)).unwrap();
+                world.sim.disk().delete(default_location().dir.join(MANIFEST_COPY_FILE)).unwrap();
             }
             let node = world.start_node().await;
             world.sleep_secs(20).await;
@@ -133,7 +133,7 @@ fn a_missing_object_is_reported_as_corrupt_until_it_is_restored() {
 fn a_missing_or_damaged_index_is_rebuilt() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, Model::default());
+        let (node, mut model) = (world.start_node().await, LogModel::default());
         world.append_segment(&node, &mut model, 30, 100_000).await;
         world.append_segment(&node, &mut model, 30, 100_000).await;
         let [missing, damaged] = [0, 1].map(|segment| world.object_key(segment, FileKind::Index));
@@ -148,7 +148,7 @@ fn a_missing_or_damaged_index_is_rebuilt() {
 fn a_damaged_local_segment_is_uploaded_unchanged_and_flagged() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = (world.open().await, Model::default());
+        let (node, mut model) = (world.open_node_without_claim().await, LogModel::default());
         world.append_segment(&node, &mut model, 5, 1_000).await;
         world.sim.disk().flip_bit(log_file(0), 3_000, 0).unwrap();
         let file = world.sim.disk().contents(log_file(0)).unwrap();
@@ -184,7 +184,7 @@ fn a_lost_or_damaged_bucket_manifest_is_replaced_from_the_local_copy() {
 
 #[test]
 fn a_damaged_copy_of_the_bucket_manifest_is_reported_and_fetched_again() {
-    let (world, copy) = (TestWorld::new(), default_place().dir.join(MANIFEST_COPY_FILE));
+    let (world, copy) = (TestWorld::new(), default_location().dir.join(MANIFEST_COPY_FILE));
     world.sim.run(async {
         let (node, model) = world.start_with_evicted_segments(2).await;
         node.log.close().await.unwrap();
@@ -193,8 +193,8 @@ fn a_damaged_copy_of_the_bucket_manifest_is_reported_and_fetched_again() {
         assert_eq!(report.damage, [OpenDamage::RemoteManifestCopy]);
         log.close().await.unwrap();
         world.start_outage(Duration::ZERO);
-        let node = world.open().await;
-        append_wait(&node.log, &batch(1, &[10]), Ack::Durable).await;
+        let node = world.open_node_without_claim().await;
+        append_and_flush(&node.log, &batch(1, &[10]), Ack::Durable).await;
         for from in [From::First, From::Timestamp(1)] {
             assert!(matches!(poll(&node.log, from, 1, 1).await, Err(PollError::Io(_))));
         }
@@ -202,7 +202,7 @@ fn a_damaged_copy_of_the_bucket_manifest_is_reported_and_fetched_again() {
         world.claim_bucket(&node).await.unwrap();
         world.sleep_secs(20).await;
         let mut model = model;
-        model.add_unacknowledged(&node.log).await;
+        model.add_unacknowledged_batches(&node.log).await;
         node.assert_serves(&model).await;
         node.log.close().await.unwrap();
         assert_eq!(
@@ -218,9 +218,9 @@ fn a_destroyed_local_manifest_does_not_drop_the_evicted_segments() {
     world.sim.run(async {
         let (node, mut model) = world.start_with_evicted_segments(2).await;
         let bytes = batch(1, &[10]);
-        model.push(bytes.clone(), append_wait(&node.log, &bytes, Ack::Durable).await);
+        model.push(bytes.clone(), append_and_flush(&node.log, &bytes, Ack::Durable).await);
         node.log.close().await.unwrap();
-        world.sim.disk().overwrite(default_place().dir.join("manifest"), 0, &[7; 8192]).unwrap();
+        world.sim.disk().overwrite(default_location().dir.join("manifest"), 0, &[7; 8192]).unwrap();
         let node = world.start_node().await;
         world.sleep_secs(20).await;
         assert_eq!((node.log.watermarks().start(), world.bucket_manifest().start), (0, 0));
@@ -234,8 +234,8 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
     world.sim.run(async {
         world.start_with_evicted_segments(2).await.0.log.close().await.unwrap();
         world.sim.disk().files().iter().for_each(|file| world.sim.disk().delete(file).unwrap());
-        let (before, node) = (world.bucket_manifest(), world.open().await);
-        world.append_segment(&node, &mut Model::default(), 10, 1_000).await;
+        let (before, node) = (world.bucket_manifest(), world.open_node_without_claim().await);
+        world.append_segment(&node, &mut LogModel::default(), 10, 1_000).await;
         world.claim_bucket(&node).await.unwrap();
         world.sleep_secs(60).await;
         assert_eq!((world.bucket_manifest(), world.object_count()), (before, 4));
@@ -245,11 +245,11 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
         );
         assert_eq!(node.stats().diverged_partitions, 1);
         // The bucket also stays unchanged after a local trim past the bucket's offsets.
-        world.append_segment(&node, &mut Model::default(), 5, 1_000).await;
+        world.append_segment(&node, &mut LogModel::default(), 5, 1_000).await;
         assert!(matches!(node.log.trim(30).await, Err(corelog_storage::TrimError::NotCurrent)));
         node.log.close().await.unwrap();
         world.start_outage(Duration::ZERO);
-        let node = world.open().await;
+        let node = world.open_node_without_claim().await;
         assert_eq!(node.log.trim(30).await.unwrap().start, 30);
         world.clear_store_faults();
         node.log.close().await.unwrap();
@@ -271,11 +271,11 @@ pub(super) fn simulate_lossy_repair(world: &TestWorld, base: u64, lost: usize) {
 }
 
 #[test]
-fn the_parts_of_a_repaired_segment_are_evicted_together() {
+fn the_files_of_a_segment_that_a_repair_has_split_are_evicted_together() {
     let mut world = TestWorld::new();
     world.config.local_bytes = 20_000;
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, Model::default());
+        let (node, mut model) = (world.start_node().await, LogModel::default());
         world.append_segment(&node, &mut model, 5, 1_000).await;
         node.log.close().await.unwrap();
         simulate_lossy_repair(&world, 0, 2);
@@ -293,7 +293,7 @@ fn a_gap_after_the_last_published_segment_does_not_stop_the_uploads() {
     let mut world = TestWorld::new();
     world.config.local_bytes = u64::MAX;
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, Model::default());
+        let (node, mut model) = (world.start_node().await, LogModel::default());
         world.append_segment(&node, &mut model, 5, 1_000).await;
         world.inject_store_fault(StoreOp::Put, StoreFault::Fail(Duration::ZERO), u64::MAX);
         world.append_segment(&node, &mut model, 5, 1_000).await;
@@ -316,14 +316,14 @@ fn a_gap_after_the_last_published_segment_does_not_stop_the_uploads() {
 }
 
 #[test]
-fn delete_segments_does_nothing_while_the_evicted_segments_are_unknown() {
+fn deleting_segments_does_nothing_while_the_bucket_manifest_is_unavailable() {
     let world = TestWorld::new();
     world.sim.run(async {
         world.start_with_evicted_segments(3).await.0.log.close().await.unwrap();
-        world.sim.disk().delete(default_place().dir.join(MANIFEST_COPY_FILE)).unwrap();
+        world.sim.disk().delete(default_location().dir.join(MANIFEST_COPY_FILE)).unwrap();
         world.start_outage(Duration::ZERO);
-        let node = world.open().await;
-        world.append_segment(&node, &mut Model::default(), 1, 10).await;
+        let node = world.open_node_without_claim().await;
+        world.append_segment(&node, &mut LogModel::default(), 1, 10).await;
         assert_eq!(node.log.delete_segments(1).await.unwrap().start, 0);
     });
 }

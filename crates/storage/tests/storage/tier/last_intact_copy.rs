@@ -8,10 +8,10 @@ use corelog_io::{IoOp, Platform, Spawn};
 use corelog_storage::{From, OnGap, Policy, PollError};
 
 use super::*;
-use crate::common::{as_stored, index_file, log_file, poll, segment_offsets};
+use crate::common::{stamp_batch_header, index_file, log_file, poll, segment_offsets};
 
 /// Returns the offsets that a consumer receives if it skips damage.
-async fn served_offsets(node: &Node) -> Vec<u64> {
+async fn served_offsets(node: &TestNode) -> Vec<u64> {
     let (mut policy, mut offsets, mut next) = (Policy::default(), Vec::new(), 0);
     policy.on_gap = OnGap::Skip;
     node.log.set_policy(policy);
@@ -22,7 +22,7 @@ async fn served_offsets(node: &Node) -> Vec<u64> {
                 .iter()
                 .flat_map(|it| it.first_offset()..it.header().end_offset().unwrap()),
         );
-        next = got.next;
+        next = got.next_offset;
     }
     offsets
 }
@@ -42,7 +42,7 @@ fn flip_bit_in_object(world: &TestWorld, key: &str) {
 }
 
 #[test]
-fn a_restored_file_replaces_its_lost_object_before_any_poll_skips_it() {
+fn a_restored_segment_file_is_served_at_once_and_replaces_its_lost_object() {
     for damage in [TestWorld::remove_object, flip_bit_in_object] {
         let world = TestWorld::new();
         world.sim.run(async {
@@ -82,7 +82,7 @@ fn a_file_from_a_diverged_log_is_kept_but_not_served() {
         world
             .sim
             .disk()
-            .put(log_file(10), &as_stored(&batch(1, &[5; 10]), PARTITION, 10, 77))
+            .put(log_file(10), &stamp_batch_header(&batch(1, &[5; 10]), PARTITION_ID, 10, 77))
             .unwrap();
         let node = world.start_node().await;
         assert_eq!(served_offsets(&node).await, Vec::from_iter((0..10).chain(20..30)));
@@ -107,18 +107,18 @@ fn a_damaged_object_is_remembered_across_a_restart() {
 }
 
 #[test]
-fn a_segment_with_a_damaged_header_and_no_index_serves_the_same_after_eviction() {
+fn eviction_does_not_change_the_readable_offsets_of_a_damaged_segment_without_an_index() {
     // Damage one byte of the header, or the header and the frames after it.
     for len in [1, 1_000] {
         let mut world = TestWorld::without_eviction();
         let expected = Vec::from_iter((0..2).chain(4..80));
         world.sim.run(async {
-            let node = world.open().await;
-            world.append_segment(&node, &mut Model::default(), 40, 20_000).await;
+            let node = world.open_node_without_claim().await;
+            world.append_segment(&node, &mut LogModel::default(), 40, 20_000).await;
             node.log.close().await.unwrap();
             world.sim.disk().overwrite(log_file(0), 40_352 + 100, &vec![1; len]).unwrap();
             world.sim.disk().delete(index_file(0)).unwrap();
-            let node = world.open().await;
+            let node = world.open_node_without_claim().await;
             assert_eq!(served_offsets(&node).await, expected);
             node.log.close().await.unwrap();
         });
@@ -136,13 +136,13 @@ fn a_segment_with_a_damaged_header_and_no_index_serves_the_same_after_eviction()
 }
 
 #[test]
-fn polls_report_no_loss_while_a_disk_fault_delays_the_bucket_comparison() {
+fn polls_report_no_loss_while_a_disk_fault_delays_reconciliation_with_the_bucket() {
     for fault in [Fault::delay(Duration::from_secs(15)), Fault::fail(errno::EMFILE)] {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
             world.publish_and_close().await;
             world.sim.disk().put(log_file(0), &[]).unwrap();
-            world.sim.disk().delete(default_place().dir.join("tier-manifest")).unwrap();
+            world.sim.disk().delete(default_location().dir.join("tier-manifest")).unwrap();
             let fault = world.sim.disk().inject(fault.of(IoOp::Open).on("10.log").for_ever());
             let node = world.start_node().await;
             let early = poll(&node.log, From::Offset(0), 1, 1).await;
@@ -159,12 +159,12 @@ fn a_file_that_was_empty_when_uploaded_can_be_restored() {
     for stamped_us in [None, Some(77), Some(u64::MAX / 4)] {
         let world = TestWorld::new();
         world.sim.run(async {
-            let (node, mut model, disk) = (world.open().await, Model::default(), world.sim.disk());
+            let (node, mut model, disk) = (world.open_node_without_claim().await, LogModel::default(), world.sim.disk());
             for _ in 0..3 {
                 world.append_segment(&node, &mut model, 5, 1_000).await;
             }
             node.log.close().await.unwrap();
-            let other = stamped_us.map(|us| as_stored(&batch(1, &[5; 10]), PARTITION, 10, us));
+            let other = stamped_us.map(|us| stamp_batch_header(&batch(1, &[5; 10]), PARTITION_ID, 10, us));
             let returned = other.unwrap_or(disk.contents(log_file(10)).unwrap().into());
             disk.put(log_file(10), &[]).unwrap();
             let node = world.start_node().await;
@@ -203,7 +203,7 @@ fn damage_is_recorded_before_a_poll_reports_it() {
 /// The lookup must read the segment after the damaged one from its local file. Fetching that
 /// segment would fail, because its object is missing and the bucket manifest is damaged.
 #[test]
-fn a_lookup_by_time_after_a_damaged_file_needs_no_later_object() {
+fn a_timestamp_lookup_past_a_damaged_file_succeeds_if_the_next_object_is_missing() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
         let model = world.publish_and_close().await;
@@ -215,7 +215,7 @@ fn a_lookup_by_time_after_a_damaged_file_needs_no_later_object() {
         world.remove_object(&world.object_key(2, FileKind::Log));
         world.store.with(|objects| objects.insert(manifest_key(3), "damaged".into()));
         let time = From::Timestamp(model.batches[10].1.base_timestamp);
-        assert_eq!(poll(&node.log, time, 1, 1).await.unwrap().next, 21);
+        assert_eq!(poll(&node.log, time, 1, 1).await.unwrap().next_offset, 21);
     });
 }
 
@@ -228,27 +228,27 @@ fn a_scrub_does_not_count_a_postponed_repair_as_failed() {
         let backup = log.snapshot().await.unwrap();
         let running = world.sim.clock().sleep(Duration::from_secs(2));
         world.sim.platform().spawn().spawn(then(running, |()| drop(backup)));
-        assert_eq!(crate::common::scrub(&log, u64::MAX).await, (1, 1));
+        assert_eq!(crate::common::scrub_and_count_damage(&log, u64::MAX).await, (1, 1));
     });
 }
 
 /// Writes four segments, and deletes the `missing` ones before the first upload. Returns the bytes
 /// of all four.
 async fn upload_with_missing_segments(world: &TestWorld, missing: &[u64]) -> [Vec<u8>; 4] {
-    let (node, mut model, disk) = (world.open().await, Model::default(), world.sim.disk());
+    let (node, mut model, disk) = (world.open_node_without_claim().await, LogModel::default(), world.sim.disk());
     for _ in 0..4 {
         world.append_segment(&node, &mut model, 5, 1_000).await;
     }
     node.log.close().await.unwrap();
     let files = [0, 10, 20, 30].map(|base| disk.contents(log_file(base)).unwrap());
     missing.iter().for_each(|base| disk.delete(log_file(*base)).unwrap());
-    assert_eq!(run_node_once(world).await.0.len(), 40 - 10 * missing.len());
+    assert_eq!(served_offsets_and_damage_after_restart(world).await.0.len(), 40 - 10 * missing.len());
     files
 }
 
 /// Starts and stops a node. Returns the offsets that it serves right after startup, and its final
 /// number of damaged objects.
-async fn run_node_once(world: &TestWorld) -> (Vec<u64>, u64) {
+async fn served_offsets_and_damage_after_restart(world: &TestWorld) -> (Vec<u64>, u64) {
     let node = world.start_node().await;
     let offsets = served_offsets(&node).await;
     world.sleep_secs(30).await;
@@ -272,10 +272,10 @@ fn files_deleted_before_their_upload_can_be_restored_in_any_order() {
                 }
                 left = &left[returned.len()..];
                 let expected = Vec::from_iter((0..40).filter(|it| !left.contains(&(it / 10 * 10))));
-                assert_eq!(run_node_once(&world).await.0, expected, "{returned:?} of {missing:?}");
+                assert_eq!(served_offsets_and_damage_after_restart(&world).await.0, expected, "{returned:?} of {missing:?}");
                 assert_eq!(segment_offsets(&world.sim), [40], "{returned:?} of {missing:?}");
             }
-            assert_eq!(run_node_once(&world).await, (Vec::from_iter(0..40), 0), "{missing:?}");
+            assert_eq!(served_offsets_and_damage_after_restart(&world).await, (Vec::from_iter(0..40), 0), "{missing:?}");
         });
     }
 }
@@ -287,42 +287,42 @@ fn a_file_restored_between_upload_and_eviction_is_uploaded() {
         let files = world.sim.run(upload_with_missing_segments(&world, &[base]));
         world.sim.disk().put(log_file(base), &files[base as usize / 10]).unwrap();
         world.config.local_bytes = 0;
-        assert_eq!(world.sim.run(run_node_once(&world)), (Vec::from_iter(0..40), 0), "{base}");
+        assert_eq!(world.sim.run(served_offsets_and_damage_after_restart(&world)), (Vec::from_iter(0..40), 0), "{base}");
         assert_eq!(segment_offsets(&world.sim), [40], "{base}");
     }
 }
 
 #[test]
-fn a_file_that_does_not_fit_between_its_neighbours_is_kept_and_not_served() {
+fn a_restored_file_that_overlaps_adjacent_segments_is_kept_but_not_served() {
     let world = TestWorld::new();
     world.sim.run(async {
         let (files, disk) = (upload_with_missing_segments(&world, &[10]).await, world.sim.disk());
         let [before, own, after, _] =
             files.each_ref().map(|it| BatchHeader::parse(it).unwrap().base_timestamp);
-        let file = |us, messages| as_stored(&batch(1, &vec![5; messages]), PARTITION, 10, us);
+        let file = |us, messages| stamp_batch_header(&batch(1, &vec![5; messages]), PARTITION_ID, 10, us);
         let assert_refused = async |bytes: &[u8]| {
             disk.put(log_file(10), bytes).unwrap();
             assert_eq!(
-                (run_node_once(&world).await.0.len(), segment_offsets(&world.sim)),
+                (served_offsets_and_damage_after_restart(&world).await.0.len(), segment_offsets(&world.sim)),
                 (30, vec![10, 40])
             );
         };
         for other in [file(before, 10), file(after, 10), file(own, 11)] {
             assert_refused(&other).await;
         }
-        disk.put(default_place().dir.join(Fork { offset: 12, epoch: 1 }.file_name()), &[]).unwrap();
+        disk.put(default_location().dir.join(Fork { offset: 12, epoch: 1 }.file_name()), &[]).unwrap();
         assert_refused(&files[1]).await;
     });
 }
 
 #[test]
-fn a_file_from_a_diverged_log_is_kept_beside_an_intact_object() {
+fn a_file_from_a_diverged_log_is_not_deleted_even_if_the_segments_object_is_intact() {
     let world = TestWorld::new();
     world.sim.run(async {
         evict_and_close(&world).await;
-        let other = as_stored(&batch(1, &[5; 10]), PARTITION, 10, 77);
+        let other = stamp_batch_header(&batch(1, &[5; 10]), PARTITION_ID, 10, 77);
         world.sim.disk().put(log_file(10), &other).unwrap();
-        assert_eq!(run_node_once(&world).await, (Vec::from_iter(0..30), 0));
+        assert_eq!(served_offsets_and_damage_after_restart(&world).await, (Vec::from_iter(0..30), 0));
         assert_eq!(segment_offsets(&world.sim), [10, 30]);
     });
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 use corelog_format::tier::MANIFEST_COPY_FILE;
 use corelog_storage::{ACCEPT_LOSS, Ack, From, LogConfig, OpenDamage, Place, PollError};
 
-use super::{Node, TestWorld};
+use super::{TestNode, TestWorld};
 use crate::common::{
-    Log, Model, append, append_wait, batch, consumer, default_place, open, poll, segment_offsets,
+    Log, LogModel, append, append_and_flush, batch, consumer, default_location, open, poll, segment_offsets,
 };
 
 #[test]
-fn without_either_local_manifest_the_start_offset_comes_from_the_bucket() {
+fn the_start_offset_comes_from_the_bucket_if_all_local_manifest_files_are_lost() {
     for has_run_without_tier in [false, true] {
         let world = TestWorld::new();
         world.sim.run(async {
@@ -22,19 +22,19 @@ fn without_either_local_manifest_the_start_offset_comes_from_the_bucket() {
             world.sleep_secs(20).await;
             node.log.close().await.unwrap();
             for name in ["manifest", MANIFEST_COPY_FILE] {
-                world.sim.disk().delete(default_place().dir.join(name)).unwrap();
+                world.sim.disk().delete(default_location().dir.join(name)).unwrap();
             }
             if has_run_without_tier {
                 open(world.sim.platform(), LogConfig::default()).await.close().await.unwrap();
             }
             world.start_outage(Duration::ZERO);
-            let node = world.open().await;
+            let node = world.open_node_without_claim().await;
             assert!(matches!(poll(&node.log, From::First, 1, 1).await, Err(PollError::Io(_))));
             node.log.close().await.unwrap();
             world.clear_store_faults();
             for _ in 0..2 {
                 let node = world.start_node().await;
-                assert_eq!(poll(&node.log, From::First, 1, 1).await.unwrap().next, 11);
+                assert_eq!(poll(&node.log, From::First, 1, 1).await.unwrap().next_offset, 11);
                 world.sleep_secs(20).await;
                 assert_eq!((node.log.watermarks().start(), world.object_count()), (10, 4));
                 node.assert_serves(&model).await;
@@ -52,9 +52,9 @@ fn a_lost_manifest_is_reported_with_or_without_a_bucket_manifest_copy() {
             let (node, _) = world.start_with_evicted_segments(2).await;
             node.log.close().await.unwrap();
             lost.iter()
-                .for_each(|name| world.sim.disk().delete(default_place().dir.join(name)).unwrap());
+                .for_each(|name| world.sim.disk().delete(default_location().dir.join(name)).unwrap());
             let opened =
-                Log::open(node.shared.clone(), default_place(), LogConfig::default()).await;
+                Log::open(node.shared.clone(), default_location(), LogConfig::default()).await;
             assert_eq!(opened.unwrap().1.damage, [OpenDamage::Manifest], "{lost:?}");
         });
     }
@@ -63,23 +63,23 @@ fn a_lost_manifest_is_reported_with_or_without_a_bucket_manifest_copy() {
 #[test]
 fn an_outdated_manifest_does_not_lose_the_active_segment() {
     for (messages, has_copy) in [(0, true), (0, false), (1, true), (1, false)] {
-        let (world, manifest) = (TestWorld::new(), default_place().dir.join("manifest"));
+        let (world, manifest) = (TestWorld::new(), default_location().dir.join("manifest"));
         world.sim.run(async {
             let (node, mut model) = world.start_with_evicted_segments(1).await;
             let bytes = batch(1, &[10]);
             for _ in 0..messages {
-                model.push(bytes.clone(), append_wait(&node.log, &bytes, Ack::Durable).await);
+                model.push(bytes.clone(), append_and_flush(&node.log, &bytes, Ack::Durable).await);
             }
             node.log.close().await.unwrap();
             let (older, node) =
                 (world.sim.disk().contents(&manifest).unwrap(), world.start_node().await);
             world.append_segment(&node, &mut model, 5, 1_000).await;
             world.append_segment(&node, &mut model, 5, 1_000).await;
-            model.push(bytes.clone(), append_wait(&node.log, &bytes, Ack::Durable).await);
+            model.push(bytes.clone(), append_and_flush(&node.log, &bytes, Ack::Durable).await);
             node.log.close().await.unwrap();
             world.sim.disk().overwrite(&manifest, 0, &older).unwrap();
             (!has_copy).then(|| {
-                world.sim.disk().delete(default_place().dir.join(MANIFEST_COPY_FILE)).unwrap()
+                world.sim.disk().delete(default_location().dir.join(MANIFEST_COPY_FILE)).unwrap()
             });
             let node = world.start_node().await;
             world.sleep_secs(20).await;
@@ -90,15 +90,15 @@ fn an_outdated_manifest_does_not_lose_the_active_segment() {
 }
 
 #[test]
-fn an_outdated_directory_with_the_current_bucket_manifest_continues_at_its_end() {
+fn an_outdated_directory_given_the_latest_bucket_manifest_appends_at_the_buckets_end() {
     for (local_bytes, start) in [(0, 0), (u64::MAX, 0), (u64::MAX, 11), (0, 21), (0, 31)] {
         let mut world = TestWorld::new();
         world.config.local_bytes = local_bytes;
         world.sim.run(async {
             let (node, mut model, disk) =
-                (world.start_node().await, Model::default(), world.sim.disk());
+                (world.start_node().await, LogModel::default(), world.sim.disk());
             let bytes = batch(1, &[10]);
-            model.push(bytes.clone(), append_wait(&node.log, &bytes, Ack::Durable).await);
+            model.push(bytes.clone(), append_and_flush(&node.log, &bytes, Ack::Durable).await);
             let older: Vec<_> =
                 disk.files().into_iter().map(|f| (disk.contents(&f).unwrap(), f)).collect();
             for _ in 0..3 {
@@ -111,7 +111,7 @@ fn an_outdated_directory_with_the_current_bucket_manifest_continues_at_its_end()
             disk.files().iter().for_each(|file| disk.delete(file).unwrap());
             older.iter().for_each(|(bytes, file)| disk.put(file, bytes).unwrap());
             disk.put(
-                default_place().dir.join(MANIFEST_COPY_FILE),
+                default_location().dir.join(MANIFEST_COPY_FILE),
                 &world.bucket_manifest().encode(),
             )
             .unwrap();
@@ -143,22 +143,22 @@ fn a_lost_directory_is_served_from_the_bucket_and_writable_once_the_loss_is_acce
         let open = |dir: std::path::PathBuf| {
             Log::open(
                 shared.clone(),
-                Place { root: dir.clone(), dir, ..default_place() },
+                Place { root: dir.clone(), dir, ..default_location() },
                 LogConfig::default(),
             )
         };
-        let (log, report) = open(default_place().dir.join(ACCEPT_LOSS)).await.unwrap();
-        let node = Node { log, ..node };
+        let (log, report) = open(default_location().dir.join(ACCEPT_LOSS)).await.unwrap();
+        let node = TestNode { log, ..node };
         assert_eq!(report.damage, [OpenDamage::Directory]);
         node.assert_serves(&model).await;
-        assert_eq!(poll(&node.log, From::Next(consumer(1)), 1, 1).await.unwrap().next, 7);
+        assert_eq!(poll(&node.log, From::Next(consumer(1)), 1, 1).await.unwrap().next_offset, 7);
         let refused = append(&node.log, &batch(1, &[10]), Ack::Appended);
         world.sleep_secs(100).await;
         assert!(refused.get().unwrap().unwrap_err().to_string().contains("offset 20"));
         node.log.close().await.unwrap();
         assert_eq!((disk.files().len(), world.bucket_manifest()), (0, before));
 
-        let node = Node { log: open(default_place().dir).await.unwrap().0, ..node };
+        let node = TestNode { log: open(default_location().dir).await.unwrap().0, ..node };
         world.append_segment(&node, &mut model, 5, 1_000).await;
         node.assert_serves(&model).await;
         assert_eq!(

@@ -7,8 +7,8 @@ use corelog_format::FileKind;
 use corelog_io::{Clock, Platform, Spawn};
 use corelog_storage::LossQuery;
 
-use super::{Node, TestWorld};
-use crate::common::scrub;
+use super::{TestNode, TestWorld};
+use crate::common::scrub_and_count_damage;
 
 /// Runs `change` in the background, after `delay_ms`.
 fn spawn_after_delay(world: &TestWorld, delay_ms: u64, change: impl Future<Output = ()> + 'static) {
@@ -20,7 +20,7 @@ fn spawn_after_delay(world: &TestWorld, delay_ms: u64, change: impl Future<Outpu
 }
 
 /// Scrubs the log, and returns the numbers of damaged and of unchecked items.
-async fn scrub_findings(node: &Node) -> (u64, u64) {
+async fn scrub_and_count_damaged_and_unchecked(node: &TestNode) -> (u64, u64) {
     let (mut next, mut found) = (Some(0), (0, 0));
     while let Some(offset) = next {
         let step = node.log.scrub(offset, u64::MAX).await.unwrap();
@@ -30,7 +30,7 @@ async fn scrub_findings(node: &Node) -> (u64, u64) {
 }
 
 #[test]
-fn segments_trimmed_during_a_check_are_not_reported_as_lost() {
+fn segments_trimmed_during_a_scrub_or_loss_query_are_not_reported_as_lost() {
     for (delay_ms, scrubs) in (0..20).flat_map(|step| [(step * step, false), (step * step, true)]) {
         let mut world = TestWorld::new();
         world.config.delete_after = Duration::ZERO;
@@ -41,7 +41,7 @@ fn segments_trimmed_during_a_check_are_not_reported_as_lost() {
                 assert_eq!(log.trim(20).await.unwrap().start, 20)
             });
             match scrubs {
-                true => assert_eq!(scrub_findings(&node).await, (0, 0), "{delay_ms}"),
+                true => assert_eq!(scrub_and_count_damaged_and_unchecked(&node).await, (0, 0), "{delay_ms}"),
                 false => {
                     assert_eq!(node.log.losses(LossQuery::All).await.unwrap(), [], "{delay_ms}")
                 }
@@ -53,17 +53,17 @@ fn segments_trimmed_during_a_check_are_not_reported_as_lost() {
 }
 
 #[test]
-fn a_store_that_reports_everything_as_missing_leaves_objects_unchecked() {
+fn a_scrub_counts_objects_as_unchecked_not_damaged_if_the_whole_bucket_appears_empty() {
     for world in [TestWorld::new(), TestWorld::without_eviction()] {
         world.sim.run(async {
             let (node, model) = world.start_with_published_segments().await;
             let objects = world.store.with(std::mem::take);
-            assert_eq!(scrub_findings(&node).await, (0, 4));
+            assert_eq!(scrub_and_count_damaged_and_unchecked(&node).await, (0, 4));
             world.sleep_secs(30).await;
             assert_eq!(node.stats().damaged_objects, 0);
             world.store.with(|stored| *stored = objects);
             world.sleep_secs(30).await;
-            assert_eq!((node.stats().damaged_objects, scrub_findings(&node).await), (0, (0, 0)));
+            assert_eq!((node.stats().damaged_objects, scrub_and_count_damaged_and_unchecked(&node).await), (0, (0, 0)));
             node.assert_serves(&model).await;
         });
     }
@@ -81,7 +81,7 @@ fn an_outage_that_ends_during_a_scrub_is_not_reported_as_damage() {
                 delay_ms,
                 async move { store.with(|stored| *stored = objects) },
             );
-            assert_eq!(scrub_findings(&node).await.0, 0, "{delay_ms}");
+            assert_eq!(scrub_and_count_damaged_and_unchecked(&node).await.0, 0, "{delay_ms}");
         });
     }
 }
@@ -98,7 +98,7 @@ fn a_lost_object_is_reported_only_until_it_is_restored() {
             (node.stats().damaged_objects, node.log.snapshot().await.unwrap().missing().pop())
         };
         world.remove_object(&key);
-        assert_eq!(scrub(&node.log, u64::MAX).await, (1, 0));
+        assert_eq!(scrub_and_count_damage(&node.log, u64::MAX).await, (1, 0));
         assert_eq!(state().await, (1, Some(0..10)));
         world.store.with(|objects| objects.insert(key.clone(), object.into()));
         assert_eq!(state().await, (0, None));

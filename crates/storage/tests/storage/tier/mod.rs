@@ -31,19 +31,19 @@ use corelog_storage::{
     Ack, Bucket, LogConfig, Ownership, Shared, SharedLimits, TierConfig, TierError, TierStats,
 };
 
-use crate::common::{Log, Model, PARTITION, append_wait, batch, default_place};
+use crate::common::{Log, LogModel, PARTITION_ID, append_and_flush, batch, default_location};
 
 /// The test fixture: a simulated disk, an object store and the bucket's owner record, which all
 /// survive a crash.
 struct TestWorld {
     sim: Sim,
     store: SimStore,
-    owner: Cell<Owner>,
+    bucket_owner: Cell<Owner>,
     config: TierConfig,
 }
 
 /// The in-memory state of one run of a process, with its open partition.
-struct Node {
+struct TestNode {
     log: Log,
     shared: Shared<SimPlatform>,
     ownership: Arc<Ownership>,
@@ -58,27 +58,27 @@ impl TestWorld {
         config.delete_after = Duration::from_secs(5);
         let (store, owner) =
             (SimStore::new(sim.platform(), 2), Owner { id: 1, sequence: 0, is_claimed: false });
-        TestWorld { sim, store, owner: Cell::new(owner), config }
+        TestWorld { sim, store, bucket_owner: Cell::new(owner), config }
     }
 
     /// Opens the partition without claiming the bucket.
-    async fn open(&self) -> Node {
+    async fn open_node_without_claim(&self) -> TestNode {
         let (shared, ownership) =
             (Shared::new(self.sim.platform().clone(), SharedLimits::default()), Arc::default());
         shared.use_tier(self.store.shared(), Arc::clone(&ownership), self.config.clone());
         let (log, _) =
-            Log::open(shared.clone(), default_place(), LogConfig::default()).await.unwrap();
-        Node { log, shared, ownership }
+            Log::open(shared.clone(), default_location(), LogConfig::default()).await.unwrap();
+        TestNode { log, shared, ownership }
     }
 
-    async fn claim_bucket(&self, node: &Node) -> Result<Bucket, TierError> {
+    async fn claim_bucket(&self, node: &TestNode) -> Result<Bucket, TierError> {
         let mut bucket =
-            Bucket::new(self.store.shared(), Arc::clone(&node.ownership), self.owner.get(), 0);
+            Bucket::new(self.store.shared(), Arc::clone(&node.ownership), self.bucket_owner.get(), 0);
         let remote_partition = RemotePartition {
             stream: 1,
             topic: 2,
-            partition: PARTITION,
-            incarnation: default_place().incarnation,
+            partition: PARTITION_ID,
+            incarnation: default_location().incarnation,
         };
         self.publish_catalog(&mut bucket, vec![remote_partition]).await.map(|()| bucket)
     }
@@ -89,7 +89,7 @@ impl TestWorld {
         partitions: Vec<RemotePartition>,
     ) -> Result<(), TierError> {
         let remember = |owner: &Owner| {
-            self.owner.set(*owner);
+            self.bucket_owner.set(*owner);
             Ok(())
         };
         bucket
@@ -97,8 +97,8 @@ impl TestWorld {
             .await
     }
 
-    async fn start_node(&self) -> Node {
-        let node = self.open().await;
+    async fn start_node(&self) -> TestNode {
+        let node = self.open_node_without_claim().await;
         self.claim_bucket(&node).await.unwrap();
         node
     }
@@ -109,17 +109,17 @@ impl TestWorld {
 
     /// Appends `batches` batches, each with two messages of `len` bytes. Then waits long enough for
     /// the segment to be sealed and uploaded.
-    async fn append_segment(&self, node: &Node, model: &mut Model, batches: usize, len: usize) {
+    async fn append_segment(&self, node: &TestNode, model: &mut LogModel, batches: usize, len: usize) {
         for _ in 0..batches {
-            let bytes = batch(model.end(), &[len, len]);
-            model.push(bytes.clone(), append_wait(&node.log, &bytes, Ack::Durable).await);
+            let bytes = batch(model.end_offset(), &[len, len]);
+            model.push(bytes.clone(), append_and_flush(&node.log, &bytes, Ack::Durable).await);
         }
         self.sleep_secs(2).await;
     }
 
     /// Starts a node with `count` evicted segments of ten messages each.
-    async fn start_with_evicted_segments(&self, count: usize) -> (Node, Model) {
-        let (node, mut model) = (self.start_node().await, Model::default());
+    async fn start_with_evicted_segments(&self, count: usize) -> (TestNode, LogModel) {
+        let (node, mut model) = (self.start_node().await, LogModel::default());
         for _ in 0..count {
             self.append_segment(&node, &mut model, 5, 1_000).await;
         }
@@ -135,8 +135,8 @@ impl TestWorld {
     }
 
     /// Starts a node with three published segments of ten messages each. A batch has 2,352 bytes.
-    async fn start_with_published_segments(&self) -> (Node, Model) {
-        let (node, mut model) = (self.start_node().await, Model::default());
+    async fn start_with_published_segments(&self) -> (TestNode, LogModel) {
+        let (node, mut model) = (self.start_node().await, LogModel::default());
         for _ in 0..3 {
             self.append_segment(&node, &mut model, 5, 1_000).await;
         }
@@ -144,7 +144,7 @@ impl TestWorld {
     }
 
     /// Publishes three segments of ten messages each, and closes the log.
-    async fn publish_and_close(&self) -> Model {
+    async fn publish_and_close(&self) -> LogModel {
         let (node, model) = self.start_with_published_segments().await;
         node.log.close().await.unwrap();
         model
@@ -184,8 +184,8 @@ impl TestWorld {
         requests
     }
 
-    fn start_outage(&self, after: Duration) {
-        self.store.set_rule(move |_, _| Some(StoreFault::Fail(after)));
+    fn start_outage(&self, failure_delay: Duration) {
+        self.store.set_rule(move |_, _| Some(StoreFault::Fail(failure_delay)));
     }
 
     fn clear_store_faults(&self) {
@@ -193,12 +193,12 @@ impl TestWorld {
     }
 }
 
-impl Node {
+impl TestNode {
     fn stats(&self) -> TierStats {
         self.shared.tier_stats().unwrap()
     }
 
-    async fn assert_serves(&self, model: &Model) {
-        model.check_all(&self.log, &mut Rng::new(3)).await;
+    async fn assert_serves(&self, model: &LogModel) {
+        model.assert_matches(&self.log, &mut Rng::new(3)).await;
     }
 }

@@ -11,7 +11,7 @@ use corelog_storage::{claim_partition, recorded_gaps};
 
 use super::TestWorld;
 use super::damage::{corrupt_ranges, modify_object, simulate_lossy_repair};
-use crate::common::{Model, default_place, log_file, scrub, segment_offsets};
+use crate::common::{LogModel, default_location, log_file, scrub_and_count_damage, segment_offsets};
 
 const OBJECT_DAMAGE_KINDS: [fn(&TestWorld, &str); 3] = [
     TestWorld::remove_object,
@@ -73,10 +73,10 @@ fn a_scrub_restores_segment_objects_indexes_and_the_bucket_manifest() {
                 || [world.object_key(0, FileKind::Log), world.object_key(1, FileKind::Index)];
             let before = keys().map(|key| world.read_object(&key));
             keys().iter().for_each(|key| damage(&world, key));
-            assert!(matches!(scrub(&node.log, u64::MAX).await, (1, 1) | (2, 2)));
+            assert!(matches!(scrub_and_count_damage(&node.log, u64::MAX).await, (1, 1) | (2, 2)));
             assert_eq!(node.stats().repaired_objects, 2);
             damage(&world, &manifest_key(3));
-            scrub(&node.log, u64::MAX).await;
+            scrub_and_count_damage(&node.log, u64::MAX).await;
             assert!(keys().map(|key| world.read_object(&key)) == before);
         });
     }
@@ -87,12 +87,12 @@ fn a_scrub_reports_an_evicted_segments_missing_object_until_it_is_restored() {
     let world = TestWorld::new();
     world.sim.run(async {
         let (node, _) = world.start_with_evicted_segments(2).await;
-        assert_eq!((scrub(&node.log, u64::MAX).await, node.stats().verified_bytes), ((0, 0), 0));
+        assert_eq!((scrub_and_count_damage(&node.log, u64::MAX).await, node.stats().verified_bytes), ((0, 0), 0));
         let key = world.object_key(0, FileKind::Log);
         let object = world.read_object(&key);
         world.remove_object(&key);
         for damaged in [1, 0] {
-            assert_eq!(scrub(&node.log, u64::MAX).await, (damaged, 0));
+            assert_eq!(scrub_and_count_damage(&node.log, u64::MAX).await, (damaged, 0));
             world.sleep_secs(1).await;
             assert_eq!(node.stats().damaged_objects, damaged);
             world.store.with(|objects| objects.insert(key.clone(), object.clone().into()));
@@ -101,7 +101,7 @@ fn a_scrub_reports_an_evicted_segments_missing_object_until_it_is_restored() {
 }
 
 #[test]
-fn a_manifest_without_any_copy_is_rebuilt_from_the_objects() {
+fn a_lost_bucket_manifest_without_a_local_copy_is_rebuilt_from_the_objects() {
     for (kind, is_restore) in (0..4).flat_map(|kind| [(kind, false), (kind, true)]) {
         let world = TestWorld::new();
         world.sim.run(async {
@@ -118,7 +118,7 @@ fn a_manifest_without_any_copy_is_rebuilt_from_the_objects() {
             if is_restore {
                 claim_partition(&*world.store.shared(), 3, 99).await.unwrap();
             } else {
-                world.sim.disk().delete(default_place().dir.join(MANIFEST_COPY_FILE)).unwrap();
+                world.sim.disk().delete(default_location().dir.join(MANIFEST_COPY_FILE)).unwrap();
                 let node = world.start_node().await;
                 world.sleep_secs(20).await;
                 node.assert_serves(&model).await;
@@ -143,20 +143,20 @@ fn retention_does_not_delete_objects_that_a_preserved_manifest_lists() {
 }
 
 #[test]
-fn an_accepted_gap_is_published_and_not_reported_as_damage() {
+fn a_gap_that_the_operator_accepted_is_recorded_in_the_bucket_and_not_counted_as_damage() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
-        let node = world.open().await;
-        world.append_segment(&node, &mut Model::default(), 5, 1_000).await;
+        let node = world.open_node_without_claim().await;
+        world.append_segment(&node, &mut LogModel::default(), 5, 1_000).await;
         node.log.close().await.unwrap();
         simulate_lossy_repair(&world, 0, 2);
-        world.sim.disk().put(default_place().dir.join(gap_file_name(&(4..6))), &[]).unwrap();
+        world.sim.disk().put(default_location().dir.join(gap_file_name(&(4..6))), &[]).unwrap();
         let node = world.start_node().await;
         assert_eq!(corrupt_ranges(&node).await, [(4, 6)]);
         world.sleep_secs(20).await;
         assert_eq!(recorded_gaps(&*world.store.shared(), 3).await.unwrap().pop(), Some(4..6));
         assert_eq!((node.log.stats().repair_errors, node.shared.damaged_segments()), (0, 0));
-        assert_eq!(scrub(&node.log, u64::MAX).await, (0, 0));
+        assert_eq!(scrub_and_count_damage(&node.log, u64::MAX).await, (0, 0));
     });
 }
 
@@ -165,7 +165,7 @@ fn one_corrupted_read_does_not_lose_the_only_copy_of_a_segment() {
     let mut world = TestWorld::without_eviction();
     world.config.local_age = Some(Duration::from_secs(20));
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, Model::default());
+        let (node, mut model) = (world.start_node().await, LogModel::default());
         world.append_segment(&node, &mut model, 1, 1_000).await;
         world.remove_object(&world.object_key(0, FileKind::Log));
         let misread = world.sim.disk().inject(Fault::flip_read().of(IoOp::Read).on(".log"));
@@ -191,7 +191,7 @@ fn a_rebuilt_manifest_omits_uploads_by_a_former_owner_after_a_restore() {
 #[test]
 fn a_reader_with_an_outdated_manifest_copy_finds_a_replaced_object() {
     let (world, copy) =
-        (world_with_three_segment_limit(), default_place().dir.join(MANIFEST_COPY_FILE));
+        (world_with_three_segment_limit(), default_location().dir.join(MANIFEST_COPY_FILE));
     world.sim.run(async {
         let (node, mut model) = world.start_with_published_segments().await;
         let older = world.sim.disk().contents(&copy).unwrap();
@@ -199,6 +199,6 @@ fn a_reader_with_an_outdated_manifest_copy_finds_a_replaced_object() {
         world.append_segment(&node, &mut model, 5, 1_000).await;
         node.log.close().await.unwrap();
         world.sim.disk().put(&copy, &older).unwrap();
-        world.open().await.assert_serves(&model).await;
+        world.open_node_without_claim().await.assert_serves(&model).await;
     });
 }

@@ -5,14 +5,14 @@ use corelog_io::task::join_all;
 use corelog_storage::{From, LogConfig, PollError};
 
 use super::TestWorld;
-use crate::common::{Model, index_file, log_file, open, poll};
+use crate::common::{LogModel, index_file, log_file, open, poll};
 
 #[test]
 fn segment_and_index_are_uploaded_verbatim() {
     let mut world = TestWorld::new();
     (world.config.local_bytes, world.config.part_bytes) = (u64::MAX, 256 << 10);
     world.sim.run(async {
-        world.append_segment(&world.start_node().await, &mut Model::default(), 40, 10_000).await;
+        world.append_segment(&world.start_node().await, &mut LogModel::default(), 40, 10_000).await;
         for (kind, path) in [(FileKind::Log, log_file(0)), (FileKind::Index, index_file(0))] {
             let key = world.object_key(0, kind);
             let object = world.store.with(|objects| objects[&key].clone());
@@ -25,14 +25,14 @@ fn segment_and_index_are_uploaded_verbatim() {
 fn polls_return_the_same_results_before_and_after_eviction() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = (world.open().await, Model::default());
+        let (node, mut model) = (world.open_node_without_claim().await, LogModel::default());
         for (batches, len) in [(3, 10), (25, 100_000), (1, 3_000_000), (4, 500)] {
             world.append_segment(&node, &mut model, batches, len).await;
         }
         let times = model.batches.iter().map(|(_, appended)| appended.base_timestamp);
         let starts = times.flat_map(|time| [time, time + 1].map(From::Timestamp));
         let starts: Vec<From> =
-            starts.chain((0..=model.end()).map(From::Offset)).chain([From::Last(9)]).collect();
+            starts.chain((0..=model.end_offset()).map(From::Offset)).chain([From::Last(9)]).collect();
         let mut before = Vec::new();
         for from in &starts {
             before.push(poll(&node.log, *from, 1, 1 << 20).await.unwrap());
@@ -56,28 +56,28 @@ fn polls_return_the_same_results_before_and_after_eviction() {
 fn concurrent_readers_fetch_little_extra_data_and_respect_the_cache_limit() {
     // Each case has the number of readers, the distance between their starts in batches, the
     // batches that each reads, and the cache size in MiB.
-    for (readers, apart, run, cache_bytes) in
+    for (readers, apart, batches_per_reader, cache_mib) in
         [(16, 0, 1_600, 128), (16, 100, 100, 128), (160, 10, 10, 32), (16, 100, 100, 4)]
     {
         let mut world = TestWorld::new();
-        world.config.cache_bytes = cache_bytes << 20;
+        world.config.cache_bytes = cache_mib << 20;
         world.sim.run(async {
-            let (node, mut model) = (world.start_node().await, Model::default());
+            let (node, mut model) = (world.start_node().await, LogModel::default());
             world.append_segment(&node, &mut model, 1_600, 32_700).await;
             world.sleep_secs(5).await;
             let node = &node;
             let read = async |reader: u64| {
-                for batch in reader * apart..reader * apart + run {
+                for batch in reader * apart..reader * apart + batches_per_reader {
                     assert_eq!(
-                        poll(&node.log, From::Offset(2 * batch), 2, 1).await.unwrap().messages,
+                        poll(&node.log, From::Offset(2 * batch), 2, 1).await.unwrap().message_count,
                         2
                     );
-                    assert!(node.stats().cache_bytes <= (cache_bytes as u64 + 1) << 20);
+                    assert!(node.stats().cache_bytes <= (cache_mib as u64 + 1) << 20);
                 }
             };
             join_all((0..readers).map(read)).await;
             let (stats, distinct) = (node.stats(), 1_600 * 65_752);
-            assert_eq!(stats.served_bytes, readers * run * 65_752);
+            assert_eq!(stats.served_bytes, readers * batches_per_reader * 65_752);
             assert!(stats.fetched_bytes <= distinct * 5 / 4, "{readers} readers: {stats:?}");
         });
     }
@@ -103,14 +103,14 @@ fn a_partly_cached_short_segment_can_be_read_to_its_end() {
     let mut world = TestWorld::new();
     world.config.cache_bytes = 2 << 20;
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, Model::default());
+        let (node, mut model) = (world.start_node().await, LogModel::default());
         for _ in 0..6 {
             world.append_segment(&node, &mut model, 10, 40_000).await;
         }
         join_all((0..6).map(|segment| poll(&node.log, From::Offset(20 * segment + 4), 1, 1))).await;
         world.sleep_secs(10).await;
         let before = node.stats().fetches;
-        assert_eq!(poll(&node.log, From::Offset(119), 1, 1).await.unwrap().next, 120);
+        assert_eq!(poll(&node.log, From::Offset(119), 1, 1).await.unwrap().next_offset, 120);
         assert_eq!(node.stats().fetches, before + 1);
     });
 }

@@ -13,7 +13,7 @@ use super::*;
 use crate::common::{log_file, poll, segment_offsets};
 
 fn manifest_copy_path() -> PathBuf {
-    default_place().dir.join(MANIFEST_COPY_FILE)
+    default_location().dir.join(MANIFEST_COPY_FILE)
 }
 
 fn overwrite_bucket_manifest(world: &TestWorld, manifest: &RemoteManifest) {
@@ -26,7 +26,7 @@ fn delay_repair(world: &TestWorld) {
 }
 
 /// Creates a closed log with three evicted segments.
-fn world_with_evicted_segments() -> (TestWorld, Model) {
+fn world_with_evicted_segments() -> (TestWorld, LogModel) {
     let world = TestWorld::new();
     let model = world.sim.run(world.publish_and_close());
     assert_eq!(segment_offsets(&world.sim), [30]);
@@ -35,7 +35,7 @@ fn world_with_evicted_segments() -> (TestWorld, Model) {
 
 /// Creates a closed log with three evicted segments, whose second object has been replaced. The
 /// manifest's local copy and the returned manifest still list the old object.
-fn world_with_replaced_object() -> (TestWorld, Model, RemoteManifest) {
+fn world_with_replaced_object() -> (TestWorld, LogModel, RemoteManifest) {
     let mut world = TestWorld::without_eviction();
     let (model, older) = (world.sim.run(world.publish_and_close()), world.bucket_manifest());
     world.remove_object(&world.object_key(1, FileKind::Log));
@@ -57,7 +57,7 @@ fn a_poll_of_a_replaced_object_waits_until_a_lost_manifest_is_rebuilt() {
     world.remove_object(&manifest_key(3));
     // `open_node_without_claim` does not register the node as the bucket's owner, so a poll is the
     // first operation that reads the bucket.
-    world.sim.run(async { world.open().await.assert_serves(&model).await });
+    world.sim.run(async { world.open_node_without_claim().await.assert_serves(&model).await });
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_replaced_object_that_two_outdated_manifests_list_is_not_reported_as_lost() 
     let (world, model, older) = world_with_replaced_object();
     overwrite_bucket_manifest(&world, &older);
     world.sim.run(async {
-        let node = world.open().await;
+        let node = world.open_node_without_claim().await;
         node.assert_serves(&model).await;
         assert_eq!(node.log.stats().corrupt_reads, 0);
     });
@@ -93,7 +93,7 @@ fn an_outdated_manifest_does_not_lose_evicted_objects_of_an_earlier_generation()
 /// first upload and deletes the second, and then the manifest is rolled back to a version that
 /// lists the second.
 #[test]
-fn an_earlier_upload_replaces_a_missing_one_that_an_outdated_manifest_lists() {
+fn if_an_outdated_manifest_lists_a_missing_upload_an_earlier_upload_is_used_instead() {
     for (is_copy_outdated, mut write_fails) in [(false, false), (true, false), (false, true)] {
         let (world, model) = world_with_evicted_segments();
         world.store.set_rule(move |op, key| {
@@ -160,10 +160,10 @@ fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
         assert!(sim.run_until_halt(1 << 24, async { node.log.trim(10).await }).is_none());
         disk.process_kill(seed);
         drop(node);
-        let start = sim.run(world.open()).log.watermarks().start();
+        let start = sim.run(world.open_node_without_claim()).log.watermarks().start();
         visible += u32::from(start == 10);
         disk.power_cut(seed + 100);
-        assert_eq!(sim.run(world.open()).log.watermarks().start(), start, "seed {seed}");
+        assert_eq!(sim.run(world.open_node_without_claim()).log.watermarks().start(), start, "seed {seed}");
     }
     assert!(visible > 0);
 }
@@ -176,7 +176,7 @@ fn a_repair_succeeds_despite_store_errors_before_the_manifest_is_read() {
         world.sim.disk().flip_bit(log_file(10), 3_000, 0).unwrap();
         let requests =
             world.inject_store_fault(StoreOp::GetRange, StoreFault::Fail(Duration::ZERO), 3);
-        let node = world.open().await;
+        let node = world.open_node_without_claim().await;
         node.assert_serves(&model).await;
         world.sleep_secs(2).await;
         assert!(requests.get() > 3);
@@ -189,14 +189,14 @@ fn a_repair_succeeds_despite_store_errors_before_the_manifest_is_read() {
 /// copy, which is the last segment in the bucket. When that finds no match, the lookup must not
 /// simply return the next local batch, because it is older than the requested timestamp.
 #[test]
-fn a_lookup_by_time_past_a_lost_segment_serves_nothing_older() {
+fn a_timestamp_lookup_past_a_lost_segment_returns_no_batch_older_than_requested() {
     let mut world = TestWorld::without_eviction();
     world.sim.run(world.publish_and_close());
-    world.sim.disk().delete(default_place().dir.join(MANIFEST_FILE)).unwrap();
+    world.sim.disk().delete(default_location().dir.join(MANIFEST_FILE)).unwrap();
     world.config.seal_after = None;
     let last = world.sim.run(async {
         let node = world.start_node().await;
-        let last = append_wait(&node.log, &batch(30, &[10]), Ack::Durable).await;
+        let last = append_and_flush(&node.log, &batch(30, &[10]), Ack::Durable).await;
         node.log.close().await.unwrap();
         last
     });
@@ -206,11 +206,11 @@ fn a_lookup_by_time_past_a_lost_segment_serves_nothing_older() {
     world.sim.run(async {
         let (node, from) = (world.start_node().await, From::Timestamp(last.base_timestamp + 1));
         assert_eq!(segment_offsets(&world.sim), [0, 10, 30]);
-        let served = poll(&node.log, from, 1, 1).await.map(|got| got.messages);
+        let served = poll(&node.log, from, 1, 1).await.map(|got| got.message_count);
         assert!(node.log.stats().corrupt_reads > 0, "the lookup has met the loss");
         assert!(matches!(served, Ok(0) | Err(PollError::Corrupt { .. })), "{served:?}");
         world.sleep_secs(20).await;
-        assert_eq!(poll(&node.log, from, 1, 1).await.unwrap().messages, 0);
+        assert_eq!(poll(&node.log, from, 1, 1).await.unwrap().message_count, 0);
     });
 }
 
@@ -224,12 +224,12 @@ fn a_lookup_by_time_succeeds_despite_a_damaged_file_and_a_damaged_next_object() 
         delay_repair(&world);
         let node = world.start_node().await;
         let got = poll(&node.log, From::Timestamp(wanted.base_timestamp), 1, 1).await.unwrap();
-        assert_eq!((got.next, node.log.stats().repaired_segments), (wanted.base_offset + 1, 1));
+        assert_eq!((got.next_offset, node.log.stats().repaired_segments), (wanted.base_offset + 1, 1));
     });
 }
 
 #[test]
-fn one_corrupted_read_does_not_replace_an_intact_file() {
+fn a_transient_read_corruption_does_not_trigger_the_repair_of_an_intact_file() {
     for nth in 0..4 {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
@@ -260,7 +260,7 @@ fn a_poll_of_damage_in_a_poisoned_partition_fails_without_waiting_for_the_bucket
 fn assert_poisoned_poll_fails_immediately(world: &TestWorld) {
     world.sim.run(async {
         let (disk, clock) = (world.sim.disk(), world.sim.clock());
-        let node = world.open().await;
+        let node = world.open_node_without_claim().await;
         disk.inject(Fault::fail(corelog_io::sim::errno::EIO).of(IoOp::Write).on("30.log"));
         crate::common::append(&node.log, &batch(1, &[10]), Ack::Written);
         node.log.flush(Ack::Written).await.unwrap_err();

@@ -10,7 +10,7 @@ use corelog_storage::{From, OnGap, Policy};
 
 use super::TestWorld;
 use super::damage::{corrupt_ranges, modify_object, simulate_lossy_repair};
-use crate::common::{default_place, log_file, poll, scrub, segment_offsets};
+use crate::common::{default_location, log_file, poll, scrub_and_count_damage, segment_offsets};
 
 fn segment_contents(world: &TestWorld) -> Vec<Vec<u8>> {
     segment_offsets(&world.sim)
@@ -41,10 +41,10 @@ fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
                 let (before, listed) = (segment_contents(&world), world.bucket_manifest().segments);
                 damage(disk, log);
                 (manifests & 1 > 0)
-                    .then(|| disk.delete(default_place().dir.join(MANIFEST_COPY_FILE)).unwrap());
+                    .then(|| disk.delete(default_location().dir.join(MANIFEST_COPY_FILE)).unwrap());
                 (manifests & 2 > 0).then(|| world.remove_object(&manifest_key(3)));
                 (manifests & 4 > 0)
-                    .then(|| disk.delete(default_place().dir.join("manifest")).unwrap());
+                    .then(|| disk.delete(default_location().dir.join("manifest")).unwrap());
                 let node = world.start_node().await;
                 node.assert_serves(&model).await;
                 world.sleep_secs(20).await;
@@ -69,13 +69,13 @@ fn a_scrub_repairs_unpolled_damage_and_quarantines_the_original() {
         world.sim.run(async {
             let ((node, _), disk) = (world.start_with_published_segments().await, world.sim.disk());
             let before = segment_contents(&world);
-            assert_eq!(scrub(&node.log, 1 << 20).await, (0, 0));
+            assert_eq!(scrub_and_count_damage(&node.log, 1 << 20).await, (0, 0));
             damage(disk, 10);
             let damaged = disk.contents(log_file(10)).unwrap_or_default();
-            assert_eq!(scrub(&node.log, 1 << 20).await, (1, 1));
+            assert_eq!(scrub_and_count_damage(&node.log, 1 << 20).await, (1, 1));
             assert!(segment_contents(&world) == before);
             let kept =
-                disk.contents(default_place().dir.join("quarantine/00000000000000000010.log.0"));
+                disk.contents(default_location().dir.join("quarantine/00000000000000000010.log.0"));
             assert!(kept.unwrap_or_default() == damaged);
         });
     }
@@ -90,7 +90,7 @@ fn unreadable_sectors_are_replaced_and_a_lookup_by_time_uses_the_bucket() {
         let node = world.start_node().await;
         let backup = node.log.snapshot().await.unwrap();
         let time = model.batches[1].1.base_timestamp;
-        assert_eq!(poll(&node.log, From::Timestamp(time), 1, 1).await.unwrap().next, 3);
+        assert_eq!(poll(&node.log, From::Timestamp(time), 1, 1).await.unwrap().next_offset, 3);
         drop(backup);
         world.sleep_secs(2).await;
         let before = segment_contents(&world);
@@ -98,7 +98,7 @@ fn unreadable_sectors_are_replaced_and_a_lookup_by_time_uses_the_bucket() {
             .sim
             .disk()
             .inject(Fault::fail(5).of(IoOp::Read).on("10.log").over(4096..8192).for_ever());
-        assert_eq!(scrub(&node.log, 1 << 20).await, (1, 1));
+        assert_eq!(scrub_and_count_damage(&node.log, 1 << 20).await, (1, 1));
         assert!(segment_contents(&world) == before);
     });
 }
@@ -121,7 +121,7 @@ fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
             disk.process_kill(steps)
         }
         world.sim.run(async {
-            let node = world.open().await;
+            let node = world.open_node_without_claim().await;
             assert!([&intact, &damaged].contains(&&segment_contents(&world)), "step {steps}");
             node.assert_serves(&model).await;
             world.sleep_secs(2).await;
@@ -135,7 +135,7 @@ fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
 }
 
 #[test]
-fn a_repair_waits_for_the_store_for_space_and_for_a_backup() {
+fn a_repair_is_postponed_by_a_store_outage_a_full_disk_or_a_running_backup() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
         let (model, disk) = (world.publish_and_close().await, world.sim.disk());
@@ -181,14 +181,14 @@ fn a_repair_is_abandoned_when_its_segment_is_trimmed() {
             (segment_offsets(&world.sim), node.shared.damaged_segments()),
             (vec![10, 20, 30], 0)
         );
-        assert!(!world.sim.disk().exists(default_place().dir.join("repair.tmp")));
+        assert!(!world.sim.disk().exists(default_location().dir.join("repair.tmp")));
     });
 }
 
 #[test]
-fn an_accepted_gap_is_filled_if_the_bucket_has_it() {
+fn offsets_accepted_as_lost_are_restored_if_the_bucket_has_them() {
     let (world, gap) =
-        (TestWorld::without_eviction(), default_place().dir.join(gap_file_name(&(14..16))));
+        (TestWorld::without_eviction(), default_location().dir.join(gap_file_name(&(14..16))));
     world.sim.run(async {
         let model = world.publish_and_close().await;
         simulate_lossy_repair(&world, 10, 2);
@@ -199,7 +199,7 @@ fn an_accepted_gap_is_filled_if_the_bucket_has_it() {
         // Damage the second segment's object by emptying it. The lossy repair above split that
         // segment into two local files, so the scrub replaces the object with two uploads.
         modify_object(&world, &world.object_key(1, FileKind::Log), Vec::clear);
-        assert_eq!(scrub(&node.log, u64::MAX).await, (1, 1));
+        assert_eq!(scrub_and_count_damage(&node.log, u64::MAX).await, (1, 1));
         assert_eq!(world.bucket_manifest().segments.len(), 4);
         world.start_outage(Duration::ZERO);
         node.assert_serves(&model).await;

@@ -6,28 +6,28 @@ use bytes::Bytes;
 use corelog_storage::{From, RepairSource, SourceError};
 
 use super::*;
-use crate::common::{as_stored, poll, scrub, segment_offsets};
+use crate::common::{stamp_batch_header, poll, scrub_and_count_damage, segment_offsets};
 use crate::replica::holes::{FakePeer, extend_with_holes, missing_ranges};
-use crate::replica::{append_stamped, append_up_to, read_whole_log};
+use crate::replica::{append_from_leader, append_up_to, read_whole_log};
 
-async fn start_replica(world: &TestWorld) -> Node {
-    start_replica_with_visible_end(world, 1_000).await
+async fn start_replica(world: &TestWorld) -> TestNode {
+    start_replica_with_visible_end_offset(world, 1_000).await
 }
 
-async fn start_replica_with_visible_end(world: &TestWorld, visible: u64) -> Node {
+async fn start_replica_with_visible_end_offset(world: &TestWorld, visible: u64) -> TestNode {
     let (shared, ownership) =
         (Shared::new(world.sim.platform().clone(), SharedLimits::default()), Arc::default());
     shared.open_as_replicas();
     shared.use_tier(world.store.shared(), Arc::clone(&ownership), world.config.clone());
-    let (log, _) = Log::open(shared.clone(), default_place(), LogConfig::default()).await.unwrap();
+    let (log, _) = Log::open(shared.clone(), default_location(), LogConfig::default()).await.unwrap();
     log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
     log.set_visible(visible);
-    let node = Node { log, shared, ownership };
+    let node = TestNode { log, shared, ownership };
     world.claim_bucket(&node).await.unwrap();
     node
 }
 
-async fn append_segments(world: &TestWorld, node: &Node, ends: &[u64]) {
+async fn append_segments(world: &TestWorld, node: &TestNode, ends: &[u64]) {
     for end in ends {
         append_up_to(&node.log, 0, *end).await;
         world.sleep_secs(3).await;
@@ -35,7 +35,7 @@ async fn append_segments(world: &TestWorld, node: &Node, ends: &[u64]) {
 }
 
 /// Asserts that the bucket alone holds the whole log, and has no unreferenced objects.
-async fn check_published(world: &TestWorld, node: &Node, case: &str) {
+async fn assert_whole_log_is_in_bucket(world: &TestWorld, node: &TestNode, case: &str) {
     world.sleep_secs(60).await;
     node.log.set_repair_source(None);
     let (manifest, end) = (world.bucket_manifest(), node.log.bounds().end);
@@ -51,7 +51,7 @@ async fn check_published(world: &TestWorld, node: &Node, case: &str) {
 }
 
 #[test]
-fn lost_and_damaged_objects_are_served_and_restored_from_the_source() {
+fn lost_and_damaged_objects_are_served_and_restored_from_a_peer() {
     let world = TestWorld::new();
     world.sim.run(async {
         let node = start_replica(&world).await;
@@ -64,18 +64,18 @@ fn lost_and_damaged_objects_are_served_and_restored_from_the_source() {
         let peer = FakePeer(|offset| (offset >= 6).then_some(SourceError::Damaged));
         node.log.set_repair_source(Some(Arc::new(peer)));
         for offset in [0, 4] {
-            assert_eq!(poll(&node.log, From::Offset(offset), 1, 1).await.unwrap().next, offset + 1);
+            assert_eq!(poll(&node.log, From::Offset(offset), 1, 1).await.unwrap().next_offset, offset + 1);
         }
-        check_published(&world, &node, "after polls").await;
+        assert_whole_log_is_in_bucket(&world, &node, "after polls").await;
         node.log.set_repair_source(Some(Arc::new(FakePeer(|_| None))));
         world.remove_object(&world.object_key(0, FileKind::Log));
-        assert_eq!(scrub(&node.log, u64::MAX).await, (1, 1));
-        check_published(&world, &node, "after a scrub").await;
+        assert_eq!(scrub_and_count_damage(&node.log, u64::MAX).await, (1, 1));
+        assert_whole_log_is_in_bucket(&world, &node, "after a scrub").await;
     });
 }
 
 #[test]
-fn filled_holes_are_uploaded_even_if_the_repair_source_is_late() {
+fn missing_offsets_are_uploaded_even_if_a_peer_supplies_them_only_after_a_restart() {
     for case in ["at once", "late"] {
         let world = TestWorld::new();
         world.sim.run(async {
@@ -96,13 +96,13 @@ fn filled_holes_are_uploaded_even_if_the_repair_source_is_late() {
                 if case == "late" { vec![(0, 2), (8, 10)] } else { vec![] }
             );
             node.log.close().await.unwrap();
-            check_published(&world, &start_replica(&world).await, case).await;
+            assert_whole_log_is_in_bucket(&world, &start_replica(&world).await, case).await;
         });
     }
 }
 
 #[test]
-fn evicted_holes_count_as_missing_until_the_source_has_responded() {
+fn gaps_in_evicted_segments_count_as_missing_messages_until_a_peer_has_responded() {
     let world = TestWorld::new();
     world.sim.run(async {
         let mut node = start_replica(&world).await;
@@ -153,7 +153,7 @@ fn uploads_continue_after_local_files_were_lost() {
                 node.log = extend_with_holes(&node.log, 0, expected).await;
                 world.sleep_secs(2).await;
                 append_segments(&world, &node, &[12, 14]).await;
-                check_published(&world, &node, &format!("{lost} {expected}")).await;
+                assert_whole_log_is_in_bucket(&world, &node, &format!("{lost} {expected}")).await;
             });
         }
     }
@@ -162,7 +162,7 @@ fn uploads_continue_after_local_files_were_lost() {
 #[test]
 fn cached_ranges_of_trimmed_objects_do_not_hide_restored_ones() {
     fn small_batch(offset: u64) -> Bytes {
-        as_stored(&batch(offset, &[10]), PARTITION, offset, offset + 1)
+        stamp_batch_header(&batch(offset, &[10]), PARTITION_ID, offset, offset + 1)
     }
     struct SmallBatchSource;
     impl RepairSource for SmallBatchSource {
@@ -175,7 +175,7 @@ fn cached_ranges_of_trimmed_objects_do_not_hide_restored_ones() {
         let log = start_replica(&world).await.log;
         log.set_repair_source(Some(Arc::new(SmallBatchSource)));
         for offset in 0..6 {
-            append_stamped(&log, &small_batch(offset)).await.unwrap();
+            append_from_leader(&log, &small_batch(offset)).await.unwrap();
             world.sleep_secs(2).await;
         }
         poll(&log, From::Offset(1), 1, 1).await.unwrap();
@@ -183,12 +183,12 @@ fn cached_ranges_of_trimmed_objects_do_not_hide_restored_ones() {
         world.sleep_secs(10).await;
         let log = extend_with_holes(&log, 0, 0).await;
         world.sleep_secs(10).await;
-        assert_eq!(poll(&log, From::Offset(5), 1, 1).await.unwrap().next, 6);
+        assert_eq!(poll(&log, From::Offset(5), 1, 1).await.unwrap().next_offset, 6);
     });
 }
 
 #[test]
-fn a_replica_reads_beyond_its_visible_end_when_a_published_batch_has_no_local_file() {
+fn a_replica_reads_batches_that_only_the_bucket_holds_before_consumers_may_see_them() {
     let world = TestWorld::without_eviction();
     let (first, with_hole) = world.sim.run(async {
         let log = start_replica(&world).await.log;
@@ -209,8 +209,8 @@ fn a_replica_reads_beyond_its_visible_end_when_a_published_batch_has_no_local_fi
         assert_eq!(node.log.trim(4).await.unwrap().start, 4);
         extend_with_holes(&node.log, 0, 8).await.close().await.unwrap();
         world.store.with(|objects| *objects = with_hole);
-        world.sim.disk().delete(default_place().dir.join("tier-manifest")).unwrap();
-        let log = start_replica_with_visible_end(&world, 0).await.log;
+        world.sim.disk().delete(default_location().dir.join("tier-manifest")).unwrap();
+        let log = start_replica_with_visible_end_offset(&world, 0).await.log;
         log.set_repair_source(None);
         assert!(read_whole_log(&log).await.starts_with(&first));
     });
@@ -219,7 +219,7 @@ fn a_replica_reads_beyond_its_visible_end_when_a_published_batch_has_no_local_fi
 /// The replica's segments have different boundaries than those in the bucket. To confirm that both
 /// hold the same log, the replica must compare a batch that is not yet visible to consumers.
 #[test]
-fn a_restarted_replica_reads_the_bucket_before_its_batches_become_visible() {
+fn a_restarted_replica_reads_its_whole_log_if_the_bucket_has_other_segment_boundaries() {
     let world = TestWorld::without_eviction();
     let (all, published) = world.sim.run(async {
         let node = start_replica(&world).await;
@@ -233,12 +233,12 @@ fn a_restarted_replica_reads_the_bucket_before_its_batches_become_visible() {
         node.log.trim(4).await.unwrap();
         extend_with_holes(&node.log, 0, 8).await.close().await.unwrap();
         world.store.with(|objects| *objects = published);
-        world.sim.disk().delete(default_place().dir.join("tier-manifest")).unwrap();
+        world.sim.disk().delete(default_location().dir.join("tier-manifest")).unwrap();
         assert_eq!(
             (segment_offsets(&world.sim), world.bucket_manifest().segments.len()),
             (vec![4, 6, 8], 2)
         );
-        let log = start_replica_with_visible_end(&world, 0).await.log;
+        let log = start_replica_with_visible_end_offset(&world, 0).await.log;
         log.set_repair_source(None);
         assert!(read_whole_log(&log).await == all);
     });

@@ -8,14 +8,14 @@ use corelog_io::sim::{StoreFault, StoreOp};
 use corelog_storage::{Ack, Cut, From, LogError, Retention};
 
 use super::TestWorld;
-use crate::common::{Model, append, batch, consumer, poll, segment_offsets};
+use crate::common::{LogModel, append, batch, consumer, poll, segment_offsets};
 
 #[test]
 fn local_retention_keeps_the_newest_bytes_until_they_are_old_and_ignores_consumers() {
     let mut world = TestWorld::new();
     (world.config.local_bytes, world.config.local_age) = (25_000, Some(Duration::from_secs(100)));
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, Model::default());
+        let (node, mut model) = (world.start_node().await, LogModel::default());
         for _ in 0..4 {
             world.append_segment(&node, &mut model, 5, 1_000).await;
             node.log.store_offset(consumer(1), 0, Ack::Durable).await.unwrap();
@@ -36,7 +36,7 @@ fn retention_covers_both_tiers_and_respects_consumers_and_the_grace_period() {
         node.log.store_offset(consumer(1), 19, Ack::Durable).await.unwrap();
         let trimmed = node.log.retain(rule).await.unwrap();
         assert_eq!((trimmed.start, trimmed.segments), (20, 2));
-        assert_eq!(poll(&node.log, From::Offset(0), 1, 1).await.unwrap().next, 21);
+        assert_eq!(poll(&node.log, From::Offset(0), 1, 1).await.unwrap().next_offset, 21);
         world.sleep_secs(3).await;
         assert_eq!((world.bucket_manifest().start, world.object_count()), (20, 8));
         world.sleep_secs(4).await;
@@ -117,7 +117,7 @@ fn low_disk_space_seals_the_active_segment_only_if_that_frees_space() {
     let mut world = TestWorld::without_eviction();
     world.config.seal_after = None;
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, Model::default());
+        let (node, mut model) = (world.start_node().await, LogModel::default());
         let mut logs_with = async |free| {
             world.append_segment(&node, &mut model, 5, 1_000).await;
             node.ownership.report_space(free, 1 << 30, world.sim.clock().now_us());
@@ -137,7 +137,7 @@ fn a_disk_filled_by_the_active_segment_accepts_appends_after_eviction() {
     let mut world = TestWorld::without_eviction();
     world.config.seal_after = None;
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, Model::default());
+        let (node, mut model) = (world.start_node().await, LogModel::default());
         world.append_segment(&node, &mut model, 10, 100_000).await;
         world.sim.disk().set_capacity(world.sim.disk().used());
         let refused = append(&node.log, &batch(1, &[8 << 20]), Ack::Durable);

@@ -21,7 +21,7 @@ struct SlowStore {
     platform: SimPlatform,
     delay: Duration,
     /// When each connection becomes free.
-    free_at: Cell<[Duration; 24]>,
+    connections_free_at: Cell<[Duration; 24]>,
 }
 
 impl fmt::Debug for SlowStore {
@@ -37,11 +37,11 @@ impl ObjectStore for SlowStore {
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
         let (clock, mut free_at) =
-            (corelog_io::Platform::clock(&self.platform), self.free_at.get());
+            (corelog_io::Platform::clock(&self.platform), self.connections_free_at.get());
         free_at.sort();
         let wait = free_at[0].saturating_sub(clock.elapsed()) + self.delay;
         free_at[0] = clock.elapsed() + wait;
-        self.free_at.set(free_at);
+        self.connections_free_at.set(free_at);
         let (delay, request) = (clock.sleep(wait), self.store.get(key));
         Box::pin(async move {
             delay.await;
@@ -87,10 +87,10 @@ async fn restart_with_slow_store(
         Vec::from_iter((0..shards).map(|_| Shared::new(platform.clone(), SharedLimits::default())))
     };
     let open = |shards: &[Shared<SimPlatform>], incarnation: u64| {
-        let dir = default_place().dir.with_file_name(incarnation.to_string());
+        let dir = default_location().dir.with_file_name(incarnation.to_string());
         let shared = shards[incarnation as usize % shards.len()].clone();
         async move {
-            Log::open(shared, Place { dir, incarnation, ..default_place() }, LogConfig::default())
+            Log::open(shared, Place { dir, incarnation, ..default_location() }, LogConfig::default())
                 .await
                 .unwrap()
                 .0
@@ -104,7 +104,7 @@ async fn restart_with_slow_store(
         store: world.store.clone(),
         platform: platform.clone(),
         delay,
-        free_at: Cell::default(),
+        connections_free_at: Cell::default(),
     });
     for shard in &second {
         shard.use_tier(Arc::clone(&store), Arc::clone(ownership), world.config.clone());
@@ -114,7 +114,7 @@ async fn restart_with_slow_store(
 
 /// Appends to each log and sleeps for just over `wait`. Returns the numbers of stored and of
 /// refused appends.
-async fn append_and_count_replies(
+async fn append_and_count_stored_and_refused(
     world: &TestWorld,
     logs: &[Log],
     wait: Duration,
@@ -140,7 +140,7 @@ fn appends_wait_at_most_five_seconds_whatever_the_number_of_shards() {
             let logs = restart_with_slow_store(&world, shards, delay, &Arc::default()).await;
             assert!(!logs.iter().any(is_ready));
             assert_eq!(
-                append_and_count_replies(&world, &logs, Duration::from_secs(5)).await,
+                append_and_count_stored_and_refused(&world, &logs, Duration::from_secs(5)).await,
                 (200, 0)
             );
             assert!(logs.iter().all(is_ready));
@@ -156,7 +156,7 @@ fn a_partition_with_a_waiting_append_is_compared_with_the_bucket_first() {
             let logs =
                 restart_with_slow_store(&world, shards, SLOW_STORE_DELAY, &Arc::default()).await;
             assert_eq!(
-                append_and_count_replies(&world, &logs[192..], SLOW_STORE_DELAY).await,
+                append_and_count_stored_and_refused(&world, &logs[192..], SLOW_STORE_DELAY).await,
                 (8, 0)
             );
         });
@@ -174,7 +174,7 @@ fn appends_are_refused_at_the_deadline_if_any_partition_is_behind_the_bucket() {
         }
         let logs = restart_with_slow_store(&world, 2, SLOW_STORE_DELAY, &Arc::default()).await;
         assert_eq!(
-            append_and_count_replies(&world, &logs[..199], Duration::from_secs(5)).await,
+            append_and_count_stored_and_refused(&world, &logs[..199], Duration::from_secs(5)).await,
             (0, 199)
         );
         world.sleep_secs(60).await;
@@ -196,7 +196,7 @@ fn appends_to_a_fenced_directory_or_a_backup_are_refused_at_the_deadline() {
                     let bucket = Bucket::new(
                         world.store.shared(),
                         Arc::clone(&ownership),
-                        world.owner.get(),
+                        world.bucket_owner.get(),
                         0,
                     );
                     assert!(matches!(bucket.check().await, Err(TierError::Fenced)));
@@ -204,7 +204,7 @@ fn appends_to_a_fenced_directory_or_a_backup_are_refused_at_the_deadline() {
             }
             let logs = restart_with_slow_store(&world, 2, HUNG_STORE_DELAY, &ownership).await;
             assert_eq!(
-                append_and_count_replies(&world, &logs, Duration::from_secs(5)).await,
+                append_and_count_stored_and_refused(&world, &logs, Duration::from_secs(5)).await,
                 (0, 200),
                 "{case}"
             );

@@ -10,7 +10,7 @@ use corelog_io::task::join_all;
 use corelog_storage::{Ack, AppendError, From, PollError, TierError, claim_partition, take_over};
 
 use super::TestWorld;
-use crate::common::{Model, append, append_wait, batch, poll, segment_offsets};
+use crate::common::{LogModel, append, append_and_flush, batch, poll, segment_offsets};
 
 #[test]
 fn appends_fill_the_disk_during_an_outage_and_eviction_frees_it_afterwards() {
@@ -20,7 +20,7 @@ fn appends_fill_the_disk_during_an_outage_and_eviction_frees_it_afterwards() {
         world.start_outage(Duration::ZERO);
         world.sim.disk().set_capacity(world.sim.disk().used() + (8 << 20));
         let refusal = loop {
-            let bytes = batch(model.end(), &[100_000]);
+            let bytes = batch(model.end_offset(), &[100_000]);
             let reply = append(&node.log, &bytes, Ack::Durable);
             world.sleep_secs(1).await;
             match reply.get().unwrap() {
@@ -50,7 +50,7 @@ fn a_full_disk_evicts_segments_that_local_retention_would_keep() {
     let mut world = TestWorld::new();
     world.config.local_bytes = u64::MAX;
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, Model::default());
+        let (node, mut model) = (world.start_node().await, LogModel::default());
         world.append_segment(&node, &mut model, 10, 100_000).await;
         assert_eq!(segment_offsets(&world.sim), [0, 20]);
         world.sim.disk().set_capacity(world.sim.disk().used());
@@ -70,9 +70,9 @@ fn a_hung_store_blocks_no_local_operation_and_waiting_polls_are_bounded() {
         let began = world.sim.clock().elapsed();
         let remote = join_all((0..600).map(|_| poll(&node.log, From::First, 1, 1)));
         let local = async {
-            append_wait(&node.log, &batch(1, &[10]), Ack::Durable).await;
+            append_and_flush(&node.log, &batch(1, &[10]), Ack::Durable).await;
             let newest = From::Timestamp(model.batches.last().unwrap().1.base_timestamp + 1);
-            assert_eq!(poll(&node.log, newest, 1, 1).await.unwrap().next, 11);
+            assert_eq!(poll(&node.log, newest, 1, 1).await.unwrap().next_offset, 11);
             assert!(world.sim.clock().elapsed() - began < Duration::from_millis(100));
             assert_eq!(node.stats().waiting_polls, 512);
         };
@@ -119,10 +119,10 @@ fn a_write_with_an_unknown_result_is_read_back_and_nothing_is_uploaded_twice() {
 }
 
 #[test]
-fn a_conflict_over_a_manifest_that_does_not_exist_is_retried() {
+fn creating_the_bucket_manifest_is_retried_after_a_spurious_write_conflict() {
     let world = TestWorld::new();
     world.sim.run(async {
-        let (node, mut model) = (world.start_node().await, Model::default());
+        let (node, mut model) = (world.start_node().await, LogModel::default());
         world.inject_store_fault(StoreOp::PutIf, StoreFault::Conflict, 2);
         world.append_segment(&node, &mut model, 5, 10).await;
         world.sleep_secs(5).await;
@@ -141,9 +141,9 @@ fn a_store_that_ignores_write_preconditions_receives_no_uploads() {
             (op == StoreOp::PutIf && writes == ignored).then_some(StoreFault::IgnoreCondition)
         });
         world.sim.run(async {
-            let node = world.open().await;
+            let node = world.open_node_without_claim().await;
             assert!(matches!(world.claim_bucket(&node).await, Err(TierError::Unconditional)));
-            world.append_segment(&node, &mut Model::default(), 1, 10).await;
+            world.append_segment(&node, &mut LogModel::default(), 1, 10).await;
             assert!(world.store.with(|objects| objects.is_empty()));
             assert_eq!(segment_offsets(&world.sim), [0, 2]);
         });
@@ -166,25 +166,25 @@ fn after_a_restore_the_former_owner_neither_publishes_nor_evicts_nor_deletes() {
         assert_eq!((world.bucket_manifest(), world.object_count()), (claimed, 6));
         assert_eq!(segment_offsets(&world.sim), [30, 40, 50]);
         node.log.close().await.unwrap();
-        assert!(matches!(world.claim_bucket(&world.open().await).await, Err(TierError::Fenced)));
+        assert!(matches!(world.claim_bucket(&world.open_node_without_claim().await).await, Err(TierError::Fenced)));
     });
 }
 
 #[test]
-fn an_older_copy_of_the_directory_and_an_empty_bucket_are_refused() {
+fn claiming_a_bucket_fails_if_the_directory_is_outdated_or_the_bucket_was_emptied() {
     let world = TestWorld::new();
     world.sim.run(async {
         let (node, mut model) = world.start_with_evicted_segments(1).await;
-        let older = world.owner.get();
+        let older = world.bucket_owner.get();
         let first = world.claim_bucket(&node).await.unwrap();
-        let newest = world.owner.replace(older);
+        let newest = world.bucket_owner.replace(older);
         node.log.close().await.unwrap();
-        let copy = world.open().await;
+        let copy = world.open_node_without_claim().await;
         assert!(matches!(world.claim_bucket(&copy).await, Err(TierError::Fenced)));
         copy.log.close().await.unwrap();
         // An up-to-date copy of the directory takes over the bucket, and the original detects that
         // it is fenced.
-        world.owner.set(newest);
+        world.bucket_owner.set(newest);
         let node = world.start_node().await;
         assert!(matches!(first.check().await, Err(TierError::Fenced)));
         world.sleep_secs(1).await;
@@ -202,7 +202,7 @@ fn an_older_copy_of_the_directory_and_an_empty_bucket_are_refused() {
 }
 
 #[test]
-fn uploads_that_vanished_with_the_bucket_are_not_published() {
+fn a_segment_uploaded_while_the_bucket_was_swapped_for_an_empty_one_is_not_lost() {
     let world = TestWorld::new();
     world.sim.run(async {
         let (node, mut model) = world.start_with_evicted_segments(1).await;

@@ -11,16 +11,16 @@ use corelog_storage::From;
 
 use super::TestWorld;
 use super::damage::modify_object;
-use crate::common::{Model, default_place, log_file, poll, scrub, segment_offsets};
+use crate::common::{LogModel, default_location, log_file, poll, scrub_and_count_damage, segment_offsets};
 
 impl TestWorld {
     fn delete_local_file(&self, name: &str) {
-        self.sim.disk().delete(default_place().dir.join(name)).unwrap();
+        self.sim.disk().delete(default_location().dir.join(name)).unwrap();
     }
 
     /// Adds an earlier, shorter upload of the first segment to the store, as if recovery had
     /// extended the segment later. Returns a manifest that lists this upload.
-    fn add_shorter_upload(&self) -> RemoteManifest {
+    fn add_truncated_upload_of_first_segment(&self) -> RemoteManifest {
         let (mut manifest, mut log) =
             (self.bucket_manifest(), self.read_object(&self.object_key(0, FileKind::Log)));
         log.truncate(3 * 2_352);
@@ -33,12 +33,12 @@ impl TestWorld {
 
     /// Starts a node, and asserts that it serves `model` and that neither the disk nor the bucket
     /// has any damage left.
-    async fn assert_recovers(&self, model: &Model) {
+    async fn assert_recovers(&self, model: &LogModel) {
         let node = self.start_node().await;
         self.sleep_secs(20).await;
         node.assert_serves(model).await;
         assert_eq!(
-            (scrub(&node.log, u64::MAX).await, node.stats().failing_partitions),
+            (scrub_and_count_damage(&node.log, u64::MAX).await, node.stats().failing_partitions),
             ((0, 0), 0)
         );
         let listed = self.bucket_manifest().segments;
@@ -48,7 +48,7 @@ impl TestWorld {
 }
 
 #[test]
-fn a_bad_object_does_not_hide_the_unlisted_ones_after_it() {
+fn without_a_bucket_manifest_objects_after_a_missing_or_damaged_one_are_still_found() {
     for (object, is_missing) in [(0, true), (0, false), (1, true), (1, false)] {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
@@ -136,7 +136,7 @@ fn a_file_left_by_a_trim_is_not_mistaken_for_the_lost_first_segment() {
 }
 
 #[test]
-fn a_lookup_by_time_does_not_skip_lost_files_before_an_empty_one() {
+fn a_timestamp_lookup_finds_the_first_batch_after_all_sealed_segment_files_are_lost() {
     for local_bytes in [u64::MAX, 0] {
         let mut world = TestWorld::without_eviction();
         world.sim.run(world.publish_and_close());
@@ -158,7 +158,7 @@ fn a_trim_that_is_recorded_only_in_the_bucket_is_applied() {
     let world = TestWorld::new();
     world.sim.run(async {
         let ((node, _), disk) = (world.start_with_evicted_segments(3).await, world.sim.disk());
-        let path = default_place().dir.join(MANIFEST_COPY_FILE);
+        let path = default_location().dir.join(MANIFEST_COPY_FILE);
         let older = disk.contents(&path).unwrap();
         node.log.trim(10).await.unwrap();
         world.sleep_secs(20).await;
@@ -178,10 +178,10 @@ fn a_repaired_segment_is_not_assumed_to_cover_the_lost_segment_after_it() {
         let (model, disk, mut lagging) =
             (world.publish_and_close().await, world.sim.disk(), world.bucket_manifest());
         lagging.segments.pop();
-        disk.put(default_place().dir.join(MANIFEST_COPY_FILE), &lagging.encode()).unwrap();
+        disk.put(default_location().dir.join(MANIFEST_COPY_FILE), &lagging.encode()).unwrap();
         disk.truncate(log_file(10), 0).unwrap();
         disk.delete(log_file(20)).unwrap();
-        let node = world.open().await;
+        let node = world.open_node_without_claim().await;
         world.sleep_secs(20).await;
         assert_eq!(node.log.stats().repaired_segments, 1);
         world.claim_bucket(&node).await.unwrap();
@@ -191,7 +191,7 @@ fn a_repaired_segment_is_not_assumed_to_cover_the_lost_segment_after_it() {
 }
 
 #[test]
-fn a_replaced_manifest_lists_the_objects_of_intact_files() {
+fn a_rebuilt_bucket_manifest_reuses_the_existing_objects_of_intact_segments() {
     let world = TestWorld::without_eviction();
     world.sim.run(async {
         let (model, listed) = (world.publish_and_close().await, world.bucket_manifest().segments);
@@ -203,7 +203,7 @@ fn a_replaced_manifest_lists_the_objects_of_intact_files() {
 }
 
 #[test]
-fn a_replaced_manifest_lists_the_objects_after_a_bad_one() {
+fn a_rebuilt_bucket_manifest_keeps_the_objects_that_follow_a_missing_or_damaged_one() {
     for (object, missing) in [(0, None), (1, Some(FileKind::Log)), (1, Some(FileKind::Index))] {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
@@ -228,12 +228,12 @@ fn an_outdated_manifest_copy_does_not_shorten_a_segment_in_the_new_manifest() {
     for is_last_file_lost in [false, true] {
         let world = TestWorld::without_eviction();
         world.sim.run(async {
-            let (model, mut older) = (world.publish_and_close().await, world.add_shorter_upload());
+            let (model, mut older) = (world.publish_and_close().await, world.add_truncated_upload_of_first_segment());
             older.segments.truncate(1);
             world
                 .sim
                 .disk()
-                .put(default_place().dir.join(MANIFEST_COPY_FILE), &older.encode())
+                .put(default_location().dir.join(MANIFEST_COPY_FILE), &older.encode())
                 .unwrap();
             world.remove_object(&manifest_key(3));
             if is_last_file_lost {
@@ -249,8 +249,8 @@ fn an_outdated_manifest_copy_does_not_shorten_a_segment_in_the_new_manifest() {
 fn a_file_that_is_longer_than_its_object_is_uploaded_before_eviction() {
     let mut world = TestWorld::without_eviction();
     let (model, older) =
-        (world.sim.run(world.publish_and_close()), world.add_shorter_upload().encode());
-    world.sim.disk().put(default_place().dir.join(MANIFEST_COPY_FILE), &older).unwrap();
+        (world.sim.run(world.publish_and_close()), world.add_truncated_upload_of_first_segment().encode());
+    world.sim.disk().put(default_location().dir.join(MANIFEST_COPY_FILE), &older).unwrap();
     modify_object(&world, &manifest_key(3), |bytes| *bytes = older);
     world.config.local_bytes = 0;
     world.sim.run(world.assert_recovers(&model));

@@ -11,11 +11,11 @@ use corelog::{PartitionId, TopicConfig, TopicUpdate};
 use corelog_testkit::wait::until;
 
 use crate::support::{
-    Fixture, P, append, assert_messages, create_orders, open_with_client, tier_status,
-    until_evicted, until_published, until_status,
+    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client, tier_status,
+    wait_for_evicted_segments, wait_for_catalog_upload, wait_for_tier_status,
 };
 
-fn lose_catalog_and_streams(fixture: &Fixture) {
+fn remove_local_catalog_and_streams(fixture: &Fixture) {
     fs::remove_file(fixture.path("data/catalog.redb")).unwrap();
     fs::remove_dir_all(fixture.path("data/streams")).unwrap();
 }
@@ -26,104 +26,104 @@ fn rebuild_uses_bucket_catalog(fixture: &Fixture) -> bool {
 
 /// Runs the engine, and asserts that it reports an outdated local catalog and does not change the
 /// bucket's catalog.
-fn assert_outdated(fixture: &Fixture) {
-    let before = fixture.catalog();
+fn assert_local_catalog_outdated(fixture: &Fixture) {
+    let before = fixture.bucket_catalog_bytes();
     let (engine, client) = fixture.open("data");
-    let compared = until_status(&client, "compared", |it| it.errors > 1 || it.is_current);
+    let compared = wait_for_tier_status(&client, "compared", |it| it.errors > 1 || it.is_current);
     assert!(compared.is_outdated && compared.ended_partitions == 0, "{compared:?}");
     engine.close_blocking().unwrap();
-    assert_eq!(fixture.catalog(), before);
+    assert_eq!(fixture.bucket_catalog_bytes(), before);
 }
 
 #[test]
 fn a_lost_catalog_is_reported_and_a_restore_brings_the_messages_back() {
     let fixture = Fixture::with_evicted_segments();
-    lose_catalog_and_streams(&fixture);
-    assert_outdated(&fixture);
-    assert_outdated(&fixture);
+    remove_local_catalog_and_streams(&fixture);
+    assert_local_catalog_outdated(&fixture);
+    assert_local_catalog_outdated(&fixture);
     assert!(rebuild_uses_bucket_catalog(&fixture));
     restore(fixture.path("new"), &fixture.tier()).unwrap();
     let (_engine, client) = fixture.open("new");
     assert!(client.catalog().topic("shop", "orders").is_some());
-    assert_messages(&client, P, 0..8, 1);
+    assert_messages(&client, PARTITION, 0..8, 1);
 }
 
 #[test]
 fn the_operator_can_discard_topics_that_only_the_bucket_has() {
     let fixture = Fixture::with_evicted_segments();
-    let incarnation = fixture.incarnations()[0];
-    lose_catalog_and_streams(&fixture);
+    let incarnation = fixture.incarnations_in_bucket()[0];
+    remove_local_catalog_and_streams(&fixture);
     let (_engine, client) = fixture.open("data");
-    until_status(&client, "outdated", |it| it.is_outdated);
+    wait_for_tier_status(&client, "outdated", |it| it.is_outdated);
     fs::create_dir(fixture.path("data/tier-discard")).unwrap();
-    fixture.until_objects(incarnation, 1);
-    until_published(&client);
+    fixture.wait_for_object_count(incarnation, 1);
+    wait_for_catalog_upload(&client);
     assert!(!tier_status(&client).is_outdated && !fixture.path("data/tier-discard").exists());
 }
 
 #[test]
-fn a_discard_marker_does_not_cover_a_later_loss_of_the_catalog() {
+fn a_request_to_discard_bucket_only_topics_is_ignored_if_it_predates_the_catalogs_loss() {
     let fixture = Fixture::with_evicted_segments();
     let marker = fixture.path("data/tier-discard");
-    lose_catalog_and_streams(&fixture);
+    remove_local_catalog_and_streams(&fixture);
     // The marker file must be ignored in both iterations: in the first the local catalog is
     // missing, and in the second the recreated catalog is newer than the marker.
     for _ in 0..2 {
         fs::File::create(&marker).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-        assert_outdated(&fixture);
+        assert_local_catalog_outdated(&fixture);
         assert!(!marker.exists());
     }
     fs::create_dir(&marker).unwrap();
-    until_published(&fixture.open("data").1);
+    wait_for_catalog_upload(&fixture.open("data").1);
 }
 
 #[test]
-fn a_discard_covers_only_the_conflict_that_was_reported() {
+fn approval_to_discard_bucket_only_data_does_not_apply_to_a_later_catalog_conflict() {
     let fixture = Fixture::with_evicted_segments();
     let older = fs::read(fixture.path("data/catalog.redb")).unwrap();
     let (engine, client) = fixture.open("data");
     client.catalog().create_stream("later").wait().unwrap();
-    until_published(&client);
+    wait_for_catalog_upload(&client);
     engine.close_blocking().unwrap();
     fs::write(fixture.path("data/catalog.redb"), older).unwrap();
-    assert_outdated(&fixture);
+    assert_local_catalog_outdated(&fixture);
     CatalogConflict::reported(&fixture.path("data")).unwrap().discard().unwrap();
-    lose_catalog_and_streams(&fixture);
-    assert_outdated(&fixture);
+    remove_local_catalog_and_streams(&fixture);
+    assert_local_catalog_outdated(&fixture);
     assert!(!fixture.path("data/tier-discard").exists());
 }
 
 #[test]
-fn an_older_catalog_overwrites_neither_partitions_nor_names_and_a_rebuild_updates_it() {
+fn an_outdated_local_catalog_is_not_uploaded_and_can_be_rebuilt_from_the_buckets() {
     let fixture = Fixture::new();
     let catalog = fixture.path("data/catalog.redb");
     fixture.open("data").0.close_blocking().unwrap();
     let without_topic = fs::read(&catalog).unwrap();
     let (engine, client) = fixture.open("data");
-    create_orders(&client, 1, 1 << 20);
-    append(&client, P, 0..5, 1);
-    until_evicted(&client, 1);
+    create_orders_topic(&client, 1, 1 << 20);
+    append(&client, PARTITION, 0..5, 1);
+    wait_for_evicted_segments(&client, 1);
     engine.close_blocking().unwrap();
     let without_group = fs::read(&catalog).unwrap();
     let (engine, client) = fixture.open("data");
     client.catalog().create_group("shop", "orders", "billing").wait().unwrap();
-    until_published(&client);
+    wait_for_catalog_upload(&client);
     engine.close_blocking().unwrap();
     for older in [without_topic, without_group] {
         fs::write(&catalog, older).unwrap();
-        assert_outdated(&fixture);
+        assert_local_catalog_outdated(&fixture);
         assert!(rebuild_uses_bucket_catalog(&fixture));
         let (engine, client) = fixture.open("data");
-        until_published(&client);
+        wait_for_catalog_upload(&client);
         assert!(client.catalog().group("shop", "orders", "billing").is_some());
-        assert_messages(&client, P, 0..5, 1);
+        assert_messages(&client, PARTITION, 0..5, 1);
         engine.close_blocking().unwrap();
     }
     assert!(!rebuild_uses_bucket_catalog(&fixture));
 }
 
 #[test]
-fn an_older_catalog_applies_no_retention_and_reuses_no_id() {
+fn an_outdated_local_catalog_neither_applies_its_old_retention_nor_reuses_topic_ids() {
     let (fixture, catalog) = (Fixture::new(), "data/catalog.redb");
     let limited = TopicConfig {
         segment_bytes: 1 << 20,
@@ -139,28 +139,28 @@ fn an_older_catalog_applies_no_retention_and_reuses_no_id() {
     let unlimited = TopicUpdate::default().max_topic_size(None);
     client.catalog().alter_topic("shop", "orders", unlimited).wait().unwrap();
     client.catalog().create_topic("shop", "lost", limited.clone()).wait().unwrap();
-    until_published(&client);
+    wait_for_catalog_upload(&client);
     engine.close_blocking().unwrap();
     fs::write(fixture.path(catalog), older).unwrap();
     fs::remove_dir_all(fixture.path("data/streams/0/topics/1")).unwrap();
 
     let (_engine, client) = fixture.open("data");
-    append(&client, P, 0..13, 1);
+    append(&client, PARTITION, 0..13, 1);
     client.catalog().create_topic("shop", "new", limited).wait().unwrap();
-    let new = PartitionId { topic: 2, ..P };
+    let new = PartitionId { topic: 2, ..PARTITION };
     append(&client, new, 0..13, 1);
     until("retention ran", || client.watermarks_blocking(new).unwrap().start(), |start| *start > 0);
-    assert_messages(&client, P, 0..13, 1);
+    assert_messages(&client, PARTITION, 0..13, 1);
 }
 
 #[test]
 fn a_directory_that_was_unmounted_during_a_rebuild_is_served_after_remounting() {
     let fixture = Fixture::new();
-    let ids = [0, 1, 2].map(|partition| PartitionId { partition, ..P });
+    let ids = [0, 1, 2].map(|partition| PartitionId { partition, ..PARTITION });
     let (engine, client) = fixture.open("data");
-    create_orders(&client, 3, 1 << 20);
+    create_orders_topic(&client, 3, 1 << 20);
     ids.iter().for_each(|id| append(&client, *id, 0..5, 1));
-    until_evicted(&client, 3);
+    wait_for_evicted_segments(&client, 3);
     engine.close_blocking().unwrap();
     for below in ["0/topics/0/partitions/2", "0/topics/0/partitions/1", "0/topics/0", "0"] {
         for has_copy in [true, false] {
@@ -172,18 +172,18 @@ fn a_directory_that_was_unmounted_during_a_rebuild_is_served_after_remounting() 
             if has_copy {
                 assert!(rebuild_uses_bucket_catalog(&fixture));
                 let (engine, client) = fixture.open("data");
-                until_published(&client);
+                wait_for_catalog_upload(&client);
                 engine.close_blocking().unwrap();
             } else {
                 fs::remove_file(fixture.path("data/catalog.tier")).unwrap();
                 assert!(!rebuild_uses_bucket_catalog(&fixture));
-                assert_outdated(&fixture);
+                assert_local_catalog_outdated(&fixture);
             }
             fs::remove_dir_all(&point).unwrap();
             fs::rename(&device, &point).unwrap();
             assert!(has_copy || rebuild_uses_bucket_catalog(&fixture));
             let (engine, client) = fixture.open("data");
-            until_published(&client);
+            wait_for_catalog_upload(&client);
             assert!(client.catalog().topic("shop", "orders").is_some(), "{below}");
             ids.iter().for_each(|id| drop(assert_messages(&client, *id, 0..5, 1)));
             engine.close_blocking().unwrap();
@@ -194,42 +194,42 @@ fn a_directory_that_was_unmounted_during_a_rebuild_is_served_after_remounting() 
 #[test]
 fn a_deletion_made_without_the_store_reaches_the_bucket_later() {
     let (fixture, elsewhere) = (Fixture::with_evicted_segments(), Fixture::new());
-    let incarnation = fixture.incarnations()[0];
+    let incarnation = fixture.incarnations_in_bucket()[0];
     let (engine, client) = open_with_client(fixture.builder("data"));
     client.catalog().delete_stream("shop").wait().unwrap();
     engine.close_blocking().unwrap();
     let (engine, client) = open_with_client(fixture.builder("data").tier(elsewhere.tier()));
-    until_status(&client, "refused", |it| it.errors > 1);
+    wait_for_tier_status(&client, "refused", |it| it.errors > 1);
     engine.close_blocking().unwrap();
     let (_engine, client) = fixture.open("data");
-    fixture.until_objects(incarnation, 1);
+    fixture.wait_for_object_count(incarnation, 1);
     assert_eq!(tier_status(&client).errors, 0);
 }
 
 #[test]
-fn a_copy_deletes_nothing_until_it_is_confirmed() {
+fn a_copied_data_directory_deletes_no_objects_until_the_operator_confirms_it_as_owner() {
     let fixture = Fixture::with_evicted_segments();
-    let incarnation = fixture.incarnations()[0];
+    let incarnation = fixture.incarnations_in_bucket()[0];
     let paths = ["data", "copy"].map(|name| fixture.path(name));
     assert!(Command::new("cp").arg("-a").args(paths).status().unwrap().success());
     let (engine, client) = fixture.open("copy");
     client.catalog().delete_stream("shop").wait().unwrap();
-    until_published(&client);
+    wait_for_catalog_upload(&client);
     // Force a second catalog upload as a barrier: if the first one caused objects to be deleted,
     // that is finished before the second.
     client.catalog().create_stream("more").wait().unwrap();
-    until_published(&client);
+    wait_for_catalog_upload(&client);
     engine.close_blocking().unwrap();
-    let stored = || RemoteCatalog::decode(&fixture.catalog().unwrap()).unwrap();
+    let stored = || RemoteCatalog::decode(&fixture.bucket_catalog_bytes().unwrap()).unwrap();
     assert!(stored().ended.is_empty() && stored().files[0].0 == "tier-owner.unconfirmed");
     let (_original, original) = fixture.open("data");
-    until_status(&original, "fenced", |it| it.is_fenced);
-    assert_messages(&original, P, 0..9, 1);
+    wait_for_tier_status(&original, "fenced", |it| it.is_fenced);
+    assert_messages(&original, PARTITION, 0..9, 1);
 
     let (engine, client) = fixture.open("copy");
     assert!(tier_status(&client).is_provisional && !tier_status(&original).is_provisional);
     fs::create_dir(fixture.path("copy/tier-confirm")).unwrap();
-    fixture.until_objects(incarnation, 1);
+    fixture.wait_for_object_count(incarnation, 1);
     engine.close_blocking().unwrap();
     assert!(stored().files.is_empty());
     fs::rename(fixture.path("copy"), fixture.path("renamed")).unwrap();
@@ -245,8 +245,8 @@ fn a_rebuild_keeps_a_catalog_that_is_newer_than_the_cached_bucket_catalog() {
     let stale = fs::read(fixture.path("data/catalog.tier")).unwrap();
     let (engine, client) = fixture.open("data");
     client.catalog().delete_stream("shop").wait().unwrap();
-    until_published(&client);
-    until_status(&client, "deleted", |it| it.ended_partitions == 0);
+    wait_for_catalog_upload(&client);
+    wait_for_tier_status(&client, "deleted", |it| it.ended_partitions == 0);
     engine.close_blocking().unwrap();
     fs::write(fixture.path("data/catalog.tier"), stale).unwrap();
     assert!(!rebuild_uses_bucket_catalog(&fixture));

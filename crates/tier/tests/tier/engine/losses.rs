@@ -22,19 +22,19 @@ use futures_lite::future::block_on;
 use tokio::sync::Semaphore;
 
 use crate::support::{
-    Fixture, P, append, create_orders, open_with_client, until_evicted, until_published,
+    Fixture, PARTITION, append, create_orders_topic, open_with_client, wait_for_evicted_segments, wait_for_catalog_upload,
 };
 
 /// A store that counts range reads, and completes them only while `range_read_permits` has a
 /// permit.
 #[derive(Debug)]
-struct CountingStore {
+struct ReadCountingStore {
     store: Store,
-    reads: Arc<AtomicU64>,
-    gate: Arc<Semaphore>,
+    range_read_count: Arc<AtomicU64>,
+    range_read_permits: Arc<Semaphore>,
 }
 
-impl ObjectStore for CountingStore {
+impl ObjectStore for ReadCountingStore {
     fn location(&self) -> &str {
         self.store.location()
     }
@@ -42,8 +42,8 @@ impl ObjectStore for CountingStore {
         self.store.get(key)
     }
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
-        self.reads.fetch_add(1, Relaxed);
-        let (gate, read) = (Arc::clone(&self.gate), self.store.get_range(key, range));
+        self.range_read_count.fetch_add(1, Relaxed);
+        let (gate, read) = (Arc::clone(&self.range_read_permits), self.store.get_range(key, range));
         Box::pin(async move {
             drop(gate.acquire().await);
             read.await
@@ -68,9 +68,9 @@ impl ObjectStore for CountingStore {
 
 /// Opens the directory with tiering paused, as an offline command does. Also returns the read
 /// counter.
-fn open_counting(fixture: &Fixture, gate: Arc<Semaphore>) -> (Engine, Client, Arc<AtomicU64>) {
+fn open_with_read_counter(fixture: &Fixture, gate: Arc<Semaphore>) -> (Engine, Client, Arc<AtomicU64>) {
     let reads = Arc::default();
-    let store = CountingStore { store: fixture.store.clone(), reads: Arc::clone(&reads), gate };
+    let store = ReadCountingStore { store: fixture.store.clone(), range_read_count: Arc::clone(&reads), range_read_permits: gate };
     let (engine, client) =
         open_with_client(fixture.builder("data").tier(Tier::new(store)).pause_tier());
     (engine, client, reads)
@@ -80,27 +80,27 @@ fn open_counting(fixture: &Fixture, gate: Arc<Semaphore>) -> (Engine, Client, Ar
 fn with_evicted_partitions(partitions: u32, messages: u64) -> Fixture {
     let fixture = Fixture::new();
     let (_engine, client) = fixture.open("data");
-    create_orders(&client, partitions, messages << 18);
+    create_orders_topic(&client, partitions, messages << 18);
     (0..partitions)
         .for_each(|nth| append(&client, PartitionId::new(0, 0, nth), 0..messages + 1, 1));
-    until_evicted(&client, partitions.into());
-    until_published(&client);
+    wait_for_evicted_segments(&client, partitions.into());
+    wait_for_catalog_upload(&client);
     fixture
 }
 
-fn decisions(losses: Vec<Loss>) -> Vec<Decision> {
+fn decisions_to_accept(losses: Vec<Loss>) -> Vec<Decision> {
     losses.into_iter().map(|it| Decision { id: it.id, evidence: Some(it.evidence) }).collect()
 }
 
 #[test]
 fn accepting_several_losses_of_a_partition_reads_no_more_than_listing_them() {
     let fixture = with_evicted_partitions(1, 16);
-    let key = &log_key(&fixture);
+    let key = &only_segment_object_key(&fixture);
     let mut bytes = block_on(fixture.store.get(key)).unwrap().0.to_vec();
     (0..8).for_each(|nth| bytes[(nth << 19) + 100_000] ^= 1);
     block_on(fixture.store.put(key, bytes.into())).unwrap();
-    let (_engine, client, reads) = open_counting(&fixture, Arc::new(Semaphore::new(1)));
-    let chosen = decisions(find_losses(&client, true).unwrap());
+    let (_engine, client, reads) = open_with_read_counter(&fixture, Arc::new(Semaphore::new(1)));
+    let chosen = decisions_to_accept(find_losses(&client, true).unwrap());
     let listing = reads.swap(0, Relaxed);
     let outcomes = accept_losses(&client, &chosen, None, |_| Ok(())).unwrap();
     assert!(outcomes.len() == 8 && outcomes.iter().all(Result::is_ok), "{outcomes:?}");
@@ -108,9 +108,9 @@ fn accepting_several_losses_of_a_partition_reads_no_more_than_listing_them() {
     assert_eq!(find_losses(&client, true).unwrap(), []);
 }
 
-fn log_key(fixture: &Fixture) -> String {
+fn only_segment_object_key(fixture: &Fixture) -> String {
     fixture
-        .objects(fixture.incarnations()[0])
+        .object_keys(fixture.incarnations_in_bucket()[0])
         .into_iter()
         .find(|key| key.ends_with(".log"))
         .unwrap()
@@ -119,11 +119,11 @@ fn log_key(fixture: &Fixture) -> String {
 #[test]
 fn a_loss_is_not_accepted_after_its_file_was_put_back() {
     let fixture = with_evicted_partitions(1, 4);
-    let (key, file) = (log_key(&fixture), format!("{:020}.log", 0));
+    let (key, file) = (only_segment_object_key(&fixture), format!("{:020}.log", 0));
     let sound = block_on(fixture.store.get(&key)).unwrap().0;
     block_on(fixture.store.put(&key, sound.slice(..sound.len() / 2))).unwrap();
     let (_engine, client) = fixture.open("data");
-    let chosen = decisions(find_losses(&client, true).unwrap());
+    let chosen = decisions_to_accept(find_losses(&client, true).unwrap());
     fs::write(fixture.path("data/streams/0/topics/0/partitions/0").join(file), sound).unwrap();
     let outcomes = accept_losses(&client, &chosen, None, |_| Ok(())).unwrap();
     assert!(matches!(outcomes[..], [Err(AcceptError::NotLost)]), "{outcomes:?}");
@@ -131,7 +131,7 @@ fn a_loss_is_not_accepted_after_its_file_was_put_back() {
 }
 
 #[test]
-fn no_part_of_an_uncertain_loss_is_accepted() {
+fn a_data_loss_cannot_be_accepted_even_in_part_while_a_repair_source_is_unavailable() {
     struct UnavailableSource;
     impl RepairSource for UnavailableSource {
         fn read(&self, _: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
@@ -139,20 +139,20 @@ fn no_part_of_an_uncertain_loss_is_accepted() {
         }
     }
     let fixture = with_evicted_partitions(1, 4);
-    block_on(fixture.store.delete(&log_key(&fixture))).unwrap();
+    block_on(fixture.store.delete(&only_segment_object_key(&fixture))).unwrap();
     let (_engine, client) = fixture.open("data");
-    client.log(P).set_repair_source(Some(Arc::new(UnavailableSource))).wait().unwrap();
-    let chosen = [0..4, 2..3].map(|at| Decision { id: LossId::Messages(P, at), evidence: None });
+    client.log(PARTITION).set_repair_source(Some(Arc::new(UnavailableSource))).wait().unwrap();
+    let chosen = [0..4, 2..3].map(|at| Decision { id: LossId::Messages(PARTITION, at), evidence: None });
     let outcomes = accept_losses(&client, &chosen, None, |_| Ok(())).unwrap();
     assert!(outcomes.iter().all(|it| matches!(it, Err(AcceptError::Uncertain))), "{outcomes:?}");
     let ids = Vec::from_iter(find_losses(&client, true).unwrap().into_iter().map(|it| it.id));
-    assert_eq!(ids, [LossId::Messages(P, 0..4)]);
+    assert_eq!(ids, [LossId::Messages(PARTITION, 0..4)]);
 }
 
 #[test]
-fn a_loss_survey_searches_no_partition_after_its_deadline() {
+fn a_scan_for_lost_data_starts_on_no_further_partition_after_its_deadline() {
     let (fixture, gate) = (with_evicted_partitions(12, 4), Arc::new(Semaphore::new(0)));
-    let (_engine, client, reads) = open_counting(&fixture, Arc::clone(&gate));
+    let (_engine, client, reads) = open_with_read_counter(&fixture, Arc::clone(&gate));
     let found = survey_losses(&client, true, Some(Duration::from_millis(300))).unwrap();
     let reads = reads.load(Relaxed);
     gate.add_permits(1);
@@ -166,13 +166,13 @@ fn accepting_a_loss_does_not_cover_a_later_loss_with_the_same_id() {
     let lose = || fs::remove_dir_all(fixture.path("data/streams")).unwrap();
     lose();
     let (engine, client) = fixture.open("data");
-    let chosen = decisions(find_losses(&client, false).unwrap());
+    let chosen = decisions_to_accept(find_losses(&client, false).unwrap());
     assert!(accept_losses(&client, &chosen, None, |_| Ok(())).unwrap()[0].is_ok());
     assert_eq!(find_losses(&client, false).unwrap(), []);
     drop(engine);
     let (engine, client) = fixture.open("data");
-    append(&client, P, 8..13, 2);
-    until_evicted(&client, 1);
+    append(&client, PARTITION, 8..13, 2);
+    wait_for_evicted_segments(&client, 1);
     drop(engine);
     lose();
     let (_engine, client) = fixture.open("data");

@@ -13,14 +13,14 @@ use corelog::tier::store::{Request, Upload, Version};
 use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, Store, StoreError, StoreErrorKind};
 
-use crate::support::{Fixture, open_with_client, tier_status, until_published, until_status};
+use crate::support::{Fixture, open_with_client, tier_status, wait_for_catalog_upload, wait_for_tier_status};
 
 #[derive(Debug)]
 struct RateLimitedStore {
     store: Store,
     /// The minimum time between two writes of a key, including writes whose condition fails.
-    interval: Duration,
-    last_writes: Mutex<HashMap<String, Instant>>,
+    min_write_interval: Duration,
+    last_write_by_key: Mutex<HashMap<String, Instant>>,
     fails_reads: Arc<AtomicBool>,
 }
 
@@ -31,12 +31,12 @@ fn refused_request<T: 'static>() -> Request<T> {
 impl RateLimitedStore {
     fn new(fixture: &Fixture, interval: Duration) -> RateLimitedStore {
         let (last_writes, fails_reads) = Default::default();
-        RateLimitedStore { store: fixture.store.clone(), interval, last_writes, fails_reads }
+        RateLimitedStore { store: fixture.store.clone(), min_write_interval: interval, last_write_by_key: last_writes, fails_reads }
     }
 
-    fn write<T: 'static>(&self, key: &str, request: impl FnOnce() -> Request<T>) -> Request<T> {
-        let mut written = self.last_writes.lock().unwrap();
-        if written.get(key).is_some_and(|at| at.elapsed() < self.interval) {
+    fn write_unless_rate_limited<T: 'static>(&self, key: &str, request: impl FnOnce() -> Request<T>) -> Request<T> {
+        let mut written = self.last_write_by_key.lock().unwrap();
+        if written.get(key).is_some_and(|at| at.elapsed() < self.min_write_interval) {
             return refused_request();
         }
         written.insert(key.to_owned(), Instant::now());
@@ -62,19 +62,19 @@ impl ObjectStore for RateLimitedStore {
     }
 
     fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
-        self.write(key, || self.store.put(key, bytes))
+        self.write_unless_rate_limited(key, || self.store.put(key, bytes))
     }
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
-        self.write(key, || self.store.put_if(key, bytes, expected))
+        self.write_unless_rate_limited(key, || self.store.put_if(key, bytes, expected))
     }
 
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
-        self.write(key, || self.store.upload(key))
+        self.write_unless_rate_limited(key, || self.store.upload(key))
     }
 
     fn delete(&self, key: &str) -> Request<()> {
-        self.write(key, || self.store.delete(key))
+        self.write_unless_rate_limited(key, || self.store.delete(key))
     }
 
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
@@ -89,7 +89,7 @@ fn startup_and_catalog_publication_need_only_one_write_per_key_per_second() {
     let (_engine, client) = open_with_client(fixture.builder("data").tier(tier));
     for name in ["first", "second"] {
         client.catalog().create_stream(name).wait().unwrap();
-        let tried = until_status(&client, "tried", |it| it.is_current || it.errors > 0);
+        let tried = wait_for_tier_status(&client, "tried", |it| it.is_current || it.errors > 0);
         assert_eq!(tried.errors, 0);
     }
 }
@@ -105,9 +105,9 @@ fn a_file_recreated_during_a_store_outage_does_not_replace_the_buckets_copy() {
     let path = fixture.path("data/users");
     let is_stored = |catalog: &Bytes| catalog.ends_with(b"alice.");
     let (engine, client) = open(fixture.tier());
-    until_published(&client);
+    wait_for_catalog_upload(&client);
     fs::write(&path, "alice.").unwrap();
-    until("stored", || fixture.catalog().unwrap(), is_stored);
+    until("stored", || fixture.bucket_catalog_bytes().unwrap(), is_stored);
     engine.close_blocking().unwrap();
     fs::remove_file(&path).unwrap();
     fs::remove_file(fixture.path("data/catalog.tier")).unwrap();
@@ -118,8 +118,8 @@ fn a_file_recreated_during_a_store_outage_does_not_replace_the_buckets_copy() {
     let (engine, client) = open(Tier::new(store));
     fs::write(&path, "nobody.").unwrap();
     fails_reads.store(false, Ordering::Relaxed);
-    until_published(&client);
-    assert!(is_stored(&fixture.catalog().unwrap()) && tier_status(&client).lost_files == 1);
+    wait_for_catalog_upload(&client);
+    assert!(is_stored(&fixture.bucket_catalog_bytes().unwrap()) && tier_status(&client).lost_files == 1);
     engine.close_blocking().unwrap();
     fs::remove_file(&path).unwrap();
     let _running = open(fixture.tier());

@@ -13,25 +13,25 @@ use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
 use super::{
-    TIMEOUT, original_and_backup, run_offline, run_online, tier, try_take_over, upload_all,
+    PROCEDURE_TIMEOUT, fixture_with_backup, run_without_bucket, run_with_bucket, tier, try_take_over, upload_all,
     upload_and_restore,
 };
 use crate::support::{
-    Fixture, P, append, assert_messages, create_orders, open_with_client, until_evicted,
+    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client, wait_for_evicted_segments,
 };
 
 fn partition_file(fixture: &Fixture, name: String) -> PathBuf {
     fixture.path("old/streams/0/topics/0/partitions/0").join(name)
 }
 
-fn accept_gap(fixture: &Fixture, offsets: Range<u64>) {
+fn mark_offsets_as_accepted_loss(fixture: &Fixture, offsets: Range<u64>) {
     fs::write(partition_file(fixture, gap_file_name(&offsets)), "").unwrap();
 }
 
 /// The key of the log that holds `offset`.
-fn log_key(fixture: &Fixture, offset: u64) -> String {
+fn segment_object_key(fixture: &Fixture, offset: u64) -> String {
     let (keys, base) =
-        (fixture.objects(fixture.incarnations()[0]), format!("/{:020}-", offset / 4 * 4));
+        (fixture.object_keys(fixture.incarnations_in_bucket()[0]), format!("/{:020}-", offset / 4 * 4));
     keys.into_iter().find(|key| key.contains(&base) && key.ends_with(".log")).unwrap()
 }
 
@@ -41,7 +41,7 @@ fn with_flipped_bit(mut segment: Vec<u8>, offset: u64) -> Vec<u8> {
 }
 
 fn corrupt_object(fixture: &Fixture, offset: u64) {
-    let key = log_key(fixture, offset);
+    let key = segment_object_key(fixture, offset);
     let bytes = block_on(fixture.store.get(&key)).unwrap().0.to_vec();
     block_on(fixture.store.put(&key, with_flipped_bit(bytes, offset).into())).unwrap();
 }
@@ -64,9 +64,9 @@ fn served_offsets(builder: EngineBuilder) -> Vec<u64> {
         (open_with_client(builder.on_gap(OnGap::SkipRepaired)), Vec::new());
     loop {
         let next = offsets.last().map_or(0, |last| last + 1);
-        let records = client.poll_blocking(P, Poll::offset(next)).unwrap();
+        let records = client.poll_blocking(PARTITION, Poll::offset(next)).unwrap();
         if records.is_empty() {
-            append(&client, P, records.end_offset()..records.end_offset() + 1, 2);
+            append(&client, PARTITION, records.end_offset()..records.end_offset() + 1, 2);
             return offsets;
         }
         offsets.extend(records.iter().map(|record| record.unwrap().offset()));
@@ -76,43 +76,43 @@ fn served_offsets(builder: EngineBuilder) -> Vec<u64> {
 #[test]
 fn damaged_objects_are_replaced_from_local_files() {
     let fixture = Fixture::new();
-    run_offline(&fixture, "old", |client| {
-        create_orders(client, 1, 1 << 20);
-        append(client, P, 0..13, 1);
+    run_without_bucket(&fixture, "old", |client| {
+        create_orders_topic(client, 1, 1 << 20);
+        append(client, PARTITION, 0..13, 1);
     });
     upload_all(&fixture, "old");
     corrupt_object(&fixture, 1);
     corrupt_object(&fixture, 5);
-    block_on(fixture.store.delete(&log_key(&fixture, 8))).unwrap();
+    block_on(fixture.store.delete(&segment_object_key(&fixture, 8))).unwrap();
     back_up(&fixture, "whole").unwrap();
     corrupt_local_file(&fixture, 6);
     assert!(back_up(&fixture, "refused").unwrap_err().contains("offsets 5 to 5"));
-    assert_messages(&upload_and_restore(&fixture, "old").1, P, 0..13, 1);
+    assert_messages(&upload_and_restore(&fixture, "old").1, PARTITION, 0..13, 1);
 }
 
 #[test]
-fn a_loss_stops_a_backup_and_a_hand_over_until_it_is_accepted() {
+fn lost_messages_fail_backups_and_bucket_hand_overs_until_the_operator_accepts_the_loss() {
     let fixture = Fixture::new();
-    run_online(&fixture, "old", |client| {
-        create_orders(client, 1, 1 << 20);
-        append(client, P, 0..21, 1);
-        until_evicted(client, 5);
+    run_with_bucket(&fixture, "old", |client| {
+        create_orders_topic(client, 1, 1 << 20);
+        append(client, PARTITION, 0..21, 1);
+        wait_for_evicted_segments(client, 5);
     });
     upload_all(&fixture, "old");
-    run_online(&fixture, "old", |client| until_evicted(client, 1));
+    run_with_bucket(&fixture, "old", |client| wait_for_evicted_segments(client, 1));
     for missing in [0, 8, 12, 20] {
-        block_on(fixture.store.delete(&log_key(&fixture, missing))).unwrap();
+        block_on(fixture.store.delete(&segment_object_key(&fixture, missing))).unwrap();
     }
     [5, 16].into_iter().for_each(|offset| corrupt_object(&fixture, offset));
-    [0..4, 8..12, 12..16, 16..17, 20..21].into_iter().for_each(|gap| accept_gap(&fixture, gap));
-    let moved = hand_over(fixture.builder("old"), &tier(&fixture), TIMEOUT, |_| {});
+    [0..4, 8..12, 12..16, 16..17, 20..21].into_iter().for_each(|gap| mark_offsets_as_accepted_loss(&fixture, gap));
+    let moved = hand_over(fixture.builder("old"), &tier(&fixture), PROCEDURE_TIMEOUT, |_| {});
     for error in [moved.unwrap_err().to_string(), back_up(&fixture, "refused").unwrap_err()] {
         assert!(
             error.contains("offsets 5 to 5") && error.contains("corelog-broker losses"),
             "{error}"
         );
     }
-    accept_gap(&fixture, 5..6);
+    mark_offsets_as_accepted_loss(&fixture, 5..6);
     back_up(&fixture, "whole").unwrap();
     let rest = [4, 6, 7, 17, 18, 19];
     assert_eq!(served_offsets(fixture.builder("whole")), rest);
@@ -122,16 +122,16 @@ fn a_loss_stops_a_backup_and_a_hand_over_until_it_is_accepted() {
 }
 
 #[test]
-fn a_take_over_does_not_set_aside_the_last_intact_copy() {
-    let fixture = original_and_backup();
-    run_offline(&fixture, "old", |client| append(client, P, 6..9, 1));
+fn a_bucket_take_over_keeps_a_local_segment_whose_uploaded_copy_is_corrupt() {
+    let fixture = fixture_with_backup();
+    run_without_bucket(&fixture, "old", |client| append(client, PARTITION, 6..9, 1));
     super::copy_path(&fixture, "old", "copy");
-    run_offline(&fixture, "old", |client| append(client, P, 9..17, 1));
+    run_without_bucket(&fixture, "old", |client| append(client, PARTITION, 9..17, 1));
     fs::remove_file(partition_file(&fixture, segment_file_name(12))).unwrap();
-    accept_gap(&fixture, 12..16);
+    mark_offsets_as_accepted_loss(&fixture, 12..16);
     upload_all(&fixture, "old");
     corrupt_object(&fixture, 5);
     try_take_over(&fixture, "copy").unwrap();
     fs::remove_dir_all(fixture.path("copy/trash")).unwrap();
-    assert_messages(&upload_and_restore(&fixture, "copy").1, P, 0..12, 1);
+    assert_messages(&upload_and_restore(&fixture, "copy").1, PARTITION, 0..12, 1);
 }

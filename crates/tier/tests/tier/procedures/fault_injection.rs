@@ -13,14 +13,14 @@ use crate::support::Fixture;
 
 /// Returns a tier whose store calls `fault_hook` with each request's key and whether it is a write.
 /// The hook returns either a delay for the reply or an error.
-pub(super) fn gated_tier(
+pub(super) fn fault_injecting_tier(
     fixture: &Fixture,
-    gate: impl Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync + 'static,
+    fault_hook: impl Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync + 'static,
 ) -> Tier {
-    Tier::new(GatedStore {
+    Tier::new(FaultInjectingStore {
         store: fixture.store.clone(),
-        gate: Box::new(gate),
-        repeats_writes: false,
+        fault_hook: Box::new(fault_hook),
+        sends_conditional_writes_twice: false,
     })
     .file("users")
 }
@@ -28,31 +28,31 @@ pub(super) fn gated_tier(
 /// Returns a tier that sends each conditional write twice, as happens after a lost response.
 pub(super) fn tier_losing_responses(fixture: &Fixture) -> Tier {
     let gate = Box::new(|_: &str, _| Ok(Duration::ZERO));
-    Tier::new(GatedStore { store: fixture.store.clone(), gate, repeats_writes: true })
+    Tier::new(FaultInjectingStore { store: fixture.store.clone(), fault_hook: gate, sends_conditional_writes_twice: true })
 }
 
-type Gate = dyn Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync;
+type DelayOrFailHook = dyn Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync;
 
-struct GatedStore {
+struct FaultInjectingStore {
     store: Store,
-    gate: Box<Gate>,
-    repeats_writes: bool,
+    fault_hook: Box<DelayOrFailHook>,
+    sends_conditional_writes_twice: bool,
 }
 
-impl fmt::Debug for GatedStore {
+impl fmt::Debug for FaultInjectingStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.store.fmt(f)
     }
 }
 
-impl GatedStore {
-    fn forward<T: 'static>(
+impl FaultInjectingStore {
+    fn forward_with_faults<T: 'static>(
         &self,
         key: &str,
-        writes: bool,
+        is_write: bool,
         start: impl FnOnce() -> Request<T>,
     ) -> Request<T> {
-        match (self.gate)(key, writes) {
+        match (self.fault_hook)(key, is_write) {
             Err(error) => Box::pin(async { Err(error) }),
             Ok(Duration::ZERO) => start(),
             Ok(delay) => {
@@ -70,39 +70,39 @@ impl GatedStore {
     }
 }
 
-impl ObjectStore for GatedStore {
+impl ObjectStore for FaultInjectingStore {
     fn location(&self) -> &str {
         self.store.location()
     }
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
-        self.forward(key, false, || self.store.get(key))
+        self.forward_with_faults(key, false, || self.store.get(key))
     }
 
     fn get_range(&self, key: &str, range: Range<u64>) -> Request<Bytes> {
-        self.forward(key, false, || self.store.get_range(key, range))
+        self.forward_with_faults(key, false, || self.store.get_range(key, range))
     }
 
     fn put(&self, key: &str, bytes: Bytes) -> Request<()> {
-        self.forward(key, true, || self.store.put(key, bytes))
+        self.forward_with_faults(key, true, || self.store.put(key, bytes))
     }
 
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version> {
-        if self.repeats_writes {
+        if self.sends_conditional_writes_twice {
             let _ = futures_lite::future::block_on(self.store.put_if(key, bytes.clone(), expected));
         }
-        self.forward(key, true, || self.store.put_if(key, bytes, expected))
+        self.forward_with_faults(key, true, || self.store.put_if(key, bytes, expected))
     }
 
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>> {
-        self.forward(key, true, || self.store.upload(key))
+        self.forward_with_faults(key, true, || self.store.upload(key))
     }
 
     fn delete(&self, key: &str) -> Request<()> {
-        self.forward(key, true, || self.store.delete(key))
+        self.forward_with_faults(key, true, || self.store.delete(key))
     }
 
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
-        self.forward(directory, false, || self.store.list(directory))
+        self.forward_with_faults(directory, false, || self.store.list(directory))
     }
 }

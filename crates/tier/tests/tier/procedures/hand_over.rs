@@ -9,9 +9,9 @@ use corelog::{Ack, BatchBuilder, Message, PartitionId, Poll};
 use corelog_tier::{ObjectStore, StoreError, StoreErrorKind};
 use futures_lite::future::block_on;
 
-use super::fault_injection::gated_tier;
-use super::{TIMEOUT, consumer_key, copy_path, original_and_backup, tier, upload_all};
-use crate::support::{Fixture, P, create_orders, open_with_client};
+use super::fault_injection::fault_injecting_tier;
+use super::{PROCEDURE_TIMEOUT, consumer_key, copy_path, fixture_with_backup, tier, upload_all};
+use crate::support::{Fixture, PARTITION, create_orders_topic, open_with_client};
 
 /// Hands over and restores the crash image of a journaled directory whose last partition was never
 /// used.
@@ -27,7 +27,7 @@ fn assert_hand_over_succeeds(partitions: u32, delay: Duration) {
     };
     let used = || (0..partitions - 1).map(|number| PartitionId::new(0, 0, number));
     let (engine, client) = open_with_client(builder("running").open_lazily(false));
-    create_orders(&client, partitions, 1 << 20);
+    create_orders_topic(&client, partitions, 1 << 20);
     // Copy the catalog now, because it changes in the background after a partition's first use.
     copy_path(&fixture, "running/catalog.redb", "catalog.redb");
     for id in used() {
@@ -41,8 +41,8 @@ fn assert_hand_over_succeeds(partitions: u32, delay: Duration) {
     }
     drop(engine);
     let (slow, began, mut seen) =
-        (gated_tier(&fixture, move |_, _| Ok(delay)), Instant::now(), Vec::new());
-    let done = hand_over(builder("old"), &slow, TIMEOUT, |now| seen.push(now.verified)).unwrap();
+        (fault_injecting_tier(&fixture, move |_, _| Ok(delay)), Instant::now(), Vec::new());
+    let done = hand_over(builder("old"), &slow, PROCEDURE_TIMEOUT, |now| seen.push(now.verified)).unwrap();
     println!(
         "hand-over of {partitions} partitions at {delay:?} per request: {:?}",
         began.elapsed()
@@ -65,12 +65,12 @@ fn a_hand_over_transfers_journaled_messages_and_offsets_over_a_slow_store() {
 }
 
 #[test]
-fn a_hand_over_fails_with_the_cause_while_the_bucket_is_incomplete() {
-    let fixture = original_and_backup();
+fn a_hand_over_that_cannot_upload_everything_fails_and_reports_the_cause() {
+    let fixture = fixture_with_backup();
     let stalls = |tier, cause: &str| {
         // End the hand-over only after the cause has been reported five times.
         let mut reports = 0;
-        let result = hand_over_while(fixture.builder("old"), &tier, TIMEOUT, |_, why| {
+        let result = hand_over_while(fixture.builder("old"), &tier, PROCEDURE_TIMEOUT, |_, why| {
             reports += u32::from(why.contains(cause));
             reports < 5
         });
@@ -78,23 +78,23 @@ fn a_hand_over_fails_with_the_cause_while_the_bucket_is_incomplete() {
         assert!(why.contains(cause), "{cause}: {why}");
     };
     let denying = |suffix| {
-        gated_tier(&fixture, move |key, is_write| match is_write && key.ends_with::<&str>(suffix) {
+        fault_injecting_tier(&fixture, move |key, is_write| match is_write && key.ends_with::<&str>(suffix) {
             true => Err(StoreError::new(StoreErrorKind::Unavailable, "AccessDenied")),
             false => Ok(Duration::ZERO),
         })
     };
-    stalls(gated_tier(&fixture, |_, _| Ok(TIMEOUT)), "catalog");
+    stalls(fault_injecting_tier(&fixture, |_, _| Ok(PROCEDURE_TIMEOUT)), "catalog");
     stalls(denying(".log"), "AccessDenied");
     // Repeated attempts do not count as progress, so the hand-over also ends by its own timeout.
     let result =
         hand_over(fixture.builder("old"), &denying(".log"), Duration::from_secs(1), |_| {});
     assert!(matches!(result, Err(HandOverError::Stalled { .. })), "{result:?}");
     upload_all(&fixture, "old");
-    super::run_offline(&fixture, "old", |client| {
-        client.store_offset(P, consumer_key(), 3, Ack::Durable).wait().unwrap()
+    super::run_without_bucket(&fixture, "old", |client| {
+        client.store_offset(PARTITION, consumer_key(), 3, Ack::Durable).wait().unwrap()
     });
     stalls(denying("manifest"), "consumer offsets");
-    let objects = fixture.objects(fixture.incarnations()[0]);
+    let objects = fixture.object_keys(fixture.incarnations_in_bucket()[0]);
     let local = objects.iter().rfind(|key| key.ends_with(".log")).unwrap();
     block_on(fixture.store.delete(local)).unwrap();
     stalls(denying(".log"), local);
@@ -102,12 +102,12 @@ fn a_hand_over_fails_with_the_cause_while_the_bucket_is_incomplete() {
 
 #[test]
 fn a_hand_over_refuses_a_backup_or_a_directory_that_lacks_a_partition() {
-    let fixture = original_and_backup();
+    let fixture = fixture_with_backup();
     let error =
-        |name| hand_over(fixture.builder(name), &tier(&fixture), TIMEOUT, |_| {}).unwrap_err();
+        |name| hand_over(fixture.builder(name), &tier(&fixture), PROCEDURE_TIMEOUT, |_| {}).unwrap_err();
     assert!(matches!(error("backup"), HandOverError::NotOwner));
     std::fs::remove_dir_all(fixture.path("old/streams")).unwrap();
-    assert!(matches!(error("old"), HandOverError::Partition { partition: P, .. }));
+    assert!(matches!(error("old"), HandOverError::Partition { partition: PARTITION, .. }));
     std::fs::create_dir_all(fixture.path("old/streams/0/topics/0/partitions/0/accept-loss"))
         .unwrap();
     upload_all(&fixture, "old");

@@ -25,11 +25,11 @@ use corelog::{Client, Engine, PartitionId, TopicConfig};
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
-use crate::support::{Fixture, P, append, create_orders, open_with_client};
+use crate::support::{Fixture, PARTITION, append, create_orders_topic, open_with_client};
 
 /// The first partition of the second topic.
 const OTHER_PARTITION: PartitionId = PartitionId::new(0, 1, 0);
-const TIMEOUT: Duration = Duration::from_secs(60);
+const PROCEDURE_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn consumer_key() -> ConsumerKey {
     ConsumerKey::consumer(Identifier::Numeric(1))
@@ -40,7 +40,7 @@ fn tier(fixture: &Fixture) -> Tier {
 }
 
 /// Opens the directory `name` without its bucket for the duration of `work`.
-fn run_offline(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
+fn run_without_bucket(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
     let (engine, client) = open_with_client(fixture.builder(name));
     work(&client);
     engine.close_blocking().unwrap();
@@ -48,7 +48,7 @@ fn run_offline(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
 
 /// Hides the `tier-owner` file, which marks the directory `name` as a backup, while `work` runs.
 /// The backup then accepts appends, as it would under an earlier release.
-fn without_owner_record<T>(fixture: &Fixture, name: &str, work: impl FnOnce() -> T) -> T {
+fn with_tier_owner_file_hidden<T>(fixture: &Fixture, name: &str, work: impl FnOnce() -> T) -> T {
     let (record, hidden) = (fixture.path(name).join("tier-owner"), fixture.path("hidden"));
     std::fs::rename(&record, &hidden).unwrap();
     let result = work();
@@ -56,30 +56,30 @@ fn without_owner_record<T>(fixture: &Fixture, name: &str, work: impl FnOnce() ->
     result
 }
 
-/// As [`run_offline`], but allows appends to a backup.
-fn run_offline_writable(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
-    without_owner_record(fixture, name, || run_offline(fixture, name, work));
+/// As [`run_without_bucket`], but allows appends to a backup.
+fn run_writable_without_bucket(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
+    with_tier_owner_file_hidden(fixture, name, || run_without_bucket(fixture, name, work));
 }
 
-fn run_online(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
+fn run_with_bucket(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
     let (engine, client) = open_with_client(fixture.builder(name).tier(tier(fixture)));
     work(&client);
     engine.close_blocking().unwrap();
 }
 
 fn upload_all(fixture: &Fixture, name: &str) {
-    corelog::tier::hand_over(fixture.builder(name), &tier(fixture), TIMEOUT, |_| {}).unwrap();
+    corelog::tier::hand_over(fixture.builder(name), &tier(fixture), PROCEDURE_TIMEOUT, |_| {}).unwrap();
 }
 
-/// Returns a fixture with the directories `old` and `backup`. Both have six messages in `P`, the
+/// Returns a fixture with the directories `old` and `backup`. Both have six messages in `PARTITION`, the
 /// first four of them evicted.
-fn original_and_backup() -> Fixture {
+fn fixture_with_backup() -> Fixture {
     let fixture = Fixture::new();
-    run_online(&fixture, "old", |client| {
-        create_orders(client, 1, 1 << 20);
+    run_with_bucket(&fixture, "old", |client| {
+        create_orders_topic(client, 1, 1 << 20);
         std::fs::write(fixture.path("old/users"), "alice").unwrap();
-        append(client, P, 0..6, 1);
-        crate::support::until_evicted(client, 1);
+        append(client, PARTITION, 0..6, 1);
+        crate::support::wait_for_evicted_segments(client, 1);
         client.backup(fixture.path("backup")).wait().unwrap();
     });
     fixture
@@ -128,7 +128,7 @@ fn file_checksums(path: &Path) -> BTreeMap<PathBuf, u64> {
 }
 
 /// Asserts that a take-over fails and changes nothing, and returns its error.
-fn take_over_error(fixture: &Fixture, name: &str) -> TakeOverError {
+fn expect_take_over_error(fixture: &Fixture, name: &str) -> TakeOverError {
     let before = (file_checksums(&fixture.path(name)), bucket_checksums(fixture));
     let error = try_take_over(fixture, name).unwrap_err();
     assert_eq!((file_checksums(&fixture.path(name)), bucket_checksums(fixture)), before);

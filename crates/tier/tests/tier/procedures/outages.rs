@@ -10,16 +10,16 @@ use corelog::error::BackupError;
 use corelog::tier::{CatalogConflict, OnDivergence, hand_over, restore, take_over};
 use corelog_tier::{StoreError, StoreErrorKind};
 
-use super::fault_injection::{gated_tier, tier_losing_responses};
-use super::{TIMEOUT, add_topic, original_and_backup, run_offline, run_online};
+use super::fault_injection::{fault_injecting_tier, tier_losing_responses};
+use super::{PROCEDURE_TIMEOUT, add_topic, fixture_with_backup, run_without_bucket, run_with_bucket};
 use crate::support::{
-    P, assert_messages, open_with_client, tier_status, until_published, until_status,
+    PARTITION, assert_messages, open_with_client, tier_status, wait_for_catalog_upload, wait_for_tier_status,
 };
 
 #[test]
-fn every_failed_request_of_a_procedure_is_retried() {
-    let (fixture, requests) = (original_and_backup(), Mutex::new(HashMap::<String, u32>::new()));
-    let tier = gated_tier(&fixture, move |key, _| {
+fn backups_restores_and_take_overs_retry_every_failed_store_request() {
+    let (fixture, requests) = (fixture_with_backup(), Mutex::new(HashMap::<String, u32>::new()));
+    let tier = fault_injecting_tier(&fixture, move |key, _| {
         match *requests.lock().unwrap().entry(key.to_owned()).and_modify(|n| *n += 1).or_insert(1)
             % 3
         {
@@ -27,7 +27,7 @@ fn every_failed_request_of_a_procedure_is_retried() {
             _ => Err(StoreError::new(StoreErrorKind::Unavailable, "503")),
         }
     });
-    run_offline(&fixture, "old", |client| {
+    run_without_bucket(&fixture, "old", |client| {
         let back_up =
             |name, tier| client.backup_self_contained(fixture.path(name), Some(&tier)).wait();
         back_up("whole", tier.clone()).unwrap();
@@ -39,37 +39,37 @@ fn every_failed_request_of_a_procedure_is_retried() {
     restore(fixture.path("first"), &tier_losing_responses(&fixture)).unwrap();
     restore(fixture.path("second"), &tier).unwrap();
     take_over(fixture.path("backup"), &tier, OnDivergence::Refuse).unwrap();
-    run_online(&fixture, "backup", |client| assert_messages(client, P, 0..6, 1).clear());
+    run_with_bucket(&fixture, "backup", |client| assert_messages(client, PARTITION, 0..6, 1).clear());
 }
 
 #[test]
-fn every_procedure_gives_up_early_on_a_store_that_has_never_responded() {
-    let fixture = original_and_backup();
+fn backup_restore_take_over_and_hand_over_fail_fast_if_the_store_never_responds() {
+    let fixture = fixture_with_backup();
     let refusal = StoreError::new(StoreErrorKind::Unavailable, "connection refused");
-    for (reply, cause) in [(Ok(TIMEOUT), "did not respond"), (Err(refusal), "connection refused")] {
-        let tier = gated_tier(&fixture, move |_, _| reply.clone())
+    for (reply, cause) in [(Ok(PROCEDURE_TIMEOUT), "did not respond"), (Err(refusal), "connection refused")] {
+        let tier = fault_injecting_tier(&fixture, move |_, _| reply.clone())
             .first_response_timeout(Duration::from_millis(50));
         let assert_cause = |error: String| assert!(error.contains(cause), "{error}");
         assert_cause(restore(fixture.path("new"), &tier).unwrap_err().to_string());
         assert_cause(
             take_over(fixture.path("backup"), &tier, OnDivergence::Refuse).unwrap_err().to_string(),
         );
-        run_offline(&fixture, "old", |client| {
+        run_without_bucket(&fixture, "old", |client| {
             let result = client
                 .backup_self_contained(fixture.path(&format!("whole-{}", cause.len())), Some(&tier))
                 .wait();
             assert_cause(result.unwrap_err().to_string());
         });
-        let error = hand_over(fixture.builder("old"), &tier, TIMEOUT, |_| {}).unwrap_err();
+        let error = hand_over(fixture.builder("old"), &tier, PROCEDURE_TIMEOUT, |_| {}).unwrap_err();
         assert!(error.to_string().contains("no progress for 50ms"), "{error}");
     }
 }
 
 #[test]
 fn the_grace_period_of_a_deleted_topic_passes_while_the_engine_is_stopped() {
-    const GRACE: Duration = Duration::from_secs(1);
-    let fixture = original_and_backup();
-    let incarnation = fixture.incarnations()[0];
+    const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(1);
+    let fixture = fixture_with_backup();
+    let incarnation = fixture.incarnations_in_bucket()[0];
     let open =
         |grace| open_with_client(fixture.builder("old").tier(fixture.tier().delete_after(grace)));
     // Each new stream causes a catalog upload. Wait for two, because objects whose grace period has
@@ -78,41 +78,41 @@ fn the_grace_period_of_a_deleted_topic_passes_while_the_engine_is_stopped() {
         let (_engine, client) = open(grace);
         for name in streams {
             client.catalog().create_stream(name).wait().unwrap();
-            until_published(&client);
+            wait_for_catalog_upload(&client);
         }
-        (tier_status(&client).ended_partitions, fixture.objects(incarnation).len())
+        (tier_status(&client).ended_partitions, fixture.object_keys(incarnation).len())
     };
-    run_offline(&fixture, "old", |client| client.catalog().delete_stream("shop").wait().unwrap());
-    assert_eq!(run(1000 * GRACE, ["a", "b"]), (1, 3));
-    std::thread::sleep(GRACE);
-    assert_eq!(run(1000 * GRACE, ["c", "d"]), (1, 3));
-    assert_eq!(run(GRACE, ["e", "f"]), (0, 1));
+    run_without_bucket(&fixture, "old", |client| client.catalog().delete_stream("shop").wait().unwrap());
+    assert_eq!(run(1000 * DELETION_GRACE_PERIOD, ["a", "b"]), (1, 3));
+    std::thread::sleep(DELETION_GRACE_PERIOD);
+    assert_eq!(run(1000 * DELETION_GRACE_PERIOD, ["c", "d"]), (1, 3));
+    assert_eq!(run(DELETION_GRACE_PERIOD, ["e", "f"]), (0, 1));
 }
 
 #[test]
-fn a_discard_survives_a_stop_before_its_catalog_is_published() {
-    let fixture = original_and_backup();
+fn discarding_bucket_only_topics_survives_a_restart_before_the_catalog_is_uploaded() {
+    let fixture = fixture_with_backup();
     let older = fs::read(fixture.path("old/catalog.redb")).unwrap();
-    run_online(&fixture, "old", |client| {
+    run_with_bucket(&fixture, "old", |client| {
         add_topic(client, "newer");
-        until_published(client);
+        wait_for_catalog_upload(client);
     });
     fs::write(fixture.path("old/catalog.redb"), older).unwrap();
     fs::remove_dir_all(fixture.path("old/streams/0/topics/1")).unwrap();
-    let read_only = gated_tier(&fixture, |_, writes| match writes {
+    let read_only = fault_injecting_tier(&fixture, |_, writes| match writes {
         true => Err(StoreError::new(StoreErrorKind::Unavailable, "503")),
         false => Ok(Duration::ZERO),
     });
     let (engine, client) = open_with_client(fixture.builder("old").tier(read_only));
-    until_status(&client, "outdated", |it| it.is_outdated);
+    wait_for_tier_status(&client, "outdated", |it| it.is_outdated);
     CatalogConflict::reported(&fixture.path("old")).unwrap().discard().unwrap();
-    until_status(&client, "discarded", |it| !it.is_outdated);
+    wait_for_tier_status(&client, "discarded", |it| !it.is_outdated);
     engine.close_blocking().unwrap();
     assert!(!fixture.path("old/tier-discard").exists());
-    run_online(&fixture, "old", |client| {
-        let compared = until_status(client, "compared", |it| it.is_current || it.is_outdated);
+    run_with_bucket(&fixture, "old", |client| {
+        let compared = wait_for_tier_status(client, "compared", |it| it.is_current || it.is_outdated);
         assert!(compared.is_current, "{compared:?}");
-        assert_messages(client, P, 0..6, 1);
+        assert_messages(client, PARTITION, 0..6, 1);
     });
-    assert_eq!(fixture.incarnations().len(), 1);
+    assert_eq!(fixture.incarnations_in_bucket().len(), 1);
 }

@@ -15,19 +15,19 @@ use corelog_testkit::wait::until;
 use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
-use super::fault_injection::gated_tier;
+use super::fault_injection::fault_injecting_tier;
 use super::{
     OTHER_PARTITION, add_topic, bucket_checksums, consumer_key, file_checksums,
-    original_and_backup, run_offline, run_online, tier, try_take_over, upload_all,
+    fixture_with_backup, run_without_bucket, run_with_bucket, tier, try_take_over, upload_all,
     upload_and_restore,
 };
-use crate::support::{Fixture, P, append, assert_messages, create_orders, open_with_client};
+use crate::support::{Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client};
 
 #[test]
 fn a_read_only_restore_serves_polls_without_writing_and_can_take_over_later() {
-    let (fixture, has_written) = (original_and_backup(), Arc::new(AtomicBool::new(false)));
+    let (fixture, has_written) = (fixture_with_backup(), Arc::new(AtomicBool::new(false)));
     let noted = Arc::clone(&has_written);
-    let watched = gated_tier(&fixture, move |_, is_write| {
+    let watched = fault_injecting_tier(&fixture, move |_, is_write| {
         noted.fetch_or(is_write, Ordering::Relaxed);
         Ok(Duration::ZERO)
     });
@@ -36,24 +36,24 @@ fn a_read_only_restore_serves_polls_without_writing_and_can_take_over_later() {
     }
     let (engine, client) =
         open_with_client(fixture.builder("drill").tier(watched.delete_after(Duration::ZERO)));
-    append(&client, P, 4..9, 2);
-    assert_messages(&client, P, 0..4, 1);
+    append(&client, PARTITION, 4..9, 2);
+    assert_messages(&client, PARTITION, 0..4, 1);
     client.catalog().delete_stream("shop").wait().unwrap();
     upload_all(&fixture, "old");
     drop(engine);
     assert!(!has_written.load(Ordering::Relaxed));
     try_take_over(&fixture, "standby").unwrap();
-    assert_messages(&upload_and_restore(&fixture, "standby").1, P, 0..6, 1);
+    assert_messages(&upload_and_restore(&fixture, "standby").1, PARTITION, 0..6, 1);
 }
 
 #[test]
-fn without_a_catalog_the_messages_are_restored_and_the_original_can_still_take_over() {
+fn a_bucket_without_a_catalog_can_be_restored_and_then_taken_back_by_its_first_owner() {
     let (fixture, third) = (Fixture::new(), PartitionId::new(0, 0, 2));
-    run_offline(&fixture, "old", |client| {
-        create_orders(client, 3, 1 << 20);
+    run_without_bucket(&fixture, "old", |client| {
+        create_orders_topic(client, 3, 1 << 20);
         add_topic(client, "unused");
         add_topic(client, "returns");
-        for (id, writer) in [(P, 1), (third, 2), (PartitionId::new(0, 2, 0), 3)] {
+        for (id, writer) in [(PARTITION, 1), (third, 2), (PartitionId::new(0, 2, 0), 3)] {
             append(client, id, 0..2, writer);
         }
         client.store_offset(third, consumer_key(), 1, Ack::Durable).wait().unwrap();
@@ -66,8 +66,8 @@ fn without_a_catalog_the_messages_are_restored_and_the_original_can_still_take_o
     block_on(fixture.store.put("catalog", "junk".into())).unwrap();
     assert!(restore(fixture.path("new"), &tier(&fixture)).unwrap().is_catalog_rebuilt);
     for name in ["drill", "new"] {
-        run_online(&fixture, name, |client| {
-            for (id, writer) in [(P, 1), (third, 2), (OTHER_PARTITION, 3)] {
+        run_with_bucket(&fixture, name, |client| {
+            for (id, writer) in [(PARTITION, 1), (third, 2), (OTHER_PARTITION, 3)] {
                 assert_messages(client, id, 0..2, writer);
             }
             assert_eq!(client.offset(third, consumer_key()).wait().unwrap(), Some(1));
@@ -81,7 +81,7 @@ fn without_a_catalog_the_messages_are_restored_and_the_original_can_still_take_o
 
 #[test]
 fn a_repeated_restore_deletes_nothing_that_was_put_into_its_directory() {
-    let fixture = original_and_backup();
+    let fixture = fixture_with_backup();
     fs::write(fixture.path("backup/RESTORE-INCOMPLETE"), "").unwrap();
     let before = file_checksums(&fixture.path("backup"));
     assert!(matches!(
@@ -96,9 +96,9 @@ fn a_repeated_restore_deletes_nothing_that_was_put_into_its_directory() {
 }
 
 #[test]
-fn an_accepted_gap_survives_a_hand_over_a_restore_and_a_take_over() {
-    let fixture = original_and_backup();
-    run_offline(&fixture, "old", |client| append(client, P, 6..14, 1));
+fn offsets_accepted_as_lost_are_still_skipped_after_a_hand_over_restore_or_take_over() {
+    let fixture = fixture_with_backup();
+    run_without_bucket(&fixture, "old", |client| append(client, PARTITION, 6..14, 1));
     let partition = fixture.path("old/streams/0/topics/0/partitions/0");
     fs::remove_file(partition.join(segment_file_name(8))).unwrap();
     fs::write(partition.join(gap_file_name(&(8..12))), "").unwrap();
@@ -110,16 +110,16 @@ fn an_accepted_gap_survives_a_hand_over_a_restore_and_a_take_over() {
         let (_engine, client) = open_with_client(
             fixture.builder(name).tier(tier(&fixture)).on_gap(OnGap::SkipRepaired),
         );
-        let records = client.poll_blocking(P, Poll::offset(8)).expect(name);
+        let records = client.poll_blocking(PARTITION, Poll::offset(8)).expect(name);
         assert_eq!(records.iter().next().unwrap().unwrap().offset(), 12, "{name}");
     }
 }
 
 #[test]
 fn a_restore_serves_a_topic_that_is_newer_than_the_buckets_catalog() {
-    let fixture = original_and_backup();
-    let older = fixture.catalog().unwrap();
-    run_offline(&fixture, "old", |client| {
+    let fixture = fixture_with_backup();
+    let older = fixture.bucket_catalog_bytes().unwrap();
+    run_without_bucket(&fixture, "old", |client| {
         add_topic(client, "returns");
         append(client, OTHER_PARTITION, 0..2, 2);
     });
@@ -137,13 +137,13 @@ fn a_restore_serves_a_topic_that_is_newer_than_the_buckets_catalog() {
 
 #[test]
 fn a_restore_refuses_a_new_directory_that_already_has_a_message() {
-    let fixture = original_and_backup();
+    let fixture = fixture_with_backup();
     let builder = fixture.builder("new").journal(true).journal_bytes(1 << 20).journal_above(0);
     let (engine, client) = open_with_client(builder.tier(tier(&fixture)));
     until("refused", || client.tier_status_if_new().unwrap(), |it| it.needs_restore);
-    create_orders(&client, 1, 1 << 20);
+    create_orders_topic(&client, 1, 1 << 20);
     let batch = corelog::BatchBuilder::build([corelog::Message::new(b"kept")]).unwrap();
-    client.append_blocking(P, batch, Ack::Durable).unwrap();
+    client.append_blocking(PARTITION, batch, Ack::Durable).unwrap();
     fs::create_dir(fixture.path("journaled")).unwrap();
     for part in ["new/journal", "new/tier-owner.new"] {
         super::copy_path(&fixture, part, "journaled");

@@ -14,20 +14,20 @@ use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, Store};
 use futures_lite::future::block_on;
 
-use super::fault_injection::gated_tier;
+use super::fault_injection::fault_injecting_tier;
 use super::{
-    OTHER_PARTITION, add_topic, consumer_key, copy_path, file_checksums, original_and_backup,
-    run_offline, run_online, take_over_error, take_over_keeping_local, try_take_over, upload_all,
+    OTHER_PARTITION, add_topic, consumer_key, copy_path, file_checksums, fixture_with_backup,
+    run_without_bucket, run_with_bucket, expect_take_over_error, take_over_keeping_local, try_take_over, upload_all,
     upload_and_restore,
 };
 use crate::support::{
-    Fixture, P, append, assert_messages, open_with_client, until_evicted, until_published,
+    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_evicted_segments, wait_for_catalog_upload,
 };
 
 #[test]
-fn a_take_over_keeps_topics_groups_and_files_created_on_either_side() {
-    let (fixture, added) = (original_and_backup(), PartitionId::new(0, 0, 1));
-    run_offline(&fixture, "old", |client| {
+fn a_bucket_take_over_merges_local_and_bucket_streams_topics_groups_and_files() {
+    let (fixture, added) = (fixture_with_backup(), PartitionId::new(0, 0, 1));
+    run_without_bucket(&fixture, "old", |client| {
         add_topic(client, "returns");
         client.catalog().add_partitions("shop", "orders", 1).wait().unwrap();
         client.catalog().create_group("shop", "orders", "billing").wait().unwrap();
@@ -37,7 +37,7 @@ fn a_take_over_keeps_topics_groups_and_files_created_on_either_side() {
     });
     fs::write(fixture.path("old/users"), "alice, bob").unwrap();
     upload_all(&fixture, "old");
-    run_offline(&fixture, "backup", |client| {
+    run_without_bucket(&fixture, "backup", |client| {
         drop(client.catalog().create_stream("store").wait().unwrap())
     });
     let taken = try_take_over(&fixture, "backup").unwrap();
@@ -52,9 +52,9 @@ fn a_take_over_keeps_topics_groups_and_files_created_on_either_side() {
 }
 
 #[test]
-fn the_original_takes_the_bucket_back_and_the_copys_deletions_have_no_effect() {
-    let fixture = original_and_backup();
-    run_offline(&fixture, "old", |client| {
+fn taking_the_bucket_back_from_a_copied_data_directory_undoes_the_copys_deletions() {
+    let fixture = fixture_with_backup();
+    run_without_bucket(&fixture, "old", |client| {
         add_topic(client, "returns");
         client.catalog().create_group("shop", "returns", "billing").wait().unwrap();
         append(client, OTHER_PARTITION, 0..2, 1);
@@ -62,22 +62,22 @@ fn the_original_takes_the_bucket_back_and_the_copys_deletions_have_no_effect() {
     upload_all(&fixture, "old");
     copy_path(&fixture, "old", "copy");
     fs::write(fixture.path("copy/users"), "nobody").unwrap();
-    run_online(&fixture, "copy", |client| {
-        client.store_offset(P, consumer_key(), 5, Ack::Durable).wait().unwrap();
-        let key = format!("{}/manifest", fixture.incarnations()[0]);
+    run_with_bucket(&fixture, "copy", |client| {
+        client.store_offset(PARTITION, consumer_key(), 5, Ack::Durable).wait().unwrap();
+        let key = format!("{}/manifest", fixture.incarnations_in_bucket()[0]);
         let manifest = || block_on(fixture.store.get(&key)).unwrap().0;
-        let decoded = || RemoteManifest::decode(&manifest(), fixture.incarnations()[0]).unwrap();
+        let decoded = || RemoteManifest::decode(&manifest(), fixture.incarnations_in_bucket()[0]).unwrap();
         until("published", || decoded().offsets, |offsets| !offsets.is_empty());
         client.catalog().delete_topic("shop", "orders").wait().unwrap();
         client.catalog().purge_topic("shop", "returns").wait().unwrap();
         client.catalog().delete_group("shop", "returns", "billing").wait().unwrap();
-        until_published(client);
+        wait_for_catalog_upload(client);
     });
     assert!(try_take_over(&fixture, "old").unwrap().changes.is_empty());
     let (_engine, client) = upload_and_restore(&fixture, "old");
-    assert_messages(&client, P, 0..6, 1);
+    assert_messages(&client, PARTITION, 0..6, 1);
     assert_messages(&client, OTHER_PARTITION, 0..2, 1);
-    assert_eq!(client.offset(P, consumer_key()).wait().unwrap(), None);
+    assert_eq!(client.offset(PARTITION, consumer_key()).wait().unwrap(), None);
     assert!(client.catalog().group("shop", "returns", "billing").is_some());
     assert_eq!(fs::read(fixture.path("proof/users")).unwrap(), b"alice");
 }
@@ -85,59 +85,59 @@ fn the_original_takes_the_bucket_back_and_the_copys_deletions_have_no_effect() {
 #[test]
 fn a_take_over_revives_the_remaining_data_of_a_topic_deleted_after_the_backup() {
     for (grace, start) in [(Duration::ZERO, 4), (Duration::MAX, 0)] {
-        let fixture = original_and_backup();
-        let incarnation = fixture.incarnations()[0];
+        let fixture = fixture_with_backup();
+        let incarnation = fixture.incarnations_in_bucket()[0];
         let (engine, client) =
             open_with_client(fixture.builder("old").tier(fixture.tier().delete_after(grace)));
         client.catalog().delete_topic("shop", "orders").wait().unwrap();
-        until_published(&client);
+        wait_for_catalog_upload(&client);
         if start > 0 {
-            fixture.until_objects(incarnation, 1);
+            fixture.wait_for_object_count(incarnation, 1);
         }
         drop(engine);
         let changes = try_take_over(&fixture, "backup").unwrap().changes;
         assert!(
-            matches!(changes[..], [(P, Adjustment::Revived(at))] if at == start),
+            matches!(changes[..], [(PARTITION, Adjustment::Revived(at))] if at == start),
             "{changes:?}"
         );
-        assert_messages(&upload_and_restore(&fixture, "backup").1, P, start..6, 1);
+        assert_messages(&upload_and_restore(&fixture, "backup").1, PARTITION, start..6, 1);
     }
 }
 
 #[test]
-fn a_purge_after_the_backup_is_adopted_and_the_local_files_are_kept() {
-    let fixture = original_and_backup();
-    run_online(&fixture, "old", |client| {
+fn a_backup_taking_over_the_bucket_applies_a_later_purge_and_moves_its_old_files_aside() {
+    let fixture = fixture_with_backup();
+    run_with_bucket(&fixture, "old", |client| {
         client.catalog().purge_topic("shop", "orders").wait().unwrap();
-        append(client, P, 0..2, 2);
+        append(client, PARTITION, 0..2, 2);
     });
     upload_all(&fixture, "old");
     let before = file_checksums(&fixture.path("backup/streams"));
     let changes = try_take_over(&fixture, "backup").unwrap().changes;
-    let [(P, Adjustment::SetAside(kept)), (P, Adjustment::Added(_))] = &changes[..] else {
+    let [(PARTITION, Adjustment::SetAside(kept)), (PARTITION, Adjustment::Added(_))] = &changes[..] else {
         panic!("{changes:?}")
     };
-    assert_messages(&upload_and_restore(&fixture, "backup").1, P, 0..2, 2);
+    assert_messages(&upload_and_restore(&fixture, "backup").1, PARTITION, 0..2, 2);
     assert!(file_checksums(kept).values().eq(before.values()));
 }
 
 #[test]
 fn two_different_topics_with_one_id_are_reported_as_diverged() {
-    let fixture = original_and_backup();
+    let fixture = fixture_with_backup();
     for (name, writer) in [("old", 1), ("backup", 2)] {
-        super::run_offline_writable(&fixture, name, |client| {
+        super::run_writable_without_bucket(&fixture, name, |client| {
             add_topic(client, name);
             append(client, OTHER_PARTITION, 0..2, writer);
         });
     }
     upload_all(&fixture, "old");
     assert!(
-        matches!(take_over_error(&fixture, "backup"), TakeOverError::Diverged(all) if all[0].partition == OTHER_PARTITION)
+        matches!(expect_take_over_error(&fixture, "backup"), TakeOverError::Diverged(all) if all[0].partition == OTHER_PARTITION)
     );
-    let theirs = fixture.incarnations()[1];
+    let theirs = fixture.incarnations_in_bucket()[1];
     assert_eq!(take_over_keeping_local(&fixture, "backup").unlisted, [theirs]);
     assert_messages(&upload_and_restore(&fixture, "backup").1, OTHER_PARTITION, 0..2, 2);
-    assert_eq!(fixture.objects(theirs).len(), 3);
+    assert_eq!(fixture.object_keys(theirs).len(), 3);
     assert!(try_take_over(&fixture, "backup").unwrap().placeholder_streams.is_empty());
 
     // The objects of the bucket's conflicting topic are in no catalog any more. Recover them as the
@@ -146,19 +146,19 @@ fn two_different_topics_with_one_id_are_reported_as_diverged() {
     let prefix = empty.path("prefix");
     fs::create_dir_all(prefix.join(theirs.to_string())).unwrap();
     empty.store = Store::open(prefix.to_str().unwrap()).unwrap();
-    for key in fixture.objects(theirs) {
+    for key in fixture.object_keys(theirs) {
         fs::write(prefix.join(&key), block_on(fixture.store.get(&key)).unwrap().0).unwrap();
     }
     restore(empty.path("data"), &empty.tier()).unwrap();
-    assert_messages(&empty.open("data").1, P, 0..2, 1);
+    assert_messages(&empty.open("data").1, PARTITION, 0..2, 1);
 }
 
 #[test]
-fn a_newer_topic_that_no_catalog_lists_is_adopted_into_a_new_stream() {
+fn a_take_over_puts_an_uploaded_topic_that_no_catalog_lists_into_a_placeholder_stream() {
     for is_lost in [true, false] {
-        let fixture = original_and_backup();
-        let older = fixture.catalog().unwrap();
-        run_offline(&fixture, "old", |client| {
+        let fixture = fixture_with_backup();
+        let older = fixture.bucket_catalog_bytes().unwrap();
+        run_without_bucket(&fixture, "old", |client| {
             add_topic(client, "returns");
             append(client, OTHER_PARTITION, 0..2, 2);
         });
@@ -171,20 +171,20 @@ fn a_newer_topic_that_no_catalog_lists_is_adopted_into_a_new_stream() {
         assert_eq!((taken.placeholder_streams, taken.unlisted), (vec![1], vec![]));
         assert!(try_take_over(&fixture, "backup").unwrap().changes.is_empty());
         let (_engine, client) = upload_and_restore(&fixture, "backup");
-        assert_messages(&client, P, 0..6, 1);
+        assert_messages(&client, PARTITION, 0..6, 1);
         assert_messages(&client, PartitionId::new(1, 0, 0), 0..2, 2);
     }
 }
 
 #[test]
-fn a_backup_keeps_its_settings_and_users_over_those_of_an_unconfirmed_copy() {
-    let fixture = original_and_backup();
+fn a_take_over_by_a_backup_ignores_names_and_users_uploaded_by_a_copied_data_directory() {
+    let fixture = fixture_with_backup();
     fs::write(fixture.path("backup/users"), "alice").unwrap();
     copy_path(&fixture, "old", "copy");
     fs::write(fixture.path("copy/users"), "nobody").unwrap();
-    run_online(&fixture, "copy", |client| {
+    run_with_bucket(&fixture, "copy", |client| {
         client.catalog().rename_stream("shop", "staging").wait().unwrap();
-        until_published(client);
+        wait_for_catalog_upload(client);
     });
     assert!(try_take_over(&fixture, "backup").unwrap().is_copy_overruled);
     let (_engine, client) = upload_and_restore(&fixture, "backup");
@@ -194,8 +194,8 @@ fn a_backup_keeps_its_settings_and_users_over_those_of_an_unconfirmed_copy() {
 
 #[test]
 fn a_take_over_replaces_lost_or_damaged_local_and_bucket_metadata() {
-    let fixture = original_and_backup();
-    let manifest = format!("{}/manifest", fixture.incarnations()[0]);
+    let fixture = fixture_with_backup();
+    let manifest = format!("{}/manifest", fixture.incarnations_in_bucket()[0]);
     for is_lost in [true, false] {
         for (file, key) in [("old/tier-owner", "catalog"), ("old/catalog.redb", &manifest)] {
             if is_lost {
@@ -207,7 +207,7 @@ fn a_take_over_replaces_lost_or_damaged_local_and_bucket_metadata() {
             }
             if file.ends_with("redb") {
                 assert!(
-                    take_over_error(&fixture, "old")
+                    expect_take_over_error(&fixture, "old")
                         .to_string()
                         .contains("corelog-broker rebuild-catalog")
                 );
@@ -221,58 +221,58 @@ fn a_take_over_replaces_lost_or_damaged_local_and_bucket_metadata() {
     }
     let (_engine, client) = upload_and_restore(&fixture, "old");
     assert!(client.catalog().topic("shop", "orders").is_some());
-    assert_messages(&client, P, 0..6, 1);
+    assert_messages(&client, PARTITION, 0..6, 1);
 }
 
 #[test]
 fn a_take_over_of_an_unrelated_or_empty_bucket_is_refused() {
-    let (fixture, other, empty) = (original_and_backup(), original_and_backup(), Fixture::new());
+    let (fixture, other, empty) = (fixture_with_backup(), fixture_with_backup(), Fixture::new());
     fs::rename(other.path("old"), fixture.path("other")).unwrap();
-    assert!(matches!(take_over_error(&fixture, "other"), TakeOverError::Unrelated));
+    assert!(matches!(expect_take_over_error(&fixture, "other"), TakeOverError::Unrelated));
     block_on(fixture.store.delete("catalog")).unwrap();
-    assert!(matches!(take_over_error(&fixture, "other"), TakeOverError::Unrelated));
+    assert!(matches!(expect_take_over_error(&fixture, "other"), TakeOverError::Unrelated));
     assert!(matches!(try_take_over(&fixture, "typo"), Err(TakeOverError::NoData { .. })));
 
     fs::rename(other.path("backup"), empty.path("other")).unwrap();
-    assert!(matches!(take_over_error(&empty, "other"), TakeOverError::EmptyBucket));
+    assert!(matches!(expect_take_over_error(&empty, "other"), TakeOverError::EmptyBucket));
     take_over_keeping_local(&empty, "other");
-    run_online(&empty, "other", |client| {
-        append(client, P, 6..9, 1);
-        until_evicted(client, 1);
-        assert_messages(client, P, 4..9, 1);
+    run_with_bucket(&empty, "other", |client| {
+        append(client, PARTITION, 6..9, 1);
+        wait_for_evicted_segments(client, 1);
+        assert_messages(client, PARTITION, 4..9, 1);
     });
 }
 
 #[test]
-fn a_replicated_directory_takes_over_only_if_it_has_nothing_to_adopt() {
-    let fixture = original_and_backup();
+fn a_cluster_member_can_take_over_a_bucket_only_if_the_bucket_has_no_newer_data() {
+    let fixture = fixture_with_backup();
     upload_all(&fixture, "old");
     copy_path(&fixture, "old", "member");
-    run_offline(&fixture, "member", |client| {
+    run_without_bucket(&fixture, "member", |client| {
         client.catalog().import(client.catalog().export()).wait().unwrap()
     });
     try_take_over(&fixture, "member").unwrap();
-    let handed = hand_over(fixture.builder("member"), &fixture.tier(), super::TIMEOUT, |_| {});
+    let handed = hand_over(fixture.builder("member"), &fixture.tier(), super::PROCEDURE_TIMEOUT, |_| {});
     assert!(matches!(handed, Err(HandOverError::Member)));
     try_take_over(&fixture, "old").unwrap();
-    run_offline(&fixture, "old", |client| append(client, P, 6..7, 1));
+    run_without_bucket(&fixture, "old", |client| append(client, PARTITION, 6..7, 1));
     upload_all(&fixture, "old");
-    assert!(matches!(take_over_error(&fixture, "member"), TakeOverError::OutdatedMember));
+    assert!(matches!(expect_take_over_error(&fixture, "member"), TakeOverError::OutdatedMember));
 }
 
 /// A copied data directory marks the bucket's catalog as unconfirmed until an operator confirms the
 /// copy as the owner. A take-over ignores the deletions in such a catalog and expects their objects
 /// to exist, so the mark must be removed before any object is deleted.
 #[test]
-fn a_copy_publishes_its_confirmation_before_it_deletes_objects() {
+fn a_copied_directory_records_its_confirmed_ownership_in_the_bucket_before_deleting() {
     let fixture = Fixture::with_evicted_segments();
-    let incarnation = fixture.incarnations()[0];
+    let incarnation = fixture.incarnations_in_bucket()[0];
     copy_path(&fixture, "data", "copy");
-    run_offline(&fixture, "copy", |client| client.catalog().delete_stream("shop").wait().unwrap());
+    run_without_bucket(&fixture, "copy", |client| client.catalog().delete_stream("shop").wait().unwrap());
     let (marker, store, first) =
         (fixture.path("copy/tier-confirm"), fixture.store.clone(), Once::new());
     let (sender, catalog_at_deletion) = mpsc::channel();
-    let tier = gated_tier(&fixture, move |key, writes| {
+    let tier = fault_injecting_tier(&fixture, move |key, writes| {
         if writes && key == "catalog" {
             first.call_once(|| fs::create_dir(&marker).unwrap());
             return Ok(Duration::from_millis(500));
@@ -283,7 +283,7 @@ fn a_copy_publishes_its_confirmation_before_it_deletes_objects() {
         Ok(Duration::ZERO)
     });
     let _engine = fixture.builder("copy").tier(tier.delete_after(Duration::ZERO)).open().unwrap();
-    let stored = catalog_at_deletion.recv_timeout(super::TIMEOUT).unwrap();
+    let stored = catalog_at_deletion.recv_timeout(super::PROCEDURE_TIMEOUT).unwrap();
     let stored = RemoteCatalog::decode(&stored).unwrap();
     assert_eq!((stored.ended, stored.files), (vec![incarnation], vec![]));
 }

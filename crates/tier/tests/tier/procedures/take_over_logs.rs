@@ -11,164 +11,164 @@ use corelog::format::tier::Fork;
 use corelog::tier::{Adjustment, Divergence, OnDivergence, restore, take_over};
 use corelog::{Ack, BatchBuilder, Client, Message, Poll};
 
-use super::fault_injection::gated_tier;
+use super::fault_injection::fault_injecting_tier;
 use super::{
     OTHER_PARTITION, add_topic, bucket_checksums, consumer_key, copy_path, file_checksums,
-    original_and_backup, run_offline, run_offline_writable, run_online, take_over_error,
+    fixture_with_backup, run_without_bucket, run_writable_without_bucket, run_with_bucket, expect_take_over_error,
     take_over_keeping_local, tier, try_take_over, upload_all, upload_and_restore,
-    without_owner_record,
+    with_tier_owner_file_hidden,
 };
 use crate::support::{
-    Fixture, P, append, assert_messages, open_with_client, until_published, until_status,
+    Fixture, PARTITION, append, assert_messages, open_with_client, wait_for_catalog_upload, wait_for_tier_status,
 };
 
 const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 
 /// Returns a fixture whose backup lags behind the original, which has uploaded up to offset 14.
-fn lagging_backup() -> Fixture {
-    let fixture = original_and_backup();
-    run_offline(&fixture, "old", |client| {
-        append(client, P, 6..14, 1);
-        client.store_offset(P, consumer_key(), 11, Ack::Durable).wait().unwrap();
+fn fixture_with_lagging_backup() -> Fixture {
+    let fixture = fixture_with_backup();
+    run_without_bucket(&fixture, "old", |client| {
+        append(client, PARTITION, 6..14, 1);
+        client.store_offset(PARTITION, consumer_key(), 11, Ack::Durable).wait().unwrap();
     });
     upload_all(&fixture, "old");
     fixture
 }
 
-fn divergence_offsets(error: TakeOverError) -> (u64, u64, u64) {
+fn divergence_offset_and_log_ends(error: TakeOverError) -> (u64, u64, u64) {
     let TakeOverError::Diverged(all) = error else { panic!("{error}") };
-    let [Divergence { partition: P, offset, local_end, bucket_end, .. }] = all[..] else {
+    let [Divergence { partition: PARTITION, offset, local_end, bucket_end, .. }] = all[..] else {
         panic!("{all:?}")
     };
     (offset, local_end, bucket_end)
 }
 
 #[test]
-fn a_backup_adopts_segments_trims_and_offsets_and_fences_the_running_owner() {
-    let fixture = lagging_backup();
-    run_online(&fixture, "old", |client| assert_eq!(client.trim_to(P, 4).wait().unwrap().start, 4));
+fn a_backup_that_takes_over_the_bucket_catches_up_with_it_and_fences_the_running_owner() {
+    let fixture = fixture_with_lagging_backup();
+    run_with_bucket(&fixture, "old", |client| assert_eq!(client.trim_to(PARTITION, 4).wait().unwrap().start, 4));
     upload_all(&fixture, "old");
-    run_online(&fixture, "old", |old| {
+    run_with_bucket(&fixture, "old", |old| {
         let changes = try_take_over(&fixture, "backup").unwrap().changes;
         assert!(
-            matches!(&changes[..], [(P, Adjustment::Extended(by))] if *by == (6..14)),
+            matches!(&changes[..], [(PARTITION, Adjustment::Extended(by))] if *by == (6..14)),
             "{changes:?}"
         );
-        append(old, P, 14..20, 1);
-        until_status(old, "fenced", |it| it.is_fenced);
+        append(old, PARTITION, 14..20, 1);
+        wait_for_tier_status(old, "fenced", |it| it.is_fenced);
     });
-    run_online(&fixture, "backup", |client| {
-        assert_eq!(client.log(P).bounds().wait().unwrap().start, 4);
-        assert_eq!(client.offset(P, consumer_key()).wait().unwrap(), Some(11));
-        assert_messages(client, P, 4..14, 1);
-        append(client, P, 14..19, 2);
+    run_with_bucket(&fixture, "backup", |client| {
+        assert_eq!(client.log(PARTITION).bounds().wait().unwrap().start, 4);
+        assert_eq!(client.offset(PARTITION, consumer_key()).wait().unwrap(), Some(11));
+        assert_messages(client, PARTITION, 4..14, 1);
+        append(client, PARTITION, 14..19, 2);
     });
     let (_engine, client) = upload_and_restore(&fixture, "backup");
-    assert_messages(&client, P, 4..14, 1);
-    assert_messages(&client, P, 14..19, 2);
+    assert_messages(&client, PARTITION, 4..14, 1);
+    assert_messages(&client, PARTITION, 14..19, 2);
 }
 
 #[test]
 fn a_take_over_extends_an_outdated_partition_directory_from_the_bucket() {
-    let fixture = lagging_backup();
+    let fixture = fixture_with_lagging_backup();
     fs::remove_dir_all(fixture.path("old").join(PARTITION_DIR)).unwrap();
     assert!(matches!(
         try_take_over(&fixture, "old").unwrap().changes[..],
-        [(P, Adjustment::Unavailable(_))]
+        [(PARTITION, Adjustment::Unavailable(_))]
     ));
     copy_path(&fixture, &format!("backup/{PARTITION_DIR}"), &format!("old/{PARTITION_DIR}"));
     try_take_over(&fixture, "old").unwrap();
     let (_engine, client) = upload_and_restore(&fixture, "old");
-    assert_messages(&client, P, 0..14, 1);
-    assert_eq!(client.offset(P, consumer_key()).wait().unwrap(), Some(11));
+    assert_messages(&client, PARTITION, 0..14, 1);
+    assert_eq!(client.offset(PARTITION, consumer_key()).wait().unwrap(), Some(11));
 }
 
 #[test]
 fn a_take_over_keeps_a_local_log_that_is_ahead_of_the_bucket() {
-    let fixture = original_and_backup();
+    let fixture = fixture_with_backup();
     upload_all(&fixture, "old");
-    run_offline_writable(&fixture, "backup", |client| append(client, P, 6..11, 2));
+    run_writable_without_bucket(&fixture, "backup", |client| append(client, PARTITION, 6..11, 2));
     assert!(try_take_over(&fixture, "backup").unwrap().changes.is_empty());
     let (_engine, client) = upload_and_restore(&fixture, "backup");
-    assert_messages(&client, P, 0..6, 1);
-    assert_messages(&client, P, 6..11, 2);
+    assert_messages(&client, PARTITION, 0..6, 1);
+    assert_messages(&client, PARTITION, 6..11, 2);
 }
 
 #[test]
-fn diverged_logs_are_refused_and_resolved_by_a_restore_or_keep_local() {
-    let fixture = lagging_backup();
-    run_offline_writable(&fixture, "backup", |client| append(client, P, 6..10, 2));
-    assert_eq!(divergence_offsets(take_over_error(&fixture, "backup")), (6, 10, 14));
+fn a_take_over_refuses_diverged_logs_but_either_the_bucket_or_local_log_can_be_chosen() {
+    let fixture = fixture_with_lagging_backup();
+    run_writable_without_bucket(&fixture, "backup", |client| append(client, PARTITION, 6..10, 2));
+    assert_eq!(divergence_offset_and_log_ends(expect_take_over_error(&fixture, "backup")), (6, 10, 14));
     restore(fixture.path("new"), &tier(&fixture)).unwrap();
-    run_online(&fixture, "new", |client| {
-        assert_messages(client, P, 0..14, 1);
-        until_published(client);
+    run_with_bucket(&fixture, "new", |client| {
+        assert_messages(client, PARTITION, 0..14, 1);
+        wait_for_catalog_upload(client);
     });
 
     let before = bucket_checksums(&fixture);
     let changes = take_over_keeping_local(&fixture, "backup").changes;
-    let [(P, Adjustment::Forked { offset: 6, kept })] = &changes[..] else { panic!("{changes:?}") };
+    let [(PARTITION, Adjustment::Forked { offset: 6, kept })] = &changes[..] else { panic!("{changes:?}") };
     let (_engine, client) = upload_and_restore(&fixture, "backup");
-    assert_messages(&client, P, 0..6, 1);
-    assert_messages(&client, P, 6..10, 2);
-    assert_eq!(client.offset(P, consumer_key()).wait().unwrap(), None);
+    assert_messages(&client, PARTITION, 0..6, 1);
+    assert_messages(&client, PARTITION, 6..10, 2);
+    assert_eq!(client.offset(PARTITION, consumer_key()).wait().unwrap(), None);
     let after = bucket_checksums(&fixture);
     assert!(after.contains_key(kept) && before.keys().all(|key| after.contains_key(key)));
 
     // The directory `new` was restored before `backup` replaced the bucket's log from offset 6 on,
     // so its log diverges from the bucket's. Although all of its messages are only in the bucket,
     // it can still take the bucket back.
-    assert_eq!(divergence_offsets(take_over_error(&fixture, "new")), (6, 14, 10));
+    assert_eq!(divergence_offset_and_log_ends(expect_take_over_error(&fixture, "new")), (6, 14, 10));
     take_over_keeping_local(&fixture, "new");
     upload_all(&fixture, "new");
-    run_online(&fixture, "new", |client| drop(assert_messages(client, P, 0..14, 1)));
+    run_with_bucket(&fixture, "new", |client| drop(assert_messages(client, PARTITION, 0..14, 1)));
 }
 
 #[test]
-fn batches_that_only_the_journal_has_are_compared() {
+fn a_take_over_includes_journaled_batches_when_comparing_the_local_log_with_the_bucket() {
     let send = |client: &Client, text: &str| {
         let batch = BatchBuilder::build([Message::new(text.as_bytes())]).unwrap();
-        client.append_blocking(P, batch, Ack::Durable).unwrap();
+        client.append_blocking(PARTITION, batch, Ack::Durable).unwrap();
     };
-    let fixture = original_and_backup();
+    let fixture = fixture_with_backup();
     for name in ["backup", "old"] {
         let builder = fixture.builder(name).journal(true).journal_bytes(1 << 20).journal_above(0);
-        let (_engine, client) = without_owner_record(&fixture, name, || open_with_client(builder));
+        let (_engine, client) = with_tier_owner_file_hidden(&fixture, name, || open_with_client(builder));
         send(&client, name);
         copy_path(&fixture, name, &format!("killed-{name}"));
         send(&client, "later");
     }
     upload_all(&fixture, "old");
-    assert_eq!(divergence_offsets(take_over_error(&fixture, "killed-backup")), (6, 7, 8));
+    assert_eq!(divergence_offset_and_log_ends(expect_take_over_error(&fixture, "killed-backup")), (6, 7, 8));
     try_take_over(&fixture, "killed-old").unwrap();
     let (_engine, client) = upload_and_restore(&fixture, "killed-old");
     for (offset, text) in [(6, "old"), (7, "later")] {
-        let records = client.poll_blocking(P, Poll::offset(offset)).unwrap();
+        let records = client.poll_blocking(PARTITION, Poll::offset(offset)).unwrap();
         assert_eq!(records.iter().next().unwrap().unwrap().payload(), text.as_bytes());
     }
 }
 
 #[test]
-fn if_logs_do_not_overlap_a_take_over_refuses_newer_and_sets_aside_older_messages() {
-    let fixture = lagging_backup();
-    run_online(&fixture, "old", |client| {
-        assert_eq!(client.trim_to(P, 12).wait().unwrap().start, 12)
+fn a_take_over_moves_aside_a_log_ending_before_the_buckets_unless_it_has_newer_appends() {
+    let fixture = fixture_with_lagging_backup();
+    run_with_bucket(&fixture, "old", |client| {
+        assert_eq!(client.trim_to(PARTITION, 12).wait().unwrap().start, 12)
     });
     upload_all(&fixture, "old");
     copy_path(&fixture, "backup", "used");
-    run_offline_writable(&fixture, "used", |client| append(client, P, 6..7, 2));
-    assert_eq!(divergence_offsets(take_over_error(&fixture, "used")), (6, 7, 14));
+    run_writable_without_bucket(&fixture, "used", |client| append(client, PARTITION, 6..7, 2));
+    assert_eq!(divergence_offset_and_log_ends(expect_take_over_error(&fixture, "used")), (6, 7, 14));
     let segment =
         file_checksums(&fixture.path("backup").join(PARTITION_DIR).join(format!("{:020}.log", 4)));
     let changes = try_take_over(&fixture, "backup").unwrap().changes;
-    let (P, Adjustment::SetAside(kept)) = &changes[0] else { panic!("{changes:?}") };
-    assert_messages(&upload_and_restore(&fixture, "backup").1, P, 12..14, 1);
+    let (PARTITION, Adjustment::SetAside(kept)) = &changes[0] else { panic!("{changes:?}") };
+    assert_messages(&upload_and_restore(&fixture, "backup").1, PARTITION, 12..14, 1);
     assert!(file_checksums(kept).values().eq(segment.values()));
 }
 
 #[test]
-fn a_take_over_removes_only_the_fork_records_that_it_disproves() {
-    let fixture = lagging_backup();
+fn a_take_over_removes_only_the_offset_reuse_markers_that_the_buckets_log_contradicts() {
+    let fixture = fixture_with_lagging_backup();
     let forks = [Fork { offset: 5, epoch: u64::MAX }, Fork { offset: 5, epoch: 1 }];
     let paths = forks.map(|fork| fixture.path("backup").join(PARTITION_DIR).join(fork.file_name()));
     paths.iter().for_each(|path| fs::write(path, "").unwrap());
@@ -178,16 +178,16 @@ fn a_take_over_removes_only_the_fork_records_that_it_disproves() {
 
 #[test]
 fn a_take_over_that_crashes_at_any_write_can_be_repeated() {
-    let fixture = lagging_backup();
-    run_offline(&fixture, "old", |client| {
+    let fixture = fixture_with_lagging_backup();
+    run_without_bucket(&fixture, "old", |client| {
         add_topic(client, "returns");
         append(client, OTHER_PARTITION, 0..2, 1);
     });
     upload_all(&fixture, "old");
-    run_offline_writable(&fixture, "backup", |client| append(client, P, 6..7, 2));
+    run_writable_without_bucket(&fixture, "backup", |client| append(client, PARTITION, 6..7, 2));
     for writes in 0.. {
         let left = AtomicI64::new(writes);
-        let tier = gated_tier(&fixture, move |key, is_write| {
+        let tier = fault_injecting_tier(&fixture, move |key, is_write| {
             if is_write && !key.starts_with("probe") && left.fetch_sub(1, Ordering::Relaxed) == 0 {
                 resume_unwind(Box::new(()));
             }
@@ -205,7 +205,7 @@ fn a_take_over_that_crashes_at_any_write_can_be_repeated() {
     }
     assert!(try_take_over(&fixture, "backup").unwrap().changes.is_empty());
     let (_engine, client) = upload_and_restore(&fixture, "backup");
-    assert_messages(&client, P, 0..6, 1);
-    assert_messages(&client, P, 6..7, 2);
+    assert_messages(&client, PARTITION, 0..6, 1);
+    assert_messages(&client, PARTITION, 6..7, 2);
     assert_messages(&client, OTHER_PARTITION, 0..2, 1);
 }

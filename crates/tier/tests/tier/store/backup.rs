@@ -9,20 +9,20 @@ use corelog_tier::ObjectStore;
 use futures_lite::future::block_on;
 
 use crate::support::{
-    Fixture, P, append, assert_messages, create_orders, open_with_client, until_evicted,
-    until_status,
+    Fixture, PARTITION, append, assert_messages, create_orders_topic, open_with_client, wait_for_evicted_segments,
+    wait_for_tier_status,
 };
 
 const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
 
 /// Returns a fixture whose data directory has 10 messages, of which 8 are evicted. Its engine is
 /// closed.
-fn with_evicted_messages() -> Fixture {
+fn fixture_with_evicted_messages() -> Fixture {
     let fixture = Fixture::new();
     let (engine, client) = fixture.open("data");
-    create_orders(&client, 1, 1 << 20);
-    append(&client, P, 0..10, 1);
-    until_evicted(&client, 2);
+    create_orders_topic(&client, 1, 1 << 20);
+    append(&client, PARTITION, 0..10, 1);
+    wait_for_evicted_segments(&client, 2);
     engine.close_blocking().unwrap();
     fixture
 }
@@ -31,9 +31,9 @@ fn with_evicted_messages() -> Fixture {
 fn a_self_contained_backup_includes_the_evicted_segments_that_a_plain_one_omits() {
     let fixture = Fixture::new();
     let (_engine, client) = fixture.open("data");
-    create_orders(&client, 1, 5 << 20);
-    append(&client, P, 0..42, 1);
-    until_evicted(&client, 2);
+    create_orders_topic(&client, 1, 5 << 20);
+    append(&client, PARTITION, 0..42, 1);
+    wait_for_evicted_segments(&client, 2);
     let plain = client.backup(fixture.path("plain")).wait().unwrap();
     assert_eq!((plain.omitted_messages, plain.omitted_bytes >> 20), (40, 10));
     let whole = client.backup_self_contained(fixture.path("whole"), Some(&fixture.tier()));
@@ -41,29 +41,29 @@ fn a_self_contained_backup_includes_the_evicted_segments_that_a_plain_one_omits(
     assert_eq!((whole.omitted_messages, whole.downloaded_bytes), (0, plain.omitted_bytes));
 
     let (engine, copy) = open_with_client(fixture.builder("whole"));
-    let times = assert_messages(&copy, P, 0..42, 1);
-    let records = copy.poll_blocking(P, Poll::timestamp(times[25])).unwrap();
+    let times = assert_messages(&copy, PARTITION, 0..42, 1);
+    let records = copy.poll_blocking(PARTITION, Poll::timestamp(times[25])).unwrap();
     assert_eq!(records.iter().next().unwrap().unwrap().offset(), 25);
-    append(&copy, P, 42..43, 2);
+    append(&copy, PARTITION, 42..43, 2);
     engine.close_blocking().unwrap();
 
     let (engine, copy) = fixture.open("whole");
-    until_status(&copy, "fenced", |it| it.is_fenced);
+    wait_for_tier_status(&copy, "fenced", |it| it.is_fenced);
     engine.close_blocking().unwrap();
     let elsewhere = Fixture::new();
     let (_engine, copy) = open_with_client(fixture.builder("whole").tier(elsewhere.tier()));
-    until_evicted(&copy, 2);
+    wait_for_evicted_segments(&copy, 2);
 }
 
 #[test]
 fn a_backup_counts_and_downloads_segments_that_only_the_bucket_lists() {
-    let fixture = with_evicted_messages();
+    let fixture = fixture_with_evicted_messages();
     fs::remove_file(fixture.path(PARTITION_DIR).join("tier-manifest")).unwrap();
     let (_engine, client) = open_with_client(fixture.builder("data"));
     assert_eq!(client.backup(fixture.path("plain")).wait().unwrap().omitted_messages, 8);
     client.backup_self_contained(fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
     let (_copy, copy) = open_with_client(fixture.builder("whole"));
-    assert_messages(&copy, P, 0..10, 1);
+    assert_messages(&copy, PARTITION, 0..10, 1);
 }
 
 #[test]
@@ -71,8 +71,8 @@ fn a_backup_replaces_a_damaged_local_segment_with_the_buckets_copy() {
     let fixture = Fixture::new();
     let (engine, client) =
         open_with_client(fixture.builder("data").tier(fixture.tier().local_bytes(1 << 30)));
-    create_orders(&client, 1, 1 << 20);
-    append(&client, P, 0..6, 1);
+    create_orders_topic(&client, 1, 1 << 20);
+    append(&client, PARTITION, 0..6, 1);
     let listed = || fs::read(fixture.path(PARTITION_DIR).join("tier-manifest")).unwrap_or_default();
     let empty = corelog::format::tier::RemoteManifest::default().encode();
     until("published", listed, |now| now.len() > empty.len());
@@ -84,26 +84,26 @@ fn a_backup_replaces_a_damaged_local_segment_with_the_buckets_copy() {
     let (_engine, client) = open_with_client(fixture.builder("data"));
     client.backup_self_contained(fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
     let (_copy, copy) = open_with_client(fixture.builder("whole"));
-    assert_messages(&copy, P, 0..6, 1);
+    assert_messages(&copy, PARTITION, 0..6, 1);
 }
 
 #[test]
 fn a_backup_stays_incomplete_if_an_object_is_damaged_or_missing() {
-    let fixture = with_evicted_messages();
+    let fixture = fixture_with_evicted_messages();
     let (_engine, client) = open_with_client(fixture.builder("data"));
     let fail = |name, tier| {
         let error = client.backup_self_contained(fixture.path(name), tier).wait().unwrap_err();
         assert!(fixture.path(name).join("BACKUP-INCOMPLETE").exists());
         error
     };
-    assert!(matches!(fail("no tier", None), BackupError::NoTier { partition: P }));
-    let (tier, objects) = (fixture.tier(), fixture.objects(fixture.incarnations()[0]));
+    assert!(matches!(fail("no tier", None), BackupError::NoTier { partition: PARTITION }));
+    let (tier, objects) = (fixture.tier(), fixture.object_keys(fixture.incarnations_in_bucket()[0]));
     let key = objects.iter().find(|key| key.ends_with(".log")).unwrap();
-    let sound = block_on(fixture.store.get(key)).unwrap().0;
-    let mut flipped = sound.to_vec();
+    let intact = block_on(fixture.store.get(key)).unwrap().0;
+    let mut flipped = intact.to_vec();
     flipped[1000] ^= 1;
     for (name, bytes) in
-        [("flipped", Some(flipped.into())), ("short", Some(sound.slice(..1000))), ("lost", None)]
+        [("flipped", Some(flipped.into())), ("short", Some(intact.slice(..1000))), ("lost", None)]
     {
         let store = &fixture.store;
         block_on(bytes.map_or_else(|| store.delete(key), |bytes| store.put(key, bytes))).unwrap();
@@ -111,20 +111,20 @@ fn a_backup_stays_incomplete_if_an_object_is_damaged_or_missing() {
         let error = fail(name, Some(&tier)).to_string();
         assert!(error.contains(offsets) && error.contains(key), "{error}");
     }
-    block_on(fixture.store.put(key, sound)).unwrap();
+    block_on(fixture.store.put(key, intact)).unwrap();
     client.backup_self_contained(fixture.path("whole"), Some(&tier)).wait().unwrap();
 }
 
 #[test]
-fn files_and_objects_with_different_boundaries_yield_each_batch_once() {
+fn a_backup_has_each_batch_once_if_local_segments_and_bucket_objects_partly_overlap() {
     let fixture = Fixture::new();
     let (engine, client) =
         open_with_client(fixture.builder("data").tier(fixture.tier().local_bytes(1 << 30)));
-    create_orders(&client, 1, 1 << 20);
-    append(&client, P, 0..10, 1);
+    create_orders_topic(&client, 1, 1 << 20);
+    append(&client, PARTITION, 0..10, 1);
     let listed = || {
         let bytes = fs::read(fixture.path(PARTITION_DIR).join("tier-manifest")).ok()?;
-        let incarnation = *fixture.incarnations().first()?;
+        let incarnation = *fixture.incarnations_in_bucket().first()?;
         Some(corelog::format::tier::RemoteManifest::decode(&bytes, incarnation).ok()?.end())
     };
     until("two published segments", listed, |end| *end == Some(8));
@@ -143,5 +143,5 @@ fn files_and_objects_with_different_boundaries_yield_each_batch_once() {
     client.backup_self_contained(fixture.path("whole"), Some(&fixture.tier())).wait().unwrap();
     assert!(sealed("whole") == log);
     let (_copy, copy) = open_with_client(fixture.builder("whole"));
-    assert_messages(&copy, P, 0..10, 1);
+    assert_messages(&copy, PARTITION, 0..10, 1);
 }

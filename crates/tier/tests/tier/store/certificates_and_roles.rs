@@ -11,7 +11,7 @@ use crate::support::CREDENTIALS;
 #[test]
 fn http_needs_no_ca_certificates() {
     if std::env::var_os("SSL_CERT_FILE").is_some_and(|file| file == "/dev/null") {
-        let store = mock::store(|_, head| object_response(head, "plain"));
+        let store = mock::store_with_responder(|_, head| object_response(head, "plain"));
         assert_eq!(block_on(store.get("a")).unwrap().0, "plain");
         return;
     }
@@ -25,7 +25,7 @@ fn http_needs_no_ca_certificates() {
 }
 
 #[test]
-fn a_role_is_used_although_keys_are_set() {
+fn credentials_role_in_the_url_selects_the_instance_role_even_if_access_keys_are_set() {
     let credentials = r#"{"AccessKeyId": "role", "SecretAccessKey": "secret",
         "Token": "temporary", "Expiration": "2999-01-01T00:00:00Z"}"#;
     let address = listen(move |_, socket| {

@@ -11,11 +11,11 @@ use corelog_tier::{ObjectStore, Store, StoreErrorKind};
 use futures_lite::future::block_on;
 
 use crate::support::{
-    Fixture, P, append, assert_messages, create_orders, until_evicted, until_published,
+    Fixture, PARTITION, append, assert_messages, create_orders_topic, wait_for_evicted_segments, wait_for_catalog_upload,
 };
 
 /// Returns a fixture whose store is the directory `cold`, even if there is an S3 server.
-fn with_directory_store() -> (Fixture, PathBuf) {
+fn fixture_with_directory_store() -> (Fixture, PathBuf) {
     let mut fixture = Fixture::new();
     let root = fixture.path("cold");
     fixture.store = Store::open(root.to_str().unwrap()).unwrap();
@@ -33,7 +33,7 @@ fn set_mode(path: &Path, mode: u32) {
 
 #[test]
 fn the_store_the_data_and_a_backup_can_each_be_at_the_root_of_a_file_system() {
-    let (fixture, root) = with_directory_store();
+    let (fixture, root) = fixture_with_directory_store();
     let tops = ["cold", "data", "data/streams", "backup", "new"].map(|name| fixture.path(name));
     let private =
         || tops.iter().flat_map(|top| ["lost+found", "aquota.user"].map(|it| top.join(it)));
@@ -51,22 +51,22 @@ fn the_store_the_data_and_a_backup_can_each_be_at_the_root_of_a_file_system() {
     block_on(fixture.store.list("")).unwrap();
 
     let (engine, client) = fixture.open("data");
-    create_orders(&client, 1, 1 << 20);
-    append(&client, P, 0..5, 1);
-    until_evicted(&client, 1);
-    until_published(&client);
+    create_orders_topic(&client, 1, 1 << 20);
+    append(&client, PARTITION, 0..5, 1);
+    wait_for_evicted_segments(&client, 1);
+    wait_for_catalog_upload(&client);
     client.backup(fixture.path("backup")).wait().unwrap();
     engine.close_blocking().unwrap();
     restore(fixture.path("new"), &fixture.tier()).unwrap();
     take_over(fixture.path("backup"), &fixture.tier(), OnDivergence::Refuse).unwrap();
     let (_engine, client) = fixture.open("backup");
-    assert_messages(&client, P, 0..5, 1);
+    assert_messages(&client, PARTITION, 0..5, 1);
     private().for_each(|path| set_mode(&path, 0o700));
 }
 
 #[test]
 fn an_unreadable_partition_or_object_fails_a_listing() {
-    let (fixture, root) = with_directory_store();
+    let (fixture, root) = fixture_with_directory_store();
     let assert_fails = |name: &str| {
         for directory in ["", "1"] {
             let error = block_on(fixture.store.list(directory)).unwrap_err();
@@ -97,7 +97,7 @@ fn an_unreadable_partition_or_object_fails_a_listing() {
 
 #[test]
 fn only_abandoned_temporary_files_of_corelog_are_removed() {
-    let (fixture, root) = with_directory_store();
+    let (fixture, root) = fixture_with_directory_store();
     let abandoned = [
         "catalog#1",
         "catalog-kept-1#1",
@@ -133,8 +133,8 @@ fn only_abandoned_temporary_files_of_corelog_are_removed() {
 }
 
 #[test]
-fn a_cleanup_does_not_disturb_writes_in_flight() {
-    let (fixture, _) = with_directory_store();
+fn removing_abandoned_temporary_files_does_not_fail_writes_in_flight() {
+    let (fixture, _) = fixture_with_directory_store();
     let store = &fixture.store;
     block_on(store.put_if("catalog", "x".into(), None)).unwrap();
     let mut version = None;
@@ -150,10 +150,10 @@ fn a_cleanup_does_not_disturb_writes_in_flight() {
 
 #[test]
 fn temporary_files_are_removed_at_startup_but_not_by_a_hand_over_restore_or_take_over() {
-    let (fixture, root) = with_directory_store();
+    let (fixture, root) = fixture_with_directory_store();
     let (engine, client) = crate::support::open_with_client(fixture.builder("data"));
-    create_orders(&client, 1, 1 << 20);
-    append(&client, P, 0..1, 1);
+    create_orders_topic(&client, 1, 1 << 20);
+    append(&client, PARTITION, 0..1, 1);
     engine.close_blocking().unwrap();
     let files = ["catalog#1", "1/manifest#1", "1/0-1-1.log#1"].map(|name| root.join(name));
     files.iter().for_each(|path| create_old_file(path));

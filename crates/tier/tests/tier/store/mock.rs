@@ -32,20 +32,20 @@ pub(super) fn respond(socket: impl Read + Write, reply: impl Fn(&str) -> String)
             socket.read_line(&mut head).ok().filter(|len| *len > 0)?;
         }
         head.make_ascii_lowercase();
-        let len = header(&head, "content-length: ").map_or(0, |len| len.parse().unwrap());
+        let len = header_value(&head, "content-length: ").map_or(0, |len| len.parse().unwrap());
         io::copy(&mut socket.by_ref().take(len), &mut io::sink()).ok()?;
         socket.get_mut().write_all(reply(&head).as_bytes()).ok()
     };
     while exchange().is_some() {}
 }
 
-fn header<'a>(head: &'a str, prefix: &str) -> Option<&'a str> {
+fn header_value<'a>(head: &'a str, prefix: &str) -> Option<&'a str> {
     head.lines().find_map(|line| line.strip_prefix(prefix))
 }
 
 /// A reply with `content`, or with the range of it that `head` requests.
 pub(super) fn object_response(head: &str, content: &str) -> String {
-    let (status, body) = match header(head, "range: bytes=").and_then(|range| range.split_once('-'))
+    let (status, body) = match header_value(head, "range: bytes=").and_then(|range| range.split_once('-'))
     {
         Some((first, last)) => (
             format!("206 OK\r\ncontent-range: bytes {first}-{last}/{}", content.len()),
@@ -58,7 +58,7 @@ pub(super) fn object_response(head: &str, content: &str) -> String {
 }
 
 /// A store whose server calls `reply` with the connection's number and the request's head.
-pub(super) fn store(reply: impl Fn(usize, &str) -> String + Send + Sync + 'static) -> Store {
+pub(super) fn store_with_responder(reply: impl Fn(usize, &str) -> String + Send + Sync + 'static) -> Store {
     store_at(listen(move |number, socket| respond(socket, |head| reply(number, head))))
 }
 

@@ -14,7 +14,7 @@ use super::mock::{self, object_response};
 #[test]
 fn a_read_succeeds_when_every_pooled_connection_is_dead() {
     let all_connected = Barrier::new(6);
-    let store = mock::store(move |connection, head| match (connection, head.starts_with("put")) {
+    let store = mock::store_with_responder(move |connection, head| match (connection, head.starts_with("put")) {
         (_, true) => {
             all_connected.wait();
             object_response(head, "")
@@ -33,7 +33,7 @@ fn a_read_succeeds_when_every_pooled_connection_is_dead() {
 #[test]
 fn a_stalled_read_resumes_unless_the_object_has_changed() {
     let [same, changed] = ["abcdef", "ABCDEF"].map(|later| {
-        let store = mock::store(move |_, head| match head.contains("bytes=1-") {
+        let store = mock::store_with_responder(move |_, head| match head.contains("bytes=1-") {
             true => object_response(head, "abcdef").trim_end_matches("ef").to_owned(),
             false => object_response(head, later),
         });
@@ -61,10 +61,10 @@ fn a_slow_reply_is_used_although_the_hedged_request_fails() {
 }
 
 #[test]
-fn upload_parts_wait_for_the_window_but_manifests_bypass_it() {
+fn the_limit_on_uploads_in_flight_delays_upload_parts_but_not_manifests() {
     let (arrived, released) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let (count, limit) = (Arc::clone(&arrived), Arc::clone(&released));
-    let store = mock::store(move |_, head| {
+    let store = mock::store_with_responder(move |_, head| {
         if head.contains("partnumber") {
             let number = count.fetch_add(1, SeqCst);
             until("released", || limit.load(SeqCst), |limit| number < *limit);

@@ -7,23 +7,23 @@ use iggy::prelude::*;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::{Args, create_topic, directory, send, summary};
+use crate::{Args, create_topic, create_temp_dir, send, format_median_and_range};
 
 /// Repeatedly kills the leader, and prints the failover times.
-pub async fn measure(args: &Args) {
-    let (directory, shards) = (directory(), args.shards.to_string());
-    let mut cluster = Cluster::new(&args.broker, directory.path(), Transport::Tcp);
-    cluster.form(&["--shards", &shards]).unwrap();
+pub async fn measure_failover_times(args: &Args) {
+    let (directory, shards) = (create_temp_dir(), args.shards.to_string());
+    let mut cluster = Cluster::new(&args.broker_executable, directory.path(), Transport::Tcp);
+    cluster.start_and_form(&["--shards", &shards]).unwrap();
     create_topic(&cluster.endpoint(0).root_client().await, 1).await;
     let mut times = Vec::new();
-    for kill in 0..args.kills {
-        let leader = cluster.await_ready().unwrap();
+    for kill in 0..args.leader_kills {
+        let leader = cluster.await_ready_leader().unwrap();
         let client = cluster.endpoint(leader).root_client().await;
         // The SDK delays a reconnect during the first 5 s of a connection. Let that time pass, so
         // that it does not add to the measured failover time.
         let connected = Instant::now();
         while connected.elapsed() < Duration::from_secs(5) {
-            write(&client).await.unwrap();
+            send_probe_message(&client).await.unwrap();
             sleep(Duration::from_millis(20)).await;
         }
         let survivors = [1, 2].map(|step| cluster.endpoint((leader + step) % 3));
@@ -34,7 +34,7 @@ pub async fn measure(args: &Args) {
             killed.elapsed().as_secs_f64()
         };
         let existing = async {
-            while write(&client).await.is_err() {
+            while send_probe_message(&client).await.is_err() {
                 sleep(Duration::from_millis(10)).await;
             }
             killed.elapsed().as_secs_f64()
@@ -45,8 +45,8 @@ pub async fn measure(args: &Args) {
         times.push((fresh, existing));
         cluster.nodes[leader].spawn(&["--shards", &shards]);
     }
-    println!("  {:44}{}", "new connection, s", summary(times.iter().map(|time| time.0), 2));
-    println!("  {:44}{}", "existing client, s", summary(times.iter().map(|time| time.1), 2));
+    println!("  {:44}{}", "new connection, s", format_median_and_range(times.iter().map(|time| time.0), 2));
+    println!("  {:44}{}", "existing client, s", format_median_and_range(times.iter().map(|time| time.1), 2));
 }
 
 /// Starts a new attempt every 200 ms until one succeeds, so that no attempt waits for another's
@@ -55,7 +55,7 @@ async fn write_through_new_connections(endpoints: &[Endpoint]) {
     let mut attempts = JoinSet::new();
     for endpoint in endpoints.iter().cycle() {
         let endpoint = endpoint.clone();
-        attempts.spawn(async move { write(&endpoint.login(USER, PASSWORD).await?).await });
+        attempts.spawn(async move { send_probe_message(&endpoint.login(USER, PASSWORD).await?).await });
         let success = async {
             while !matches!(attempts.join_next().await, Some(Ok(Ok(())))) {
                 if attempts.is_empty() {
@@ -69,6 +69,6 @@ async fn write_through_new_connections(endpoints: &[Endpoint]) {
     }
 }
 
-async fn write(client: &IggyClient) -> Result<(), IggyError> {
+async fn send_probe_message(client: &IggyClient) -> Result<(), IggyError> {
     send(client, 0, &mut messages(&["probe"])).await
 }

@@ -4,7 +4,7 @@
 mod failover;
 mod throughput;
 
-use corelog_interop::{directory_for_data, id, program};
+use corelog_interop::{directory_for_data, id, program_path_from_env};
 use iggy::prelude::*;
 use tempfile::TempDir;
 use throughput::Workload;
@@ -20,12 +20,12 @@ Usage: cluster-bench [OPTIONS], with CORELOG_BROKER as scripts/cluster-bench.sh 
 
 /// The command-line arguments.
 struct Args {
-    broker: String,
+    broker_executable: String,
     rounds: u32,
     producers: u32,
-    large: u32,
-    small: u32,
-    kills: u32,
+    large_batch_count: u32,
+    small_batch_count: u32,
+    leader_kills: u32,
     shards: u32,
 }
 
@@ -35,43 +35,43 @@ async fn main() {
         eprintln!("{USAGE}");
         std::process::exit(2);
     };
-    if args.large > 0 {
-        let workload = Workload { batches: args.large, messages: 16, payload: 64 << 10 };
+    if args.large_batch_count > 0 {
+        let workload = Workload { batches: args.large_batch_count, messages_per_batch: 16, payload_bytes: 64 << 10 };
         println!("Batches of 1 MiB. Goals: a ratio of 70 %, and under 1.2 device bytes per byte.");
-        throughput::compare(&args, workload).await;
+        throughput::compare_cluster_with_single_brokers(&args, workload).await;
     }
-    if args.small > 0 {
-        let workload = Workload { batches: args.small, messages: 1, payload: 1 << 10 };
+    if args.small_batch_count > 0 {
+        let workload = Workload { batches: args.small_batch_count, messages_per_batch: 1, payload_bytes: 1 << 10 };
         println!("Batches of 1 KiB, for information.");
-        throughput::compare(&args, workload).await;
+        throughput::compare_cluster_with_single_brokers(&args, workload).await;
     }
-    if args.kills > 0 {
+    if args.leader_kills > 0 {
         println!("From SIGKILL of the leader to an acknowledged write. Goal: 5 s.");
-        failover::measure(&args).await;
+        failover::measure_failover_times(&args).await;
     }
 }
 
 fn parse() -> Option<Args> {
     let broker = String::new();
     let mut args =
-        Args { broker, rounds: 5, producers: 4, large: 1000, small: 10_000, kills: 5, shards: 1 };
+        Args { broker_executable: broker, rounds: 5, producers: 4, large_batch_count: 1000, small_batch_count: 10_000, leader_kills: 5, shards: 1 };
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         let (field, least) = match word.as_str() {
             "--rounds" => (&mut args.rounds, 1),
             "--producers" => (&mut args.producers, 1),
-            "--large" => (&mut args.large, 0),
-            "--small" => (&mut args.small, 0),
-            "--kills" => (&mut args.kills, 0),
+            "--large" => (&mut args.large_batch_count, 0),
+            "--small" => (&mut args.small_batch_count, 0),
+            "--kills" => (&mut args.leader_kills, 0),
             "--shards" => (&mut args.shards, 1),
             _ => return None,
         };
         *field = words.next()?.parse().ok().filter(|&value| value >= least)?;
     }
-    Some(Args { broker: program("CORELOG_BROKER"), ..args })
+    Some(Args { broker_executable: program_path_from_env("CORELOG_BROKER"), ..args })
 }
 
-fn directory() -> TempDir {
+fn create_temp_dir() -> TempDir {
     tempfile::tempdir_in(directory_for_data()).unwrap()
 }
 
@@ -92,7 +92,7 @@ async fn send(client: &IggyClient, to: u32, batch: &mut [IggyMessage]) -> Result
 }
 
 /// Formats the median, followed by the range.
-fn summary(values: impl IntoIterator<Item = f64>, digits: usize) -> String {
+fn format_median_and_range(values: impl IntoIterator<Item = f64>, digits: usize) -> String {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);
     let last = values.len() - 1;

@@ -7,14 +7,14 @@ use corelog_interop::{Cluster, Endpoint, Node, Transport, device_written_bytes};
 use iggy::prelude::*;
 use tokio::task::JoinSet;
 
-use crate::{Args, create_topic, directory, send, summary};
+use crate::{Args, create_topic, create_temp_dir, send, format_median_and_range};
 
 /// The workload that each node stores in one run.
 #[derive(Clone, Copy)]
 pub struct Workload {
     pub batches: u32,
-    pub messages: usize,
-    pub payload: usize,
+    pub messages_per_batch: usize,
+    pub payload_bytes: usize,
 }
 
 /// The measurements of one run.
@@ -26,7 +26,7 @@ struct RunResult {
 }
 
 /// Measures independent brokers and a cluster in alternating order, and prints the results.
-pub async fn compare(args: &Args, workload: Workload) {
+pub async fn compare_cluster_with_single_brokers(args: &Args, workload: Workload) {
     let mut pairs = Vec::new();
     for round in 0..args.rounds {
         let (single, cluster) = if round % 2 == 0 {
@@ -42,7 +42,7 @@ pub async fn compare(args: &Args, workload: Workload) {
         pairs.push((single, cluster));
     }
     let line = |name: &str, digits, of: &dyn Fn(&RunResult, &RunResult) -> f64| {
-        println!("  {name:44}{}", summary(pairs.iter().map(|(s, c)| of(s, c)), digits));
+        println!("  {name:44}{}", format_median_and_range(pairs.iter().map(|(s, c)| of(s, c)), digits));
     };
     line("single brokers, MB/s each", 1, &|single, _| single.megabytes_per_second);
     line("cluster, MB/s", 1, &|_, cluster| cluster.megabytes_per_second);
@@ -58,29 +58,29 @@ pub async fn compare(args: &Args, workload: Workload) {
 }
 
 async fn measure_single_brokers(args: &Args, workload: Workload) -> RunResult {
-    let directory = directory();
-    let mut nodes = ["a", "b", "c"].map(|name| Node::new(&args.broker, directory.path(), name));
+    let directory = create_temp_dir();
+    let mut nodes = ["a", "b", "c"].map(|name| Node::new(&args.broker_executable, directory.path(), name));
     nodes.iter_mut().for_each(|node| node.spawn(&["--shards", &args.shards.to_string()]));
     nodes.iter_mut().try_for_each(Node::await_listening).unwrap();
     let endpoints = nodes.each_ref().map(|n| Endpoint { address: n.client.address(), ca: None });
-    run(args, workload, &nodes, &endpoints, || ()).await
+    measure_workload(args, workload, &nodes, &endpoints, || ()).await
 }
 
 async fn measure_cluster(args: &Args, workload: Workload) -> RunResult {
-    let directory = directory();
-    let mut cluster = Cluster::new(&args.broker, directory.path(), Transport::Tcp);
-    cluster.form(&["--shards", &args.shards.to_string()]).unwrap();
-    let leader = cluster.endpoint(cluster.await_ready().unwrap());
+    let directory = create_temp_dir();
+    let mut cluster = Cluster::new(&args.broker_executable, directory.path(), Transport::Tcp);
+    cluster.start_and_form(&["--shards", &args.shards.to_string()]).unwrap();
+    let leader = cluster.endpoint(cluster.await_ready_leader().unwrap());
     // The measurement lasts until the slower follower has caught up.
-    run(args, workload, &cluster.nodes, &[leader], || _ = cluster.await_caught_up().unwrap()).await
+    measure_workload(args, workload, &cluster.nodes, &[leader], || _ = cluster.await_caught_up().unwrap()).await
 }
 
-async fn run(
+async fn measure_workload(
     args: &Args,
     workload: Workload,
     nodes: &[Node],
     endpoints: &[Endpoint],
-    settle: impl Fn(),
+    wait_for_replication: impl Fn(),
 ) -> RunResult {
     let mut producers = Vec::new();
     for endpoint in endpoints {
@@ -92,7 +92,7 @@ async fn run(
             producers.push((client, partition, batch));
         }
     }
-    settle();
+    wait_for_replication();
     let device_bytes = || nodes.iter().map(|node| device_written_bytes(node.pid().unwrap()));
     let before: Vec<u64> = device_bytes().collect();
     let each = workload.batches.div_ceil(args.producers);
@@ -106,12 +106,12 @@ async fn run(
         });
     }
     tasks.join_all().await;
-    settle();
+    wait_for_replication();
     let seconds = begin.elapsed().as_secs_f64();
     // Wait for background disk writes after the last acknowledgement, so that the write
     // amplification includes them.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let bytes = f64::from(each * args.producers) * (workload.messages * workload.payload) as f64;
+    let bytes = f64::from(each * args.producers) * (workload.messages_per_batch * workload.payload_bytes) as f64;
     let mut device_bytes: Vec<f64> =
         device_bytes().zip(before).map(|(after, before)| (after - before) as f64 / bytes).collect();
     device_bytes.sort_by(f64::total_cmp);
@@ -119,7 +119,7 @@ async fn run(
 }
 
 fn batch(workload: Workload) -> Vec<IggyMessage> {
-    let payload: Vec<u8> = (0..workload.payload).map(|at| (at % 251) as u8).collect();
+    let payload: Vec<u8> = (0..workload.payload_bytes).map(|at| (at % 251) as u8).collect();
     let message = |_| IggyMessage::builder().payload(payload.clone().into()).build().unwrap();
-    (0..workload.messages).map(message).collect()
+    (0..workload.messages_per_batch).map(message).collect()
 }

@@ -3,12 +3,12 @@
 
 use std::time::SystemTime;
 
-use corelog_interop::program;
+use corelog_interop::program_path_from_env;
 
-use crate::fault::{Fault, SCENARIOS, TRANSIENT};
-use crate::partition_model::LOST_BATCH;
+use crate::fault::{Fault, SCENARIO_FAULT_WEIGHTS, TRANSIENT_FAULT_WEIGHTS};
+use crate::partition_model::LOST_BATCH_VIOLATION;
 use crate::damage_matrix::{self, DamageCase};
-use crate::damage_recovery::UNREPAIRED;
+use crate::damage_recovery::UNREPAIRED_VIOLATION;
 
 pub const USAGE: &str = "\
 Usage: faults [OPTIONS] [FAULTS [SEED]], with CORELOG_BROKER as scripts/cluster-faults.sh sets it
@@ -23,23 +23,23 @@ Usage: faults [OPTIONS] [FAULTS [SEED]], with CORELOG_BROKER as scripts/cluster-
 
 /// Each canary's name, the faults that expose it, and the prefix of the violation that it causes.
 const CANARIES: [(&str, &str, &str); 4] = [
-    ("early-ack", "IsolateAndKillLeader", LOST_BATCH),
-    ("local-retention", "MissLongerExpiry", LOST_BATCH),
-    ("trusted-damage", "DamageVoter", LOST_BATCH),
-    ("no-repair", "RotEverywhere", UNREPAIRED),
+    ("early-ack", "IsolateAndKillLeader", LOST_BATCH_VIOLATION),
+    ("local-retention", "MissLongerExpiry", LOST_BATCH_VIOLATION),
+    ("trusted-damage", "DamageVoter", LOST_BATCH_VIOLATION),
+    ("no-repair", "RotEverywhere", UNREPAIRED_VIOLATION),
 ];
 
 #[derive(Default)]
 pub struct Args {
-    pub broker: String,
-    pub faults: usize,
+    pub broker_executable: String,
+    pub fault_count: usize,
     pub seed: u64,
-    pub has_disks: bool,
+    pub uses_simulated_disks: bool,
     pub nodes: Option<usize>,
-    pub pace: u32,
+    pub client_pause_factor: u32,
     /// The kinds of fault to inject, with their weights.
-    pub kinds: Vec<(Fault, usize)>,
-    pub cases: Vec<DamageCase>,
+    pub weighted_fault_kinds: Vec<(Fault, usize)>,
+    pub damage_cases: Vec<DamageCase>,
     pub canary: Option<&'static str>,
     /// The prefix of the violation that the canary must cause. Empty without a canary.
     pub expected_violation: &'static str,
@@ -47,13 +47,13 @@ pub struct Args {
 
 impl Args {
     pub fn parse() -> Option<Args> {
-        let (mut args, mut numbers) = (Args { pace: 1, ..Args::default() }, Vec::new());
+        let (mut args, mut numbers) = (Args { client_pause_factor: 1, ..Args::default() }, Vec::new());
         let mut only = None;
         for word in std::env::args().skip(1) {
             match word.split_once('=') {
-                None if word == "--power-cuts" => args.has_disks = true,
+                None if word == "--power-cuts" => args.uses_simulated_disks = true,
                 Some(("--nodes", count @ ("3" | "5"))) => args.nodes = count.parse().ok(),
-                Some(("--pace", factor)) => args.pace = factor.parse().ok()?,
+                Some(("--pace", factor)) => args.client_pause_factor = factor.parse().ok()?,
                 Some(("--only", names)) => only = Some(names.to_owned()),
                 Some(("--canary", name)) => {
                     let (name, kinds, expected) = CANARIES.into_iter().find(|it| it.0 == name)?;
@@ -64,18 +64,18 @@ impl Args {
             }
         }
         match only {
-            Some(names) => names.split(',').try_for_each(|name| args.select(name))?,
-            None => args.kinds = [TRANSIENT, SCENARIOS].concat(),
+            Some(names) => names.split(',').try_for_each(|name| args.select_faults_by_name(name))?,
+            None => args.weighted_fault_kinds = [TRANSIENT_FAULT_WEIGHTS, SCENARIO_FAULT_WEIGHTS].concat(),
         }
-        if args.cases.is_empty() {
-            args.cases = damage_matrix::cases();
+        if args.damage_cases.is_empty() {
+            args.damage_cases = damage_matrix::cases();
         }
-        args.kinds.retain(|(fault, _)| args.has_disks || !fault.needs_disks());
-        args.faults = numbers.first().map_or(500, |&faults| faults as usize);
+        args.weighted_fault_kinds.retain(|(fault, _)| args.uses_simulated_disks || !fault.needs_simulated_disks());
+        args.fault_count = numbers.first().map_or(500, |&faults| faults as usize);
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
         args.seed = numbers.get(1).copied().unwrap_or(now);
-        let is_valid = numbers.len() <= 2 && args.faults > 0 && !args.kinds.is_empty();
-        is_valid.then(|| Args { broker: program("CORELOG_BROKER"), ..args })
+        let is_valid = numbers.len() <= 2 && args.fault_count > 0 && !args.weighted_fault_kinds.is_empty();
+        is_valid.then(|| Args { broker_executable: program_path_from_env("CORELOG_BROKER"), ..args })
     }
 
     /// Whether `violations` end the campaign. Without a canary any violation does. With a canary,
@@ -84,15 +84,15 @@ impl Args {
         violations.iter().any(|what| what.starts_with(self.expected_violation))
     }
 
-    fn select(&mut self, name: &str) -> Option<()> {
-        let mut kinds = TRANSIENT.iter().chain(SCENARIOS);
+    fn select_faults_by_name(&mut self, name: &str) -> Option<()> {
+        let mut kinds = TRANSIENT_FAULT_WEIGHTS.iter().chain(SCENARIO_FAULT_WEIGHTS);
         if name == "transient" {
-            self.kinds.extend(TRANSIENT);
+            self.weighted_fault_kinds.extend(TRANSIENT_FAULT_WEIGHTS);
         } else if let Some(kind) = kinds.find(|(fault, _)| format!("{fault:?}") == name) {
-            self.kinds.push(*kind);
+            self.weighted_fault_kinds.push(*kind);
         } else {
-            self.cases.push(damage_matrix::cases().into_iter().find(|case| case.to_string() == name)?);
-            self.kinds.push((Fault::Damage, 1));
+            self.damage_cases.push(damage_matrix::cases().into_iter().find(|case| case.to_string() == name)?);
+            self.weighted_fault_kinds.push((Fault::Damage, 1));
         }
         Some(())
     }

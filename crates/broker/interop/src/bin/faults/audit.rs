@@ -5,12 +5,12 @@ use corelog_interop::{Endpoint, PASSWORD, USER, id};
 use iggy::prelude::*;
 
 use crate::catalog_churn::CatalogModel;
-use crate::session::{HELD_BACK_PARTITION, PARTITIONS, RoundState, STREAM};
-use crate::traffic::{PLAIN_CONSUMER, READER, contents, poll};
+use crate::session::{SLOW_CONSUMER_PARTITION, PARTITIONS, RoundState, STREAM};
+use crate::traffic::{AUTO_COMMIT_CONSUMER, MANUAL_COMMIT_CONSUMER, offsets_and_payloads, poll};
 
 /// Audits `endpoint` and records violations under the label `location`. Returns the catalog as
 /// lines of text.
-pub async fn audit(
+pub async fn audit_broker_data(
     endpoint: &Endpoint,
     location: &str,
     shared: &RoundState,
@@ -19,21 +19,21 @@ pub async fn audit(
     let client = endpoint.login(USER, PASSWORD).await?;
     for (at, (topic, partition)) in PARTITIONS.into_iter().enumerate() {
         let location = (location, topic, partition);
-        let mut end = shared.ledger(at).bounds().start;
+        let mut end = shared.partition_model(at).known_offset_range().start;
         loop {
-            let bounds = shared.ledger(at).bounds();
+            let bounds = shared.partition_model(at).known_offset_range();
             let polled = poll(&client, STREAM, (topic, partition), end, 200).await?;
             shared.record_if_violation(
                 location,
-                shared.ledger(at).check_poll(end, bounds, contents(&polled)),
+                shared.partition_model(at).check_poll(end, bounds, offsets_and_payloads(&polled)),
             );
             let Some(last) = polled.messages.last() else { break };
             end = last.header.offset + 1;
         }
-        shared.record_if_violation(location, shared.ledger(at).check_complete(end));
-        let reader = Consumer::new(id(READER));
+        shared.record_if_violation(location, shared.partition_model(at).check_no_batch_missing(end));
+        let reader = Consumer::new(id(MANUAL_COMMIT_CONSUMER));
         let found = stored_offset(&client, &reader, &id(STREAM), &id(topic), partition).await?;
-        shared.record_if_violation(location, shared.ledger(at).check_stored_offset(found));
+        shared.record_if_violation(location, shared.partition_model(at).check_stored_offset(found));
     }
     shared.record_if_violation(location, model.check(&client).await?);
     for user in model.users() {
@@ -43,12 +43,12 @@ pub async fn audit(
             login.map_err(|error| format!("{user} cannot log in: {error}")),
         );
     }
-    catalog(&client).await
+    describe_catalog(&client).await
 }
 
 /// Lists streams, topics, partitions, groups, stored offsets and users, omitting values that may
 /// differ between nodes.
-async fn catalog(client: &IggyClient) -> Result<Vec<String>, IggyError> {
+async fn describe_catalog(client: &IggyClient) -> Result<Vec<String>, IggyError> {
     let mut lines = Vec::new();
     for Stream { id: number, name, created_at, .. } in client.get_streams().await? {
         lines.push(format!("stream {number} {name} {created_at:?}"));
@@ -57,10 +57,10 @@ async fn catalog(client: &IggyClient) -> Result<Vec<String>, IggyError> {
             let Topic { id: number, name, created_at, messages_count, options, .. } = listed;
             // With retention the message count may differ between nodes, because a node's first
             // segment may begin before the committed start offset.
-            let count = (name != PARTITIONS[HELD_BACK_PARTITION].0).then_some(messages_count);
+            let count = (name != PARTITIONS[SLOW_CONSUMER_PARTITION].0).then_some(messages_count);
             lines.push(format!("topic {number} {name} {created_at:?} {count:?} {options:?}"));
             let topic = id(&name);
-            let mut consumers = vec![Consumer::new(id(READER)), Consumer::new(id(PLAIN_CONSUMER))];
+            let mut consumers = vec![Consumer::new(id(MANUAL_COMMIT_CONSUMER)), Consumer::new(id(AUTO_COMMIT_CONSUMER))];
             for group in client.get_consumer_groups(&stream, &topic).await? {
                 lines.push(format!("group {} {} of {name}", group.id, group.name));
                 consumers.push(Consumer::group(id(&group.name)));

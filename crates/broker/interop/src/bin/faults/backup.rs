@@ -10,16 +10,16 @@ use corelog_interop::wait_for;
 use corelog_io::sim::Rng;
 
 use crate::harness::Harness;
-use crate::network::Link;
+use crate::network::LinkState;
 use crate::session::{
-    HELD_BACK_PARTITION, PARTITIONS, RECOVERY_TIMEOUT, RoundState, partition_directory,
+    SLOW_CONSUMER_PARTITION, PARTITIONS, RECOVERY_TIMEOUT, RoundState, partition_directory,
 };
 use crate::{disk, segment_files, damage_matrix, volumes};
 
 /// Restarts a node with an empty `streams/`, and backs it up twice: while it copies its partitions
 /// from the peers, and when it is ready. The first backup may fail. A backup that succeeds must
 /// hold everything that was acknowledged before the restart.
-pub fn back_up_while_refilling(
+pub fn back_up_during_repair_from_peers(
     harness: &mut Harness,
     node: usize,
     random: &mut Rng,
@@ -29,67 +29,67 @@ pub fn back_up_while_refilling(
         let missing = harness.cluster.nodes[node].metric("missing_messages");
         harness.log(&format!("  node {node}: backup with {missing:?} messages missing"));
         let path = harness.directory.join("backup");
-        Backup { required_ends, ..Backup::start(harness.command(node), path, &harness.shared) }
+        RunningBackup { required_end_offsets: required_ends, ..RunningBackup::start(harness.broker_command(node), path, &harness.shared) }
     };
     harness.await_applied(node, index, RECOVERY_TIMEOUT)?;
-    harness.set_links(node, Link::Slow);
-    volumes::restart_with_streams(harness, node, None, random)?;
+    harness.set_all_links_of(node, LinkState::Slow);
+    volumes::restart_with_replaced_streams_dir(harness, node, None, random)?;
     harness.cluster.nodes[node].await_listening()?;
     harness.await_applied(node, index, RECOVERY_TIMEOUT)?;
     if random.once_in(2) {
-        harness.set_links(node, Link::Stalled);
+        harness.set_all_links_of(node, LinkState::Stalled);
     }
     let backup = start(harness);
     // The backup may block until the missing messages arrive.
     let _ = backup.wait(Duration::from_secs(3));
-    harness.set_links(node, Link::Open);
-    backup.finish(true, &harness.shared)?;
-    harness.cluster.await_ready()?;
-    start(harness).finish(false, &harness.shared)
+    harness.set_all_links_of(node, LinkState::Open);
+    backup.wait_and_verify(true, &harness.shared)?;
+    harness.cluster.await_ready_leader()?;
+    start(harness).wait_and_verify(false, &harness.shared)
 }
 
 /// Returns the end offsets of the partitions without retention.
-fn end_offsets(shared: &RoundState) -> [u64; HELD_BACK_PARTITION] {
-    std::array::from_fn(|at| shared.ledger(at).end())
+fn end_offsets(shared: &RoundState) -> [u64; SLOW_CONSUMER_PARTITION] {
+    std::array::from_fn(|at| shared.partition_model(at).end_offset())
 }
 
-pub struct Backup {
-    command: JoinHandle<Result<String, String>>,
+pub struct RunningBackup {
+    command_thread: JoinHandle<Result<String, String>>,
     path: PathBuf,
     /// The end offsets of the partitions without retention when the backup started. Later batches
     /// may be uncommitted.
-    end_offsets: [u64; HELD_BACK_PARTITION],
+    end_offsets_at_start: [u64; SLOW_CONSUMER_PARTITION],
     /// The end offsets that the backup must reach in those partitions.
-    required_ends: [u64; HELD_BACK_PARTITION],
+    required_end_offsets: [u64; SLOW_CONSUMER_PARTITION],
 }
 
-impl Backup {
+impl RunningBackup {
     /// Starts a backup to `path`. `broker` is the broker command with a node's options.
-    pub fn start(mut broker: Command, path: PathBuf, shared: &RoundState) -> Backup {
-        let (ends, required_ends) = (end_offsets(shared), [0; HELD_BACK_PARTITION]);
+    pub fn start(mut broker: Command, path: PathBuf, shared: &RoundState) -> RunningBackup {
+        let (ends, required_ends) = (end_offsets(shared), [0; SLOW_CONSUMER_PARTITION]);
         broker.args(["--self-contained", "--backup"]).arg(&path);
-        Backup {
-            command: thread::spawn(move || disk::run(&mut broker)),
+        RunningBackup {
+            command_thread: thread::spawn(move || disk::run_command(&mut broker)),
             path,
-            end_offsets: ends,
-            required_ends,
+            end_offsets_at_start: ends,
+            required_end_offsets: required_ends,
         }
     }
 
     fn wait(&self, limit: Duration) -> Result<(), String> {
-        wait_for("a backup", limit, || self.command.is_finished().then_some(()))
+        wait_for("a backup", limit, || self.command_thread.is_finished().then_some(()))
     }
 
     /// Checks that the backup holds a prefix of each log, and deletes it.
-    pub fn finish(self, may_fail: bool, shared: &RoundState) -> Result<(), String> {
+    pub fn wait_and_verify(self, may_fail: bool, shared: &RoundState) -> Result<(), String> {
         self.wait(Duration::from_secs(60))?;
-        match self.command.join().unwrap() {
+        match self.command_thread.join().unwrap() {
             Err(_) if may_fail => shared.add_to_counter("backups interrupted or refused", 1),
             Err(why) => return Err(why),
             Ok(_) => {
-                for (at, end) in self.end_offsets.into_iter().enumerate() {
-                    let log = segment_files::log(&self.path.join(partition_directory(at)), 0);
-                    let (batches, required) = (segment_files::batches(&log), self.required_ends[at]);
+                for (at, end) in self.end_offsets_at_start.into_iter().enumerate() {
+                    let log = segment_files::read_log_from_offset(&self.path.join(partition_directory(at)), 0);
+                    let (batches, required) = (segment_files::parse_batches(&log), self.required_end_offsets[at]);
                     let offsets = batches.iter().flat_map(|batch| batch.offsets.clone());
                     let held = offsets.filter(|&offset| offset < required).count() as u64;
                     if held < required {
@@ -101,7 +101,7 @@ impl Backup {
                     let committed =
                         batches.into_iter().take_while(|batch| batch.offsets.end <= end);
                     let messages = committed.flat_map(|batch| batch.messages(&log));
-                    let result = shared.ledger(at).check_poll(0, 0..0, messages);
+                    let result = shared.partition_model(at).check_poll(0, 0..0, messages);
                     shared.record_if_violation(("a backup", PARTITIONS[at]), result);
                     shared.add_to_counter("backup bytes", log.len() as u64);
                 }

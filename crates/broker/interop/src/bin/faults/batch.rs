@@ -12,7 +12,7 @@ use iggy::prelude::*;
 const PAYLOAD_HEADER_LEN: usize = 32;
 
 /// Random bytes. After its header, a payload is a slice of these.
-static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| {
+static RANDOM_FILLER_BYTES: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut random = Rng::new(0);
     (0..1 << 17).flat_map(|_| random.next_u64().to_le_bytes()).collect()
 });
@@ -45,11 +45,11 @@ impl Batch {
     }
 
     /// A batch of `count` messages of `len` bytes.
-    pub fn sized(number: u64, count: u64, len: u64) -> Batch {
+    pub fn with_size(number: u64, count: u64, len: u64) -> Batch {
         Batch { number, count, len: len.max(PAYLOAD_HEADER_LEN as u64) }
     }
 
-    pub fn bytes(self) -> u64 {
+    pub fn total_payload_bytes(self) -> u64 {
         self.count * self.len
     }
 
@@ -60,20 +60,20 @@ impl Batch {
 
     /// Returns the batch of a payload and the message's index in it, or `None` if the payload is
     /// damaged.
-    pub fn identify(payload: &[u8]) -> Option<(Batch, u64)> {
+    pub fn parse_batch_and_message_index(payload: &[u8]) -> Option<(Batch, u64)> {
         let head = payload.get(..PAYLOAD_HEADER_LEN)?;
         let [number, count, len, index] =
             [0, 8, 16, 24].map(|at| u64::from_le_bytes(head[at..at + 8].try_into().unwrap()));
         let batch = Batch { number, count, len };
-        let fits = index < count && len == payload.len() as u64 && payload.len() < FILLER.len();
+        let fits = index < count && len == payload.len() as u64 && payload.len() < RANDOM_FILLER_BYTES.len();
         (fits && batch.payload(index) == payload).then_some((batch, index))
     }
 
     fn payload(self, index: u64) -> Vec<u8> {
         let mut payload = [self.number, self.count, self.len, index].map(u64::to_le_bytes).concat();
         let rest = self.len as usize - PAYLOAD_HEADER_LEN;
-        let from = Rng::new(self.number ^ index).within(0..FILLER.len() - rest);
-        payload.extend_from_slice(&FILLER[from..from + rest]);
+        let from = Rng::new(self.number ^ index).within(0..RANDOM_FILLER_BYTES.len() - rest);
+        payload.extend_from_slice(&RANDOM_FILLER_BYTES[from..from + rest]);
         payload
     }
 }

@@ -12,57 +12,57 @@ use iggy::prelude::*;
 
 use crate::batch::Batch;
 use crate::random::RngExt;
-use crate::session::Session;
-use crate::traffic::{GROUP, READER, contents, poll};
+use crate::session::ClientSession;
+use crate::traffic::{GROUP, MANUAL_COMMIT_CONSUMER, offsets_and_payloads, poll};
 
 pub const STREAM: &str = "churn";
 
 /// The number of topics, and of users, that are kept at a time.
-const LIVE_NAMES_MAX: usize = 4;
+const LIVE_TOPICS_OR_USERS_MAX: usize = 4;
 
 /// The names of topics or users that exist, or that may exist because a request's outcome is
 /// unknown.
 #[derive(Default)]
-struct NameSet {
-    present: BTreeSet<String>,
-    unknown: BTreeSet<String>,
+struct ExpectedNames {
+    must_exist: BTreeSet<String>,
+    may_exist: BTreeSet<String>,
 }
 
-impl NameSet {
+impl ExpectedNames {
     fn record_creation<T>(&mut self, name: &str, result: &Result<T, IggyError>) {
-        let names = if result.is_ok() { &mut self.present } else { &mut self.unknown };
+        let names = if result.is_ok() { &mut self.must_exist } else { &mut self.may_exist };
         names.insert(name.to_owned());
     }
 
     /// Takes the oldest name for deletion, if there are too many.
-    fn take_surplus(&mut self) -> Option<String> {
-        let name = (self.present.len() > LIVE_NAMES_MAX).then(|| self.present.pop_first())??;
-        self.unknown.insert(name.clone());
+    fn take_oldest_if_over_limit(&mut self) -> Option<String> {
+        let name = (self.must_exist.len() > LIVE_TOPICS_OR_USERS_MAX).then(|| self.must_exist.pop_first())??;
+        self.may_exist.insert(name.clone());
         Some(name)
     }
 
     fn check(&self, found: impl Iterator<Item = String>) -> Result<(), String> {
-        let found: BTreeSet<String> = found.filter(|name| !self.unknown.contains(name)).collect();
-        if found == self.present {
+        let found: BTreeSet<String> = found.filter(|name| !self.may_exist.contains(name)).collect();
+        if found == self.must_exist {
             return Ok(());
         }
-        Err(format!("found {found:?}, but acknowledged changes leave {:?}", self.present))
+        Err(format!("found {found:?}, but acknowledged changes leave {:?}", self.must_exist))
     }
 }
 
 /// The state that the acknowledged changes must have produced.
 #[derive(Default)]
 pub struct CatalogModel {
-    topics: NameSet,
-    users: NameSet,
+    topics: ExpectedNames,
+    users: ExpectedNames,
     /// The batches of each topic whose changes were all acknowledged.
-    batches: BTreeMap<String, Vec<Batch>>,
+    batches_by_topic: BTreeMap<String, Vec<Batch>>,
 }
 
 impl CatalogModel {
     /// Users that must exist. Each has its name as its password.
     pub fn users(&self) -> impl Iterator<Item = &String> {
-        self.users.present.iter()
+        self.users.must_exist.iter()
     }
 
     /// Compares a broker with the model. The inner error is a violation.
@@ -73,7 +73,7 @@ impl CatalogModel {
         if names.is_err() {
             return Ok(names);
         }
-        for (topic, batches) in &self.batches {
+        for (topic, batches) in &self.batches_by_topic {
             let expected = batches.iter().flat_map(|&b| (0..b.count).map(move |i| Some((b, i))));
             let expected: Vec<_> = (0..).zip(expected).collect();
             let mut found = Vec::new();
@@ -82,7 +82,7 @@ impl CatalogModel {
                 if polled.messages.is_empty() {
                     break;
                 }
-                found.extend(contents(&polled).map(|(at, payload)| (at, Batch::identify(payload))));
+                found.extend(offsets_and_payloads(&polled).map(|(at, payload)| (at, Batch::parse_batch_and_message_index(payload))));
             }
             if found != expected {
                 return Ok(Err(format!("{topic} holds {found:?} instead of {batches:?}")));
@@ -96,7 +96,7 @@ impl CatalogModel {
 }
 
 /// Changes the catalog until the round ends.
-pub async fn run(mut session: Session) -> CatalogModel {
+pub async fn churn_topics_and_users(mut session: ClientSession) -> CatalogModel {
     let shared = session.shared.clone();
     let mut model = CatalogModel::default();
     for number in (0..).take_while(|_| shared.is_running()) {
@@ -106,26 +106,26 @@ pub async fn run(mut session: Session) -> CatalogModel {
         let name = format!("name-{number:06}");
         // An error skips the remaining steps. The model accounts for that.
         let _ = add_topic(&mut session, &mut model, &name).await;
-        if let Some(old) = model.topics.take_surplus() {
-            model.batches.remove(&old);
+        if let Some(old) = model.topics.take_oldest_if_over_limit() {
+            model.batches_by_topic.remove(&old);
             let delete =
                 async |client: &IggyClient| client.delete_topic(&id(STREAM), &id(&old)).await;
-            if change(&mut session, delete).await.is_ok() {
-                model.topics.unknown.remove(&old);
+            if request_valid_change(&mut session, delete).await.is_ok() {
+                model.topics.may_exist.remove(&old);
             }
         }
         if number % 3 == 0 {
             let create = async |client: &IggyClient| {
                 client.create_user(&name, &name, UserStatus::Active, None).await
             };
-            model.users.record_creation(&name, &change(&mut session, create).await);
+            model.users.record_creation(&name, &request_valid_change(&mut session, create).await);
         }
-        if let Some(old) = model.users.take_surplus()
-            && change(&mut session, async |client| client.delete_user(&id(&old)).await)
+        if let Some(old) = model.users.take_oldest_if_over_limit()
+            && request_valid_change(&mut session, async |client| client.delete_user(&id(&old)).await)
                 .await
                 .is_ok()
         {
-            model.users.unknown.remove(&old);
+            model.users.may_exist.remove(&old);
         }
         if let Ok(result) = session.request(async |client| model.check(client).await).await {
             shared.record_if_violation(STREAM, result);
@@ -138,34 +138,34 @@ pub async fn run(mut session: Session) -> CatalogModel {
 /// Creates a topic with a consumer group and sends batches to it. Half of the topics are then
 /// purged and filled again.
 async fn add_topic(
-    session: &mut Session,
+    session: &mut ClientSession,
     model: &mut CatalogModel,
     name: &str,
 ) -> Result<(), IggyError> {
-    let (stream, topic, reader) = (id(STREAM), id(name), Consumer::new(id(READER)));
+    let (stream, topic, reader) = (id(STREAM), id(name), Consumer::new(id(MANUAL_COMMIT_CONSUMER)));
     let options = TopicCreateOptions { partitions_count: Some(1), ..TopicCreateOptions::default() };
-    let created = change(session, async |c| c.create_topic(&stream, name, &options).await).await;
+    let created = request_valid_change(session, async |c| c.create_topic(&stream, name, &options).await).await;
     model.topics.record_creation(name, &created);
     created?;
-    let mut batches = fill(session, &topic).await?;
-    change(session, async |c| c.create_consumer_group(&stream, &topic, GROUP).await).await?;
-    change(session, async |c| c.store_consumer_offset(&reader, &stream, &topic, Some(0), 0).await)
+    let mut batches = send_random_batches(session, &topic).await?;
+    request_valid_change(session, async |c| c.create_consumer_group(&stream, &topic, GROUP).await).await?;
+    request_valid_change(session, async |c| c.store_consumer_offset(&reader, &stream, &topic, Some(0), 0).await)
         .await?;
     if session.random.once_in(2) {
-        change(session, async |client| client.purge_topic(&stream, &topic).await).await?;
-        batches = fill(session, &topic).await?;
+        request_valid_change(session, async |client| client.purge_topic(&stream, &topic).await).await?;
+        batches = send_random_batches(session, &topic).await?;
     }
-    model.batches.insert(name.to_owned(), batches);
+    model.batches_by_topic.insert(name.to_owned(), batches);
     Ok(())
 }
 
-async fn fill(session: &mut Session, topic: &Identifier) -> Result<Vec<Batch>, IggyError> {
+async fn send_random_batches(session: &mut ClientSession, topic: &Identifier) -> Result<Vec<Batch>, IggyError> {
     let (stream, to) = (id(STREAM), Partitioning::partition_id(0));
     let mut batches = Vec::new();
     for _ in 0..session.random.within(1..4) {
         let is_large = session.random.once_in(2);
         let batch = Batch::new(&mut session.random, is_large);
-        change(session, async |c| {
+        request_valid_change(session, async |c| {
             c.send_messages(&stream, topic, &to, &mut batch.messages()).await
         })
         .await?;
@@ -176,8 +176,8 @@ async fn fill(session: &mut Session, topic: &Identifier) -> Result<Vec<Batch>, I
 
 /// Sends a valid change request. Records a violation if it fails with "not found" or "already
 /// exists", which no fault can explain.
-async fn change<T>(
-    session: &mut Session,
+async fn request_valid_change<T>(
+    session: &mut ClientSession,
     request: impl AsyncFnOnce(&IggyClient) -> Result<T, IggyError>,
 ) -> Result<T, IggyError> {
     let result = session.request(request).await;

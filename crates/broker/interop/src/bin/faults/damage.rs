@@ -10,19 +10,19 @@ use std::time::Duration;
 use corelog_interop::wait_for;
 use corelog_io::sim::Rng;
 
-use crate::disk::run;
+use crate::disk::run_command;
 use crate::harness::{Harness, ProcessState};
-use crate::segment_files::{self, ENTRY_LOG};
+use crate::segment_files::{self, RAFT_LOG_DIR};
 use crate::damage_matrix::{self, Damage, DamageCase};
 use crate::random::RngExt;
-use crate::damage_recovery::{UNREPAIRED, recover};
-use crate::session::{HELD_BACK_PARTITION, PARTITIONS, partition_directory};
+use crate::damage_recovery::{UNREPAIRED_VIOLATION, recover_damaged_node};
+use crate::session::{SLOW_CONSUMER_PARTITION, PARTITIONS, partition_directory};
 
 /// Applies the next case of the matrix for which some node has a file.
-pub fn apply_next_case(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
-    for _ in 0..2 * harness.cases.len() {
-        let case = harness.cases[0];
-        harness.cases.rotate_left(1);
+pub fn inject_next_damage_case(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
+    for _ in 0..2 * harness.damage_cases.len() {
+        let case = harness.damage_cases[0];
+        harness.damage_cases.rotate_left(1);
         let pairs =
             harness.all_nodes().into_iter().map(|n| (0..PARTITIONS.len()).map(move |at| (n, at)));
         let mut pairs: Vec<_> = pairs.flatten().collect();
@@ -30,11 +30,11 @@ pub fn apply_next_case(harness: &mut Harness, random: &mut Rng) -> Result<(), St
         let found = pairs.into_iter().find_map(|(node, at)| {
             let (data, bucket) =
                 (&harness.cluster.nodes[node].data, harness.buckets[node].as_deref());
-            Some((node, at, case.find(data, bucket, &partition_directory(at), random)?))
+            Some((node, at, case.pick_path_to_damage(data, bucket, &partition_directory(at), random)?))
         });
         let Some((node, at, path)) = found else { continue };
         harness.log(&format!("  node {node}: {case}, {}", path.display()));
-        if apply(harness, case, node, at, &path, random).map_err(|why| format!("{why} ({case})"))? {
+        if damage_and_await_recovery(harness, case, node, at, &path, random).map_err(|why| format!("{why} ({case})"))? {
             harness.shared.add_to_counter(&format!("damage: {case}"), 1);
             return Ok(());
         }
@@ -44,38 +44,38 @@ pub fn apply_next_case(harness: &mut Harness, random: &mut Rng) -> Result<(), St
 
 /// Damages `path` on `node`, and waits for the node to recover. Returns false if the file was
 /// deleted or emptied before it could be damaged.
-fn apply(
+fn damage_and_await_recovery(
     harness: &mut Harness,
     case: DamageCase,
     node: usize,
-    at: usize,
+    partition_index: usize,
     path: &Path,
     random: &mut Rng,
 ) -> Result<bool, String> {
     let older = harness.directory.join("older");
-    let copy = |from: &Path, to: &Path| run(Command::new("cp").arg("-a").args([from, to]));
+    let copy = |from: &Path, to: &Path| run_command(Command::new("cp").arg("-a").args([from, to]));
     if case.damage == Damage::Older {
         harness.signal(&[node], ProcessState::Frozen)?;
         // Let writes in flight complete.
         sleep(Duration::from_millis(100));
         damage_matrix::remove(&older);
         let copied = copy(path, &older);
-        harness.revive(node, true)?;
+        harness.resume_or_restart(node, true)?;
         if copied.is_err() {
             return Ok(false);
         }
         // This is often enough data to seal and upload a segment.
         for _ in 0..random.within(1..16) {
-            harness.operator.send(at, true)?;
+            harness.operator.send(partition_index, true)?;
         }
         sleep(random.millis(200..2000));
     }
     harness.halt(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
     // A node whose files are rolled back cannot tell that from a crash, so it would vote although
     // it lacks acknowledged entries. Wait until the other nodes have a leader before damaging it.
-    harness.check_service()?;
-    harness.is_damaged[node] = true;
-    let position = damage_matrix::pick_used_byte(path, random);
+    harness.check_send_and_poll()?;
+    harness.is_node_damaged[node] = true;
+    let position = damage_matrix::pick_nonzero_byte_position(path, random);
     harness
         .log(&format!("  damaged; byte {position:?} of {:?}", path.metadata().map(|it| it.len())));
     let applied = match case.damage {
@@ -87,15 +87,15 @@ fn apply(
         Damage::Older => damage_matrix::remove(path).map(|()| drop(copy(&older, path).unwrap())),
     };
     harness.disks.get(node).map(|disk| disk.sync()).transpose()?;
-    harness.revive(node, !random.once_in(4))?;
-    if case.is_latent() {
-        harness.elect(node)?;
-        harness.operator.read_all(at).map_err(|why| format!("{UNREPAIRED}: {why}"))?;
+    harness.resume_or_restart(node, !random.once_in(4))?;
+    if case.may_go_undetected_until_poll() {
+        harness.make_leader(node)?;
+        harness.operator.read_all(partition_index).map_err(|why| format!("{UNREPAIRED_VIOLATION}: {why}"))?;
     }
-    recover(harness, node, case.is_self_healing)?;
+    recover_damaged_node(harness, node, case.is_self_healing)?;
     if random.once_in(4) {
-        harness.elect(node)?;
-        harness.operator.read_all(at)?;
+        harness.make_leader(node)?;
+        harness.operator.read_all(partition_index)?;
     }
     Ok(applied.is_some())
 }
@@ -107,11 +107,11 @@ pub fn inject_bit_rot(
     nodes: &[usize],
     random: &mut Rng,
 ) -> Result<(), String> {
-    let (at, mut taken) = (random.within(0..HELD_BACK_PARTITION), Vec::new());
+    let (at, mut taken) = (random.within(0..SLOW_CONSUMER_PARTITION), Vec::new());
     for _ in 0..nodes.len() + 2 {
         harness.operator.send(at, true)?;
     }
-    let end = harness.shared.ledger(at).end();
+    let end = harness.shared.partition_model(at).end_offset();
     // Send one more batch, so that the batches to damage are not in the log's last disk block. A
     // running node rewrites that block, which would undo the damage.
     harness.operator.send(at, true)?;
@@ -125,7 +125,7 @@ pub fn inject_bit_rot(
         batches.retain(|(_, batch)| batch.offsets.end <= end && !taken.contains(&batch.offsets));
         random.shuffle(&mut batches);
         for (path, batch) in batches {
-            let byte = random.within(batch.bytes);
+            let byte = random.within(batch.byte_range);
             if damage_matrix::flip_bit(&path, byte, random).is_some() {
                 harness.log(&format!("  {:?}: byte {byte} of {}", batch.offsets, path.display()));
                 harness.shared.add_to_counter("batches with a flipped bit", 1);
@@ -135,24 +135,24 @@ pub fn inject_bit_rot(
         }
     }
     harness.undo_faults(random)?;
-    harness.check_service()?;
-    harness.operator.read_all(at).map_err(|why| format!("{UNREPAIRED}: {why}"))?;
-    nodes.iter().try_for_each(|&node| recover(harness, node, true))
+    harness.check_send_and_poll()?;
+    harness.operator.read_all(at).map_err(|why| format!("{UNREPAIRED_VIOLATION}: {why}"))?;
+    nodes.iter().try_for_each(|&node| recover_damaged_node(harness, node, true))
 }
 
 /// Commits batches on a bare majority and damages one of them in the Raft WAL of `voter`. Then
 /// restarts `voter` with only the nodes that never had the batches, so that they could hold an
 /// election.
-pub fn damage_voter(harness: &mut Harness, voter: usize, random: &mut Rng) -> Result<(), String> {
+pub fn damage_raft_log_before_election(harness: &mut Harness, voter: usize, random: &mut Rng) -> Result<(), String> {
     // Restart the voter with the long checkpoint interval. Damage to its Raft entries would have no
     // effect once a checkpoint covers them.
     harness.halt(&[voter], ProcessState::Dead)?;
-    harness.revive(voter, false)?;
-    let (leader, mut lagging) = (harness.cluster.await_ready()?, harness.all_nodes());
+    harness.resume_or_restart(voter, false)?;
+    let (leader, mut lagging) = (harness.cluster.await_ready_leader()?, harness.all_nodes());
     lagging.retain(|node| ![leader, voter].contains(node));
     lagging.truncate(harness.all_nodes().len() / 2);
     harness.halt(&lagging, ProcessState::Dead)?;
-    let at = random.within(0..HELD_BACK_PARTITION);
+    let at = random.within(0..SLOW_CONSUMER_PARTITION);
     // Send only a few batches, so that they often stay above the durable mark, where damage
     // resembles a torn write.
     let sent = (0..random.within(1..6))
@@ -162,32 +162,32 @@ pub fn damage_voter(harness: &mut Harness, voter: usize, random: &mut Rng) -> Re
     // Prefer to damage the first batch. The voter then loses all of the new entries, so Raft's
     // comparison of logs would not keep it from voting for a lagging node.
     let batch = if random.once_in(3) { random.pick(&sent) } else { sent[0] };
-    let segments = segment_files::files(&harness.cluster.nodes[voter].data.join(ENTRY_LOG), "log");
+    let segments = segment_files::files(&harness.cluster.nodes[voter].data.join(RAFT_LOG_DIR), "log");
     let found = segments.iter().rev().find_map(|path| {
         let bytes = fs::read(path).unwrap();
-        let used = &bytes[..segment_files::batches(&bytes).last()?.bytes.end];
+        let used = &bytes[..segment_files::parse_batches(&bytes).last()?.byte_range.end];
         Some((path, used.windows(8).rposition(|it| it == batch.number.to_le_bytes())?))
     });
     // A node that was catching up may have received the batch in a snapshot.
     if let Some((path, byte)) = found {
         harness.log(&format!("  byte {byte} of {}", path.display()));
-        harness.is_damaged[voter] = damage_matrix::flip_bit(path, byte, random).is_some();
+        harness.is_node_damaged[voter] = damage_matrix::flip_bit(path, byte, random).is_some();
         harness.shared.add_to_counter("entries with a flipped bit", 1);
     }
-    lagging.iter().chain([&voter]).try_for_each(|&node| harness.revive(node, true))?;
+    lagging.iter().chain([&voter]).try_for_each(|&node| harness.resume_or_restart(node, true))?;
     lagging.iter().try_for_each(|&node| harness.cluster.nodes[node].await_listening())?;
     if wait_for("an election", Duration::from_secs(6), || harness.leader()).is_ok() {
         harness.operator.read_all(at)?;
     }
     harness.undo_faults(random)?;
     harness.operator.read_all(at)?;
-    recover(harness, voter, true)
+    recover_damaged_node(harness, voter, true)
 }
 
 /// The batches in a partition's local segments.
 fn stored_batches(partition: &Path) -> Vec<(PathBuf, segment_files::StoredBatch)> {
     let of = |path: PathBuf| {
-        let batches = segment_files::batches(&fs::read(&path).unwrap_or_default());
+        let batches = segment_files::parse_batches(&fs::read(&path).unwrap_or_default());
         batches.into_iter().map(move |batch| (path.clone(), batch))
     };
     segment_files::files(partition, "log").into_iter().flat_map(of).collect()

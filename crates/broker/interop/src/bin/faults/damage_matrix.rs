@@ -5,11 +5,11 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::segment_files::{self, ENTRY_LOG};
+use crate::segment_files::{self, RAFT_LOG_DIR};
 use crate::random::RngExt;
 use Damage::{Flipped, Lost, Older, Truncated};
-use Directory::{Bucket, BucketPartition, Data, EntryLog, Journal, Partition};
-use PathSelector::{Any, AnyButLast, Last, Named, WholeDirectory};
+use TargetDirectory::{Bucket, BucketPartition, Data, RaftLog, Journal, Partition};
+use PathSelector::{AnyWithExtension, AnyButLastWithExtension, LastWithExtension, Named, WholeDirectory};
 use corelog_io::sim::Rng;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,10 +21,10 @@ pub enum Damage {
 }
 
 #[derive(Clone, Copy)]
-enum Directory {
+enum TargetDirectory {
     Data,
     Journal,
-    EntryLog,
+    RaftLog,
     Partition,
     Bucket,
     BucketPartition,
@@ -35,64 +35,64 @@ enum Directory {
 enum PathSelector {
     WholeDirectory,
     Named(&'static str),
-    Any(&'static str),
-    Last(&'static str),
-    AnyButLast(&'static str),
+    AnyWithExtension(&'static str),
+    LastWithExtension(&'static str),
+    AnyButLastWithExtension(&'static str),
 }
 
-type Target = (&'static str, Directory, PathSelector, &'static [Damage]);
+type DamageTarget = (&'static str, TargetDirectory, PathSelector, &'static [Damage]);
 
-const MUTABLE: &[Damage] = &[Lost, Truncated, Flipped, Older];
-const WRITTEN_ONCE: &[Damage] = &[Lost, Truncated, Flipped];
-const DIRECTORY: &[Damage] = &[Lost, Older];
+const MUTABLE_FILE_DAMAGE: &[Damage] = &[Lost, Truncated, Flipped, Older];
+const WRITE_ONCE_FILE_DAMAGE: &[Damage] = &[Lost, Truncated, Flipped];
+const DIRECTORY_DAMAGE: &[Damage] = &[Lost, Older];
 
 /// Targets whose damage a node must repair without an operator.
-const SELF_HEALING: &[Target] = &[
-    ("identity", Data, Named("cluster/node"), MUTABLE),
-    ("identity-copy", Data, Named("cluster-node"), MUTABLE),
-    ("checkpoint", Data, Named("cluster/checkpoint"), MUTABLE),
-    ("checkpoint-copy", Data, Named("cluster/checkpoint.copy"), MUTABLE),
-    ("cluster", Data, Named("cluster"), DIRECTORY),
-    ("entries", Data, Named("cluster/log"), DIRECTORY),
-    ("entries-catalog", Data, Named("cluster/log/catalog.redb"), WRITTEN_ONCE),
-    ("entries-manifest", EntryLog, Named("manifest"), MUTABLE),
-    ("entries-log", EntryLog, Last("log"), MUTABLE),
-    ("entries-index", EntryLog, Last("index"), WRITTEN_ONCE),
-    ("catalog", Data, Named("catalog.redb"), MUTABLE),
-    ("users", Data, Named("users"), MUTABLE),
-    ("password", Data, Named("root-password"), WRITTEN_ONCE),
+const SELF_HEALING_TARGETS: &[DamageTarget] = &[
+    ("identity", Data, Named("cluster/node"), MUTABLE_FILE_DAMAGE),
+    ("identity-copy", Data, Named("cluster-node"), MUTABLE_FILE_DAMAGE),
+    ("checkpoint", Data, Named("cluster/checkpoint"), MUTABLE_FILE_DAMAGE),
+    ("checkpoint-copy", Data, Named("cluster/checkpoint.copy"), MUTABLE_FILE_DAMAGE),
+    ("cluster", Data, Named("cluster"), DIRECTORY_DAMAGE),
+    ("entries", Data, Named("cluster/log"), DIRECTORY_DAMAGE),
+    ("entries-catalog", Data, Named("cluster/log/catalog.redb"), WRITE_ONCE_FILE_DAMAGE),
+    ("entries-manifest", RaftLog, Named("manifest"), MUTABLE_FILE_DAMAGE),
+    ("entries-log", RaftLog, LastWithExtension("log"), MUTABLE_FILE_DAMAGE),
+    ("entries-index", RaftLog, LastWithExtension("index"), WRITE_ONCE_FILE_DAMAGE),
+    ("catalog", Data, Named("catalog.redb"), MUTABLE_FILE_DAMAGE),
+    ("users", Data, Named("users"), MUTABLE_FILE_DAMAGE),
+    ("password", Data, Named("root-password"), WRITE_ONCE_FILE_DAMAGE),
     ("streams", Data, Named("streams"), &[Lost]),
     ("partition", Partition, WholeDirectory, &[Lost]),
-    ("saved-catalog", Data, Named("catalog.tier"), MUTABLE),
-    ("manifest", Partition, Named("manifest"), MUTABLE),
-    ("tier-manifest", Partition, Named("tier-manifest"), MUTABLE),
-    ("offsets", Partition, Named("consumer_offsets"), MUTABLE),
-    ("sealed-log", Partition, AnyButLast("log"), WRITTEN_ONCE),
-    ("sealed-index", Partition, AnyButLast("index"), WRITTEN_ONCE),
-    ("active-log", Partition, Last("log"), MUTABLE),
-    ("active-index", Partition, Last("index"), WRITTEN_ONCE),
-    ("bucket-manifest", BucketPartition, Named("manifest"), MUTABLE),
-    ("bucket-log", BucketPartition, Any("log"), WRITTEN_ONCE),
-    ("bucket-index", BucketPartition, Any("index"), WRITTEN_ONCE),
+    ("saved-catalog", Data, Named("catalog.tier"), MUTABLE_FILE_DAMAGE),
+    ("manifest", Partition, Named("manifest"), MUTABLE_FILE_DAMAGE),
+    ("tier-manifest", Partition, Named("tier-manifest"), MUTABLE_FILE_DAMAGE),
+    ("offsets", Partition, Named("consumer_offsets"), MUTABLE_FILE_DAMAGE),
+    ("sealed-log", Partition, AnyButLastWithExtension("log"), WRITE_ONCE_FILE_DAMAGE),
+    ("sealed-index", Partition, AnyButLastWithExtension("index"), WRITE_ONCE_FILE_DAMAGE),
+    ("active-log", Partition, LastWithExtension("log"), MUTABLE_FILE_DAMAGE),
+    ("active-index", Partition, LastWithExtension("index"), WRITE_ONCE_FILE_DAMAGE),
+    ("bucket-manifest", BucketPartition, Named("manifest"), MUTABLE_FILE_DAMAGE),
+    ("bucket-log", BucketPartition, AnyWithExtension("log"), WRITE_ONCE_FILE_DAMAGE),
+    ("bucket-index", BucketPartition, AnyWithExtension("index"), WRITE_ONCE_FILE_DAMAGE),
 ];
 
 /// Targets whose damage a node may leave to an operator, provided that it recommends a remedy.
-const MAY_NEED_OPERATOR: &[Target] = &[
-    ("data", Data, WholeDirectory, DIRECTORY),
-    ("owner", Data, Named("tier-owner"), MUTABLE),
-    ("origin", Data, Named("tier-owner.origin"), WRITTEN_ONCE),
-    ("journal", Journal, Any("journal"), MUTABLE),
+const MANUAL_REPAIR_TARGETS: &[DamageTarget] = &[
+    ("data", Data, WholeDirectory, DIRECTORY_DAMAGE),
+    ("owner", Data, Named("tier-owner"), MUTABLE_FILE_DAMAGE),
+    ("origin", Data, Named("tier-owner.origin"), WRITE_ONCE_FILE_DAMAGE),
+    ("journal", Journal, AnyWithExtension("journal"), MUTABLE_FILE_DAMAGE),
     ("streams", Data, Named("streams"), &[Older]),
     ("partition", Partition, WholeDirectory, &[Older]),
-    ("bucket", Bucket, WholeDirectory, DIRECTORY),
+    ("bucket", Bucket, WholeDirectory, DIRECTORY_DAMAGE),
     ("bucket-lock", Bucket, Named("lock#0"), &[Lost]),
-    ("bucket-catalog", Bucket, Named("catalog"), MUTABLE),
-    ("bucket-partition", BucketPartition, WholeDirectory, DIRECTORY),
+    ("bucket-catalog", Bucket, Named("catalog"), MUTABLE_FILE_DAMAGE),
+    ("bucket-partition", BucketPartition, WholeDirectory, DIRECTORY_DAMAGE),
 ];
 
 #[derive(Clone, Copy)]
 pub struct DamageCase {
-    target: &'static Target,
+    target: &'static DamageTarget,
     pub damage: Damage,
     pub is_self_healing: bool,
 }
@@ -100,7 +100,7 @@ pub struct DamageCase {
 /// All cases, in a fixed order that mixes the targets.
 pub fn cases() -> Vec<DamageCase> {
     let mut cases = Vec::new();
-    for (targets, is_self_healing) in [(SELF_HEALING, true), (MAY_NEED_OPERATOR, false)] {
+    for (targets, is_self_healing) in [(SELF_HEALING_TARGETS, true), (MANUAL_REPAIR_TARGETS, false)] {
         for target in targets {
             cases.extend(target.3.iter().map(|&damage| DamageCase {
                 target,
@@ -116,13 +116,13 @@ pub fn cases() -> Vec<DamageCase> {
 impl DamageCase {
     /// Whether the damage may stay undetected until a poll, because a scrub does not download
     /// evicted segments.
-    pub fn is_latent(&self) -> bool {
+    pub fn may_go_undetected_until_poll(&self) -> bool {
         self.target.0 == "bucket-log" && self.damage == Flipped
     }
 
     /// Returns the file or directory to damage, if the node has one. `partition` is relative to
     /// `data`.
-    pub fn find(
+    pub fn pick_path_to_damage(
         &self,
         data: &Path,
         bucket: Option<&Path>,
@@ -132,7 +132,7 @@ impl DamageCase {
         let directory = match self.target.1 {
             Data => data.to_owned(),
             Journal => data.join("journal"),
-            EntryLog => data.join(ENTRY_LOG),
+            RaftLog => data.join(RAFT_LOG_DIR),
             Partition => data.join(partition),
             Bucket => bucket?.to_owned(),
             BucketPartition => segment_files::bucket_prefix(&data.join(partition), bucket?)?,
@@ -140,9 +140,9 @@ impl DamageCase {
         let mut paths = match self.target.2 {
             WholeDirectory => vec![directory],
             Named(name) => vec![directory.join(name)],
-            Any(extension) => segment_files::files(&directory, extension),
-            Last(extension) => vec![segment_files::files(&directory, extension).pop()?],
-            AnyButLast(extension) => segment_files::files(&directory, extension).split_last()?.1.to_vec(),
+            AnyWithExtension(extension) => segment_files::files(&directory, extension),
+            LastWithExtension(extension) => vec![segment_files::files(&directory, extension).pop()?],
+            AnyButLastWithExtension(extension) => segment_files::files(&directory, extension).split_last()?.1.to_vec(),
         };
         random.shuffle(&mut paths);
         paths.into_iter().find(|path| path.metadata().is_ok_and(|it| it.len() > 0))
@@ -157,16 +157,16 @@ impl fmt::Display for DamageCase {
 
 /// Picks the position of a non-zero byte, because most zeros are padding. Half of the picks are
 /// near the end of the file, where damage resembles a torn write.
-pub fn pick_used_byte(path: &Path, random: &mut Rng) -> Option<usize> {
-    const SECTOR: usize = 512;
+pub fn pick_nonzero_byte_position(path: &Path, random: &mut Rng) -> Option<usize> {
+    const SECTOR_BYTES: usize = 512;
     let bytes = fs::read(path).ok()?;
-    let is_used = |(_, sector): &(usize, &[u8])| **sector != [0; SECTOR][..sector.len()];
-    let used: Vec<_> = bytes.chunks(SECTOR).enumerate().filter(is_used).collect();
+    let is_used = |(_, sector): &(usize, &[u8])| **sector != [0; SECTOR_BYTES][..sector.len()];
+    let used: Vec<_> = bytes.chunks(SECTOR_BYTES).enumerate().filter(is_used).collect();
     let last = used.len().checked_sub(1)?;
     let from = if random.once_in(2) { last.saturating_sub(16) } else { 0 };
     let (number, sector) = random.pick(&used[from..]);
     let positions: Vec<usize> = (0..sector.len()).filter(|&at| sector[at] != 0).collect();
-    Some(number * SECTOR + random.pick(&positions))
+    Some(number * SECTOR_BYTES + random.pick(&positions))
 }
 
 /// Flips a bit of the byte at `at`, durably. Returns `None` if that byte is gone.

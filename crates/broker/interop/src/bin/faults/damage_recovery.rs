@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use corelog_interop::wait_for;
 
-use crate::disk::run;
+use crate::disk::run_command;
 use crate::harness::{Harness, ProcessState};
 
 /// The prefix of a violation that reports unrepaired damage although another node has an intact
 /// copy.
-pub const UNREPAIRED: &str = "damage was not repaired";
+pub const UNREPAIRED_VIOLATION: &str = "damage was not repaired";
 /// The symptom of a tiered node whose data directory may be a copy and has not been confirmed. Such
 /// a node serves, but deletes no objects from its bucket. Its warning recommends `tier confirm`.
-const UNCONFIRMED: &str = "the node may be a copy";
+const POSSIBLE_COPY_SYMPTOM: &str = "the node may be a copy";
 
 /// How long a node runs before the remedy that it recommends is applied.
-const REMEDY_DELAY: Duration = Duration::from_secs(4);
+const DELAY_BEFORE_REMEDY: Duration = Duration::from_secs(4);
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,8 +30,8 @@ enum Remedy {
 }
 
 /// The phrases in a node's output that recommend a remedy, in order of preference.
-const REMEDY_PHRASES: &[(&str, Remedy)] = &[
-    (UNCONFIRMED, Remedy::Run("--tier-confirm")),
+const REMEDY_BY_OUTPUT_PHRASE: &[(&str, Remedy)] = &[
+    (POSSIBLE_COPY_SYMPTOM, Remedy::Run("--tier-confirm")),
     ("replace it in the cluster", Remedy::Replace),
     ("cluster replace", Remedy::Replace),
     ("replace the node", Remedy::Replace),
@@ -45,15 +45,15 @@ const REMEDY_PHRASES: &[(&str, Remedy)] = &[
 
 /// Waits until `node` is ready and passes a scrub. Applies the remedies that it recommends, unless
 /// `is_self_healing` is set.
-pub fn recover(harness: &mut Harness, node: usize, is_self_healing: bool) -> Result<(), String> {
+pub fn recover_damaged_node(harness: &mut Harness, node: usize, is_self_healing: bool) -> Result<(), String> {
     let (mut since, mut applied, mut refusal) = (Instant::now(), Vec::new(), String::new());
     while let Err(symptom) = check_health(harness, node) {
         let process = &harness.cluster.nodes[node];
         let advice = format!("{symptom}\n{refusal}\n{}", process.output());
         let waited = if process.pid().is_some() { since.elapsed() } else { Duration::MAX };
         let named =
-            REMEDY_PHRASES.iter().find(|it| advice.contains(it.0) && !applied.contains(&it.1));
-        let has_settled = waited > REMEDY_DELAY && !symptom.contains("the node is recovering");
+            REMEDY_BY_OUTPUT_PHRASE.iter().find(|it| advice.contains(it.0) && !applied.contains(&it.1));
+        let has_settled = waited > DELAY_BEFORE_REMEDY && !symptom.contains("the node is recovering");
         match named.filter(|_| !is_self_healing && has_settled) {
             Some(&(_, remedy)) => {
                 harness.log(&format!("  node {node}: {remedy:?}, after {symptom:?}"));
@@ -64,13 +64,13 @@ pub fn recover(harness: &mut Harness, node: usize, is_self_healing: bool) -> Res
                 since = Instant::now();
             }
             None if waited > REPAIR_TIMEOUT => {
-                return Err(format!("{UNREPAIRED} on node {node} after {applied:?}: {symptom}"));
+                return Err(format!("{UNREPAIRED_VIOLATION} on node {node} after {applied:?}: {symptom}"));
             }
             None => sleep(Duration::from_millis(100) + waited / 8),
         }
     }
     harness.log(&format!("  node {node}: sound"));
-    harness.cluster.await_ready().map(drop)
+    harness.cluster.await_ready_leader().map(drop)
 }
 
 fn check_health(harness: &mut Harness, node: usize) -> Result<(), String> {
@@ -83,30 +83,30 @@ fn check_health(harness: &mut Harness, node: usize) -> Result<(), String> {
         // Pause the creation and deletion of topics and users. Otherwise the catalog could change
         // faster than it is uploaded, and the bucket's copy would never be current.
         harness.shared.is_churn_paused.store(true, Relaxed);
-        let metrics = wait_for("a current catalog", REMEDY_DELAY, || {
-            process.get("/metrics").filter(|it| it.contains("\ncorelog_tier_catalog_current 1"))
+        let metrics = wait_for("a current catalog", DELAY_BEFORE_REMEDY, || {
+            process.http_get("/metrics").filter(|it| it.contains("\ncorelog_tier_catalog_current 1"))
         });
         harness.shared.is_churn_paused.store(false, Relaxed);
         let metrics = metrics.map_err(|_| "the bucket's catalog is not current")?;
         if metrics.contains("\ncorelog_tier_unconfirmed 1") {
-            return Err(UNCONFIRMED.to_owned());
+            return Err(POSSIBLE_COPY_SYMPTOM.to_owned());
         }
     }
-    run(harness.command(node).arg("--scrub")).map(drop)
+    run_command(harness.broker_command(node).arg("--scrub")).map(drop)
 }
 
 /// Applies the remedy and restarts the node. Returns the error output if the remedy's command
 /// fails.
 fn apply_remedy(harness: &mut Harness, node: usize, remedy: Remedy) -> Result<String, String> {
-    let mut command = harness.command(node);
+    let mut command = harness.broker_command(node);
     let outcome = match remedy {
-        Remedy::Replace => return harness.replace(node, true).map(|()| String::new()),
+        Remedy::Replace => return harness.wipe_and_replace_node(node, true).map(|()| String::new()),
         Remedy::Run(flag) => {
-            harness.halt(&[node], ProcessState::Dead).map(|()| run(command.arg(flag)))?
+            harness.halt(&[node], ProcessState::Dead).map(|()| run_command(command.arg(flag)))?
         }
         // The node must be running, so that it can try its peers' copies.
-        Remedy::AcceptLoss => run(command.args(["--losses", "--accept", "all", "--yes"])),
+        Remedy::AcceptLoss => run_command(command.args(["--losses", "--accept", "all", "--yes"])),
     };
     harness.halt(&[node], ProcessState::Dead)?;
-    harness.revive(node, true).map(|()| outcome.err().unwrap_or_default())
+    harness.resume_or_restart(node, true).map(|()| outcome.err().unwrap_or_default())
 }

@@ -15,27 +15,27 @@ use crate::scratch_stream::{BATCH_BYTES, MIB, ScratchStream, TOPIC};
 
 /// The grace period before an object is deleted. It is longer than a node runs between its
 /// restarts.
-const GRACE: Duration = Duration::from_secs(8);
+const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(8);
 const DELETION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Fills the disks of a majority, but not the leader's. The cluster must refuse sends and still
 /// perform deletions.
-pub fn unequal_disks(harness: &mut Harness, leader: usize, random: &mut Rng) -> Result<(), String> {
+pub fn delete_while_majority_disks_are_full(harness: &mut Harness, leader: usize, random: &mut Rng) -> Result<(), String> {
     let (stream, mut small) =
         (ScratchStream::create_filled(harness, 8, random)?, harness.other_nodes(leader));
     random.shuffle(&mut small);
     small.truncate(harness.all_nodes().len() / 2 + 1);
-    let reserve = harness.disks[leader].space().1 / 8;
+    let reserve = harness.disks[leader].free_and_total_bytes().1 / 8;
     harness.log(&format!("  nodes {small:?}: small disks"));
     if random.once_in(2) {
         // Leave one node so little space that it stops storing batches, and needs a snapshot later.
-        harness.disks[small[0]].leave_free(reserve / 3);
+        harness.disks[small[0]].fill_leaving_free(reserve / 3);
     }
     // Reduce the free space with each send, because a tiered node frees space by evicting segments.
     let is_refused = (0..64).any(|step| {
         small
             .iter()
-            .for_each(|&node| harness.disks[node].leave_free(reserve + 8 * MIB - step * MIB));
+            .for_each(|&node| harness.disks[node].fill_leaving_free(reserve + 8 * MIB - step * MIB));
         sleep(Duration::from_millis(100));
         let reports_refusal =
             |node: &Node| node.readiness().is_some_and(|it| it.contains("sends are refused"));
@@ -46,21 +46,21 @@ pub fn unequal_disks(harness: &mut Harness, leader: usize, random: &mut Rng) -> 
     }
     stream.delete(harness)?;
     sleep(Duration::from_secs(1));
-    if small.iter().any(|&node| harness.disks[node].space().0 > reserve + 16 * MIB) {
-        harness.check_service()?;
+    if small.iter().any(|&node| harness.disks[node].free_and_total_bytes().0 > reserve + 16 * MIB) {
+        harness.check_send_and_poll()?;
     }
     Ok(())
 }
 
 /// Restarts a tiered node at intervals shorter than its grace period. The node must still delete an
 /// object, but not before the period ends.
-pub fn restart_during_grace(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
+pub fn restart_during_deletion_grace_period(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
     let tiered: Vec<_> =
         harness.all_nodes().into_iter().filter(|&it| harness.buckets[it].is_some()).collect();
     let (node, stream) = (random.pick(&tiered), ScratchStream::create_filled(harness, 1, random)?);
     let restart = |harness: &mut Harness, random: &mut Rng| {
         harness.halt(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
-        harness.revive(node, true)?;
+        harness.resume_or_restart(node, true)?;
         harness.cluster.nodes[node].await_listening()
     };
     let partition = harness.cluster.nodes[node].data.join(&stream.directory);
@@ -69,7 +69,7 @@ pub fn restart_during_grace(harness: &mut Harness, random: &mut Rng) -> Result<(
         let is_evicted = !partition.join(format!("{:020}.log", 0)).exists();
         segment_files::files(&prefix, "log").into_iter().next().filter(|_| is_evicted)
     })?;
-    harness.cluster.nodes[node].args.push(format!("--tier-delete-after={}s", GRACE.as_secs()));
+    harness.cluster.nodes[node].args.push(format!("--tier-delete-after={}s", DELETION_GRACE_PERIOD.as_secs()));
     restart(harness, random)?;
     let (begin, is_whole) = (Instant::now(), random.once_in(2));
     harness.log(&format!("  deleting {}, with its stream: {is_whole}", object.display()));
@@ -90,7 +90,7 @@ pub fn restart_during_grace(harness: &mut Harness, random: &mut Rng) -> Result<(
         harness.shared.add_to_counter("restarts during a grace period", 1);
         restart(harness, random)?;
     }
-    if begin.elapsed() < GRACE {
+    if begin.elapsed() < DELETION_GRACE_PERIOD {
         return Err(format!("node {node} deleted {} during its grace period", object.display()));
     }
     harness.cluster.nodes[node].args.pop();

@@ -9,28 +9,28 @@ use std::process::Command;
 use corelog_io::sim::Rng;
 use corelog_testkit::block::BlockDevice;
 
-use crate::disk_write_cache::{CachedImage, DEVICE_BYTES, SECTOR};
+use crate::disk_write_cache::{WriteCachedDiskImage, DEVICE_BYTES, SECTOR_BYTES};
 
 /// The environment variable that is set once the program runs in its own mount namespace.
-const IN_NAMESPACE_VARIABLE: &str = "CORELOG_FAULTS_APART";
+const IN_MOUNT_NAMESPACE_ENV_VAR: &str = "CORELOG_FAULTS_APART";
 
 /// Re-executes this program in a private mount namespace, unless it is already in one. `unshare`
 /// stays alive as the parent, so the namespace outlives this process. This process serves the
 /// simulated disks' I/O, so it must not be the one whose exit unmounts them.
-pub fn enter_namespace() -> Result<(), String> {
-    if std::env::var_os(IN_NAMESPACE_VARIABLE).is_some() {
+pub fn enter_mount_namespace() -> Result<(), String> {
+    if std::env::var_os(IN_MOUNT_NAMESPACE_ENV_VAR).is_some() {
         return Ok(());
     }
     let mut unshare = Command::new("unshare");
     unshare.args(["--mount", "--propagation", "private", "--kill-child", "--"]);
     unshare.arg(std::env::current_exe().unwrap()).args(std::env::args_os().skip(1));
-    Err(format!("unshare: {}", unshare.env(IN_NAMESPACE_VARIABLE, "1").exec()))
+    Err(format!("unshare: {}", unshare.env(IN_MOUNT_NAMESPACE_ENV_VAR, "1").exec()))
 }
 
 /// A mounted file system. Its image stays when this is dropped.
 pub struct Disk {
     mount_point: PathBuf,
-    medium: CachedImage,
+    medium: WriteCachedDiskImage,
     device: BlockDevice,
 }
 
@@ -45,8 +45,8 @@ impl Disk {
         file.set_len(DEVICE_BYTES).unwrap();
         let mut mkfs = Command::new("mkfs.ext4");
         mkfs.args(["-q", "-b", "4096", "-m", "0", "-J", "size=16"]);
-        run(mkfs.args(["-E", "lazy_itable_init=0,lazy_journal_init=0"]).arg(&image))?;
-        let medium = CachedImage::new(file);
+        run_command(mkfs.args(["-E", "lazy_itable_init=0,lazy_journal_init=0"]).arg(&image))?;
+        let medium = WriteCachedDiskImage::new(file);
         let device = mount(&medium, point)?;
         Ok(Disk { mount_point: point.to_owned(), medium, device })
     }
@@ -71,7 +71,7 @@ impl Disk {
             return;
         };
         let mut end = file.metadata().unwrap().len() as i64;
-        for step in [64 << 20, 1 << 20, SECTOR as i64] {
+        for step in [64 << 20, 1 << 20, SECTOR_BYTES as i64] {
             // SAFETY: no memory is passed, and the descriptor is open.
             while unsafe { libc::fallocate(file.as_raw_fd(), 0, end, step) } == 0 {
                 end += step;
@@ -80,25 +80,25 @@ impl Disk {
     }
 
     /// Allocates all free space except `bytes`.
-    pub fn leave_free(&self, bytes: u64) {
+    pub fn fill_leaving_free(&self, bytes: u64) {
         let taken = self.filler_path().metadata().map_or(0, |filler| filler.len());
-        let len = taken + self.space().0.saturating_sub(bytes);
-        run(Command::new("fallocate")
+        let len = taken + self.free_and_total_bytes().0.saturating_sub(bytes);
+        run_command(Command::new("fallocate")
             .arg(format!("--length={}", len.max(1)))
             .arg(self.filler_path()))
         .unwrap();
     }
 
     /// The free and the total bytes.
-    pub fn space(&self) -> (u64, u64) {
+    pub fn free_and_total_bytes(&self) -> (u64, u64) {
         let printed =
-            run(Command::new("stat").args(["-f", "-c", "%a %b %S"]).arg(&self.mount_point))
+            run_command(Command::new("stat").args(["-f", "-c", "%a %b %S"]).arg(&self.mount_point))
                 .unwrap();
         let numbers: Vec<u64> = printed.split(' ').map(|it| it.parse().unwrap()).collect();
         (numbers[0] * numbers[2], numbers[1] * numbers[2])
     }
 
-    /// Undoes [`Disk::fill`] and [`Disk::leave_free`], durably.
+    /// Undoes [`Disk::fill`] and [`Disk::fill_leaving_free`], durably.
     pub fn release_space(&self) {
         if fs::remove_file(self.filler_path()).is_ok() {
             File::open(&self.mount_point).unwrap().sync_all().unwrap();
@@ -111,7 +111,7 @@ impl Disk {
 
     /// Makes changes to a stopped node's files durable.
     pub fn sync(&self) -> Result<(), String> {
-        run(Command::new("sync").arg("--file-system").arg(&self.mount_point)).map(drop)
+        run_command(Command::new("sync").arg("--file-system").arg(&self.mount_point)).map(drop)
     }
 
     fn filler_path(&self) -> PathBuf {
@@ -119,14 +119,14 @@ impl Disk {
     }
 }
 
-fn mount(medium: &CachedImage, point: &Path) -> Result<BlockDevice, String> {
+fn mount(medium: &WriteCachedDiskImage, point: &Path) -> Result<BlockDevice, String> {
     BlockDevice::attach(medium.clone(), &point.with_extension("fuse"))
         .and_then(|mut device| device.mount(&["-t", "ext4"], point).map(|()| device))
         .map_err(|error| error.to_string())
 }
 
 /// Runs a program to completion and returns its standard output.
-pub fn run(command: &mut Command) -> Result<String, String> {
+pub fn run_command(command: &mut Command) -> Result<String, String> {
     let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
     if !output.status.success() {
         let printed = [output.stdout, output.stderr].concat();

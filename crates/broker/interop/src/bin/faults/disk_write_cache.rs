@@ -7,28 +7,28 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
 
 use corelog_io::sim::Rng;
-use corelog_testkit::block::{Completion, Medium};
+use corelog_testkit::block::{Completion, DeviceBackend};
 
 /// The size of the device and of a sector, in bytes. A sector is written atomically.
 pub const DEVICE_BYTES: u64 = 2 << 30;
-pub const SECTOR: usize = 4096;
+pub const SECTOR_BYTES: usize = 4096;
 
-struct Sectors {
+struct DeviceState {
     image: File,
     /// Sectors that are not in the image yet, by position.
-    cache: BTreeMap<u64, Vec<u8>>,
+    unflushed_sectors: BTreeMap<u64, Vec<u8>>,
     is_powered: bool,
 }
 
 /// An image file and its cache, shared by clones.
 #[derive(Clone)]
-pub struct CachedImage(Arc<Mutex<Sectors>>);
+pub struct WriteCachedDiskImage(Arc<Mutex<DeviceState>>);
 
-impl CachedImage {
-    pub fn new(image: File) -> CachedImage {
-        CachedImage(Arc::new(Mutex::new(Sectors {
+impl WriteCachedDiskImage {
+    pub fn new(image: File) -> WriteCachedDiskImage {
+        WriteCachedDiskImage(Arc::new(Mutex::new(DeviceState {
             image,
-            cache: BTreeMap::new(),
+            unflushed_sectors: BTreeMap::new(),
             is_powered: true,
         })))
     }
@@ -40,7 +40,7 @@ impl CachedImage {
         let mut medium = self.0.lock().unwrap();
         medium.is_powered = false;
         if random.once_in(2) {
-            for (at, sector) in medium.cache.iter().filter(|_| random.once_in(2)) {
+            for (at, sector) in medium.unflushed_sectors.iter().filter(|_| random.once_in(2)) {
                 medium.image.write_all_at(sector, *at).unwrap();
             }
         }
@@ -48,36 +48,36 @@ impl CachedImage {
 
     pub fn restore_power(&self) {
         let mut medium = self.0.lock().unwrap();
-        medium.cache.clear();
+        medium.unflushed_sectors.clear();
         medium.is_powered = true;
     }
 }
 
-impl Medium for CachedImage {
-    const SECTOR: usize = SECTOR;
+impl DeviceBackend for WriteCachedDiskImage {
+    const SECTOR_BYTES: usize = SECTOR_BYTES;
 
-    fn bytes(&self) -> u64 {
+    fn capacity_bytes(&self) -> u64 {
         DEVICE_BYTES
     }
 
     fn read(&self, offset: u64, into: &mut [u8]) {
         let medium = self.0.lock().unwrap();
         medium.image.read_exact_at(into, offset).unwrap();
-        for (at, sector) in medium.cache.range(offset..offset + into.len() as u64) {
-            into[(at - offset) as usize..][..SECTOR].copy_from_slice(sector);
+        for (at, sector) in medium.unflushed_sectors.range(offset..offset + into.len() as u64) {
+            into[(at - offset) as usize..][..SECTOR_BYTES].copy_from_slice(sector);
         }
     }
 
     fn write(&self, offset: u64, data: &[u8], completion: Completion) {
-        let sectors = (offset..).step_by(SECTOR).zip(data.chunks(SECTOR).map(<[u8]>::to_vec));
-        self.0.lock().unwrap().cache.extend(sectors);
+        let sectors = (offset..).step_by(SECTOR_BYTES).zip(data.chunks(SECTOR_BYTES).map(<[u8]>::to_vec));
+        self.0.lock().unwrap().unflushed_sectors.extend(sectors);
         completion.complete();
     }
 
     fn flush(&self) {
         let mut medium = self.0.lock().unwrap();
         if medium.is_powered {
-            for (at, sector) in std::mem::take(&mut medium.cache) {
+            for (at, sector) in std::mem::take(&mut medium.unflushed_sectors) {
                 medium.image.write_all_at(&sector, at).unwrap();
             }
         }

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use corelog_interop::wait_for;
 use corelog_io::sim::Rng;
 
-use crate::backup::{self, Backup};
-use crate::clock::YEAR;
-use crate::harness::{Harness, ProcessState, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED};
-use crate::network::Link;
+use crate::backup::{self, RunningBackup};
+use crate::clock::YEAR_SECONDS;
+use crate::harness::{Harness, ProcessState, SNAPSHOT_RECEIVED_EVENT, SNAPSHOT_STARTED_EVENT};
+use crate::network::LinkState;
 use crate::operator_client::Retention;
 use crate::random::RngExt;
 use crate::{damage, deletion, retention, volumes};
@@ -61,7 +61,7 @@ pub enum Fault {
 
 /// Failures of processes, links and power, each with its relative probability. Faults that take
 /// long to run have low weights.
-pub const TRANSIENT: &[(Fault, usize)] = &[
+pub const TRANSIENT_FAULT_WEIGHTS: &[(Fault, usize)] = &[
     (Fault::KillOne, 8),
     (Fault::KillLeader, 4),
     (Fault::KillAll, 2),
@@ -80,7 +80,7 @@ pub const TRANSIENT: &[(Fault, usize)] = &[
 ];
 
 /// The remaining kinds of fault, with their weights.
-pub const SCENARIOS: &[(Fault, usize)] = &[
+pub const SCENARIO_FAULT_WEIGHTS: &[(Fault, usize)] = &[
     (Fault::SlowLinks, 5),
     (Fault::Backup, 3),
     (Fault::ChangeRetention, 4),
@@ -108,7 +108,7 @@ pub const SCENARIOS: &[(Fault, usize)] = &[
 
 /// Draws `count` faults and groups them into episodes. The faults of an episode overlap and are
 /// healed together. Every kind occurs at least once, if `count` allows it.
-pub fn plan(count: usize, kinds: &[(Fault, usize)], random: &mut Rng) -> Vec<Vec<Fault>> {
+pub fn plan_overlapping_fault_groups(count: usize, kinds: &[(Fault, usize)], random: &mut Rng) -> Vec<Vec<Fault>> {
     let weighted: Vec<Fault> = kinds.iter().flat_map(|&(it, weight)| vec![it; weight]).collect();
     let mut faults: Vec<Fault> = kinds.iter().map(|(fault, _)| *fault).collect();
     faults.resize_with(count.max(kinds.len()), || random.pick(&weighted));
@@ -129,7 +129,7 @@ pub fn plan(count: usize, kinds: &[(Fault, usize)], random: &mut Rng) -> Vec<Vec
 }
 
 impl Fault {
-    pub fn needs_disks(self) -> bool {
+    pub fn needs_simulated_disks(self) -> bool {
         use Fault::*;
         matches!(
             self,
@@ -157,7 +157,7 @@ impl Fault {
     /// Injects the fault, and leaves it in effect for a random time.
     pub fn inject(self, harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
         let leader = if self.needs_healthy_cluster() {
-            Some(harness.cluster.await_ready()?)
+            Some(harness.cluster.await_ready_leader()?)
         } else {
             harness.leader()
         };
@@ -165,7 +165,7 @@ impl Fault {
         let any = random.pick(&harness.running_nodes());
         let leader = leader.unwrap_or(any);
         let follower = random.pick(&harness.other_nodes(leader));
-        let cut = random.pick(&[Link::Closed, Link::Stalled]);
+        let cut = random.pick(&[LinkState::Closed, LinkState::Stalled]);
         match self {
             Fault::KillOne => harness.signal(&[any], ProcessState::Dead)?,
             Fault::KillLeader => harness.signal(&[leader], ProcessState::Dead)?,
@@ -175,33 +175,33 @@ impl Fault {
             Fault::CutOneWay if random.once_in(3) => harness.set_link(follower, leader, cut),
             Fault::CutOneWay => harness.set_link(leader, follower, cut),
             Fault::LoseReplies => {
-                harness.set_link(leader, follower, Link::DropsReplies);
+                harness.set_link(leader, follower, LinkState::DropsReplies);
                 if random.once_in(2) {
                     for other in harness.other_nodes(leader) {
-                        harness.set_link(leader, other, Link::DropsReplies);
+                        harness.set_link(leader, other, LinkState::DropsReplies);
                     }
                 }
             }
             Fault::IsolateLeader => {
-                harness.set_links(leader, cut);
+                harness.set_all_links_of(leader, cut);
                 sleep(random.millis(1500..3500));
             }
             Fault::IsolateAndKillLeader => {
-                harness.set_links(leader, Link::Closed);
+                harness.set_all_links_of(leader, LinkState::Closed);
                 sleep(random.millis(400..1000));
                 harness.signal(&[leader], ProcessState::Dead)?;
                 // Wait for a successor, so that the old leader's uncommitted entries are discarded.
                 harness.cluster.nodes[leader].kill();
-                harness.cluster.await_ready()?;
+                harness.cluster.await_ready_leader()?;
             }
             Fault::PurgeWhileLagging => {
-                let [_, follower] = force_snapshot(harness, random)?;
+                let [_, follower] = force_snapshot_transfer(harness, random)?;
                 let installed = || harness.cluster.nodes[follower].metric("snapshots_total");
                 let some = || installed().filter(|&count| count > 0);
                 wait_for("a snapshot in the metrics", Duration::from_secs(60), some)?;
             }
             Fault::KillDuringSnapshot => kill_during_snapshot(harness, random)?,
-            Fault::Replace => harness.replace(any, random.once_in(2))?,
+            Fault::Replace => harness.wipe_and_replace_node(any, random.once_in(2))?,
             Fault::PowerCutOne => cut_power(harness, &[any], random)?,
             Fault::PowerCutAll => cut_power(harness, &harness.all_nodes(), random)?,
             Fault::FullDisk => {
@@ -214,13 +214,13 @@ impl Fault {
                 sleep(random.millis(500..1500));
             }
             Fault::SlowLinks => {
-                harness.set_links(any, Link::Slow);
+                harness.set_all_links_of(any, LinkState::Slow);
                 sleep(random.millis(500..1500));
             }
             Fault::Backup => {
                 harness.log(&format!("  node {any}: backup"));
                 let path = harness.directory.join("backup");
-                harness.backup = Some(Backup::start(harness.command(any), path, &harness.shared));
+                harness.backup = Some(RunningBackup::start(harness.broker_command(any), path, &harness.shared));
             }
             Fault::ChangeRetention => {
                 harness.set_retention(random.pick(&[
@@ -230,45 +230,45 @@ impl Fault {
                 ]))?;
             }
             Fault::Depose => {
-                harness.elect(follower)?;
+                harness.make_leader(follower)?;
                 harness.shared.await_progress_of_all_clients()?;
             }
             Fault::ClockJump => {
                 let node = random.pick(&[leader, follower]);
-                harness.shift_clock(node, random.pick(&[-YEAR, -3600, -10, 10, 3600, YEAR]));
+                harness.shift_clock(node, random.pick(&[-YEAR_SECONDS, -3600, -10, 10, 3600, YEAR_SECONDS]));
                 sleep(random.millis(500..3000));
-                harness.check_service()?;
+                harness.check_send_and_poll()?;
                 // Reset the clock now. Combined with a second fault, it could leave no majority
                 // with correct clocks.
                 harness.shift_clock(node, 0);
-                harness.cluster.await_ready()?;
+                harness.cluster.await_ready_leader()?;
             }
-            Fault::ExpireByClock => retention::expire_by_clock(harness, follower)?,
-            Fault::MissLongerExpiry => retention::miss_longer_expiry(harness, follower)?,
-            Fault::MissDeletion => retention::miss_deletion(harness, follower)?,
+            Fault::ExpireByClock => retention::jump_node_clock_past_expiry(harness, follower)?,
+            Fault::MissLongerExpiry => retention::raise_expiry_while_node_is_isolated(harness, follower)?,
+            Fault::MissDeletion => retention::expire_messages_while_node_is_isolated(harness, follower)?,
             Fault::JoinWhileHeld => {
-                retention::join_while_retention_is_held_back(harness, follower)?
+                retention::replace_node_while_consumer_blocks_retention(harness, follower)?
             }
-            Fault::UnequalDisks => deletion::unequal_disks(harness, leader, random)?,
-            Fault::EmptyStreams => volumes::empty_streams(harness, random)?,
-            Fault::FullFollower => volumes::full_follower(harness, follower, random)?,
-            Fault::FullVolume => volumes::full_volume(harness, any, random)?,
-            Fault::StaleVolume => volumes::stale_volume(harness, 0, random)?,
-            Fault::StaleVolumeWithLaterSends => volumes::stale_volume(harness, 10, random)?,
+            Fault::UnequalDisks => deletion::delete_while_majority_disks_are_full(harness, leader, random)?,
+            Fault::EmptyStreams => volumes::wipe_streams_dir_of_each_node(harness, random)?,
+            Fault::FullFollower => volumes::make_quorum_depend_on_full_follower(harness, follower, random)?,
+            Fault::FullVolume => volumes::fill_leaders_streams_volume(harness, any, random)?,
+            Fault::StaleVolume => volumes::remount_stale_volume(harness, 0, random)?,
+            Fault::StaleVolumeWithLaterSends => volumes::remount_stale_volume(harness, 10, random)?,
             Fault::LostBesideFull => volumes::lose_disk_while_others_are_full(harness, random)?,
             Fault::BackupWhileRefilling => {
-                backup::back_up_while_refilling(harness, follower, random)?
+                backup::back_up_during_repair_from_peers(harness, follower, random)?
             }
             Fault::SwapAddresses => {
                 harness.swap_addresses(any, random.pick(&harness.other_nodes(any)), random)?
             }
-            Fault::RestartDuringGrace => deletion::restart_during_grace(harness, random)?,
+            Fault::RestartDuringGrace => deletion::restart_during_deletion_grace_period(harness, random)?,
             Fault::RotLeader => damage::inject_bit_rot(harness, &[leader], random)?,
             Fault::RotEverywhere => damage::inject_bit_rot(harness, &harness.all_nodes(), random)?,
-            Fault::DamageVoter => damage::damage_voter(harness, follower, random)?,
-            Fault::Damage => damage::apply_next_case(harness, random)?,
+            Fault::DamageVoter => damage::damage_raft_log_before_election(harness, follower, random)?,
+            Fault::Damage => damage::inject_next_damage_case(harness, random)?,
         }
-        harness.check_logs()?;
+        harness.check_logs_for_unexpected_errors()?;
         // Occasionally leave the fault in effect for longer than an election takes.
         let is_long = random.once_in(12);
         sleep(random.millis(if is_long { 2000..4000 } else { 0..500 }));
@@ -277,28 +277,28 @@ impl Fault {
 }
 
 /// Restarts leaders until one has the short checkpoint interval, and returns it.
-fn leader_with_short_checkpoints(harness: &mut Harness) -> Result<usize, String> {
+fn ensure_leader_checkpoints_often(harness: &mut Harness) -> Result<usize, String> {
     loop {
-        let leader = harness.cluster.await_ready()?;
-        if harness.has_short_checkpoints[leader] {
+        let leader = harness.cluster.await_ready_leader()?;
+        if harness.has_short_checkpoint_interval[leader] {
             return Ok(leader);
         }
         harness.signal(&[leader], ProcessState::Stopping)?;
-        harness.revive(leader, true)?;
+        harness.resume_or_restart(leader, true)?;
     }
 }
 
 /// Cuts a follower off until the log has been purged past it. Returns the leader and the follower
 /// as soon as the snapshot has begun to arrive.
-fn force_snapshot(harness: &mut Harness, random: &mut Rng) -> Result<[usize; 2], String> {
+fn force_snapshot_transfer(harness: &mut Harness, random: &mut Rng) -> Result<[usize; 2], String> {
     // Three checkpoint intervals suffice, unless the machine is busy.
     for lag in [3, 6, 12] {
-        let leader = leader_with_short_checkpoints(harness)?;
+        let leader = ensure_leader_checkpoints_often(harness)?;
         let follower = random.pick(&harness.other_nodes(leader));
-        harness.set_links(follower, Link::Closed);
+        harness.set_all_links_of(follower, LinkState::Closed);
         sleep(Duration::from_secs(lag));
-        let started = log_event_waiter(harness, follower, SNAPSHOT_STARTED);
-        harness.set_links(follower, Link::Open);
+        let started = log_event_waiter(harness, follower, SNAPSHOT_STARTED_EVENT);
+        harness.set_all_links_of(follower, LinkState::Open);
         if started() {
             return Ok([leader, follower]);
         }
@@ -308,11 +308,11 @@ fn force_snapshot(harness: &mut Harness, random: &mut Rng) -> Result<[usize; 2],
 
 /// Kills the follower or the leader during a snapshot's transfer, or during its installation.
 fn kill_during_snapshot(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
-    let [leader, follower] = force_snapshot(harness, random)?;
+    let [leader, follower] = force_snapshot_transfer(harness, random)?;
     let victim = if random.once_in(4) { leader } else { follower };
     let delay = random.millis(0..60);
     if random.once_in(2) {
-        log_event_waiter(harness, follower, SNAPSHOT_RECEIVED)();
+        log_event_waiter(harness, follower, SNAPSHOT_RECEIVED_EVENT)();
     }
     sleep(delay);
     harness.signal(&[victim], ProcessState::Dead)
@@ -357,8 +357,8 @@ mod tests {
 
     #[test]
     fn a_short_plan_has_every_fault_kind_and_is_determined_by_its_seed() {
-        let kinds = [TRANSIENT, SCENARIOS].concat();
-        let plan = || plan(kinds.len(), &kinds, &mut Rng::new(7)).concat();
+        let kinds = [TRANSIENT_FAULT_WEIGHTS, SCENARIO_FAULT_WEIGHTS].concat();
+        let plan = || plan_overlapping_fault_groups(kinds.len(), &kinds, &mut Rng::new(7)).concat();
         assert!(kinds.iter().all(|(fault, _)| plan().contains(fault)));
         assert_eq!(plan(), plan());
     }

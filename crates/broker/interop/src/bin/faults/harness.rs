@@ -14,25 +14,25 @@ use corelog_io::sim::Rng;
 use tokio::runtime::Handle;
 
 use crate::args::Args;
-use crate::backup::Backup;
-use crate::clock::{self, Clock};
+use crate::backup::RunningBackup;
+use crate::clock::{self, ShiftableClock};
 use crate::disk::Disk;
 use crate::damage_matrix::{self, DamageCase};
-use crate::network::{Link, Network};
-use crate::operator_client::{Operator, Retention};
+use crate::network::{LinkState, Network};
+use crate::operator_client::{OperatorClient, Retention};
 use crate::random::RngExt;
-use crate::session::{RECOVERY_TIMEOUT, RetryPolicy, RoundState, Session};
+use crate::session::{RECOVERY_TIMEOUT, RetryPolicy, RoundState, ClientSession};
 
 /// The list of damage cases is rotated by this many cases per seed. One round covers about that
 /// many, so rounds with consecutive seeds test different cases.
-const CASES_PER_SEED: usize = 17;
+const DAMAGE_CASES_PER_SEED: usize = 17;
 
 /// Events in the log of a node that gets a snapshot.
-pub const SNAPSHOT_STARTED: &str = "snapshot_started";
-pub const SNAPSHOT_RECEIVED: &str = "snapshot_received";
+pub const SNAPSHOT_STARTED_EVENT: &str = "snapshot_started";
+pub const SNAPSHOT_RECEIVED_EVENT: &str = "snapshot_received";
 
 /// The log event of a node that may have lost entries.
-pub const NODE_SUSPECT_EVENT: &str = "node_suspect";
+pub const MAY_HAVE_LOST_ENTRIES_EVENT: &str = "node_suspect";
 
 /// The short and the long checkpoint interval. With the short one, a lagging node soon needs a
 /// snapshot.
@@ -55,24 +55,24 @@ pub struct Harness {
     pub disks: Vec<Disk>,
     pub process_states: Vec<ProcessState>,
     /// Whether each node's process has the short checkpoint interval.
-    pub has_short_checkpoints: Vec<bool>,
+    pub has_short_checkpoint_interval: Vec<bool>,
     /// Whether the current fault has damaged each node's files. Only such a node is allowed to log
     /// that it may have lost entries.
-    pub is_damaged: Vec<bool>,
+    pub is_node_damaged: Vec<bool>,
     /// The bucket directory of each node that uses tiering.
     pub buckets: Vec<Option<PathBuf>>,
     /// The damage cases, with the next one first.
-    pub cases: Vec<DamageCase>,
-    pub backup: Option<Backup>,
-    pub operator: Operator,
+    pub damage_cases: Vec<DamageCase>,
+    pub backup: Option<RunningBackup>,
+    pub operator: OperatorClient,
     pub shared: Arc<RoundState>,
     pub directory: PathBuf,
-    program: String,
-    clocks: Vec<Clock>,
+    broker_executable: String,
+    clocks: Vec<ShiftableClock>,
     /// The bytes of each node's log that have been checked.
     checked_log_bytes: Vec<usize>,
     fault_log: File,
-    begin: Instant,
+    started_at: Instant,
 }
 
 impl Harness {
@@ -87,18 +87,18 @@ impl Harness {
         let mut random = Rng::new(seed).fork();
         let count = args.nodes.unwrap_or(if seed.is_multiple_of(4) { 5 } else { 3 });
         let path = |name, node| directory.join(format!("{name}-{node}"));
-        let disks = (0..count).filter(|_| args.has_disks).map(|it| Disk::new(&path("node", it)));
-        let cluster = Cluster::with_nodes(count, &args.broker, directory, Transport::Tcp);
+        let disks = (0..count).filter(|_| args.uses_simulated_disks).map(|it| Disk::new(&path("node", it)));
+        let cluster = Cluster::with_nodes(count, &args.broker_executable, directory, Transport::Tcp);
         let endpoints = (0..count).map(|node| cluster.endpoint(node)).collect();
-        let session = Session::new(
+        let session = ClientSession::new(
             "operator".into(),
             RetryPolicy::FailFast,
             endpoints,
             shared.clone(),
             random.fork(),
         );
-        let (library, mut cases) = (clock::build(directory)?, args.cases.clone());
-        cases.rotate_left((seed as usize).wrapping_mul(CASES_PER_SEED) % args.cases.len());
+        let (library, mut cases) = (clock::compile_preload_library(directory)?, args.damage_cases.clone());
+        cases.rotate_left((seed as usize).wrapping_mul(DAMAGE_CASES_PER_SEED) % args.damage_cases.len());
         // Choose the nodes with a journal and those with tiering. Each feature is enabled on at
         // least one node.
         let [has_journal, has_tier] = [(); 2].map(|()| {
@@ -110,27 +110,27 @@ impl Harness {
             network: Network::default(),
             disks: disks.collect::<Result<_, _>>()?,
             process_states: vec![ProcessState::Running; count],
-            has_short_checkpoints: vec![true; count],
-            is_damaged: vec![false; count],
+            has_short_checkpoint_interval: vec![true; count],
+            is_node_damaged: vec![false; count],
             buckets: (0..count).map(|node| has_tier(node).then(|| path("tier", node))).collect(),
-            cases,
+            damage_cases: cases,
             backup: None,
-            operator: Operator { session, runtime },
+            operator: OperatorClient { session, runtime },
             shared,
             directory: directory.to_owned(),
-            program: args.broker.clone(),
-            clocks: (0..count).map(|node| Clock::new(&library, &path("clock", node))).collect(),
+            broker_executable: args.broker_executable.clone(),
+            clocks: (0..count).map(|node| ShiftableClock::new(&library, &path("clock", node))).collect(),
             checked_log_bytes: vec![0; count],
             fault_log: File::create(directory.join("faults.log")).unwrap(),
-            begin: Instant::now(),
+            started_at: Instant::now(),
         };
         let shards = random.within(0..3);
         for (number, node) in harness.cluster.nodes.iter_mut().enumerate() {
-            node.advertised = harness.network.proxy(number, node.peer.address());
+            node.advertised_peer_address = harness.network.start_proxy(number, node.peer.address());
             node.env.clone_from(&harness.clocks[number].env);
             node.env.extend(args.canary.map(|bug| ("CORELOG_CANARY", bug.to_owned())));
             let shards = (1 + (shards + number) % 3).to_string();
-            let mut args = vec!["--cluster-advertise", &node.advertised, "--shards", &shards];
+            let mut args = vec!["--cluster-advertise", &node.advertised_peer_address, "--shards", &shards];
             // Registering buffers takes most of the startup time, so keep them small.
             args.extend(["--engine-registered-bytes", "4MiB"]);
             if has_journal(number) {
@@ -142,14 +142,14 @@ impl Harness {
             writeln!(harness.fault_log, "node {number}: {}", args.join(" ")).unwrap();
             node.args.extend(args.into_iter().map(str::to_owned));
         }
-        harness.cluster.form(&["--cluster-checkpoint", CHECKPOINT_INTERVALS[0]])?;
+        harness.cluster.start_and_form(&["--cluster-checkpoint", CHECKPOINT_INTERVALS[0]])?;
         harness.refresh_member_ids()?;
         Ok(harness)
     }
 
     /// Returns a broker command with the node's data directory and bucket.
-    pub fn command(&self, node: usize) -> Command {
-        let mut command = Command::new(&self.program);
+    pub fn broker_command(&self, node: usize) -> Command {
+        let mut command = Command::new(&self.broker_executable);
         command.arg("--data").arg(&self.cluster.nodes[node].data);
         if let Some(bucket) = &self.buckets[node] {
             command.arg("--tier").arg(bucket);
@@ -162,7 +162,7 @@ impl Harness {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
         let [hour, minute, second] = [3600, 60, 1].map(|unit| now.as_secs() % 86_400 / unit % 60);
         let time = format!("{hour:02}:{minute:02}:{second:02}.{:03}", now.subsec_millis());
-        writeln!(self.fault_log, "{time} {:6.1} {what}", self.begin.elapsed().as_secs_f64())
+        writeln!(self.fault_log, "{time} {:6.1} {what}", self.started_at.elapsed().as_secs_f64())
             .unwrap();
     }
 
@@ -173,13 +173,13 @@ impl Harness {
     }
 
     /// Checks what the nodes have logged since the last call, and clears `is_damaged`.
-    pub fn check_logs(&mut self) -> Result<(), String> {
+    pub fn check_logs_for_unexpected_errors(&mut self) -> Result<(), String> {
         for node in self.all_nodes() {
             let log = fs::read(&self.cluster.nodes[node].log).unwrap();
             let from = std::mem::replace(&mut self.checked_log_bytes[node], log.len());
-            let is_damaged = std::mem::take(&mut self.is_damaged[node]);
+            let is_damaged = std::mem::take(&mut self.is_node_damaged[node]);
             for line in String::from_utf8_lossy(&log[from..]).lines() {
-                if line.contains("panicked") || (line.contains(NODE_SUSPECT_EVENT) && !is_damaged) {
+                if line.contains("panicked") || (line.contains(MAY_HAVE_LOST_ENTRIES_EVENT) && !is_damaged) {
                     return Err(format!("node {node} had no reason to log: {line}"));
                 }
             }
@@ -188,9 +188,9 @@ impl Harness {
     }
 
     /// Checks that a send and a poll succeed while the current faults are in effect.
-    pub fn check_service(&mut self) -> Result<(), String> {
+    pub fn check_send_and_poll(&mut self) -> Result<(), String> {
         let begin = Instant::now();
-        self.operator.check_service().map_err(|why| format!("a sound majority is down: {why}"))?;
+        self.operator.check_send_and_poll().map_err(|why| format!("a sound majority is down: {why}"))?;
         self.log(&format!("  served after {:.1?}", begin.elapsed()));
         let seconds = (begin.elapsed().as_secs() + 1).next_power_of_two();
         self.shared.add_to_counter(&format!("served during a fault within {seconds:2} s"), 1);
@@ -204,7 +204,7 @@ impl Harness {
             rest.iter().all(|&node| {
                 self.process_states[node] == ProcessState::Running
                     && !self.disks.get(node).is_some_and(Disk::is_full)
-                    && rest.iter().all(|&other| links[node][other] == Link::Open)
+                    && rest.iter().all(|&other| links[node][other] == LinkState::Open)
             })
         })
     }
@@ -281,13 +281,13 @@ impl Harness {
         Ok(())
     }
 
-    pub fn set_link(&mut self, source: usize, target: usize, link: Link) {
+    pub fn set_link(&mut self, source: usize, target: usize, link: LinkState) {
         self.network.state().links[source][target] = link;
         self.log(&format!("  link {source} -> {target}: {link:?}"));
     }
 
     /// Sets all links from and to `node`.
-    pub fn set_links(&mut self, node: usize, link: Link) {
+    pub fn set_all_links_of(&mut self, node: usize, link: LinkState) {
         for other in self.other_nodes(node) {
             let links = &mut self.network.state().links;
             (links[node][other], links[other][node]) = (link, link);
@@ -307,10 +307,10 @@ impl Harness {
     }
 
     /// Makes `node` the leader and opens all links. The former leader keeps running.
-    pub fn elect(&mut self, node: usize) -> Result<(), String> {
+    pub fn make_leader(&mut self, node: usize) -> Result<(), String> {
         for _ in 0..8 {
             self.network.state().links = Default::default();
-            if self.cluster.await_ready()? == node {
+            if self.cluster.await_ready_leader()? == node {
                 return Ok(());
             }
             self.log(&format!("  electing node {node}"));
@@ -320,7 +320,7 @@ impl Harness {
             for targets in [self.other_nodes(node), vec![node]] {
                 for source in self.other_nodes(node) {
                     let links = &mut self.network.state().links[source];
-                    targets.iter().for_each(|&target| links[target] = Link::Closed);
+                    targets.iter().for_each(|&target| links[target] = LinkState::Closed);
                 }
                 sleep(Duration::from_millis(300));
             }
@@ -332,7 +332,7 @@ impl Harness {
     }
 
     /// Resumes or restarts a node, whatever its state. It may not be listening yet on return.
-    pub fn revive(&mut self, node: usize, has_short_checkpoints: bool) -> Result<(), String> {
+    pub fn resume_or_restart(&mut self, node: usize, has_short_checkpoints: bool) -> Result<(), String> {
         let process = &mut self.cluster.nodes[node];
         match std::mem::replace(&mut self.process_states[node], ProcessState::Running) {
             ProcessState::Running => return process.check_alive(),
@@ -350,7 +350,7 @@ impl Harness {
         }
         let checkpoint = CHECKPOINT_INTERVALS[usize::from(!has_short_checkpoints)];
         process.spawn(&["--cluster-checkpoint", checkpoint]);
-        self.has_short_checkpoints[node] = has_short_checkpoints;
+        self.has_short_checkpoint_interval[node] = has_short_checkpoints;
         self.log(&format!("  node {node}: started, checkpoints every {checkpoint}"));
         Ok(())
     }
@@ -366,27 +366,27 @@ impl Harness {
         // down.
         nodes.sort_by_key(|&node| self.process_states[node] == ProcessState::Stopping);
         for node in nodes {
-            self.revive(node, !random.once_in(4))?;
+            self.resume_or_restart(node, !random.once_in(4))?;
         }
         self.cluster.nodes.iter_mut().try_for_each(|node| node.await_listening())
     }
 
     /// Wipes a node's data and runs `cluster replace`, identifying the old member by its id or by
     /// its address.
-    pub fn replace(&mut self, node: usize, by_id: bool) -> Result<(), String> {
-        let id = self.network.state().ids[node];
-        let address = self.cluster.nodes[node].advertised.clone();
+    pub fn wipe_and_replace_node(&mut self, node: usize, by_id: bool) -> Result<(), String> {
+        let id = self.network.state().node_ids[node];
+        let address = self.cluster.nodes[node].advertised_peer_address.clone();
         self.halt(&[node], ProcessState::Dead)?;
         damage_matrix::remove(&self.cluster.nodes[node].data);
         self.buckets[node].as_deref().and_then(damage_matrix::remove);
-        self.revive(node, true)?;
+        self.resume_or_restart(node, true)?;
         self.cluster.nodes[node].await_listening()?;
         let (old, others) =
             (if by_id { id.to_string() } else { address.clone() }, self.other_nodes(node));
         let through = self.operator.session.random.pick(&others);
-        self.cluster.command(through, &["replace", &old, &address])?;
+        self.cluster.run_admin_command(through, &["replace", &old, &address])?;
         self.refresh_member_ids()?;
-        if self.network.state().ids[node] == id {
+        if self.network.state().node_ids[node] == id {
             return Err(format!("the wiped node {node} is a member under its old id"));
         }
         Ok(())
@@ -396,25 +396,25 @@ impl Harness {
     /// nodes. The cluster must serve and record the new addresses without an operator's command.
     pub fn swap_addresses(&mut self, a: usize, b: usize, random: &mut Rng) -> Result<(), String> {
         let (ids, stopped) = (
-            self.network.state().ids,
+            self.network.state().node_ids,
             if random.once_in(3) { vec![a, b] } else { self.all_nodes() },
         );
         self.halt(&stopped, random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
         self.log(&format!("  nodes {a} and {b}: addresses swapped"));
-        self.network.swap([a, b]);
+        self.network.swap_proxy_targets([a, b]);
         let [one, other] = self.cluster.nodes.get_disjoint_mut([a, b]).unwrap();
         std::mem::swap(&mut one.client, &mut other.client);
-        std::mem::swap(&mut one.advertised, &mut other.advertised);
+        std::mem::swap(&mut one.advertised_peer_address, &mut other.advertised_peer_address);
         for node in [one, other] {
             let flag = node.args.iter().position(|it| it == "--cluster-advertise").unwrap();
-            node.args[flag + 1].clone_from(&node.advertised);
+            node.args[flag + 1].clone_from(&node.advertised_peer_address);
         }
         self.undo_faults(random)?;
-        self.check_service()?;
+        self.check_send_and_poll()?;
         wait_for("the swapped addresses in the status", Duration::from_secs(60), || {
-            let status = self.cluster.command(a, &["status"]).ok()?;
+            let status = self.cluster.run_admin_command(a, &["status"]).ok()?;
             let is_listed = |(node, id): (&Node, u64)| {
-                let row = [id.to_string(), node.advertised.clone(), node.client.address()];
+                let row = [id.to_string(), node.advertised_peer_address.clone(), node.client.address()];
                 status.lines().any(|line| line.split_whitespace().take(3).eq(&row))
             };
             self.cluster.nodes.iter().zip(ids).all(is_listed).then_some(())
@@ -423,18 +423,18 @@ impl Harness {
 
     /// Passes the members' ids to the proxies. Fails unless all nodes are voters.
     fn refresh_member_ids(&mut self) -> Result<(), String> {
-        let members = self.cluster.status(self.cluster.await_ready()?)?;
+        let members = self.cluster.status(self.cluster.await_ready_leader()?)?;
         for (number, node) in self.cluster.nodes.iter().enumerate() {
-            match members.iter().find(|member| member.peer == node.advertised) {
+            match members.iter().find(|member| member.peer == node.advertised_peer_address) {
                 Some(member)
                     if members.len() == self.all_nodes().len() && member.role != "learner" =>
                 {
-                    self.network.state().ids[number] = member.id;
+                    self.network.state().node_ids[number] = member.id;
                 }
                 _ => return Err(format!("the members are {members:?}")),
             }
         }
-        let ids = self.network.state().ids;
+        let ids = self.network.state().node_ids;
         self.log(&format!("  ids: {ids:?}"));
         Ok(())
     }

@@ -6,22 +6,22 @@
 //! | `args` | the command line, and the canaries (planted bugs) |
 //! | `round` | one cluster, from its start to the final comparison of its nodes |
 //! | `fault` | the kinds of fault and their order |
-//! | `damage`, `matrix`, `remedy` | damage to files, its cases, and the recovery from it |
+//! | `damage`, `damage_matrix`, `damage_recovery` | damage to files, its cases, and the recovery from it |
 //! | `retention` | followers with a wrong view of retention |
 //! | `deletion` | unequal disks, and restarts during a grace period |
 //! | `volumes` | volumes that are emptied, return in an older state, or fill up |
 //! | `backup` | backups of running nodes |
 //! | `clock` | a wall clock for each node |
-//! | `operator` | the client that faults use |
-//! | `scratch` | a stream that only one fault uses |
+//! | `operator_client` | the client that faults use |
+//! | `scratch_stream` | a stream that only one fault uses |
 //! | `harness` | controls the processes and undoes faults |
 //! | `network` | proxies that cut or slow links between peers |
-//! | `disk`, `cache` | file systems that lose unsynced data, or fill up |
+//! | `disk`, `disk_write_cache` | file systems that lose unsynced data, or fill up |
 //! | `session` | a client that keeps working across faults |
 //! | `traffic`, `batch` | producers, pollers and a group, and their messages |
-//! | `churn` | continuous creation and deletion of topics and users |
-//! | `ledger` | the replies that clients have received for a partition |
-//! | `audit`, `logs` | the final checks, through the SDK and on the files |
+//! | `catalog_churn` | continuous creation and deletion of topics and users |
+//! | `partition_model` | the replies that clients have received for a partition |
+//! | `audit`, `segment_files` | the final checks, through the SDK and on the files |
 
 mod args;
 mod audit;
@@ -56,7 +56,7 @@ use std::time::Instant;
 use args::{Args, USAGE};
 use corelog_interop::directory_for_data;
 use corelog_io::sim::Rng;
-use round::Round;
+use round::FaultInjectionRound;
 use session::{Counters, RoundState};
 
 /// The number of faults that are injected into one cluster.
@@ -67,17 +67,17 @@ fn main() -> ExitCode {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
-    if args.has_disks
-        && let Err(why) = disk::enter_namespace()
+    if args.uses_simulated_disks
+        && let Err(why) = disk::enter_mount_namespace()
     {
         eprintln!("{why}");
         return ExitCode::FAILURE;
     }
     let (begin, mut counters) = (Instant::now(), Counters::new());
     let mut violations = Vec::new();
-    for (seed, done) in (args.seed..).zip((0..args.faults).step_by(FAULTS_PER_ROUND)) {
+    for (seed, done) in (args.seed..).zip((0..args.fault_count).step_by(FAULTS_PER_ROUND)) {
         violations =
-            run_round(&args, FAULTS_PER_ROUND.min(args.faults - done), seed, &mut counters);
+            run_round(&args, FAULTS_PER_ROUND.min(args.fault_count - done), seed, &mut counters);
         if !violations.is_empty() {
             break;
         }
@@ -85,7 +85,7 @@ fn main() -> ExitCode {
     for (what, count) in counters {
         println!("{count:12}  {what}");
     }
-    violations.sort_by_key(|what| !what.starts_with(partition_model::LOST_BATCH));
+    violations.sort_by_key(|what| !what.starts_with(partition_model::LOST_BATCH_VIOLATION));
     for what in violations.iter().take(10) {
         println!("violation: {what}");
     }
@@ -106,12 +106,12 @@ fn run_round(args: &Args, faults: usize, seed: u64, counters: &mut Counters) -> 
     let directory = directory.unwrap().keep().canonicalize().unwrap();
     println!("{faults} faults with seed {seed}, in {}", directory.display());
     let mut random = Rng::new(seed);
-    let episodes = fault::plan(faults, &args.kinds, &mut random);
+    let episodes = fault::plan_overlapping_fault_groups(faults, &args.weighted_fault_kinds, &mut random);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let shared = Arc::new(RoundState::new(args.pace));
-    let round = Round { args, seed, directory: &directory, shared, runtime };
+    let shared = Arc::new(RoundState::new(args.client_pause_factor));
+    let round = FaultInjectionRound { args, seed, directory: &directory, shared, runtime };
     let result = round.run(&episodes, &mut random);
-    let Round { shared, runtime, .. } = round;
+    let FaultInjectionRound { shared, runtime, .. } = round;
     drop(runtime);
     for (what, count) in shared.counters.lock().unwrap().iter() {
         *counters.entry(what.clone()).or_default() += count;

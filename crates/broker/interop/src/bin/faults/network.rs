@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 /// How often an idle or stalled connection checks the state of its link.
-const TICK: Duration = Duration::from_millis(100);
+const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a slow link delays each read of up to 64 KiB.
 const SLOW_LINK_DELAY: Duration = Duration::from_millis(20);
@@ -17,7 +17,7 @@ const NODES_MAX: usize = 5;
 
 /// What happens to the connections that one node dials to another.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Link {
+pub enum LinkState {
     #[default]
     Open,
     /// Connections are closed.
@@ -35,11 +35,11 @@ pub enum Link {
 #[derive(Default)]
 pub struct NetworkState {
     /// The id of each node.
-    pub ids: [u64; NODES_MAX],
+    pub node_ids: [u64; NODES_MAX],
     /// The link states, indexed by source node and then target node.
-    pub links: [[Link; NODES_MAX]; NODES_MAX],
+    pub links: [[LinkState; NODES_MAX]; NODES_MAX],
     /// Each proxy's target node, with the address that the node listens on.
-    routes: Vec<(usize, String)>,
+    proxy_targets: Vec<(usize, String)>,
     is_stopped: bool,
 }
 
@@ -47,34 +47,34 @@ pub struct NetworkState {
 #[derive(Default)]
 pub struct Network {
     state: Arc<Mutex<NetworkState>>,
-    addresses: Vec<String>,
+    proxy_addresses: Vec<String>,
 }
 
 impl Network {
     /// Starts the proxy for node `target`, which listens on `backend`. Returns the proxy's address.
-    pub fn proxy(&mut self, target: usize, backend: String) -> String {
+    pub fn start_proxy(&mut self, target: usize, backend: String) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let proxy = self.addresses.len();
-        self.addresses.push(address.clone());
-        self.state().routes.push((target, backend));
+        let proxy = self.proxy_addresses.len();
+        self.proxy_addresses.push(address.clone());
+        self.state().proxy_targets.push((target, backend));
         let state = self.state.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 if state.lock().unwrap().is_stopped {
                     return;
                 }
-                let (target, backend) = state.lock().unwrap().routes[proxy].clone();
+                let (target, backend) = state.lock().unwrap().proxy_targets[proxy].clone();
                 let state = state.clone();
-                thread::spawn(move || serve(&state, &stream, target, &backend));
+                thread::spawn(move || proxy_connection(&state, &stream, target, &backend));
             }
         });
         address
     }
 
     /// Swaps the targets of two nodes' proxies.
-    pub fn swap(&self, nodes: [usize; 2]) {
-        let routes = &mut self.state().routes;
+    pub fn swap_proxy_targets(&self, nodes: [usize; 2]) {
+        let routes = &mut self.state().proxy_targets;
         let [a, b] = nodes.map(|node| routes.iter().position(|it| it.0 == node).unwrap());
         routes.swap(a, b);
     }
@@ -87,14 +87,14 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         self.state().is_stopped = true;
-        for address in &self.addresses {
+        for address in &self.proxy_addresses {
             // Wakes the thread that accepts.
             let _ = TcpStream::connect(address);
         }
     }
 }
 
-fn serve(
+fn proxy_connection(
     state: &Mutex<NetworkState>,
     mut dialler: &TcpStream,
     target: usize,
@@ -106,7 +106,7 @@ fn serve(
     let id = u64::from_le_bytes(hello[8..].try_into().unwrap());
     let mut node = &TcpStream::connect(to)?;
     node.write_all(&hello)?;
-    let connection = Connection { state, id, target };
+    let connection = ProxiedConnection { state, source_node_id: id, target_node_index: target };
     let forward = |from: &TcpStream, to: &TcpStream, is_reply| {
         // Whatever ends the forwarding, close the connection on both sides.
         let _ = connection.forward(from, to, is_reply);
@@ -119,49 +119,49 @@ fn serve(
     Ok(())
 }
 
-struct Connection<'a> {
+struct ProxiedConnection<'a> {
     state: &'a Mutex<NetworkState>,
-    id: u64,
-    target: usize,
+    source_node_id: u64,
+    target_node_index: usize,
 }
 
-impl Connection<'_> {
+impl ProxiedConnection<'_> {
     /// Waits until the link is not stalled, and returns its state. Connections of cluster commands
     /// are never affected.
-    fn link(&self) -> Link {
+    fn await_unstalled_link(&self) -> LinkState {
         loop {
             let state = self.state.lock().unwrap();
-            match state.ids.iter().position(|id| *id == self.id && *id != 0) {
-                _ if state.is_stopped => return Link::Closed,
-                None => return Link::Open,
-                Some(source) => match state.links[source][self.target] {
-                    Link::Stalled => drop(state),
+            match state.node_ids.iter().position(|id| *id == self.source_node_id && *id != 0) {
+                _ if state.is_stopped => return LinkState::Closed,
+                None => return LinkState::Open,
+                Some(source) => match state.links[source][self.target_node_index] {
+                    LinkState::Stalled => drop(state),
                     link => return link,
                 },
             }
-            thread::sleep(TICK);
+            thread::sleep(LINK_CHECK_INTERVAL);
         }
     }
 
     fn forward(&self, mut from: &TcpStream, mut to: &TcpStream, is_reply: bool) -> io::Result<()> {
-        from.set_read_timeout(Some(TICK))?;
+        from.set_read_timeout(Some(LINK_CHECK_INTERVAL))?;
         to.set_nodelay(true)?;
         let mut buffer = vec![0; 64 << 10];
         let mut has_dropped_reply = false;
         loop {
             let read = from.read(&mut buffer);
-            let link = self.link();
+            let link = self.await_unstalled_link();
             let len = match read {
                 Ok(0) => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 read => read?,
             };
             match link {
-                Link::DropsReplies if is_reply => has_dropped_reply |= len > 0,
-                Link::Closed => return Ok(()),
+                LinkState::DropsReplies if is_reply => has_dropped_reply |= len > 0,
+                LinkState::Closed => return Ok(()),
                 _ if has_dropped_reply => return Ok(()),
-                Link::Slow if len > 0 => thread::sleep(SLOW_LINK_DELAY),
-                Link::Throttled => thread::sleep(Duration::from_micros(len as u64 / 20)),
+                LinkState::Slow if len > 0 => thread::sleep(SLOW_LINK_DELAY),
+                LinkState::Throttled => thread::sleep(Duration::from_micros(len as u64 / 20)),
                 _ => {}
             }
             if !has_dropped_reply {

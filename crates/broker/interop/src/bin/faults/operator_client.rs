@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 
 use crate::batch::Batch;
 use crate::random::RngExt;
-use crate::session::{EXPIRING_PARTITION, HELD_BACK_PARTITION, PARTITIONS, STREAM, Session};
+use crate::session::{EXPIRING_PARTITION, SLOW_CONSUMER_PARTITION, PARTITIONS, STREAM, ClientSession};
 use crate::traffic;
 
 /// The longest time for which a request may keep failing while a majority is healthy.
@@ -28,23 +28,23 @@ pub enum Retention {
     BySize,
 }
 
-pub struct Operator {
-    pub session: Session,
+pub struct OperatorClient {
+    pub session: ClientSession,
     pub runtime: Handle,
 }
 
-impl Operator {
-    /// Sends new batches to the partition at index `at` of [`PARTITIONS`] until one is
+impl OperatorClient {
+    /// Sends new batches to the partition at index `partition_index` of [`PARTITIONS`] until one is
     /// acknowledged.
-    pub fn send(&mut self, at: usize, is_large: bool) -> Result<Batch, String> {
-        self.retry("a send", async |session| traffic::send(session, at, is_large).await)
+    pub fn send(&mut self, partition_index: usize, is_large: bool) -> Result<Batch, String> {
+        self.retry("a send", async |session| traffic::send(session, partition_index, is_large).await)
     }
 
     /// Polls everything that a partition had before this call.
-    pub fn read_all(&mut self, at: usize) -> Result<(), String> {
-        let (mut from, end) = (0, self.session.shared.ledger(at).end());
+    pub fn read_all(&mut self, partition_index: usize) -> Result<(), String> {
+        let (mut from, end) = (0, self.session.shared.partition_model(partition_index).end_offset());
         while from < end {
-            from = self.poll(at, from, 200)?.map_or(end, |last| last + 1);
+            from = self.poll(partition_index, from, 200)?.map_or(end, |last| last + 1);
         }
         Ok(())
     }
@@ -52,25 +52,25 @@ impl Operator {
     /// Polls the partitions with retention from offset 0, which checks their start offsets against
     /// their `PartitionModel`.
     pub fn check_start_offsets(&mut self) -> Result<(), String> {
-        [HELD_BACK_PARTITION, EXPIRING_PARTITION]
+        [SLOW_CONSUMER_PARTITION, EXPIRING_PARTITION]
             .into_iter()
             .try_for_each(|at| self.poll(at, 0, 1).map(drop))
     }
 
     /// Sends a batch and polls it.
-    pub fn check_service(&mut self) -> Result<(), String> {
+    pub fn check_send_and_poll(&mut self) -> Result<(), String> {
         let at = self.session.random.within(0..PARTITIONS.len());
-        let from = self.session.shared.ledger(at).end();
+        let from = self.session.shared.partition_model(at).end_offset();
         self.send(at, false)?;
         self.poll(at, from, 200).map(drop)
     }
 
     /// Stores offset 0 for the slow consumer. Retention does not delete messages that this consumer
     /// has yet to read.
-    pub fn hold_back_retention(&mut self) -> Result<(), String> {
-        self.send(HELD_BACK_PARTITION, false)?;
+    pub fn block_retention_with_consumer_offset(&mut self) -> Result<(), String> {
+        self.send(SLOW_CONSUMER_PARTITION, false)?;
         self.retry("storing an offset", async |session| {
-            traffic::store_reader_offset(session, HELD_BACK_PARTITION, 0).await
+            traffic::commit_consumer_offset(session, SLOW_CONSUMER_PARTITION, 0).await
         })
     }
 
@@ -87,16 +87,16 @@ impl Operator {
             max_topic_size: Some(size),
             ..TopicUpdateOptions::default()
         };
-        let (shared, topic) = (self.session.shared.clone(), PARTITIONS[HELD_BACK_PARTITION].0);
-        for at in [HELD_BACK_PARTITION, EXPIRING_PARTITION] {
-            shared.ledger(at).begin_retention_change(retention_time);
+        let (shared, topic) = (self.session.shared.clone(), PARTITIONS[SLOW_CONSUMER_PARTITION].0);
+        for at in [SLOW_CONSUMER_PARTITION, EXPIRING_PARTITION] {
+            shared.partition_model(at).begin_retention_change(retention_time);
         }
         self.retry("a change of retention", async |session| {
             let (stream, old) = (id(STREAM), id(topic));
             session.request(async |it| it.update_topic(&stream, &old, topic, &options).await).await
         })?;
-        for at in [HELD_BACK_PARTITION, EXPIRING_PARTITION] {
-            shared.ledger(at).finish_retention_change(retention_time);
+        for at in [SLOW_CONSUMER_PARTITION, EXPIRING_PARTITION] {
+            shared.partition_model(at).finish_retention_change(retention_time);
         }
         Ok(())
     }
@@ -110,15 +110,15 @@ impl Operator {
         self.retry(what, async |session| session.request(&request).await)
     }
 
-    fn poll(&mut self, at: usize, from: u64, count: u32) -> Result<Option<u64>, String> {
-        let what = format!("a poll of {:?} from {from}", PARTITIONS[at]);
-        self.retry(&what, async |session| traffic::poll_and_check(session, at, from, count).await)
+    fn poll(&mut self, partition_index: usize, from: u64, count: u32) -> Result<Option<u64>, String> {
+        let what = format!("a poll of {:?} from {from}", PARTITIONS[partition_index]);
+        self.retry(&what, async |session| traffic::poll_and_check(session, partition_index, from, count).await)
     }
 
     fn retry<T>(
         &mut self,
         what: &str,
-        attempt: impl AsyncFn(&mut Session) -> Result<T, IggyError>,
+        attempt: impl AsyncFn(&mut ClientSession) -> Result<T, IggyError>,
     ) -> Result<T, String> {
         let (deadline, mut last) = (Instant::now() + OUTAGE_MAX, IggyError::NotConnected);
         self.runtime.block_on(async {

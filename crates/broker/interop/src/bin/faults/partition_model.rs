@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use crate::batch::Batch;
 
 /// The prefix of a violation that reports a lost batch.
-pub const LOST_BATCH: &str = "lost an acknowledged batch";
+pub const LOST_BATCH_VIOLATION: &str = "lost an acknowledged batch";
 
 /// A leader whose clock is behind may stamp a batch this much too early.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(2500);
 
 /// The outcome of a send, as far as the client knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum SendOutcome {
     Unknown,
     Refused,
     Acknowledged,
@@ -23,42 +23,42 @@ enum Outcome {
 
 struct SendRecord {
     batch: Batch,
-    outcome: Outcome,
+    outcome: SendOutcome,
     sent_at: Instant,
     /// The partition's known end offset when the batch was sent. The batch cannot be stored before
     /// it.
-    min_offset: u64,
+    min_possible_offset: u64,
     /// The batch's base offset, once a confirmation or a poll has shown it.
-    base: Option<u64>,
+    base_offset: Option<u64>,
 }
 
 /// The expected state of one partition, according to the replies that clients have received. Its
 /// methods return the violated guarantee as an error.
 #[derive(Default)]
-pub struct Ledger {
-    sends: HashMap<u64, SendRecord>,
-    by_offset: BTreeMap<u64, Batch>,
+pub struct PartitionModel {
+    sends_by_batch_number: HashMap<u64, SendRecord>,
+    batches_by_base_offset: BTreeMap<u64, Batch>,
     /// The consumer offset whose store was last acknowledged.
-    stored: Option<u64>,
+    acknowledged_consumer_offset: Option<u64>,
     /// Offsets whose store was not acknowledged. Such a store may take effect at any later time.
-    unacknowledged_stores: BTreeSet<u64>,
+    unacknowledged_consumer_offsets: BTreeSet<u64>,
     /// The highest start offset of the log that a poll has shown.
-    start: u64,
+    log_start_offset: u64,
     /// The shortest retention time among the topic options that may be in effect.
     min_retention: Option<Duration>,
     /// Earlier retention options allowed the deletion of batches that were sent before this time.
-    expired_before: Option<Instant>,
+    earlier_retention_cutoff: Option<Instant>,
 }
 
-impl Ledger {
+impl PartitionModel {
     /// Returns the end offset of the batches that have been acknowledged or polled.
-    pub fn end(&self) -> u64 {
-        self.by_offset.last_key_value().map_or(0, |(base, batch)| base + batch.count)
+    pub fn end_offset(&self) -> u64 {
+        self.batches_by_base_offset.last_key_value().map_or(0, |(base, batch)| base + batch.count)
     }
 
     /// The offsets that have been acknowledged or polled, and were not found deleted.
-    pub fn bounds(&self) -> Range<u64> {
-        self.start..self.end()
+    pub fn known_offset_range(&self) -> Range<u64> {
+        self.log_start_offset..self.end_offset()
     }
 
     /// Records that a retention of `retention_time` is about to be requested. `None` means
@@ -69,30 +69,30 @@ impl Ledger {
 
     /// Records that the change of retention was acknowledged.
     pub fn finish_retention_change(&mut self, retention_time: Option<Duration>) {
-        (self.expired_before, self.min_retention) = (self.expired_before(), retention_time);
+        (self.earlier_retention_cutoff, self.min_retention) = (self.retention_cutoff(), retention_time);
     }
 
     pub fn record_send(&mut self, batch: Batch) {
         let send = SendRecord {
             batch,
-            outcome: Outcome::Unknown,
+            outcome: SendOutcome::Unknown,
             sent_at: Instant::now(),
-            min_offset: self.end(),
-            base: None,
+            min_possible_offset: self.end_offset(),
+            base_offset: None,
         };
-        self.sends.insert(batch.number, send);
+        self.sends_by_batch_number.insert(batch.number, send);
     }
 
     /// Records that the send was refused with status 58 (not accepted).
     pub fn record_refusal(&mut self, batch: Batch) -> Result<(), String> {
         let send = self.find_send(batch)?;
-        send.outcome = Outcome::Refused;
-        send.base.map_or(Ok(()), |base| Err(format!("{batch:?} was refused but is at {base}")))
+        send.outcome = SendOutcome::Refused;
+        send.base_offset.map_or(Ok(()), |base| Err(format!("{batch:?} was refused but is at {base}")))
     }
 
     /// Records that the send succeeded. The reply to a repeated request may lack the base offset.
     pub fn record_ack(&mut self, batch: Batch, base: Option<u64>) -> Result<(), String> {
-        self.find_send(batch)?.outcome = Outcome::Acknowledged;
+        self.find_send(batch)?.outcome = SendOutcome::Acknowledged;
         base.map_or(Ok(()), |base| self.record_base_offset(batch, base))
     }
 
@@ -111,7 +111,7 @@ impl Ledger {
         }
         let begin = first.unwrap_or(bounds.end).max(from);
         if begin > from {
-            self.check_skipped(from..begin).map_err(|why| match first {
+            self.check_skipped_offsets_expired(from..begin).map_err(|why| match first {
                 Some(first) => format!("{why}; a poll returned offset {first} instead of {from}"),
                 None => format!("{why}; a poll from {from} was empty"),
             })?;
@@ -120,7 +120,7 @@ impl Ledger {
             if offset != next {
                 return Err(format!("a poll returned offset {offset} instead of {next}"));
             }
-            let origin = Batch::identify(payload).filter(|(_, index)| *index <= offset);
+            let origin = Batch::parse_batch_and_message_index(payload).filter(|(_, index)| *index <= offset);
             let (batch, index) = origin.ok_or_else(|| format!("message {offset} is damaged"))?;
             self.record_base_offset(batch, offset - index)?;
         }
@@ -128,16 +128,16 @@ impl Ledger {
     }
 
     /// Checks that no batch is missing, after the whole log has been polled up to `end`.
-    pub fn check_complete(&self, end: u64) -> Result<(), String> {
-        let is_missing = |send: &&SendRecord| match send.base {
-            Some(base) => base + send.batch.count > end.max(self.start),
+    pub fn check_no_batch_missing(&self, end: u64) -> Result<(), String> {
+        let is_missing = |send: &&SendRecord| match send.base_offset {
+            Some(base) => base + send.batch.count > end.max(self.log_start_offset),
             None => {
-                send.outcome == Outcome::Acknowledged
-                    && !(send.min_offset < self.start && Some(send.sent_at) < self.expired_before())
+                send.outcome == SendOutcome::Acknowledged
+                    && !(send.min_possible_offset < self.log_start_offset && Some(send.sent_at) < self.retention_cutoff())
             }
         };
-        let missing = self.sends.values().filter(is_missing);
-        match missing.max_by_key(|send| send.outcome == Outcome::Acknowledged) {
+        let missing = self.sends_by_batch_number.values().filter(is_missing);
+        match missing.max_by_key(|send| send.outcome == SendOutcome::Acknowledged) {
             Some(send) => {
                 Err(format!("{}; the log ends at {end} without it", send.describe_loss()))
             }
@@ -146,40 +146,40 @@ impl Ledger {
     }
 
     pub fn begin_offset_store(&mut self, offset: u64) {
-        self.unacknowledged_stores.insert(offset);
+        self.unacknowledged_consumer_offsets.insert(offset);
     }
 
-    pub fn stored(&mut self, offset: u64) {
-        self.unacknowledged_stores.remove(&offset);
-        self.stored = Some(offset);
+    pub fn record_offset_store_ack(&mut self, offset: u64) {
+        self.unacknowledged_consumer_offsets.remove(&offset);
+        self.acknowledged_consumer_offset = Some(offset);
     }
 
     /// Checks a consumer offset that was read from the broker.
     pub fn check_stored_offset(&self, found: Option<u64>) -> Result<(), String> {
-        if found == self.stored
-            || found.is_some_and(|offset| self.unacknowledged_stores.contains(&offset))
+        if found == self.acknowledged_consumer_offset
+            || found.is_some_and(|offset| self.unacknowledged_consumer_offsets.contains(&offset))
         {
             return Ok(());
         }
-        Err(format!("the stored offset is {found:?}, but {:?} was acknowledged", self.stored))
+        Err(format!("the stored offset is {found:?}, but {:?} was acknowledged", self.acknowledged_consumer_offset))
     }
 
     /// Returns the send time before which retention may have deleted batches.
-    fn expired_before(&self) -> Option<Instant> {
+    fn retention_cutoff(&self) -> Option<Instant> {
         let now =
             self.min_retention.map(|time| Instant::now() - time.saturating_sub(CLOCK_TOLERANCE));
-        self.expired_before.max(now)
+        self.earlier_retention_cutoff.max(now)
     }
 
     /// Checks the offsets that a poll has skipped. They must have been deleted by retention.
-    fn check_skipped(&mut self, offsets: Range<u64>) -> Result<(), String> {
+    fn check_skipped_offsets_expired(&mut self, offsets: Range<u64>) -> Result<(), String> {
         let (expired, unacknowledged) =
-            (self.expired_before(), self.unacknowledged_stores.last().copied());
+            (self.retention_cutoff(), self.unacknowledged_consumer_offsets.last().copied());
         let unread =
-            self.stored.map_or(u64::MAX, |stored| stored.max(unacknowledged.unwrap_or(0)) + 1);
-        let ends = self.by_offset.range(..offsets.end).rev().map(|(at, it)| (at + it.count, it));
-        for (end, batch) in ends.take_while(|(end, _)| *end > offsets.start.max(self.start)) {
-            let send = &self.sends[&batch.number];
+            self.acknowledged_consumer_offset.map_or(u64::MAX, |stored| stored.max(unacknowledged.unwrap_or(0)) + 1);
+        let ends = self.batches_by_base_offset.range(..offsets.end).rev().map(|(at, it)| (at + it.count, it));
+        for (end, batch) in ends.take_while(|(end, _)| *end > offsets.start.max(self.log_start_offset)) {
+            let send = &self.sends_by_batch_number[&batch.number];
             if end > unread || Some(send.sent_at) > expired {
                 return Err(send.describe_loss());
             }
@@ -187,38 +187,38 @@ impl Ledger {
         if expired.is_none() {
             return Err("a log without retention has a gap".to_owned());
         }
-        self.start = self.start.max(offsets.end);
+        self.log_start_offset = self.log_start_offset.max(offsets.end);
         Ok(())
     }
 
     fn find_send(&mut self, batch: Batch) -> Result<&mut SendRecord, String> {
-        let send = self.sends.get_mut(&batch.number).filter(|send| send.batch == batch);
+        let send = self.sends_by_batch_number.get_mut(&batch.number).filter(|send| send.batch == batch);
         send.ok_or_else(|| format!("{batch:?} was never sent here"))
     }
 
     fn record_base_offset(&mut self, batch: Batch, base: u64) -> Result<(), String> {
         let send = self.find_send(batch)?;
-        match send.base {
+        match send.base_offset {
             Some(known) if known == base => return Ok(()),
             Some(known) => return Err(format!("{batch:?} is both at {known} and at {base}")),
-            None if send.outcome == Outcome::Refused => {
+            None if send.outcome == SendOutcome::Refused => {
                 return Err(format!("{batch:?} was refused but is at {base}"));
             }
             None => {}
         }
-        let floor = send.min_offset;
-        let before = self.by_offset.range(..base + batch.count).next_back();
+        let floor = send.min_possible_offset;
+        let before = self.batches_by_base_offset.range(..base + batch.count).next_back();
         if let Some((_, other)) = before.filter(|(at, other)| *at + other.count > base) {
             return Err(format!(
                 "{}; {batch:?} is at {base}",
-                self.sends[&other.number].describe_loss()
+                self.sends_by_batch_number[&other.number].describe_loss()
             ));
         }
         if base < floor {
             return Err(format!("{batch:?} is at {base}, but was sent after offset {floor}"));
         }
-        self.by_offset.insert(base, batch);
-        self.find_send(batch)?.base = Some(base);
+        self.batches_by_base_offset.insert(base, batch);
+        self.find_send(batch)?.base_offset = Some(base);
         Ok(())
     }
 }
@@ -226,8 +226,8 @@ impl Ledger {
 impl SendRecord {
     fn describe_loss(&self) -> String {
         let what =
-            if self.outcome == Outcome::Acknowledged { LOST_BATCH } else { "lost a polled batch" };
-        format!("{what}: {:?} at {:?}", self.batch, self.base)
+            if self.outcome == SendOutcome::Acknowledged { LOST_BATCH_VIOLATION } else { "lost a polled batch" };
+        format!("{what}: {:?} at {:?}", self.batch, self.base_offset)
     }
 }
 
@@ -236,53 +236,53 @@ mod tests {
     use super::*;
     use corelog_io::sim::Rng;
 
-    fn two_sends() -> (Ledger, Batch, Batch) {
-        let (mut ledger, mut random) = (Ledger::default(), Rng::new(1));
+    fn model_with_two_sends() -> (PartitionModel, Batch, Batch) {
+        let (mut ledger, mut random) = (PartitionModel::default(), Rng::new(1));
         let [a, b] = [false, true].map(|is_large| Batch::new(&mut random, is_large));
         ledger.record_send(a);
         ledger.record_send(b);
         (ledger, a, b)
     }
 
-    fn poll(ledger: &mut Ledger, batch: Batch, base: u64) -> Result<(), String> {
+    fn check_poll_returning(ledger: &mut PartitionModel, batch: Batch, base: u64) -> Result<(), String> {
         let messages = batch.messages();
         ledger.check_poll(
             base,
-            ledger.bounds(),
+            ledger.known_offset_range(),
             (base..).zip(messages.iter().map(|message| &message.payload[..])),
         )
     }
 
     #[test]
     fn an_unacknowledged_send_may_be_present_or_absent() {
-        let (mut ledger, a, b) = two_sends();
+        let (mut ledger, a, b) = model_with_two_sends();
         ledger.record_ack(a, Some(0)).unwrap();
-        assert_eq!(poll(&mut ledger, a, 0).and(ledger.check_complete(a.count)), Ok(()));
+        assert_eq!(check_poll_returning(&mut ledger, a, 0).and(ledger.check_no_batch_missing(a.count)), Ok(()));
         assert_eq!(
-            poll(&mut ledger, b, a.count).and(ledger.check_complete(a.count + b.count)),
+            check_poll_returning(&mut ledger, b, a.count).and(ledger.check_no_batch_missing(a.count + b.count)),
             Ok(())
         );
     }
 
     #[test]
     fn a_replaced_or_missing_acknowledged_batch_is_reported_as_lost() {
-        let (mut ledger, a, b) = two_sends();
+        let (mut ledger, a, b) = model_with_two_sends();
         ledger.record_ack(a, None).unwrap();
-        assert!(ledger.check_complete(0).unwrap_err().starts_with(LOST_BATCH));
+        assert!(ledger.check_no_batch_missing(0).unwrap_err().starts_with(LOST_BATCH_VIOLATION));
         ledger.record_ack(a, Some(0)).unwrap();
-        assert!(ledger.check_complete(a.count - 1).unwrap_err().starts_with(LOST_BATCH));
-        assert!(poll(&mut ledger, b, 0).unwrap_err().starts_with(LOST_BATCH));
+        assert!(ledger.check_no_batch_missing(a.count - 1).unwrap_err().starts_with(LOST_BATCH_VIOLATION));
+        assert!(check_poll_returning(&mut ledger, b, 0).unwrap_err().starts_with(LOST_BATCH_VIOLATION));
     }
 
     #[test]
     fn inconsistent_poll_results_are_reported() {
-        let (mut ledger, a, b) = two_sends();
-        poll(&mut ledger, a, 0).unwrap();
-        assert!(poll(&mut ledger, b, 0).unwrap_err().contains("lost a polled batch"));
-        assert!(poll(&mut ledger, a, a.count).unwrap_err().contains("both"));
+        let (mut ledger, a, b) = model_with_two_sends();
+        check_poll_returning(&mut ledger, a, 0).unwrap();
+        assert!(check_poll_returning(&mut ledger, b, 0).unwrap_err().contains("lost a polled batch"));
+        assert!(check_poll_returning(&mut ledger, a, a.count).unwrap_err().contains("both"));
         ledger.record_refusal(b).unwrap();
-        assert!(poll(&mut ledger, b, a.count).unwrap_err().contains("refused"));
-        assert!(ledger.check_poll(0, ledger.bounds(), []).unwrap_err().contains("empty"));
+        assert!(check_poll_returning(&mut ledger, b, a.count).unwrap_err().contains("refused"));
+        assert!(ledger.check_poll(0, ledger.known_offset_range(), []).unwrap_err().contains("empty"));
         let mut payload = a.messages()[0].payload.to_vec();
         assert!(ledger.check_poll(0, 0..0, [(1, &payload[..])]).unwrap_err().contains("instead"));
         *payload.last_mut().unwrap() ^= 1;
@@ -291,33 +291,33 @@ mod tests {
 
     #[test]
     fn retention_deletes_only_expired_consumed_batches_which_never_reappear() {
-        let (mut ledger, a, _) = two_sends();
-        let is_lost = |it: &mut Ledger| {
-            it.check_poll(0, it.bounds(), []).is_err_and(|why| why.starts_with(LOST_BATCH))
+        let (mut ledger, a, _) = model_with_two_sends();
+        let is_lost = |it: &mut PartitionModel| {
+            it.check_poll(0, it.known_offset_range(), []).is_err_and(|why| why.starts_with(LOST_BATCH_VIOLATION))
         };
         ledger.record_ack(a, Some(0)).unwrap();
         ledger.begin_retention_change(Some(Duration::from_secs(60)));
         assert!(is_lost(&mut ledger), "it is too young");
         ledger.begin_retention_change(Some(Duration::ZERO));
         ledger.finish_retention_change(None);
-        ledger.stored(a.count - 2);
+        ledger.record_offset_store_ack(a.count - 2);
         assert!(is_lost(&mut ledger), "its last message is unread");
         ledger.begin_offset_store(a.count - 1);
-        assert_eq!(ledger.check_poll(0, ledger.bounds(), []).and(ledger.check_complete(0)), Ok(()));
-        assert!(poll(&mut ledger, a, 0).unwrap_err().contains("returned after"));
+        assert_eq!(ledger.check_poll(0, ledger.known_offset_range(), []).and(ledger.check_no_batch_missing(0)), Ok(()));
+        assert!(check_poll_returning(&mut ledger, a, 0).unwrap_err().contains("returned after"));
         let later = Batch::new(&mut Rng::new(2), false);
         ledger.record_send(later);
         ledger.record_ack(later, Some(a.count)).unwrap();
-        ledger.stored(ledger.end() - 1);
+        ledger.record_offset_store_ack(ledger.end_offset() - 1);
         assert!(is_lost(&mut ledger), "it was sent under the longer retention");
     }
 
     #[test]
     fn a_stored_offset_must_be_the_last_acknowledged_one_or_an_unacknowledged_one() {
-        let mut ledger = Ledger::default();
+        let mut ledger = PartitionModel::default();
         for offset in [1, 2] {
             ledger.begin_offset_store(offset);
-            ledger.stored(offset);
+            ledger.record_offset_store_ack(offset);
         }
         ledger.begin_offset_store(3);
         let allowed =

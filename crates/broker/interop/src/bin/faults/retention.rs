@@ -7,84 +7,84 @@ use std::time::Duration;
 
 use corelog_interop::wait_for;
 
-use crate::clock::YEAR;
+use crate::clock::YEAR_SECONDS;
 use crate::harness::Harness;
-use crate::partition_model::LOST_BATCH;
-use crate::network::Link;
+use crate::partition_model::LOST_BATCH_VIOLATION;
+use crate::network::LinkState;
 use crate::operator_client::{Retention, SHORT_EXPIRY};
-use crate::session::{EXPIRING_PARTITION, HELD_BACK_PARTITION};
+use crate::session::{EXPIRING_PARTITION, SLOW_CONSUMER_PARTITION};
 
 /// Enough time for a node to seal and delete a segment that it considers expired.
 const RETENTION_PASS_TIME: Duration = Duration::from_secs(3);
 
 /// A node's retention ignores a forward jump of its clock for this long.
-const CLOCK_SETTLE_TIME: Duration = Duration::from_secs(30);
+const CLOCK_JUMP_IGNORED_FOR: Duration = Duration::from_secs(30);
 
 /// Replaces `node`, so that the new node receives expired segments long before the consumer offset
 /// that protects them from deletion.
-pub fn join_while_retention_is_held_back(harness: &mut Harness, node: usize) -> Result<(), String> {
+pub fn replace_node_while_consumer_blocks_retention(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.shared.is_slow_consumer_paused.store(true, Ordering::Relaxed);
     harness.set_retention(Retention::Short)?;
     let mut bytes = 0;
     while bytes < 6 << 20 {
-        bytes += harness.operator.send(HELD_BACK_PARTITION, true)?.bytes();
+        bytes += harness.operator.send(SLOW_CONSUMER_PARTITION, true)?.total_payload_bytes();
     }
     sleep(SHORT_EXPIRY);
-    harness.set_links(node, Link::Slow);
-    harness.replace(node, true)?;
-    elect_and_check(harness, node)?;
+    harness.set_all_links_of(node, LinkState::Slow);
+    harness.wipe_and_replace_node(node, true)?;
+    make_leader_and_check_messages(harness, node)?;
     harness.shared.is_slow_consumer_paused.store(false, Ordering::Relaxed);
     Ok(())
 }
 
 /// Raises the message expiry while `node` is cut off.
-pub fn miss_longer_expiry(harness: &mut Harness, node: usize) -> Result<(), String> {
+pub fn raise_expiry_while_node_is_isolated(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.set_retention(Retention::Short)?;
     harness.operator.send(EXPIRING_PARTITION, false)?;
     // Send a second batch, whose replication tells the followers that the first one is committed.
     harness.operator.send(EXPIRING_PARTITION, false)?;
-    harness.set_links(node, Link::Closed);
+    harness.set_all_links_of(node, LinkState::Closed);
     harness.set_retention(Retention::Long)?;
     sleep(SHORT_EXPIRY + RETENTION_PASS_TIME);
-    elect_and_check(harness, node)
+    make_leader_and_check_messages(harness, node)
 }
 
 /// Messages expire while `node` is cut off, under a short retention that is reverted before the
 /// node returns.
-pub fn miss_deletion(harness: &mut Harness, node: usize) -> Result<(), String> {
+pub fn expire_messages_while_node_is_isolated(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.set_retention(Retention::Long)?;
     harness.operator.send(EXPIRING_PARTITION, false)?;
     harness.operator.check_start_offsets()?;
-    let start = harness.shared.ledger(EXPIRING_PARTITION).bounds().start;
-    harness.set_links(node, Link::Closed);
+    let start = harness.shared.partition_model(EXPIRING_PARTITION).known_offset_range().start;
+    harness.set_all_links_of(node, LinkState::Closed);
     harness.set_retention(Retention::Short)?;
     wait_for("expired messages to be deleted", Duration::from_secs(60), || {
         sleep(Duration::from_millis(300));
         let polled = harness.operator.check_start_offsets();
-        (polled.is_err() || harness.shared.ledger(EXPIRING_PARTITION).bounds().start > start)
+        (polled.is_err() || harness.shared.partition_model(EXPIRING_PARTITION).known_offset_range().start > start)
             .then_some(polled)
     })??;
     harness.set_retention(Retention::Long)?;
-    elect_and_check(harness, node)
+    make_leader_and_check_messages(harness, node)
 }
 
 /// Moves the clock of `node` forward for a while, so that it considers all messages expired.
-pub fn expire_by_clock(harness: &mut Harness, node: usize) -> Result<(), String> {
+pub fn jump_node_clock_past_expiry(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.set_retention(Retention::Long)?;
     harness.operator.send(EXPIRING_PARTITION, false)?;
-    harness.shift_clock(node, YEAR);
-    sleep(CLOCK_SETTLE_TIME + RETENTION_PASS_TIME);
-    harness.check_service()?;
+    harness.shift_clock(node, YEAR_SECONDS);
+    sleep(CLOCK_JUMP_IGNORED_FOR + RETENTION_PASS_TIME);
+    harness.check_send_and_poll()?;
     harness.shift_clock(node, 0);
-    elect_and_check(harness, node)
+    make_leader_and_check_messages(harness, node)
 }
 
-fn elect_and_check(harness: &mut Harness, node: usize) -> Result<(), String> {
-    harness.elect(node)?;
+fn make_leader_and_check_messages(harness: &mut Harness, node: usize) -> Result<(), String> {
+    harness.make_leader(node)?;
     harness.operator.send(EXPIRING_PARTITION, false)?;
     // A node that has deleted committed offsets either skips them or fails the poll.
-    let read = [HELD_BACK_PARTITION, EXPIRING_PARTITION]
+    let read = [SLOW_CONSUMER_PARTITION, EXPIRING_PARTITION]
         .into_iter()
         .try_for_each(|at| harness.operator.read_all(at));
-    read.map_err(|why| format!("{LOST_BATCH}, or cannot serve it: {why}"))
+    read.map_err(|why| format!("{LOST_BATCH_VIOLATION}, or cannot serve it: {why}"))
 }

@@ -16,23 +16,23 @@ use tokio::task::JoinHandle;
 use crate::catalog_churn::{self, CatalogModel};
 use crate::fault::Fault;
 use crate::harness::{
-    Harness, NODE_SUSPECT_EVENT, ProcessState, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED,
+    Harness, MAY_HAVE_LOST_ENTRIES_EVENT, ProcessState, SNAPSHOT_RECEIVED_EVENT, SNAPSHOT_STARTED_EVENT,
 };
 use crate::operator_client::Retention;
 use crate::random::RngExt;
 use crate::session::{
-    self, EXPIRING_PARTITION, HELD_BACK_PARTITION, RECOVERY_TIMEOUT, RetryPolicy, RoundState,
-    Session,
+    self, EXPIRING_PARTITION, SLOW_CONSUMER_PARTITION, RECOVERY_TIMEOUT, RetryPolicy, RoundState,
+    ClientSession,
 };
 use crate::{Args, audit, disk, segment_files, traffic};
 
 /// After healing, some producer must get an acknowledgement within this time.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
+const WRITES_RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longer than the delay before auto-commits are replicated.
 const AUTO_COMMIT_WAIT: Duration = Duration::from_millis(1500);
 
-pub struct Round<'a> {
+pub struct FaultInjectionRound<'a> {
     pub args: &'a Args,
     pub seed: u64,
     pub directory: &'a Path,
@@ -40,7 +40,7 @@ pub struct Round<'a> {
     pub runtime: Runtime,
 }
 
-impl Round<'_> {
+impl FaultInjectionRound<'_> {
     /// Injects and heals each of the `episodes`, which are groups of overlapping faults. Violations
     /// that leave the cluster working are recorded in `shared`.
     pub fn run(&self, episodes: &[Vec<Fault>], random: &mut Rng) -> Result<(), String> {
@@ -50,12 +50,12 @@ impl Round<'_> {
         let endpoint = harness.cluster.endpoint(0);
         let token = self.block_on_with_timeout("creating the topics", async {
             let client = endpoint.login(USER, PASSWORD).await?;
-            traffic::create(&client).await?;
+            traffic::create_stream_and_topics(&client).await?;
             client.create_stream(catalog_churn::STREAM).await?;
             client.create_personal_access_token("faults", IggyExpiry::NeverExpire).await
         })?;
-        self.shared.token.get_or_init(|| token.token.to_string());
-        harness.operator.hold_back_retention()?;
+        self.shared.root_access_token.get_or_init(|| token.token.to_string());
+        harness.operator.block_retention_with_consumer_offset()?;
         // Send enough data for the first faults to find sealed and evicted segments.
         for _ in 0..30 {
             harness.operator.send(0, true)?;
@@ -64,7 +64,7 @@ impl Round<'_> {
         let (clients, churn) = self.start_clients(&harness, random);
         self.shared.await_progress_of_all_clients()?;
         for episode in episodes {
-            self.run_episode(&mut harness, episode, &mut random.fork())?;
+            self.inject_and_heal_faults(&mut harness, episode, &mut random.fork())?;
             if self.args.should_stop_for(&self.shared.violations.lock().unwrap()) {
                 return Ok(());
             }
@@ -79,10 +79,10 @@ impl Round<'_> {
         }
         let model = self.block_on_with_timeout("the churn", churn)?;
         let (started, received) =
-            (harness.count_events(SNAPSHOT_STARTED), harness.count_events(SNAPSHOT_RECEIVED));
+            (harness.count_events(SNAPSHOT_STARTED_EVENT), harness.count_events(SNAPSHOT_RECEIVED_EVENT));
         self.shared.add_to_counter("snapshots received", received);
         self.shared.add_to_counter("snapshots interrupted", started - received);
-        self.shared.add_to_counter("starts as a suspect", harness.count_events(NODE_SUSPECT_EVENT));
+        self.shared.add_to_counter("starts as a suspect", harness.count_events(MAY_HAVE_LOST_ENTRIES_EVENT));
         self.audit_and_compare_nodes(&mut harness, &model)
     }
 
@@ -98,8 +98,8 @@ impl Round<'_> {
                 .into_iter()
                 .map(|node| harness.cluster.endpoint(node))
                 .collect();
-            self.shared.progress.lock().unwrap().insert(name.to_owned(), Instant::now());
-            Session::new(
+            self.shared.last_success_by_client.lock().unwrap().insert(name.to_owned(), Instant::now());
+            ClientSession::new(
                 name.to_owned(),
                 retry_policy,
                 endpoints,
@@ -116,16 +116,16 @@ impl Round<'_> {
             runtime.spawn(traffic::tail_partitions(session("poller 0", SdkDefault), vec![0, 3])),
             runtime.spawn(traffic::tail_partitions(
                 session("poller 1", FailFast),
-                vec![1, 2, 4, HELD_BACK_PARTITION],
+                vec![1, 2, 4, SLOW_CONSUMER_PARTITION],
             )),
             runtime.spawn(traffic::consume_without_group(session("plain consumer", SdkDefault), 3)),
             runtime.spawn(traffic::consume_in_group(session("member 0", SdkDefault), "persisted")),
             runtime.spawn(traffic::consume_in_group(session("member 1", FailFast), "persisted")),
         ];
-        (clients, runtime.spawn(catalog_churn::run(session("churn", FailFast))))
+        (clients, runtime.spawn(catalog_churn::churn_topics_and_users(session("churn", FailFast))))
     }
 
-    fn run_episode(
+    fn inject_and_heal_faults(
         &self,
         harness: &mut Harness,
         faults: &[Fault],
@@ -138,12 +138,12 @@ impl Round<'_> {
         // Only sometimes check that the cluster serves during the faults. That check waits for a
         // leader, and faults should also be healed in the middle of an election.
         if random.once_in(2) && harness.has_at_most_one_faulty_node() {
-            harness.check_service()?;
+            harness.check_send_and_poll()?;
         }
         harness.undo_faults(random)?;
         let healed = Instant::now();
-        let resumed = wait_for("an acknowledged send after healing", RESUME_TIMEOUT, || {
-            let progress = self.shared.progress.lock().unwrap();
+        let resumed = wait_for("an acknowledged send after healing", WRITES_RESUME_TIMEOUT, || {
+            let progress = self.shared.last_success_by_client.lock().unwrap();
             progress.iter().find(|(name, at)| name.starts_with("producer") && **at > healed)?;
             Some(())
         });
@@ -153,10 +153,10 @@ impl Round<'_> {
         harness.log(&format!("  writes resumed after {took:.1?}"));
         self.shared.add_to_counter(&format!("writes resumed within {:2} s", took.as_secs() + 1), 1);
         if let Some(backup) = harness.backup.take() {
-            backup.finish(faults.len() > 1, &self.shared)?;
+            backup.wait_and_verify(faults.len() > 1, &self.shared)?;
         }
         harness.operator.check_start_offsets()?;
-        harness.check_logs()?;
+        harness.check_logs_for_unexpected_errors()?;
         // Give the other clients time to reconnect and to send new data before the next fault.
         sleep(random.millis(100..700));
         Ok(())
@@ -170,32 +170,32 @@ impl Round<'_> {
     ) -> Result<(), String> {
         let audit = |endpoint: &Endpoint, location: &str| {
             let what = format!("the audit of {location}");
-            self.block_on_with_timeout(&what, audit::audit(endpoint, location, &self.shared, model))
+            self.block_on_with_timeout(&what, audit::audit_broker_data(endpoint, location, &self.shared, model))
         };
         sleep(AUTO_COMMIT_WAIT);
         let expected =
-            audit(&harness.cluster.endpoint(harness.cluster.await_ready()?), "the cluster")?;
+            audit(&harness.cluster.endpoint(harness.cluster.await_ready_leader()?), "the cluster")?;
         harness.cluster.await_caught_up()?;
         harness.halt(&harness.all_nodes(), ProcessState::Stopping)?;
-        harness.check_logs()?;
+        harness.check_logs_for_unexpected_errors()?;
         // Self-contained backups also hold the evicted segments, and can be opened as single nodes.
         let mut copies = Vec::new();
         for node in harness.all_nodes() {
-            let copy = Node::new(&self.args.broker, self.directory, &format!("copy-{node}"));
+            let copy = Node::new(&self.args.broker_executable, self.directory, &format!("copy-{node}"));
             std::fs::create_dir_all(&copy.data).unwrap();
-            disk::run(
-                harness.command(node).args(["--self-contained", "--backup"]).arg(&copy.data),
+            disk::run_command(
+                harness.broker_command(node).args(["--self-contained", "--backup"]).arg(&copy.data),
             )?;
             copies.push(copy);
         }
-        let start = |at| (session::partition_directory(at), self.shared.ledger(at).bounds().start);
-        let starts = [HELD_BACK_PARTITION, EXPIRING_PARTITION].map(start);
+        let start = |at| (session::partition_directory(at), self.shared.partition_model(at).known_offset_range().start);
+        let starts = [SLOW_CONSUMER_PARTITION, EXPIRING_PARTITION].map(start);
         self.shared
             .add_to_counter("messages deleted by retention", starts.iter().map(|it| it.1).sum());
         let stores: Vec<_> = copies.iter().map(|copy| copy.data.as_path()).collect();
         self.shared.add_to_counter(
             "log bytes equal on all nodes",
-            segment_files::compare(&stores, &starts.into())?,
+            segment_files::compare_partition_bytes(&stores, &starts.into())?,
         );
         for (node, mut copy) in copies.into_iter().enumerate() {
             copy.spawn(&[]);

@@ -10,9 +10,9 @@ use iggy::prelude::*;
 
 use crate::batch::Batch;
 use crate::harness::Harness;
-use crate::partition_model::Ledger;
+use crate::partition_model::PartitionModel;
 use crate::session::RoundState;
-use crate::traffic::{contents, poll};
+use crate::traffic::{offsets_and_payloads, poll};
 
 pub const MIB: u64 = 1 << 20;
 pub const BATCH_BYTES: u64 = MIB / 4;
@@ -23,33 +23,33 @@ pub struct ScratchStream {
     pub name: String,
     /// The partition's directory, relative to a data directory.
     pub directory: PathBuf,
-    ledger: RefCell<Ledger>,
-    next_batch: Cell<u64>,
+    model: RefCell<PartitionModel>,
+    next_batch_number: Cell<u64>,
     shared: Arc<RoundState>,
 }
 
 impl ScratchStream {
-    /// Creates a stream and fills three segments of `mib` MiB.
+    /// Creates a stream and fills three segments of `segment_mib` MiB.
     pub fn create_filled(
         harness: &mut Harness,
-        mib: u64,
+        segment_mib: u64,
         random: &mut Rng,
     ) -> Result<ScratchStream, String> {
-        let stream = ScratchStream::create_empty(harness, mib, random)?;
-        (0..=3 * mib * MIB / BATCH_BYTES).try_for_each(|_| stream.send(harness, 1, BATCH_BYTES))?;
+        let stream = ScratchStream::create_empty(harness, segment_mib, random)?;
+        (0..=3 * segment_mib * MIB / BATCH_BYTES).try_for_each(|_| stream.send(harness, 1, BATCH_BYTES))?;
         Ok(stream)
     }
 
-    /// Creates an empty stream whose segments hold `mib` MiB.
+    /// Creates an empty stream whose segments hold `segment_mib` MiB.
     pub fn create_empty(
         harness: &mut Harness,
-        mib: u64,
+        segment_mib: u64,
         random: &mut Rng,
     ) -> Result<ScratchStream, String> {
         let name = format!("scratch-{}", random.next_u64());
         let options = TopicCreateOptions {
             partitions_count: Some(1),
-            segment_size: Some((mib * MIB).into()),
+            segment_size: Some((segment_mib * MIB).into()),
             ..TopicCreateOptions::default()
         };
         let id = harness.operator.request("creating a stream", async |client| {
@@ -66,8 +66,8 @@ impl ScratchStream {
         Ok(ScratchStream {
             name,
             directory,
-            ledger: RefCell::default(),
-            next_batch: Cell::new(0),
+            model: RefCell::default(),
+            next_batch_number: Cell::new(0),
             shared: harness.shared.clone(),
         })
     }
@@ -85,25 +85,25 @@ impl ScratchStream {
     }
 
     async fn append(&self, client: &IggyClient, count: u64, len: u64) -> Result<(), IggyError> {
-        let batch = Batch::sized(self.next_batch.replace(self.next_batch.get() + 1), count, len);
-        self.ledger.borrow_mut().record_send(batch);
+        let batch = Batch::with_size(self.next_batch_number.replace(self.next_batch_number.get() + 1), count, len);
+        self.model.borrow_mut().record_send(batch);
         let (stream, to) = (id(&self.name), Partitioning::partition_id(0));
         let reply = client.send_messages(&stream, &id(TOPIC), &to, &mut batch.messages()).await?;
         let base = reply.confirmations.first().map(|confirmed| confirmed.base_offset);
         self.shared
-            .record_if_violation(&self.name, self.ledger.borrow_mut().record_ack(batch, base));
+            .record_if_violation(&self.name, self.model.borrow_mut().record_ack(batch, base));
         Ok(())
     }
 
     /// Polls all messages and checks them against the acknowledgements.
-    pub fn check(&self, harness: &mut Harness) -> Result<(), String> {
-        let (mut ledger, mut from) = (self.ledger.borrow_mut(), 0);
+    pub fn verify_all_messages(&self, harness: &mut Harness) -> Result<(), String> {
+        let (mut ledger, mut from) = (self.model.borrow_mut(), 0);
         loop {
-            let (what, bounds) = (format!("a poll of {} from {from}", self.name), ledger.bounds());
+            let (what, bounds) = (format!("a poll of {} from {from}", self.name), ledger.known_offset_range());
             let read = async |it: &IggyClient| poll(it, &self.name, (TOPIC, 0), from, 200).await;
             let polled = harness.operator.request(&what, read)?;
-            ledger.check_poll(from, bounds, contents(&polled))?;
-            let Some(last) = polled.messages.last() else { return ledger.check_complete(from) };
+            ledger.check_poll(from, bounds, offsets_and_payloads(&polled))?;
+            let Some(last) = polled.messages.last() else { return ledger.check_no_batch_missing(from) };
             from = last.header.offset + 1;
         }
     }

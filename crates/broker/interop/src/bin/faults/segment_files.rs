@@ -6,42 +6,42 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 /// Sizes and positions from `docs/format.md`.
-const BATCH_HEADER: usize = 256;
-const BASE_OFFSET: usize = 8;
-const BATCH_LENGTH: usize = 32;
-const MESSAGE_COUNT: usize = 48;
-const FRAME_HEADER: usize = 48;
-const INCARNATION: usize = 32;
+const BATCH_HEADER_BYTES: usize = 256;
+const BASE_OFFSET_POSITION: usize = 8;
+const BATCH_LENGTH_POSITION: usize = 32;
+const MESSAGE_COUNT_POSITION: usize = 48;
+const FRAME_HEADER_BYTES: usize = 48;
+const MANIFEST_INCARNATION_POSITION: usize = 32;
 
 /// The partition of a node's Raft WAL, relative to its data directory.
-pub const ENTRY_LOG: &str = "cluster/log/streams/0/topics/0/partitions/0";
+pub const RAFT_LOG_DIR: &str = "cluster/log/streams/0/topics/0/partitions/0";
 
 /// A batch in a segment.
 pub struct StoredBatch {
     pub offsets: Range<u64>,
-    pub bytes: Range<usize>,
+    pub byte_range: Range<usize>,
 }
 
 impl StoredBatch {
     /// The offsets and payloads of a batch whose messages all have the same length and no user
     /// headers.
     pub fn messages<'a>(&self, log: &'a [u8]) -> impl Iterator<Item = (u64, &'a [u8])> + use<'a> {
-        let frames = &log[self.bytes.clone()][BATCH_HEADER..];
+        let frames = &log[self.byte_range.clone()][BATCH_HEADER_BYTES..];
         let frames = frames.chunks(frames.len() / self.offsets.clone().count());
-        self.offsets.clone().zip(frames.map(|frame| &frame[FRAME_HEADER..]))
+        self.offsets.clone().zip(frames.map(|frame| &frame[FRAME_HEADER_BYTES..]))
     }
 }
 
 /// Returns the complete batches at the beginning of `log`.
-pub fn batches(log: &[u8]) -> Vec<StoredBatch> {
+pub fn parse_batches(log: &[u8]) -> Vec<StoredBatch> {
     let (mut found, mut at) = (Vec::new(), 0);
-    while let Some(header) = log.get(at..at + BATCH_HEADER) {
-        let (base, len) = (read_u64(header, BASE_OFFSET), read_u64(header, BATCH_LENGTH) as usize);
-        if !(BATCH_HEADER..=log.len() - at).contains(&len) {
+    while let Some(header) = log.get(at..at + BATCH_HEADER_BYTES) {
+        let (base, len) = (read_u64(header, BASE_OFFSET_POSITION), read_u64(header, BATCH_LENGTH_POSITION) as usize);
+        if !(BATCH_HEADER_BYTES..=log.len() - at).contains(&len) {
             break;
         }
-        let offsets = base..base.saturating_add(read_u64(header, MESSAGE_COUNT));
-        found.push(StoredBatch { offsets, bytes: at..at + len });
+        let offsets = base..base.saturating_add(read_u64(header, MESSAGE_COUNT_POSITION));
+        found.push(StoredBatch { offsets, byte_range: at..at + len });
         at += len;
     }
     found
@@ -49,14 +49,14 @@ pub fn batches(log: &[u8]) -> Vec<StoredBatch> {
 
 /// Checks that every partition has the same bytes in all data directories, beginning at its offset
 /// in `starts` if it has one. Returns the number of bytes compared per node.
-pub fn compare(nodes: &[&Path], starts: &BTreeMap<PathBuf, u64>) -> Result<u64, String> {
-    let partitions: BTreeSet<PathBuf> = nodes.iter().flat_map(|node| partitions(node)).collect();
+pub fn compare_partition_bytes(nodes: &[&Path], starts: &BTreeMap<PathBuf, u64>) -> Result<u64, String> {
+    let partitions: BTreeSet<PathBuf> = nodes.iter().flat_map(|node| partition_dirs(node)).collect();
     let mut bytes = 0;
     for partition in partitions {
         let start = starts.get(&partition).copied().unwrap_or(0);
-        let first = log(&nodes[0].join(&partition), start);
+        let first = read_log_from_offset(&nodes[0].join(&partition), start);
         for (number, data) in nodes.iter().enumerate().skip(1) {
-            let other = log(&data.join(&partition), start);
+            let other = read_log_from_offset(&data.join(&partition), start);
             if other != first {
                 let same = first.iter().zip(&other).take_while(|(a, b)| a == b).count();
                 let (partition, lengths) = (partition.display(), (first.len(), other.len()));
@@ -72,7 +72,7 @@ pub fn compare(nodes: &[&Path], starts: &BTreeMap<PathBuf, u64>) -> Result<u64, 
 }
 
 /// The directories of partitions, relative to `data`.
-fn partitions(data: &Path) -> Vec<PathBuf> {
+fn partition_dirs(data: &Path) -> Vec<PathBuf> {
     let mut found = vec![data.to_owned()];
     for level in ["streams", "topics", "partitions"] {
         found = found.iter().flat_map(|parent| entries(&parent.join(level))).collect();
@@ -81,22 +81,22 @@ fn partitions(data: &Path) -> Vec<PathBuf> {
 }
 
 /// A partition's segments, concatenated, without the batches below `start`.
-pub fn log(partition: &Path, start: u64) -> Vec<u8> {
+pub fn read_log_from_offset(partition: &Path, start: u64) -> Vec<u8> {
     let retained = |segment| {
         let mut bytes = fs::read(segment).unwrap();
-        let deleted = batches(&bytes).into_iter().take_while(|batch| batch.offsets.end <= start);
-        bytes.split_off(deleted.last().map_or(0, |batch| batch.bytes.end))
+        let deleted = parse_batches(&bytes).into_iter().take_while(|batch| batch.offsets.end <= start);
+        bytes.split_off(deleted.last().map_or(0, |batch| batch.byte_range.end))
     };
     files(partition, "log").into_iter().map(retained).collect::<Vec<_>>().concat()
 }
 
 /// Returns the first segment that follows a gap in the offsets. The partition must have no
 /// retention.
-pub fn segment_after_hole(partition: &Path) -> Option<PathBuf> {
+pub fn first_segment_after_offset_gap(partition: &Path) -> Option<PathBuf> {
     let mut next = 0;
     files(partition, "log").into_iter().find(|path| {
         let is_next = path.ends_with(format!("{next:020}.log"));
-        next = batches(&fs::read(path).unwrap()).last().map_or(next, |last| last.offsets.end);
+        next = parse_batches(&fs::read(path).unwrap()).last().map_or(next, |last| last.offsets.end);
         !is_next
     })
 }
@@ -104,7 +104,7 @@ pub fn segment_after_hole(partition: &Path) -> Option<PathBuf> {
 /// A partition's directory in `bucket`.
 pub fn bucket_prefix(partition: &Path, bucket: &Path) -> Option<PathBuf> {
     let manifest = fs::read(partition.join("manifest")).ok()?;
-    let incarnation = manifest.chunks_exact(4096).map(|slot| read_u64(slot, INCARNATION)).max()?;
+    let incarnation = manifest.chunks_exact(4096).map(|slot| read_u64(slot, MANIFEST_INCARNATION_POSITION)).max()?;
     Some(bucket.join(incarnation.to_string()))
 }
 
@@ -128,20 +128,20 @@ fn read_u64(bytes: &[u8], at: usize) -> u64 {
 mod tests {
     use super::*;
 
-    const PARTITION: &str = "streams/0/topics/0/partitions/0";
+    const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 
     /// Creates a data directory in which each letter of `segments` is a batch of one message. A
     /// letter's case changes the content but not the offset.
-    fn node(segments: &[&str]) -> tempfile::TempDir {
+    fn data_dir_with_segments(segments: &[&str]) -> tempfile::TempDir {
         let batch = |letter: u8| {
-            let mut batch = [0; BATCH_HEADER + 1];
-            batch[BASE_OFFSET] = letter.to_ascii_lowercase() - b'a';
-            batch[BATCH_LENGTH..][..2].copy_from_slice(&257_u16.to_le_bytes());
-            (batch[MESSAGE_COUNT], batch[BATCH_HEADER]) = (1, letter);
+            let mut batch = [0; BATCH_HEADER_BYTES + 1];
+            batch[BASE_OFFSET_POSITION] = letter.to_ascii_lowercase() - b'a';
+            batch[BATCH_LENGTH_POSITION..][..2].copy_from_slice(&257_u16.to_le_bytes());
+            (batch[MESSAGE_COUNT_POSITION], batch[BATCH_HEADER_BYTES]) = (1, letter);
             batch
         };
         let data = tempfile::tempdir().unwrap();
-        let partition = data.path().join(PARTITION);
+        let partition = data.path().join(PARTITION_DIR);
         fs::create_dir_all(&partition).unwrap();
         for (number, letters) in segments.iter().enumerate() {
             let content: Vec<u8> = letters.bytes().flat_map(batch).collect();
@@ -152,9 +152,9 @@ mod tests {
 
     #[test]
     fn segment_boundaries_and_deleted_prefixes_may_differ_but_retained_bytes_may_not() {
-        let first = node(&["ab", "c"]);
+        let first = data_dir_with_segments(&["ab", "c"]);
         let compare_with = |segments, start| {
-            compare(&[first.path(), node(segments).path()], &[(PARTITION.into(), start)].into())
+            compare_partition_bytes(&[first.path(), data_dir_with_segments(segments).path()], &[(PARTITION_DIR.into(), start)].into())
         };
         assert_eq!(compare_with(&["a", "bc"], 0), Ok(3 * 257));
         assert_eq!(compare_with(&["bc"], 1), Ok(2 * 257));

@@ -12,7 +12,7 @@ use corelog_io::sim::Rng;
 use iggy::prelude::*;
 use tokio::time::{sleep, timeout};
 
-use crate::partition_model::Ledger;
+use crate::partition_model::PartitionModel;
 use crate::random::RngExt;
 
 /// The stream whose topics exist for the whole round, and their partitions.
@@ -29,13 +29,13 @@ pub const PARTITIONS: [(&str, u32); 7] = [
 
 /// The indexes in [`PARTITIONS`] of the two partitions with retention, which come last. The first
 /// has a slow consumer that holds back deletion, and the second has no consumer.
-pub const HELD_BACK_PARTITION: usize = 5;
+pub const SLOW_CONSUMER_PARTITION: usize = 5;
 pub const EXPIRING_PARTITION: usize = 6;
 
-/// The directory of the partition at index `at` of [`PARTITIONS`], relative to a data directory.
-pub fn partition_directory(at: usize) -> PathBuf {
-    let topic = PARTITIONS[..=at].chunk_by(|a, b| a.0 == b.0).count() - 1;
-    format!("streams/0/topics/{topic}/partitions/{}", PARTITIONS[at].1).into()
+/// The directory of the partition at index `partition_index` of [`PARTITIONS`], relative to a data directory.
+pub fn partition_directory(partition_index: usize) -> PathBuf {
+    let topic = PARTITIONS[..=partition_index].chunk_by(|a, b| a.0 == b.0).count() - 1;
+    format!("streams/0/topics/{topic}/partitions/{}", PARTITIONS[partition_index].1).into()
 }
 
 /// After the faults are undone, every client must get a response within this time. It is long
@@ -48,11 +48,11 @@ pub type Counters = BTreeMap<String, u64>;
 /// The observations and control flags that the clients of a round share.
 #[derive(Default)]
 pub struct RoundState {
-    ledgers: [Mutex<Ledger>; PARTITIONS.len()],
+    partition_models: [Mutex<PartitionModel>; PARTITIONS.len()],
     pub violations: Mutex<Vec<String>>,
     pub counters: Mutex<Counters>,
     /// When each background client began its last successful request.
-    pub progress: Mutex<BTreeMap<String, Instant>>,
+    pub last_success_by_client: Mutex<BTreeMap<String, Instant>>,
     pub is_ending: AtomicBool,
     /// Whether the slow consumer is paused.
     pub is_slow_consumer_paused: AtomicBool,
@@ -60,18 +60,18 @@ pub struct RoundState {
     pub is_churn_paused: AtomicBool,
     /// Root's access token. Frequent logins use it, because a password login computes an expensive
     /// hash.
-    pub token: OnceLock<String>,
-    pace: u32,
+    pub root_access_token: OnceLock<String>,
+    client_pause_factor: u32,
 }
 
 impl RoundState {
-    pub fn new(pace: u32) -> RoundState {
-        RoundState { pace, ..RoundState::default() }
+    pub fn new(client_pause_factor: u32) -> RoundState {
+        RoundState { client_pause_factor, ..RoundState::default() }
     }
 
     /// The model of the partition at this index of [`PARTITIONS`].
-    pub fn ledger(&self, partition: usize) -> MutexGuard<'_, Ledger> {
-        self.ledgers[partition].lock().unwrap()
+    pub fn partition_model(&self, partition: usize) -> MutexGuard<'_, PartitionModel> {
+        self.partition_models[partition].lock().unwrap()
     }
 
     pub fn add_to_counter(&self, what: &str, more: u64) {
@@ -89,7 +89,7 @@ impl RoundState {
     pub fn await_progress_of_all_clients(&self) -> Result<(), String> {
         let since = Instant::now();
         let stuck = || -> Vec<String> {
-            let progress = self.progress.lock().unwrap();
+            let progress = self.last_success_by_client.lock().unwrap();
             progress.iter().filter(|(_, at)| **at < since).map(|(name, _)| name.clone()).collect()
         };
         wait_for("every client's progress", RECOVERY_TIMEOUT, || stuck().is_empty().then_some(()))
@@ -112,7 +112,7 @@ pub enum RetryPolicy {
 }
 
 /// A client that reconnects as needed and records its progress.
-pub struct Session {
+pub struct ClientSession {
     pub shared: Arc<RoundState>,
     pub random: Rng,
     name: String,
@@ -121,20 +121,20 @@ pub struct Session {
     client: Option<IggyClient>,
 }
 
-impl Session {
+impl ClientSession {
     pub fn new(
         name: String,
         retry_policy: RetryPolicy,
         endpoints: Vec<Endpoint>,
         shared: Arc<RoundState>,
         random: Rng,
-    ) -> Session {
-        Session { shared, random, name, retry_policy, endpoints, client: None }
+    ) -> ClientSession {
+        ClientSession { shared, random, name, retry_policy, endpoints, client: None }
     }
 
     /// Waits between two requests.
     pub async fn pause(&mut self, millis: Range<usize>) {
-        sleep(self.random.millis(millis) * self.shared.pace).await;
+        sleep(self.random.millis(millis) * self.shared.client_pause_factor).await;
     }
 
     /// Makes one request, connecting first if necessary.
@@ -156,7 +156,7 @@ impl Session {
         }
         match &result {
             Ok(_) => {
-                let mut progress = self.shared.progress.lock().unwrap();
+                let mut progress = self.shared.last_success_by_client.lock().unwrap();
                 progress.entry(self.name.clone()).and_modify(|at| *at = begin);
             }
             Err(error) => {
@@ -175,7 +175,7 @@ impl Session {
             let endpoint = &self.endpoints[self.random.within(0..self.endpoints.len())];
             let login = async {
                 if self.retry_policy == RetryPolicy::FailFast {
-                    return match self.shared.token.get().filter(|_| !self.random.once_in(16)) {
+                    return match self.shared.root_access_token.get().filter(|_| !self.random.once_in(16)) {
                         Some(token) => endpoint.login_with_token(token).await,
                         None => endpoint.login(USER, PASSWORD).await,
                     };

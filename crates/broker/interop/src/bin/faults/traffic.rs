@@ -8,16 +8,16 @@ use iggy::prelude::*;
 
 use crate::batch::Batch;
 use crate::random::RngExt;
-use crate::session::{HELD_BACK_PARTITION, PARTITIONS, STREAM, Session};
+use crate::session::{SLOW_CONSUMER_PARTITION, PARTITIONS, STREAM, ClientSession};
 
 /// The consumer whose offsets are stored explicitly, and the group that commits automatically.
-pub const READER: &str = "reader";
+pub const MANUAL_COMMIT_CONSUMER: &str = "reader";
 pub const GROUP: &str = "group";
 /// The consumer outside a group that commits automatically.
-pub const PLAIN_CONSUMER: &str = "plain";
+pub const AUTO_COMMIT_CONSUMER: &str = "plain";
 
 /// Creates the topics, with segments so small that they are sealed and tiered all the time.
-pub async fn create(client: &IggyClient) -> Result<(), IggyError> {
+pub async fn create_stream_and_topics(client: &IggyClient) -> Result<(), IggyError> {
     client.create_stream(STREAM).await?;
     for partitions in PARTITIONS.chunk_by(|a, b| a.0 == b.0) {
         let topic = partitions[0].0;
@@ -37,7 +37,7 @@ pub async fn create(client: &IggyClient) -> Result<(), IggyError> {
 }
 
 /// Sends to all partitions, at about 250 kB/s unless `--pace` lengthens the pauses.
-pub async fn produce(mut session: Session) {
+pub async fn produce(mut session: ClientSession) {
     while session.shared.is_running() {
         let at = session.random.within(0..PARTITIONS.len());
         let is_large = session.random.once_in(8);
@@ -51,68 +51,68 @@ pub async fn produce(mut session: Session) {
     }
 }
 
-/// Sends a new batch to the partition at index `at` of [`PARTITIONS`], and records the outcome.
-pub async fn send(session: &mut Session, at: usize, is_large: bool) -> Result<Batch, IggyError> {
+/// Sends a new batch to the partition at index `partition_index` of [`PARTITIONS`], and records the outcome.
+pub async fn send(session: &mut ClientSession, partition_index: usize, is_large: bool) -> Result<Batch, IggyError> {
     let (shared, batch) = (session.shared.clone(), Batch::new(&mut session.random, is_large));
-    let (topic, partition) = PARTITIONS[at];
+    let (topic, partition) = PARTITIONS[partition_index];
     let send = async |client: &IggyClient| {
-        shared.ledger(at).record_send(batch);
+        shared.partition_model(partition_index).record_send(batch);
         let to = Partitioning::partition_id(partition);
         client.send_messages(&id(STREAM), &id(topic), &to, &mut batch.messages()).await
     };
     let reply = session.request(send).await;
     if matches!(reply, Err(IggyError::TransientNotAccepted)) {
-        shared.record_if_violation(PARTITIONS[at], shared.ledger(at).record_refusal(batch));
+        shared.record_if_violation(PARTITIONS[partition_index], shared.partition_model(partition_index).record_refusal(batch));
     }
     let base = reply?.confirmations.first().map(|confirmed| confirmed.base_offset);
-    shared.record_if_violation(PARTITIONS[at], shared.ledger(at).record_ack(batch, base));
+    shared.record_if_violation(PARTITIONS[partition_index], shared.partition_model(partition_index).record_ack(batch, base));
     shared.add_to_counter("acknowledged batches", 1);
-    shared.add_to_counter("acknowledged bytes", batch.bytes());
+    shared.add_to_counter("acknowledged bytes", batch.total_payload_bytes());
     shared.add_to_counter("acknowledged messages", batch.count);
     Ok(batch)
 }
 
-/// Polls the partition at index `at` of [`PARTITIONS`] and checks the reply. Returns the last
+/// Polls the partition at index `partition_index` of [`PARTITIONS`] and checks the reply. Returns the last
 /// offset received.
 pub async fn poll_and_check(
-    session: &mut Session,
-    at: usize,
+    session: &mut ClientSession,
+    partition_index: usize,
     from: u64,
     count: u32,
 ) -> Result<Option<u64>, IggyError> {
     let shared = session.shared.clone();
-    let bounds = shared.ledger(at).bounds();
+    let bounds = shared.partition_model(partition_index).known_offset_range();
     let polled =
-        session.request(async |it| poll(it, STREAM, PARTITIONS[at], from, count).await).await?;
+        session.request(async |it| poll(it, STREAM, PARTITIONS[partition_index], from, count).await).await?;
     shared.record_if_violation(
-        PARTITIONS[at],
-        shared.ledger(at).check_poll(from, bounds, contents(&polled)),
+        PARTITIONS[partition_index],
+        shared.partition_model(partition_index).check_poll(from, bounds, offsets_and_payloads(&polled)),
     );
     shared.add_to_counter("polled messages", polled.messages.len() as u64);
     let Some(last) = polled.messages.last().map(|last| &last.header) else { return Ok(None) };
     let latest = SystemTime::UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(60);
     if Duration::from_micros(last.timestamp) > latest {
         shared.record_if_violation(
-            PARTITIONS[at],
+            PARTITIONS[partition_index],
             Err(format!("message {} is from the future", last.offset)),
         );
     }
     Ok(Some(last.offset))
 }
 
-/// Stores the offset of [`READER`], and records the outcome.
-pub async fn store_reader_offset(
-    session: &mut Session,
-    at: usize,
+/// Stores the offset of [`MANUAL_COMMIT_CONSUMER`], and records the outcome.
+pub async fn commit_consumer_offset(
+    session: &mut ClientSession,
+    partition_index: usize,
     offset: u64,
 ) -> Result<(), IggyError> {
-    let (reader, (topic, partition)) = (Consumer::new(id(READER)), PARTITIONS[at]);
-    session.shared.ledger(at).begin_offset_store(offset);
+    let (reader, (topic, partition)) = (Consumer::new(id(MANUAL_COMMIT_CONSUMER)), PARTITIONS[partition_index]);
+    session.shared.partition_model(partition_index).begin_offset_store(offset);
     let store = async |it: &IggyClient| {
         it.store_consumer_offset(&reader, &id(STREAM), &id(topic), Some(partition), offset).await
     };
     session.request(store).await?;
-    session.shared.ledger(at).stored(offset);
+    session.shared.partition_model(partition_index).record_offset_store_ack(offset);
     session.shared.add_to_counter("acknowledged offset stores", 1);
     Ok(())
 }
@@ -120,9 +120,9 @@ pub async fn store_reader_offset(
 /// Tails the partitions at the given indexes of [`PARTITIONS`], stores the consumer's offsets and
 /// reads them back. It reads [`SLOW_CONSUMER_PARTITION`] for only 3 s in every 15, so that unread
 /// messages there become older than `SHORT_EXPIRY`.
-pub async fn tail_partitions(mut session: Session, partitions: Vec<usize>) {
+pub async fn tail_partitions(mut session: ClientSession, partitions: Vec<usize>) {
     let (shared, begin) = (session.shared.clone(), Instant::now());
-    let (stream, reader) = (id(STREAM), Consumer::new(id(READER)));
+    let (stream, reader) = (id(STREAM), Consumer::new(id(MANUAL_COMMIT_CONSUMER)));
     let mut next = [0; PARTITIONS.len()];
     while shared.is_running() {
         session.pause(10..40).await;
@@ -130,7 +130,7 @@ pub async fn tail_partitions(mut session: Session, partitions: Vec<usize>) {
         let (topic, partition) = (id(PARTITIONS[at].0), Some(PARTITIONS[at].1));
         let is_paused = begin.elapsed().as_secs() % 15 < 12
             || shared.is_slow_consumer_paused.load(Ordering::Relaxed);
-        if at == HELD_BACK_PARTITION && is_paused {
+        if at == SLOW_CONSUMER_PARTITION && is_paused {
             continue;
         }
         let is_replay = session.random.once_in(20);
@@ -148,20 +148,20 @@ pub async fn tail_partitions(mut session: Session, partitions: Vec<usize>) {
         if let Ok(found) = session.request(get).await {
             let found = found.map(|info| info.stored_offset);
             shared
-                .record_if_violation(PARTITIONS[at], shared.ledger(at).check_stored_offset(found));
+                .record_if_violation(PARTITIONS[at], shared.partition_model(at).check_stored_offset(found));
         }
         // Errors are expected during faults, and the call records the outcome in the partition's
         // model.
-        let _ = store_reader_offset(&mut session, at, offset).await;
+        let _ = commit_consumer_offset(&mut session, at, offset).await;
     }
 }
 
-/// Polls the partition at index `at` of [`PARTITIONS`] with auto-commit and sends nothing else, so
+/// Polls the partition at index `partition_index` of [`PARTITIONS`] with auto-commit and sends nothing else, so
 /// that no other request redirects the SDK to a new leader.
-pub async fn consume_without_group(mut session: Session, at: usize) {
-    let (shared, (topic, partition)) = (session.shared.clone(), PARTITIONS[at]);
+pub async fn consume_without_group(mut session: ClientSession, partition_index: usize) {
+    let (shared, (topic, partition)) = (session.shared.clone(), PARTITIONS[partition_index]);
     let (stream, plain, next) =
-        (id(STREAM), Consumer::new(id(PLAIN_CONSUMER)), PollingStrategy::next());
+        (id(STREAM), Consumer::new(id(AUTO_COMMIT_CONSUMER)), PollingStrategy::next());
     while shared.is_running() {
         session.pause(40..120).await;
         let poll = async |client: &IggyClient| {
@@ -170,10 +170,10 @@ pub async fn consume_without_group(mut session: Session, at: usize) {
                 .await
         };
         let Ok(polled) = session.request(poll).await else { continue };
-        let Some((first, _)) = contents(&polled).next() else { continue };
+        let Some((first, _)) = offsets_and_payloads(&polled).next() else { continue };
         shared.record_if_violation(
-            PARTITIONS[at],
-            shared.ledger(at).check_poll(first, 0..0, contents(&polled)),
+            PARTITIONS[partition_index],
+            shared.partition_model(partition_index).check_poll(first, 0..0, offsets_and_payloads(&polled)),
         );
         shared
             .add_to_counter("polled messages, by the plain consumer", polled.messages.len() as u64);
@@ -182,7 +182,7 @@ pub async fn consume_without_group(mut session: Session, at: usize) {
 
 /// Polls as a member of the group, with auto-commit. A lost reply skips messages and a failover
 /// repeats some, so only their offsets and content are checked.
-pub async fn consume_in_group(mut session: Session, topic: &'static str) {
+pub async fn consume_in_group(mut session: ClientSession, topic: &'static str) {
     let shared = session.shared.clone();
     let (stream, group, next) = (id(STREAM), Consumer::group(id(GROUP)), PollingStrategy::next());
     let mut is_member = false;
@@ -200,7 +200,7 @@ pub async fn consume_in_group(mut session: Session, topic: &'static str) {
         let Some(first) = polled.messages.first() else { continue };
         let location = (topic, polled.partition_id);
         let result = match PARTITIONS.iter().position(|partition| *partition == location) {
-            Some(at) => shared.ledger(at).check_poll(first.header.offset, 0..0, contents(&polled)),
+            Some(at) => shared.partition_model(at).check_poll(first.header.offset, 0..0, offsets_and_payloads(&polled)),
             None => Err("a poll named an unknown partition".to_owned()),
         };
         shared.record_if_violation(location, result);
@@ -216,13 +216,13 @@ pub async fn poll(
     from: u64,
     count: u32,
 ) -> Result<PolledMessages, IggyError> {
-    let (reader, from) = (Consumer::new(id(READER)), PollingStrategy::offset(from));
+    let (reader, from) = (Consumer::new(id(MANUAL_COMMIT_CONSUMER)), PollingStrategy::offset(from));
     client
         .poll_messages(&id(stream), &id(topic), Some(partition), &reader, &from, count, false)
         .await
 }
 
 /// Returns the offset and payload of each message.
-pub fn contents(polled: &PolledMessages) -> impl Iterator<Item = (u64, &[u8])> {
+pub fn offsets_and_payloads(polled: &PolledMessages) -> impl Iterator<Item = (u64, &[u8])> {
     polled.messages.iter().map(|message| (message.header.offset, &message.payload[..]))
 }

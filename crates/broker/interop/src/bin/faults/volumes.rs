@@ -9,45 +9,45 @@ use std::time::Duration;
 use corelog_interop::wait_for;
 use corelog_io::sim::Rng;
 
-use crate::disk::{Disk, run};
+use crate::disk::{Disk, run_command};
 use crate::harness::{Harness, ProcessState};
-use crate::partition_model::LOST_BATCH;
-use crate::network::Link;
+use crate::partition_model::LOST_BATCH_VIOLATION;
+use crate::network::LinkState;
 use crate::random::RngExt;
-use crate::damage_recovery::recover;
+use crate::damage_recovery::recover_damaged_node;
 use crate::scratch_stream::ScratchStream;
-use crate::session::{HELD_BACK_PARTITION, partition_directory};
+use crate::session::{SLOW_CONSUMER_PARTITION, partition_directory};
 use crate::{segment_files, damage_matrix};
 
-const DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
+const FULL_DISK_DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for a node to apply an entry where the test continues even if it does not.
-const OPTIONAL_STEP_WAIT: Duration = Duration::from_secs(10);
+const BEST_EFFORT_CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 /// Three of the short checkpoint intervals, after which a node has purged its applied entries.
-const PURGE_WAIT: Duration = Duration::from_secs(3);
+const RAFT_LOG_PURGE_WAIT: Duration = Duration::from_secs(3);
 /// A batch of this size is stored only in its partition, and not in the Raft WAL.
-const LARGE_BYTES: u64 = 70_000;
-const SMALL_BYTES: u64 = 100;
+const LARGE_PAYLOAD_BYTES: u64 = 70_000;
+const SMALL_PAYLOAD_BYTES: u64 = 100;
 
 /// Restarts each node in turn with an empty `streams/`, as soon as the previous node is ready.
-pub fn empty_streams(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
-    harness.all_nodes().into_iter().for_each(|node| harness.set_links(node, Link::Throttled));
+pub fn wipe_streams_dir_of_each_node(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
+    harness.all_nodes().into_iter().for_each(|node| harness.set_all_links_of(node, LinkState::Throttled));
     for node in harness.all_nodes() {
         let data = harness.cluster.nodes[node].data.clone();
-        restart_with_streams(harness, node, None, random)?;
-        harness.cluster.await_ready()?;
+        restart_with_replaced_streams_dir(harness, node, None, random)?;
+        harness.cluster.await_ready_leader()?;
         // Skip tiered nodes, whose missing segments may be in the bucket.
-        let mut kept = (0..HELD_BACK_PARTITION).filter(|_| harness.buckets[node].is_none());
+        let mut kept = (0..SLOW_CONSUMER_PARTITION).filter(|_| harness.buckets[node].is_none());
         if let Some(path) =
-            kept.find_map(|at| segment_files::segment_after_hole(&data.join(partition_directory(at))))
+            kept.find_map(|at| segment_files::first_segment_after_offset_gap(&data.join(partition_directory(at))))
         {
             return Err(format!("node {node} is ready with a hole before {}", path.display()));
         }
     }
-    harness.operator.read_all(random.within(0..HELD_BACK_PARTITION))
+    harness.operator.read_all(random.within(0..SLOW_CONSUMER_PARTITION))
 }
 
 /// Restarts a node with the directory `volume` as its `streams/`, or without one.
-pub fn restart_with_streams(
+pub fn restart_with_replaced_streams_dir(
     harness: &mut Harness,
     node: usize,
     volume: Option<&Path>,
@@ -60,14 +60,14 @@ pub fn restart_with_streams(
         fs::rename(volume, streams).unwrap();
     }
     harness.disks.get(node).map(Disk::sync).transpose()?;
-    harness.revive(node, true)
+    harness.resume_or_restart(node, true)
 }
 
 /// Kills the leader while it has an unreplicated batch, whose offset the other nodes then reuse.
 /// The node restarts with an empty `streams/`, catches up, and restarts again with its old
 /// `streams/`. When it is then made the leader, it must serve the acknowledged messages instead of
 /// the unreplicated batch.
-pub fn stale_volume(
+pub fn remount_stale_volume(
     harness: &mut Harness,
     later_sends: usize,
     random: &mut Rng,
@@ -80,17 +80,17 @@ pub fn stale_volume(
     // With two messages in a batch, the old volume ends in the middle of a committed batch.
     let count = if later_sends == 0 { 1 } else { random.pick(&[1, 2]) };
     for _ in 0..=later_sends {
-        stream.send(harness, count, random.pick(&[SMALL_BYTES, LARGE_BYTES]))?;
+        stream.send(harness, count, random.pick(&[SMALL_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES]))?;
     }
-    harness.set_links(node, Link::Open);
-    harness.revive(node, true)?;
-    harness.cluster.await_ready()?;
-    sleep(PURGE_WAIT);
+    harness.set_all_links_of(node, LinkState::Open);
+    harness.resume_or_restart(node, true)?;
+    harness.cluster.await_ready_leader()?;
+    sleep(RAFT_LOG_PURGE_WAIT);
     harness.log(&format!("  node {node}: its volume returns, with {}", stream.directory.display()));
-    restart_with_streams(harness, node, Some(&volume), random)?;
-    harness.elect(node)?;
-    stream.check(harness)?;
-    recover(harness, node, true)?;
+    restart_with_replaced_streams_dir(harness, node, Some(&volume), random)?;
+    harness.make_leader(node)?;
+    stream.verify_all_messages(harness)?;
+    recover_damaged_node(harness, node, true)?;
     stream.delete(harness)
 }
 
@@ -101,18 +101,18 @@ fn kill_with_unreplicated_batch(
 ) -> Result<usize, String> {
     // On a busy machine, the leader's lease may end before the send arrives.
     for _ in 0..8 {
-        let leader = harness.cluster.await_ready()?;
-        stream.send(harness, 1, SMALL_BYTES)?;
-        harness.set_links(leader, Link::Closed);
-        let is_acknowledged = stream.send_once(harness, LARGE_BYTES);
+        let leader = harness.cluster.await_ready_leader()?;
+        stream.send(harness, 1, SMALL_PAYLOAD_BYTES)?;
+        harness.set_all_links_of(leader, LinkState::Closed);
+        let is_acknowledged = stream.send_once(harness, LARGE_PAYLOAD_BYTES);
         harness.halt(&[leader], ProcessState::Dead)?;
-        let log = segment_files::log(&harness.cluster.nodes[leader].data.join(&stream.directory), 0);
-        let last_bytes = segment_files::batches(&log).last().map_or(0, |last| last.bytes.len() as u64);
-        if !is_acknowledged && last_bytes > LARGE_BYTES {
+        let log = segment_files::read_log_from_offset(&harness.cluster.nodes[leader].data.join(&stream.directory), 0);
+        let last_bytes = segment_files::parse_batches(&log).last().map_or(0, |last| last.byte_range.len() as u64);
+        if !is_acknowledged && last_bytes > LARGE_PAYLOAD_BYTES {
             return Ok(leader);
         }
-        harness.set_links(leader, Link::Open);
-        harness.revive(leader, true)?;
+        harness.set_all_links_of(leader, LinkState::Open);
+        harness.resume_or_restart(leader, true)?;
     }
     Err("no isolated leader wrote a batch".to_owned())
 }
@@ -129,12 +129,12 @@ pub fn lose_disk_while_others_are_full(
 ) -> Result<(), String> {
     // Use the short checkpoint interval everywhere, so that restarted nodes need a snapshot.
     for node in harness.all_nodes() {
-        if !harness.has_short_checkpoints[node] {
+        if !harness.has_short_checkpoint_interval[node] {
             harness.halt(&[node], ProcessState::Dead)?;
-            harness.revive(node, true)?;
+            harness.resume_or_restart(node, true)?;
         }
     }
-    let leader = harness.cluster.await_ready()?;
+    let leader = harness.cluster.await_ready_leader()?;
     let mut nodes = harness.other_nodes(leader);
     random.shuffle(&mut nodes);
     let lost = std::mem::replace(&mut nodes[0], leader);
@@ -142,32 +142,32 @@ pub fn lose_disk_while_others_are_full(
     for &node in full {
         exhaust_disk(harness, node, random)?;
     }
-    let at = random.within(0..HELD_BACK_PARTITION);
+    let at = random.within(0..SLOW_CONSUMER_PARTITION);
     (0..10).try_for_each(|_| harness.operator.send(at, true).map(drop))?;
     let index = harness.committed_index()?;
     // Send one more batch, which no checkpoint should cover.
     harness.operator.send(at, true)?;
     harness.halt(returning, ProcessState::Dead)?;
-    if full.iter().all(|&node| harness.await_applied(node, index, OPTIONAL_STEP_WAIT).is_ok()) {
+    if full.iter().all(|&node| harness.await_applied(node, index, BEST_EFFORT_CATCH_UP_WAIT).is_ok()) {
         harness.log("  the full nodes have caught up");
-        sleep(PURGE_WAIT);
+        sleep(RAFT_LOG_PURGE_WAIT);
     }
     harness.halt(&[lost], ProcessState::Dead)?;
-    returning.iter().try_for_each(|&node| harness.revive(node, true))?;
+    returning.iter().try_for_each(|&node| harness.resume_or_restart(node, true))?;
     if random.once_in(2) {
         // Let the restarted nodes contact the full nodes before space is freed.
-        let _ = harness.await_applied(leader, index + 1, OPTIONAL_STEP_WAIT);
+        let _ = harness.await_applied(leader, index + 1, BEST_EFFORT_CATCH_UP_WAIT);
     }
     harness.disks.iter().for_each(Disk::release_space);
-    harness.operator.read_all(at).map_err(|why| format!("{LOST_BATCH} with one disk: {why}"))?;
-    harness.cluster.await_ready()?;
-    harness.replace(lost, true)?;
-    harness.cluster.await_ready().map(drop)
+    harness.operator.read_all(at).map_err(|why| format!("{LOST_BATCH_VIOLATION} with one disk: {why}"))?;
+    harness.cluster.await_ready_leader()?;
+    harness.wipe_and_replace_node(lost, true)?;
+    harness.cluster.await_ready_leader().map(drop)
 }
 
 /// Fills a follower's disk so that it falls behind, and then stops other nodes until there is no
 /// majority without it. The cluster must serve again once the follower has space.
-pub fn full_follower(harness: &mut Harness, full: usize, random: &mut Rng) -> Result<(), String> {
+pub fn make_quorum_depend_on_full_follower(harness: &mut Harness, full: usize, random: &mut Rng) -> Result<(), String> {
     exhaust_disk(harness, full, random)?;
     let (stream, mut others) =
         (ScratchStream::create_filled(harness, 2, random)?, harness.other_nodes(full));
@@ -176,37 +176,37 @@ pub fn full_follower(harness: &mut Harness, full: usize, random: &mut Rng) -> Re
     harness.halt(lost, random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
     if random.once_in(3) {
         harness.halt(rest, ProcessState::Dead)?;
-        rest.iter().try_for_each(|&node| harness.revive(node, true))?;
+        rest.iter().try_for_each(|&node| harness.resume_or_restart(node, true))?;
     }
     // The delay sometimes exceeds the 10 s after which a leader that cannot commit stops serving.
     sleep(random.millis(0..12_000));
     harness.log(&format!("  node {full}: has space"));
     harness.disks[full].release_space();
-    harness.check_service()?;
+    harness.check_send_and_poll()?;
     stream.store_offset(harness)?;
-    stream.check(harness)?;
-    harness.operator.read_all(random.within(0..HELD_BACK_PARTITION))?;
+    stream.verify_all_messages(harness)?;
+    harness.operator.read_all(random.within(0..SLOW_CONSUMER_PARTITION))?;
     stream.delete(harness)?;
     harness.undo_faults(random)?;
-    harness.cluster.await_ready().map(drop)
+    harness.cluster.await_ready_leader().map(drop)
 }
 
 /// Puts the leader's `streams/` on a separate volume and fills that. The node must hand over
 /// leadership without pausing.
-pub fn full_volume(harness: &mut Harness, node: usize, random: &mut Rng) -> Result<(), String> {
+pub fn fill_leaders_streams_volume(harness: &mut Harness, node: usize, random: &mut Rng) -> Result<(), String> {
     let point = harness.directory.join(format!("volume-{}", random.next_u64()));
     let (volume, moved) = (Disk::new(&point)?, point.join("streams"));
     let streams = harness.cluster.nodes[node].data.join("streams");
-    let relocate = |from: &Path, to: &Path| run(Command::new("mv").arg("-T").args([from, to]));
+    let relocate = |from: &Path, to: &Path| run_command(Command::new("mv").arg("-T").args([from, to]));
     harness.halt(&[node], ProcessState::Stopping)?;
     relocate(&streams, &moved)?;
     fs::create_dir(&streams).unwrap();
-    run(Command::new("mount").arg("--bind").args([&moved, &streams]))?;
+    run_command(Command::new("mount").arg("--bind").args([&moved, &streams]))?;
     let mut fill = || {
-        harness.revive(node, true)?;
-        harness.elect(node)?;
-        volume.leave_free(volume.space().1 / 20);
-        await_full(harness, node)?;
+        harness.resume_or_restart(node, true)?;
+        harness.make_leader(node)?;
+        volume.fill_leaving_free(volume.free_and_total_bytes().1 / 20);
+        await_disk_full_report(harness, node)?;
         (0..20).try_for_each(|_| harness.operator.send(0, true).map(drop))?;
         match harness.cluster.nodes[node].metric("pauses_total") {
             Some(0) => Ok(()),
@@ -215,24 +215,24 @@ pub fn full_volume(harness: &mut Harness, node: usize, random: &mut Rng) -> Resu
     };
     let result = fill();
     harness.halt(&[node], ProcessState::Stopping)?;
-    run(Command::new("umount").arg("--lazy").arg(&streams))?;
+    run_command(Command::new("umount").arg("--lazy").arg(&streams))?;
     relocate(&moved, &streams)?;
     harness.disks[node].sync()?;
     drop(volume);
     damage_matrix::remove(&point.with_extension("img"));
-    result.and(harness.revive(node, true))
+    result.and(harness.resume_or_restart(node, true))
 }
 
 /// Leaves less than half of the node's disk reserve free, so that the node falls behind.
 fn exhaust_disk(harness: &mut Harness, node: usize, random: &mut Rng) -> Result<(), String> {
-    let reserve = harness.disks[node].space().1 / 8;
-    harness.disks[node].leave_free(reserve / random.pick(&[3, 16]));
-    await_full(harness, node)
+    let reserve = harness.disks[node].free_and_total_bytes().1 / 8;
+    harness.disks[node].fill_leaving_free(reserve / random.pick(&[3, 16]));
+    await_disk_full_report(harness, node)
 }
 
-fn await_full(harness: &mut Harness, node: usize) -> Result<(), String> {
+fn await_disk_full_report(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.log(&format!("  node {node}: nearly full"));
     let reports_full =
         || harness.cluster.nodes[node].readiness().filter(|it| it.contains("nearly full"));
-    wait_for("a full disk in /ready", DETECTION_TIMEOUT, reports_full).map(drop)
+    wait_for("a full disk in /ready", FULL_DISK_DETECTION_TIMEOUT, reports_full).map(drop)
 }

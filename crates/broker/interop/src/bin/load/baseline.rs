@@ -8,20 +8,20 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::workload::{HEADER, Shape};
-use crate::measurement::{LoadClient, Measurement, WindowLimit, measure};
+use crate::workload::{HEADER_BYTES, Workload};
+use crate::measurement::{LoadClient, Measurement, MeasurementLimit, measure};
 
 /// The first argument, which makes this program run as a baseline server.
-pub const SERVE: &str = "--serve";
+pub const SERVE_FLAG: &str = "--serve";
 
 /// Byte positions in a request's header: the frame size, the operation, and the code of a query.
-const SIZE: usize = 48;
-const OPERATION: usize = 176;
-const CODE: usize = 196;
+const FRAME_SIZE_POSITION: usize = 48;
+const OPERATION_POSITION: usize = 176;
+const QUERY_CODE_POSITION: usize = 196;
 /// The values of those header fields that identify a send request and a poll request.
-const SEND: u8 = 160;
-const QUERY: u8 = 2;
-const POLL: u32 = 100;
+const SEND_OPERATION: u8 = 160;
+const QUERY_OPERATION: u8 = 2;
+const POLL_QUERY_CODE: u32 = 100;
 
 /// A baseline server process. It is killed when this is dropped.
 pub struct BaselineServer {
@@ -33,13 +33,13 @@ pub struct BaselineServer {
 impl BaselineServer {
     /// Starts the no-op server, which replays cached replies to sends and polls, and forwards all
     /// other requests to `broker`.
-    pub fn no_op(broker: &str) -> BaselineServer {
+    pub fn start_no_op(broker: &str) -> BaselineServer {
         BaselineServer::start(&["nothing", broker])
     }
 
     fn start(args: &[&str]) -> BaselineServer {
         let mut process = Command::new(std::env::current_exe().unwrap())
-            .arg(SERVE)
+            .arg(SERVE_FLAG)
             .args(args)
             .stdout(Stdio::piped())
             .spawn()
@@ -68,16 +68,16 @@ impl Drop for BaselineServer {
 }
 
 /// Measures the exchange of dummy requests and replies that have the workload's frame sizes.
-pub async fn echo(shape: &Shape, limit: &WindowLimit) -> Measurement {
-    let (request, reply) = shape.frame_sizes();
+pub async fn measure_echo(workload: &Workload, limit: &MeasurementLimit) -> Measurement {
+    let (request, reply) = workload.request_and_reply_sizes();
     let peer = BaselineServer::start(&["echo", &request.to_string(), &reply.to_string()]);
     let mut clients = Vec::new();
-    for _ in 0..shape.clients {
+    for _ in 0..workload.clients {
         let socket = TcpStream::connect(peer.address()).await.unwrap();
         socket.set_nodelay(true).unwrap();
         clients.push(EchoClient { socket, request: vec![1; request], reply: vec![0; reply] });
     }
-    measure(limit, peer.pid(), shape.payload_bytes(), clients).await.0
+    measure(limit, peer.pid(), workload.payload_bytes_per_request(), clients).await.0
 }
 
 struct EchoClient {
@@ -128,14 +128,14 @@ async fn serve_no_op(mut client: TcpStream, broker: String) {
     broker.set_nodelay(true).unwrap();
     let mut frame = Vec::new();
     let mut cached_replies: [Option<Vec<u8>>; 2] = [None, None];
-    while receive(&mut client, &mut frame).await {
-        let code = u32::from_le_bytes(frame[CODE..CODE + 4].try_into().unwrap());
-        let kept = match (frame[OPERATION], code) {
-            (SEND, _) => Some(&mut cached_replies[0]),
-            (QUERY, POLL) => Some(&mut cached_replies[1]),
+    while receive_frame(&mut client, &mut frame).await {
+        let code = u32::from_le_bytes(frame[QUERY_CODE_POSITION..QUERY_CODE_POSITION + 4].try_into().unwrap());
+        let cache_slot = match (frame[OPERATION_POSITION], code) {
+            (SEND_OPERATION, _) => Some(&mut cached_replies[0]),
+            (QUERY_OPERATION, POLL_QUERY_CODE) => Some(&mut cached_replies[1]),
             _ => None,
         };
-        if let Some(Some(reply)) = &kept {
+        if let Some(Some(reply)) = &cache_slot {
             if client.write_all(reply).await.is_err() {
                 return;
             }
@@ -143,23 +143,23 @@ async fn serve_no_op(mut client: TcpStream, broker: String) {
         }
         let mut reply = Vec::new();
         broker.write_all(&frame).await.unwrap();
-        assert!(receive(&mut broker, &mut reply).await);
+        assert!(receive_frame(&mut broker, &mut reply).await);
         if client.write_all(&reply).await.is_err() {
             return;
         }
-        if let Some(kept) = kept {
+        if let Some(kept) = cache_slot {
             *kept = Some(reply);
         }
     }
 }
 
 /// Receives a frame. Returns false if the other side has closed the connection.
-async fn receive(socket: &mut TcpStream, frame: &mut Vec<u8>) -> bool {
-    frame.resize(frame.len().max(HEADER), 0);
-    if socket.read_exact(&mut frame[..HEADER]).await.is_err() {
+async fn receive_frame(socket: &mut TcpStream, frame: &mut Vec<u8>) -> bool {
+    frame.resize(frame.len().max(HEADER_BYTES), 0);
+    if socket.read_exact(&mut frame[..HEADER_BYTES]).await.is_err() {
         return false;
     }
-    let size = u32::from_le_bytes(frame[SIZE..SIZE + 4].try_into().unwrap()) as usize;
+    let size = u32::from_le_bytes(frame[FRAME_SIZE_POSITION..FRAME_SIZE_POSITION + 4].try_into().unwrap()) as usize;
     frame.resize(size, 0);
-    socket.read_exact(&mut frame[HEADER..]).await.is_ok()
+    socket.read_exact(&mut frame[HEADER_BYTES..]).await.is_ok()
 }

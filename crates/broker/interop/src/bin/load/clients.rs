@@ -5,63 +5,63 @@ use iggy::prelude::*;
 
 use crate::Args;
 use crate::baseline::BaselineServer;
-use crate::workload::{self, Activity, PAYLOAD, Shape};
+use crate::workload::{self, RequestKind, PAYLOAD_BYTES, Workload};
 use crate::measurement::{LoadClient, Measurement, measure};
 
 /// The bytes that are stored for consumers to poll. This exceeds all of the broker's caches.
-const STORED_BYTES: u64 = 2_000_000_000;
+const PREFILL_BYTES: u64 = 2_000_000_000;
 
 /// At most this many batches are stored, so that small ones do not take minutes to send.
-const STORED_BATCHES: u64 = 250_000;
+const MAX_PREFILL_BATCHES: u64 = 250_000;
 
 /// The number of batches at the end of a partition that are polled repeatedly.
-const TAIL_BATCHES: u64 = 8;
+const POLLED_TAIL_BATCHES: u64 = 8;
 
 /// A client with a stream of its own.
-struct Client {
+struct WorkloadClient {
     client: IggyClient,
-    number: usize,
-    shape: Shape,
+    client_index: usize,
+    workload: Workload,
     stream: Identifier,
     topic: Identifier,
     /// The batch that the client sends.
     messages: Vec<IggyMessage>,
     /// Wraps around to `poll_start_offset` when it reaches `poll_end_offset`.
-    next: u64,
-    begin: u64,
-    end: u64,
-    sent: u64,
+    next_poll_offset: u64,
+    poll_start_offset: u64,
+    poll_end_offset: u64,
+    messages_sent: u64,
     checks_replies: bool,
 }
 
-impl LoadClient for Client {
+impl LoadClient for WorkloadClient {
     async fn request(&mut self) {
-        match self.shape.activity {
-            Activity::Send => self.send().await,
-            Activity::Poll | Activity::PollTail => self.poll().await,
+        match self.workload.request_kind {
+            RequestKind::Send => self.send().await,
+            RequestKind::Poll | RequestKind::PollTail => self.poll().await,
         }
     }
 }
 
-impl Client {
-    async fn new(endpoint: &Endpoint, number: usize, shape: Shape) -> Client {
-        Client {
+impl WorkloadClient {
+    async fn new(endpoint: &Endpoint, client_index: usize, workload: Workload) -> WorkloadClient {
+        WorkloadClient {
             client: endpoint.root_client().await,
-            number,
-            shape,
-            stream: id(&format!("stream-{number}")),
+            client_index,
+            workload,
+            stream: id(&format!("stream-{client_index}")),
             topic: id("topic"),
-            messages: workload::messages(number, shape.stored_batch),
-            next: 0,
-            begin: 0,
-            end: u64::MAX,
-            sent: 0,
+            messages: workload::batch_for_client(client_index, workload.messages_per_stored_batch),
+            next_poll_offset: 0,
+            poll_start_offset: 0,
+            poll_end_offset: u64::MAX,
+            messages_sent: 0,
             checks_replies: true,
         }
     }
 
     async fn create_topic(&self) {
-        self.client.create_stream(&format!("stream-{}", self.number)).await.unwrap();
+        self.client.create_stream(&format!("stream-{}", self.client_index)).await.unwrap();
         let options =
             TopicCreateOptions { partitions_count: Some(1), ..TopicCreateOptions::default() };
         self.client.create_topic(&self.stream, "topic", &options).await.unwrap();
@@ -69,54 +69,54 @@ impl Client {
 
     async fn send(&mut self) {
         let to = Partitioning::partition_id(0);
-        let Client { client, stream, topic, messages, .. } = self;
+        let WorkloadClient { client, stream, topic, messages, .. } = self;
         client.send_messages(stream, topic, &to, messages).await.unwrap();
-        self.sent += u64::from(self.shape.stored_batch);
+        self.messages_sent += u64::from(self.workload.messages_per_stored_batch);
     }
 
     async fn poll(&mut self) {
-        let polled = self.poll_from(self.next).await;
+        let polled = self.poll_from(self.next_poll_offset).await;
         if self.checks_replies {
-            workload::check(&polled, self.next, self.number, self.shape.stored_batch);
+            workload::verify_polled_messages(&polled, self.next_poll_offset, self.client_index, self.workload.messages_per_stored_batch);
         }
-        assert_eq!(polled.messages.len(), self.shape.batch as usize, "at {}", self.next);
-        self.next += u64::from(self.shape.batch);
-        if self.next >= self.end {
-            self.next = self.begin;
+        assert_eq!(polled.messages.len(), self.workload.messages_per_request as usize, "at {}", self.next_poll_offset);
+        self.next_poll_offset += u64::from(self.workload.messages_per_request);
+        if self.next_poll_offset >= self.poll_end_offset {
+            self.next_poll_offset = self.poll_start_offset;
         }
     }
 
     async fn poll_from(&self, offset: u64) -> PolledMessages {
         let (me, from) = (Consumer::new(id("me")), PollingStrategy::offset(offset));
-        let Client { client, stream, topic, shape, .. } = self;
-        client.poll_messages(stream, topic, Some(0), &me, &from, shape.batch, false).await.unwrap()
+        let WorkloadClient { client, stream, topic, workload: shape, .. } = self;
+        client.poll_messages(stream, topic, Some(0), &me, &from, shape.messages_per_request, false).await.unwrap()
     }
 
     /// Checks that the topic has as many messages as were sent, and verifies a sample of the
     /// batches.
-    async fn check_stored(&self) {
+    async fn verify_stored_messages(&self) {
         let topic = self.client.get_topic(&self.stream, &self.topic).await.unwrap().unwrap();
-        assert_eq!(topic.messages_count, self.sent, "stream {}", self.number);
-        let batches = self.sent / u64::from(self.shape.batch);
+        assert_eq!(topic.messages_count, self.messages_sent, "stream {}", self.client_index);
+        let batches = self.messages_sent / u64::from(self.workload.messages_per_request);
         for batch in (0..batches).step_by((batches as usize / 16).max(1)) {
-            let offset = batch * u64::from(self.shape.batch);
+            let offset = batch * u64::from(self.workload.messages_per_request);
             let polled = self.poll_from(offset).await;
-            workload::check(&polled, offset, self.number, self.shape.batch);
-            assert_eq!(polled.messages.len(), self.shape.batch as usize, "at {offset}");
+            workload::verify_polled_messages(&polled, offset, self.client_index, self.workload.messages_per_request);
+            assert_eq!(polled.messages.len(), self.workload.messages_per_request as usize, "at {offset}");
         }
     }
 
     /// Creates the topic and sends the messages that the client will poll.
-    async fn fill(&mut self, stored: u64) {
+    async fn create_and_prefill_topic(&mut self, prefill_bytes: u64) {
         self.create_topic().await;
-        while self.sent * (PAYLOAD as u64) <= stored / self.shape.clients as u64 {
+        while self.messages_sent * (PAYLOAD_BYTES as u64) <= prefill_bytes / self.workload.clients as u64 {
             self.send().await;
         }
         self.client.flush_unsaved_buffer(&self.stream, &self.topic, 0, false).await.unwrap();
-        self.end = self.sent;
-        if self.shape.activity == Activity::PollTail {
-            self.begin = self.sent.saturating_sub(TAIL_BATCHES * u64::from(self.shape.batch));
-            self.next = self.begin;
+        self.poll_end_offset = self.messages_sent;
+        if self.workload.request_kind == RequestKind::PollTail {
+            self.poll_start_offset = self.messages_sent.saturating_sub(POLLED_TAIL_BATCHES * u64::from(self.workload.messages_per_request));
+            self.next_poll_offset = self.poll_start_offset;
         }
     }
 }
@@ -124,7 +124,7 @@ impl Client {
 /// Starts `program` with the options from the command line.
 pub fn start_broker(program: &str, transport: Transport, args: &Args) -> Broker {
     let shards = args.shards.to_string();
-    let cache = args.cache.iter().flat_map(|size| ["--engine-cache-bytes", size]);
+    let cache = args.cache_size.iter().flat_map(|size| ["--engine-cache-bytes", size]);
     let options: Vec<&str> = ["--shards", &shards].into_iter().chain(cache).collect();
     Broker::start_with(program, transport, &options)
 }
@@ -133,17 +133,17 @@ pub fn start_broker(program: &str, transport: Transport, args: &Args) -> Broker 
 pub async fn measure_broker(
     program: &str,
     transport: Transport,
-    shape: &Shape,
+    workload: &Workload,
     args: &Args,
 ) -> Measurement {
     let broker = start_broker(program, transport, args);
-    let stored = STORED_BYTES.min(STORED_BATCHES * u64::from(shape.stored_batch) * PAYLOAD as u64);
-    let clients = clients(broker.endpoint(), *shape, stored).await;
+    let prefill_bytes = PREFILL_BYTES.min(MAX_PREFILL_BATCHES * u64::from(workload.messages_per_stored_batch) * PAYLOAD_BYTES as u64);
+    let clients = prepare_clients(broker.endpoint(), *workload, prefill_bytes).await;
     let (outcome, clients) =
-        measure(&args.limit, broker.pid(), shape.payload_bytes(), clients).await;
-    if shape.activity == Activity::Send {
+        measure(&args.measurement_limit, broker.pid(), workload.payload_bytes_per_request(), clients).await;
+    if workload.request_kind == RequestKind::Send {
         for client in &clients {
-            client.check_stored().await;
+            client.verify_stored_messages().await;
         }
     }
     outcome
@@ -151,31 +151,31 @@ pub async fn measure_broker(
 
 /// Measures a workload against the no-op server, which immediately replays an earlier reply of a
 /// broker.
-pub async fn measure_no_op(shape: &Shape, args: &Args) -> Measurement {
-    let broker = start_broker(&args.broker, Transport::Tcp, args);
+pub async fn measure_no_op_server(workload: &Workload, args: &Args) -> Measurement {
+    let broker = start_broker(&args.broker_program, Transport::Tcp, args);
     // Create the topics, each with one batch if the workload polls.
-    drop(clients(broker.endpoint(), *shape, 0).await);
-    let peer = BaselineServer::no_op(broker.address());
+    drop(prepare_clients(broker.endpoint(), *workload, 0).await);
+    let peer = BaselineServer::start_no_op(broker.address());
     let endpoint = Endpoint { address: peer.address().to_owned(), ca: None };
     let mut clients = Vec::new();
-    for number in 0..shape.clients {
-        let mut client = Client::new(&endpoint, number, *shape).await;
+    for number in 0..workload.clients {
+        let mut client = WorkloadClient::new(&endpoint, number, *workload).await;
         client.checks_replies = false;
         clients.push(client);
     }
-    measure(&args.limit, peer.pid(), shape.payload_bytes(), clients).await.0
+    measure(&args.measurement_limit, peer.pid(), workload.payload_bytes_per_request(), clients).await.0
 }
 
 /// Creates clients that each have a topic. For a polling workload, the topics are filled with
 /// `prefill_bytes` in total, rounded up to whole batches.
-async fn clients(endpoint: &Endpoint, shape: Shape, stored: u64) -> Vec<Client> {
-    let filled = (0..shape.clients).map(|number| {
+async fn prepare_clients(endpoint: &Endpoint, workload: Workload, prefill_bytes: u64) -> Vec<WorkloadClient> {
+    let filled = (0..workload.clients).map(|number| {
         let endpoint = endpoint.clone();
         tokio::spawn(async move {
-            let mut client = Client::new(&endpoint, number, shape).await;
-            match shape.activity {
-                Activity::Send => client.create_topic().await,
-                Activity::Poll | Activity::PollTail => client.fill(stored).await,
+            let mut client = WorkloadClient::new(&endpoint, number, workload).await;
+            match workload.request_kind {
+                RequestKind::Send => client.create_topic().await,
+                RequestKind::Poll | RequestKind::PollTail => client.create_and_prefill_topic(prefill_bytes).await,
             }
             client
         })

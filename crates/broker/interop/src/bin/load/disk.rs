@@ -12,12 +12,12 @@ use tokio::time::{sleep, sleep_until};
 
 use crate::Args;
 use crate::clients::start_broker;
-use crate::workload::{self, PAYLOAD};
+use crate::workload::{self, PAYLOAD_BYTES};
 
 /// A workload's name is `PRODUCERSxMESSAGES/PARTITIONS`, optionally followed by `@SENDS_PER_SECOND`
 /// or by `+`. A `+` adds two latency probes on other topics: one makes durable sends, and one polls
 /// uncached data. `--shape` accepts any such name.
-const LOADS: [&str; 9] = [
+const DEFAULT_WORKLOADS: [&str; 9] = [
     "8x1/2@5000",
     "8x1/4@5000",
     "8x1/16@5000",
@@ -31,29 +31,29 @@ const LOADS: [&str; 9] = [
 
 /// The number of batches, of 100 messages each, that are stored for measuring the latency of
 /// uncached polls. Each is read at most once.
-const COLD_BATCHES: u64 = 500;
-const PROBE_EVERY: Duration = Duration::from_millis(10);
+const COLD_READ_BATCHES: u64 = 500;
+const LATENCY_PROBE_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy)]
-struct Load {
+struct DiskWorkload {
     producers: u32,
-    batch: u32,
+    messages_per_batch: u32,
     partitions: u32,
-    rate: Option<u32>,
-    has_probes: bool,
+    sends_per_second: Option<u32>,
+    has_latency_probes: bool,
 }
 
-impl Load {
-    fn parse(name: &str) -> Option<Load> {
+impl DiskWorkload {
+    fn parse(name: &str) -> Option<DiskWorkload> {
         let mut numbers =
             name.split(['x', '/', '@', '+']).map(|it| it.parse().ok().filter(|it| *it > 0));
         let mut next = || numbers.next().flatten();
-        Some(Load {
+        Some(DiskWorkload {
             producers: next()?,
-            batch: next()?,
+            messages_per_batch: next()?,
             partitions: next()?,
-            rate: next(),
-            has_probes: name.ends_with('+'),
+            sends_per_second: next(),
+            has_latency_probes: name.ends_with('+'),
         })
     }
 }
@@ -62,38 +62,38 @@ impl Load {
 /// buffers are full.
 #[derive(Clone, Copy)]
 struct RunTimes {
-    began: Instant,
-    half: Instant,
+    start: Instant,
+    midpoint: Instant,
     end: Instant,
 }
 
 impl RunTimes {
-    async fn record(self, latencies: &mut Histogram<u64>, request: impl Future<Output = ()>) {
+    async fn time_request(self, latencies: &mut Histogram<u64>, request: impl Future<Output = ()>) {
         let started = Instant::now();
         request.await;
-        if Instant::now() >= self.half {
+        if Instant::now() >= self.midpoint {
             latencies.record(started.elapsed().as_micros() as u64).unwrap();
         }
     }
 }
 
-pub async fn run(args: &Args) {
+pub async fn run_disk_workloads(args: &Args) {
     let names =
-        if args.shapes.is_empty() { LOADS.map(String::from).to_vec() } else { args.shapes.clone() };
+        if args.workload_names.is_empty() { DEFAULT_WORKLOADS.map(String::from).to_vec() } else { args.workload_names.clone() };
     println!(
         "Rates and writes per MB run until all is synced; the rest is of a run's second half."
     );
     for name in (0..args.rounds).flat_map(|_| &names) {
-        let load = Load::parse(name).expect("a load is named like 8x1/16, 8x1/16@5000 or 8x100/8+");
-        let others = args.other.iter().map(|other| ("other", other));
-        for (label, program) in [("broker", &args.broker)].into_iter().chain(others) {
+        let load = DiskWorkload::parse(name).expect("a load is named like 8x1/16, 8x1/16@5000 or 8x100/8+");
+        let others = args.other_broker_program.iter().map(|other| ("other", other));
+        for (label, program) in [("broker", &args.broker_program)].into_iter().chain(others) {
             let broker = start_broker(program, Transport::Tcp, args);
-            println!("{name:15}{label:7}{}", measure(broker, load, args.limit.time).await);
+            println!("{name:15}{label:7}{}", measure_workload(broker, load, args.measurement_limit.time).await);
         }
     }
 }
 
-async fn measure(mut broker: Broker, load: Load, time: Duration) -> String {
+async fn measure_workload(mut broker: Broker, load: DiskWorkload, time: Duration) -> String {
     let (stream, client) = (id("s"), broker.client().await);
     client.create_stream("s").await.unwrap();
     for (topic, count) in [("bulk", load.partitions), ("cold", 1), ("durable", 1)] {
@@ -108,9 +108,9 @@ async fn measure(mut broker: Broker, load: Load, time: Duration) -> String {
         };
         client.create_topic(&stream, topic, &options).await.unwrap();
     }
-    if load.has_probes {
-        let mut messages = workload::messages(0, 100);
-        for _ in 0..COLD_BATCHES {
+    if load.has_latency_probes {
+        let mut messages = workload::batch_for_client(0, 100);
+        for _ in 0..COLD_READ_BATCHES {
             send(&client, "cold", 0, &mut messages).await;
         }
         client.flush_unsaved_buffer(&stream, &id("cold"), 0, true).await.unwrap();
@@ -120,15 +120,15 @@ async fn measure(mut broker: Broker, load: Load, time: Duration) -> String {
     for _ in 0..load.producers {
         clients.push(broker.client().await);
     }
-    let (began, first) = (Instant::now(), device_writes());
-    let times = RunTimes { began, half: began + time / 2, end: began + time };
+    let (began, first) = (Instant::now(), device_write_count());
+    let times = RunTimes { start: began, midpoint: began + time / 2, end: began + time };
     let producers: JoinSet<_> =
         (0..).zip(clients).map(|(number, client)| produce(client, number, load, times)).collect();
-    let probes = load.has_probes.then(|| tokio::spawn(probe(probers, times)));
-    sleep_until(times.half.into()).await;
-    let half = device_writes();
+    let probes = load.has_latency_probes.then(|| tokio::spawn(run_latency_probes(probers, times)));
+    sleep_until(times.midpoint.into()).await;
+    let half = device_write_count();
     sleep_until(times.end.into()).await;
-    let per_second = 2.0 * (device_writes() - half) / time.as_secs_f64();
+    let per_second = 2.0 * (device_write_count() - half) / time.as_secs_f64();
     let (mut sends, mut latencies, mut flushes) = (0, Histogram::new(3).unwrap(), JoinSet::new());
     for (number, (client, count, own)) in (0..).zip(producers.join_all().await) {
         sends += u64::from(count);
@@ -140,9 +140,9 @@ async fn measure(mut broker: Broker, load: Load, time: Duration) -> String {
         });
     }
     flushes.join_all().await;
-    let (seconds, messages) = (began.elapsed().as_secs_f64(), sends * u64::from(load.batch));
-    let megabytes = messages as f64 * PAYLOAD as f64 / 1e6;
-    let (rate, per_megabyte) = (megabytes / seconds, (device_writes() - first) / megabytes);
+    let (seconds, messages) = (began.elapsed().as_secs_f64(), sends * u64::from(load.messages_per_batch));
+    let megabytes = messages as f64 * PAYLOAD_BYTES as f64 / 1e6;
+    let (rate, per_megabyte) = (megabytes / seconds, (device_write_count() - first) / megabytes);
     let stored = broker.client().await.get_topic(&stream, &id("bulk")).await.unwrap().unwrap();
     assert_eq!(stored.messages_count, messages);
     let probe_report = match probes {
@@ -151,7 +151,7 @@ async fn measure(mut broker: Broker, load: Load, time: Duration) -> String {
     };
     format!(
         "{rate:6.1} MB/s {per_megabyte:5.0} writes/MB {per_second:6.0} writes/s  send {}{probe_report}",
-        percentiles(&latencies)
+        format_percentiles(&latencies)
     )
 }
 
@@ -164,29 +164,29 @@ async fn send(client: &IggyClient, topic: &str, partition: u32, messages: &mut [
 async fn produce(
     client: IggyClient,
     number: u32,
-    load: Load,
+    load: DiskWorkload,
     times: RunTimes,
 ) -> (IggyClient, u32, Histogram<u64>) {
-    let mut messages = workload::messages(number as usize, load.batch);
+    let mut messages = workload::batch_for_client(number as usize, load.messages_per_batch);
     let (mut sends, mut latencies) = (0, Histogram::new(3).unwrap());
     while Instant::now() < times.end {
         let due =
-            |rate| times.began + Duration::from_secs(1) * (sends * load.producers + number) / rate;
-        if let Some(due) = load.rate.map(due).filter(|due| *due > Instant::now()) {
+            |rate| times.start + Duration::from_secs(1) * (sends * load.producers + number) / rate;
+        if let Some(due) = load.sends_per_second.map(due).filter(|due| *due > Instant::now()) {
             sleep_until(due.into()).await;
         }
         let partition = (number * load.partitions / load.producers + sends) % load.partitions;
-        times.record(&mut latencies, send(&client, "bulk", partition, &mut messages)).await;
+        times.time_request(&mut latencies, send(&client, "bulk", partition, &mut messages)).await;
         sends += 1;
     }
     (client, sends, latencies)
 }
 
-async fn probe([sender, poller]: [IggyClient; 2], times: RunTimes) -> String {
+async fn run_latency_probes([sender, poller]: [IggyClient; 2], times: RunTimes) -> String {
     let [mut sends, mut polls] = [(); 2].map(|()| Histogram::new(3).unwrap());
-    let (mut message, consumer) = (workload::messages(0, 1), Consumer::new(id("me")));
-    sleep_until(times.half.into()).await;
-    for batch in (0..COLD_BATCHES).rev().take_while(|_| Instant::now() < times.end) {
+    let (mut message, consumer) = (workload::batch_for_client(0, 1), Consumer::new(id("me")));
+    sleep_until(times.midpoint.into()).await;
+    for batch in (0..COLD_READ_BATCHES).rev().take_while(|_| Instant::now() < times.end) {
         let poll = async {
             let (stream, topic, from) = (id("s"), id("cold"), PollingStrategy::offset(100 * batch));
             let polled =
@@ -194,21 +194,21 @@ async fn probe([sender, poller]: [IggyClient; 2], times: RunTimes) -> String {
             assert_eq!(polled.unwrap().messages.len(), 1);
         };
         tokio::join!(
-            times.record(&mut sends, send(&sender, "durable", 0, &mut message)),
-            times.record(&mut polls, poll)
+            times.time_request(&mut sends, send(&sender, "durable", 0, &mut message)),
+            times.time_request(&mut polls, poll)
         );
-        sleep(PROBE_EVERY).await;
+        sleep(LATENCY_PROBE_INTERVAL).await;
     }
-    format!("; durable send {}; cold poll {}", percentiles(&sends), percentiles(&polls))
+    format!("; durable send {}; cold poll {}", format_percentiles(&sends), format_percentiles(&polls))
 }
 
-fn percentiles(latencies: &Histogram<u64>) -> String {
+fn format_percentiles(latencies: &Histogram<u64>) -> String {
     let [median, high] = [0.5, 0.99].map(|at| latencies.value_at_quantile(at) as f64 / 1e3);
     format!("p50 {median:.1} p99 {high:.1} ms")
 }
 
 /// Returns the number of writes that the data directory's block device has completed.
-fn device_writes() -> f64 {
+fn device_write_count() -> f64 {
     let device = std::fs::metadata(directory_for_data()).unwrap().dev();
     let (major, minor) = ((device >> 8) & 0xfff, (device & 0xff) | ((device >> 12) & 0xf_ff00));
     let stat = std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat"));

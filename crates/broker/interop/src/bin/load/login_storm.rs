@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use corelog_interop::{Broker, PASSWORD, Transport, USER, cpu_seconds, memory};
+use corelog_interop::{Broker, PASSWORD, Transport, USER, cpu_seconds, memory_usage};
 use iggy::prelude::*;
 use tokio::time::timeout_at;
 
@@ -11,24 +11,24 @@ use crate::Args;
 use crate::clients::start_broker;
 
 /// The SDK's deadline for a request. Here it covers connecting as well.
-const DEADLINE: Duration = Duration::from_secs(30);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Prints a row for each round and transport. Returns whether every client logged in.
-pub async fn run(args: &Args) -> bool {
+pub async fn run_login_storms(args: &Args) -> bool {
     println!("| transport | logged in | median s | slowest s | CPU s | clients' | most RSS MB |");
     println!("|{}", " --- |".repeat(7));
     let mut is_complete = true;
     for _ in 0..args.rounds {
         for (name, transport) in [("TCP", Transport::Tcp), ("TLS", Transport::Tls)] {
-            let mut broker = start_broker(&args.broker, transport, args);
+            let mut broker = start_broker(&args.broker_program, transport, args);
             broker.kill_and_restart();
-            is_complete &= storm(name, &broker, args.clients).await;
+            is_complete &= measure_concurrent_logins(name, &broker, args.login_storm_clients).await;
         }
     }
     is_complete
 }
 
-async fn storm(name: &str, broker: &Broker, count: usize) -> bool {
+async fn measure_concurrent_logins(name: &str, broker: &Broker, count: usize) -> bool {
     let build = |_| broker.endpoint().builder().build().unwrap();
     let clients: Vec<IggyClient> = (0..count).map(build).collect();
     let cpu = || (cpu_seconds(broker.pid()), cpu_seconds(std::process::id()));
@@ -55,7 +55,7 @@ async fn storm(name: &str, broker: &Broker, count: usize) -> bool {
         seconds.last().unwrap_or(&f64::NAN),
         after.0 - before.0,
         after.1 - before.1,
-        memory(broker.pid()).peak as f64 / 1e6,
+        memory_usage(broker.pid()).peak_resident_bytes as f64 / 1e6,
     );
     for (why, count) in &failures {
         eprintln!("{name}: {count} clients failed: {why}");
@@ -73,10 +73,10 @@ async fn log_in(client: IggyClient, begin: Instant) -> (IggyClient, Result<Durat
         client.connect().await?;
         client.login_user(USER, PASSWORD).await
     };
-    let outcome = match timeout_at((begin + DEADLINE).into(), attempt).await {
+    let outcome = match timeout_at((begin + LOGIN_TIMEOUT).into(), attempt).await {
         Ok(Ok(_)) => Ok(begin.elapsed()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("not logged in after {DEADLINE:?}")),
+        Err(_) => Err(format!("not logged in after {LOGIN_TIMEOUT:?}")),
     };
     (client, outcome)
 }

@@ -24,9 +24,9 @@ mod measurement;
 
 use std::time::Duration;
 
-use corelog_interop::{Transport, program};
-use report::Row;
-use workload::{SHAPES, Shape};
+use corelog_interop::{Transport, program_path_from_env};
+use report::WorkloadResults;
+use workload::{WORKLOADS, Workload};
 
 const USAGE: &str = "\
 Usage: load [OPTIONS], with CORELOG_BROKER as scripts/load.sh sets it
@@ -46,114 +46,114 @@ Usage: load [OPTIONS], with CORELOG_BROKER as scripts/load.sh sets it
 
 /// The command-line arguments.
 struct Args {
-    broker: String,
+    broker_program: String,
     rounds: usize,
-    limit: measurement::WindowLimit,
-    shapes: Vec<String>,
+    measurement_limit: measurement::MeasurementLimit,
+    workload_names: Vec<String>,
     shards: usize,
-    cache: Option<String>,
-    is_broker_only: bool,
-    has_tls: bool,
-    other: Option<String>,
-    json: Option<String>,
-    is_disk: bool,
-    is_storm: bool,
-    clients: usize,
+    cache_size: Option<String>,
+    skips_baselines: bool,
+    also_measures_tls: bool,
+    other_broker_program: Option<String>,
+    json_path: Option<String>,
+    runs_disk_workloads: bool,
+    runs_login_storm: bool,
+    login_storm_clients: usize,
 }
 
 /// The server that a workload is run against.
 #[derive(Clone, Copy)]
-enum Server<'a> {
+enum MeasuredServer<'a> {
     Broker,
     Echo,
     NoOp,
-    Tls,
-    Other(&'a str),
+    BrokerOverTls,
+    OtherBroker(&'a str),
 }
 
 fn main() {
     let words: Vec<String> = std::env::args().skip(1).collect();
-    if words.first().is_some_and(|word| word == baseline::SERVE) {
+    if words.first().is_some_and(|word| word == baseline::SERVE_FLAG) {
         return baseline::serve(&words[1..]);
     }
-    let args = parse(words).unwrap_or_else(|why| {
+    let args = parse_args(words).unwrap_or_else(|why| {
         eprintln!("load: {why}\n{USAGE}");
         std::process::exit(2);
     });
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    if args.is_disk {
-        runtime.block_on(disk::run(&args));
-    } else if !args.is_storm {
-        runtime.block_on(run(&args));
-    } else if !runtime.block_on(login_storm::run(&args)) {
+    if args.runs_disk_workloads {
+        runtime.block_on(disk::run_disk_workloads(&args));
+    } else if !args.runs_login_storm {
+        runtime.block_on(run_workloads(&args));
+    } else if !runtime.block_on(login_storm::run_login_storms(&args)) {
         std::process::exit(1);
     }
 }
 
-async fn run(args: &Args) {
-    let is_selected = |shape: &&Shape| {
-        args.shapes.is_empty() || args.shapes.iter().any(|name| name == shape.name)
+async fn run_workloads(args: &Args) {
+    let is_selected = |shape: &&Workload| {
+        args.workload_names.is_empty() || args.workload_names.iter().any(|name| name == shape.name)
     };
-    let shapes: Vec<&Shape> = SHAPES.iter().filter(is_selected).collect();
-    let mut rows: Vec<Row> = shapes.iter().map(|shape| Row::new(shape)).collect();
-    let mut servers = vec![Server::Broker];
-    if !args.is_broker_only {
-        servers.extend([Server::Echo, Server::NoOp]);
+    let workloads: Vec<&Workload> = WORKLOADS.iter().filter(is_selected).collect();
+    let mut rows: Vec<WorkloadResults> = workloads.iter().map(|shape| WorkloadResults::new(shape)).collect();
+    let mut servers = vec![MeasuredServer::Broker];
+    if !args.skips_baselines {
+        servers.extend([MeasuredServer::Echo, MeasuredServer::NoOp]);
     }
-    servers.extend(args.has_tls.then_some(Server::Tls));
-    servers.extend(args.other.as_deref().map(Server::Other));
+    servers.extend(args.also_measures_tls.then_some(MeasuredServer::BrokerOverTls));
+    servers.extend(args.other_broker_program.as_deref().map(MeasuredServer::OtherBroker));
     for round in 0..args.rounds {
-        for (shape, row) in shapes.iter().zip(&mut rows) {
-            eprintln!("round {} of {}: {}", round + 1, args.rounds, shape.name);
+        for (workload, row) in workloads.iter().zip(&mut rows) {
+            eprintln!("round {} of {}: {}", round + 1, args.rounds, workload.name);
             // Measure the servers in turn, and rotate which one goes first in each round.
             let broker =
-                |program, transport| clients::measure_broker(program, transport, shape, args);
+                |program, transport| clients::measure_broker(program, transport, workload, args);
             for turn in 0..servers.len() {
                 match servers[(turn + round) % servers.len()] {
-                    Server::Broker => row.broker.push(broker(&args.broker, Transport::Tcp).await),
-                    Server::Echo => row.echo.push(baseline::echo(shape, &args.limit).await),
-                    Server::NoOp => row.no_op.push(clients::measure_no_op(shape, args).await),
-                    Server::Tls => row.tls.push(broker(&args.broker, Transport::Tls).await),
-                    Server::Other(other) => row.other.push(broker(other, Transport::Tcp).await),
+                    MeasuredServer::Broker => row.broker.push(broker(&args.broker_program, Transport::Tcp).await),
+                    MeasuredServer::Echo => row.echo_server.push(baseline::measure_echo(workload, &args.measurement_limit).await),
+                    MeasuredServer::NoOp => row.no_op_server.push(clients::measure_no_op_server(workload, args).await),
+                    MeasuredServer::BrokerOverTls => row.broker_over_tls.push(broker(&args.broker_program, Transport::Tls).await),
+                    MeasuredServer::OtherBroker(other) => row.other_broker.push(broker(other, Transport::Tcp).await),
                 }
             }
         }
     }
     report::print(&rows);
-    if args.has_tls {
-        report::compare(&rows, ["TLS", "TCP"], |row| [&row.tls, &row.broker]);
+    if args.also_measures_tls {
+        report::print_comparison(&rows, ["TLS", "TCP"], |row| [&row.broker_over_tls, &row.broker]);
     }
-    if args.other.is_some() {
-        report::compare(&rows, ["broker", "other"], |row| [&row.broker, &row.other]);
+    if args.other_broker_program.is_some() {
+        report::print_comparison(&rows, ["broker", "other"], |row| [&row.broker, &row.other_broker]);
     }
-    if let Some(path) = &args.json {
-        std::fs::write(path, report::json(&rows)).unwrap();
+    if let Some(path) = &args.json_path {
+        std::fs::write(path, report::format_json(&rows)).unwrap();
     }
 }
 
-fn parse(words: Vec<String>) -> Result<Args, String> {
+fn parse_args(words: Vec<String>) -> Result<Args, String> {
     let mut args = Args {
-        broker: program("CORELOG_BROKER"),
+        broker_program: program_path_from_env("CORELOG_BROKER"),
         rounds: 3,
-        limit: measurement::WindowLimit { bytes: 1_000_000_000, time: Duration::from_secs(4) },
-        shapes: Vec::new(),
+        measurement_limit: measurement::MeasurementLimit { bytes: 1_000_000_000, time: Duration::from_secs(4) },
+        workload_names: Vec::new(),
         shards: 2,
-        cache: None,
-        is_broker_only: false,
-        has_tls: false,
-        other: None,
-        json: None,
-        is_disk: false,
-        is_storm: false,
-        clients: 2000,
+        cache_size: None,
+        skips_baselines: false,
+        also_measures_tls: false,
+        other_broker_program: None,
+        json_path: None,
+        runs_disk_workloads: false,
+        runs_login_storm: false,
+        login_storm_clients: 2000,
     };
     let mut words = words.into_iter();
     while let Some(word) = words.next() {
         let switch = match &*word {
-            "--broker-only" => Some(&mut args.is_broker_only),
-            "--tls" => Some(&mut args.has_tls),
-            "--disk" => Some(&mut args.is_disk),
-            "--storm" => Some(&mut args.is_storm),
+            "--broker-only" => Some(&mut args.skips_baselines),
+            "--tls" => Some(&mut args.also_measures_tls),
+            "--disk" => Some(&mut args.runs_disk_workloads),
+            "--storm" => Some(&mut args.runs_login_storm),
             _ => None,
         };
         if let Some(switch) = switch {
@@ -164,14 +164,14 @@ fn parse(words: Vec<String>) -> Result<Args, String> {
         let number = || value.parse::<f64>().map_err(|error| format!("{word} {value}: {error}"));
         match &*word {
             "--rounds" => args.rounds = number()? as usize,
-            "--gigabytes" => args.limit.bytes = (number()? * 1e9) as u64,
-            "--seconds" => args.limit.time = Duration::from_secs_f64(number()?),
+            "--gigabytes" => args.measurement_limit.bytes = (number()? * 1e9) as u64,
+            "--seconds" => args.measurement_limit.time = Duration::from_secs_f64(number()?),
             "--shards" => args.shards = number()? as usize,
-            "--cache" => args.cache = Some(value),
-            "--shape" => args.shapes.push(value),
-            "--other" => args.other = Some(value),
-            "--clients" => args.clients = number()? as usize,
-            "--json" => args.json = Some(value),
+            "--cache" => args.cache_size = Some(value),
+            "--shape" => args.workload_names.push(value),
+            "--other" => args.other_broker_program = Some(value),
+            "--clients" => args.login_storm_clients = number()? as usize,
+            "--json" => args.json_path = Some(value),
             _ => return Err(format!("{word}: unknown")),
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use corelog_interop::{Memory, cpu_seconds, device_read_bytes, memory};
+use corelog_interop::{MemoryUsage, cpu_seconds, device_read_bytes, memory_usage};
 use hdrhistogram::Histogram;
 use tokio::time::{sleep, timeout};
 
@@ -13,13 +13,13 @@ use tokio::time::{sleep, timeout};
 const WARM_UP: Duration = Duration::from_millis(700);
 
 /// The interval between checks of the clients' progress.
-const CHECK_INTERVAL: Duration = Duration::from_millis(2);
+const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A request without a reply after this time counts as hung.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The limits of the measurement window. It ends when either is reached.
-pub struct WindowLimit {
+pub struct MeasurementLimit {
     pub bytes: u64,
     pub time: Duration,
 }
@@ -37,12 +37,12 @@ pub struct Measurement {
     pub bytes: u64,
     pub seconds: f64,
     /// The CPU time of the server process and of this process, in seconds.
-    pub server_cpu: f64,
-    pub client_cpu: f64,
+    pub server_cpu_seconds: f64,
+    pub client_cpu_seconds: f64,
     /// Bytes that the server process read from the device per payload byte, including the warm-up.
     pub read_amplification: f64,
     /// The server process's memory usage at the end.
-    pub memory: Memory,
+    pub server_memory: MemoryUsage,
     pub latencies_us: Histogram<u64>,
 }
 
@@ -60,21 +60,21 @@ struct Progress {
 /// # Panics
 /// When a request gets no reply.
 pub async fn measure<C: LoadClient>(
-    limit: &WindowLimit,
+    limit: &MeasurementLimit,
     pid: u32,
     payload: u64,
     clients: Vec<C>,
 ) -> (Measurement, Vec<C>) {
     let (progress, read_before) = (Arc::new(Progress::default()), device_read_bytes(pid));
     let tasks: Vec<_> =
-        clients.into_iter().map(|client| tokio::spawn(drive(client, progress.clone()))).collect();
+        clients.into_iter().map(|client| tokio::spawn(send_requests_until_stopped(client, progress.clone()))).collect();
     sleep(WARM_UP).await;
     let requests = || progress.requests.load(Ordering::Relaxed);
     progress.is_measuring.store(true, Ordering::Relaxed);
     let cpu = || (cpu_seconds(pid), cpu_seconds(std::process::id()));
     let (begin, before, cpu_before) = (Instant::now(), requests(), cpu());
     while begin.elapsed() < limit.time && (requests() - before) * payload < limit.bytes {
-        sleep(CHECK_INTERVAL).await;
+        sleep(PROGRESS_CHECK_INTERVAL).await;
     }
     progress.is_measuring.store(false, Ordering::Relaxed);
     let (seconds, requests, cpu_after) =
@@ -85,10 +85,10 @@ pub async fn measure<C: LoadClient>(
         requests,
         bytes: requests * payload,
         seconds,
-        server_cpu: cpu_after.0 - cpu_before.0,
-        client_cpu: cpu_after.1 - cpu_before.1,
+        server_cpu_seconds: cpu_after.0 - cpu_before.0,
+        client_cpu_seconds: cpu_after.1 - cpu_before.1,
         read_amplification: (device_read_bytes(pid) - read_before) as f64 / served as f64,
-        memory: memory(pid),
+        server_memory: memory_usage(pid),
         latencies_us: Histogram::new(3).unwrap(),
     };
     let mut clients = Vec::new();
@@ -101,7 +101,7 @@ pub async fn measure<C: LoadClient>(
     (outcome, clients)
 }
 
-async fn drive<C: LoadClient>(mut client: C, progress: Arc<Progress>) -> (C, Histogram<u64>) {
+async fn send_requests_until_stopped<C: LoadClient>(mut client: C, progress: Arc<Progress>) -> (C, Histogram<u64>) {
     let mut latencies = Histogram::new(3).unwrap();
     while !progress.is_stopping.load(Ordering::Relaxed) {
         let started = Instant::now();

@@ -2,24 +2,24 @@
 
 use serde_json::{Value, json};
 
-use crate::workload::Shape;
+use crate::workload::Workload;
 use crate::measurement::Measurement;
 
 /// The results of one workload: for each server, one measurement per round.
-pub struct Row {
+pub struct WorkloadResults {
     name: &'static str,
-    batch: u32,
+    messages_per_request: u32,
     pub broker: Vec<Measurement>,
-    pub echo: Vec<Measurement>,
-    pub no_op: Vec<Measurement>,
-    pub tls: Vec<Measurement>,
-    pub other: Vec<Measurement>,
+    pub echo_server: Vec<Measurement>,
+    pub no_op_server: Vec<Measurement>,
+    pub broker_over_tls: Vec<Measurement>,
+    pub other_broker: Vec<Measurement>,
 }
 
-impl Row {
-    pub fn new(shape: &Shape) -> Row {
+impl WorkloadResults {
+    pub fn new(workload: &Workload) -> WorkloadResults {
         let (broker, echo, no_op, tls, other) = Default::default();
-        Row { name: shape.name, batch: shape.batch, broker, echo, no_op, tls, other }
+        WorkloadResults { name: workload.name, messages_per_request: workload.messages_per_request, broker, echo_server: echo, no_op_server: no_op, broker_over_tls: tls, other_broker: other }
     }
 }
 
@@ -34,11 +34,11 @@ const METRICS: [(&str, Metric); 11] = [
     ("p99_us", |outcome| outcome.latencies_us.value_at_quantile(0.99) as f64),
     ("p999_us", |outcome| outcome.latencies_us.value_at_quantile(0.999) as f64),
     ("max_us", |outcome| outcome.latencies_us.max() as f64),
-    ("server_cpu_s_per_gb", |outcome| 1e9 * outcome.server_cpu / outcome.bytes as f64),
-    ("client_cpu_s_per_gb", |outcome| 1e9 * outcome.client_cpu / outcome.bytes as f64),
+    ("server_cpu_s_per_gb", |outcome| 1e9 * outcome.server_cpu_seconds / outcome.bytes as f64),
+    ("client_cpu_s_per_gb", |outcome| 1e9 * outcome.client_cpu_seconds / outcome.bytes as f64),
     ("read_amplification", |outcome| outcome.read_amplification),
-    ("rss_mb", |outcome| outcome.memory.resident as f64 / 1e6),
-    ("rss_max_mb", |outcome| outcome.memory.peak as f64 / 1e6),
+    ("rss_mb", |outcome| outcome.server_memory.resident_bytes as f64 / 1e6),
+    ("rss_max_mb", |outcome| outcome.server_memory.peak_resident_bytes as f64 / 1e6),
 ];
 
 /// Returns the median of the metric `name`, or 0 if nothing was measured.
@@ -50,7 +50,7 @@ fn median(outcomes: &[Measurement], name: &str) -> f64 {
 }
 
 /// Prints the table.
-pub fn print(rows: &[Row]) {
+pub fn print(rows: &[WorkloadResults]) {
     println!(
         "| shape | MB/s | messages/s | p50 us | p99 us | p99.9 us | CPU s/GB | clients' | \
          read per byte | RSS MB (most) | idle server: MB/s, p99, CPU s/GB, clients' | echo: the same |"
@@ -76,7 +76,7 @@ pub fn print(rows: &[Row]) {
              {:.0} ({:.0}) | {} | {} |",
             row.name,
             of("mb_per_s"),
-            of("requests_per_s") * f64::from(row.batch),
+            of("requests_per_s") * f64::from(row.messages_per_request),
             of("p50_us"),
             of("p99_us"),
             of("p999_us"),
@@ -85,14 +85,14 @@ pub fn print(rows: &[Row]) {
             of("read_amplification"),
             of("rss_mb"),
             of("rss_max_mb"),
-            baseline_cell(&row.no_op),
-            baseline_cell(&row.echo),
+            baseline_cell(&row.no_op_server),
+            baseline_cell(&row.echo_server),
         );
     }
 }
 
 /// Prints a table of two series: their medians, and the first as a percentage of the second.
-pub fn compare(rows: &[Row], [first, second]: [&str; 2], series: fn(&Row) -> [&[Measurement]; 2]) {
+pub fn print_comparison(rows: &[WorkloadResults], [first, second]: [&str; 2], series: fn(&WorkloadResults) -> [&[Measurement]; 2]) {
     println!(
         "\n| shape: {first} / {second} | MB/s | p50 us | p99 us | CPU s/GB | clients' | RSS MB |"
     );
@@ -115,23 +115,23 @@ pub fn compare(rows: &[Row], [first, second]: [&str; 2], series: fn(&Row) -> [&[
 }
 
 /// Formats the metrics of every round as JSON.
-pub fn json(rows: &[Row]) -> String {
+pub fn format_json(rows: &[WorkloadResults]) -> String {
     let round = |outcome: &Measurement| -> Value {
         let metric = |(name, metric): &(&str, Metric)| (name.to_string(), json!(metric(outcome)));
         METRICS.iter().map(metric).collect::<serde_json::Map<String, Value>>().into()
     };
     let rounds = |outcomes: &[Measurement]| outcomes.iter().map(round).collect::<Vec<Value>>();
-    let row = |row: &Row| {
+    let row = |row: &WorkloadResults| {
         json!({
             "shape": row.name,
-            "messages_per_request": row.batch,
+            "messages_per_request": row.messages_per_request,
             "broker": rounds(&row.broker),
-            "idle_server": rounds(&row.no_op),
-            "echo": rounds(&row.echo),
-            "tls": rounds(&row.tls),
-            "other_broker": rounds(&row.other),
+            "idle_server": rounds(&row.no_op_server),
+            "echo": rounds(&row.echo_server),
+            "tls": rounds(&row.broker_over_tls),
+            "other_broker": rounds(&row.other_broker),
         })
     };
     let shapes: Vec<Value> = rows.iter().map(row).collect();
-    json!({ "schema": 1, "payload_bytes": crate::workload::PAYLOAD, "shapes": shapes }).to_string()
+    json!({ "schema": 1, "payload_bytes": crate::workload::PAYLOAD_BYTES, "shapes": shapes }).to_string()
 }

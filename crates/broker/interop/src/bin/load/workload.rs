@@ -5,16 +5,16 @@ use corelog_io::sim::Rng;
 use iggy::prelude::{IggyMessage, PolledMessages};
 
 /// The length of a message's payload, in bytes.
-pub const PAYLOAD: usize = 1000;
+pub const PAYLOAD_BYTES: usize = 1000;
 
 /// The length of a wire frame's header, and also of a batch header, in bytes.
-pub const HEADER: usize = 256;
+pub const HEADER_BYTES: usize = 256;
 /// The length of a message header, in bytes.
-const MESSAGE_HEADER: usize = 48;
+const MESSAGE_HEADER_BYTES: usize = 48;
 
 /// The kind of request that a workload's clients make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Activity {
+pub enum RequestKind {
     /// Each client sends batches to its own partition, one at a time.
     Send,
     /// Each client polls its own partition from beginning to end.
@@ -25,65 +25,65 @@ pub enum Activity {
 
 /// A workload: the number of clients, their kind of request, and the batch size.
 #[derive(Debug, Clone, Copy)]
-pub struct Shape {
+pub struct Workload {
     pub name: &'static str,
     pub clients: usize,
     /// Messages per measured request.
-    pub batch: u32,
+    pub messages_per_request: u32,
     /// Messages per batch in the log.
-    pub stored_batch: u32,
-    pub activity: Activity,
+    pub messages_per_stored_batch: u32,
+    pub request_kind: RequestKind,
 }
 
-pub const SHAPES: [Shape; 15] = [
-    producers("2 producers x 1,000", 2, 1000),
-    consumers("2 consumers x 1,000", 2, 1000, 1000),
-    Shape {
-        activity: Activity::PollTail,
-        ..consumers("2 consumers x 1,000 in memory", 2, 1000, 1000)
+pub const WORKLOADS: [Workload; 15] = [
+    producer_workload("2 producers x 1,000", 2, 1000),
+    consumer_workload("2 consumers x 1,000", 2, 1000, 1000),
+    Workload {
+        request_kind: RequestKind::PollTail,
+        ..consumer_workload("2 consumers x 1,000 in memory", 2, 1000, 1000)
     },
-    consumers("2 consumers x 100", 2, 100, 100),
-    consumers("4 consumers x 100", 4, 100, 100),
-    consumers("8 consumers x 100", 8, 100, 100),
-    consumers("32 consumers x 100", 32, 100, 100),
-    consumers("64 consumers x 100", 64, 100, 100),
-    consumers("256 consumers x 100", 256, 100, 100),
-    consumers("8 consumers x 10 of 1,000", 8, 10, 1000),
-    consumers("8 consumers x 1", 8, 1, 1),
-    producers("8 producers x 1", 8, 1),
-    producers("8 producers x 10", 8, 10),
-    producers("8 producers x 100", 8, 100),
-    producers("8 producers x 1,000", 8, 1000),
+    consumer_workload("2 consumers x 100", 2, 100, 100),
+    consumer_workload("4 consumers x 100", 4, 100, 100),
+    consumer_workload("8 consumers x 100", 8, 100, 100),
+    consumer_workload("32 consumers x 100", 32, 100, 100),
+    consumer_workload("64 consumers x 100", 64, 100, 100),
+    consumer_workload("256 consumers x 100", 256, 100, 100),
+    consumer_workload("8 consumers x 10 of 1,000", 8, 10, 1000),
+    consumer_workload("8 consumers x 1", 8, 1, 1),
+    producer_workload("8 producers x 1", 8, 1),
+    producer_workload("8 producers x 10", 8, 10),
+    producer_workload("8 producers x 100", 8, 100),
+    producer_workload("8 producers x 1,000", 8, 1000),
 ];
 
-const fn producers(name: &'static str, clients: usize, batch: u32) -> Shape {
-    Shape { name, clients, batch, stored_batch: batch, activity: Activity::Send }
+const fn producer_workload(name: &'static str, clients: usize, batch: u32) -> Workload {
+    Workload { name, clients, messages_per_request: batch, messages_per_stored_batch: batch, request_kind: RequestKind::Send }
 }
 
-const fn consumers(name: &'static str, clients: usize, batch: u32, stored_batch: u32) -> Shape {
-    Shape { name, clients, batch, stored_batch, activity: Activity::Poll }
+const fn consumer_workload(name: &'static str, clients: usize, batch: u32, stored_batch: u32) -> Workload {
+    Workload { name, clients, messages_per_request: batch, messages_per_stored_batch: stored_batch, request_kind: RequestKind::Poll }
 }
 
-impl Shape {
+impl Workload {
     /// Returns the sizes of a request and of its reply on the wire, in bytes.
-    pub fn frame_sizes(&self) -> (usize, usize) {
-        let batch = HEADER + self.batch as usize * (MESSAGE_HEADER + PAYLOAD);
+    pub fn request_and_reply_sizes(&self) -> (usize, usize) {
+        let batch = HEADER_BYTES + self.messages_per_request as usize * (MESSAGE_HEADER_BYTES + PAYLOAD_BYTES);
         // The small constants approximate the rest of each body, such as the stream and topic
         // names.
-        match self.activity {
-            Activity::Send => (HEADER + 40 + batch, HEADER + 24),
-            Activity::Poll | Activity::PollTail => (HEADER + 50, HEADER + 16 + batch),
+        match self.request_kind {
+            RequestKind::Send => (HEADER_BYTES + 40 + batch, HEADER_BYTES + 24),
+            RequestKind::Poll | RequestKind::PollTail => (HEADER_BYTES + 50, HEADER_BYTES + 16 + batch),
         }
     }
 
     /// Returns the payload bytes that one request transfers.
-    pub fn payload_bytes(&self) -> u64 {
-        u64::from(self.batch) * PAYLOAD as u64
+    pub fn payload_bytes_per_request(&self) -> u64 {
+        u64::from(self.messages_per_request) * PAYLOAD_BYTES as u64
     }
 }
 
 /// Returns the batch of `len` messages that client `number` sends repeatedly.
-pub fn messages(number: usize, len: u32) -> Vec<IggyMessage> {
+pub fn batch_for_client(number: usize, len: u32) -> Vec<IggyMessage> {
     let message =
         |index| IggyMessage::builder().payload(payload(number, u64::from(index))).build().unwrap();
     (0..len).map(message).collect()
@@ -92,12 +92,12 @@ pub fn messages(number: usize, len: u32) -> Vec<IggyMessage> {
 /// Returns a pseudo-random payload that is derived from the client's number and the message's index
 /// in the batch.
 fn payload(number: usize, index: u64) -> Bytes {
-    Bytes::from(Rng::new((number as u64) << 32 | index).bytes(PAYLOAD))
+    Bytes::from(Rng::new((number as u64) << 32 | index).bytes(PAYLOAD_BYTES))
 }
 
 /// Checks that `polled` has consecutive offsets from `offset`. Also compares the first and last
 /// payload with those that client `number` sent in batches of `batch` messages.
-pub fn check(polled: &PolledMessages, offset: u64, number: usize, batch: u32) {
+pub fn verify_polled_messages(polled: &PolledMessages, offset: u64, number: usize, batch: u32) {
     for (expected, message) in (offset..).zip(&polled.messages) {
         assert_eq!(message.header.offset, expected, "stream {number}");
     }

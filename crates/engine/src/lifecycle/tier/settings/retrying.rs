@@ -24,9 +24,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RetryPolicy {
     /// Retry each write once, and never a read. For a caller that has its own retry loop.
-    WritesOnce,
+    OneRetryPerWrite,
     /// Retry every request until it has been failing for this long.
-    AllFor(Duration),
+    AllRequestsUntilTimeout(Duration),
 }
 
 #[derive(Debug, Clone)]
@@ -46,7 +46,7 @@ impl RetryingStore {
 
     /// Returns the delay before the next attempt, or `None` to give up.
     fn retry_delay(&self, repeats: u32, failing_for: Duration) -> Option<Duration> {
-        let RetryPolicy::AllFor(timeout) = self.policy else {
+        let RetryPolicy::AllRequestsUntilTimeout(timeout) = self.policy else {
             return (repeats == 0).then_some(WRITE_RETRY_DELAY);
         };
         (failing_for < timeout).then(|| failing_for.clamp(BACKOFF_MIN, BACKOFF_MAX))
@@ -54,9 +54,9 @@ impl RetryingStore {
 
     /// Completes if the store misses the timeout for its first response. Otherwise it never
     /// completes.
-    async fn first_response_missed(&self) {
+    async fn wait_for_first_response_timeout(&self) {
         let is_awaited = || {
-            self.policy != RetryPolicy::WritesOnce && !self.has_responded.load(Ordering::Relaxed)
+            self.policy != RetryPolicy::OneRetryPerWrite && !self.has_responded.load(Ordering::Relaxed)
         };
         // The first request may be a long download over a slow link, so a one-byte read also probes
         // the store.
@@ -98,7 +98,7 @@ impl RetryingStore {
                 result
             };
             let timeout = async {
-                this.first_response_missed().await;
+                this.wait_for_first_response_timeout().await;
                 let (location, waited) = (this.location(), this.first_response_timeout);
                 let why = format!("{location} did not respond within {waited:?}");
                 Err(last_error.take().unwrap_or(StoreError::new(StoreErrorKind::Unavailable, why)))
@@ -113,8 +113,8 @@ impl RetryingStore {
         request: impl Fn(&dyn ObjectStore, &str) -> Request<T> + 'static,
     ) -> Request<T> {
         match self.policy {
-            RetryPolicy::WritesOnce => request(&*self.store, key),
-            RetryPolicy::AllFor(_) => self.retry(key, request),
+            RetryPolicy::OneRetryPerWrite => request(&*self.store, key),
+            RetryPolicy::AllRequestsUntilTimeout(_) => self.retry(key, request),
         }
     }
 }
@@ -140,7 +140,7 @@ impl ObjectStore for RetryingStore {
         let (sent, expected) = (bytes.clone(), expected.cloned());
         let written =
             self.retry(key, move |store, key| store.put_if(key, sent.clone(), expected.as_ref()));
-        if self.policy == RetryPolicy::WritesOnce {
+        if self.policy == RetryPolicy::OneRetryPerWrite {
             return written;
         }
         let (this, key) = (self.clone(), key.to_owned());

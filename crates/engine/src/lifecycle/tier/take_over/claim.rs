@@ -7,11 +7,11 @@ use corelog_io::store::{StoreErrorKind, Version};
 use corelog_storage::TierError;
 
 use super::report::{Divergence, TakeOverError};
-use super::initial_state::PartitionCopies;
+use super::initial_state::LocalAndBucketCopies;
 use super::{OnDivergence, WRITE_ATTEMPTS_MAX};
 use crate::lifecycle::tier::log_comparison::{LogComparison, compare_logs};
 use crate::lifecycle::tier::local_log::LocalLog;
-use crate::lifecycle::tier::bucket_reader::{StoredObject, preview_claim, read_manifest};
+use crate::lifecycle::tier::bucket_reader::{StoredObject, dry_run_claim_partition, read_manifest};
 use crate::lifecycle::tier::settings::Tier;
 
 /// A partition's manifest in the bucket, compared with the local log.
@@ -36,12 +36,12 @@ impl ManifestClaim {
             // log restarts at its first local segment.
             Some(tombstone) if tombstone.is_ended => RemoteManifest {
                 is_ended: false,
-                start: log.map_or(0, |log| log.local_start),
+                start: log.map_or(0, |log| log.first_local_offset),
                 ..tombstone
             },
             stored => {
                 // This includes the objects that a lost or outdated manifest does not list.
-                let mut listed = preview_claim(tier, incarnation).await?;
+                let mut listed = dry_run_claim_partition(tier, incarnation).await?;
                 listed.generation = stored.as_ref().map_or(0, |stored| stored.generation);
                 // The bucket has no valid manifest, so the segments were found by listing its
                 // objects. Earlier segments that the listing lacks may have been lost rather than
@@ -49,9 +49,9 @@ impl ManifestClaim {
                 if let Some(log) = log.filter(|_| stored.is_none()) {
                     let first = listed.segments.first().map_or(0, |first| first.base);
                     let before =
-                        log.manifest_copy.segments.iter().filter(|known| known.end <= first);
+                        log.bucket_manifest_copy.segments.iter().filter(|known| known.end <= first);
                     listed.segments.splice(..0, before.copied());
-                    listed.start = listed.start.min(log.start);
+                    listed.start = listed.start.min(log.first_retained_offset);
                 }
                 listed
             }
@@ -63,9 +63,9 @@ impl ManifestClaim {
         Ok(ManifestClaim { manifest, comparison, version })
     }
 
-    pub(super) fn divergence(&self, copies: &PartitionCopies) -> Option<Divergence> {
+    pub(super) fn divergence(&self, copies: &LocalAndBucketCopies) -> Option<Divergence> {
         let LogComparison::Diverged(fork) = self.comparison else { return None };
-        let (local_end, bucket_end) = (copies.log.as_ref()?.end, self.manifest.end());
+        let (local_end, bucket_end) = (copies.log.as_ref()?.end_offset, self.manifest.end());
         Some(Divergence { partition: copies.id, offset: fork.offset, local_end, bucket_end })
     }
 
@@ -74,7 +74,7 @@ impl ManifestClaim {
     pub(super) async fn store(
         mut self,
         tier: &Tier,
-        copies: &PartitionCopies,
+        copies: &LocalAndBucketCopies,
         generation: u64,
         on_divergence: OnDivergence,
         merge_offsets: impl Fn(&LocalLog, &RemoteManifest) -> Result<Vec<OffsetEntry>, IoError>,
@@ -100,14 +100,14 @@ impl ManifestClaim {
                 // Add the evicted segments that an outdated manifest lacks.
                 let end = self.manifest.end();
                 let evicted = log
-                    .manifest_copy
+                    .bucket_manifest_copy
                     .segments
                     .iter()
-                    .filter(|s| s.base >= end && s.end <= log.local_start);
+                    .filter(|s| s.base >= end && s.end <= log.first_local_offset);
                 self.manifest.segments.extend(evicted);
                 self.manifest.offsets = merge_offsets(log, &self.manifest)?;
                 self.manifest.last_timestamp =
-                    self.manifest.last_timestamp.max(log.manifest_copy.last_timestamp);
+                    self.manifest.last_timestamp.max(log.bucket_manifest_copy.last_timestamp);
             }
             (self.manifest.generation, self.manifest.sequence) =
                 (generation, self.manifest.sequence + 1);
@@ -130,7 +130,7 @@ fn truncate_manifest(manifest: &mut RemoteManifest, offset: u64, log: &LocalLog)
     if manifest.segments.is_empty() {
         // The bucket's diverged log may have been trimmed further than the local log. Move the
         // start back, so that those trims do not delete local segments.
-        manifest.start = manifest.start.min(log.local_start);
+        manifest.start = manifest.start.min(log.first_local_offset);
     }
     manifest.offsets.retain(|entry| entry.offset < offset);
 }

@@ -45,13 +45,13 @@ fn link_or_copy(from: &Path, to: &Path) -> Result<(), IoError> {
 }
 
 /// Keeps a copy of a file that is about to be replaced, as `NAME.old-N`, if the file exists.
-pub(crate) fn keep_previous(path: &Path) -> Result<(), IoError> {
+pub(crate) fn save_old_copy(path: &Path) -> Result<(), IoError> {
     if path.is_file() { link_or_copy(path, &unused_path(path, "old")) } else { Ok(()) }
 }
 
 /// Renames a partition's directory to a path that the engine never removes, and returns that path.
 /// A directory on another file system stays on that file system.
-pub(super) fn set_aside(
+pub(super) fn move_partition_dir_aside(
     dir: &DataDir,
     id: PartitionId,
     incarnation: u64,
@@ -77,7 +77,7 @@ pub(super) fn set_aside(
 }
 
 /// Returns the temporary path at which [`create_partition_dir`] prepares a partition's directory.
-pub(super) fn draft_path(dir: &DataDir, id: PartitionId) -> PathBuf {
+pub(super) fn staging_dir_path(dir: &DataDir, id: PartitionId) -> PathBuf {
     dir.partition_dir(id).with_extension("take-over")
 }
 
@@ -94,11 +94,11 @@ pub(super) fn create_partition_dir(
     gaps: &[Range<u64>],
     previous: Option<&LocalLog>,
 ) -> Result<Option<PathBuf>, IoError> {
-    let (path, draft) = (dir.partition_dir(entry.id), draft_path(dir, entry.id));
+    let (path, draft) = (dir.partition_dir(entry.id), staging_dir_path(dir, entry.id));
     let _ = fs::remove_dir_all(&draft);
     create_dirs(&draft)?;
     if let Some(log) = previous {
-        for base in log.segments.iter().filter(|base| (manifest.start..log.end).contains(base)) {
+        for base in log.segment_base_offsets.iter().filter(|base| (manifest.start..log.end_offset).contains(base)) {
             let name = segment_file_name(*base);
             link_or_copy(&log.path.join(&name), &draft.join(name))?;
         }
@@ -109,42 +109,42 @@ pub(super) fn create_partition_dir(
     sync_dir(&draft)?;
     let is_occupied =
         path.is_symlink() || fs::read_dir(&path).is_ok_and(|mut it| it.next().is_some());
-    let kept = is_occupied.then(|| set_aside(dir, entry.id, entry.incarnation)).transpose()?;
+    let kept = is_occupied.then(|| move_partition_dir_aside(dir, entry.id, entry.incarnation)).transpose()?;
     rename(&draft, &path).map(|()| kept)
 }
 
 /// Makes `log` continue with `manifest` when it is next opened. Local segments below the bucket's
 /// start will be deleted, so they are quarantined if the comparison was inconclusive. Returns the
 /// quarantine directory in that case.
-pub(super) fn adopt_manifest(
+pub(super) fn adopt_bucket_manifest(
     log: &LocalLog,
     manifest: &RemoteManifest,
     comparison: LogComparison,
 ) -> Result<Option<PathBuf>, IoError> {
-    let is_trimmed = log.local_start < manifest.start.min(log.end);
+    let is_trimmed = log.first_local_offset < manifest.start.min(log.end_offset);
     let kept = (comparison == LogComparison::Inconclusive && is_trimmed)
         .then(|| log.path.join(QUARANTINE_DIR));
     if let Some(kept) = &kept {
         create_dirs(kept)?;
-        for base in log.segments.iter().filter(|base| **base < manifest.start) {
+        for base in log.segment_base_offsets.iter().filter(|base| **base < manifest.start) {
             let name = segment_file_name(*base);
             link_or_copy(&log.path.join(&name), &unused_path(&kept.join(name), "kept"))?;
         }
         sync_dir(kept)?;
     }
-    for fork in &log.forks {
+    for fork in &log.recorded_divergences {
         let is_disproved = match comparison {
             LogComparison::Diverged(_) => false,
-            LogComparison::Same { end, timestamp } if fork.excludes(end, timestamp) => true,
+            LogComparison::Same { end_offset: end, common_batch_timestamp: timestamp } if fork.excludes(end, timestamp) => true,
             // A fork records where the local log may have reused the bucket's offsets. If the log
             // has no message at or after the fork's offset, none was reused.
-            _ => (log.end..manifest.end()).contains(&fork.offset),
+            _ => (log.end_offset..manifest.end()).contains(&fork.offset),
         };
         if is_disproved {
             durable::remove(&log.path.join(fork.file_name()))?;
         }
     }
-    if manifest.segments != log.manifest_copy.segments || manifest.start > log.start {
+    if manifest.segments != log.bucket_manifest_copy.segments || manifest.start > log.first_retained_offset {
         let copy = RemoteManifest { offsets: Vec::new(), ..manifest.clone() };
         replace(&log.path.join(MANIFEST_COPY_FILE), &copy.encode(), 0o644)?;
     }
@@ -154,7 +154,7 @@ pub(super) fn adopt_manifest(
 /// Moves the start of `log` back to the bucket's start, so that segments that were trimmed only
 /// locally count as evicted.
 pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Result<(), IoError> {
-    if manifest.segments.first().is_none_or(|first| first.base.max(manifest.start) >= log.start) {
+    if manifest.segments.first().is_none_or(|first| first.base.max(manifest.start) >= log.first_retained_offset) {
         return Ok(());
     }
     let path = log.path.join(MANIFEST_FILE);
@@ -163,14 +163,14 @@ pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Res
     // Without a valid local manifest, recovery takes the start from the copy of the bucket's
     // manifest.
     let Ok(Some((mut stored, _))) = TieredManifest::pick(a, b) else { return Ok(()) };
-    if manifest.end() < log.start {
+    if manifest.end() < log.first_retained_offset {
         // These messages were trimmed before they were uploaded.
-        replace(&log.path.join(gap_file_name(&(manifest.end()..log.start))), &[], 0o644)?;
-        if log.local_start == log.start {
+        replace(&log.path.join(gap_file_name(&(manifest.end()..log.first_retained_offset))), &[], 0o644)?;
+        if log.first_local_offset == log.first_retained_offset {
             // The end of the bucket's log is derived from its last segment, so create an empty
             // segment that stands for the trimmed offsets. Otherwise a restore from the bucket
             // would assign these offsets again.
-            if !log.segments.contains(&manifest.end()) {
+            if !log.segment_base_offsets.contains(&manifest.end()) {
                 replace(&log.path.join(segment_file_name(manifest.end())), &[], 0o644)?;
             }
             stored.local.first_offset = manifest.end();
@@ -185,7 +185,7 @@ pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Res
 }
 
 /// Reads the partition's consumer offsets. Returns `None` if their file is missing or damaged.
-pub(super) fn read_offsets(
+pub(super) fn read_consumer_offsets(
     log: &LocalLog,
     incarnation: u64,
 ) -> Result<Option<Vec<OffsetEntry>>, IoError> {
@@ -198,12 +198,12 @@ pub(super) fn read_offsets(
     }
 }
 
-pub(super) fn store_offsets(
+pub(super) fn store_consumer_offsets(
     log: &LocalLog,
     incarnation: u64,
     entries: &[OffsetEntry],
 ) -> Result<(), IoError> {
-    if read_offsets(log, incarnation)?.unwrap_or_default() == entries {
+    if read_consumer_offsets(log, incarnation)?.unwrap_or_default() == entries {
         return Ok(());
     }
     let (path, entries) = (log.path.join(OFFSETS_FILE), entries.to_vec());

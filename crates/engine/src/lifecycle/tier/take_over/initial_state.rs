@@ -8,19 +8,19 @@ use corelog_shard::PartitionId;
 use futures_lite::future::block_on;
 
 use super::report::{Divergence, TakeOverError};
-use super::{OnDivergence, Precedence};
+use super::{OnDivergence, MergePrecedence};
 use crate::catalog::{CatalogModel, IdConflict, MergeSide, MergedCatalog};
 use crate::data_dir::{DataDir, DirContents};
 use crate::lifecycle::tier::local_log::{LocalLog, journaled_batches};
 use crate::lifecycle::tier::bucket_reader::{
-    StoredObject, is_unconfirmed, read_catalog, read_manifest, try_map_concurrently,
+    StoredObject, has_unconfirmed_owner, read_catalog, read_manifest, try_map_concurrently,
 };
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::tier::{lost_catalog, owner_file};
 use crate::topic::STREAMS_MAX;
 
 /// The local log and the bucket manifest of one incarnation that either catalog lists.
-pub(super) struct PartitionCopies {
+pub(super) struct LocalAndBucketCopies {
     pub(super) id: PartitionId,
     /// The local log, or `None` if the partition's directory is missing or belongs to another
     /// incarnation.
@@ -28,58 +28,58 @@ pub(super) struct PartitionCopies {
     pub(super) manifest: StoredObject<RemoteManifest>,
 }
 
-impl PartitionCopies {
-    fn bucket_end(&self) -> u64 {
+impl LocalAndBucketCopies {
+    fn bucket_end_offset(&self) -> u64 {
         self.manifest.value.as_ref().map_or(0, RemoteManifest::end)
     }
 
     fn is_local_behind(&self) -> bool {
-        self.log.as_ref().is_some_and(|log| log.end < self.bucket_end())
+        self.log.as_ref().is_some_and(|log| log.end_offset < self.bucket_end_offset())
     }
 }
 
-pub(super) struct TakeOverSurvey {
+pub(super) struct LocalAndBucketState {
     pub(super) local: CatalogModel,
     /// The bucket's catalog. Empty if it is missing or damaged.
     remote: CatalogModel,
     /// Placeholder streams for the partitions that have objects but are in neither catalog.
-    pub(super) orphans: Option<CatalogModel>,
-    pub(super) catalog: StoredObject<RemoteCatalog>,
-    pub(super) copies: HashMap<u64, PartitionCopies>,
+    pub(super) orphaned_partitions_catalog: Option<CatalogModel>,
+    pub(super) bucket_catalog_object: StoredObject<RemoteCatalog>,
+    pub(super) copies_by_incarnation: HashMap<u64, LocalAndBucketCopies>,
     /// The incarnations that have segments in the bucket, each with its highest generation.
-    pub(super) uploaded_incarnations: BTreeMap<u64, u64>,
+    pub(super) highest_generation_by_incarnation: BTreeMap<u64, u64>,
     ended_incarnations: HashSet<u64>,
     /// The id under which the directory last owned a bucket, and the sequence number that the
     /// bucket's catalog had then reached.
-    owner: Option<(u64, u64)>,
+    owner_id_and_sequence: Option<(u64, u64)>,
 }
 
-impl TakeOverSurvey {
-    pub(super) fn collect(dir: &DataDir, tier: &Tier) -> Result<TakeOverSurvey, TakeOverError> {
+impl LocalAndBucketState {
+    pub(super) fn collect(dir: &DataDir, tier: &Tier) -> Result<LocalAndBucketState, TakeOverError> {
         let local = CatalogModel::read(dir)?;
         let mut catalog = block_on(read_catalog(tier))?;
-        let mut ids = local.incarnations();
+        let mut ids = local.partitions_by_incarnation();
         let remote = catalog.value.as_ref().map(|catalog| CatalogModel::from_remote(&catalog.rows));
         let mut remote = remote.transpose()?.unwrap_or_default();
         // If the two catalogs give one incarnation different partition ids, a restore without a
         // catalog has assigned new ids. Ignore the bucket's catalog in that case.
-        if remote.incarnations().iter().any(|(one, id)| ids.get(one).is_some_and(|ours| ours != id))
+        if remote.partitions_by_incarnation().iter().any(|(one, id)| ids.get(one).is_some_and(|ours| ours != id))
         {
             (remote, catalog.value) = Default::default();
         }
-        ids.extend(remote.incarnations());
+        ids.extend(remote.partitions_by_incarnation());
         // List the objects too: even a valid catalog may be outdated, or may have been written by
         // this directory after a loss.
-        let found = block_on(lost_catalog::list_incarnations(tier))?;
+        let found = block_on(lost_catalog::list_generations_by_incarnation(tier))?;
         let mut ended_incarnations: HashSet<u64> =
             catalog.value.iter().flat_map(|it| it.ended.clone()).collect();
         let unknown =
             found.keys().filter(|one| !ids.contains_key(one) && !ended_incarnations.contains(one));
-        let orphans = catalog_for_orphans(dir, tier, &local, &remote, unknown.copied().collect())?;
-        ids.extend(orphans.iter().flat_map(CatalogModel::incarnations));
+        let orphans = catalog_for_orphaned_partitions(dir, tier, &local, &remote, unknown.copied().collect())?;
+        ids.extend(orphans.iter().flat_map(CatalogModel::partitions_by_incarnation));
         let (ids, journaled) = (Vec::from_iter(ids), journaled_batches(dir)?);
         let copies = try_map_concurrently(&ids, async |&(incarnation, id)| {
-            let is_here = match dir.contents(id)? {
+            let is_here = match dir.classify_partition_dir(id)? {
                 DirContents::Empty => false,
                 DirContents::Incarnation(found) => found == incarnation,
                 _ => local.incarnation(id).is_none_or(|listed| listed == incarnation),
@@ -90,49 +90,49 @@ impl TakeOverSurvey {
                 false => None,
             };
             let manifest = read_manifest(tier, incarnation).await?;
-            Ok::<_, TakeOverError>((incarnation, PartitionCopies { id, log, manifest }))
+            Ok::<_, TakeOverError>((incarnation, LocalAndBucketCopies { id, log, manifest }))
         })?;
         let manifests = copies.iter().filter_map(|(_, copies)| copies.manifest.value.as_ref());
         let tombstoned = manifests.filter(|manifest| manifest.is_ended).map(|it| it.incarnation);
         ended_incarnations.extend(tombstoned);
-        let recorded = local.claim().map(|claim| (claim.owner, claim.sequence));
+        let recorded = local.bucket_owner_claim().map(|claim| (claim.owner, claim.sequence));
         let owner = owner_file::read(dir)?.map(|owner| (owner.id, owner.sequence)).or(recorded);
-        Ok(TakeOverSurvey {
+        Ok(LocalAndBucketState {
             local,
             remote,
-            orphans,
-            catalog,
-            copies: copies.into_iter().collect(),
-            uploaded_incarnations: found,
+            orphaned_partitions_catalog: orphans,
+            bucket_catalog_object: catalog,
+            copies_by_incarnation: copies.into_iter().collect(),
+            highest_generation_by_incarnation: found,
             ended_incarnations,
-            owner,
+            owner_id_and_sequence: owner,
         })
     }
 
     /// Fails if nothing shows that the bucket and the directory belong together.
-    pub(super) fn check_related(
+    pub(super) fn check_bucket_belongs_to_dir(
         &self,
         dir: &DataDir,
         on_divergence: OnDivergence,
     ) -> Result<(), TakeOverError> {
-        let is_shared = |(&incarnation, copies): (&u64, &PartitionCopies)| {
+        let is_shared = |(&incarnation, copies): (&u64, &LocalAndBucketCopies)| {
             let is_local = self.local.incarnation(copies.id) == Some(incarnation)
                 || dir
-                    .contents(copies.id)
+                    .classify_partition_dir(copies.id)
                     .is_ok_and(|found| found == DirContents::Incarnation(incarnation));
             is_local
                 && (self.remote.incarnation(copies.id) == Some(incarnation)
-                    || self.uploaded_incarnations.contains_key(&incarnation)
+                    || self.highest_generation_by_incarnation.contains_key(&incarnation)
                     || copies.manifest.version.is_some())
         };
-        let is_related = match &self.catalog.value {
-            _ if self.copies.iter().any(is_shared) => true,
+        let is_related = match &self.bucket_catalog_object.value {
+            _ if self.copies_by_incarnation.iter().any(is_shared) => true,
             Some(catalog) => {
-                self.local.has_same_origin(&self.remote)
-                    || self.owner.is_some_and(|(id, _)| id == catalog.owner)
+                self.local.has_common_ancestor(&self.remote)
+                    || self.owner_id_and_sequence.is_some_and(|(id, _)| id == catalog.owner)
             }
-            None if !self.uploaded_incarnations.is_empty() => false,
-            None if self.catalog.version.is_some() || on_divergence == OnDivergence::KeepLocal => {
+            None if !self.highest_generation_by_incarnation.is_empty() => false,
+            None if self.bucket_catalog_object.version.is_some() || on_divergence == OnDivergence::KeepLocal => {
                 true
             }
             None => return Err(TakeOverError::EmptyBucket),
@@ -140,40 +140,40 @@ impl TakeOverSurvey {
         is_related.then_some(()).ok_or(TakeOverError::Unrelated)
     }
 
-    pub(super) fn precedence(&self) -> Precedence {
-        Precedence { newer: self.newer_side(), is_unconfirmed: self.is_unconfirmed() }
+    pub(super) fn precedence(&self) -> MergePrecedence {
+        MergePrecedence { newer_side: self.newer_side(), is_bucket_owner_unconfirmed: self.is_bucket_owner_unconfirmed() }
     }
 
-    fn is_unconfirmed(&self) -> bool {
-        self.catalog.value.as_ref().is_some_and(is_unconfirmed)
+    fn is_bucket_owner_unconfirmed(&self) -> bool {
+        self.bucket_catalog_object.value.as_ref().is_some_and(has_unconfirmed_owner)
     }
 
     /// True if the bucket records that the partition was deleted or purged.
-    pub(super) fn is_ended(&self, incarnation: u64) -> bool {
+    pub(super) fn is_deleted_in_bucket(&self, incarnation: u64) -> bool {
         self.ended_incarnations.contains(&incarnation)
     }
 
     /// True if the bucket has partitions or messages that the directory has never had.
     pub(super) fn is_local_behind(&self) -> bool {
-        self.has_older_catalog() || self.copies.values().any(PartitionCopies::is_local_behind)
+        self.is_local_catalog_older() || self.copies_by_incarnation.values().any(LocalAndBucketCopies::is_local_behind)
     }
 
-    fn has_older_catalog(&self) -> bool {
+    fn is_local_catalog_older(&self) -> bool {
         self.remote
-            .incarnations()
+            .partitions_by_incarnation()
             .into_keys()
-            .any(|incarnation| self.local.was_issued_later(incarnation))
+            .any(|incarnation| self.local.was_issued_by_newer_catalog(incarnation))
     }
 
     fn newer_side(&self) -> MergeSide {
-        let Some(catalog) = &self.catalog.value else { return MergeSide::Local };
-        let is_local = match self.owner {
-            _ if self.local.applied_index.is_some() => true,
+        let Some(catalog) = &self.bucket_catalog_object.value else { return MergeSide::Local };
+        let is_local = match self.owner_id_and_sequence {
+            _ if self.local.applied_log_index.is_some() => true,
             Some((id, sequence)) if id == catalog.owner && sequence >= catalog.sequence => {
-                let is_stale = self.local.claim().is_some_and(|it| it.sequence < catalog.sequence);
-                !is_stale && !self.has_older_catalog()
+                let is_stale = self.local.bucket_owner_claim().is_some_and(|it| it.sequence < catalog.sequence);
+                !is_stale && !self.is_local_catalog_older()
             }
-            _ if self.is_unconfirmed() => true,
+            _ if self.is_bucket_owner_unconfirmed() => true,
             // Otherwise the bucket is newer. This includes a self-contained backup, which has no
             // record of ownership.
             _ => false,
@@ -191,11 +191,11 @@ impl TakeOverSurvey {
         let mut diverged = Vec::new();
         let mut merged = self.local.merge(&self.remote, newer, &mut |conflict| {
             self.resolve_conflict(conflict, newer, on_divergence).unwrap_or_else(|| {
-                diverged.extend(conflict.remote.iter().map(|theirs| self.divergence(*theirs)));
+                diverged.extend(conflict.remote_incarnations.iter().map(|theirs| self.divergence_for_id_conflict(*theirs)));
                 MergeSide::Local
             })
         })?;
-        if let Some(orphans) = &self.orphans {
+        if let Some(orphans) = &self.orphaned_partitions_catalog {
             merged.model =
                 merged.model.merge(orphans, MergeSide::Local, &mut |_| MergeSide::Local)?.model;
         }
@@ -212,44 +212,44 @@ impl TakeOverSurvey {
         on_divergence: OnDivergence,
     ) -> Option<MergeSide> {
         let is_unused = |incarnation: &u64| {
-            let PartitionCopies { log, manifest, .. } = &self.copies[incarnation];
+            let LocalAndBucketCopies { log, manifest, .. } = &self.copies_by_incarnation[incarnation];
             manifest.value.as_ref().map_or(manifest.version.is_none(), |it| it.end() == 0)
-                && log.as_ref().is_none_or(|log| log.end == 0)
+                && log.as_ref().is_none_or(|log| log.end_offset == 0)
         };
-        let is_trusted = newer == MergeSide::Bucket && !self.is_unconfirmed();
-        let is_replaced = conflict.local.iter().any(|incarnation| self.is_ended(*incarnation))
-            || (is_trusted && (conflict.is_purge || conflict.local.iter().all(is_unused)));
+        let is_trusted = newer == MergeSide::Bucket && !self.is_bucket_owner_unconfirmed();
+        let is_replaced = conflict.local_incarnations.iter().any(|incarnation| self.is_deleted_in_bucket(*incarnation))
+            || (is_trusted && (conflict.is_caused_by_remote_purge || conflict.local_incarnations.iter().all(is_unused)));
         let (keeps_local, is_empty) =
-            (on_divergence == OnDivergence::KeepLocal, conflict.remote.iter().all(is_unused));
+            (on_divergence == OnDivergence::KeepLocal, conflict.remote_incarnations.iter().all(is_unused));
         match is_replaced && !(keeps_local && is_empty) {
             true => Some(MergeSide::Bucket),
             false => (keeps_local || is_empty).then_some(MergeSide::Local),
         }
     }
 
-    fn divergence(&self, theirs: u64) -> Divergence {
-        let (partition, bucket_end) = (self.copies[&theirs].id, self.copies[&theirs].bucket_end());
+    fn divergence_for_id_conflict(&self, bucket_incarnation: u64) -> Divergence {
+        let (partition, bucket_end) = (self.copies_by_incarnation[&bucket_incarnation].id, self.copies_by_incarnation[&bucket_incarnation].bucket_end_offset());
         let ours = self
             .local
             .incarnation(partition)
-            .and_then(|incarnation| self.copies[&incarnation].log.as_ref());
-        Divergence { partition, offset: 0, local_end: ours.map_or(0, |log| log.end), bucket_end }
+            .and_then(|incarnation| self.copies_by_incarnation[&incarnation].log.as_ref());
+        Divergence { partition, offset: 0, local_end: ours.map_or(0, |log| log.end_offset), bucket_end }
     }
 
     /// Returns the incarnations that have segments but are neither in `merged` nor recorded as
     /// deleted.
-    pub(super) fn unlisted_incarnations(&self, merged: &CatalogModel) -> Vec<u64> {
-        let listed = self.copies.iter().filter(|(_, copies)| copies.bucket_end() > 0);
+    pub(super) fn incarnations_missing_from_catalog(&self, merged: &CatalogModel) -> Vec<u64> {
+        let listed = self.copies_by_incarnation.iter().filter(|(_, copies)| copies.bucket_end_offset() > 0);
         let mut all: BTreeSet<u64> = listed
             .map(|(incarnation, _)| incarnation)
-            .chain(self.uploaded_incarnations.keys())
+            .chain(self.highest_generation_by_incarnation.keys())
             .copied()
             .collect();
         let (live, deleted) =
-            (merged.incarnations(), merged.bucket_tombstones().collect::<HashSet<_>>());
+            (merged.partitions_by_incarnation(), merged.incarnations_to_delete_from_bucket().collect::<HashSet<_>>());
         all.retain(|incarnation| {
             !live.contains_key(incarnation)
-                && !self.is_ended(*incarnation)
+                && !self.is_deleted_in_bucket(*incarnation)
                 && !deleted.contains(incarnation)
         });
         all.into_iter().collect()
@@ -257,28 +257,28 @@ impl TakeOverSurvey {
 
     /// The highest generation in the bucket.
     pub(super) fn highest_generation(&self) -> u64 {
-        let manifests = self.copies.values().filter_map(|copies| copies.manifest.value.as_ref());
+        let manifests = self.copies_by_incarnation.values().filter_map(|copies| copies.manifest.value.as_ref());
         let all = manifests
             .map(|manifest| manifest.generation)
-            .chain(self.uploaded_incarnations.values().copied());
-        all.chain(self.catalog.value.as_ref().map(|catalog| catalog.generation)).max().unwrap_or(0)
+            .chain(self.highest_generation_by_incarnation.values().copied());
+        all.chain(self.bucket_catalog_object.value.as_ref().map(|catalog| catalog.generation)).max().unwrap_or(0)
     }
 }
 
 /// Builds a placeholder catalog for the `unknown` incarnations that are newer than the directory.
 /// They get new streams, because an existing stream's permissions may not have been meant for them.
-fn catalog_for_orphans(
+fn catalog_for_orphaned_partitions(
     dir: &DataDir,
     tier: &Tier,
     local: &CatalogModel,
     remote: &CatalogModel,
     mut unknown: BTreeSet<u64>,
 ) -> Result<Option<CatalogModel>, TakeOverError> {
-    for discarded in local.bucket_tombstones() {
+    for discarded in local.incarnations_to_delete_from_bucket() {
         unknown.remove(&discarded);
     }
-    unknown.retain(|incarnation| local.was_issued_later(*incarnation));
-    if unknown.is_empty() || local.applied_index.is_some() {
+    unknown.retain(|incarnation| local.was_issued_by_newer_catalog(*incarnation));
+    if unknown.is_empty() || local.applied_log_index.is_some() {
         return Ok(None);
     }
     let mut streams: BTreeSet<u32> =
@@ -287,14 +287,14 @@ fn catalog_for_orphans(
         streams.remove(&id.stream);
         // An incarnation that has a local directory needs no placeholder, because rebuilding the
         // catalog will list it under its original partition id.
-        if let DirContents::Incarnation(incarnation) = dir.contents(id)? {
+        if let DirContents::Incarnation(incarnation) = dir.classify_partition_dir(id)? {
             unknown.remove(&incarnation);
         }
     }
     let layout =
         lost_catalog::infer_layout(tier, &Vec::from_iter(unknown), &Vec::from_iter(streams))?;
-    if layout.partitions.is_empty() {
+    if layout.partition_incarnations.is_empty() {
         return Ok(None);
     }
-    Ok(Some(CatalogModel::placeholder(&layout.partitions, &layout.groups)?))
+    Ok(Some(CatalogModel::with_placeholder_names(&layout.partition_incarnations, &layout.groups)?))
 }

@@ -70,14 +70,14 @@ pub fn take_over(
     let tier = &tier.with_retries();
     let store = &*tier.store;
     let (id, marker, mut attempt) =
-        (owner_file::new_id(&dir)?, dir.root().join(INCOMPLETE_MARKER), 0);
-    let recorded = Precedence::decode(&read_file_prefix(&marker, 4096)?);
+        (owner_file::random_owner_id(&dir)?, dir.root().join(INCOMPLETE_MARKER), 0);
+    let recorded = MergePrecedence::decode(&read_file_prefix(&marker, 4096)?);
     let mut plan = TakeOverPlan::prepare(&dir, tier, on_divergence, recorded)?;
     block_on(probe_store(store, id))?;
     files::replace(&marker, plan.precedence.encode().as_bytes(), 0o644)?;
     let catalog = loop {
         attempt += 1;
-        let (catalog, before) = (plan.bucket_catalog(id), &plan.survey.catalog);
+        let (catalog, before) = (plan.bucket_catalog(id), &plan.initial_state.bucket_catalog_object);
         if before.value.is_none()
             || plan.report.is_copy_overruled
             || !plan.report.unlisted.is_empty()
@@ -94,8 +94,8 @@ pub fn take_over(
         plan = TakeOverPlan::prepare(&dir, tier, on_divergence, Some(plan.precedence))?;
     };
     let report = plan.execute(&catalog)?;
-    owner_file::claim(&dir, &Owner { id, sequence: catalog.sequence, is_claimed: true })?;
-    owner_file::remove(&dir, INCOMPLETE_MARKER)?;
+    owner_file::record_bucket_ownership(&dir, &Owner { id, sequence: catalog.sequence, is_claimed: true })?;
+    owner_file::remove_top_level_entry(&dir, INCOMPLETE_MARKER)?;
     Ok(report)
 }
 
@@ -109,8 +109,8 @@ fn lock_data_dir(path: &Path) -> Result<(DataDir, DirLock), TakeOverError> {
     }
     let dir = DataDir::create(path)?;
     let lock = DirLock::acquire(&dir)?;
-    backup::refuse_incomplete(&dir)?;
-    match restore::refuse_incomplete(&dir) {
+    backup::reject_incomplete_backup(&dir)?;
+    match restore::reject_incomplete_restore_or_take_over(&dir) {
         Ok(()) | Err(OpenError::IncompleteTakeOver { .. }) => Ok((dir, lock)),
         Err(error) => Err(error.into()),
     }
@@ -120,25 +120,25 @@ fn lock_data_dir(path: &Path) -> Result<(DataDir, DirLock), TakeOverError> {
 /// from the bucket's catalog. The take-over replaces that catalog, so the result is stored in the
 /// [`INCOMPLETE_MARKER`] file for a retry to read.
 #[derive(Clone, Copy)]
-struct Precedence {
+struct MergePrecedence {
     /// The side whose names, options, groups and embedder's files apply.
-    newer: MergeSide,
+    newer_side: MergeSide,
     /// Whether the bucket was last written by a copy of a data directory, before the operator
     /// confirmed that the copy replaces the original.
-    is_unconfirmed: bool,
+    is_bucket_owner_unconfirmed: bool,
 }
 
-impl Precedence {
+impl MergePrecedence {
     fn encode(self) -> String {
-        let newer = if self.newer == MergeSide::Local { "directory" } else { "bucket" };
+        let newer = if self.newer_side == MergeSide::Local { "directory" } else { "bucket" };
         format!(
             "This take-over is incomplete. Run it again.\nnewer: {newer}\nunconfirmed: {}\n",
-            self.is_unconfirmed
+            self.is_bucket_owner_unconfirmed
         )
     }
 
-    fn decode(marker: &[u8]) -> Option<Precedence> {
-        let of = |newer| [false, true].map(|is_unconfirmed| Precedence { newer, is_unconfirmed });
+    fn decode(marker: &[u8]) -> Option<MergePrecedence> {
+        let of = |newer| [false, true].map(|is_unconfirmed| MergePrecedence { newer_side: newer, is_bucket_owner_unconfirmed: is_unconfirmed });
         [MergeSide::Local, MergeSide::Bucket]
             .into_iter()
             .flat_map(of)

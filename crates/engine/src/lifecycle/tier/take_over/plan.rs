@@ -12,8 +12,8 @@ use corelog_storage::recorded_gaps;
 use super::claim::ManifestClaim;
 use super::files;
 use super::report::{Adjustment, TakeOverError, TakenOver};
-use super::initial_state::TakeOverSurvey;
-use super::{OnDivergence, Precedence};
+use super::initial_state::LocalAndBucketState;
+use super::{OnDivergence, MergePrecedence};
 use crate::catalog::{
     CatalogCopy, CatalogModel, EndedIncarnation, MergeSide, MergedCatalog, PartitionEntry, now_us,
 };
@@ -28,8 +28,8 @@ pub(super) struct TakeOverPlan<'a> {
     dir: &'a DataDir,
     tier: &'a Tier,
     on_divergence: OnDivergence,
-    pub(super) precedence: Precedence,
-    pub(super) survey: TakeOverSurvey,
+    pub(super) precedence: MergePrecedence,
+    pub(super) initial_state: LocalAndBucketState,
     merged: MergedCatalog,
     live_incarnations: HashMap<u64, PartitionId>,
     claims: Vec<(PartitionEntry, ManifestClaim)>,
@@ -44,23 +44,23 @@ impl<'a> TakeOverPlan<'a> {
         dir: &'a DataDir,
         tier: &'a Tier,
         on_divergence: OnDivergence,
-        recorded: Option<Precedence>,
+        recorded: Option<MergePrecedence>,
     ) -> Result<TakeOverPlan<'a>, TakeOverError> {
-        let survey = TakeOverSurvey::collect(dir, tier)?;
-        survey.check_related(dir, on_divergence)?;
+        let survey = LocalAndBucketState::collect(dir, tier)?;
+        survey.check_bucket_belongs_to_dir(dir, on_divergence)?;
         let precedence = recorded.unwrap_or_else(|| survey.precedence());
-        let newer = precedence.newer;
+        let newer = precedence.newer_side;
         let (mut merged, mut diverged) = survey.merge(newer, on_divergence)?;
-        if survey.local.applied_index.is_some() {
+        if survey.local.applied_log_index.is_some() {
             if survey.is_local_behind() {
                 return Err(TakeOverError::OutdatedMember);
             }
             merged =
                 survey.local.merge(&CatalogModel::default(), newer, &mut |_| MergeSide::Local)?;
         }
-        let (entries, live_incarnations) = (merged.model.entries(), merged.model.incarnations());
+        let (entries, live_incarnations) = (merged.model.partition_entries(), merged.model.partitions_by_incarnation());
         let examined = try_map_concurrently(&entries, async |entry| {
-            let copies = &survey.copies[&entry.incarnation];
+            let copies = &survey.copies_by_incarnation[&entry.incarnation];
             match ManifestClaim::prepare(
                 tier,
                 entry.incarnation,
@@ -73,20 +73,20 @@ impl<'a> TakeOverPlan<'a> {
                 examined => Ok(examined),
             }
         })?;
-        let placeholders = survey.orphans.iter().flat_map(CatalogModel::stream_infos);
+        let placeholders = survey.orphaned_partitions_catalog.iter().flat_map(CatalogModel::stream_infos);
         let mut report = TakenOver {
             partitions: entries.len(),
-            renamed: std::mem::take(&mut merged.renamed),
-            unlisted: survey.unlisted_incarnations(&merged.model),
+            renamed: std::mem::take(&mut merged.old_and_new_names),
+            unlisted: survey.incarnations_missing_from_catalog(&merged.model),
             placeholder_streams: placeholders.map(|stream| stream.id).collect(),
-            is_copy_overruled: precedence.is_unconfirmed && newer == MergeSide::Local,
+            is_copy_overruled: precedence.is_bucket_owner_unconfirmed && newer == MergeSide::Local,
             ..TakenOver::default()
         };
         let mut claims = Vec::new();
         for (entry, examined) in entries.into_iter().zip(examined) {
             match examined {
                 Ok(claim) => {
-                    diverged.extend(claim.divergence(&survey.copies[&entry.incarnation]));
+                    diverged.extend(claim.divergence(&survey.copies_by_incarnation[&entry.incarnation]));
                     claims.push((entry, claim));
                 }
                 Err(lost) => report.changes.push((entry.id, Adjustment::Unreadable(lost))),
@@ -101,7 +101,7 @@ impl<'a> TakeOverPlan<'a> {
             tier,
             on_divergence,
             precedence,
-            survey,
+            initial_state: survey,
             merged,
             live_incarnations,
             claims,
@@ -112,13 +112,13 @@ impl<'a> TakeOverPlan<'a> {
     /// Returns the catalog to write to the bucket.
     pub(super) fn bucket_catalog(&self, owner: u64) -> RemoteCatalog {
         let RemoteCatalog { sequence, mut ended, mut files, .. } =
-            self.survey.catalog.value.clone().unwrap_or_default();
+            self.initial_state.bucket_catalog_object.value.clone().unwrap_or_default();
         ended.retain(|incarnation| !self.live_incarnations.contains_key(incarnation));
         files.retain(|(name, bytes)| {
             is_embedder_file_name(name)
-                && self.tier.file_checks.get(name).is_none_or(|is_sound| is_sound(bytes))
+                && self.tier.file_validators.get(name).is_none_or(|is_sound| is_sound(bytes))
         });
-        let generation = (self.survey.highest_generation() + 1).max(now_us() / 1_000_000);
+        let generation = (self.initial_state.highest_generation() + 1).max(now_us() / 1_000_000);
         let merged = CatalogCopy::from_model(&self.merged.model).to_remote();
         RemoteCatalog { owner, generation, sequence: sequence + 1, ended, files, ..merged }
     }
@@ -126,29 +126,29 @@ impl<'a> TakeOverPlan<'a> {
     /// Claims the manifests and updates the directory. Call it after `catalog` has been written to
     /// the bucket.
     pub(super) fn execute(mut self, catalog: &RemoteCatalog) -> Result<TakenOver, TakeOverError> {
-        let (dir, local) = (self.dir, &self.survey.local);
-        for PartitionEntry { id, incarnation, .. } in local.entries() {
+        let (dir, local) = (self.dir, &self.initial_state.local);
+        for PartitionEntry { id, incarnation, .. } in local.partition_entries() {
             if !self.live_incarnations.contains_key(&incarnation)
-                && self.survey.copies[&incarnation].log.is_some()
+                && self.initial_state.copies_by_incarnation[&incarnation].log.is_some()
             {
-                let kept = files::set_aside(dir, id, incarnation)?;
+                let kept = files::move_partition_dir_aside(dir, id, incarnation)?;
                 self.report.changes.push((id, Adjustment::SetAside(kept)));
             }
         }
         let changes = try_map_concurrently(&self.claims, async |(entry, claim)| {
-            let copies = &self.survey.copies[&entry.incarnation];
+            let copies = &self.initial_state.copies_by_incarnation[&entry.incarnation];
             let merge_offsets = |log: &LocalLog, manifest: &RemoteManifest| {
-                self.merge_offsets(entry, log, manifest)
+                self.merge_consumer_offsets(entry, log, manifest)
             };
             let claim = claim
                 .clone()
                 .store(self.tier, copies, catalog.generation, self.on_divergence, merge_offsets)
                 .await?;
-            let gaps = match claim.manifest.end() > copies.log.as_ref().map_or(0, |log| log.end) {
+            let gaps = match claim.manifest.end() > copies.log.as_ref().map_or(0, |log| log.end_offset) {
                 true => recorded_gaps(&*self.tier.store, entry.incarnation).await?,
                 false => Vec::new(),
             };
-            Ok::<_, TakeOverError>((entry.id, self.adjust_partition(entry, claim, &gaps)?))
+            Ok::<_, TakeOverError>((entry.id, self.align_partition_with_manifest(entry, claim, &gaps)?))
         })?;
         for (id, changes) in changes {
             self.report.changes.extend(changes.into_iter().map(|change| (id, change)));
@@ -157,56 +157,56 @@ impl<'a> TakeOverPlan<'a> {
         for (name, bytes) in &catalog.files {
             let path = dir.root().join(name);
             let ours = read_file_prefix(&path, bytes.len() + 1)?;
-            if ours != *bytes && (self.precedence.newer == MergeSide::Bucket || !path.exists()) {
-                files::keep_previous(&path)?;
+            if ours != *bytes && (self.precedence.newer_side == MergeSide::Bucket || !path.exists()) {
+                files::save_old_copy(&path)?;
                 // These files may hold credentials.
                 files::replace(&path, bytes, 0o600)?;
                 self.report.files.push(name.clone());
             }
         }
         if CatalogCopy::from_model(local).to_remote().rows != catalog.rows {
-            files::keep_previous(&dir.catalog_path())?;
+            files::save_old_copy(&dir.catalog_path())?;
         }
-        self.merged.model.write(&dir.catalog_path(), catalog)?;
+        self.merged.model.write_with_owner_claim(&dir.catalog_path(), catalog)?;
         Ok(self.report)
     }
 
     /// Updates a partition's directory so that its log continues from the claimed manifest.
-    fn adjust_partition(
+    fn align_partition_with_manifest(
         &self,
         entry: &PartitionEntry,
         claim: ManifestClaim,
         gaps: &[Range<u64>],
     ) -> Result<Vec<Adjustment>, IoError> {
         let (ManifestClaim { manifest, comparison, .. }, incarnation) = (claim, entry.incarnation);
-        let Some(log) = &self.survey.copies[&incarnation].log else {
+        let Some(log) = &self.initial_state.copies_by_incarnation[&incarnation].log else {
             return self.add_partition(entry, manifest, gaps);
         };
-        let is_extended = manifest.end() > log.end;
+        let is_extended = manifest.end() > log.end_offset;
         // Normally the local files are kept, and a repair later extends them from the bucket. A
         // repair cannot cross a gap (offsets whose loss was accepted), so recreate the directory if
         // the bucket's log has a gap beyond the local end.
-        let kept = match gaps.iter().any(|gap| log.end < gap.end && gap.end <= manifest.end()) {
+        let kept = match gaps.iter().any(|gap| log.end_offset < gap.end && gap.end <= manifest.end()) {
             true => {
                 files::create_partition_dir(self.dir, entry, manifest.clone(), gaps, Some(log))?
             }
             false => {
-                files::store_offsets(log, incarnation, &manifest.offsets)?;
-                let kept = files::adopt_manifest(log, &manifest, comparison)?;
-                let was_outdated = self.precedence.newer == MergeSide::Bucket
+                files::store_consumer_offsets(log, incarnation, &manifest.offsets)?;
+                let kept = files::adopt_bucket_manifest(log, &manifest, comparison)?;
+                let was_outdated = self.precedence.newer_side == MergeSide::Bucket
                     || is_extended
                     || matches!(comparison, LogComparison::Diverged(_));
                 // A cluster member's log start was decided by its cluster, so its trims are kept.
-                if was_outdated && self.survey.local.applied_index.is_none() {
+                if was_outdated && self.initial_state.local.applied_log_index.is_none() {
                     files::undo_local_trims(log, &manifest)?;
                 }
                 kept
             }
         };
         let mut changes = Vec::from_iter(kept.map(Adjustment::SetAside));
-        changes.extend(is_extended.then(|| Adjustment::Extended(log.end..manifest.end())));
-        if self.survey.is_ended(incarnation) {
-            changes.push(Adjustment::Revived(log.start.max(manifest.start)));
+        changes.extend(is_extended.then(|| Adjustment::Extended(log.end_offset..manifest.end())));
+        if self.initial_state.is_deleted_in_bucket(incarnation) {
+            changes.push(Adjustment::Revived(log.first_retained_offset.max(manifest.start)));
         }
         if let LogComparison::Diverged(fork) = comparison {
             let kept = kept_manifest_key(incarnation, manifest.generation);
@@ -223,11 +223,11 @@ impl<'a> TakeOverPlan<'a> {
         manifest: RemoteManifest,
         gaps: &[Range<u64>],
     ) -> Result<Vec<Adjustment>, IoError> {
-        let (&PartitionEntry { id, incarnation, .. }, local) = (entry, &self.survey.local);
+        let (&PartitionEntry { id, incarnation, .. }, local) = (entry, &self.initial_state.local);
         let is_listed = local.incarnation(id) == Some(incarnation);
         let mut changes = vec![Adjustment::Added(manifest.start..manifest.end())];
-        match self.dir.contents(id)? {
-            DirContents::Empty if !is_listed || files::draft_path(self.dir, id).exists() => {}
+        match self.dir.classify_partition_dir(id)? {
+            DirContents::Empty if !is_listed || files::staging_dir_path(self.dir, id).exists() => {}
             DirContents::Empty
                 if !local.was_directory_created(incarnation) && manifest.end() == 0 =>
             {
@@ -239,7 +239,7 @@ impl<'a> TakeOverPlan<'a> {
                     && (found < incarnation
                         || local.has_tombstone(EndedIncarnation { id, incarnation: found })) =>
             {
-                changes.insert(0, Adjustment::SetAside(files::set_aside(self.dir, id, found)?));
+                changes.insert(0, Adjustment::SetAside(files::move_partition_dir_aside(self.dir, id, found)?));
             }
             _ => return Ok(vec![Adjustment::Unavailable(self.dir.partition_dir(id))]),
         }
@@ -249,15 +249,15 @@ impl<'a> TakeOverPlan<'a> {
 
     /// Merges the consumer offsets of both sides. If the bucket's log is longer, its offsets are
     /// newer and win. Otherwise the higher offset wins.
-    fn merge_offsets(
+    fn merge_consumer_offsets(
         &self,
         entry: &PartitionEntry,
         log: &LocalLog,
         manifest: &RemoteManifest,
     ) -> Result<Vec<OffsetEntry>, IoError> {
         let (ours, is_longer) =
-            (files::read_offsets(log, entry.incarnation)?, manifest.end() > log.end);
-        let Precedence { newer, is_unconfirmed } = self.precedence;
+            (files::read_consumer_offsets(log, entry.incarnation)?, manifest.end() > log.end_offset);
+        let MergePrecedence { newer_side: newer, is_bucket_owner_unconfirmed: is_unconfirmed } = self.precedence;
         if newer == MergeSide::Local && (is_unconfirmed || (!is_longer && ours.is_some())) {
             return Ok(ours.unwrap_or_default());
         }
@@ -271,7 +271,7 @@ impl<'a> TakeOverPlan<'a> {
         offsets.retain(|_, ours| !has_lost(ours, MergeSide::Local));
         for theirs in manifest.offsets.iter().filter(|theirs| !has_lost(theirs, MergeSide::Bucket))
         {
-            if is_group(theirs) && !entry.topic_state.groups.contains(&theirs.id) {
+            if is_group(theirs) && !entry.retention_and_groups.groups.contains(&theirs.id) {
                 continue;
             }
             // Clamp the offset to the bucket's last message, because later messages were never

@@ -14,7 +14,7 @@ use crate::data_dir::lock::LockError;
 use crate::lifecycle::error::OpenError;
 
 /// The maximum number of divergences that the error message lists.
-const LISTED_DIVERGENCES_MAX: usize = 20;
+const DIVERGENCES_IN_MESSAGE_MAX: usize = 20;
 
 /// A completed take-over.
 #[derive(Debug, Default)]
@@ -184,7 +184,7 @@ fn format_divergences(all: &[Divergence]) -> String {
             "{partition}: differs from offset {offset}; next offset {local_end} here, {bucket_end} in the bucket\n"
         )
     };
-    let rest = (all.len() > LISTED_DIVERGENCES_MAX)
-        .then(|| format!("and {} more\n", all.len() - LISTED_DIVERGENCES_MAX));
-    all.iter().take(LISTED_DIVERGENCES_MAX).map(line).chain(rest).collect()
+    let rest = (all.len() > DIVERGENCES_IN_MESSAGE_MAX)
+        .then(|| format!("and {} more\n", all.len() - DIVERGENCES_IN_MESSAGE_MAX));
+    all.iter().take(DIVERGENCES_IN_MESSAGE_MAX).map(line).chain(rest).collect()
 }

@@ -14,24 +14,24 @@ use corelog_io::IoError;
 
 use crate::catalog::{OwnerClaim, TierCatalogView};
 use crate::data_dir::DataDir;
-use crate::lifecycle::operator_decision::DecisionMarker;
+use crate::lifecycle::operator_decision::OperatorDecisionMarker;
 
 const CONFLICT_FILE: &str = "tier-owner.outdated";
-const DECISION_FILE: &str = "tier-discard";
+const DISCARD_APPROVAL_FILE: &str = "tier-discard";
 
 /// A conflict between the local catalog and the bucket's: see [`TierStatus::is_outdated`](super::TierStatus).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CatalogConflict {
     data_dir: PathBuf,
-    evidence: String,
+    description: String,
 }
 
 impl CatalogConflict {
     /// Returns the conflict that an engine last reported in the data directory `data`. The engine
     /// may be running.
     pub fn reported(data: &Path) -> Option<CatalogConflict> {
-        let evidence = DecisionMarker::new(data, CONFLICT_FILE).evidence()?;
-        Some(CatalogConflict { data_dir: data.to_owned(), evidence })
+        let evidence = OperatorDecisionMarker::new(data, CONFLICT_FILE).read_reviewed_problems()?;
+        Some(CatalogConflict { data_dir: data.to_owned(), description: evidence })
     }
 
     /// Records the decision to delete the data that only the bucket has. The engine does so only if
@@ -40,7 +40,7 @@ impl CatalogConflict {
     /// # Errors
     /// The decision cannot be stored.
     pub fn discard(&self) -> Result<(), IoError> {
-        DecisionMarker::new(&self.data_dir, DECISION_FILE).record(&self.evidence)
+        OperatorDecisionMarker::new(&self.data_dir, DISCARD_APPROVAL_FILE).record_reviewed_problems(&self.description)
     }
 
     pub(super) fn between(dir: &DataDir, local: &TierCatalogView, stored: &RemoteCatalog) -> Self {
@@ -50,64 +50,64 @@ impl CatalogConflict {
             "partitions that only the bucket has: {} (its catalog is version {}, {} id {:016x})",
             unknown.len(),
             stored.sequence,
-            local_version_text(local.claim),
+            format_local_catalog_version(local.claim),
             xxh3(&named.collect::<Vec<u8>>())
         );
-        CatalogConflict { data_dir: dir.root().to_owned(), evidence }
+        CatalogConflict { data_dir: dir.root().to_owned(), description: evidence }
     }
 
     pub(super) fn is_discard_approved(&self) -> bool {
-        DecisionMarker::new(&self.data_dir, DECISION_FILE).covers(&self.evidence)
+        OperatorDecisionMarker::new(&self.data_dir, DISCARD_APPROVAL_FILE).applies_to_problem(&self.description)
     }
 
     /// Records the conflict if it is new, and removes any decision about an earlier conflict.
-    pub(super) fn report(&self) -> Result<(), IoError> {
+    pub(super) fn write_conflict_file(&self) -> Result<(), IoError> {
         if CatalogConflict::reported(&self.data_dir).as_ref() == Some(self) {
             return Ok(());
         }
-        DecisionMarker::new(&self.data_dir, DECISION_FILE).remove()?;
-        DecisionMarker::new(&self.data_dir, CONFLICT_FILE).record(&self.evidence)
+        OperatorDecisionMarker::new(&self.data_dir, DISCARD_APPROVAL_FILE).remove()?;
+        OperatorDecisionMarker::new(&self.data_dir, CONFLICT_FILE).record_reviewed_problems(&self.description)
     }
 }
 
 impl fmt::Display for CatalogConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.evidence)
+        f.write_str(&self.description)
     }
 }
 
 /// Removes the record of a resolved conflict, and the decision about it.
 pub(super) fn clear_conflict(dir: &DataDir) -> Result<(), IoError> {
-    [DECISION_FILE, CONFLICT_FILE]
+    [DISCARD_APPROVAL_FILE, CONFLICT_FILE]
         .iter()
-        .try_for_each(|name| DecisionMarker::new(dir.root(), name).remove())
+        .try_for_each(|name| OperatorDecisionMarker::new(dir.root(), name).remove())
 }
 
 /// Removes a discard approval that names no specific conflict, if the catalog was written, replaced
 /// or lost after the approval was created. Call it before the catalog is opened.
-pub(crate) fn expire_stale_marker(dir: &DataDir) -> Result<(), IoError> {
-    let marker = DecisionMarker::new(dir.root(), DECISION_FILE);
+pub(crate) fn remove_stale_discard_approval(dir: &DataDir) -> Result<(), IoError> {
+    let marker = OperatorDecisionMarker::new(dir.root(), DISCARD_APPROVAL_FILE);
     let decided = fs::metadata(marker.path()).ok().map(|it| (it.mtime(), it.mtime_nsec()));
     // Use ctime: a copied file can keep its mtime, but not its ctime.
     let changed = fs::metadata(dir.catalog_path()).ok().map(|it| (it.ctime(), it.ctime_nsec()));
-    let is_stale = marker.is_unconditional() && (changed.is_none() || changed > decided);
+    let is_stale = marker.applies_to_any_problem() && (changed.is_none() || changed > decided);
     if is_stale { marker.remove() } else { Ok(()) }
 }
 
 /// Removes the operator's discard approval if it was given for another version of the local catalog
 /// than the one just opened. This does not depend on access to the object store.
-pub(crate) fn expire_if_for_other_catalog(
+pub(crate) fn remove_approval_for_other_catalog(
     dir: &DataDir,
     opened: Option<OwnerClaim>,
 ) -> Result<(), IoError> {
-    let decided = DecisionMarker::new(dir.root(), DECISION_FILE).evidence();
-    if decided.is_some_and(|it| !it.contains(&local_version_text(opened))) {
+    let decided = OperatorDecisionMarker::new(dir.root(), DISCARD_APPROVAL_FILE).read_reviewed_problems();
+    if decided.is_some_and(|it| !it.contains(&format_local_catalog_version(opened))) {
         clear_conflict(dir)
     } else {
         Ok(())
     }
 }
 
-fn local_version_text(claim: Option<OwnerClaim>) -> String {
+fn format_local_catalog_version(claim: Option<OwnerClaim>) -> String {
     format!("the local one {};", claim.map_or(0, |claim| claim.sequence))
 }

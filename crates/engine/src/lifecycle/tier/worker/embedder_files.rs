@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: usize = 64 << 20;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The inode, length and modification time of each file, used to detect changes.
-pub(super) type FileVersions = Vec<Option<(u64, u64, i64, i64)>>;
+pub(super) type FileMetadataFingerprints = Vec<Option<(u64, u64, i64, i64)>>;
 /// The name and contents of each file.
 type FileContents = Vec<(String, Vec<u8>)>;
 
@@ -28,18 +28,18 @@ type FileContents = Vec<(String, Vec<u8>)>;
 /// embedder could change them.
 pub(super) struct FilesAtStartup {
     /// The files that were missing or damaged.
-    lost: Vec<String>,
+    missing_or_damaged: Vec<String>,
     /// The checksums of the intact files, kept until they have been compared with the bucket's
     /// copies.
-    intact: Vec<(String, u64)>,
+    intact_file_checksums: Vec<(String, u64)>,
 }
 
 impl WorkerState {
-    pub(super) fn file_versions(&self) -> FileVersions {
+    pub(super) fn file_fingerprints(&self) -> FileMetadataFingerprints {
         let metadata_of = |name| fs::metadata(self.dir.root().join(name)).ok();
         let version_of =
             |file: fs::Metadata| (file.ino(), file.len(), file.mtime(), file.mtime_nsec());
-        self.tier.files.iter().map(|name| metadata_of(name).map(version_of)).collect()
+        self.tier.embedder_file_names.iter().map(|name| metadata_of(name).map(version_of)).collect()
     }
 
     /// Reads one of the embedder's files. Returns `None` if it is missing or damaged.
@@ -50,7 +50,7 @@ impl WorkerState {
         if bytes.len() == FILE_BYTES_MAX {
             return Err(IoError::new(IoOp::Read, path, io::ErrorKind::FileTooLarge.into()));
         }
-        let is_sound = self.tier.file_checks.get(name).is_none_or(|is_sound| is_sound(&bytes));
+        let is_sound = self.tier.file_validators.get(name).is_none_or(|is_sound| is_sound(&bytes));
         Ok((existed && is_sound).then_some(bytes))
     }
 
@@ -62,24 +62,24 @@ impl WorkerState {
         stored: FileContents,
         at_startup: &mut FilesAtStartup,
     ) -> Result<FileContents, IoError> {
-        let FilesAtStartup { lost, intact } = at_startup;
+        let FilesAtStartup { missing_or_damaged: lost, intact_file_checksums: intact } = at_startup;
         let (mut files, mut withheld) = (BTreeMap::from_iter(stored), 0);
         files.retain(|name, bytes| {
-            self.tier.file_checks.get(name).is_none_or(|is_sound| is_sound(bytes))
+            self.tier.file_validators.get(name).is_none_or(|is_sound| is_sound(bytes))
         });
         for (name, checksum) in intact.drain(..) {
             if let Some(bytes) = files.get(&name).filter(|bytes| xxh3(bytes) != checksum) {
-                self.save_replaced_copy(&name, bytes);
+                self.back_up_bucket_version_locally(&name, bytes);
             }
         }
         lost.retain(|name| files.contains_key(name));
-        for name in &self.tier.files {
+        for name in &self.tier.embedder_file_names {
             match self.read_file(name)?.filter(|_| !lost.contains(name)) {
                 Some(bytes) if bytes.is_empty() => drop(files.remove(name)),
                 Some(bytes) => drop(files.insert(name.clone(), bytes)),
-                None if files.contains_key(name) && self.tier.file_checks.contains_key(name) => {
+                None if files.contains_key(name) && self.tier.file_validators.contains_key(name) => {
                     withheld += 1;
-                    self.events.tier_file_lost(&self.dir.root().join(name));
+                    self.events.log_mirrored_file_lost_locally(&self.dir.root().join(name));
                 }
                 None => {}
             }
@@ -91,37 +91,37 @@ impl WorkerState {
     /// Saves the bucket's version of a file locally before the local version replaces it, because
     /// the bucket's version may be the newer one. A failure is only logged, so that a full disk
     /// does not stop uploads.
-    fn save_replaced_copy(&self, name: &str, bytes: &[u8]) {
+    fn back_up_bucket_version_locally(&self, name: &str, bytes: &[u8]) {
         let kept = format!("{name}.replaced");
         match saved_catalog::replace_private_file(&self.dir, &kept, bytes) {
-            Ok(()) => self.events.tier_file_replaced(&self.dir.root().join(kept)),
-            Err(error) => self.events.tier_not_saved(&error),
+            Ok(()) => self.events.log_file_replaced_in_bucket(&self.dir.root().join(kept)),
+            Err(error) => self.events.log_tier_state_write_failed(&error),
         }
     }
 
     /// Restores missing or damaged files registered with `Tier::checked_file` where possible.
     /// Returns the names of those that are still lost, and the checksums of the others.
-    pub(super) fn files_at_startup(&self) -> FilesAtStartup {
+    pub(super) fn restore_and_checksum_files(&self) -> FilesAtStartup {
         let lost = self.restore_files();
         let sum = |name: &String| Some((name.clone(), xxh3(&self.read_file(name).ok()??)));
-        FilesAtStartup { lost, intact: self.tier.file_checks.keys().filter_map(sum).collect() }
+        FilesAtStartup { missing_or_damaged: lost, intact_file_checksums: self.tier.file_validators.keys().filter_map(sum).collect() }
     }
 
     /// Restores the files registered with `Tier::checked_file` that are missing or damaged. Returns
     /// the names of the files that could not be restored.
     fn restore_files(&self) -> Vec<String> {
         let is_lost = |name: &&String| matches!(self.read_file(name), Ok(None));
-        let mut lost: Vec<String> = self.tier.file_checks.keys().filter(is_lost).cloned().collect();
+        let mut lost: Vec<String> = self.tier.file_validators.keys().filter(is_lost).cloned().collect();
         if lost.is_empty() {
             return lost;
         }
         for (name, bytes) in self.last_published_catalog().unwrap_or_default().files {
-            if lost.contains(&name) && self.tier.file_checks[&name](&bytes) {
+            if lost.contains(&name) && self.tier.file_validators[&name](&bytes) {
                 let path = self.dir.root().join(&name);
                 // Keep the damaged file, because it may contain newer changes.
                 let _ = fs::hard_link(&path, self.dir.root().join(format!("{name}.damaged")));
                 if saved_catalog::replace_private_file(&self.dir, &name, &bytes).is_ok() {
-                    self.events.tier_file_restored(&path);
+                    self.events.log_file_restored_from_copy(&path);
                     lost.retain(|other| *other != name);
                 }
             }
@@ -143,7 +143,7 @@ impl WorkerState {
     /// Fetches the bucket's catalog. Returns `None` unless this directory wrote it and the store
     /// responds in time.
     fn fetch_catalog(&self) -> Option<RemoteCatalog> {
-        let owner = owner_file::read(&self.dir).ok()?.filter(|it| !owner_file::is_disowned(it))?;
+        let owner = owner_file::read(&self.dir).ok()?.filter(|it| !owner_file::owns_no_bucket(it))?;
         let timeout = async {
             Delay::new(FETCH_TIMEOUT).await;
             None

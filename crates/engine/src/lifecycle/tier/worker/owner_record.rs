@@ -16,9 +16,9 @@ use crate::lifecycle::tier::owner_file;
 impl WorkerState {
     /// Returns the owner record, and the last generation in which this directory owned the bucket.
     /// The generation is 0 if it never did, or has been fenced since.
-    pub(super) fn load_owner(&self, view: &TierCatalogView) -> Result<(Owner, u64), IoError> {
+    pub(super) fn load_owner_and_generation(&self, view: &TierCatalogView) -> Result<(Owner, u64), IoError> {
         let file = owner_file::read(&self.dir)?;
-        if let Some(owner) = file.filter(owner_file::is_disowned) {
+        if let Some(owner) = file.filter(owner_file::owns_no_bucket) {
             return Ok((owner, 0));
         }
         let uploaded = || view.catalog.partitions.iter().filter_map(|p| self.highest_generation(p));
@@ -26,7 +26,7 @@ impl WorkerState {
         let mut owner = match file {
             Some(owner) => owner,
             None => Owner {
-                id: claim.map_or_else(|| owner_file::new_id(&self.dir), |claim| Ok(claim.owner))?,
+                id: claim.map_or_else(|| owner_file::random_owner_id(&self.dir), |claim| Ok(claim.owner))?,
                 sequence: 1,
                 is_claimed: uploaded().next().is_some(),
             },
@@ -35,7 +35,7 @@ impl WorkerState {
         {
             owner.sequence = owner.sequence.max(claim.sequence);
             if owner_file::store(&self.dir, &owner).is_ok() {
-                self.events.tier_file_restored(&self.dir.root().join(OWNER_FILE));
+                self.events.log_file_restored_from_copy(&self.dir.root().join(OWNER_FILE));
             }
         }
         let generation = match claim {
@@ -49,9 +49,9 @@ impl WorkerState {
     /// Raises the sequence number of the catalog's ownership claim to that of `owner`, after a
     /// temporary downgrade. An older release publishes catalogs and advances the owner file without
     /// updating the claim, which would make the local catalog look outdated.
-    pub(super) fn catch_up_claim(&self, view: &mut TierCatalogView, owner: &Owner) {
+    pub(super) fn advance_claim_to_owner_sequence(&self, view: &mut TierCatalogView, owner: &Owner) {
         if let Some(claim) = view.claim.filter(|claim| claim.owner == owner.id)
-            && owner_file::is_advanced_by_older_release(&self.dir, owner, claim.sequence)
+            && owner_file::was_updated_by_older_release(&self.dir, owner, claim.sequence)
         {
             let claim = *view.claim.insert(OwnerClaim { sequence: owner.sequence, ..claim });
             // Ignore a failure: the catalog logs it, and the next publication stores the claim
@@ -86,7 +86,7 @@ impl WorkerState {
     /// Records that this directory was fenced, so that later runs do not reclaim the bucket if its
     /// catalog is lost. A failure is ignored, because the catalog logs it.
     pub(super) fn record_fenced(&self, owner: Owner) {
-        if owner.is_claimed && !owner_file::is_disowned(&owner) {
+        if owner.is_claimed && !owner_file::owns_no_bucket(&owner) {
             let _ = self.run_on_catalog_thread(move |writer| writer.set_fenced(owner.id));
         }
     }

@@ -12,20 +12,20 @@ use corelog_format::tier::{
 use corelog_storage::{Bucket, TierError};
 
 use super::catalog_conflict::{self, CatalogConflict};
-use super::embedder_files::{FileVersions, FilesAtStartup};
+use super::embedder_files::{FileMetadataFingerprints, FilesAtStartup};
 use super::{POLL_INTERVAL, WorkerState, saved_catalog};
 use crate::catalog::{OwnerClaim, TierCatalogView, now_us};
 use crate::lifecycle::tier::new_data_dir;
-use crate::lifecycle::tier::owner_file::{self, UNCONFIRMED_FILE};
+use crate::lifecycle::tier::owner_file::{self, UNCONFIRMED_OWNER_MARKER};
 
 /// How often an unchanged catalog is read from the bucket, to detect its loss or a restore by
 /// another directory.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
+const BUCKET_CATALOG_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The number of deleted or purged partitions whose objects are deleted concurrently.
 const CONCURRENT_DELETIONS_MAX: usize = 16;
 /// The marker file with which an operator allows writing the catalog to a bucket that has no valid
 /// catalog.
-const CLAIM_MARKER: &str = "tier-claim";
+const FORCE_BUCKET_CLAIM_MARKER: &str = "tier-claim";
 
 pub(super) struct CatalogPublisher<'a> {
     state: &'a WorkerState,
@@ -34,16 +34,16 @@ pub(super) struct CatalogPublisher<'a> {
     generation: u64,
     /// The local catalog as it was at startup. Cleared once it is known not to lag behind the
     /// bucket's catalog.
-    unverified_view: Option<TierCatalogView>,
+    unverified_startup_catalog: Option<TierCatalogView>,
     files_at_startup: FilesAtStartup,
     /// Whether the data directory may be a copy that the operator has not confirmed as the bucket's
     /// owner. It is sampled once at the start of each publishing round, so that a confirmation
     /// reaches the bucket before any object is deleted.
-    is_provisional: bool,
-    published_file_versions: FileVersions,
-    last_checked: Instant,
+    is_ownership_unconfirmed: bool,
+    published_file_fingerprints: FileMetadataFingerprints,
+    bucket_catalog_checked_at: Instant,
     /// The end of the grace period for each deleted or purged incarnation.
-    deletion_deadlines: HashMap<u64, Instant>,
+    deletion_time_by_incarnation: HashMap<u64, Instant>,
 }
 
 impl<'a> CatalogPublisher<'a> {
@@ -54,34 +54,34 @@ impl<'a> CatalogPublisher<'a> {
     ) -> Self {
         let mut pause = POLL_INTERVAL;
         let (owner, generation) = loop {
-            match state.load_owner(&view) {
+            match state.load_owner_and_generation(&view) {
                 Ok(loaded) => break loaded,
                 Err(error) => state.back_off(&error.into(), &mut pause).await,
             }
         };
-        state.catch_up_claim(&mut view, &owner);
-        let (store, ownership) = (state.tier.retrying_store(), Arc::clone(&state.ownership));
+        state.advance_claim_to_owner_sequence(&mut view, &owner);
+        let (store, ownership) = (state.tier.store_retrying_writes_once(), Arc::clone(&state.ownership));
         CatalogPublisher {
             state,
             bucket: Bucket::new(store, ownership, owner, now_us()),
             generation,
-            unverified_view: Some(view),
+            unverified_startup_catalog: Some(view),
             files_at_startup,
-            is_provisional: state.ownership.is_provisional(),
-            published_file_versions: FileVersions::new(),
-            last_checked: Instant::now(),
-            deletion_deadlines: HashMap::new(),
+            is_ownership_unconfirmed: state.ownership.is_provisional(),
+            published_file_fingerprints: FileMetadataFingerprints::new(),
+            bucket_catalog_checked_at: Instant::now(),
+            deletion_time_by_incarnation: HashMap::new(),
         }
     }
 
     /// Publishes the catalog and deletes objects as needed. Returns the time until the next round.
-    pub(super) async fn run_round(&mut self) -> Result<Duration, TierError> {
+    pub(super) async fn publish_and_delete_due_objects(&mut self) -> Result<Duration, TierError> {
         let state = self.state;
-        self.is_provisional = state.ownership.is_provisional();
-        if state.file_versions() != self.published_file_versions {
+        self.is_ownership_unconfirmed = state.ownership.is_provisional();
+        if state.file_fingerprints() != self.published_file_fingerprints {
             state.request_publication();
         }
-        if !state.is_current() || self.last_checked.elapsed() >= RECHECK_INTERVAL {
+        if !state.is_bucket_catalog_current() || self.bucket_catalog_checked_at.elapsed() >= BUCKET_CATALOG_CHECK_INTERVAL {
             let updated = self.update_bucket_catalog().await;
             // A full store may accept the catalog only after objects have been deleted.
             if matches!(updated, Err(TierError::Store(_))) {
@@ -100,15 +100,15 @@ impl<'a> CatalogPublisher<'a> {
     async fn update_bucket_catalog(&mut self) -> Result<(), TierError> {
         let (state, owner) = (self.state, self.bucket.owner());
         let (changes, files) =
-            (state.catalog_change_count.load(Ordering::Acquire), state.file_versions());
+            (state.catalog_change_count.load(Ordering::Acquire), state.file_fingerprints());
         let mut view = state
             .run_on_catalog_thread(|writer| Ok(TierCatalogView::from_model(&writer.model())))?;
-        let is_forced = state.has_root_entry(CLAIM_MARKER) && !owner_file::is_disowned(&owner);
+        let is_forced = state.data_dir_contains(FORCE_BUCKET_CLAIM_MARKER) && !owner_file::owns_no_bucket(&owner);
         let examined =
             self.bucket.examine(&view.catalog.partitions, self.generation, is_forced).await;
         let stored = examined.inspect_err(|_| state.request_publication())?;
         new_data_dir::remove_marker(&state.dir)?;
-        state.is_new.store(false, Ordering::Relaxed);
+        state.is_new_data_dir.store(false, Ordering::Relaxed);
         state.status().needs_restore = false;
         let saved = saved_catalog::load(&state.dir).map(|saved| saved.catalog);
         let is_lost = stored.0.as_ref().map_or(owner.is_claimed, |stored| {
@@ -121,21 +121,21 @@ impl<'a> CatalogPublisher<'a> {
         }
         let is_saved = saved == stored.0;
         let newest = saved.filter(|_| is_lost).or_else(|| stored.0.clone()).unwrap_or_default();
-        if !state.is_current() {
+        if !state.is_bucket_catalog_current() {
             self.check_not_outdated(&mut view, &newest).await?;
             self.schedule_deletions(&view.catalog.ended)?;
             view.catalog.files =
                 state.files_to_publish(newest.files, &mut self.files_at_startup)?;
-            view.catalog.files.retain(|(name, _)| name != UNCONFIRMED_FILE);
-            if self.is_provisional {
+            view.catalog.files.retain(|(name, _)| name != UNCONFIRMED_OWNER_MARKER);
+            if self.is_ownership_unconfirmed {
                 view.catalog.ended.clear();
-                view.catalog.files.push((UNCONFIRMED_FILE.to_owned(), Vec::new()));
+                view.catalog.files.push((UNCONFIRMED_OWNER_MARKER.to_owned(), Vec::new()));
             }
             let generation = self.generation;
             let remember = |owner: &_| state.store_owner(owner, generation);
             let catalog = self.bucket.replace(stored, view.catalog, remember).await?;
             if std::mem::replace(&mut self.generation, catalog.generation) != catalog.generation {
-                state.events.tier_started(state.tier.store.location());
+                state.events.log_tier_started(state.tier.store.location());
                 if self.bucket.may_bury() {
                     // Abort the unfinished multipart uploads of earlier generations. The request
                     // continues in the background. If it fails, the next startup repeats it.
@@ -143,24 +143,24 @@ impl<'a> CatalogPublisher<'a> {
                 }
             }
             if is_lost {
-                state.events.tier_catalog_replaced(state.tier.store.location());
+                state.events.log_bucket_catalog_replaced(state.tier.store.location());
             }
             self.schedule_deletions(&catalog.ended)?;
-            self.save_local_copy(catalog, view.pending_directories);
-            self.published_file_versions = files;
+            self.save_local_copy(catalog, view.incarnations_without_directory);
+            self.published_file_fingerprints = files;
         } else if !is_saved {
-            self.save_local_copy(newest, view.pending_directories);
+            self.save_local_copy(newest, view.incarnations_without_directory);
         }
         state.store_owner(&self.bucket.owner(), self.generation)?;
         // Remove the files with which the operator approved a claim or a discard, so that they do
         // not apply to a later loss of the bucket's catalog or to a later conflict.
-        owner_file::remove(&state.dir, CLAIM_MARKER)?;
+        owner_file::remove_top_level_entry(&state.dir, FORCE_BUCKET_CLAIM_MARKER)?;
         catalog_conflict::clear_conflict(&state.dir)?;
-        self.last_checked = Instant::now();
+        self.bucket_catalog_checked_at = Instant::now();
         // A catalog is published without its tombstones while ownership is unconfirmed. If the
         // operator confirmed it during this update, do not mark the catalog as published, so that
         // the next round publishes the tombstones.
-        if self.is_provisional == state.ownership.is_provisional() {
+        if self.is_ownership_unconfirmed == state.ownership.is_provisional() {
             state.published_change_count.store(changes + 1, Ordering::Release);
         }
         Ok(())
@@ -175,19 +175,19 @@ impl<'a> CatalogPublisher<'a> {
     ) -> Result<(), TierError> {
         let (state, unknown) = (self.state, view.unknown_incarnations(stored));
         let is_behind = |first: &TierCatalogView| {
-            first.is_behind(stored, state.has_root_entry(SAVED_CATALOG_FILE))
+            first.is_behind(stored, state.data_dir_contains(SAVED_CATALOG_FILE))
         };
-        if self.unverified_view.as_ref().is_some_and(is_behind)
-            || self.has_segments(&unknown).await?
+        if self.unverified_startup_catalog.as_ref().is_some_and(is_behind)
+            || self.bucket_has_segments_of(&unknown).await?
         {
             let conflict = CatalogConflict::between(&state.dir, view, stored);
             if !conflict.is_discard_approved() {
-                conflict.report().unwrap_or_else(|error| state.events.tier_not_saved(&error));
+                conflict.write_conflict_file().unwrap_or_else(|error| state.events.log_tier_state_write_failed(&error));
                 if saved_catalog::load(&state.dir).is_none_or(|saved| saved.catalog != *stored) {
                     // The bucket's catalog has changes that were not in its local copy at startup,
                     // so the topics' retention settings in use may be outdated.
                     state.ownership.restrictions.set_policy_unverified();
-                    self.save_local_copy(stored.clone(), view.pending_directories.clone());
+                    self.save_local_copy(stored.clone(), view.incarnations_without_directory.clone());
                 }
                 state.status().is_outdated = true;
                 return Err(TierError::Outdated);
@@ -197,10 +197,10 @@ impl<'a> CatalogPublisher<'a> {
             let owner = self.bucket.owner().id;
             let held = view.claim.filter(|it| it.owner == owner).unwrap_or_default();
             let claim = OwnerClaim { owner, sequence: held.sequence.max(stored.sequence), ..held };
-            state.run_on_catalog_thread(move |writer| writer.discard_unknown(&unknown, claim))?;
-            state.events.tier_discarded(partitions);
+            state.run_on_catalog_thread(move |writer| writer.tombstone_unknown_incarnations(&unknown, claim))?;
+            state.events.log_bucket_only_partitions_discarded(partitions);
         }
-        self.unverified_view = None;
+        self.unverified_startup_catalog = None;
         state.ownership.restrictions.set_verified();
         state.status().is_outdated = false;
         // Any discard that the operator approved is committed to the local catalog at this point,
@@ -208,7 +208,7 @@ impl<'a> CatalogPublisher<'a> {
         Ok(catalog_conflict::clear_conflict(&state.dir)?)
     }
 
-    async fn has_segments(&self, incarnations: &[u64]) -> Result<bool, TierError> {
+    async fn bucket_has_segments_of(&self, incarnations: &[u64]) -> Result<bool, TierError> {
         for incarnation in incarnations {
             let objects = self.state.tier.store.list(&incarnation.to_string()).await?;
             if objects.iter().any(|(key, _)| generation_of_key(key).is_some()) {
@@ -222,11 +222,11 @@ impl<'a> CatalogPublisher<'a> {
     /// failure is only logged, and the next update retries.
     fn save_local_copy(&self, catalog: RemoteCatalog, pending_directories: Vec<u64>) {
         let state = self.state;
-        let is_first = !state.has_root_entry(ORIGIN_FILE) && !state.ownership.is_provisional();
-        let recorded = if is_first { owner_file::confirm(&state.dir) } else { Ok(()) };
+        let is_first = !state.data_dir_contains(ORIGIN_FILE) && !state.ownership.is_provisional();
+        let recorded = if is_first { owner_file::record_dir_as_original(&state.dir) } else { Ok(()) };
         let copy = SavedCatalog { catalog, unmade: pending_directories };
         if let Err(error) = recorded.and_then(|()| saved_catalog::store(&state.dir, &copy)) {
-            state.events.tier_not_saved(&error);
+            state.events.log_tier_state_write_failed(&error);
         }
     }
 
@@ -234,16 +234,16 @@ impl<'a> CatalogPublisher<'a> {
     fn schedule_deletions(&mut self, ended: &[u64]) -> Result<(), TierError> {
         let (state, grace) = (self.state, self.state.tier.deletion_grace_period());
         let new = Vec::from_iter(
-            ended.iter().copied().filter(|it| !self.deletion_deadlines.contains_key(it)),
+            ended.iter().copied().filter(|it| !self.deletion_time_by_incarnation.contains_key(it)),
         );
         if !new.is_empty() {
             for (ended, age) in
-                state.run_on_catalog_thread(move |writer| Ok(writer.start_grace_periods(&new)))?
+                state.run_on_catalog_thread(move |writer| Ok(writer.start_deletion_grace_periods(&new)))?
             {
-                self.deletion_deadlines.insert(ended, Instant::now() + grace.saturating_sub(age));
+                self.deletion_time_by_incarnation.insert(ended, Instant::now() + grace.saturating_sub(age));
             }
         }
-        state.status().ended_partitions = self.deletion_deadlines.len() as u64;
+        state.status().ended_partitions = self.deletion_time_by_incarnation.len() as u64;
         Ok(())
     }
 
@@ -251,20 +251,20 @@ impl<'a> CatalogPublisher<'a> {
     /// deleted any.
     async fn delete_due_objects(&mut self) -> Result<bool, TierError> {
         let (state, now) = (self.state, Instant::now());
-        let due = self.deletion_deadlines.iter().filter(|(_, due)| **due <= now);
+        let due = self.deletion_time_by_incarnation.iter().filter(|(_, due)| **due <= now);
         let due: Vec<u64> = due.map(|(ended, _)| *ended).take(CONCURRENT_DELETIONS_MAX).collect();
-        if due.is_empty() || self.is_provisional || !self.bucket.may_bury() {
+        if due.is_empty() || self.is_ownership_unconfirmed || !self.bucket.may_bury() {
             return Ok(false);
         }
         self.bucket.bury(&due).await?;
         for ended in &due {
-            self.deletion_deadlines.remove(ended);
+            self.deletion_time_by_incarnation.remove(ended);
         }
         state.run_on_catalog_thread(move |writer| writer.drop_bucket_tombstones(&due))?;
-        if self.deletion_deadlines.is_empty() {
+        if self.deletion_time_by_incarnation.is_empty() {
             state.request_publication();
         }
-        state.status().ended_partitions = self.deletion_deadlines.len() as u64;
+        state.status().ended_partitions = self.deletion_time_by_incarnation.len() as u64;
         Ok(true)
     }
 }

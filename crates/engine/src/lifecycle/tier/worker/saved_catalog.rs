@@ -21,7 +21,7 @@ pub(super) fn store(dir: &DataDir, saved: &SavedCatalog) -> Result<(), IoError> 
 
 /// Removes a copy that would become stale. The next publication writes it again.
 pub(super) fn discard(dir: &DataDir) {
-    let _ = owner_file::remove(dir, SAVED_CATALOG_FILE);
+    let _ = owner_file::remove_top_level_entry(dir, SAVED_CATALOG_FILE);
 }
 
 /// Atomically and durably replaces a file that may hold credentials.
