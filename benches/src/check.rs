@@ -278,7 +278,7 @@ impl<'a> PartitionChecker<'a> {
         // The first frame identifies the batch, which determines the expected header.
         let needed = BATCH_HEADER_LEN + if first == 0 { FRAME_HEADER_LEN } else { 0 };
         let ParseState::Header { bytes: head } = &mut self.state else {
-            unreachable!("asked by feed")
+            unreachable!("feed calls this only in the header state")
         };
         let (chunk, rest) = bytes.split_at(bytes.len().min(needed - head.len()));
         head.extend_from_slice(chunk);
@@ -345,7 +345,7 @@ impl<'a> PartitionChecker<'a> {
         let wrong = |expected: String, found: String| {
             self.mismatch_at_next_offset(MismatchKind::WrongHeader { expected, found })
         };
-        let id = self.current_batch.expect("the first frame of this batch was met");
+        let id = self.current_batch.expect("the first frame has identified the batch");
         let left = self.expected_content.message_count(id) - first;
         if found.message_count > left {
             let expected = format!("at most {left} messages");
@@ -388,7 +388,7 @@ impl<'a> PartitionChecker<'a> {
 
     /// Resets the per-batch state once all messages of the current batch have been verified.
     fn finish_batch_if_complete(&mut self) {
-        let id = self.current_batch.expect("the first frame of this batch was met");
+        let id = self.current_batch.expect("the first frame has identified the batch");
         if self.messages_checked_in_batch == self.expected_content.message_count(id) {
             self.messages_checked_in_batch = 0;
             self.current_batch = None;
@@ -400,7 +400,7 @@ impl<'a> PartitionChecker<'a> {
 
     /// Compares `bytes` with the current batch's expected frames, starting at byte `at`.
     fn compare_frames(&self, bytes: &[u8], at: usize) -> Result<(), Mismatch> {
-        let id = self.current_batch.expect("the first frame of this batch was met");
+        let id = self.current_batch.expect("the first frame has identified the batch");
         let frame_len = self.expected_content.first_frame(id).len();
         let mut rest = bytes;
         let mut position = at;

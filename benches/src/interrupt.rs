@@ -118,6 +118,6 @@ mod tests {
         interrupt.raise();
         // The iterator ends when both watcher threads have exited and dropped their senders.
         assert_eq!(notifications.iter().collect::<Vec<_>>(), ["slow"]);
-        assert!(raised.elapsed() > SLOW_SHUTDOWN_THRESHOLD, "it was not slow yet");
+        assert!(raised.elapsed() > SLOW_SHUTDOWN_THRESHOLD, "notified before the threshold");
     }
 }

@@ -83,7 +83,7 @@ impl Progress {
 }
 
 fn style(live: LiveCounters) -> ProgressStyle {
-    let style = ProgressStyle::with_template(TEMPLATE).expect("the template is ours");
+    let style = ProgressStyle::with_template(TEMPLATE).expect("the template is valid");
     let style = style.progress_chars("#>-").with_key("left", write_time_left);
     style.with_key("speed", ThroughputTracker { counters: live, speed: RecentThroughput::default() })
 }

@@ -152,7 +152,7 @@ fn appends_in_steady_state_do_not_allocate_in_corelog_code() -> Result<(), Faile
         // With no appends, this counts only the allocations for submitting a task to the shard. It
         // also proves that attributing allocations to call sites works.
         let overhead = count_corelog_allocations(&engine, &interrupt, case, 0)?;
-        assert!(!overhead.is_empty(), "{description}: nobody is blamed");
+        assert!(!overhead.is_empty(), "{description}: no call site was identified");
         let mut found = BTreeMap::new();
         for _ in 0..TRACE_WINDOWS_MAX {
             found = count_corelog_allocations(&engine, &interrupt, case, APPENDS_PER_TRACE_WINDOW)?;

@@ -111,7 +111,7 @@ fn child_arguments(
 }
 
 fn run_and_clean_up(command: &mut Command, dir: &Path, log: LogKind) -> Result<String, BoxError> {
-    let parent = dir.parent().expect("a directory in the one of the run");
+    let parent = dir.parent().expect("the log directory has a parent");
     rustix::fs::syncfs(fs::File::open(parent)?)?;
     command.env("WALRUS_QUIET", "1").env("WALRUS_DATA_DIR", dir);
     let output = command.output()?;

@@ -44,7 +44,7 @@ pub(super) fn use_system_allocator_only() {
         Ordering::Relaxed,
         Ordering::Relaxed,
     );
-    assert!(decided != Err(HUGE_PAGE_ALLOCATOR), "a pool was made before the flags were read");
+    assert!(decided != Err(HUGE_PAGE_ALLOCATOR), "a buffer pool was allocated before --system-alloc was applied");
 }
 
 /// Returns the number of allocations, including reallocations, that the calling thread has made.

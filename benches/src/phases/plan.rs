@@ -194,7 +194,7 @@ fn pick_weighted_by_remaining_batches(assignments: &[BatchSequenceRange], rng: &
         }
         None => true,
     };
-    assignments.iter().position(holds).expect("the number is less than all that is left")
+    assignments.iter().position(holds).expect("the number is below the total weight")
 }
 
 impl BatchSequenceRange {

@@ -152,7 +152,7 @@ mod tests {
         assert!((0.0097..0.0103).contains(&mean), "{mean}");
         // The standard deviation of an exponential distribution is its mean.
         assert!((0.95..1.05).contains(&(variance.sqrt() / mean)), "{variance}");
-        assert_eq!(all[..50], start_times_in_seconds(poisson, 0, 1, 50), "a seed is a schedule");
-        assert_ne!(all[..50], start_times_in_seconds(poisson, 1, 1, 50), "producers have their own");
+        assert_eq!(all[..50], start_times_in_seconds(poisson, 0, 1, 50), "the same seed gives the same schedule");
+        assert_ne!(all[..50], start_times_in_seconds(poisson, 1, 1, 50), "each producer has its own schedule");
     }
 }

@@ -183,9 +183,9 @@ fn the_measurement_start_callback_is_called_once_after_the_warm_up() {
         let load =
             ProducerLoad { duration, warm_up, on_measurement_start: Some(&begin), ..closed_loop_load(&plan) };
         let (stats, _) = run_producers(&engine, &plan, load).unwrap();
-        let [begun] = begun.into_inner().unwrap()[..] else { panic!("not once") };
+        let [begun] = begun.into_inner().unwrap()[..] else { panic!("the callback was not called exactly once") };
         if warm_up.is_zero() {
-            assert!(begun <= stats.start(), "producers wait for it");
+            assert!(begun <= stats.start(), "measurement starts after the callback");
         } else {
             assert!(begun >= stats.start(), "{:?} too early", stats.start() - begun);
         }

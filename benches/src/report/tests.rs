@@ -317,7 +317,7 @@ fn throughput_that_drifts_during_a_round_causes_a_warning() {
     assert!(warnings([1000, 300, 900], 6).is_empty());
     assert!(warnings([2000, 1000, 500], 2).is_empty(), "too short to tell");
     let open = Pacing::OpenLoop { operations_per_s: 1.0 };
-    assert!(paced(open, [2000, 1000, 500], 6).is_empty(), "the schedule's own");
+    assert!(paced(open, [2000, 1000, 500], 6).is_empty(), "drift is not checked in an open loop");
 }
 
 #[test]

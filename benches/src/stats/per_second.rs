@@ -56,7 +56,7 @@ impl PerSecondLatencies {
 
     /// Adds the latencies of another thread. Panics if its start time differs.
     pub(crate) fn merge(&mut self, other: &PerSecondLatencies) {
-        assert_eq!(self.start, other.start, "seconds of one phase have one start");
+        assert_eq!(self.start, other.start, "the start times must be equal");
         self.finished_seconds.extend(other.finished_seconds.iter().cloned());
         self.finished_seconds.extend(other.clone().take_current_second());
     }

@@ -125,7 +125,7 @@ fn invalid_usage_fails_with_a_message_and_creates_no_files() {
     ] {
         let output = bench_command(&dir).args(flags.split_whitespace()).output().unwrap();
         assert_eq!(output.status.code(), Some(2), "`{flags}`: {}", describe_output(&output));
-        assert!(!output.stderr.is_empty(), "`{flags}` fails without a word");
+        assert!(!output.stderr.is_empty(), "`{flags}` fails without a message");
     }
     assert!(entry_names(&dir).is_empty());
 }

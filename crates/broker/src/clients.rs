@@ -296,7 +296,7 @@ mod tests {
     }
 
     fn register(clients: &Arc<ClientRegistry>) -> Registration {
-        clients.register(peer(), 2).expect("there is room")
+        clients.register(peer(), 2).expect("below the connection limit")
     }
 
     /// Logs out, and returns the client whose memberships were released, if any.
@@ -315,7 +315,7 @@ mod tests {
         assert!(!one.is_fenced());
         assert_eq!(other.log_in(me, 0), 2);
         assert!(one.is_fenced() && !other.is_fenced());
-        assert_eq!(log_out_and_get_released_client(&one), None, "the client is still there, elsewhere");
+        assert_eq!(log_out_and_get_released_client(&one), None, "logged in on another connection");
         assert_eq!(one.run_unless_fenced(|| 7), None);
         assert_eq!(other.run_unless_fenced(|| 7), Some(7));
         assert_eq!(log_out_and_get_released_client(&other), Some(me));
@@ -342,7 +342,7 @@ mod tests {
             [ClientId(1)]
         );
         assert!(!member.record_activity() && member.record_activity());
-        assert!(other.record_activity(), "who is in no group may be silent");
+        assert!(other.record_activity(), "a client without groups never times out");
     }
 
     /// The client is still active on its new connection, so the hung one must be ignored.
@@ -385,7 +385,7 @@ mod tests {
         other.log_in(ClientId(3), 5);
         let listed: Vec<_> = clients.list_connections().iter().map(|(c, _)| (c.id, c.user)).collect();
         assert_eq!(listed, [(0, None), (1, Some(5))]);
-        assert!(clients.register(peer(), 2).is_none(), "two are enough");
+        assert!(clients.register(peer(), 2).is_none(), "the limit is reached");
         drop(one);
         assert_eq!(clients.connection_count(), 1);
         assert!(clients.find(0).is_none() && clients.find(1).is_some());

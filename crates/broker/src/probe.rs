@@ -117,7 +117,7 @@ mod tests {
             }
             found += take_apart(&frame);
         }
-        assert!(found > 1000, "{found} were commands: the bytes are not like any");
+        assert!(found > 1000, "only {found} inputs decoded as commands");
     }
 
     /// Random bytes rarely form a permissions block, so this test mutates a valid block instead.

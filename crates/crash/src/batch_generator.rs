@@ -146,7 +146,7 @@ impl BatchGenerator {
             return Err(mismatch("a batch of this partition", of));
         }
         let generated = self.batch(partition, key);
-        let sent = BatchHeader::parse(&generated).expect("it was built");
+        let sent = BatchHeader::parse(&generated).expect("a generated batch has a valid header");
         let BatchHeader { partition_id, base_offset, base_timestamp, batch_checksum, .. } = header;
         let stamped =
             BatchHeader { partition_id, base_offset, base_timestamp, batch_checksum, ..sent };
@@ -258,12 +258,12 @@ mod tests {
         let key = BatchKey::new(0, 0, 0);
         let other = with_stamped_header(&BatchGenerator::new(2).batch(PARTITION, key));
         let mismatch =
-            BatchGenerator::new(1).identify_and_verify(PARTITION, &other).expect_err("it is another seed's");
+            BatchGenerator::new(1).identify_and_verify(PARTITION, &other).expect_err("the batch is from another seed");
         assert!(mismatch.expected.contains("number: 0"), "{mismatch:?}");
         let here = with_stamped_header(&BatchGenerator::new(1).batch(PARTITION, key));
         let there = PartitionId::new(0, 1, 3);
         let mismatch =
-            BatchGenerator::new(1).identify_and_verify(there, &here).expect_err("it is of partition 2");
+            BatchGenerator::new(1).identify_and_verify(there, &here).expect_err("the batch is for partition 2");
         assert!(mismatch.found.contains("partition 2"), "{mismatch:?}");
     }
 }

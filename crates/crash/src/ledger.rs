@@ -359,7 +359,7 @@ mod tests {
     fn events_round_trip_and_a_truncated_last_line_is_ignored() {
         let mut text = Vec::new();
         for event in all_events() {
-            event.write(&mut text).expect("memory takes it");
+            event.write(&mut text).expect("writing to a Vec succeeds");
         }
         let text = String::from_utf8(text).expect("it is text");
         let events = |text: &str| -> Vec<Event> {

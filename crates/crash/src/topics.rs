@@ -21,7 +21,7 @@ pub fn create_topic(
     if catalog.topic(stream, topic).is_none() {
         let name = format!("topic {topic}");
         let ids = catalog.create_topic(stream, &name, config).wait()?;
-        assert_eq!(ids, (stream, topic), "the rigs create topics in the order of their ids");
+        assert_eq!(ids, (stream, topic), "topics must be created in the order of their ids");
     }
     Ok(())
 }

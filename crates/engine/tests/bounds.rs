@@ -58,7 +58,7 @@ fn limits() -> Limits {
 
 /// Excludes the descriptor that is opened to list `/proc/self/fd`.
 fn open_descriptor_count() -> usize {
-    fs::read_dir("/proc/self/fd").expect("Linux tells it").count() - 1
+    fs::read_dir("/proc/self/fd").expect("procfs is readable").count() - 1
 }
 
 /// A thread that samples the number of open descriptors and records the maximum.
@@ -113,13 +113,13 @@ fn flood_with_appends(client: &Client, topic: u32, partitions: u32, rounds: u32)
                     Some(AppendError::Busy) => busy += 1,
                     Some(error) => panic!("an append was refused: {error}"),
                 }
-                let oldest = calls.pop_front().expect("something is in flight where it is full");
-                oldest.wait().expect("what was taken is stored");
+                let oldest = calls.pop_front().expect("`Busy` implies an append in flight");
+                oldest.wait().expect("an accepted append is stored");
             }
         }
     }
     for call in calls {
-        call.wait().expect("what was taken is stored");
+        call.wait().expect("an accepted append is stored");
     }
     busy
 }

@@ -37,5 +37,5 @@ fn partitions_release_their_memory_after_a_burst() {
     engine.close_blocking().expect("nothing failed");
     // The limit of 8 MiB is low enough to detect a leak: merely failing to free the per-batch
     // bookkeeping of these bursts would add 14 MiB.
-    assert!(grown < 8 << 10, "{grown} KiB more behind bursts to 400 partitions");
+    assert!(grown < 8 << 10, "{grown} KiB more after bursts to 400 partitions");
 }

@@ -47,7 +47,7 @@ impl<'a> Name<'a> {
     }
 
     pub(crate) fn length_byte(&self) -> u8 {
-        u8::try_from(self.0.len()).expect("a name is at most 255 bytes: new and read saw to it")
+        u8::try_from(self.0.len()).expect("the constructors limit a name to 255 bytes")
     }
 }
 

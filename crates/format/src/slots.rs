@@ -101,7 +101,7 @@ pub(crate) trait SlotRecord: Sized {
 
 /// Encodes `record` as a slot.
 pub(crate) fn encode<R: SlotRecord>(record: &R) -> [u8; SLOT_LEN] {
-    const { assert!(R::ZERO_PADDING.at <= 512, "a slot's content stands in its first sector") };
+    const { assert!(R::ZERO_PADDING.at <= 512, "a slot's fields must fit in its first sector") };
     let mut slot = [0; SLOT_LEN];
     slot[at::MAGIC.at..at::MAGIC.end()].copy_from_slice(&R::MAGIC);
     at::VERSION.put_u32(&mut slot, record.version());

@@ -109,7 +109,7 @@ pub(crate) fn put_field(
     data: &[u8],
     length_name: &'static str,
 ) -> Result<(), FormatError> {
-    debug_assert!(kind != 0, "kind 0 is no kind");
+    debug_assert!(kind != 0, "kind 0 is invalid");
     if data.is_empty() || data.len() > FIELD_DATA_LEN_MAX {
         let (found, max) = (data.len() as u64, FIELD_DATA_LEN_MAX as u64);
         let kind = FormatErrorKind::OutOfRange { found, min: 1, max };

@@ -90,7 +90,7 @@ fn validating_a_batch_allocates_once_or_not_at_all_with_a_reused_buffer() {
         scratch = admitted.into_scratch();
     });
     assert_eq!(fresh.count, 1);
-    assert_eq!(fresh.bytes, 44 + 8 * 500, "the header's part and a checksum a message");
+    assert_eq!(fresh.bytes, 44 + 8 * 500, "header fields and one checksum per message");
     let again = measure_allocations(|| {
         let admitted = admit_with(&bytes, std::mem::take(&mut scratch)).expect("a good batch");
         scratch = admitted.into_scratch();

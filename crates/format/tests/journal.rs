@@ -264,7 +264,7 @@ fn an_unreadable_block_is_reported_as_lost_only_if_it_could_hold_records() {
         lost_ranges(&scan_journal(&ring.head, &ring.bytes, &[block * BLOCK_BYTES]))
     };
     assert_eq!(scan_without(1), [(BLOCK_BYTES, 2 * BLOCK_BYTES)]);
-    assert_eq!(scan_without(3), [(3 * BLOCK_BYTES, 4 * BLOCK_BYTES)], "the next group's place");
+    assert_eq!(scan_without(3), [(3 * BLOCK_BYTES, 4 * BLOCK_BYTES)], "the next group's position");
     assert_eq!(scan_without(9), [], "beyond a readable end");
 
     let mut ring = Ring::starting_at(0);
@@ -272,7 +272,7 @@ fn an_unreadable_block_is_reported_as_lost_only_if_it_could_hold_records() {
     ring.write_at(BLOCK_BYTES, &[0xff; BLOCK_BYTES as usize]);
     let scan = scan_journal(&ring.head, &ring.bytes, &[BLOCK_BYTES]);
     assert_eq!(intact_and_damaged_offsets(&scan), (vec![], vec![0]));
-    assert!(scan.records[0].position < scan.synced, "it does not pass for torn");
+    assert!(scan.records[0].position < scan.synced, "the record counts as damaged, not torn");
 }
 
 #[test]

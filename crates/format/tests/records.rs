@@ -126,7 +126,7 @@ fn a_torn_slot_falls_back_to_the_other() {
         } else {
             assert_eq!((picked, slot), (old, Slot::B), "{written} bytes");
         }
-        assert!(written < 512 || torn == new, "the content stands in the first sector");
+        assert!(written < 512 || torn == new, "all fields are in the first sector");
     }
 }
 

@@ -39,7 +39,7 @@ fn expired_and_cancelled_long_polls_leak_no_memory_or_tasks() {
                 (0..POLLS_PER_ROUND).map(|n| client.poll(id(n % 10), query)).collect();
             if round % 2 == 0 {
                 for call in calls {
-                    assert!(call.await.unwrap().is_empty(), "its time was over");
+                    assert!(call.await.unwrap().is_empty(), "the poll timed out");
                 }
             } else {
                 // Alternate between cancelling polls that are already waiting and polls that have

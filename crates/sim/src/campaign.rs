@@ -58,7 +58,7 @@ impl Campaign {
                             break;
                         }
                         let result = scenario.run_with_thread_setup(|| {}, seed, self.events_in_failure_report);
-                        let mut outcome = outcome.lock().expect("nobody panics with it");
+                        let mut outcome = outcome.lock().expect("the lock is not poisoned");
                         outcome.finished_seeds += 1;
                         match result {
                             Ok(report) => outcome.probes.merge(&report.probes),
@@ -73,6 +73,6 @@ impl Campaign {
                 });
             }
         });
-        outcome.into_inner().expect("nobody panicked with it")
+        outcome.into_inner().expect("the lock is not poisoned")
     }
 }

@@ -151,7 +151,7 @@ fn corrupt_index(
         after.len()
     ));
     world.record_coverage(Probe::IndexCorrupted);
-    disk.put(path, &after).expect("a file beside the log");
+    disk.put(path, &after).expect("the log's directory exists");
 }
 
 fn encode_index_entries(known: &[(u64, u64, u64)], shift: u64) -> Vec<u8> {

@@ -57,10 +57,10 @@ pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
     world.record_coverage(Probe::JournalDamaged);
     let disk = world.sim.disk();
     if bytes.is_empty() {
-        disk.delete(path(*number)).expect("it was read");
+        disk.delete(path(*number)).expect("the journal file exists");
     }
     for byte in bytes {
-        disk.flip_bit(path(*number), byte, rng.below(8) as u8).expect("it was read");
+        disk.flip_bit(path(*number), byte, rng.below(8) as u8).expect("the journal file exists");
     }
     let after = scan_journal_file(world, *number).unwrap_or_default();
     let lost_records =

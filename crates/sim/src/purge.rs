@@ -66,7 +66,7 @@ async fn rename_into_trash(
         renamed => renamed?,
     }
     disk.sync_dir(trash).await?;
-    disk.sync_dir(from.parent().expect("it has one")).await
+    disk.sync_dir(from.parent().expect("a partition directory has a parent")).await
 }
 
 /// Removes the files in the trash, ignoring errors.

@@ -215,7 +215,7 @@ fn run_processes(world: &Rc<World>, rng: &mut Rng) {
     let ended = world.sim.run_until_halt(u64::MAX / 2, async {
         world.run_until_failure(run_final_fault_free_process(world, &mut last)).await
     });
-    assert!(ended.is_some(), "nothing halts the last life");
+    assert!(ended.is_some(), "the last process never crashes");
 }
 
 /// The point at which a process ends.

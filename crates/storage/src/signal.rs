@@ -217,7 +217,7 @@ mod tests {
             let mut wait = Box::pin(signal.wait());
             assert!(wait.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
             drop((wait, waker));
-            assert_eq!(Arc::strong_count(&task), 1, "the task is free to go");
+            assert_eq!(Arc::strong_count(&task), 1, "the waker was released");
         }
     }
 

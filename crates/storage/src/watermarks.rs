@@ -14,7 +14,7 @@ pub struct Watermarks {
 
 impl Watermarks {
     pub(crate) fn new(start: u64, end: u64) -> Self {
-        assert!(start <= end, "a log cannot start ({start}) behind its end ({end})");
+        assert!(start <= end, "a log cannot start ({start}) after its end ({end})");
         Watermarks { start, durable: end, written: end, appended: end }
     }
 

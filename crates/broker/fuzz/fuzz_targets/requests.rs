@@ -129,10 +129,10 @@ impl FuzzClient {
 
     fn receive(&mut self) -> Vec<u8> {
         let mut header = vec![0; HEADER_BYTES];
-        self.socket.read_exact(&mut header).expect("the broker goes on answering");
+        self.socket.read_exact(&mut header).expect("the broker keeps responding");
         let size = u32::from_le_bytes(header[48..52].try_into().unwrap()) as usize;
         let mut body = vec![0; size - HEADER_BYTES];
-        self.socket.read_exact(&mut body).expect("a reply is whole");
+        self.socket.read_exact(&mut body).expect("the reply is complete");
         [header, body].concat()
     }
 }

@@ -66,7 +66,7 @@ async fn messages_headers_and_offsets_survive_a_kill() {
     assert_eq!((message.header.id, &message.payload[..]), (77, &b"with a header"[..]));
     assert_eq!(message.get_user_header(&key).unwrap(), Some(value));
     let next = poll(&client, &consumer, PollingStrategy::next()).await;
-    assert_eq!(offsets_and_payloads(&next), [(2, "b".to_owned())], "behind the stored offset");
+    assert_eq!(offsets_and_payloads(&next), [(2, "b".to_owned())], "after the stored offset");
 }
 
 #[tokio::test]

@@ -36,7 +36,7 @@ async fn topic_options_are_accepted_reported_and_survive_a_kill() {
     client.update_topic(&id("shop"), &id("orders"), "bills", &update).await.unwrap();
     let topic = client.get_topic(&id("shop"), &id("bills")).await.unwrap().unwrap();
     assert_eq!(topic.message_expiry, IggyExpiry::NeverExpire);
-    assert_eq!(topic.compression_algorithm, CompressionAlgorithm::Gzip, "a patch");
+    assert_eq!(topic.compression_algorithm, CompressionAlgorithm::Gzip, "unchanged by the update");
 }
 
 fn assert_topic_options(topic: &TopicDetails) {

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     fn parse_error(text: &str) -> (usize, String) {
-        parse(text).err().expect("something is wrong with it")
+        parse(text).err().expect("the file is invalid")
     }
 
     #[test]

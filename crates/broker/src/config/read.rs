@@ -130,7 +130,7 @@ impl Settings {
                 Some(value) => writeln!(out, "{} = {value} # {from}", option.key),
                 None => writeln!(out, "# {} is not set. {}", option.key, option.help),
             };
-            written.expect("a string takes everything");
+            written.expect("writing to a String cannot fail");
         }
         let password = match self.broker.password {
             _ if self.password_file.is_some() => "from root_password_file, not shown",
@@ -155,7 +155,7 @@ mod tests {
     }
 
     fn error_message(args: &[&str], env: &[(&str, &str)]) -> String {
-        read_settings(args, env).expect_err("something is wrong").to_string()
+        read_settings(args, env).expect_err("the configuration is invalid").to_string()
     }
 
     #[test]

@@ -238,13 +238,13 @@ mod tests {
             assert_eq!(
                 admits(OTHER_ADDRESS, b"secret"),
                 Ok(true),
-                "who has it right has failed nothing"
+                "successful logins are not rate limited"
             );
         }
         assert_eq!(
             admits(LOCAL_ADDRESS, b"secret"),
             Err(ThrottleReason::TooManyFailures),
-            "right or not, it is late"
+            "even the correct password is throttled"
         );
         assert_eq!(admits(OTHER_ADDRESS, b"secret"), Ok(true));
     }

@@ -122,7 +122,7 @@ mod tests {
     fn a_password_is_generated_once_and_then_kept() {
         let dir = tempfile::tempdir().unwrap();
         let first = resolve_root_password(dir.path(), None).unwrap();
-        let generated = first.generated.clone().expect("nobody gave one");
+        let generated = first.generated.clone().expect("no password was configured");
         assert!(first.matches_password(generated.bytes()));
         let again = resolve_root_password(dir.path(), None).unwrap();
         assert!(
@@ -160,7 +160,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(NAME), b"secret\xff").unwrap();
         let error =
-            resolve_root_password(dir.path(), None).err().expect("it is no hash").to_string();
+            resolve_root_password(dir.path(), None).err().expect("the hash is invalid").to_string();
         assert!(error.contains("root-password") && !error.contains("secret"), "{error}");
         // A temporary file left by a crash does not prevent the replacement.
         fs::write(dir.path().join("root-password.new"), "half").unwrap();

@@ -51,7 +51,7 @@ impl LoginRateLimiter {
         self.failures_expire_at.retain(|_, clear_at| *clear_at > now);
         if self.failures_expire_at.len() == TRACKED_ADDRESSES_MAX {
             let first = self.failures_expire_at.iter().min_by_key(|(_, clear_at)| **clear_at);
-            let first = *first.expect("there are many").0;
+            let first = *first.expect("the map is full").0;
             self.failures_expire_at.remove(&first);
         }
     }
@@ -96,7 +96,7 @@ mod tests {
             failures.record_failure(v4(1), at(500));
             allowed
         });
-        assert_eq!(allowed.count(), 6, "all is forgiven, and nothing is saved up");
+        assert_eq!(allowed.count(), 6, "the allowance recovers, but does not accumulate");
     }
 
     #[test]
@@ -127,6 +127,6 @@ mod tests {
         }
         assert!(!failures.allows(v4(0), now));
         failures.record_failure(v4(u32::MAX), now + 2 * RATE_LIMIT_WINDOW);
-        assert_eq!(failures.failures_expire_at.len(), 1, "who is forgiven is forgotten");
+        assert_eq!(failures.failures_expire_at.len(), 1, "expired addresses are evicted");
     }
 }

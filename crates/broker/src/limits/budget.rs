@@ -158,7 +158,7 @@ impl Future for AcquireFuture {
     type Output = BudgetPermit;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<BudgetPermit> {
-        let waiter = self.waiter.as_ref().expect("a wait is not polled after its end");
+        let waiter = self.waiter.as_ref().expect("not polled after completion");
         if !waiter.is_granted.get() {
             *waiter.waker.borrow_mut() = Some(cx.waker().clone());
             return Poll::Pending;
@@ -206,7 +206,7 @@ mod tests {
         let three = try_acquire(&budget, 60).unwrap();
         drop((two, three));
         assert_eq!(budget.used_bytes.get(), 0);
-        assert!(try_acquire(&budget, 1000).is_some(), "one is always taken");
+        assert!(try_acquire(&budget, 1000).is_some(), "an unused budget grants any size");
     }
 
     #[test]
@@ -221,10 +221,10 @@ mod tests {
         assert!(block_on(poll_once(&mut small)).is_none());
         assert!(budget.is_exhausted());
         drop(all);
-        assert!(block_on(poll_once(&mut small)).is_none(), "not before those in front");
-        let large = block_on(poll_once(&mut large)).expect("there is room");
+        assert!(block_on(poll_once(&mut small)).is_none(), "earlier waiters come first");
+        let large = block_on(poll_once(&mut large)).expect("enough bytes are free");
         drop(gone);
-        let small = block_on(poll_once(&mut small)).expect("nobody is in front any more");
+        let small = block_on(poll_once(&mut small)).expect("no earlier waiter remains");
         assert_eq!(budget.used_bytes.get(), 90);
         drop((large, small));
         assert_eq!((budget.used_bytes.get(), budget.is_exhausted()), (0, false));
@@ -238,7 +238,7 @@ mod tests {
         let mut waiting = Box::pin(budget.acquire(5));
         assert!(block_on(poll_once(&mut waiting)).is_none());
         drop(all);
-        assert_eq!(budget.used_bytes.get(), 5, "it has its room and does not know yet");
+        assert_eq!(budget.used_bytes.get(), 5, "granted, but not yet polled");
         drop(waiting);
         assert_eq!(budget.used_bytes.get(), 0);
     }
@@ -249,14 +249,14 @@ mod tests {
         let mut one = block_on(budget.acquire_estimated(100));
         let mut waiting = Box::pin(budget.acquire_estimated(100));
         assert!(block_on(poll_once(&mut waiting)).is_none());
-        assert!(!budget.is_exhausted(), "a promise is in nobody's way for long");
+        assert!(!budget.is_exhausted(), "an estimated permit does not count");
         one.set_actual_size(30);
         assert!(block_on(poll_once(&mut waiting)).is_none());
-        assert!(budget.is_exhausted(), "these 30 are");
+        assert!(budget.is_exhausted(), "the actual size counts");
         drop(one);
-        let mut two = block_on(poll_once(&mut waiting)).expect("there is room");
+        let mut two = block_on(poll_once(&mut waiting)).expect("enough bytes are free");
         two.set_actual_size(150);
-        assert_eq!(budget.used_bytes.get(), 150, "what is there is counted");
+        assert_eq!(budget.used_bytes.get(), 150, "the excess is charged");
         assert!(try_acquire(&budget, 1).is_none());
         drop(two);
         drop(block_on(budget.acquire_estimated(100)));

@@ -132,7 +132,7 @@ impl ConnectionActivity {
     /// Waits until the connection must close, and returns the reason.
     pub(crate) async fn close_requested(&self) -> CloseReason {
         self.close_signal.wait().await;
-        self.close_reason.get().expect("the word is given with its reason")
+        self.close_reason.get().expect("the reason is set before the signal")
     }
 
     pub(super) fn request_close(&self, why: CloseReason) {

@@ -62,13 +62,13 @@ mod tests {
         let max = 8 * SMALL_BODY_MAX;
         let frames = FrameMemory::new(max, &stats);
         let take = |len| block_on(poll_once(Box::pin(frames.reserve(len))));
-        let small = [(); 2].map(|()| take(SMALL_BODY_MAX).expect("two go in"));
-        let large = [(); 3].map(|()| take(2 * SMALL_BODY_MAX).expect("three go in"));
+        let small = [(); 2].map(|()| take(SMALL_BODY_MAX).expect("two fit"));
+        let large = [(); 3].map(|()| take(2 * SMALL_BODY_MAX).expect("three fit"));
         assert_eq!(stats.used_bytes.load(Ordering::Relaxed), max as u64);
         let mut more = Box::pin(frames.reserve(INLINE_BODY_MAX + 1));
         assert!(block_on(poll_once(&mut more)).is_none() && frames.is_exhausted());
         drop(large);
-        assert!(block_on(poll_once(&mut more)).is_none(), "that was for large ones");
+        assert!(block_on(poll_once(&mut more)).is_none(), "only the large pool has space");
         drop(small);
         assert!(block_on(poll_once(&mut more)).is_some() && !frames.is_exhausted());
     }

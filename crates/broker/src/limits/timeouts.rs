@@ -217,7 +217,7 @@ mod tests {
             );
             let mut timers = ConnectionTimers::new(snapshot(phase), now);
             let moves = ActivitySnapshot { transferred_bytes: 1, ..snapshot(phase) };
-            assert_eq!(timers.check_timeouts(moves, late, &limits(), pressure), None, "{phase:?}, it moves");
+            assert_eq!(timers.check_timeouts(moves, late, &limits(), pressure), None, "{phase:?}, not stalled");
         }
     }
 

@@ -21,7 +21,7 @@ pub(super) fn format_line(event: &Event<'_>, format: LogFormat, now: SystemTime)
         LogFormat::Text => write_text(&mut line, event.metadata(), &fields, now),
         LogFormat::Json => write_json(&mut line, event.metadata(), &fields, now),
     };
-    written.expect("a string takes everything");
+    written.expect("writing to a String cannot fail");
     line
 }
 
@@ -85,7 +85,7 @@ impl FormattedFields {
             LogFormat::Text if bare => write!(others, " {name}={value}"),
             LogFormat::Text => write!(others, r#" {name}="{value}""#),
         };
-        written.expect("a string takes everything");
+        written.expect("writing to a String cannot fail");
     }
 
     fn push_number(&mut self, field: &Field, value: &dyn fmt::Display) {
@@ -96,7 +96,7 @@ impl FormattedFields {
             LogFormat::Text if name == "suppressed" && value.to_string() == "0" => Ok(()),
             LogFormat::Text => write!(others, " {name}={value}"),
         };
-        written.expect("a string takes everything");
+        written.expect("writing to a String cannot fail");
     }
 }
 

@@ -80,7 +80,7 @@ mod tests {
         let lines = subscriber(LogLevel::Info, format, writer.clone());
         tracing::subscriber::with_default(lines, || {
             debug!(name: "quiet", target: "t", "not wanted");
-            assert!(tracing::enabled!(target: "t", tracing::Level::INFO), "who asks first is told");
+            assert!(tracing::enabled!(target: "t", tracing::Level::INFO), "INFO is enabled");
             assert!(!tracing::enabled!(target: "t", tracing::Level::DEBUG));
             let sdk = "evil\"\n\u{1b}[2J\\";
             let (peer, suppressed) = ("127.0.0.1:1", 0_u64);

@@ -128,7 +128,7 @@ pub(crate) async fn run_request_loop(
             Ok(None) => return Ok(ConnectionExit::Closed),
             Err(error) => return Err(Box::pin(refuse_if_legacy_protocol(server, &mut socket, error)).await),
         };
-        let header: &[u8; HEADER_LEN] = header[..].try_into().expect("so many bytes were received");
+        let header: &[u8; HEADER_LEN] = header[..].try_into().expect("a whole header was received");
         let len = frame_len(header, limits.frame_bytes).map_err(ConnectionError::Frame)?;
         let mut request = Request::decode(header);
         let body_len = len - HEADER_LEN;

@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(
             count_migration_triggers(&mut affinity, SECOND_PARTITION, REQUESTS_BEFORE_MIGRATION - 1, MIGRATABLE_REQUEST_BYTES_MAX),
             0,
-            "another partition begins anew"
+            "another partition resets the count"
         );
         assert_eq!(
             count_migration_triggers(&mut affinity, SECOND_PARTITION, REQUESTS_BEFORE_MIGRATION, MIGRATABLE_REQUEST_BYTES_MAX + 1),
@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(
             count_migration_triggers(&mut affinity, SECOND_PARTITION, REQUESTS_BEFORE_MIGRATION - 1, MIGRATABLE_REQUEST_BYTES_MAX),
             0,
-            "so does a long frame"
+            "a large request resets the count"
         );
         assert_eq!(count_migration_triggers(&mut affinity, SECOND_PARTITION, 1, MIGRATABLE_REQUEST_BYTES_MAX), 1);
     }

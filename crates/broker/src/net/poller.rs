@@ -125,7 +125,7 @@ impl SocketPoller {
         events.clear();
         let now = Timespec { tv_sec: 0, tv_nsec: 0 };
         let result = epoll::wait(&self.epoll, spare_capacity(events), Some(&now));
-        assert!(matches!(result, Ok(_) | Err(Errno::INTR)), "the set is ours: {result:?}");
+        assert!(matches!(result, Ok(_) | Err(Errno::INTR)), "epoll_wait failed: {result:?}");
         events.iter().for_each(|event| self.dispatch(event));
     }
 

@@ -388,18 +388,18 @@ mod tests {
 
     #[test]
     fn only_body_bytes_that_arrived_with_the_header_are_copied() {
-        assert_eq!(count_copied_body_bytes(1300, &[HEADER_LEN + 1300]), 0, "small, as it comes from clients");
+        assert_eq!(count_copied_body_bytes(1300, &[HEADER_LEN + 1300]), 0, "a small frame in one read");
         assert_eq!(
             count_copied_body_bytes(10_000, &[HEADER_LEN, 10_000]),
             0,
-            "larger, behind its header alone"
+            "the header arrives alone"
         );
         assert_eq!(count_copied_body_bytes(40_000, &[HEADER_LEN, 20_000, 20_000]), 0, "in pieces");
         let after_header = RECEIVE_CHUNK_BYTES - HEADER_LEN;
         assert_eq!(
             count_copied_body_bytes(50_000, &[HEADER_LEN + 50_000]),
             after_header,
-            "the worst there is"
+            "the worst case"
         );
     }
 }

@@ -109,7 +109,7 @@ impl ShardCounters {
             Ok(()) => 0,
             Err(None) => 1,
             Err(why) => {
-                CLOSE_REASONS.iter().position(|(_, end)| *end == why).expect("all are there")
+                CLOSE_REASONS.iter().position(|(_, end)| *end == why).expect("every reason is listed")
             }
         };
         self.connections_closed_by_reason[index].add(1);

@@ -171,6 +171,6 @@ mod tests {
         }
         assert_eq!(Query::of(606), Some(Query::SyncConsumerGroup));
         assert_eq!(Operation::of(0), None);
-        assert_eq!(Operation::of(64), None, "those are of the server alone");
+        assert_eq!(Operation::of(64), None, "code 64 is used only in replies");
     }
 }

@@ -47,7 +47,7 @@ fn check_polling_strategies(runtime: Runtime) {
         assert_eq!(
             poll(client, PollFrom::First, 0).last_offset,
             4,
-            "no messages, and how far it is"
+            "a poll of 0 messages reports the last offset"
         );
     };
     check(&mut client);
@@ -76,7 +76,7 @@ fn offsets_are_stored_reported_deleted_and_survive_a_restart() {
     drop(client);
     broker.restart();
     let mut client = broker.log_in();
-    assert_eq!(get(&mut client), stored(0), "it went back, and stayed there");
+    assert_eq!(get(&mut client), stored(0), "the lower offset survives a restart");
     client.execute(162, &join([&path, &[1]])).expect_ok();
     assert_eq!(client.execute(162, &join([&path, &[1]])).status(), 3021);
     assert!(get(&mut client).is_empty());

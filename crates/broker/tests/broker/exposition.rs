@@ -61,7 +61,7 @@ fn requests_are_counted_in_valid_exposition_format() {
     let later = http.metrics().0;
     for (series, value) in &samples.0 {
         let grows = series.split('{').next().unwrap().ends_with("_total");
-        assert!(!grows || later[series] >= *value, "{series} went back");
+        assert!(!grows || later[series] >= *value, "{series} decreased");
     }
 }
 

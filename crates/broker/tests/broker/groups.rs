@@ -83,7 +83,7 @@ fn only_the_assigned_member_can_poll_and_commit_in_a_partition() {
     };
     a.execute(161, &store(own)).expect_ok();
     assert_eq!(a.execute(161, &store(other)).status(), 20);
-    assert_eq!(poll(&mut a, own, PollFrom::Next).messages[0].0, 1, "behind what was stored");
+    assert_eq!(poll(&mut a, own, PollFrom::Next).messages[0].0, 1, "after the stored offset");
     // A non-member gets no messages.
     let mut non_member = broker.log_in();
     assert_eq!(poll(&mut non_member, own, PollFrom::First).partition, u32::MAX);
@@ -108,7 +108,7 @@ fn a_poll_without_a_partition_rotates_through_the_assigned_ones() {
         .collect();
     seen.sort_unstable();
     assert_eq!(seen, [0, 2]);
-    assert!(parse_poll(&a.query(100, &body)).messages.is_empty(), "all of it is done");
+    assert!(parse_poll(&a.query(100, &body)).messages.is_empty(), "all messages were consumed");
 }
 
 /// One poll checks at most 64 partitions, so only the second poll reaches partition 99.

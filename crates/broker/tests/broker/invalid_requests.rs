@@ -22,7 +22,7 @@ fn requests_other_than_a_ping_are_refused_before_a_login() {
         assert_eq!(client.execute(operation, &[]).eviction_reason(), 1, "{operation}");
     }
     assert_eq!(client.log_in("wrong").eviction_reason(), 9);
-    assert_eq!(client.query(201, &[]).status(), 40, "still");
+    assert_eq!(client.query(201, &[]).status(), 40, "still not logged in");
     client.log_in(PASSWORD).expect_ok();
     assert_eq!(client.query(201, &[]).status(), 0);
     assert_eq!(client.execute(3, &[]).status(), 0);
@@ -61,7 +61,7 @@ fn an_invalid_batch_is_refused_with_its_error_code() {
         batch
     };
     assert_eq!(send(1, &good), 3, "another number of messages");
-    assert_eq!(send(2, &good[..good.len() - 1]), 3, "cut");
+    assert_eq!(send(2, &good[..good.len() - 1]), 3, "truncated");
     assert_eq!(send(2, &good[..100]), 3, "not even a header");
     assert_eq!(send(2, &damaged(60)), 3, "reserved");
     assert_eq!(send(2, &damaged(40)), 4039, "the batch's checksum");
@@ -155,7 +155,7 @@ fn a_request_with_a_wrong_checksum_is_refused() {
     frame[144] ^= 1;
     client.send_raw(&frame);
     assert_eq!(client.receive().status(), 4);
-    assert!(client.query(201, &[]).body.is_empty(), "nothing was made");
+    assert!(client.query(201, &[]).body.is_empty(), "no stream was created");
 }
 
 #[test]

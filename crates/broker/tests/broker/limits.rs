@@ -35,7 +35,7 @@ fn start_with_limits(change: impl Fn(&mut ClientsMay) + 'static) -> TestBroker {
 /// Waits until the broker has closed the connection, and asserts that it sent no reply.
 fn assert_closed(client: &mut Client) {
     let kind = client.try_receive().unwrap_err().kind();
-    assert_ne!(kind, ErrorKind::WouldBlock, "it is still there");
+    assert_ne!(kind, ErrorKind::WouldBlock, "the connection is still open");
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn an_idle_connection_is_closed_and_an_active_one_is_not() {
     let mut keep_active = || {
         let previous = std::mem::replace(&mut last_request_at, Instant::now());
         if active.try_query(201, &[]).is_err() {
-            assert!(previous.elapsed() >= 4 * SHORT_TIMEOUT, "it was ended although it talks");
+            assert!(previous.elapsed() >= 4 * SHORT_TIMEOUT, "an active connection was closed");
             active = broker.log_in();
         }
     };
@@ -70,7 +70,7 @@ fn the_login_timeout_closes_an_unauthenticated_connection_despite_pings() {
         until("the stranger is ended", || unauthenticated.try_query(1, &[]), Result::is_err);
     assert_ne!(ended.unwrap_err().kind(), ErrorKind::WouldBlock);
     // This client connected before the unauthenticated one, so its login timeout has passed too.
-    assert_eq!(logged_in.query(201, &[]).status(), 0, "one that has may stay");
+    assert_eq!(logged_in.query(201, &[]).status(), 0, "a logged-in client stays connected");
 }
 
 /// Trickling bytes does not reset the timeout: the whole frame must arrive in time.
@@ -162,7 +162,7 @@ fn large_frames_wait_for_memory_and_small_ones_do_not() {
         for _ in 0..100 {
             assert_eq!(send(&mut small, &partition_selector(0), &["y"]).status(), 0);
         }
-        assert_eq!(sent.join().unwrap(), 0, "in the end it has its turn");
+        assert_eq!(sent.join().unwrap(), 0, "the waiting frame is served eventually");
     });
     assert_closed(&mut first);
     broker.http().await_metric_value(FRAME_MEMORY_WAITS_METRIC, 1.0);
@@ -202,7 +202,7 @@ fn partial_frames_of_many_clients_use_bounded_memory() {
         }
         let large = "z".repeat(200_000);
         assert_eq!(send(&mut other, &partition_selector(0), &[&large]).status(), 0);
-        assert_eq!(sent.join().unwrap(), 0, "in the end it has its turn");
+        assert_eq!(sent.join().unwrap(), 0, "the waiting frame is served eventually");
     });
     // The stalled connections that blocked the fifth frame were closed.
     http.await_metric(SLOW_FRAME_DISCONNECTS_METRIC, |ended| ended >= 1.0);
@@ -249,7 +249,7 @@ fn an_address_with_too_many_failed_logins_is_throttled() {
         assert_eq!(broker.connect().log_in(password).result_code(), 58, "{password}");
     }
     broker.http().await_metric_value(r#"corelog_broker_logins_total{result="busy"}"#, 2.0);
-    assert_eq!(logged_in.query(201, &[]).status(), 0, "who is in stays in");
+    assert_eq!(logged_in.query(201, &[]).status(), 0, "an existing login is not affected");
 }
 
 /// While unread replies fill the reply memory, the broker does not read data for further polls.

@@ -28,9 +28,9 @@ fn response_to(client: &mut Client, frame: &[u8]) -> PreLoginResponse {
         (13, 0) => PreLoginResponse::EvictedWithReason(reply.eviction_reason()),
         (8, 0) if reply.status() == 40 => PreLoginResponse::Unauthenticated,
         (8, 0) if reply.status() == 0 => PreLoginResponse::EmptySuccess,
-        _ => panic!("a stranger was told {reply:?}"),
+        _ => panic!("unexpected reply before a login: {reply:?}"),
     };
-    assert_eq!(client.receive().status(), 0, "the greeting");
+    assert_eq!(client.receive().status(), 0, "the ping's reply");
     response
 }
 
@@ -55,7 +55,7 @@ fn every_operation_requires_a_login() {
         }
     }
     client.log_in(PASSWORD).expect_ok();
-    assert!(client.query(201, &[]).body.is_empty(), "nothing was made");
+    assert!(client.query(201, &[]).body.is_empty(), "no stream was created");
 }
 
 #[test]

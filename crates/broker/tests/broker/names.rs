@@ -75,6 +75,6 @@ fn names_are_stored_verbatim_and_never_used_as_paths() {
         poll.splice(at..at + topic.len(), join([&encode_name_id(text), &encode_name_id(text)]));
         assert_eq!(client.query(100, &poll).body[12..16], 1_u32.to_le_bytes(), "{text:?}");
     }
-    assert_eq!(client.execute(128, &[0]).status(), 3, "an empty name is none");
-    assert_eq!(client.execute(128, &[2, 0xff, 0xfe]).status(), 3, "nor are bytes that are no text");
+    assert_eq!(client.execute(128, &[0]).status(), 3, "an empty name is invalid");
+    assert_eq!(client.execute(128, &[2, 0xff, 0xfe]).status(), 3, "a name must be UTF-8");
 }

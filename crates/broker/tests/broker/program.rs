@@ -175,7 +175,7 @@ fn accept_backs_off_without_descriptors_and_then_resumes() {
     let mut waiting: Vec<Client> = (0..10).map(|_| Client::connect(process.listen_address())).collect();
     let failures = |log: &String| log.matches("failed to accept a connection").count();
     until("ten failures", || process.log(), |log| failures(log) >= 10);
-    assert!(began.elapsed() >= Duration::from_millis(400), "no rest of 50 ms after each");
+    assert!(began.elapsed() >= Duration::from_millis(400), "no 50 ms backoff after each failure");
     assert_eq!(first.query(1, &[]).status(), 0, "others are served");
     prlimit(pid, Resource::Nofile, old).unwrap();
     for client in &mut waiting {
@@ -193,7 +193,7 @@ fn connections_leave_descriptors_for_the_engine() {
     let mut clients: Vec<_> = (0..60).map(|_| Client::connect_as_root(address)).collect();
     let mut late = Client::connect(address);
     let ended = late.try_receive().unwrap_err().kind();
-    assert_ne!(ended, std::io::ErrorKind::WouldBlock, "it was let in");
+    assert_ne!(ended, std::io::ErrorKind::WouldBlock, "the connection was accepted");
     create_test_topic(&mut clients[0], 8, &[]);
     assert_eq!(send(&mut clients[0], &partition_selector(7), &["x"]).status(), 0);
 }

@@ -41,12 +41,12 @@ fn a_send_that_sdk_0_11_retries_with_the_same_request_number_is_stored_once() {
     assert_eq!([0, 1].map(|partition| stored_message_count(&mut client, partition)), [50, 50]);
     assert!(
         !execute_with_request_number(&mut client, 2, 160, &round_robin_send_body("other")).body.is_empty(),
-        "a number is not enough"
+        "a different body is not a retry"
     );
     client.log_in_with("0.11.0", &["iggy", PASSWORD]).expect_ok();
     assert!(
         !execute_with_request_number(&mut client, 200, 160, &same).body.is_empty(),
-        "a login numbers anew"
+        "a login resets the request numbers"
     );
 }
 

@@ -89,15 +89,15 @@ fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     // the partial frames.
     assert_eq!(idle.query(1, &[]).status(), 0);
     process.signal(Signal::TERM);
-    assert!(idle.try_receive().is_err(), "idle ones are ended");
+    assert!(idle.try_receive().is_err(), "idle connections are closed");
     let frame = finishing.encode_frame(160, 0, &encode_send(&partition_selector(0), 1, &encode_batch(&["x"])));
     finishing.send_raw(&frame[300..]);
-    assert_eq!(finishing.receive().status(), 0, "what was begun is answered");
-    assert!(finishing.try_receive().is_err(), "and is the last one");
+    assert_eq!(finishing.receive().status(), 0, "the request in flight is served");
+    assert!(finishing.try_receive().is_err(), "the connection closes after that reply");
     // Close the client's end. The broker waits for this, because closing its socket first could
     // send a TCP reset, which would discard the last reply.
     drop(finishing);
-    assert!(!process.has_exited(), "it waits for the other one");
+    assert!(!process.has_exited(), "the broker waits for the stalled connection");
     process.signal(Signal::TERM);
     let log = process.wait().assert_success().log;
     assert!(log.contains("broker_stopped"), "{log}");

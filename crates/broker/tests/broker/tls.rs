@@ -85,7 +85,7 @@ fn frames_of_every_size_work_on_glommio_and_ring_and_both_tls_versions() {
     {
         let (broker, identity) = start_tls_broker(move |config| config.runtime = Some(runtime));
         let mut client = identity.connect_trusting_client(broker.broker().listen(), version);
-        assert_eq!(client.query(201, &[0; 100_000]).status(), 40, "a stranger's body is skipped");
+        assert_eq!(client.query(201, &[0; 100_000]).status(), 40, "the body is skipped before a login");
         client.log_in(PASSWORD).expect_ok();
         create_test_topic(&mut client, 1, &[]);
         let sizes = [1, 3400, 3500, 4096, 16_000, 16_384, 65_536, 300_000, 9_000_000];

@@ -243,7 +243,7 @@ fn a_corrupt_or_newer_users_file_fails_startup_and_is_not_modified() {
         let error = Broker::start(config).err().expect("it must not start").to_string();
         assert!(error.contains(expected) && error.contains(file.to_str().unwrap()), "{error}");
         assert_eq!(fs::read_to_string(&file).unwrap(), text);
-        assert!(!data.path().join("root-password").exists(), "nobody would have seen it");
+        assert!(!data.path().join("root-password").exists(), "a failed start generates no password");
     }
 }
 

@@ -29,7 +29,7 @@ fn a_thousand_idle_connections_do_not_block_other_clients() {
     let all = client.query(100, &encode_poll(&ENCODED_CONSUMER, Some(1), PollFrom::First, 1000, false));
     assert_eq!(parse_poll(&all).messages.len(), 100);
     for mut client in idle.into_iter().step_by(100) {
-        assert_eq!(client.query(1, &[]).status(), 0, "they are there");
+        assert_eq!(client.query(1, &[]).status(), 0, "idle connections stay open");
     }
 }
 

@@ -69,13 +69,13 @@ fn a_full_disk_refuses_sends_until_space_is_freed_but_still_serves_polls() {
             break status;
         }
         sent += u64::from(MESSAGES_PER_BATCH);
-        assert!(sent * (PAYLOAD_BYTES as u64) < DISK_BYTES, "the disk takes more than it has");
+        assert!(sent * (PAYLOAD_BYTES as u64) < DISK_BYTES, "more was accepted than fits on the disk");
     };
     // Status 58 means "not accepted", and clients retry the same request.
     assert_eq!(status, 58);
     assert!(sent > 0, "there was no space from the start");
-    assert_eq!(verify_and_count_messages(&mut client), sent, "polls go on");
-    assert_eq!(send_batch_starting_at(&mut client, sent), 58, "it is full still");
+    assert_eq!(verify_and_count_messages(&mut client), sent, "polls still work");
+    assert_eq!(send_batch_starting_at(&mut client, sent), 58, "the disk is still full");
     broker.http().await_get("/ready", 503, "is full");
     fs::remove_file(&filler).unwrap();
     broker.http().await_get("/ready", 200, "");

@@ -54,7 +54,7 @@ impl Store {
         let is_decided = self.with_partition_progress(partition, |progress| start <= progress.start_offset);
         assert!(
             is_decided || self.state().level == FeatureLevel::One,
-            "no start deletes up to {start}"
+            "the committed start offset is below {start}"
         );
         retry(|| self.client.log(partition.id()).reset_to(start))
             .await

@@ -126,7 +126,7 @@ impl Store {
             let (id, term) = (hard_state.id, hard_state.vote.map(|it| it.leader_id));
             change(&mut hard_state);
             assert!([0, hard_state.id].contains(&id), "the node's id changes");
-            assert!(hard_state.vote.map(|it| it.leader_id) >= term, "the node's vote goes back");
+            assert!(hard_state.vote.map(|it| it.leader_id) >= term, "the node's vote must not decrease");
             let at = wal.add_hard_state(&hard_state, &mut pending).await?;
             wal.write(&mut pending).await?;
             pending.wait_for_all(self).await?;

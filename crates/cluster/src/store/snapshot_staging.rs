@@ -238,7 +238,7 @@ impl Store {
         self.save_checkpoint(Arc::clone(&snapshot)).await?;
         {
             let mut state = self.state();
-            assert!(state.applied.last_log_id <= snapshot.meta.last_log_id, "a snapshot goes back");
+            assert!(state.applied.last_log_id <= snapshot.meta.last_log_id, "the snapshot is older than the applied state");
             snapshot.restore(&mut state);
             (state.resync_consumer_offsets_at_index, state.snapshots_installed) =
                 (Some(0), state.snapshots_installed + 1);

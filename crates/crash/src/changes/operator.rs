@@ -151,7 +151,7 @@ impl<'a> SimulatedOperator<'a> {
 
     fn create_topic(&mut self, topics: &[TopicInfo]) -> Result<(), StopReason> {
         let taken: BTreeSet<u32> = topics.iter().map(|topic| topic.id).collect();
-        let topic = (0..).find(|id| !taken.contains(id)).expect("few are taken");
+        let topic = (0..).find(|id| !taken.contains(id)).expect("a topic id is free");
         if topic >= MAX_TOPICS {
             return Ok(());
         }
@@ -201,7 +201,7 @@ impl<'a> SimulatedOperator<'a> {
             Change::RemovePartitions { topic, count } => {
                 catalog.remove_partitions(OPERATOR_STREAM_ID, topic, count).wait()?;
             }
-            Change::StoreOffset { .. } | Change::Trim { .. } => unreachable!("not of the catalog"),
+            Change::StoreOffset { .. } | Change::Trim { .. } => unreachable!("not a catalog change"),
         }
         Ok(())
     }

@@ -181,6 +181,6 @@ mod tests {
             let text = format_snapshot(&snapshot);
             assert_eq!(parse_snapshot(&mut text.split_whitespace()), Some(snapshot), "{text}");
         }
-        assert_eq!(parse_snapshot(&mut "partition 1 2".split(' ')), None, "of no topic");
+        assert_eq!(parse_snapshot(&mut "partition 1 2".split(' ')), None, "no topic precedes it");
     }
 }

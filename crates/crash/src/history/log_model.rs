@@ -340,7 +340,7 @@ impl LogModel {
     pub(super) fn record_recovery(&mut self, end: u64) -> Result<(), LogViolation> {
         self.set_recovered_end(end)?;
         for key in self.current_run_keys.drain(..) {
-            self.submissions.get_mut(&key).expect("it was offered").offset_limit = end;
+            self.submissions.get_mut(&key).expect("the batch was submitted").offset_limit = end;
             self.unverified_earlier_run_keys.push(key);
         }
         Ok(())
@@ -351,7 +351,7 @@ impl LogModel {
         self.check_no_holes(end)?;
         self.set_recovered_end(end)?;
         for key in self.current_run_keys.drain(..).chain(self.unverified_earlier_run_keys.drain(..)) {
-            let submission = self.submissions.get_mut(&key).expect("it was offered");
+            let submission = self.submissions.get_mut(&key).expect("the batch was submitted");
             if let BatchState::Pending | BatchState::Failed = submission.state {
                 submission.state = BatchState::Absent;
             }
@@ -370,7 +370,7 @@ impl LogModel {
             return Err(LogViolation::at_offset(end, expected, format!("the log ends at {end}")));
         }
         for (_, known) in self.batches_by_offset.split_off(&end) {
-            self.submissions.get_mut(&known.key).expect("it was offered").state =
+            self.submissions.get_mut(&known.key).expect("the batch was submitted").state =
                 BatchState::Absent;
         }
         self.written_end = end;

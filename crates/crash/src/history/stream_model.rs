@@ -194,7 +194,7 @@ impl StreamModel {
                 }
             }
         }
-        Err(violation.expect("there is one world at least"))
+        Err(violation.expect("at least one candidate state was checked"))
     }
 
     /// Returns the state that results if the first `changes` unacknowledged catalog changes took
@@ -252,7 +252,7 @@ impl StreamModel {
     /// Makes a snapshot that has passed the checks the new known state.
     fn adopt_snapshot(&mut self, snapshot: &StreamSnapshot) {
         for (id, observed) in &snapshot.topics {
-            let topic = self.topics.get_mut(id).expect("it fits");
+            let topic = self.topics.get_mut(id).expect("the model has the snapshot's topics");
             for (part, observed) in topic.partitions.iter_mut().zip(&observed.partitions) {
                 part.adopt_snapshot(observed);
             }

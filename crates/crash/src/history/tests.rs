@@ -72,7 +72,7 @@ impl Fixture {
         for nth in nths {
             self.submit(key(nth), level);
             let appended = self.store(key(nth));
-            self.acknowledge(key(nth), appended).expect("it is true");
+            self.acknowledge(key(nth), appended).expect("the acknowledgement is valid");
         }
     }
 
@@ -100,7 +100,7 @@ impl Fixture {
     /// Asserts that `result` is a violation at `offset` whose message contains `words`.
     #[track_caller]
     fn assert_violation(result: Result<u64, Violation>, offset: u64, words: &str) {
-        let violation = result.expect_err("it is a lie");
+        let violation = result.expect_err("a violation is detected");
         assert_eq!(violation.offset, Some(offset), "{violation}");
         assert!(violation.to_string().contains(words), "{violation}");
     }
@@ -154,7 +154,7 @@ fn with_enforce_fsync_acknowledged_and_polled_batches_must_survive_a_power_cut()
         fixture.submit(key(0), Ack::Appended);
         fixture.store(key(0));
         let (partition, end) = (id, fixture.next_offset);
-        fixture.history.record_event(&Event::PollServed { partition, end_offset: end }).expect("it is no lie");
+        fixture.history.record_event(&Event::PollServed { partition, end_offset: end }).expect("a valid event");
         fixture.lose_last_batches(1);
         assert_eq!(fixture.verify_after(Crash::PowerCut).is_ok(), is_allowed, "{id}");
     }
@@ -168,7 +168,7 @@ fn batches_before_a_durable_flush_must_survive_a_power_cut() {
     fixture
         .history
         .record_event(&Event::AckLevelReached { partition, end_offset: end, level })
-        .expect("it is no lie");
+        .expect("a valid event");
     fixture.lose_last_batches(1);
     assert!(fixture.verify_after(Crash::PowerCut).is_err());
 }
@@ -177,7 +177,7 @@ fn batches_before_a_durable_flush_must_survive_a_power_cut() {
 fn batches_must_survive_a_power_cut_after_a_clean_shutdown() {
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.append(0..3, Ack::Appended);
-    fixture.history.record_event(&Event::EngineClosed).expect("it is no lie");
+    fixture.history.record_event(&Event::EngineClosed).expect("a valid event");
     fixture.lose_last_batches(1);
     assert!(fixture.verify_after(Crash::PowerCut).is_err());
 }
@@ -282,7 +282,7 @@ fn a_hole_in_a_producers_batches_is_a_violation_unless_the_append_failed() {
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.submit(key(0), Ack::Written);
     let failed = Event::Failed { partition: NO_FSYNC_PARTITION, key: key(0) };
-    fixture.history.record_event(&failed).expect("it was offered");
+    fixture.history.record_event(&failed).expect("the batch was submitted");
     fixture.submit(key(1), Ack::Written);
     fixture.store(key(1));
     assert_eq!(fixture.verify_after(Crash::Kill), Ok(1));
@@ -309,14 +309,14 @@ fn a_stored_rejected_batch_is_a_violation_unless_it_was_resubmitted() {
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.submit(key(0), Ack::Written);
     let refused = Event::Refused { partition: NO_FSYNC_PARTITION, key: key(0) };
-    fixture.history.record_event(&refused).expect("it was offered");
+    fixture.history.record_event(&refused).expect("the batch was submitted");
     fixture.store(key(0));
     Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "rejected or lost");
 
     // A rejected batch may be stored if it is submitted again.
     let mut fixture = Fixture::new(NO_FSYNC_PARTITION);
     fixture.submit(key(0), Ack::Written);
-    fixture.history.record_event(&refused).expect("it was offered");
+    fixture.history.record_event(&refused).expect("the batch was submitted");
     fixture.append(0..1, Ack::Written);
     assert_eq!(fixture.verify_after(Crash::Kill), Ok(1));
 }
@@ -383,10 +383,10 @@ fn reassigning_an_offset_or_timestamp_after_a_crash_is_a_violation() {
     assert_eq!(fixture.verify_after(Crash::Kill), Ok(2));
     fixture.submit(key(2), Ack::Written);
     let again = Appended { base_offset: fixture.next_offset - 1, base_timestamp: 200, message_count: 1 };
-    let violation = fixture.clone().acknowledge(key(2), again).expect_err("it is a lie");
+    let violation = fixture.clone().acknowledge(key(2), again).expect_err("a reused offset");
     assert!(violation.expected.contains("new offsets"), "{violation}");
     let late = Appended { base_offset: fixture.next_offset, base_timestamp: 101, message_count: 1 };
-    let violation = fixture.acknowledge(key(2), late).expect_err("it is a lie");
+    let violation = fixture.acknowledge(key(2), late).expect_err("a reused timestamp");
     assert!(violation.expected.contains("a time after 101"), "{violation}");
 }
 
@@ -398,7 +398,7 @@ fn overlapping_acknowledgements_are_a_violation() {
     let appended = Appended { base_offset: 0, base_timestamp: 100, message_count: 5 };
     fixture.acknowledge(key(0), appended).expect("it is the first");
     let inside = Appended { base_offset: 4, base_timestamp: 101, message_count: 5 };
-    let violation = fixture.acknowledge(key(1), inside).expect_err("it is a lie");
+    let violation = fixture.acknowledge(key(1), inside).expect_err("the offsets overlap");
     assert!(violation.expected.contains("unique offsets"), "{violation}");
 }
 
@@ -428,10 +428,10 @@ fn a_history_rebuilt_from_exported_events_enforces_the_same_guarantees() {
             .history
             .export_events()
             .iter()
-            .for_each(|event| other.history.record_event(event).expect("a truth"));
+            .for_each(|event| other.history.record_event(event).expect("a valid event"));
         other
     };
-    reimport(&fixture).verify_after(Crash::PowerCut).expect("all is there, the new one never came");
+    reimport(&fixture).verify_after(Crash::PowerCut).expect("an unacknowledged batch may be lost");
     let mut less = reimport(&fixture);
     less.lose_last_batches(1);
     Fixture::assert_violation(less.verify_after(Crash::PowerCut), less.next_offset, "was acknowledged");
@@ -440,7 +440,7 @@ fn a_history_rebuilt_from_exported_events_enforces_the_same_guarantees() {
     Fixture::assert_violation(back.verify_after(Crash::PowerCut), lost.next_offset, "never submitted");
     let mut new = reimport(&fixture);
     new.store(key(9));
-    new.verify_after(Crash::PowerCut).expect("it was offered");
+    new.verify_after(Crash::PowerCut).expect("the batch was submitted");
 }
 
 #[test]

@@ -196,7 +196,7 @@ impl Traffic {
         self.should_stop.store(true, Ordering::Relaxed);
         let ended: Vec<_> = self.threads.drain(..).map(JoinHandle::join).collect();
         for one in ended {
-            one.expect("actors do not panic")?;
+            one.expect("worker threads do not panic")?;
         }
         let history = |pair: &Arc<PartitionWorkers>| (pair.id, lock_ignoring_poison(&pair.history).clone());
         Ok(self.workers.iter().map(history).collect())

@@ -184,7 +184,7 @@ impl WriterRun {
         }
         workload.stop();
         for thread in threads {
-            thread.join().expect("actors do not panic");
+            thread.join().expect("worker threads do not panic");
         }
     }
 }

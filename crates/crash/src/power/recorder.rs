@@ -32,7 +32,7 @@ pub struct Recording(Arc<Mutex<DeviceState>>);
 
 impl Recording {
     fn lock(&self) -> MutexGuard<'_, DeviceState> {
-        self.0.lock().expect("nothing panics while it holds the record")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     /// Returns the current position in the trace: the number of its entries.

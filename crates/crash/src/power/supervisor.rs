@@ -223,7 +223,7 @@ mod tests {
         assert_eq!(
             events(&output.ledger_for_cut_at(10)),
             [Event::EngineOpened, submitted(0), acked(0), submitted(1)],
-            "the line was read at 10, so it is owed from there on"
+            "an acknowledgement read at position 10 applies to cuts from 10 on"
         );
         assert_eq!(output.ledger_for_cut_at(20).entries.len(), 5);
         assert_eq!(
@@ -244,7 +244,7 @@ mod tests {
         assert_eq!(
             at(10),
             [submitted(7), submitted(0), submitted(5)],
-            "nothing was known as a whole"
+            "no checkpoint was complete yet"
         );
         assert_eq!(at(11), [submitted(0), acked(0), submitted(5)]);
         assert_eq!(at(21), [submitted(0), submitted(5), acked(0)]);

@@ -388,7 +388,7 @@ impl FileFault {
                 | ReplacedBySymlink | ReplacedByFifo | SegmentCopyAfterLogEnd | HugeSegmentAfterLogEnd | StrayFiles,
                 _,
             ) => {}
-            (kind, target) => unreachable!("{kind:?} of {target:?} is not drawn"),
+            (kind, target) => unreachable!("{kind:?} of {target:?} is never generated"),
         }
         // Data above the durable mark that disappears without a trace looks as if it was never
         // written.

@@ -40,10 +40,10 @@ fn write_data_dir(name: &str) -> (PathBuf, History) {
         let appended = client.append_blocking(PARTITION, generator.batch(PARTITION, key), level).expect("it fits");
         history
             .record_event(&Event::Acked { partition: PARTITION, key, level, appended })
-            .expect("it is true");
+            .expect("the acknowledgement is valid");
     }
     engine.close_blocking().expect("nothing is wrong");
-    history.record_event(&Event::EngineClosed).expect("it is true");
+    history.record_event(&Event::EngineClosed).expect("the event is valid");
     history.record_crash(Crash::Kill);
     (dir, history)
 }
@@ -67,8 +67,8 @@ fn the_checker_detects_an_acknowledged_batch_that_was_never_stored() {
     history.record_event(&Event::Submitted { partition: PARTITION, key, level }).expect("it is new");
     let appended =
         corelog::Appended { base_offset: end, base_timestamp: u64::MAX, message_count: 1 };
-    history.record_event(&Event::Acked { partition: PARTITION, key, level, appended }).expect("who knows");
-    let violation = check_directory(&mut history, &dir, ALL_CHECKS).expect_err("it is a lie");
+    history.record_event(&Event::Acked { partition: PARTITION, key, level, appended }).expect("recorded");
+    let violation = check_directory(&mut history, &dir, ALL_CHECKS).expect_err("a missing batch");
     assert_eq!((violation.partition, violation.offset), (Some(PARTITION), Some(end)), "{violation}");
 }
 
@@ -93,6 +93,6 @@ fn the_checker_reports_a_flipped_bit_as_a_violation() {
     let mut bytes = std::fs::read(&segment).expect("it is there");
     bytes[1000] ^= 1;
     std::fs::write(&segment, bytes).expect("it is writable");
-    let violation = check_directory(&mut history, &dir, ALL_CHECKS).expect_err("a byte is another");
+    let violation = check_directory(&mut history, &dir, ALL_CHECKS).expect_err("a flipped bit");
     assert_eq!((violation.partition, violation.offset.is_some()), (Some(PARTITION), true), "{violation}");
 }

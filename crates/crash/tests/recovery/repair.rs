@@ -93,7 +93,7 @@ fn repair_removes_a_damaged_batch_and_the_partition_serves_the_rest() {
 
     let report = verdicts(&partition_dir(&dir));
     assert_eq!(report.files[0].verdict, Verdict::Corrupt);
-    assert_eq!(report.lost, [(9, Some(12))], "what is lost has a name");
+    assert_eq!(report.lost, [(9, Some(12))], "the lost offsets are reported");
     let plan = repair(&partition_dir(&dir), false).expect("nobody holds it");
     assert!(plan.needed && plan.quarantined.is_empty());
     assert_eq!(fs::read(&log).expect("read"), bytes, "a plan changes nothing");

@@ -112,7 +112,7 @@ fn check_lost_flushes_are_detected(name: &str, options: &[&str]) {
     assert!(report.contains("guarantee violated"), "{report}");
     assert!(report.contains("which was acknowledged"), "{report}");
     let kept = report.split("corelog-powercut replay ").nth(1).and_then(|rest| rest.lines().next());
-    let kept = kept.unwrap_or_else(|| panic!("how to see it again: {report}"));
+    let kept = kept.unwrap_or_else(|| panic!("no replay command in: {report}"));
     let again = run_corelog_powercut(&["replay", kept], &work);
     assert_eq!(again.status.code(), Some(1), "{}", format_output(&again));
     assert!(format_output(&again).contains("which was acknowledged"), "{}", format_output(&again));

@@ -46,7 +46,7 @@ fn check_bit_rot_campaign(ending: WriterExit, name: &str) {
     // A round runs up to eight cases, one per partition, or a single case that damages the catalog,
     // clock or lock file.
     let rounds = sample_or_full_size(10, 24);
-    campaign.run_random_cases(rounds, None).expect("the specimen can be read");
+    campaign.run_random_cases(rounds, None).expect("the reference directory is readable");
     let failures: Vec<String> = campaign.failures().iter().map(ToString::to_string).collect();
     assert!(failures.is_empty(), "{name}: {}", failures.join("\n"));
     // The campaign only proves something if it checked enough cases.
@@ -72,7 +72,7 @@ fn corruption_is_reported_and_intact_data_is_served_on_the_ring_runtime() {
     for ending in ["clean: ", "killed: "] {
         let cases = stdout.split(ending).nth(1).and_then(|rest| rest.split(' ').next());
         let cases: u64 = cases.and_then(|count| count.parse().ok()).expect("a count of cases");
-        assert!(cases > 30, "a rig that judges little proves little: {stdout}");
+        assert!(cases > 30, "too few cases were checked: {stdout}");
     }
     let _ = std::fs::remove_dir_all(&dir);
 }

@@ -291,6 +291,6 @@ mod tests {
             })
             .collect();
         let differences: Vec<_> = defined.symmetric_difference(&listed).collect();
-        assert!(differences.is_empty(), "add to TABLE, or remove from it: {differences:?}");
+        assert!(differences.is_empty(), "update ARGUMENT_RULES for these arguments: {differences:?}");
     }
 }

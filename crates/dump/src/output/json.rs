@@ -136,7 +136,7 @@ mod tests {
 
     fn to_json(value: impl Serialize) -> String {
         let mut out = Vec::new();
-        write(&mut out, &value).expect("a Vec takes everything");
+        write(&mut out, &value).expect("writing to a Vec cannot fail");
         String::from_utf8(out).expect("JSON is UTF-8")
     }
 

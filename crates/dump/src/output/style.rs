@@ -123,7 +123,7 @@ mod tests {
             .use_colour
         };
         assert!(on(ColourChoice::Auto, true, "TERM", "xterm"));
-        assert!(on(ColourChoice::Auto, true, "NO_COLOR", ""), "empty is as not set");
+        assert!(on(ColourChoice::Auto, true, "NO_COLOR", ""), "empty counts as unset");
         assert!(!on(ColourChoice::Auto, false, "TERM", "xterm"));
         assert!(!on(ColourChoice::Auto, true, "TERM", "dumb"));
         assert!(!on(ColourChoice::Auto, true, "NO_COLOR", "1"));

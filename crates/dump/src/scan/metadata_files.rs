@@ -353,12 +353,12 @@ mod tests {
         let root = std::env::temp_dir().join(format!("corelog-dump-home-{}", std::process::id()));
         let dir = root.join("streams/1/topics/2/partitions/3");
         fs::create_dir_all(&dir).expect("directories");
-        let root = fs::canonicalize(&root).expect("it is there");
+        let root = fs::canonicalize(&root).expect("the directory exists");
         assert_eq!(data_dir_of_partition(&dir).as_deref(), Some(&*root));
         assert_eq!(data_dir_of_partition(dir.parent().expect("a parent")), None);
-        assert!(read_data_dir_files(&root).is_none(), "nothing of an engine is there");
+        assert!(read_data_dir_files(&root).is_none(), "no engine files exist yet");
         fs::write(root.join("LOCK"), b"").expect("written");
-        let files = read_data_dir_files(&root).expect("an engine was there");
+        let files = read_data_dir_files(&root).expect("LOCK marks a data directory");
         assert_eq!((files.lock, files.clock.state_name()), (LockFileState::Free, "missing"));
         fs::remove_dir_all(&root).expect("removed");
     }

@@ -274,7 +274,7 @@ mod tests {
     fn reading_a_truncated_file_stops_at_its_new_end() {
         let file = TemporaryFile::create("ahead-cut", &vec![3; 2 * CHUNK_BYTES as usize]);
         let opened = File::options().write(true).read(true).open(&file.0).expect("opened");
-        opened.set_len(CHUNK_BYTES + 10).expect("cut");
+        opened.set_len(CHUNK_BYTES + 10).expect("truncated");
         let mut ahead = ReadAhead::new(&opened, 2 * CHUNK_BYTES, 0).expect("threads");
         let mut total = 0;
         let mut buffer = vec![0; 1 << 16];

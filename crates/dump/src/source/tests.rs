@@ -48,7 +48,7 @@ fn reading_a_file_that_has_shrunk_is_an_error() {
     let file = TemporaryFile::create("shrinks", &[1; 5000]);
     let access = AccessOptions::default();
     let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
-    File::options().write(true).open(&file.0).and_then(|f| f.set_len(100)).expect("cut");
+    File::options().write(true).open(&file.0).and_then(|f| f.set_len(100)).expect("truncated");
     let error = source.window(0, 256).expect_err("shrunk");
     assert!(matches!(error, Failure::FileShrank { old_len: 5000, new_len: 100, .. }), "{error}");
 }
@@ -60,9 +60,9 @@ fn truncating_a_mapped_file_is_an_error_instead_of_sigbus() {
     let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
     assert!(source.check_not_truncated().is_ok());
     let other = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
-    File::options().write(true).open(&file.0).and_then(|f| f.set_len(5000)).expect("cut");
+    File::options().write(true).open(&file.0).and_then(|f| f.set_len(5000)).expect("truncated");
     let window = source.window(4000, 1 << 20).expect("nothing was touched yet");
-    assert_eq!((window[0], window[900_000]), (7, 0), "zeros stand where the file was");
+    assert_eq!((window[0], window[900_000]), (7, 0), "the truncated part reads as zeros");
     for error in
         [source.window(0, 1).map(|_| ()), source.check_not_truncated(), other.check_not_truncated()]
     {
@@ -90,7 +90,7 @@ fn a_read_of_a_truncated_file_is_retried_a_limited_number_of_times() {
         let done = source.retry_if_truncated(|source| {
             attempts += 1;
             if attempts == 1 {
-                truncate(5000).expect("cut");
+                truncate(5000).expect("truncated");
             }
             read(source)
         });
@@ -98,7 +98,7 @@ fn a_read_of_a_truncated_file_is_retried_a_limited_number_of_times() {
         let mut len = 5000;
         let done = source.retry_if_truncated(|source| {
             len -= 100;
-            truncate(len).expect("cut");
+            truncate(len).expect("truncated");
             read(source)
         });
         assert!(matches!(done, Err(Failure::FileShrank { new_len: 4700, .. })), "{done:?}");
@@ -108,13 +108,13 @@ fn a_read_of_a_truncated_file_is_retried_a_limited_number_of_times() {
             source.refresh()?;
             Err(Failure::unusable_path(&file.0, "never again"))
         });
-        assert!(done.is_err() && attempts == 1, "only for what was cut");
+        assert!(done.is_err() && attempts == 1, "only truncation causes a retry");
     }
     // Once a mapping has returned zeros for truncated pages, a retry does not clear the error.
     File::create(&file.0).and_then(|mut f| f.write_all(&vec![7; 1 << 20])).expect("written");
     let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
     let done = source.retry_if_truncated(|source| {
-        truncate(5000).expect("cut");
+        truncate(5000).expect("truncated");
         let _ = source.window(4000, 1 << 20).map(|window| window[900_000]);
         source.check_not_truncated()
     });

@@ -26,7 +26,7 @@ struct DamageCases(BTreeMap<String, CaseBuilder>);
 impl DamageCases {
     fn add(&mut self, name: impl Into<String>, make: impl Fn(&ScratchDir) + 'static) {
         let before = self.0.insert(name.into(), Box::new(make));
-        assert!(before.is_none(), "two cases of one name");
+        assert!(before.is_none(), "duplicate case name");
     }
 
     /// Adds a case that modifies a single segment of three batches.
@@ -313,7 +313,7 @@ fn verify_output_for_every_kind_of_damage_matches_the_snapshot() {
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("zoo.txt");
         fs::write(&path, &text).expect("written");
         let differs = text.lines().zip(expected.lines()).find(|(a, b)| a != b);
-        panic!("not as in zoo.txt; {} is how it is now: {differs:?}", path.display());
+        panic!("the output differs from zoo.txt and was saved to {}: {differs:?}", path.display());
     }
 }
 

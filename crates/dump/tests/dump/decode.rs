@@ -94,7 +94,7 @@ fn each_line_is_decoded_before_the_next_is_sent() {
     });
     for value in 0..20_u64 {
         writeln!(stdin, "01{}", hex(&value.to_le_bytes())).expect("sent");
-        let reply = receiver.recv_timeout(WAIT_TIMEOUT).expect("an answer");
+        let reply = receiver.recv_timeout(WAIT_TIMEOUT).expect("a reply");
         let reply: Value = serde_json::from_str(&reply).expect("JSON");
         assert_eq!(reply, json!({"kind": "offset", "value": value}));
     }

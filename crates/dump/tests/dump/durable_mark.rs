@@ -101,7 +101,7 @@ fn a_missing_first_segment_is_reported() {
     assert_eq!(verdicts, ["clean", "corrupt"]);
     assert_eq!(reports[1]["faults"][0]["offset"], 0);
     // A segment that was trimmed is not reported as missing.
-    let picked = Manifest::pick(&stored[..4096], &stored[4096..]).expect("it is sound");
+    let picked = Manifest::pick(&stored[..4096], &stored[4096..]).expect("a valid manifest");
     let trimmed = Manifest { first_offset: 4, ..picked.expect("it is there").0 };
     scratch.write_file("p/manifest", &[trimmed.encode(), [0; 4096]].concat());
     assert_eq!(verify_single_segment(&scratch.path().join("p"), 0)["verdict"], "clean");

@@ -90,7 +90,7 @@ fn a_torn_tail_before_a_non_empty_segment_is_corruption() {
     let second = Segment::new(0, 4, &[]);
     second.write(&scratch, "p");
     let verdict = || verify(&scratch.path().join("p"), 1)[0]["verdict"].clone();
-    assert_eq!(verdict(), "torn_tail", "nothing readable is behind it");
+    assert_eq!(verdict(), "torn_tail", "no readable batch follows the damage");
     Segment::new(0, 4, &[1]).write(&scratch, "p");
     assert_eq!(verdict(), "corrupt");
 }

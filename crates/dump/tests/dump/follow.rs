@@ -127,7 +127,7 @@ impl ActiveSegment {
     }
 
     fn seal(self) -> PathBuf {
-        self.file.set_len(self.written_bytes as u64).expect("cut");
+        self.file.set_len(self.written_bytes as u64).expect("truncated");
         self.path
     }
 }
@@ -158,7 +158,7 @@ fn new_messages_are_printed_across_segment_rolls() {
     let mut tail = FollowProcess::start(&dir, &[]);
     // Deleting an old segment affects no follower, including the one that started at the end.
     tail.wait_for_two_polls();
-    fs::remove_file(sealed).expect("retention took it");
+    fs::remove_file(sealed).expect("removed");
     let third = Segment::new(0, 10, &[2]);
     let sealed = active.seal();
     let mut active = ActiveSegment::create(&dir, 10);

@@ -180,7 +180,7 @@ fn truncation_during_printing_does_not_change_the_output() {
     // batch.
     let mut text = vec![0; 1000];
     out.read_exact(&mut text).expect("it prints");
-    File::options().write(true).open(&path).and_then(|file| file.set_len(0)).expect("cut");
+    File::options().write(true).open(&path).and_then(|file| file.set_len(0)).expect("truncated");
     out.read_to_end(&mut text).expect("it goes on");
     assert_eq!(child.wait().expect("it ends").code(), Some(0));
     assert!(text == undisturbed.out.as_bytes(), "{} bytes", text.len());

@@ -125,7 +125,7 @@ fn truncation_during_a_read_is_an_error_if_mapped_and_damage_otherwise() {
         // output.
         let mut front = [0; 1000];
         out.read_exact(&mut front).expect("lines");
-        File::options().write(true).open(&path).and_then(|f| f.set_len(3 << 20)).expect("cut");
+        File::options().write(true).open(&path).and_then(|f| f.set_len(3 << 20)).expect("truncated");
         let mut lines = front.to_vec();
         out.read_to_end(&mut lines).expect("lines");
         let output = child.wait_with_output().expect("it ends");

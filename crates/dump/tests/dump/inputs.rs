@@ -98,7 +98,7 @@ fn an_endless_pipe_of_text_is_refused() {
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let megabyte = vec![b'y'; 1 << 20];
-    assert!((0..200).any(|_| stdin.write_all(&megabyte).is_err()), "it reads on");
+    assert!((0..200).any(|_| stdin.write_all(&megabyte).is_err()), "the command never stopped reading");
     let output = child.wait_with_output().unwrap();
     assert!(String::from_utf8_lossy(&output.stderr).contains("it contains text"), "{output:?}");
 }

@@ -75,7 +75,7 @@ fn a_locked_file_is_read_with_o_direct() {
     for args in [&["show", "--messages"][..], &["extract", "--format", "ndjson"]] {
         assert!(is_direct(true, args), "{args:?}");
         wait_until_unlocked(&path);
-        assert!(!is_direct(false, args), "{args:?}: mapped where nobody holds it");
+        assert!(!is_direct(false, args), "{args:?}: an unlocked file is mapped");
     }
 }
 

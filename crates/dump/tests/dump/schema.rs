@@ -37,7 +37,7 @@ pub(crate) fn assert_matches_schema(value: &Value, output: &str) {
             .validation_error(value)
     });
     if let Some(why) = error {
-        panic!("the output of {output} is not as its schema says: {why}\n{value}");
+        panic!("the output of {output} does not match its schema: {why}\n{value}");
     }
 }
 

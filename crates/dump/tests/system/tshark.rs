@@ -113,7 +113,7 @@ fn assert_row_matches_batches(row: &BTreeMap<String, Vec<String>>, batches: &[Ba
     let keys: Vec<String> = frames()
         .flat_map(|(_, frame)| {
             let pairs = frame.user_headers().iter();
-            pairs.map(|pair| pair.expect("sound").0.to_string()).collect::<Vec<_>>()
+            pairs.map(|pair| pair.expect("a valid header").0.to_string()).collect::<Vec<_>>()
         })
         .collect();
     assert_eq!(row["corelog.batch.base_offset"], texts(headers().map(|h| h.base_offset).collect()));

@@ -198,7 +198,7 @@ impl Catalog {
         let (stream, topic, name) = (stream.into(), topic.into(), name.to_owned());
         let patch = patch.bytes().to_vec();
         self.submit_change(move |model| {
-            let patch = OptionsBlock::decode(&patch).expect("it was a block when it came");
+            let patch = OptionsBlock::decode(&patch).expect("copied from a valid block");
             model.update_topic(stream.to_wire_identifier()?, topic.to_wire_identifier()?, &name, &patch)
         })
     }

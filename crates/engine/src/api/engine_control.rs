@@ -226,5 +226,5 @@ fn open_failed_partition(
     let entry = entry.ok_or(Unavailable::UnknownPartition(id))?;
     let opened = reconciler.open_all(&writer.model(), vec![entry]).pop().map(|(_, result)| result);
     reconciler.record_open_results(writer);
-    opened.expect("one entry has one answer").map_err(ReopenError::Partition)
+    opened.expect("one result per entry").map_err(ReopenError::Partition)
 }

@@ -272,7 +272,7 @@ impl CatalogHandle {
             })
             .map_err(|source| IoError::new(IoOp::Open, path, source))?;
         let (model, change_count) =
-            open_result.recv().expect("the thread answers before it ends")?;
+            open_result.recv().expect("the thread sends a result before it ends")?;
         let (jobs, thread) =
             (CatalogJobQueue(Arc::new(Mutex::new(Some(jobs)))), Mutex::new(Some(thread)));
         Ok(CatalogHandle { model, change_count, jobs, thread })

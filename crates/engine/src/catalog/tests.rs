@@ -63,7 +63,7 @@ fn created_items_survive_a_reopen_and_have_unique_incarnations() {
         ids_and_incarnations(&entries(&catalog))
             == ids_and_incarnations(&[&first[..], &second[..]].concat())
     );
-    assert_eq!(entries(&catalog)[3].retention_and_groups.groups[..], [0], "it is told of the group");
+    assert_eq!(entries(&catalog)[3].retention_and_groups.groups[..], [0], "the entry lists the group");
     // Opening advances the incarnation counter to the current time.
     let moved = catalog.model().next_incarnation;
     assert!(moved >= next);

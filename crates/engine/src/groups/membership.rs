@@ -282,7 +282,7 @@ impl Roster {
     }
 
     fn release_partition_quota(&self, group: &Group) {
-        self.registry.update_partition_count(group.partition_count(), 0).expect("less always fits");
+        self.registry.update_partition_count(group.partition_count(), 0).expect("a decrease cannot exceed the limit");
     }
 
     fn member(&self, client: ClientId) -> Member {

@@ -219,7 +219,7 @@ impl TopicOptions {
 
     fn set_explicit(&mut self, option: TopicOption, value: HeaderValue<'_>) {
         let mut field = Vec::new();
-        value.encode(&mut field).expect("what was decoded, and what is canonical, encodes");
+        value.encode(&mut field).expect("decoded and canonical values can be encoded");
         // Strip the header of the encoding `[kind: 1][length: 4][data]`.
         let data = field.split_off(5).into_boxed_slice();
         self.explicit.insert(option.key(), (value.code(), data));

@@ -63,7 +63,7 @@ fn encoded_blocks_match_the_iggy_servers_responses() {
     ]);
     let updated = created.patched(&patch.block()).unwrap();
     assert_eq!(updated.config().message_expiry, Some(Duration::from_secs(172_800)));
-    assert_eq!(updated.config().max_topic_size, None, "0 leaves what is in force");
+    assert_eq!(updated.config().max_topic_size, None, "0 keeps the effective value");
     let zero = "020e0000006d61785f746f7069635f73697a650c080000000000000000000000";
     let expiry = "020e0000006d6573736167655f6578706972790c0800000000c0ae3b28000000";
     assert_eq!(updated.explicit(), decode_hex(&[COMPRESSION_OPTION_HEX, zero, expiry, segment].concat()));

@@ -64,7 +64,7 @@ fn a_cross_shard_reply_wakes_a_busy_shard_within_one_loop_iteration() {
     let count_fast_replies = |shard: ShardContext| async move {
         let ids = (0..2).map(|partition| PartitionId::new(0, 0, partition));
         let other =
-            ids.into_iter().find(|id| !shard.owns(*id)).expect("neighbours have owners in turn");
+            ids.into_iter().find(|id| !shard.owns(*id)).expect("each shard owns one partition");
         let mut fast_count = 0;
         for _ in 0..100 {
             fast_count += usize::from(is_woken_within_one_iteration(&shard, other).await);

@@ -143,7 +143,7 @@ fn apply_dir_operation(step: &PartitionDirOperation, data: &Path, data_after_cha
 /// exist.
 fn assert_only_expected_partition_dirs(data: &Path, wanted: &BTreeMap<PathBuf, u64>, what: &str) {
     wait_for_trash_to_shrink_to(data, 0);
-    assert_eq!(&incarnations_on_disk(data), wanted, "{what}: directories and their lives");
+    assert_eq!(&incarnations_on_disk(data), wanted, "{what}: directories and incarnations");
 }
 
 /// Applies `change` to the data directory `data`. Returns the contents of the catalog file right

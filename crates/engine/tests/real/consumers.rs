@@ -216,7 +216,7 @@ fn an_updated_size_limit_takes_effect_without_a_restart() {
         append_tagged_batch(&client, PARTITION, tag, 1 << 20);
     }
     wait_for_retention_pass(&client);
-    assert!(segment_count(&dir) >= left + 9, "without a limit nothing goes");
+    assert!(segment_count(&dir) >= left + 9, "without a limit nothing is deleted");
     engine.close_blocking().expect("nothing is wrong");
     let _ = std::fs::remove_dir_all(dir);
 }
@@ -251,7 +251,7 @@ fn stored_offsets_are_deleted_with_their_group_partition_or_topic() {
     }
     catalog.delete_group(0, 0, "g").wait().expect("it is there");
     let new = group_key(catalog.create_group(0, 0, "g").wait().expect("it is new").2);
-    assert_ne!(old, new, "no group's number comes again");
+    assert_ne!(old, new, "group ids are never reused");
     let stored = || client.offset(PARTITION, old).wait().expect("it is known");
     until("the old group's offset is deleted", stored, Option::is_none);
     for key in [old, new] {

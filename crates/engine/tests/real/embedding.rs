@@ -104,7 +104,7 @@ fn a_reader_polling_by_offset_continues_across_segment_rolls_and_deleted_segment
             let records = client.poll_blocking(PARTITION, poll).expect("nothing is damaged");
             match records.is_empty() {
                 true => assert!(records.end_offset() == next, "only the end has nothing"),
-                false => assert_eq!(records.first_offset(), Some(next), "no gap, no return"),
+                false => assert_eq!(records.first_offset(), Some(next), "no gap or repeat"),
             }
             next = records.next_offset();
         }
@@ -122,7 +122,7 @@ fn a_reader_polling_by_offset_continues_across_segment_rolls_and_deleted_segment
     let trimmed = client.delete_segments(PARTITION, 3).wait().expect("nothing is wrong");
     assert_eq!(trimmed.segments, 3);
     let start = client.watermarks_blocking(PARTITION).expect("it is open").start();
-    assert!(start > next, "it was parked in what went");
+    assert!(start > next, "the cursor's segment was deleted");
     let mut seen = 0;
     while next < MESSAGES {
         let records = peek(next);
@@ -233,7 +233,7 @@ fn a_slow_startup_reports_progress_and_can_be_cancelled() {
     let engine = builder(&dir, 1).on_progress(listener).open().expect("the lock went");
     let (progress, cancelled) = reported.try_recv().expect("it reported twice");
     assert!(matches!(cancelled, Err(OpenError::Cancelled)), "{cancelled:?}");
-    assert_eq!((progress.done, progress.partitions), (0, 3), "the first one held all up");
+    assert_eq!((progress.done, progress.partitions), (0, 3), "the first partition blocks all");
     for engine in [engine, builder(&other, 1).open().expect("the lock went")] {
         assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
         assert_eq!(poll_all(&engine.client(), PARTITION, 0, 1 << 20).len(), 1);

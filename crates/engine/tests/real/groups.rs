@@ -354,7 +354,7 @@ fn a_restart_clears_group_members_but_keeps_stored_offsets() {
     assert_eq!(
         groups.join(MEMBER_B).expect("there is room").partitions,
         [0, 1],
-        "nobody keeps one"
+        "no assignment survives the restart"
     );
     assert_eq!(poll_offsets(&client, MEMBER_B, 0).expect("it is B's"), [0; 0]);
     // B polls messages of partition 1 that are already committed. Only uncommitted messages delay a

@@ -60,7 +60,7 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     for number in 0..70 {
         let created =
             client.catalog().create_topic(0, &format!("at rest {number}"), config()).wait();
-        created.expect("those at rest make room");
+        created.expect("idle partitions release their descriptors");
     }
     // Take every descriptor that the engine releases, until it has none left to release.
     let (mut taken, mut topics) = (Vec::new(), 0);
@@ -70,7 +70,7 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
             Ok(_) => topics += 1,
             Err(error) => break error,
         }
-        assert!(topics < 64, "64 descriptors end somewhere");
+        assert!(topics < 64, "the descriptors never ran out");
     };
     assert!(error.to_string().contains("os error 24"), "{error}");
     // The test now holds nearly all descriptors, so polls may fail.

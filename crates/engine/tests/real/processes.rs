@@ -61,7 +61,7 @@ fn a_second_process_is_kept_out_until_the_first_is_gone() {
     assert_eq!(stale.trim(), other.to_string());
     let engine = builder(&dir, 1).open().expect("nobody has it any more");
     let stored = poll_all(&engine.client(), PARTITION, 0, 1 << 20);
-    assert_eq!(stored.len() as u64, BATCHES, "all that was answered as written");
+    assert_eq!(stored.len() as u64, BATCHES, "all acknowledged batches are stored");
     engine.close_blocking().expect("nothing is wrong");
 }
 

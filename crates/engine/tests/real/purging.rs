@@ -116,7 +116,7 @@ fn polls_never_return_batches_from_before_a_purge() {
                 // it before this increment.
                 round.fetch_add(1, Ordering::SeqCst);
                 let left = client.offset(PARTITION, CONSUMER).wait().expect("it is known");
-                assert_eq!(left, None, "what was stored goes with the messages");
+                assert_eq!(left, None, "a purge deletes stored offsets");
             }
         });
         let rounds = rounds.join();

@@ -43,7 +43,7 @@ fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
     let (theirs, ours) = (address_range(&records), address_range(&owned));
     assert!(theirs.end <= ours.start || ours.end <= theirs.start, "memory of its own");
     drop(records);
-    assert_eq!(lease_count_bytes_and_copies(client), (0, 0, 0), "all buffers are at home, and a copy is out");
+    assert_eq!(lease_count_bytes_and_copies(client), (0, 0, 0), "the copy holds no lease");
     owned
 }
 

@@ -186,7 +186,7 @@ fn the_engine_opens_and_serves_intact_data_despite_damaged_partitions() {
     let refused = client.append_blocking(id(2), tagged_batch(1, 1, 10), Ack::Written);
     assert!(matches!(refused, Err(AppendError::PartitionFailed(_))), "{refused:?}");
     let next = client.append_blocking(id(3), tagged_batch(1, 1, 10), Ack::Written).expect("it goes on");
-    assert_eq!(next.base_offset, 20, "behind what was lost");
+    assert_eq!(next.base_offset, 20, "after the lost offsets");
     engine.close_blocking().expect("what is open closes in order");
 }
 

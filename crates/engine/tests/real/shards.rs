@@ -153,7 +153,7 @@ fn one_cpu_is_enough_for_one_shard_and_for_more() {
                 builder = builder.shards(shards);
             }
             let engine = builder.open().expect("one CPU is enough");
-            assert_eq!(engine.shards(), shards.unwrap_or(1), "one a CPU is the default");
+            assert_eq!(engine.shards(), shards.unwrap_or(1), "the default is one per CPU");
             assert!(engine.opened().shards.iter().all(|(cpu, _)| cpu.is_none()), "unpinned");
             let client = engine.client();
             if number == 0 {

@@ -113,7 +113,7 @@ fn sealed_and_deleted_segments_and_file_reads_are_counted() {
     engine.close_blocking().expect("nothing is wrong");
 
     let (engine, client) = reopen_clean(&dir, 1);
-    assert_eq!(first_shard_counts(&client), Counts::default(), "an engine counts from its opening");
+    assert_eq!(first_shard_counts(&client), Counts::default(), "counters start at 0");
     let records = client.poll_blocking(PARTITION, Poll::first().max_messages(1)).expect("it is there");
     assert_eq!(records.messages(), 1);
     drop(records);

@@ -119,11 +119,11 @@ fn preallocated_space_extends_the_file_and_is_released_on_sealing() {
             if lengths.last() != Some(&seen.len()) {
                 lengths.push(seen.len());
             }
-            assert!(lengths.len() <= 6, "a few steps, not one an append: {lengths:?}");
+            assert!(lengths.len() <= 6, "the file grows too often: {lengths:?}");
             assert!(!preallocate_segments || lengths.len() <= 2, "{lengths:?}");
             for name in sealed {
                 let seen = fs::metadata(logs.join(name)).expect("it is there");
-                assert_eq!(seen.len() % BATCH_BYTES, 0, "cut to its batches: {}", seen.len());
+                assert_eq!(seen.len() % BATCH_BYTES, 0, "not truncated: {}", seen.len());
                 assert!(seen.blocks() * 512 <= seen.len() + 8192, "{} blocks", seen.blocks());
             }
         }

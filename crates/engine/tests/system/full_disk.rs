@@ -33,7 +33,7 @@ fn append_until_refused(
             Err(error) => panic!("{error}"),
         }
     }
-    panic!("the disk has no end")
+    panic!("no append was refused")
 }
 
 /// The disk fills up while segments are created and extended, with and without `enforce_fsync`.

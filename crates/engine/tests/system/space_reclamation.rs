@@ -79,7 +79,7 @@ fn deleted_and_expired_segments_free_their_space() {
     let (records, bytes) = lease_first_records(&client);
     let deleted = client.delete_segments(PARTITION, 5).wait().expect("nothing is wrong");
     assert_eq!(deleted.segments, 5);
-    assert_eq!(verified_batches(&records), bytes, "what is lent out stays as it was");
+    assert_eq!(verified_batches(&records), bytes, "leased records are unchanged");
     drop(records);
     wait_for_free_bytes(&disk.mount_point, before + (5 << 20), "deleted segments");
 
@@ -101,7 +101,7 @@ fn purging_or_deleting_partitions_topics_and_streams_frees_their_space() {
     catalog.remove_partitions(0, 0, 1).wait().expect("there are three");
     wait_for_free_bytes(&disk.mount_point, full + TEN_SEGMENTS_BYTES, "a partition that was removed");
     catalog.purge_topic(0, 0).wait().expect("it is there");
-    assert_eq!(verified_batches(&records), bytes, "what is lent out stays as it was");
+    assert_eq!(verified_batches(&records), bytes, "leased records are unchanged");
     drop(records);
     wait_for_free_bytes(&disk.mount_point, full + 3 * TEN_SEGMENTS_BYTES, "a topic that was emptied");
 
@@ -109,7 +109,7 @@ fn purging_or_deleting_partitions_topics_and_streams_frees_their_space() {
     let full = free_bytes(&disk.mount_point);
     let (records, bytes) = lease_first_records(&client);
     catalog.delete_topic(0, 0).wait().expect("it is there");
-    assert_eq!(verified_batches(&records), bytes, "what is lent out stays as it was");
+    assert_eq!(verified_batches(&records), bytes, "leased records are unchanged");
     drop(records);
     wait_for_free_bytes(&disk.mount_point, full + TEN_SEGMENTS_BYTES, "a topic that was deleted");
 

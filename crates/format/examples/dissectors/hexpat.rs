@@ -12,7 +12,7 @@ pub(crate) fn generate_imhex_pattern() -> String {
     write_struct(&mut text, "FrameHeader", &frame_header::FIELDS);
     text.push_str("enum Kind : u8 {\n");
     for kind in HeaderKind::ALL {
-        writeln!(text, "    {:?} = {},", kind, kind.code()).expect("a String grows");
+        writeln!(text, "    {:?} = {},", kind, kind.code()).expect("writing to a String");
     }
     text.push_str("};\n\n");
     text.push_str(include_str!("body.hexpat"));
@@ -21,7 +21,7 @@ pub(crate) fn generate_imhex_pattern() -> String {
 
 /// Appends the struct definition of one record type to `text`.
 fn write_struct(text: &mut String, name: &str, fields: &[Field]) {
-    writeln!(text, "struct {name} {{").expect("a String grows");
+    writeln!(text, "struct {name} {{").expect("writing to a String");
     for Field { at, size, name, kind, meaning } in fields {
         let (kind, array) = match *kind {
             "bytes" => ("u8", format!("[{size}]")),
@@ -29,7 +29,7 @@ fn write_struct(text: &mut String, name: &str, fields: &[Field]) {
         };
         let note = meaning.replace('"', "'");
         writeln!(text, "    {kind} {name}{array} [[comment(\"{note}\")]]; // {at}")
-            .expect("a String grows");
+            .expect("writing to a String");
     }
     text.push_str("};\n\n");
 }

@@ -13,7 +13,7 @@ pub(crate) fn generate_wireshark_dissector() -> String {
     write_field_table(&mut script, "FRAME", "message", &frame_header::FIELDS, frame_header::LEN);
     script.push_str("\nlocal KINDS = {\n");
     for kind in HeaderKind::ALL {
-        writeln!(script, "  [{}] = \"{}\",", kind.code(), kind.name()).expect("a String grows");
+        writeln!(script, "  [{}] = \"{}\",", kind.code(), kind.name()).expect("writing to a String");
     }
     script.push_str("}\n\n");
     script.push_str(include_str!("body.lua"));
@@ -22,7 +22,7 @@ pub(crate) fn generate_wireshark_dissector() -> String {
 
 /// Appends a Lua table with the offset, size, name and Wireshark type of each field of a record.
 fn write_field_table(script: &mut String, name: &str, prefix: &str, fields: &[Field], len: usize) {
-    writeln!(script, "\nlocal {name}_LEN = {len}\nlocal {name} = {{").expect("a String grows");
+    writeln!(script, "\nlocal {name}_LEN = {len}\nlocal {name} = {{").expect("writing to a String");
     for Field { at, size, name, kind, meaning } in fields {
         let make = match (*kind, name.ends_with("checksum")) {
             // Checksums are shown in hexadecimal.
@@ -42,7 +42,7 @@ fn write_field_table(script: &mut String, name: &str, prefix: &str, fields: &[Fi
         };
         writeln!(script, "  {{ at = {at}, size = {size}, name = \"{name}\", add = \"{read}\",")
             .and_then(|()| writeln!(script, "    field = {make} }},"))
-            .expect("a String grows");
+            .expect("writing to a String");
     }
     script.push_str("}\n");
 }

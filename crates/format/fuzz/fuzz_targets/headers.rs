@@ -11,7 +11,7 @@ fuzz_target!(|bytes: &[u8]| {
         Ok(structure) => structure,
         Err(error) => {
             assert!(error.at <= bytes.len() as u64, "{error}");
-            assert!(typed.is_err(), "the typed view took a broken structure");
+            assert!(typed.is_err(), "decode accepted a malformed structure");
             return;
         }
     };
@@ -25,7 +25,7 @@ fuzz_target!(|bytes: &[u8]| {
     assert_eq!(again, bytes);
 
     let refused = structure.iter().find_map(Result::err);
-    assert_eq!(typed.err(), refused, "the walk and decode name the same key");
+    assert_eq!(typed.err(), refused, "iter and decode return the same error");
     if let Ok(headers) = typed
         && bytes.len() <= USER_HEADERS_BYTES_MAX
     {

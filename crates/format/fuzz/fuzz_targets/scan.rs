@@ -51,7 +51,7 @@ fn fuzz_segment_scan(input: &mut Unstructured<'_>) -> Result<()> {
             assert_eq!(
                 Some(&describe_step(&scan.next(again))),
                 windowed.last(),
-                "the last word repeats"
+                "the final step is repeated"
             );
             break;
         }
@@ -75,7 +75,7 @@ fn assert_scan_invariants(bytes: &[u8], durable_position: u64, expect: Expect) {
     for step in scan(bytes, durable_position, expect) {
         match step {
             Step::Batch { at, arbitrary_batch: batch, findings } => {
-                assert_eq!(at, next, "batches stand back to back");
+                assert_eq!(at, next, "batches are contiguous");
                 assert_eq!(arbitrary_batch.bytes(), &bytes[at as usize..][..arbitrary_batch.bytes().len()]);
                 next += arbitrary_batch.header().batch_length;
                 let time = arbitrary_batch.header().base_timestamp;
@@ -86,7 +86,7 @@ fn assert_scan_invariants(bytes: &[u8], durable_position: u64, expect: Expect) {
             }
             Step::End { at } => {
                 assert_eq!(at, next);
-                assert!(at >= durable_position, "the end stands below what was durable");
+                assert!(at >= durable_position, "the log ends below the durable position");
                 assert!(bytes[at as usize..].iter().all(|byte| *byte == 0));
             }
             Step::Torn { at, .. } => assert!(at == next && at >= durable_position),

@@ -172,7 +172,7 @@ impl Walk {
                 None => self.search_for_header(window),
             };
             if let Err(NeedBytes(need)) = stepped {
-                assert!(need > window.len(), "a step asks only for bytes that it lacks");
+                assert!(need > window.len(), "a step must request more bytes than it was given");
                 self.bytes_needed = need;
                 return;
             }

@@ -168,7 +168,7 @@ fn stamping_overwrites_the_producers_partition_offset_and_timestamp() {
     }
     assert!(admit(&dirty).is_err(), "the batch checksum has to agree with what was sent");
     recompute_checksums(&mut dirty);
-    let mut admitted = admit(&dirty).expect("the owner's fields do not matter");
+    let mut admitted = admit(&dirty).expect("stamped fields may have any value");
     assert_eq!(admitted.header().base_offset, u64::MAX);
     let expected = admit(&clean).expect("a good batch").stamp(3, 42, 99);
     assert_eq!(admitted.stamp(3, 42, 99), expected);

@@ -33,18 +33,18 @@ pub(crate) fn segment_start_expectations() -> Expect {
 /// one final step follows. Returns the number of batches and the final step.
 fn scan_batch_count_and_final_step(file: &[u8], durable_to: u64) -> (usize, Step<'_>) {
     let steps: Vec<Step<'_>> = scan(file, durable_to, segment_start_expectations()).collect();
-    let (last, batches) = steps.split_last().expect("a last word");
+    let (last, batches) = steps.split_last().expect("a final step");
     let mut end = 0;
     for step in batches {
-        let Step::Batch { at, batch, .. } = step else { panic!("{step:?} is not the last word") };
+        let Step::Batch { at, batch, .. } = step else { panic!("{step:?} before the final step") };
         assert_eq!(*at, end);
         assert_eq!(batch.bytes(), &file[end as usize..][..batch.bytes().len()]);
         end += batch.bytes().len() as u64;
     }
     let (Step::Torn { at, .. } | Step::Corrupt { at, .. } | Step::End { at }) = last else {
-        panic!("{last:?} cannot be the last word");
+        panic!("{last:?} cannot be the final step");
     };
-    assert_eq!(*at, end, "the last word is about the byte behind the last batch");
+    assert_eq!(*at, end, "the final step is at the end of the last batch");
     (batches.len(), *last)
 }
 

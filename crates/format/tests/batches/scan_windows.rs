@@ -43,8 +43,8 @@ fn scan_in_windows(
         let step = scan.next(window);
         if let Step::NeedBytes { len } = step {
             let moved = scan.position() > from;
-            assert!(moved || len > window.len() as u64, "it asks for what it has");
-            assert!(len <= file.len() as u64 - scan.position(), "it asks beyond the file's end");
+            assert!(moved || len > window.len() as u64, "the scan made no progress");
+            assert!(len <= file.len() as u64 - scan.position(), "request beyond the file's end");
             assert!(len <= BATCH_BYTES_MAX);
             need = len;
             continue;

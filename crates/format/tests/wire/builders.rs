@@ -202,7 +202,7 @@ fn a_non_string_header_key_passes_the_structural_check_but_fails_full_decoding()
     assert_eq!(
         headers.iter().collect::<Vec<_>>(),
         [Err(error), Ok(("k", HeaderValue::Int8(-1)))],
-        "the walk goes on behind a key that it refuses"
+        "iteration continues after an invalid key"
     );
     let keys: Vec<_> = headers.untyped().map(|pair| pair.expect("good structure").0).collect();
     assert_eq!(keys, [HeaderValue::Uint16(7), HeaderValue::String("k")]);

@@ -29,7 +29,7 @@ pub(super) async fn reads_stop_at_the_end_of_the_file<P: Platform>(case: TestCon
 
 pub(super) async fn reads_stop_exactly_at_an_unaligned_end<P: Platform>(case: TestContext<P>) {
     let file = case.create_filled("a", 3, 7).await;
-    file.set_len(5000).await.expect("cut");
+    file.set_len(5000).await.expect("truncate");
     assert_eq!(file.len().await.expect("length"), 5000);
     // 5,000 = 4,096 + 904.
     let lengths =
@@ -148,13 +148,13 @@ pub(super) async fn allocate_reserves_and_reads_as_zeros<P: Platform>(case: Test
 
 pub(super) async fn set_len_truncates_and_extends_with_zeros<P: Platform>(case: TestContext<P>) {
     let file = case.create_filled("a", 3, 1).await;
-    file.set_len(5000).await.expect("cut");
+    file.set_len(5000).await.expect("truncate");
     file.set_len(3 * BLOCK as u64).await.expect("grow");
     assert_eq!(file.len().await.expect("length"), 3 * BLOCK as u64);
     let mut expected = vec![0; 3 * BLOCK];
     expected[..5000].fill(1);
     assert_eq!(file.read_at(0, 3 * BLOCK).await.expect("read").as_ref(), expected);
-    file.set_len(0).await.expect("cut all");
+    file.set_len(0).await.expect("truncate to zero");
     assert_eq!(file.len().await.expect("length"), 0);
     file.set_len(BLOCK as u64).await.expect("grow");
     assert_eq!(file.read_at(0, BLOCK).await.expect("read").as_ref(), [0; BLOCK]);
@@ -221,7 +221,7 @@ async fn open_when_unlocked<P: Platform>(case: &TestContext<P>, name: &str) -> F
         }
         case.platform.clock().sleep(Duration::from_millis(1)).await;
     }
-    panic!("the lock of a dropped handle did not come back");
+    panic!("the lock of a dropped handle was not released");
 }
 
 pub(super) async fn a_dropped_handle_releases_its_lock<P: Platform>(case: TestContext<P>) {

@@ -72,7 +72,7 @@ pub(super) async fn sleep_lasts_at_least_the_requested_time<P: Platform>(case: T
     let began = clock.now_us();
     let mut long = pin!(clock.sleep(Duration::from_secs(3600)));
     let over = poll_fn(|cx| Poll::Ready(long.as_mut().poll(cx).is_ready())).await;
-    assert!(!over, "an hour in no time");
+    assert!(!over, "a one-hour sleep completed immediately");
     clock.sleep(Duration::from_millis(1)).await;
     assert!(clock.now_us() - began < TIMEOUT.as_micros() as u64);
 }

@@ -16,7 +16,7 @@ fn the_simulated_platform_passes_the_conformance_suite() {
             let link = move |_: &Path, link: &Path| disk.put_symlink(link);
             contract::suite_with_links(sim.platform(), root, &link).await;
             let panics = sim.take_panics();
-            assert_eq!(panics.len(), 1, "the one on purpose: {panics:?}");
+            assert_eq!(panics.len(), 1, "only the intentional panic: {panics:?}");
         });
         assert_eq!(sim.disk().open_files(), 0, "handles are left");
         assert_eq!(

@@ -35,7 +35,7 @@ fn a_synced_file_in_a_directory_that_was_not_synced_can_vanish() {
         file.sync().await.expect("sync");
     });
     assert!(left.iter().any(Option::is_none), "no seed showed the missing sync_dir");
-    assert!(left.iter().flatten().all(|bytes| bytes[..] == [1; BLOCK]), "else it is whole");
+    assert!(left.iter().flatten().all(|bytes| bytes[..] == [1; BLOCK]), "a surviving file is intact");
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_power_cut_never_reorders_a_rename_and_a_creation_of_the_same_path() {
         });
         sim.disk().power_cut(seed);
         let kept = ["/a", "/old"].map(|p| sim.disk().contents(p).unwrap_or_default());
-        assert!(kept.contains(&vec![1; BLOCK]), "seed {seed}: the renamed file is nowhere");
+        assert!(kept.contains(&vec![1; BLOCK]), "seed {seed}: the renamed file is lost");
     }
     let sim = Sim::new(1);
     sim.run(async {
@@ -144,7 +144,7 @@ fn a_file_whose_directory_sync_failed_can_vanish_despite_a_later_sync() {
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));
         sim.disk().sync_dir(Path::new("/")).await.expect_err("the fault");
         create(sim.disk(), "/b").await;
-        sim.disk().sync_dir(Path::new("/")).await.expect("as if nothing had happened");
+        sim.disk().sync_dir(Path::new("/")).await.expect("the second sync succeeds");
     });
     assert_eq!(seen, set_of_path_lists([&["/b"], &["/a", "/b"]]));
 }

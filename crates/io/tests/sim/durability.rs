@@ -136,7 +136,7 @@ fn after_a_failed_sync_only_rewritten_data_becomes_durable() {
         assert_eq!(failed.source.raw_os_error(), Some(errno::EIO));
         assert_eq!(sim.disk().hits(fault), 1);
         file.write_at(filled_buffer(sim.disk(), 1, 3), BLOCK as u64).await.expect("write again");
-        file.sync().await.expect("as if nothing had happened");
+        file.sync().await.expect("the second sync succeeds");
         // Readers still see the bytes that failed to sync.
         assert_eq!(file.read_at(0, BLOCK).await.expect("read").as_ref(), [2; BLOCK]);
     });
@@ -187,12 +187,12 @@ fn a_truncation_that_survives_a_power_cut_zeroes_only_data_written_before_it() {
     let left: BTreeSet<Vec<u8>> = left.into_iter().flatten().collect();
     assert!(left.contains(&vec![2; BLOCK]), "both kept");
     assert!(left.contains(&vec![1; BLOCK]), "neither kept");
-    assert!(left.contains(&vec![1; 1024]), "the cut kept");
+    assert!(left.contains(&vec![1; 1024]), "only the truncation survived");
     let cut_and_grown = [vec![1; 1024], vec![0; BLOCK - 1024]].concat();
     assert!(left.contains(&cut_and_grown), "both lengths kept, and no sector of the write");
     let cut_then_written =
         |bytes: &Vec<u8>| bytes.len() == BLOCK && [0, 2].iter().all(|b| bytes[1024..].contains(b));
-    assert!(left.iter().any(cut_then_written), "the cut kept, and sectors written after it");
+    assert!(left.iter().any(cut_then_written), "the truncation and some later sectors survived");
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn a_length_change_stays_unsynced_after_a_failed_sync() {
         file.allocate(4 * BLOCK as u64).await.expect("allocate");
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync));
         file.sync().await.expect_err("the fault");
-        file.sync().await.expect("as if nothing had happened");
+        file.sync().await.expect("the second sync succeeds");
     });
     let lens: BTreeSet<usize> = left.iter().flatten().map(Vec::len).collect();
     assert_eq!(lens, BTreeSet::from([BLOCK, 4 * BLOCK]));
@@ -263,7 +263,7 @@ fn a_sync_after_a_kill_makes_the_visible_data_durable() {
             sim.disk().inject(Fault::halt().of(IoOp::Write));
             file.write_at(filled_buffer(sim.disk(), 4, 2), 0).await
         });
-        assert!(halted.is_none(), "the write was under way");
+        assert!(halted.is_none(), "the write was in flight");
         sim.disk().process_kill(seed);
         let read = sim.run(async {
             let file = open(sim.disk(), "/a", WRITE).await;
@@ -328,8 +328,8 @@ fn a_power_cut_makes_handles_stale_but_leaves_the_disk_usable() {
         sim.disk().power_cut(1);
         let stale = |e: corelog_io::IoError| e.source.raw_os_error() == Some(errno::ESTALE);
         assert!(stale(write.await.expect_err("in flight at the cut")));
-        assert!(stale(file.sync().await.expect_err("a handle of the last life")));
-        assert!(stale(file.read_at(0, BLOCK).await.expect_err("a handle of the last life")));
+        assert!(stale(file.sync().await.expect_err("opened before the power cut")));
+        assert!(stale(file.read_at(0, BLOCK).await.expect_err("opened before the power cut")));
         let file = open(sim.disk(), "/a", WRITE).await;
         assert_eq!(file.len().await.expect("length"), BLOCK as u64);
         assert!(sim.disk().list(Path::new("/")).await.is_ok());

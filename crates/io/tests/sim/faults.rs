@@ -41,7 +41,7 @@ fn a_bad_sector_fails_only_reads_that_overlap_it() {
         let bad = BLOCK as u64 + 7..BLOCK as u64 + 8;
         disk.inject(Fault::fail(errno::EIO).of(IoOp::Read).over(bad).for_ever());
         assert!(a.read_at(0, BLOCK).await.is_ok(), "before it");
-        assert!(a.read_at(2 * BLOCK as u64, BLOCK).await.is_ok(), "behind it");
+        assert!(a.read_at(2 * BLOCK as u64, BLOCK).await.is_ok(), "after it");
         assert!(a.len().await.is_ok(), "no bytes at all");
         for (at, blocks) in [(0, 2), (0, 3), (1, 1), (1, 2)] {
             let error = a.read_at(at * BLOCK as u64, blocks * BLOCK).await.expect_err("across it");
@@ -120,16 +120,16 @@ fn lost_writes_misdirected_writes_and_bit_flips_report_success() {
         let disk = sim.disk();
         let file = create_durable_file(disk, "/a", 4, 1).await;
         disk.inject(Fault::lose_write());
-        file.write_at(filled_buffer(disk, 1, 2), 0).await.expect("so it says");
+        file.write_at(filled_buffer(disk, 1, 2), 0).await.expect("reports success");
         assert_eq!(disk.contents("/a").expect("there"), [1; 4 * BLOCK]);
         disk.inject(Fault::misdirect_write(2));
-        file.write_at(filled_buffer(disk, 1, 3), 0).await.expect("so it says");
+        file.write_at(filled_buffer(disk, 1, 3), 0).await.expect("reports success");
         let bytes = disk.contents("/a").expect("there");
         assert!(bytes[..2 * BLOCK] == [1; 2 * BLOCK] && bytes[2 * BLOCK..3 * BLOCK] == [3; BLOCK]);
         disk.inject(Fault::flip_read());
         let read = file.read_at(0, BLOCK).await.expect("read");
         let wrong: u32 = read.as_ref().iter().map(|b| (b ^ 1).count_ones()).sum();
-        assert_eq!(wrong, 1, "bits turned over");
+        assert_eq!(wrong, 1, "flipped bits");
         assert_eq!(file.read_at(0, BLOCK).await.expect("read").as_ref(), [1; BLOCK]);
     });
 }
@@ -144,12 +144,12 @@ fn a_misdirected_write_succeeds_on_a_full_disk() {
             let file = open(disk, "/a", Open { dsync, ..WRITE }).await;
             disk.set_capacity(disk.used());
             disk.inject(Fault::misdirect_write(1));
-            file.write_at(filled_buffer(disk, 2, 2), 0).await.expect("so it says");
+            file.write_at(filled_buffer(disk, 2, 2), 0).await.expect("reports success");
             let bytes = disk.contents("/a").expect("there");
-            assert_eq!(bytes.len(), 2 * BLOCK, "nothing beyond the space that there is");
+            assert_eq!(bytes.len(), 2 * BLOCK, "the file does not grow on a full disk");
             assert!(bytes[..BLOCK] == [1; BLOCK] && bytes[BLOCK..] == [2; BLOCK]);
             let beyond = file.write_at(filled_buffer(disk, 1, 3), 2 * BLOCK as u64).await;
-            assert!(beyond.expect_err("in its place it is the file system's matter").is_full());
+            assert!(beyond.expect_err("an ordinary write needs free space").is_full());
         });
     }
 }
@@ -342,7 +342,7 @@ fn the_trace_records_submissions_and_completions_in_order() {
 fn violation_message(body: impl AsyncFn(&Sim)) -> String {
     let sim = Sim::new(1);
     let caught = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| sim.run(body(&sim))));
-    assert!(caught.is_err(), "the breach went unnoticed");
+    assert!(caught.is_err(), "the violation was not detected");
     let mut violations = sim.disk().take_violations();
     assert_eq!(violations.len(), 1);
     violations.remove(0)

@@ -247,7 +247,7 @@ fn the_clock_can_jump_but_after_a_power_cut_never_reads_below_its_earlier_upper_
     let ceiling = clock.ceiling_us();
     assert!(ceiling > clock.now_us(), "raised again");
     sim.disk().power_cut(1);
-    assert!(clock.now_us() >= ceiling, "no time below the promise");
+    assert!(clock.now_us() >= ceiling, "the time is not below the earlier upper bound");
     clock.step(-600_000_000);
     assert!(clock.now_us() >= ceiling, "not even when the clock is set back");
 }

@@ -153,7 +153,7 @@ impl SyncMethodChooser {
             self.methods.iter().filter_map(|method| Some((*method, self.latency_us(*method)?)));
         let best =
             measured.min_by_key(|(method, us)| us * if *method == self.methods[0] { 4 } else { 5 });
-        let (method, latency_us) = best.expect("a trial ends when every method is measured");
+        let (method, latency_us) = best.expect("every method has been measured");
         if method != self.chosen_method {
             self.windows_between_comparisons = COMPARISON_INTERVAL_WINDOWS_MIN_MAX[0];
         }

@@ -72,7 +72,7 @@ impl Executor for GlommioExecutor {
     }
 
     fn take_handle_factory(&mut self) -> HandleFactory {
-        HandleFactory::Glommio(self.file_handle_template.take().expect("asked for once"))
+        HandleFactory::Glommio(self.file_handle_template.take().expect("the template is taken only once"))
     }
 
     fn run<T>(&self, main: impl Future<Output = T>) -> T {

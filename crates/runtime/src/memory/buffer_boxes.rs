@@ -149,7 +149,7 @@ impl<M: NativeBuffer> SharedBuffer<M> {
     /// frozen.
     pub(crate) fn unique_mut(&mut self) -> &mut M {
         let boxed = Rc::get_mut(&mut self.0).expect("a writable buffer has one owner");
-        Rc::get_mut(&mut boxed.data).expect("no write of a writable buffer is under way")
+        Rc::get_mut(&mut boxed.data).expect("a writable buffer has no write in flight")
     }
 
     /// Returns the bytes of budget that the buffer occupies.

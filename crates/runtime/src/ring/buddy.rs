@@ -104,7 +104,7 @@ mod tests {
             let at = buddy.allocate(order).expect("there is room");
             assert!(at.is_multiple_of(1 << order), "{at} of order {order}");
             for &(other, size) in &taken {
-                assert!(at + (1 << order) <= other || other + (1 << size) <= at, "{at} is twice");
+                assert!(at + (1 << order) <= other || other + (1 << size) <= at, "{at} overlaps");
             }
             taken.push((at, order));
         }
@@ -113,7 +113,7 @@ mod tests {
             buddy.release(at, order);
         }
         let all: Vec<_> = [5, 3, 2, 0].map(|order| buddy.allocate(order)).into();
-        assert_eq!(all, [Some(0), Some(32), Some(40), Some(44)], "joined as at first");
+        assert_eq!(all, [Some(0), Some(32), Some(40), Some(44)], "all ranges were merged");
         assert_eq!(buddy.allocate(0), None);
     }
 

@@ -247,7 +247,7 @@ mod tests {
             assert_eq!(memory.bytes(), [number as u8 + 1; BLOCK]);
         }
         assert!(matches!(all[7].origin, MemoryOrigin::Pool { .. }));
-        assert!(matches!(all[8].origin, MemoryOrigin::Heap(_)), "the ninth of eight");
+        assert!(matches!(all[8].origin, MemoryOrigin::Heap(_)), "the pool has only eight blocks");
         all.clear();
         assert!(matches!(Memory::new(Some(&pool), 8 * BLOCK).origin, MemoryOrigin::Pool { .. }));
         assert!(matches!(Memory::new(Some(&pool), 9 * BLOCK).origin, MemoryOrigin::Heap(_)));

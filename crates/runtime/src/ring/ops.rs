@@ -92,10 +92,10 @@ impl OpTable {
     /// Records an operation's result, and wakes the task that is waiting for it.
     pub(super) fn complete(&self, completion: Completion) {
         let mut slots = self.slots.borrow_mut();
-        let key = usize::try_from(completion.op_key).expect("a number that we gave");
-        let slot = slots.by_key.get_mut(key).expect("a number that we gave");
+        let key = usize::try_from(completion.op_key).expect("the key is a slot index");
+        let slot = slots.by_key.get_mut(key).expect("the key is a slot index");
         let Slot::InFlight { resources, waiter } = mem::replace(slot, Slot::Free) else {
-            unreachable!("the kernel answers once")
+            unreachable!("an operation completes only once")
         };
         let mut deferred = (None, None);
         if matches!(waiter, Waiter::Dropped) {

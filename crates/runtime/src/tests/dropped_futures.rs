@@ -92,7 +92,7 @@ fn a_dropped_read_stops_waiting_for_the_read_budget() {
             let mut cx = Context::from_waker(Waker::noop());
             assert!(whole.as_mut().poll(&mut cx).is_pending(), "it waits for all of it");
             let mut small = pin!(file.read_at(0, BLOCK));
-            assert!(small.as_mut().poll(&mut cx).is_pending(), "it waits behind");
+            assert!(small.as_mut().poll(&mut cx).is_pending(), "queued after the large read");
         }
         file.read_at(0, BLOCK).await.expect("nobody waits any more");
         drop(half);

@@ -41,7 +41,7 @@ fn reads_stop_at_the_end_of_the_file() {
         assert!(file.read_at(2 * block, BLOCK).await.expect("read").as_ref().is_empty());
         assert!(file.read_at(900 * block, BLOCK).await.expect("read").as_ref().is_empty());
         // Now the file ends inside a block: it has 5000 bytes, 904 of them in the second block.
-        file.set_len(5000).await.expect("cut");
+        file.set_len(5000).await.expect("truncate");
         let read = file.read_at(0, 4 * BLOCK).await.expect("read");
         assert!(read.as_ref() == &pattern_bytes(2 * BLOCK, 3)[..5000]);
         assert_eq!(file.read_at(block, BLOCK).await.expect("read").as_ref().len(), 904);

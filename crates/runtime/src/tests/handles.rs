@@ -16,7 +16,7 @@ fn open_flags_of(path: &Path) -> Vec<libc::c_int> {
             let info = Path::new("/proc/self/fdinfo").join(entry.file_name());
             let info = fs::read_to_string(info).expect("an open descriptor has its info");
             let flags = info.lines().find_map(|line| line.strip_prefix("flags:"));
-            let flags = flags.expect("the kernel tells the flags").trim();
+            let flags = flags.expect("fdinfo lists the flags").trim();
             libc::c_int::from_str_radix(flags, 8).expect("an octal number")
         })
         .collect()
@@ -110,7 +110,7 @@ fn running_out_of_descriptors_is_an_error_like_any_other() {
         // Files that are already open still work, and closing one frees a descriptor.
         let first = open.swap_remove(0);
         first.write_at(pattern_buffer(disk, BLOCK, 1), 0).await.expect("write");
-        first.set_len(100).await.expect("cut");
+        first.set_len(100).await.expect("truncate");
         first.sync().await.expect("sync");
         first.close().await.expect("close");
         let open_options = Open { create_new: true, ..Open::default() };

@@ -78,7 +78,7 @@ fn yielding_for_io_always_advances_the_event_loop_iteration_count() {
             assert!(spawn.turns() > before, "still at {before}");
         }
         let before = spawn.turns();
-        assert_eq!(spawn.turns(), before, "no turn in the middle of a task");
+        assert_eq!(spawn.turns(), before, "the loop does not advance during a poll");
     });
 }
 

@@ -161,10 +161,10 @@ mod tests {
     fn both_limits_are_enforced_and_a_refused_request_holds_no_capacity() {
         let budget = Budget::new(2, 100);
         assert!(budget.try_acquire(60));
-        assert!(!budget.try_acquire(41), "bytes are over");
+        assert!(!budget.try_acquire(41), "exceeds the byte limit");
         assert_eq!(budget.in_flight(), (1, 60));
         assert!(budget.try_acquire(40));
-        assert!(!budget.try_acquire(0), "requests are over");
+        assert!(!budget.try_acquire(0), "exceeds the request limit");
         assert_eq!((budget.in_flight(), budget.refused_requests()), ((2, 100), 2));
         budget.release(60);
         budget.release(40);

@@ -382,7 +382,7 @@ impl<V, E> ReplyReceiver<V, E> {
                 Ok(result)
             }
             SlotState::Free | SlotState::DroppedByCaller { .. } => {
-                unreachable!("the claim holds the slot")
+                unreachable!("the receiver still owns the slot")
             }
         }
     }
@@ -410,7 +410,7 @@ impl<V, E> Drop for ReplyReceiver<V, E> {
                 drop(state);
                 self.replies.free_slot(self.slot);
             }
-            SlotState::DroppedByCaller { .. } => unreachable!("only a claim abandons its slot"),
+            SlotState::DroppedByCaller { .. } => unreachable!("the receiver is dropped only once"),
         }
     }
 }

@@ -137,7 +137,7 @@ mod tests {
         slab.release(2);
         slab.release(0);
         assert_eq!((slab.take(), slab.take()), (Some(0), Some(2)));
-        assert_eq!(slab.iter().count(), 4, "nothing was made anew");
+        assert_eq!(slab.iter().count(), 4, "the slab did not grow");
     }
 
     #[test]

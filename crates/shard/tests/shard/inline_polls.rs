@@ -62,7 +62,7 @@ fn a_consumers_poll_does_not_overtake_its_earlier_long_poll_that_commits_an_offs
         assert!(now_or_never(&mut later).is_none());
         assert!(
             now_or_never(context.poll(id(0), query_from(10))).is_some(),
-            "no consumer, no order"
+            "a poll without a consumer offset may overtake"
         );
         drop((waiting.await.unwrap(), later.await.unwrap()));
         assert_eq!(

@@ -99,7 +99,7 @@ fn a_cancelled_long_poll_promptly_frees_its_in_flight_slot() {
                 }
                 let refused = client.poll(id(0), long_poll_query(0, HOUR));
                 let busy = matches!(refused.refusal(), Some(PollError::Busy));
-                assert!(busy, "all places are taken: {:?}", refused.refusal());
+                assert!(busy, "the poll limit is reached: {:?}", refused.refusal());
                 // Cancel all polls at once, which overflows the smaller mailboxes.
                 drop((calls, refused));
                 settle().await;

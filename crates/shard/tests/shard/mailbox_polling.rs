@@ -79,7 +79,7 @@ fn a_mailbox_poll_serves_a_limited_number_of_requests_and_wakes_the_main_loop_fo
         glance();
         let result = poll(Pin::new(&mut call), &call_wakes);
         assert!(matches!(result, Poll::Ready(Err(PollError::UnknownPartition(_)))), "{result:?}");
-        assert_eq!(loop_wakes.count(), 1, "it has nothing to do");
+        assert_eq!(loop_wakes.count(), 1, "the main loop has nothing to do");
 
         let mut calls: Vec<_> = (0..5).map(|_| send_request()).collect();
         let mut waiting = || {
@@ -87,9 +87,9 @@ fn a_mailbox_poll_serves_a_limited_number_of_requests_and_wakes_the_main_loop_fo
             calls.len()
         };
         glance();
-        assert_eq!((waiting(), loop_wakes.count()), (3, 2), "a run, and the loop is called");
+        assert_eq!((waiting(), loop_wakes.count()), (3, 2), "two are served, and the loop is woken");
         glance();
-        assert_eq!((waiting(), loop_wakes.count()), (3, 2), "it is under way");
+        assert_eq!((waiting(), loop_wakes.count()), (3, 2), "the rest is left to the main loop");
         assert!(poll(run.as_mut(), &loop_wakes).is_pending());
     });
 }
@@ -148,11 +148,11 @@ fn the_responding_thread_wakes_a_task_if_the_wake_queue_is_full_or_closed() {
         on_other_thread(|| shards.fail_all(1));
         assert_eq!(task_wakes.count(), 0);
         on_other_thread(|| shards.fail_all(2));
-        assert_eq!(task_wakes.count(), 1, "there was no room");
+        assert_eq!(task_wakes.count(), 1, "the wake queue was full");
         drop(run);
-        assert_eq!(task_wakes.count(), 2, "the end wakes those who are left");
+        assert_eq!(task_wakes.count(), 2, "stopping calls the queued wakers");
         on_other_thread(|| shards.fail_all(3));
-        assert_eq!(task_wakes.count(), 3, "nobody looks any more");
+        assert_eq!(task_wakes.count(), 3, "the wake queue is closed");
         assert_all_closed(calls);
     });
 }

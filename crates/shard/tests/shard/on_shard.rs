@@ -157,7 +157,7 @@ fn leases_are_returned_wherever_their_records_are_dropped() {
 
         let records = poll().await.unwrap();
         let one = lent();
-        assert!(one > 0, "what is dispatched is lent");
+        assert!(one > 0, "the poll result holds leases");
         let owned = records.to_owned();
         let elsewhere = std::thread::spawn(move || message_numbers(&records).len());
         assert_eq!(elsewhere.join().unwrap(), 8);

@@ -103,7 +103,7 @@ fn a_producer_can_skip_a_refused_batch() {
     assert!(matches!(second.refusal(), Some(AppendError::Busy)));
     assert!(producer.skip() && !producer.skip());
     let third = producer.append(batch([3]), Ack::Appended);
-    assert!(matches!(third.refusal(), Some(AppendError::Busy)), "in turn, and still no room");
+    assert!(matches!(third.refusal(), Some(AppendError::Busy)), "the mailbox is still full");
 }
 
 #[test]

@@ -49,7 +49,7 @@ fn a_reopened_partition_accepts_appends_and_does_not_delay_others() {
         let poll = client.poll(id(0), query_from(0));
         client.append(id(1), batch([2]), Ack::Durable).await.unwrap();
         assert_eq!(message_numbers(&client.poll(id(1), query_from(0)).await.unwrap()), [0, 1, 2]);
-        assert!(sim.clock().elapsed() - before < Duration::from_secs(2), "no slower for it");
+        assert!(sim.clock().elapsed() - before < Duration::from_secs(2), "partition 1 is not delayed");
         let report = reopening.await.unwrap();
         sim.disk().lift(slow);
         assert_eq!(report.damage, []);
@@ -159,7 +159,7 @@ fn hung_io_does_not_keep_other_partitions_from_closing() {
             let path = location_of(id(partition)).dir.join(format!("{:020}.log", 0));
             !sim.disk().contents(path).unwrap().len().is_multiple_of(4096)
         };
-        assert!((1..12).all(is_truncated), "all others are closed in order");
+        assert!((1..12).all(is_truncated), "all others are closed cleanly");
         assert!(!is_truncated(0));
         sim.disk().lift(write);
         sim.disk().lift(open);

@@ -67,13 +67,13 @@ fn a_new_retention_rule_takes_effect_within_a_second() {
                     );
                 }
                 sim.clock().sleep(Duration::from_millis(3_600 + after_ms)).await;
-                assert_eq!(start_offset(&client).await, 0, "nothing is old or too much so far");
+                assert_eq!(start_offset(&client).await, 0, "no retention limit is exceeded yet");
                 set_retention(&shards, 0, rule);
                 sim.clock().sleep(RETENTION_DEADLINE).await;
                 let trimmed_start = start_offset(&client).await;
                 assert!(
                     trimmed_start > 0,
-                    "{rule:?}, {had_rule}, {after_ms} ms into the time between two"
+                    "{rule:?}, {had_rule}, {after_ms} ms after a retention pass"
                 );
                 // One pass deletes a limited number of segments. Later passes delete the rest that
                 // the rule allows.
@@ -107,7 +107,7 @@ fn a_removed_retention_rule_deletes_no_more_segments() {
         assert_eq!(start_offset(&client).await, trimmed_start);
         set_retention(&shards, 0, rule);
         sim.clock().sleep(RETENTION_DEADLINE).await;
-        assert!(start_offset(&client).await > trimmed_start, "and again");
+        assert!(start_offset(&client).await > trimmed_start, "the rule applies again");
         close_shards(&shards).await;
     });
 }
@@ -131,10 +131,10 @@ fn a_retention_rule_is_discarded_when_its_partition_is_closed() {
                 client.append(id(0), large_batch(number), Ack::Durable).await.unwrap();
             }
             sim.clock().sleep(5 * RETENTION_DEADLINE).await;
-            assert_eq!(start_offset(&client).await, 0, "{after_ms} ms: it was told nothing");
+            assert_eq!(start_offset(&client).await, 0, "{after_ms} ms: no rule is set");
             set_retention(&shards, 0, by_size);
             sim.clock().sleep(RETENTION_DEADLINE).await;
-            assert!(start_offset(&client).await > 0, "{after_ms} ms: it was told");
+            assert!(start_offset(&client).await > 0, "{after_ms} ms: the rule is set");
             close_shards(&shards).await;
         });
     }
@@ -153,7 +153,7 @@ fn unread_messages_are_retained_until_their_group_is_deleted() {
         shards.follow(id(0), follow.clone()).unwrap();
         sim.clock().sleep(4 * RETENTION_DEADLINE).await;
         let held = start_offset(&client).await;
-        assert!((15..=21).contains(&held), "{held}: up to the one that is not read");
+        assert!((15..=21).contains(&held), "{held}: trimmed up to the first unread segment");
         shards.follow(id(0), Follow { groups: [].into(), ..follow }).unwrap();
         sim.clock().sleep(RETENTION_DEADLINE).await;
         assert!(start_offset(&client).await > held);

@@ -55,7 +55,7 @@ fn assert_all_calls_fail_with_closed(
         assert!(matches!(in_mailbox.await, Err(AppendError::Closed)));
         assert!(matches!(poll.await, Err(PollError::Closed)));
         assert!(matches!(close.await, Err(ControlError::Unavailable(Unavailable::Closed))));
-        assert_eq!(client.in_flight(), (0, 0), "every share came back");
+        assert_eq!(client.in_flight(), (0, 0), "all capacity was released");
         let late = client.append(id(0), batch([4]), Ack::Appended);
         assert!(matches!(late.refusal(), Some(AppendError::Closed)));
         assert!(matches!(client.poll(id(0), query_from(0)).refusal(), Some(PollError::Closed)));

@@ -57,7 +57,7 @@ fn shard_totals_keep_the_counts_of_closed_partitions() {
         assert_eq!((after.counts.batches, after.counts.bytes), (5, bytes));
         shards.open(id(0), location_of(id(0)), config()).await.unwrap();
         let again = shards.stats(0).await.unwrap();
-        assert_eq!(again.partitions[0].1.batches, 0, "it counts from its opening");
+        assert_eq!(again.partitions[0].1.batches, 0, "reopening resets the partition's counters");
         assert_eq!(again.counts.batches, 5);
         close_shards(&shards).await;
     });
@@ -112,7 +112,7 @@ fn statistics_report_the_work_that_is_in_flight() {
         assert!(polled.await.unwrap().is_empty());
         let after = shards.totals(0).await.unwrap();
         assert_eq!((after.write_bytes_in_flight, after.tasks), (0, 0));
-        assert_eq!((after.cached_bytes, after.open_handles), (4096, 0), "for readers of the end");
+        assert_eq!((after.cached_bytes, after.open_handles), (4096, 0), "cached for tail reads");
 
         shards.close(id(0)).await.unwrap();
         shards.open(id(0), location_of(id(0)), config()).await.unwrap();
@@ -168,7 +168,7 @@ struct RecordingObserver {
 
 impl Observer for RecordingObserver {
     fn took(&self, what: Took, ns: u64) {
-        assert!(ns > 0, "the clock of the test goes on with each look");
+        assert!(ns > 0, "the test clock advances on each read");
         self.timed_operations.borrow_mut().push(what);
     }
 

@@ -120,7 +120,7 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
             .collect();
         producers.into_iter().map(|producer| producer.join().unwrap()).sum()
     });
-    assert!(busy > 0, "the limits were never met: the test tests less than it says");
+    assert!(busy > 0, "the limits were never reached, so `Busy` was not tested");
 
     let client = shards.client(&ClientLimits::default());
     let mut next = [0; PRODUCERS as usize];

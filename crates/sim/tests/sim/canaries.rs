@@ -23,10 +23,10 @@ fn first_failure_in(
     let run = |seed| scenario.run_with_thread_setup(move || set(Some(canary)), seed, 60);
     let failed = (0..SEEDS_PER_CANARY_MAX).find_map(|seed| run(seed).err().filter(|failure| is_expected(failure)));
     let Some(failure) = failed else { panic!("{canary:?} is not caught in {SEEDS_PER_CANARY_MAX} seeds") };
-    let again = run(failure.seed).expect_err("a seed is a complete report");
+    let again = run(failure.seed).expect_err("the failure is reproducible");
     assert_eq!((again.history_hash, &again.violation), (failure.history_hash, &failure.violation));
     let fine = scenario.run_with_thread_setup(|| {}, failure.seed, 60);
-    assert!(fine.is_ok(), "it is the mistake that was caught: {}", fine.unwrap_err());
+    assert!(fine.is_ok(), "the seed fails without the canary: {}", fine.unwrap_err());
     *failure
 }
 

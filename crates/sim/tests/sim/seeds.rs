@@ -28,7 +28,7 @@ fn the_same_seed_produces_the_same_report() {
         assert_eq!(first, second, "seed {seed}");
     }
     let (one, other) = (run(1, 0).unwrap(), run(2, 0).unwrap());
-    assert_ne!(one.history_hash, other.history_hash, "the hash sees what happens");
+    assert_ne!(one.history_hash, other.history_hash, "different seeds have different hashes");
 }
 
 #[test]

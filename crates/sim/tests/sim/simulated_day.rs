@@ -48,7 +48,7 @@ struct DayFixture {
 fn resource_use_stays_bounded_over_a_simulated_day() {
     let sim = Sim::new(24);
     let (shards, endpoints) = Shards::new(1, &ShardLimits::default());
-    let endpoint = endpoints.into_iter().next().expect("one shard has one seat");
+    let endpoint = endpoints.into_iter().next().expect("one shard has one endpoint");
     let limits = SharedLimits { cache_bytes: 1 << 20, open_files: 4, ..SharedLimits::default() };
     let shard = Shard::new(endpoint, sim.platform().clone(), CopyOut, limits);
     sim.platform().spawn().spawn(shard.run());
@@ -111,10 +111,10 @@ async fn run_day(day: &Rc<DayFixture>) {
     let (all, timer_checks) = (day.timestamps_by_offset.borrow().len(), day.flush_timer_checks.get());
     assert!(
         all > 10_000 && timer_checks > 50,
-        "{all} batches, {timer_checks} looks at the timer of flushes"
+        "{all} batches, {timer_checks} flush timer checks"
     );
     let (timed_out, woken) = (day.timed_out_polls.get(), day.served_polls.get());
-    assert!(timed_out > 1_000 && woken > 10_000, "{timed_out} waits in vain, {woken} not");
+    assert!(timed_out > 1_000 && woken > 10_000, "{timed_out} polls timed out, {woken} served");
 }
 
 /// Wraps `actor` so that it holds a reference to `actors` until it ends.

@@ -222,12 +222,12 @@ fn write_files(files: &PartitionFiles, dir: &Path, sim: &Sim) {
             (index_file_name(first), index_file(first), &segment.index),
         ] {
             fs::write(dir.join(name), bytes).expect("written");
-            sim.disk().put(path, bytes).expect("room");
+            sim.disk().put(path, bytes).expect("the disk has space");
         }
     }
     if let Some(manifest) = &files.manifest {
         fs::write(dir.join("manifest"), manifest).expect("written");
-        sim.disk().put(default_location().dir.join("manifest"), manifest).expect("room");
+        sim.disk().put(default_location().dir.join("manifest"), manifest).expect("the disk has space");
     }
 }
 
@@ -485,7 +485,7 @@ fn verify_and_recovery_agree_on_randomly_damaged_logs() {
     }
     let uncountable =
         skip_reasons.iter().filter(|one| **one == UnservedBatchReason::UncountedByVerify).count() as u64;
-    assert!(uncountable <= rounds / 1_000, "{uncountable} batches are taken for others");
+    assert!(uncountable <= rounds / 1_000, "verify did not count {uncountable} batches");
 }
 
 /// Appends batches, enough to fill several segments if `rolls` is set. Sometimes trims old
@@ -504,10 +504,10 @@ async fn run_workload(sim: &Sim, rng: &mut Rng, rolls: bool) {
         append_and_flush(&log, &bytes, Ack::Durable).await;
     }
     if rolls && rng.chance(1, 2) {
-        log.trim(log.watermarks().durable()).await.expect("nothing is wrong");
+        log.trim(log.watermarks().durable()).await.expect("the trim succeeds");
     }
     if rng.chance(1, 2) {
-        log.close().await.expect("nothing is wrong");
+        log.close().await.expect("the close succeeds");
     }
 }
 
@@ -547,7 +547,7 @@ fn copy_to_sim_disk(dir: &Path, sim: &Sim) {
     for entry in fs::read_dir(dir).expect("listed").flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_file()) {
             let bytes = fs::read(entry.path()).expect("read");
-            sim.disk().put(default_location().dir.join(entry.file_name()), &bytes).expect("room");
+            sim.disk().put(default_location().dir.join(entry.file_name()), &bytes).expect("the disk has space");
         }
     }
 }
@@ -566,11 +566,11 @@ fn after_a_repair_polls_miss_only_the_offsets_that_the_repair_reported_as_lost()
         let path = dir.path().join("partitions").join(PARTITION.to_string());
         fs::create_dir_all(&path).expect("created");
         write_files(&files, &path, &Sim::new(seed));
-        let plan = repair(&path, false).expect("nobody holds it");
-        let done = repair(&path, true).expect("nobody holds it");
+        let plan = repair(&path, false).expect("the partition is not locked");
+        let done = repair(&path, true).expect("the partition is not locked");
         assert_eq!((plan.needed, &plan.lost), (done.needed, &done.lost), "seed {seed}");
         repaired += u32::from(done.needed);
-        let again = repair(&path, false).expect("nobody holds it");
+        let again = repair(&path, false).expect("the partition is not locked");
         assert!(!again.needed, "seed {seed}: {done:?}\n{again:?}");
         let verified = verdicts(&path);
         let batches: u64 = verified.files.iter().map(|file| file.batches).sum();

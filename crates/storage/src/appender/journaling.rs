@@ -91,7 +91,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(super) fn journaling_state_mut(&mut self) -> &mut JournalingState<A> {
-        self.journaling.as_mut().expect("only an appender with a journal asks for it")
+        self.journaling.as_mut().expect("the appender has a journal")
     }
 
     pub(crate) fn is_on_fast_path(&self) -> bool {
@@ -114,7 +114,7 @@ impl<D: Disk, A> Appender<D, A> {
     pub(crate) fn check_invariants(&self) {
         assert!(
             !self.is_on_fast_path() || self.may_bypass_request_queue(),
-            "the fast path outlived its condition"
+            "on the fast path although its conditions do not hold"
         );
         assert!(
             self.pending_bytes == 0 || !self.pending_requests.is_empty(),

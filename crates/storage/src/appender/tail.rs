@@ -50,7 +50,7 @@ impl<B: Buf> Tail<B> {
     /// boundary up to `end`.
     pub(crate) fn new(end: u64, last_block: &[u8]) -> Self {
         let kept = (end - align_down(end)) as usize;
-        assert_eq!(last_block.len(), kept, "the carry must end at the logical end {end}");
+        assert_eq!(last_block.len(), kept, "the partial block must end at the logical end {end}");
         Tail { buffer: None, end_position: end, dispatched_end_position: end, partial_block: last_block.to_vec() }
     }
 
@@ -90,7 +90,7 @@ impl<B: Buf> Tail<B> {
     /// `usable` bytes of it are used, which must be whole blocks. Any previous buffer is replaced,
     /// and must hold no new bytes.
     pub(crate) fn install_buffer(&mut self, mut buf: B, usable: usize) {
-        assert!(!self.is_dirty(), "a window with undispatched bytes cannot be replaced");
+        assert!(!self.is_dirty(), "a buffer with undispatched bytes cannot be replaced");
         let (start, carry) = (align_down(self.end_position), self.partial_block_len());
         let bytes = buf.as_mut();
         bytes[..carry].copy_from_slice(&self.partial_block[..carry]);
@@ -106,7 +106,7 @@ impl<B: Buf> Tail<B> {
     /// Moves the buffered bytes into the longer buffer `buf`, and returns the number of bytes
     /// copied.
     pub(crate) fn grow(&mut self, mut buf: B) -> usize {
-        let window = self.buffer.as_mut().expect("only an open window grows");
+        let window = self.buffer.as_mut().expect("there is a buffer to grow");
         let used = (self.end_position - window.start_position) as usize;
         buf.as_mut()[..used].copy_from_slice(&window.buf.as_ref()[..used]);
         (window.capacity, window.buf) = (buf.as_ref().len(), buf);

@@ -70,7 +70,7 @@ impl<S> WriteQueue<S> {
     /// Queues a write, which must continue the previous one.
     pub(crate) fn push(&mut self, write: TailWrite<S>) {
         if let Some(last) = self.queue.back() {
-            assert!(write.start_position >= last.start_position && write.new_data_position == last.end_position, "cuts must be contiguous");
+            assert!(write.start_position >= last.start_position && write.new_data_position == last.end_position, "writes must be contiguous");
         }
         let TailWrite { bytes, start_position: start, end_position: end, .. } = write;
         self.queue.push_back(SegmentWrite { start_position: start, end_position: end, state: WriteState::Queued(bytes) });
@@ -121,7 +121,7 @@ impl<S> WriteQueue<S> {
 
     /// Discards the queued writes after a fault. No write may be in flight.
     pub(crate) fn discard_all(&mut self) {
-        assert_eq!(self.in_flight, 0, "what is in flight is still needed");
+        assert_eq!(self.in_flight, 0, "no write may be in flight");
         self.queue.clear();
     }
 
@@ -180,7 +180,7 @@ mod tests {
         writes.push(tail_write(0, 200, 8192));
         writes.push(tail_write(8192, 8192, 9000));
         assert_eq!(dispatch_next(&mut writes), Some(0));
-        assert_eq!(dispatch_next(&mut writes), Some(3), "what shares no block need not wait");
+        assert_eq!(dispatch_next(&mut writes), Some(3), "a write that shares no block need not wait");
         assert_eq!(dispatch_next(&mut writes), None);
         assert_eq!(writes.on_completed(0), Some(100));
         assert_eq!(dispatch_next(&mut writes), Some(1));

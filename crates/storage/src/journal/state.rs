@@ -193,7 +193,7 @@ impl JournalState {
     }
 
     fn ring(&mut self) -> &mut Ring {
-        self.ring.as_mut().expect("only a journal with a file takes steps")
+        self.ring.as_mut().expect("a running journal has a ring")
     }
 
     fn is_active(&self) -> bool {

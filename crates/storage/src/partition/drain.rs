@@ -145,7 +145,7 @@ impl<P: Platform, A: Answer> JournaledPartition for Inner<P, A> {
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     pub(super) fn journal_link(&self) -> &JournalLink<P> {
-        self.journal_link.as_ref().expect("only an appender with a journal asks for it")
+        self.journal_link.as_ref().expect("the partition has a journal")
     }
 
     pub(super) fn downgrade_to_journaled_partition(self: &Rc<Self>) -> Weak<dyn JournaledPartition> {

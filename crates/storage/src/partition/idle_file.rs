@@ -29,7 +29,7 @@ impl<P: Platform, A: Answer> HandleHolder for Inner<P, A> {
             return HandleCloseResult::Busy;
         }
         let active = self.file.borrow_mut().take();
-        let ActiveFile { file, permit } = active.expect("it was there a moment ago");
+        let ActiveFile { file, permit } = active.expect("the file was checked above");
         let (permit, inner) = (permit.into_closing(), Rc::clone(&self));
         self.spawn_with_panic_cleanup(
             Appender::on_idle_file_closed,

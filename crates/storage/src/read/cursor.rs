@@ -151,7 +151,7 @@ impl<P: Platform> Cursor<P> {
         let (mut need, mut is_retry) = (left.min(BATCH_HEADER_LEN as u64), false);
         loop {
             let window = self.load_window(need, demand).await.map_err(ReadFault::Io)?;
-            let bytes = window.bytes().expect("it was waited for");
+            let bytes = window.bytes().expect("the window is loaded");
             let range = window.buffer_range_from(&bytes, self.next_batch_at.position);
             let at = self.next_batch_at.position;
             let why = match self.parse_batch(&window, &bytes.as_ref()[range.clone()], left) {

@@ -39,7 +39,7 @@ pub(crate) fn resolve_start(from: From, start: u64, end: u64) -> PollStart {
         From::First => PollStart::Offset(start),
         From::Last(count) => PollStart::Offset(end.saturating_sub(u64::from(count)).max(start)),
         From::Timestamp(time) => PollStart::Time(time),
-        From::Next(_) => unreachable!("what a consumer has stored was looked up before"),
+        From::Next(_) => unreachable!("the caller has resolved the consumer's stored offset"),
     }
 }
 

@@ -147,7 +147,7 @@ pub(crate) async fn open<P: Platform>(
         }
         executor.run(vec![RecoveryStep::CloseActiveSegment]).await?;
     }
-    unreachable!("every round that asks for another one makes progress")
+    unreachable!("every round that requests another one makes progress")
 }
 
 /// Plans and executes one round. Returns `None` if the directory must be surveyed again.

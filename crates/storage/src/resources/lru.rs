@@ -66,7 +66,7 @@ mod tests {
         lru.put((2, 0), &Rc::new(9));
         assert_eq!((lru.len(), lru.get((1, 1))), (2, None));
         lru.put((2, 0), &Rc::new(10));
-        assert_eq!(lru.get((1, 0)).as_deref(), Some(&0), "put again, it pushes nothing out");
+        assert_eq!(lru.get((1, 0)).as_deref(), Some(&0), "replacing an entry evicts nothing");
         lru.retain(|(instance, _)| instance != 2);
         assert_eq!((lru.len(), lru.get((2, 0))), (1, None));
     }

@@ -248,7 +248,7 @@ mod tests {
         let first = register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
         let second = register_fake_holder(&active_files, active_files.issue_permit_ignoring_limit());
         first.busy.set(true);
-        let got = poll_once(pin!(active_files.acquire_permit())).expect("the idle one made room");
+        let got = poll_once(pin!(active_files.acquire_permit())).expect("the idle holder released its permit");
         assert!(first.permit.borrow().is_some() && second.permit.borrow().is_none());
         let third = register_fake_holder(&active_files, got);
         third.busy.set(true);
@@ -258,10 +258,10 @@ mod tests {
         first.busy.set(false);
         assert!(
             active_files.try_schedule_idle_scan() && !active_files.try_schedule_idle_scan(),
-            "one looks at a time"
+            "only one scan is scheduled at a time"
         );
         active_files.run_idle_scan();
-        let got = poll_once(wanted).expect("the first has come to rest");
+        let got = poll_once(wanted).expect("the first holder has become idle");
         assert_eq!((active_files.len(), active_files.needs_more_handles_closed()), (2, false));
         drop((got, third.permit.take()));
         assert_eq!(active_files.len(), 0);
@@ -289,7 +289,7 @@ mod tests {
         opened.busy.set(true);
         assert!(poll_once(wanted.as_mut()).is_none());
         drop(above);
-        assert!(poll_once(wanted.as_mut()).is_none(), "one is out, and that is the limit");
+        assert!(poll_once(wanted.as_mut()).is_none(), "one permit is in use, which is the limit");
         opened.busy.set(false);
         active_files.close_surplus_handles();
         assert!(poll_once(wanted).is_some());

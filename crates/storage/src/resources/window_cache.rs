@@ -208,7 +208,7 @@ mod tests {
             (3, 0, None),
         ] {
             let found = windows.find(instance, 0, position).map(|window| window.bounds.from);
-            assert_eq!(found, from, "life {instance} at {position}");
+            assert_eq!(found, from, "instance {instance} at {position}");
         }
         assert!(windows.find(1, 7, 0).is_none(), "another segment");
     }
@@ -232,9 +232,9 @@ mod tests {
         let mut windows = TestWindowCache::new();
         insert_window(&mut windows, 9, 0, 4_096, false);
         windows.advance_clock(READER_IDLE_AFTER_TICKS);
-        assert_eq!(windows.bytes_in(WindowStage::Consumed), 0, "it is waited for");
+        assert_eq!(windows.bytes_in(WindowStage::Consumed), 0, "the reader is not idle yet");
         windows.advance_clock(READER_IDLE_AFTER_TICKS + 1);
-        assert_eq!(windows.bytes_in(WindowStage::Consumed), 4_096, "not any longer");
+        assert_eq!(windows.bytes_in(WindowStage::Consumed), 4_096, "the reader is idle");
     }
 
     #[test]

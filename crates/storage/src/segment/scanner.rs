@@ -120,7 +120,7 @@ impl<F: File> BatchWalker<F> {
                 Step::Batch { at, batch, findings } => {
                     let header = *batch.header();
                     let range = from..from + batch.bytes().len();
-                    let bytes = bytes.expect("a batch stands in a window").clone();
+                    let bytes = bytes.expect("a scanned batch is in the buffer").clone();
                     return Ok(Some(ScannedBatch { position: at, header, findings, bytes, range_in_buffer: range }));
                 }
                 Step::End { .. } => return Ok(None),

@@ -46,7 +46,7 @@ impl<'a> Reader<'a> {
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], MalformedBody> {
-        self.bytes(N).map(|bytes| bytes.try_into().expect("so many were taken"))
+        self.bytes(N).map(|bytes| bytes.try_into().expect("exactly N bytes were read"))
     }
 
     pub(crate) fn u8(&mut self) -> Result<u8, MalformedBody> {

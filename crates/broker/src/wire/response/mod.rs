@@ -118,6 +118,6 @@ fn put_name(out: &mut Vec<u8>, name: &str) {
 
 /// Writes `[length: 4][bytes]`.
 fn put_length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_u32(out, u32::try_from(bytes.len()).expect("what is told is far below 4 GiB"));
+    put_u32(out, u32::try_from(bytes.len()).expect("a reply field is far below 4 GiB"));
     out.extend_from_slice(bytes);
 }

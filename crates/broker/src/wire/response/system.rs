@@ -54,7 +54,7 @@ pub(crate) struct NodeInfo {
 pub(crate) fn encode_cluster(name: &str, nodes: &[NodeInfo]) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
     put_length_prefixed(&mut out, name.as_bytes());
-    put_u32(&mut out, u32::try_from(nodes.len()).expect("a cluster has a few"));
+    put_u32(&mut out, u32::try_from(nodes.len()).expect("a cluster has only a few nodes"));
     nodes.iter().for_each(|it| encode_node(&mut out, it));
     out
 }
@@ -76,7 +76,7 @@ pub(crate) fn encode_node(out: &mut Vec<u8>, node: &NodeInfo) {
 pub(crate) fn encode_option(out: &mut Vec<u8>, option: &OptionDescription) {
     put_name(out, option.key);
     let mut default = Vec::new();
-    option.default.encode(&mut default).expect("defaults are of sizes that encode");
+    option.default.encode(&mut default).expect("default values are small enough to encode");
     // The value is already encoded as the protocol needs it: `[kind: 1][length: 4][data]`.
     out.extend_from_slice(&default);
     put_length_prefixed(out, option.description.as_bytes());

@@ -136,7 +136,7 @@ fn accepted_losses_in_evicted_segments_are_also_skipped_in_backups_and_restores(
     run_and_expect(&setup, "data", "--losses --accept 0/0/0:1-1 --yes", 0, "Accepted");
     assert!(
         fs::read(setup.path("cold/catalog")).unwrap() == catalog,
-        "a stopped directory only reads"
+        "an offline command must not write to the bucket"
     );
     let mut broker = setup.start_broker("data", "");
     assert_eq!(poll_offsets_and_final_status(&mut broker), (vec![0, 2, 3], STATUS_CANNOT_READ));

@@ -46,7 +46,7 @@ async fn a_follower_accepts_batches_for_a_partition_that_it_has_not_created_yet(
     let mut follower = follower.disk_image().open().await;
     follower.apply_below(3).await;
     follower.replicate_from(&leader, 5..6).await;
-    assert!(follower.store.state().wal_bytes_since_checkpoint < LARGE_PAYLOAD_BYTES, "the last one is stored by reference");
+    assert!(follower.store.state().wal_bytes_since_checkpoint < LARGE_PAYLOAD_BYTES, "the last batch bypasses the WAL");
     follower.apply_all_entries().await;
     assert_eq!(follower.visible_payload_tags().await, [1, 2, 3]);
     assert!(follower.stored_batches().await == leader.stored_batches().await);
@@ -69,7 +69,7 @@ async fn a_follower_continues_after_batches_that_retention_has_deleted() {
                 assert_eq!(
                     follower.payload_tags_by_offset().await,
                     [1, 0, 0, 0, 5, 6],
-                    "only the start deletes"
+                    "only a committed start offset deletes messages"
                 );
             }
             follower.apply_all_entries().await;

@@ -27,12 +27,12 @@ impl Fixture {
     }
 
     fn request(&mut self, change: Change) {
-        self.model.record_event(&Event::ChangeRequested(change)).expect("it may ask");
+        self.model.record_event(&Event::ChangeRequested(change)).expect("the request is valid");
     }
 
     fn request_and_acknowledge(&mut self, change: Change, start: u64) {
         self.request(change.clone());
-        self.model.record_event(&Event::ChangeAcked { change, start_offset_after_trim: start }).expect("it is true");
+        self.model.record_event(&Event::ChangeAcked { change, start_offset_after_trim: start }).expect("the change is valid");
     }
 
     fn submit(&mut self, level: Ack) -> BatchKey {
@@ -52,7 +52,7 @@ impl Fixture {
         for _ in 0..count {
             let key = self.submit(level);
             let base = self.first_partition().end_offset;
-            self.acknowledge(key, level, base).expect("it is true");
+            self.acknowledge(key, level, base).expect("the acknowledgement is valid");
         }
     }
 
@@ -113,7 +113,7 @@ fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
                 "{change}"
             );
             assert!(done.accepts_snapshot_after(crash, &after) && !done.accepts_snapshot_after(crash, &before), "{change} undone");
-            assert!(!fixture.accepts_snapshot_after(crash, &after), "{change}, which nobody asked for");
+            assert!(!fixture.accepts_snapshot_after(crash, &after), "{change} was never requested");
         }
     }
     // A partly applied change is rejected.
@@ -262,11 +262,11 @@ fn a_trim_must_end_at_a_batch_boundary_and_keep_unconsumed_messages() {
     fixture.request(trim.clone());
     let allowed: Vec<_> =
         (0..9).filter(|at| fixture.accepts_snapshot_after(Crash::Kill, &trimmed_to(&fixture, *at))).collect();
-    assert_eq!(allowed, [0, 2, 4, 6, 8], "not answered, so it may begin with any batch");
+    assert_eq!(allowed, [0, 2, 4, 6, 8], "an unacknowledged trim may end at any batch boundary");
     fixture
         .model
         .record_event(&Event::ChangeAcked { change: trim.clone(), start_offset_after_trim: 4 })
-        .expect("it is true");
+        .expect("the trim is valid");
     assert!(fixture.accepts_snapshot_after(Crash::Kill, &trimmed_to(&fixture, 4)));
     let mut before = trimmed_to(&fixture, 4);
     before.topics.get_mut(&0).expect("it is there").partitions[0].start_offset = 2;
@@ -284,8 +284,8 @@ fn acknowledgements_must_arrive_in_order_with_contiguous_offsets() {
     fixture.append(2, Ack::Written);
     let (first, second) = (fixture.submit(Ack::Written), fixture.submit(Ack::Written));
     assert!(fixture.clone().acknowledge(first, Ack::Written, 3).is_err(), "a gap");
-    assert!(fixture.clone().acknowledge(first, Ack::Written, 2).is_err(), "given before");
-    assert!(fixture.clone().acknowledge(second, Ack::Written, 4).is_err(), "out of turn");
+    assert!(fixture.clone().acknowledge(first, Ack::Written, 2).is_err(), "a reused offset");
+    assert!(fixture.clone().acknowledge(second, Ack::Written, 4).is_err(), "out of order");
     assert!(fixture.acknowledge(first, Ack::Written, 4).is_ok());
 }
 
@@ -296,7 +296,7 @@ fn an_accepted_snapshot_becomes_durable_and_can_be_imported_into_another_model()
     fixture.store_offset(Some(1), Ack::Appended);
     let found = fixture.snapshot_with(drop_last_batches(1));
     fixture.model.record_crash(Crash::PowerCut);
-    fixture.model.check_snapshot(&found).expect("it may be so");
+    fixture.model.check_snapshot(&found).expect("the snapshot is valid");
     assert!(
         fixture.model.snapshot() == found && fixture.model.clone().check_snapshot(&found).is_ok()
     );

@@ -153,7 +153,7 @@ fn writes_are_torn_at_aligned_boundaries() {
     assert_eq!(
         trace.possible_outcomes(LossPattern::Torn512, 2),
         halves,
-        "the file system would not stand it"
+        "atomic blocks are not torn into sectors"
     );
 
     // An unaligned write's first piece ends at the block boundary.
@@ -185,7 +185,7 @@ fn only_concurrent_writes_are_reordered() {
         "one after the other"
     );
     trace.flush();
-    assert_eq!(trace.possible_outcomes(LossPattern::Reordered, 1), [[1], [2]], "side by side");
+    assert_eq!(trace.possible_outcomes(LossPattern::Reordered, 1), [[1], [2]], "concurrent");
     assert_eq!(trace.possible_outcomes(LossPattern::KeepNone, 1), [[2]]);
 }
 

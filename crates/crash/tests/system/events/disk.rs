@@ -40,14 +40,14 @@ fn a_failed_write_is_logged_even_if_no_caller_waits_for_it() {
         poisoned.field_is("path", segment_path(&mounted.data_dir, 0).to_str().expect("UTF-8")),
         "{poisoned:?}"
     );
-    let totals = client.totals_blocking().expect("it lives");
+    let totals = client.totals_blocking().expect("the engine runs");
     assert_eq!((totals.shards[0].poisoned, totals.shards[0].counts.faults), (1, 1));
     mounted.disk.clear_faults();
 
     client.reopen_partition_blocking(PARTITION).expect("writes work again");
     let recovered = await_event(&mounted.data_dir, "partition_recovered");
     assert!(recovered.field_is("reopened", "true") && recovered.field_is("read_only", "false"));
-    let totals = client.totals_blocking().expect("it lives");
+    let totals = client.totals_blocking().expect("the engine runs");
     assert_eq!((totals.shards[0].poisoned, totals.shards[0].counts.faults), (0, 1));
     engine.close_blocking().expect("nothing is wrong any more");
 }
@@ -57,10 +57,10 @@ fn a_failed_sync_and_the_following_unclean_shutdown_are_logged() {
     let mounted = mount_disk();
     let (engine, client) = open_with_topic(builder(&mounted.data_dir));
     mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Fdatasync, FileRole::Log, libc::EIO)]);
-    append(&client, 100, Ack::Durable).expect_err("nothing says that it is durable");
+    append(&client, 100, Ack::Durable).expect_err("the sync fails");
     let poisoned = await_event(&mounted.data_dir, "partition_poisoned");
     assert!(poisoned.field_is("op", "sync"), "{poisoned:?}");
-    assert_eq!(client.totals_blocking().expect("it lives").shards[0].counts.append_errors, 1);
+    assert_eq!(client.totals_blocking().expect("the engine runs").shards[0].counts.append_errors, 1);
     mounted.disk.clear_faults();
     let closed = engine.close_blocking();
     let Err(closed @ CloseError::Incomplete { .. }) = closed else { panic!("{closed:?}") };
@@ -96,7 +96,7 @@ fn a_full_disk_and_its_recovery_are_each_logged_once() {
     append(&client, 900_000, Ack::Written).expect("there is room again");
     await_event(&mounted.data_dir, "storage_back");
     assert_eq!(events_named(&mounted.data_dir, "storage_back").len(), 1);
-    let totals = client.totals_blocking().expect("it lives");
+    let totals = client.totals_blocking().expect("the engine runs");
     let counts = totals.shards[0].counts;
     assert_eq!((counts.batches, counts.append_errors, counts.faults), (2, 3, 0));
     engine.close_blocking().expect("nothing is wrong");
@@ -144,7 +144,7 @@ fn slow_and_hung_writes_are_logged() {
     assert!(found.field_is("hung", "false"), "{found:?}");
     assert!(found.has_plausible_duration(), "{found:?}");
     assert!(found.field_is("position", "0") && found.field_is("shard", "0"), "{found:?}");
-    assert!(client.totals_blocking().expect("it lives").io[0].slow >= 1);
+    assert!(client.totals_blocking().expect("the engine runs").io[0].slow >= 1);
 
     mounted.disk.inject_faults(&[Rule::new(Op::Write, FileRole::Log, FaultResponse::Held { then: None })]);
     let held = client.append(PARTITION, batch(100), Ack::Written);
@@ -152,10 +152,10 @@ fn slow_and_hung_writes_are_logged() {
     assert!(hangs.field_is("op", "write") && hangs.field_contains("path", "0.log"), "{hangs:?}");
     assert!((1000..60_000).contains(&hangs.numeric_field("since_ms")), "{hangs:?}");
     assert!(hangs.field_is("position", "0") && hangs.field_is("shard", "0"), "{hangs:?}");
-    let io = || client.totals_blocking().expect("it lives").io[0];
+    let io = || client.totals_blocking().expect("the engine runs").io[0];
     until("only the held write is in flight", io, |io| (io.hanging, io.under_way) == (1, 1));
     mounted.disk.clear_faults();
-    held.wait().expect("it was held only");
+    held.wait().expect("the write completes once released");
     let ended =
         await_event_matching(&mounted.data_dir, "io_slow", |event| event.field_is("hung", "true"));
     assert!(ended.numeric_field("took_ms") >= 1000, "{ended:?}");
@@ -189,7 +189,7 @@ fn a_catalog_failure_and_the_rewrite_of_its_file_are_logged() {
     }
     assert!(events_named(&mounted.data_dir, "catalog_renewed").is_empty());
     mounted.disk.clear_faults();
-    create("kept").expect("the trouble is over");
+    create("kept").expect("the faults have ended");
     assert!(await_event(&mounted.data_dir, "catalog_renewed").field_is("path", &path));
     engine.close_blocking().expect("nothing is wrong");
     for name in ["catalog_failed", "catalog_not_renewed", "catalog_renewed"] {
@@ -203,7 +203,7 @@ fn failures_to_store_the_durable_mark_or_delete_segments_are_logged() {
     let mounted = mount_disk();
     let (engine, client) = open_with_topic(builder(&mounted.data_dir));
     mounted.disk.inject_faults(&[fail_with_errno_rule(Op::Write, FileRole::Manifest, libc::EIO)]);
-    append(&client, 100, Ack::Durable).expect("the log is well");
+    append(&client, 100, Ack::Durable).expect("segment writes still work");
     assert!(await_event(&mounted.data_dir, "mark_lags").fields["error"].contains("manifest"));
     mounted.disk.clear_faults();
 

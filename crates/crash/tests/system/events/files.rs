@@ -40,7 +40,7 @@ fn recovery_of_an_unclosed_log_is_logged_with_its_statistics() {
     client.append_blocking(PARTITION, batch(5_000), Ack::Durable).expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
     fs::copy(&older, &manifest).expect("a copy");
-    let engine = builder(&data).open().expect("that stops no opening");
+    let engine = builder(&data).open().expect("the engine opens");
     let recovered = await_event(&data, "partition_recovered");
     assert_matches_open_report(&recovered, &engine);
     assert!(recovered.numeric_field("recovered_batches") >= 1 && recovered.field_is("cut_bytes", "0"));
@@ -61,7 +61,7 @@ fn damage_below_the_durable_mark_is_logged_with_its_position() {
     let file = OpenOptions::new().write(true).open(segment_path(&data, 0)).expect("it is there");
     let last = batch(5_000).len() as u64;
     file.write_all_at(&[1, 2, 3], last + 2_000).expect("it can be written");
-    let engine = builder(&data).open().expect("damage stops no opening");
+    let engine = builder(&data).open().expect("the engine opens despite damage");
     let found = await_event(&data, "damage_found");
     assert!(found.field_is("what", "corrupt") && found.field_is("segment", "0"), "{found:?}");
     assert_eq!(found.numeric_field("position"), last, "{found:?}");
@@ -83,7 +83,7 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
     file.write_all_at(&[1, 2, 3], 400_000).expect("it can be written");
     fs::write(partition_dir(&data).join("manifest"), [0x55; 8192]).expect("it can be written");
 
-    let engine = builder(&data).open().expect("damage stops no opening");
+    let engine = builder(&data).open().expect("the engine opens despite damage");
     let found = await_event(&data, "damage_found");
     assert!(["manifest", "corrupt"].iter().any(|what| found.field_is("what", what)), "{found:?}");
     assert!(
@@ -99,7 +99,7 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
     let position = batch(300_000).len() as u64;
     assert!(read.numeric_field("position") == position && read.field_is("resume_offset", "2"), "{read:?}");
     assert!(read.field_contains("error", &position.to_string()), "{read:?}");
-    let counts = client.totals_blocking().expect("it lives").shards[0].counts;
+    let counts = client.totals_blocking().expect("the engine runs").shards[0].counts;
     assert_eq!((counts.poll_errors, counts.corrupt_reads), (1, 1));
     drop(engine);
 }
@@ -128,7 +128,7 @@ fn intact_batches_after_a_torn_one_are_quarantined_and_logged() {
     let torn = [0x55; 5_000];
     file.write_all(&torn).and_then(|()| file.write_all(last)).expect("it can be written");
 
-    let engine = builder(&data).open().expect("that stops no opening");
+    let engine = builder(&data).open().expect("the engine opens");
     let altered = await_event(&data, "tail_altered");
     assert!(fs::read(&altered.fields["path"]).expect("the copy is there").starts_with(&torn));
     let kept = await_event(&data, "quarantined");
@@ -148,14 +148,14 @@ fn a_partition_that_fails_to_open_is_logged() {
     engine.close_blocking().expect("nothing is wrong");
     let refused = Rule::new(Op::Open, FileRole::Log, FaultResponse::Errno(libc::EACCES));
     mounted.disk.inject_faults(&[refused]);
-    let engine = builder(&mounted.data_dir).open().expect("a partition stops no engine");
+    let engine = builder(&mounted.data_dir).open().expect("the engine opens without the partition");
     assert!(
         await_event(&mounted.data_dir, "partition_not_opened").fields["error"].contains("os error")
     );
     assert_eq!(await_event(&mounted.data_dir, "engine_opened").numeric_field("not_clean"), 0);
     assert_eq!(events_named(&mounted.data_dir, "engine_opened")[1].numeric_field("not_clean"), 1);
     assert_eq!(events_named(&mounted.data_dir, "engine_opened")[1].numeric_field("partitions"), 0);
-    assert_eq!(engine.client().totals_blocking().expect("it lives").shards[0].failed.len(), 1);
+    assert_eq!(engine.client().totals_blocking().expect("the engine runs").shards[0].failed.len(), 1);
     mounted.disk.clear_faults();
     engine.client().reopen_partition_blocking(PARTITION).expect("it can be opened now");
     engine.close_blocking().expect("nothing is wrong");
@@ -200,7 +200,7 @@ fn unreadable_consumer_offsets_and_their_recovery_are_logged() {
     engine.close_blocking().expect("nothing is wrong");
     let refused = Rule::new(Op::Open, FileRole::Other, FaultResponse::Errno(libc::EIO));
     mounted.disk.inject_faults(&[Rule { partition: Some(0), ..refused }]);
-    let engine = builder(&mounted.data_dir).open().expect("that stops no opening");
+    let engine = builder(&mounted.data_dir).open().expect("the engine opens");
     let unread = await_event(&mounted.data_dir, "offsets_unread");
     assert!(
         unread.field_contains("path", "consumer_offsets")
@@ -212,6 +212,6 @@ fn unreadable_consumer_offsets_and_their_recovery_are_logged() {
     client.append_blocking(PARTITION, batch(100), Ack::Durable).expect_err("it might count as consumed");
     mounted.disk.clear_faults();
     assert!(await_event(&mounted.data_dir, "offsets_read").field_is("damaged", "false"));
-    client.append_blocking(PARTITION, batch(100), Ack::Durable).expect("they are known");
+    client.append_blocking(PARTITION, batch(100), Ack::Durable).expect("the offsets are loaded");
     engine.close_blocking().expect("nothing is wrong");
 }

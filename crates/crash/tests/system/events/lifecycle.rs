@@ -102,7 +102,7 @@ fn a_task_panic_on_a_shard_is_logged_once() {
     );
     until(
         "one panic",
-        || client.totals_blocking().expect("it lives").panics,
+        || client.totals_blocking().expect("the engine runs").panics,
         |panics| *panics == 1,
     );
     assert_eq!(events_named(&data, "task_panicked").len(), 1);

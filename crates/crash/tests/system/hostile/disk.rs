@@ -52,7 +52,7 @@ fn operations_matching_no_fault_rule_pass_through_to_the_backing_directory() {
     fs::rename(point.join("c/b/name"), point.join("c/b/0.log")).expect("it replaces");
     assert_eq!(fs::read(backing.join("c/b/0.log")).expect("it is there"), b"below the new name");
     let (mut memory, start) = aligned_buffer(1, 0);
-    file.read_exact_at(&mut memory[start..start + BLOCK_BYTES], BLOCK_BYTES as u64).expect("open, if nameless");
+    file.read_exact_at(&mut memory[start..start + BLOCK_BYTES], BLOCK_BYTES as u64).expect("still readable");
     assert!(memory[start..start + BLOCK_BYTES].iter().all(|byte| *byte == 7));
     let names: Vec<_> = fs::read_dir(point.join("c/b")).expect("a directory").collect();
     assert_eq!(names.len(), 1, "{names:?}");

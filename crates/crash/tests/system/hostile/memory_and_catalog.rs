@@ -97,7 +97,7 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
         let text = create(&lost).expect_err("it cannot be written").to_string();
         assert!(text.contains("catalog") && text.contains("os error"), "{rules:?}: {text}");
         if is_lasting {
-            let error = catalog.delete_topic(0, &*doomed).wait().expect_err("nor can this");
+            let error = catalog.delete_topic(0, &*doomed).wait().expect_err("the deletion fails");
             assert!(error.to_string().contains("os error"), "{rules:?}: {error}");
         }
         assert!(catalog.topic(0, &*doomed).is_some() && catalog.topic(0, &*lost).is_none());
@@ -106,7 +106,7 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
             .wait_for_counts(&start, |_, new| has_progressed(new, 2))
             .unwrap_or_else(|stalled| panic!("{stalled}"));
         mounted.disk.clear_faults();
-        create(&kept).unwrap_or_else(|error| panic!("the trouble is over: {rules:?}: {error}"));
+        create(&kept).unwrap_or_else(|error| panic!("after the fault ended: {rules:?}: {error}"));
         to_delete.push((doomed, lost));
         for (doomed, lost) in to_delete.extract_if(.., |_| rules[0].when == Occurrence::Always) {
             catalog.delete_topic(0, &*doomed).wait().expect("and this works again");

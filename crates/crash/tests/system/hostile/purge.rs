@@ -32,7 +32,7 @@ fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
         client.store_offset(id, consumer, offset, Ack::Durable).wait().expect("it is there");
         mounted.disk.inject_faults(&[Rule::for_any_file(op, FaultResponse::Errno(libc::EIO))]);
         let failed = client.catalog().purge_topic(0, 0).wait();
-        let text = failed.expect_err("its directories cannot be kept").to_string();
+        let text = failed.expect_err("a directory operation fails").to_string();
         assert!(
             text.contains("Input/output error") && text.contains("partition 0"),
             "{op:?}: {text}"
@@ -47,7 +47,7 @@ fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
         assert_eq!(untriggered_fault_rules(&mounted.disk), []);
         mounted.disk.clear_faults();
         assert_purged(&client, "behind it");
-        engine.close_blocking().expect("what is open closes in order");
+        engine.close_blocking().expect("the engine closes cleanly");
         for round in 0..2 {
             let engine = builder(&mounted.mount_point).open().expect("a healthy disk");
             let client = engine.client();
@@ -56,7 +56,7 @@ fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
                 assert_eq!(append(&client, 90).expect("it is open").base_offset, 0, "{op:?}");
             }
             let served = client.poll_blocking(id, Poll::next(consumer)).expect("it is open");
-            assert_eq!(served.first_offset(), Some(0), "{op:?}: nothing is jumped over");
+            assert_eq!(served.first_offset(), Some(0), "{op:?}: no message is skipped");
             engine.close_blocking().expect("nothing is wrong");
         }
     }

@@ -139,9 +139,9 @@ fn check_startup_with_fault(image: &CrashImage, rule: Rule, must_open: bool) {
     let engine = builder(&mounted.mount_point).open().unwrap_or_else(|why| panic!("{rule}: {why}"));
     for (id, history) in &image.histories {
         let served = verify_log(&engine.client(), *id, &mut history.clone());
-        served.unwrap_or_else(|violation| panic!("{rule}, and gone: {id}: {violation}"));
+        served.unwrap_or_else(|violation| panic!("after {rule} ended: {id}: {violation}"));
     }
-    engine.close_blocking().unwrap_or_else(|why| panic!("{rule}, and gone: {why}"));
+    engine.close_blocking().unwrap_or_else(|why| panic!("after {rule} ended: {why}"));
 }
 
 const fn fail_with_errno_rule(op: Op, kind: FileRole, errno: i32) -> Rule {

@@ -24,7 +24,7 @@ fn find_batch_after_truncation(
     let path = file.0.clone();
     let segment = Segment::from_dir_listing(path, 0);
     let mut source = Source::open(&segment.path, segment.symlink_policy, access).expect("opened");
-    File::options().write(true).open(&file.0).and_then(|f| f.set_len(len as u64)).expect("cut");
+    File::options().write(true).open(&file.0).and_then(|f| f.set_len(len as u64)).expect("truncate the file");
     let selection = Selection { offsets: offset..offset + 1, ..Selection::everything() };
     let expectations = SegmentExpectations {
         partition_id: Some(0),
@@ -48,8 +48,8 @@ fn a_batch_search_never_returns_bytes_that_were_truncated_after_the_file_was_ope
         // The file is truncated after the requested batch, which is still found.
         for len in [third, third + 9_000] {
             let found = find_batch_after_truncation(&bytes, len, map, 1)
-                .expect("it is there")
-                .expect("it is found");
+                .expect("the search succeeds")
+                .expect("the batch is found");
             assert!(matches!(found.state, BatchState::Valid { base_offset: 1 }), "{map} {len}");
             assert_eq!((found.position, &found.bytes[..]), (second as u64, &bytes[second..third]));
         }

@@ -252,7 +252,7 @@ mod tests {
             partition_dir.copy_to_temp("a.log", &dir.join("a.log"), &(0..4)).expect("copied");
         let to = dir.join("quarantine/a.log.0");
         partition_dir.copy_to_quarantine("a.log", &dir.join("a.log"), &to, 8).expect("copied");
-        partition_dir.rename_into_place(&finished, "a.log").expect("in its place");
+        partition_dir.rename_into_place(&finished, "a.log").expect("renamed");
         assert_eq!(fs::read(dir.join("a.log")).expect("read"), b"orig");
         assert_eq!(fs::read(to).expect("read"), b"original");
         fs::remove_dir_all(&dir).expect("removed");

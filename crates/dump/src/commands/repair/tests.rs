@@ -209,7 +209,7 @@ fn a_repair_interrupted_at_any_step_loses_nothing_and_can_be_rerun() {
             let has_completed = try_repair_with_step_limit(&scratch, steps);
             let contents = scratch.file_contents_including_quarantine();
             for (first, bytes) in &scenario.segments_by_base_offset {
-                assert!(contents.contains(bytes), "{name}, {steps} steps: {first} is nowhere");
+                assert!(contents.contains(bytes), "{name}, {steps} steps: segment {first} is lost");
             }
             assert!(try_repair_with_step_limit(&scratch, usize::MAX), "{name}, {steps} steps");
             assert!(scratch.files_except_manifest() == uninterrupted.files_except_manifest(), "{name}, {steps} steps");
@@ -248,7 +248,7 @@ fn planning_a_repair_changes_no_files() {
         let Ok(RepairOutcome::Finished(done)) =
             repair_partition(&scratch.partition(), super::RepairOptions::default())
         else {
-            panic!("{}: nobody holds it", scenario.name);
+            panic!("{}: the dry run did not finish", scenario.name);
         };
         assert!(done.quarantined.is_none());
         assert!(scratch.files_except_manifest() == files && scratch.file_contents_including_quarantine().len() == contents);
@@ -279,14 +279,14 @@ fn a_partition_locked_by_another_process_is_not_repaired() {
     let scratch = create_partition(&scenarios()[0]);
     let path = scratch.0.join(segment_file_name(0));
     let engine = fs::File::open(&path).expect("opened");
-    rustix::fs::flock(&engine, rustix::fs::FlockOperation::LockExclusive).expect("free");
+    rustix::fs::flock(&engine, rustix::fs::FlockOperation::LockExclusive).expect("locked");
     let files = scratch.files_except_manifest();
     for apply in [false, true] {
         let outcome = repair_partition(
             &scratch.partition(),
             super::RepairOptions { apply, ..Default::default() },
         )
-        .expect("looked at");
+        .expect("no I/O error");
         assert!(matches!(outcome, RepairOutcome::Locked(held) if held == path));
     }
     assert!(scratch.files_except_manifest() == files && !scratch.0.join("quarantine").exists());

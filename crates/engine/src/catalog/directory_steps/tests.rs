@@ -76,7 +76,7 @@ impl SimulatedMachine {
         for incarnation in self.served_incarnations.values() {
             assert!(
                 !self.trashed_incarnations.contains(incarnation),
-                "{why}: life {incarnation} is served and in the trash"
+                "{why}: incarnation {incarnation} is served and in the trash"
             );
         }
     }
@@ -163,7 +163,7 @@ fn startup_restores_consistency_after_a_crash_at_any_step() {
         while run_with_crash(change, taken) {
             taken += 1;
         }
-        assert!(taken >= 2, "before and behind the commit, at least");
+        assert!(taken >= 2, "at least one crash before the commit and one after it");
         crashes += taken;
     }
     assert!(crashes > 50, "{crashes}");

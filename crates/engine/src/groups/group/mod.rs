@@ -368,7 +368,7 @@ impl Group {
     /// from the old owner's `owned_partitions` and the new owner's `incoming_partitions`.
     fn complete_handover(&mut self, partition: u32) -> u32 {
         let handover = self.partition_states[partition as usize].handover.take();
-        let PendingHandover { target_member_id: to, .. } = handover.expect("only a leaving partition goes");
+        let PendingHandover { target_member_id: to, .. } = handover.expect("the partition has a pending handover");
         self.generation += 1;
         self.assign(partition, to);
         to
@@ -406,7 +406,7 @@ impl Group {
 /// there.
 fn remove_partition(list: &mut Vec<u32>, partition: u32) {
     let index = list.iter().rposition(|other| *other == partition);
-    list.remove(index.expect("what goes is in the lists of both"));
+    list.remove(index.expect("both members of a handover list the partition"));
 }
 
 impl Default for PartitionState {

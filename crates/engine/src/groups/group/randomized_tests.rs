@@ -31,7 +31,7 @@ impl GroupHarness {
                 let before = (self.group.has_member(client), self.group.generation());
                 self.group.join(client, self.now_us);
                 let counted = self.group.generation() - before.1;
-                assert_eq!(counted, u64::from(!before.0), "a second join is none");
+                assert_eq!(counted, u64::from(!before.0), "only a first join changes the generation");
             }
             3 => {
                 let was = self.group.has_member(client);
@@ -85,7 +85,7 @@ impl GroupHarness {
         } = &self.group;
         assert!(*generation >= self.generation, "the generation never goes back");
         self.generation = *generation;
-        assert!(!members.last().is_some_and(Option::is_none), "no slot is kept for nobody");
+        assert!(!members.last().is_some_and(Option::is_none), "the last member slot is occupied");
         let want = if slots_by_client.is_empty() { 0 } else { *partition_count as usize };
         assert_eq!(partition_states.len(), want, "partitions are owned where there are members");
         for (client, slot) in slots_by_client {
@@ -111,9 +111,9 @@ impl GroupHarness {
         for state in partition_states {
             let Some(PendingHandover { target_member_id: to, started_at_us: since_us }) = state.handover else { continue };
             assert_ne!(to, state.owner_member_id);
-            assert!(state.progress.has_uncommitted_work(), "nothing holds it");
-            assert!(self.now_us < since_us + HANDOVER_TIMEOUT_US, "its time is up");
-            assert!(self.group.next_handover_deadline_us <= since_us + HANDOVER_TIMEOUT_US, "nobody would look");
+            assert!(state.progress.has_uncommitted_work(), "an idle partition was not handed over");
+            assert!(self.now_us < since_us + HANDOVER_TIMEOUT_US, "the handover has timed out");
+            assert!(self.group.next_handover_deadline_us <= since_us + HANDOVER_TIMEOUT_US, "the next deadline is too late");
         }
     }
 
@@ -141,7 +141,7 @@ impl GroupHarness {
     fn check_balanced_after_timeout(&mut self) {
         self.now_us += HANDOVER_TIMEOUT_US;
         self.group.expire_handovers(self.now_us);
-        assert_eq!(self.group.next_handover_deadline_us, u64::MAX, "nothing leaves");
+        assert_eq!(self.group.next_handover_deadline_us, u64::MAX, "no handover is pending");
         let owned = self.group.member_infos().into_iter().map(|info| info.partitions.len());
         let (min, max) = (owned.clone().min(), owned.max());
         assert!(max.unwrap_or(0) - min.unwrap_or(0) <= 1, "{:?}", self.group.member_infos());
@@ -170,6 +170,6 @@ fn ownership_stays_exclusive_and_consistent_after_every_random_group_operation()
     }
     assert!(
         steps_with_handover > 5_000,
-        "partitions that leave are what this is about: {steps_with_handover}"
+        "too few steps had a pending handover: {steps_with_handover}"
     );
 }

@@ -94,7 +94,7 @@ impl Group {
     /// work in it. Stale entries remain in the members' lists until [`Group::prune_member_partition_lists`].
     fn start_handover(&mut self, partition: u32, to: u32, now_us: u64) {
         let entry = &mut self.partition_states[partition as usize];
-        assert_ne!(entry.owner_member_id, to, "who gets something has nothing");
+        assert_ne!(entry.owner_member_id, to, "a recipient owns no partitions");
         if let Some(handover) = &mut entry.handover {
             handover.target_member_id = to;
             self.member_mut(to).incoming_partitions.push(partition);

@@ -260,10 +260,10 @@ fn polls_and_offset_stores_begun_before_a_handover_do_not_count_as_progress() {
     let store = group.begin_offset_store(A, 1).expect("it is A's");
     group.join(B, 0);
     group.expire_handovers(HANDOVER_TIMEOUT_US);
-    let (later, needs_lookup) = group.begin_poll(B, 1).expect("its time is up");
-    assert!(needs_lookup, "nobody knows what is stored");
+    let (later, needs_lookup) = group.begin_poll(B, 1).expect("the handover has timed out");
+    assert!(needs_lookup, "the stored offset is unknown");
     group.record_offset_lookup(1, poll, Some(100));
-    assert!(!group.end_poll(1, poll, Some(9), false), "the messages come again");
+    assert!(!group.end_poll(1, poll, Some(9), false), "the poll's epoch has ended");
     assert!(group.end_poll(1, later, Some(3), false));
     // If this stale store counted as a commit, partition 1 would move to C at once.
     group.end_offset_store(1, store, Some(Some(9)));

@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(
             events.check_rate_limit_at("b", begin),
             Some(0),
-            "another kind has its own room"
+            "each event name has its own limit"
         );
         assert_eq!(events.check_rate_limit_at("a", begin + RATE_LIMIT_WINDOW / 2), None);
         assert_eq!(events.check_rate_limit_at("a", begin + RATE_LIMIT_WINDOW), Some(81));

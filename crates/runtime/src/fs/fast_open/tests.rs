@@ -84,7 +84,7 @@ fn unlinked_files_and_other_file_systems_cannot_use_the_fast_close() {
     let open = File::open(&file).expect("it is there");
     assert!(fast_open_dir.can_close_without_blocking(open.as_fd()));
     fs::remove_file(&file).expect("it is there");
-    assert!(!fast_open_dir.can_close_without_blocking(open.as_fd()), "its blocks go with the descriptor");
+    assert!(!fast_open_dir.can_close_without_blocking(open.as_fd()), "closing an unlinked file frees its blocks");
     let other = File::open("/proc/self/status").expect("it is there");
     assert!(!fast_open_dir.can_close_without_blocking(other.as_fd()));
 }

@@ -44,7 +44,7 @@ fn hung_jobs_do_not_block_others_and_extra_threads_exit_afterwards() {
         submit_hanging_job(&ops, &begun, &end);
     }
     let receiver = submit_empty_job(&ops);
-    receiver.recv_timeout(WAIT_TIMEOUT).expect("it does not wait for what hangs");
+    receiver.recv_timeout(WAIT_TIMEOUT).expect("hung jobs do not block this one");
     for _ in 0..5 {
         began.recv_timeout(WAIT_TIMEOUT).expect("each has a thread");
     }
@@ -52,12 +52,12 @@ fn hung_jobs_do_not_block_others_and_extra_threads_exit_afterwards() {
     drop(release);
     until("the additional threads end", || thread_count(&ops), |threads| *threads == 3);
     for _ in 0..100 {
-        submit_empty_job(&ops).recv_timeout(WAIT_TIMEOUT).expect("and those that are left work");
+        submit_empty_job(&ops).recv_timeout(WAIT_TIMEOUT).expect("the remaining threads run jobs");
     }
     until("short jobs keep no more threads", || thread_count(&ops), |threads| *threads == 3);
     pool.join();
     assert_eq!(thread_count(&ops), 0);
-    assert!(ops.push(Box::new(|| ())).is_err(), "nobody would do it");
+    assert!(ops.push(Box::new(|| ())).is_err(), "a stopped pool refuses jobs");
 }
 
 /// At the thread limit, an open is refused with a clear error. Other jobs wait, and eventually run.
@@ -84,13 +84,13 @@ fn when_all_threads_hang_opens_are_refused_and_queued_jobs_survive() {
     until("the queue is stuck", || ops.pool.queue().are_all_threads_hung(), |is_stuck| *is_stuck);
     assert_eq!(thread_count(&ops), THREADS_MAX);
     let std::task::Poll::Ready(Err(error)) = std::pin::pin!(open()).poll(&mut context) else {
-        panic!("it would wait for 64 that hang");
+        panic!("the open was queued after 64 hung jobs");
     };
     assert_eq!(error.source.kind(), io::ErrorKind::WouldBlock);
     assert!(error.to_string().contains("64 file operations are hanging"), "{error}");
     drop(release);
     for receiver in receivers {
-        receiver.recv_timeout(WAIT_TIMEOUT).expect("done when the others are");
+        receiver.recv_timeout(WAIT_TIMEOUT).expect("queued jobs run once the hung jobs end");
     }
     pool.join();
 }

@@ -55,7 +55,7 @@ fn a_lease_is_zero_copy_and_keeps_its_buffer_alive() {
     drop(lent);
     assert_eq!(leases.reclaim_returned(), 0, "a clone is still out");
     drop(part);
-    assert_eq!(leases.outstanding_count(), 1, "not before the shard looks");
+    assert_eq!(leases.outstanding_count(), 1, "outstanding until it is reclaimed");
     assert_eq!(leases.reclaim_returned(), 1);
     assert_eq!((alive.get(), leases.outstanding_count(), leases.outstanding_bytes()), (0, 0, 0));
 }
@@ -158,7 +158,7 @@ fn leases_returned_concurrently_by_many_threads_are_all_reclaimed() {
     leases.reclaim_returned();
     assert!(!bad.load(Ordering::Relaxed), "a lent byte changed");
     assert_eq!((leases.outstanding_count(), leases.outstanding_bytes()), (0, 0));
-    assert!(leases.fallback_copy_count() < u64::from(rounds) / 2, "the table was the usual way");
+    assert!(leases.fallback_copy_count() < u64::from(rounds) / 2, "most leases were zero-copy");
     drop(sources);
     assert_eq!(alive.get(), 0);
 }

@@ -20,7 +20,7 @@ use crate::ring::{Buffer, Executor, File, Options, spawn, yield_until_io_polled}
 
 pub(super) fn temp_dir() -> TempDir {
     let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp/ring");
-    fs::create_dir_all(&base).expect("the build's file system takes it");
+    fs::create_dir_all(&base).expect("the target directory is writable");
     tempfile::tempdir_in(base).expect("a directory")
 }
 

@@ -236,7 +236,7 @@ fn spawn_waker_holder() -> (Sender<Waker>, Sender<()>, thread::JoinHandle<usize>
     let (give, wakers): (_, Receiver<Waker>) = mpsc::channel();
     let (release, released) = mpsc::channel();
     let thread = thread::spawn(move || {
-        released.recv().expect("it is told");
+        released.recv().expect("the test sends the signal");
         wakers.into_iter().map(|waker| waker.wake_by_ref()).count()
     });
     (give, release, thread)
@@ -250,7 +250,7 @@ fn wakers_may_outlive_their_tasks_and_their_executor() {
         for number in 0..100 {
             let give = give.clone();
             spawn(poll_fn(move |cx| {
-                give.send(cx.waker().clone()).expect("the keeper lives");
+                give.send(cx.waker().clone()).expect("the holder thread runs");
                 if number % 2 == 0 { Poll::Ready(()) } else { Poll::Pending }
             }));
         }
@@ -259,7 +259,7 @@ fn wakers_may_outlive_their_tasks_and_their_executor() {
     });
     drop(executor);
     drop(give);
-    release.send(()).expect("the keeper lives");
+    release.send(()).expect("the holder thread runs");
     // Each task has been polled once by now, and has sent its waker.
     assert!(thread.join().expect("no panic") >= 100);
 }

@@ -84,14 +84,14 @@ fn a_self_waking_task_does_not_starve_the_event_loop() {
             yield_until_io_polled().await;
         }
     });
-    assert!(count.get() >= 9, "it ran {} times in ten turns", count.get());
+    assert!(count.get() >= 9, "it ran {} times in ten iterations", count.get());
 }
 
 #[test]
 fn a_task_that_yields_for_io_resumes_in_a_later_event_loop_iteration() {
     run_on_new_executor(async {
         let before = loop_iterations();
-        assert_eq!(loop_iterations(), before, "no turn inside of a task");
+        assert_eq!(loop_iterations(), before, "the loop does not advance during a poll");
         yield_until_io_polled().await;
         let after = loop_iterations();
         assert!(after > before);

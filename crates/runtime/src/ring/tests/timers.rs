@@ -25,7 +25,7 @@ fn ten_thousand_concurrent_sleeps_all_complete() {
         for ended in (0..10_000).map(start).collect::<Vec<_>>() {
             ended.await.expect("no panic");
         }
-        assert_eq!(local_state::expect_current().timers.len(), 1, "the test's own");
+        assert_eq!(local_state::expect_current().timers.len(), 1, "only the test's timeout is left");
     });
 }
 

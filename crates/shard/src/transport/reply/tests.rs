@@ -44,7 +44,7 @@ fn a_response_wakes_only_the_latest_waker_and_reading_it_frees_the_slot() {
     reply.send(Ok(7));
     let wakes = |wakes: &WakeCounter| wakes.0.load(Ordering::Relaxed);
     assert_eq!((wakes(&first), wakes(&last)), (0, 1));
-    assert_eq!(table.budget().in_flight(), (0, 0), "answered is not in flight, read or not");
+    assert_eq!(table.budget().in_flight(), (0, 0), "a completed call is not in flight");
     assert_eq!(peek_next_free_slot(&table), 1, "not free before it was read");
     assert!(matches!(poll(&mut call, Waker::noop()), Poll::Ready(Ok(7))));
     assert_eq!(peek_next_free_slot(&table), 0);
@@ -84,7 +84,7 @@ fn the_reply_slots_of_dropped_calls_are_reused() {
             _ => drop((reply, call)),
         }
     }
-    assert_eq!(table.slab.iter().count(), slots, "none was made anew");
+    assert_eq!(table.slab.iter().count(), slots, "the table did not grow");
     assert_eq!(table.budget().in_flight(), (0, 0));
 }
 
@@ -141,7 +141,7 @@ fn requests_over_the_limit_are_busy_until_a_response_is_sent() {
     let (_second, _second_reply) = start_call(&table);
     assert!(matches!(table.try_acquire_permit(None, 0), Err(Unavailable::Busy)));
     first_reply.send(Ok(1));
-    assert!(table.try_acquire_permit(None, 0).is_ok(), "an answer that waits to be read blocks nobody");
+    assert!(table.try_acquire_permit(None, 0).is_ok(), "an unread response uses no capacity");
     assert!(matches!(first.wait(), Ok(1)));
 }
 
@@ -188,7 +188,7 @@ fn concurrent_calls_get_their_own_responses_and_free_their_slots() {
                     send.send(reply).unwrap();
                     match (n + client) % 4 {
                         0 => drop(call),
-                        _ => assert_eq!(call.wait().unwrap(), slot, "someone else's answer"),
+                        _ => assert_eq!(call.wait().unwrap(), slot, "another call's response"),
                     }
                 }
             });

@@ -205,7 +205,7 @@ fn window_size_and_read_ahead_grow_with_poll_size_and_sequential_reads() {
         };
         assert_eq!(
             actual, expected,
-            "{bytes} bytes, {skip_bytes} on the way, after {sequential_bytes}"
+            "{bytes} bytes, {skip_bytes} to skip, after {sequential_bytes}"
         );
     }
     let none = SharedLimits { read_bytes: 4 << 10, read_ahead_bytes: 0, ..limits };

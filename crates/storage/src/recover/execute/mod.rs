@@ -163,11 +163,11 @@ impl<'a, P: Platform> StepExecutor<'a, P> {
     }
 
     fn manifest(&mut self) -> &mut ManifestState {
-        self.manifest.as_mut().expect("the plan has seen a manifest")
+        self.manifest.as_mut().expect("this step is planned only if a manifest exists")
     }
 
     fn active_segment(&self) -> (u64, Rc<FileOf<P>>) {
-        self.active_segment.clone().expect("the plan has seen the segment's file")
+        self.active_segment.clone().expect("this step is planned only if the segment file exists")
     }
 
     async fn open_as_active(&mut self, segment: u64) -> Result<(), IoError> {

@@ -105,7 +105,7 @@ pub(in crate::recover) fn plan_tail_recovery(
     };
     assert!(
         has_space || !plan.steps.iter().any(is_destructive),
-        "nothing is removed without its evidence"
+        "nothing is removed without space to quarantine it"
     );
     Ok((plan.steps, outcome))
 }
@@ -140,7 +140,7 @@ impl TailPlanner<'_> {
         let (end, rest, mark) = (walked.end, walked.rest_of_file, survey.mark());
         assert!(
             mark.is_none_or(|it| (it.segment, it.position) <= (end.segment, end.position)),
-            "synced bytes stay"
+            "synced bytes are never truncated"
         );
         let mut outcome = self.planned_log(walked.kept_segments.clone(), end);
         if !self.has_disk_space {

@@ -218,7 +218,7 @@ mod tests {
         assert!(!index.is_unsaved());
         index.truncate_at(65536);
         assert_eq!(index.entries(), &[entry(0)]);
-        assert!(index.is_unsaved(), "the file goes on");
+        assert!(index.is_unsaved(), "the file still has the removed entries");
         index.mark_saved(1);
         assert!(!index.is_unsaved());
         index.record_batch(entry(1), 65536);

@@ -148,7 +148,7 @@ fn ten_partitions_share_two_file_handles() {
             let mut rng = Rng::new(seed);
             let (logs, shared) = open_partitions(platform, 10, 2, &config).await;
             wait_for_io(platform).await;
-            assert!(shared.active_handles() <= 2, "seed {seed}: after the opening");
+            assert!(shared.active_handles() <= 2, "seed {seed}: after opening");
             let mut sent = vec![SentAppends::new(); logs.len()];
             run_random_workload(platform, &logs, &mut rng, &mut sent).await;
             for log in &logs {
@@ -233,7 +233,7 @@ fn appends_are_refused_without_data_loss_while_the_file_cannot_be_reopened() {
         assert_eq!(
             *observer.0.borrow(),
             [(); 2].map(|()| first_segment_path(0)),
-            "each attempt is told"
+            "each attempt is reported"
         );
         append_and_flush(&logs[1], &batch(4, &[10]), Ack::Durable).await;
         sim.disk().lift(fault);
@@ -312,7 +312,7 @@ fn a_close_syncs_a_partition_that_released_its_handle_but_not_an_unchanged_one()
         for number in 0..3 {
             let log = partition_location(number).dir.join(format!("{:020}.log", 0));
             let bytes = sim.disk().durable_contents(log).unwrap();
-            assert_eq!(batch_offsets_in(&bytes), [0], "durable, and cut to its length");
+            assert_eq!(batch_offsets_in(&bytes), [0], "durable, and truncated to its length");
         }
         let changes = [IoOp::Write, IoOp::Sync, IoOp::SetLen, IoOp::SyncDir];
         let count = || changes.map(|op| sim.disk().count(op));

@@ -29,7 +29,7 @@ fn polls_return_appended_batches_byte_for_byte() {
             }
             log.flush(Ack::Durable).await.unwrap();
             for (bytes, reply) in waiting {
-                model.push(bytes, reply.ok().expect("answered after a flush"));
+                model.push(bytes, reply.ok().expect("acknowledged after a flush"));
             }
             let marks = log.watermarks();
             assert_eq!((marks.durable(), marks.appended()), (model.end_offset(), model.end_offset()));
@@ -101,7 +101,7 @@ fn poll_start_positions_resolve_the_same_in_memory_and_on_disk() {
                 let offset = base + i as u64 * 5;
                 assert_eq!(first(From::Timestamp(*time)).await, Some(offset), "batch {i}");
                 let after = first(From::Timestamp(*time + 1)).await;
-                assert_eq!(after, (i < 99).then_some(offset + 5), "behind batch {i}");
+                assert_eq!(after, (i < 99).then_some(offset + 5), "after batch {i}");
             }
             disk.lift_all();
             log.close().await.unwrap();
@@ -171,7 +171,7 @@ fn buffered_appends_are_written_at_the_time_count_and_size_thresholds() {
         let wait = |ms| platform.clock().sleep(Duration::from_millis(ms));
         append(&log, &batch(1, &[10]), Ack::Appended);
         wait(40).await;
-        assert_eq!(log.watermarks().written(), 0, "nobody waits: it gathers");
+        assert_eq!(log.watermarks().written(), 0, "still buffered");
         wait(30).await;
         assert_eq!(log.watermarks().written(), 1, "flush_after");
         append(&log, &batch(2, &[10; 100]), Ack::Appended);
@@ -271,7 +271,7 @@ fn a_close_leaves_unpadded_segments_and_matching_indexes() {
                 .filter_map(|step| match step {
                     corelog_format::Step::Batch { batch, .. } => batch.header().end_offset(),
                     corelog_format::Step::End { at } => {
-                        assert_eq!(at, bytes.len() as u64, "no zeros behind the last batch");
+                        assert_eq!(at, bytes.len() as u64, "no zeros after the last batch");
                         None
                     }
                     _ => None,
@@ -374,9 +374,9 @@ fn an_append_waits_while_the_clock_exceeds_the_timestamp_upper_bound() {
         sim.clock().step(60_000_000);
         let reply = append(&log, &batch(2, &[10]), Ack::Appended);
         sim.clock().sleep(Duration::from_millis(500)).await;
-        assert!(reply.get().is_none(), "the time now is above the durable ceiling");
+        assert!(reply.get().is_none(), "the clock exceeds the durable upper bound");
         let stalls = log.stats().stalls;
-        assert!((400..=501).contains(&stalls), "it looks once a millisecond: {stalls}");
+        assert!((400..=501).contains(&stalls), "one retry per millisecond: {stalls}");
         sim.clock().hold_ceiling(false);
         sim.clock().sleep(Duration::from_millis(500)).await;
         assert!(reply.ok().unwrap().base_timestamp > ceiling);
@@ -396,7 +396,7 @@ fn a_closed_partition_refuses_appends_and_polls_and_holds_no_files() {
         let reply = append(&log, &batch(2, &[10]), Ack::Appended);
         assert!(matches!(reply.get(), Some(Err(corelog_storage::AppendError::Closed))));
         assert!(poll(&log, From::First, 1, 1).await.is_err());
-        assert_eq!(platform.disk().open_files(), 0, "every handle went back");
+        assert_eq!(platform.disk().open_files(), 0, "every handle is released");
     });
 }
 

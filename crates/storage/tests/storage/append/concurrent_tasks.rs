@@ -100,7 +100,7 @@ fn manifest_and_index_are_stored_when_the_cache_fills_the_buffer_pool() {
             let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             model.push(bytes, appended);
         }
-        log.close().await.expect("the cache gives way to the mark");
+        log.close().await.expect("cached buffers are freed for the manifest write");
         let (log, report) = try_open(sim.platform(), small_segment_config()).await.unwrap();
         assert_eq!(report.recovered_batches, 0);
         model.assert_matches(&log, &mut Rng::new(5)).await;

@@ -38,7 +38,7 @@ fn recovered_batches_are_synced_before_they_are_served_or_marked_durable() {
                     });
                 assert!(safe, "{write:?}");
             }
-            assert!(marked.ended.is_some(), "and all of it before the opening ends");
+            assert!(marked.ended.is_some(), "the mark is stored before recovery ends");
             // The batches that are visible now must survive an immediate power cut.
             for seed in 0..20 {
                 let other = Sim::from_image(seed, &sim.disk().image_of_power_cut(seed));

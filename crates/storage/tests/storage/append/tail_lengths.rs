@@ -18,7 +18,7 @@ fn batches_end_position(bytes: &[u8]) -> u64 {
             other => panic!("{other:?}"),
         }
     }
-    unreachable!("a scan ends with its end")
+    unreachable!("a scan always yields `Step::End`")
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn a_scan_finds_the_end_of_the_data_for_every_batch_length() {
         });
         let end = *batch_positions(&model).last().unwrap();
         let file = sim.disk().contents(log_file(0)).unwrap();
-        assert_eq!(file.len() as u64, end, "size {size}: a close cuts the padding off");
+        assert_eq!(file.len() as u64, end, "size {size}: a close truncates the padding");
         sim.run(async {
             let log = open(sim.platform(), config()).await;
             assert_eq!(log.watermarks().appended(), 2);
@@ -93,7 +93,7 @@ fn durable_bytes_survive_a_torn_rewrite_of_their_block() {
                 assert_eq!(report.damage, [], "seed {seed}");
                 let all = log.watermarks().appended();
                 assert!(all >= model.end_offset() && all <= model.end_offset() + 1, "seed {seed}: {all}");
-                assert!(reply.ok().is_none() || all > model.end_offset(), "seed {seed}: answered");
+                assert!(reply.ok().is_none() || all > model.end_offset(), "seed {seed}: acknowledged");
                 kept[usize::from(all > model.end_offset())] += 1;
                 model.add_unacknowledged_batches(&log).await;
                 model.assert_matches(&log, &mut Rng::new(seed)).await;

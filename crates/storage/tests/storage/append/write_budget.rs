@@ -89,7 +89,7 @@ fn partitions_share_the_write_budget_and_all_appends_complete() {
     };
     let (peak, waits) = peak_and_waits(one_write_in_flight_limits());
     assert_eq!(peak, 1);
-    assert!(waits >= 5, "who waited for room was counted: {waits}");
+    assert!(waits >= 5, "waits for the write budget are counted: {waits}");
     let (peak, waits) =
         peak_and_waits(SharedLimits { flying_bytes: 1 << 30, ..one_write_in_flight_limits() });
     assert!(peak > 10, "without the limit each has several: {peak}");

@@ -26,7 +26,7 @@ pub struct AppendReply(pub Rc<RefCell<Option<Result<Appended, AppendError>>>>);
 impl Answer for AppendReply {
     fn answer(self, result: Result<Appended, AppendError>) {
         let before = self.0.borrow_mut().replace(result);
-        assert!(before.is_none(), "answered twice");
+        assert!(before.is_none(), "replied twice");
     }
 }
 
@@ -317,7 +317,7 @@ pub fn assert_recovers_prefix(sim: &Sim, model: &LogModel, surviving_batches: us
         assert_eq!(
             len,
             *batch_positions(&left).last().unwrap(),
-            "{what}: what is no log is cut, durably"
+            "{what}: the torn tail is durably truncated"
         );
         left.assert_matches(&log, &mut Rng::new(1)).await;
         let bytes = batch(999, &[100]);

@@ -148,7 +148,7 @@ pub fn recovery_table_row_names() -> Vec<&'static str> {
 pub fn recovery_case(row: &'static str) -> RecoveryCase {
     let with_mark = case_above_durable_mark(row).or_else(|| case_below_durable_mark(row));
     let found = with_mark.or_else(|| case_without_durable_mark(row));
-    found.unwrap_or_else(|| panic!("no situation for the row {row}: write one"))
+    found.unwrap_or_else(|| panic!("no case for the row {row}: write one"))
 }
 
 fn case_above_durable_mark(row: &'static str) -> Option<RecoveryCase> {
@@ -350,12 +350,12 @@ impl RecoveryCase {
             assert!(!report.read_only, "{what}");
             self.check_served_batches(&log, &served, what).await;
             let end = log.watermarks().appended();
-            assert!(self.allowed_next_offsets.contains(&end), "{what}: goes on at {end}");
+            assert!(self.allowed_next_offsets.contains(&end), "{what}: continues at {end}");
             let bytes = batch(99, &[10]);
             let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
             assert_eq!(appended.base_offset, end, "{what}");
             let before = self.expected_batches.batches.last().map_or(0, |(_, a)| a.base_timestamp);
-            assert!(appended.base_timestamp > before, "{what}: time goes on");
+            assert!(appended.base_timestamp > before, "{what}: timestamps increase");
             served.push(bytes, appended);
         });
         sim.disk().process_kill(7);
@@ -410,7 +410,7 @@ impl RecoveryCase {
                     | PollError::Unreadable { resume_offset, .. },
                 ) => {
                     let resume = resume_offset.unwrap_or(u64::MAX);
-                    assert!(resume > next, "{what}: stepping over goes forward");
+                    assert!(resume > next, "{what}: the resume offset advances");
                     next = resume;
                 }
                 Err(error) => panic!("{what}: {error}"),
@@ -444,7 +444,7 @@ impl RecoveryCase {
                 assert!(!file_name(path).ends_with("tmp"), "{what}: half a copy");
                 sim.disk().contents(path).unwrap().ends_with(frames)
             });
-            assert_eq!(holding.count(), 1, "{what}: a whole batch is kept aside, once");
+            assert_eq!(holding.count(), 1, "{what}: an intact batch is quarantined once");
         }
     }
 }
@@ -453,6 +453,6 @@ impl RecoveryCase {
 pub async fn check_read_only(case: &RecoveryCase, log: &Log, what: &str) {
     case.check_served_batches(log, &case.expected_batches, what).await;
     let refused = append(log, &batch(5, &[10]), Ack::Appended);
-    let error = refused.get().expect("answered at once");
+    let error = refused.get().expect("refused at once");
     assert!(matches!(error, Err(AppendError::Poisoned(_))), "{what}: {error:?}");
 }

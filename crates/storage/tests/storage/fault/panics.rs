@@ -63,7 +63,7 @@ fn a_panic_inside_the_append_call_reaches_the_caller_without_poisoning() {
         append_with_reply(&log, 0, Ack::Appended);
         log.flush(Ack::Written).await.unwrap();
         let called = || append_with_callback(&log, 1, Ack::Appended, ReplyCallback::Panicking);
-        assert!(catch_unwind(AssertUnwindSafe(called)).is_err(), "answered within the call");
+        assert!(catch_unwind(AssertUnwindSafe(called)).is_err(), "the callback runs within the call");
         log.flush(Ack::Durable).await.unwrap();
         assert!(log.fault().is_none() && log.watermarks().durable() == 2);
         log.close().await.unwrap();
@@ -83,7 +83,7 @@ fn a_reply_panic_after_a_segment_roll_does_not_block_the_close() {
         append_with_callback(&log, 1, Ack::Appended, ReplyCallback::Panicking);
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert_eq!(sim.take_panics().len(), 1);
-        assert_eq!(segment_offsets(&sim).len(), 2, "it was behind the roll");
+        assert_eq!(segment_offsets(&sim).len(), 2, "the append waited for the roll");
         assert!(log.fault().is_some());
         let (partition, closed) = (log.clone(), Rc::new(Cell::new(false)));
         let done = Rc::clone(&closed);
@@ -154,7 +154,7 @@ fn a_panic_during_a_close_returns_an_error_and_releases_the_files() {
             let error = log.close().await.unwrap_err();
             assert!(matches!(error, CloseError::Poisoned(_)), "{op:?}: {error}");
             assert_eq!(sim.take_panics().len(), 1, "{op:?}");
-            assert_eq!(sim.disk().open_files(), 0, "{op:?}: a lock would keep the next life out");
+            assert_eq!(sim.disk().open_files(), 0, "{op:?}: a lock would prevent reopening");
             assert!(matches!(log.close().await, Err(CloseError::Closed)));
             let (log, _) = log.reopen().await.unwrap();
             assert_eq!(log.watermarks().durable(), 1, "{op:?}");

@@ -17,12 +17,12 @@ fn timestamps_of_batches_lost_to_a_fault_are_not_reused() {
         let lost: Vec<AppendReply> =
             (0..5).map(|tag| append(&log, &batch(tag, &[10]), Ack::Appended)).collect();
         let last = lost.iter().filter_map(AppendReply::ok).map(|appended| appended.base_timestamp).max();
-        let last = last.expect("answered when appended");
+        let last = last.expect("acknowledged when appended");
         assert!(last > kept.base_timestamp);
         assert!(log.flush(Ack::Written).await.is_err(), "the write fails");
         let (log, _) = log.reopen().await.unwrap();
         let next = append_and_flush(&log, &batch(7, &[10]), Ack::Durable).await;
-        assert!(next.base_timestamp > last, "{} was given away as {last}", next.base_timestamp);
+        assert!(next.base_timestamp > last, "{} is not after {last}", next.base_timestamp);
         log.close().await.unwrap();
     });
 }
@@ -45,7 +45,7 @@ fn timestamps_keep_increasing_after_damage_and_a_backward_clock_step() {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert_eq!(report.damage.len(), 1, "{report:?}");
         let next = append_and_flush(&log, &batch(7, &[10]), Ack::Durable).await;
-        assert!(next.base_timestamp > last, "{} behind {last}", next.base_timestamp);
+        assert!(next.base_timestamp > last, "{} is not after {last}", next.base_timestamp);
         log.close().await.unwrap();
     });
 }

@@ -53,7 +53,7 @@ fn assert_poisons_unsynced_partitions(seed: u64, fault: Fault, ack: Ack) {
     assert_eq!((stats.backlog_partitions, shard.journal_notices()), (2, vec!["failed"]));
 
     (0..2).for_each(|partition| shard.reopen(partition));
-    assert_eq!(shard.logs[0].watermarks().durable(), 3, "what was stamped is drained");
+    assert_eq!(shard.logs[0].watermarks().durable(), 3, "the failed batch is drained too");
     sim.run(shard.models[0].add_unacknowledged_batches(&shard.logs[0]));
     shard.sleep(3_000);
     assert_journal_resumed(shard);

@@ -221,7 +221,7 @@ fn several_offset_stores_share_one_write() {
             log.store_offset(consumer(1), offset, Ack::Appended).await.unwrap();
             sim.clock().sleep(Duration::from_millis(100)).await;
         }
-        assert_eq!(sim.disk().hits(writes), before, "what nobody waits for gathers for a second");
+        assert_eq!(sim.disk().hits(writes), before, "non-durable stores wait for a second");
         sim.clock().sleep(Duration::from_secs(1)).await;
         assert_eq!(sim.disk().hits(writes), before + 1);
         let before = sim.disk().hits(writes);
@@ -340,7 +340,7 @@ fn durable_offsets_survive_a_crash_at_any_point() {
             log.close().await.unwrap();
         });
     }
-    assert!(halted > 50, "{halted} of 150 lives were cut off");
+    assert!(halted > 50, "{halted} of 150 runs were interrupted");
 }
 
 /// A power cut loses the end of the log, to which a stored offset points. Messages appended
@@ -412,7 +412,7 @@ fn a_failed_offset_store_is_reported_and_retried() {
         let OffsetError::Io(io) = &error else { panic!("{error}") };
         assert_eq!(io.source.raw_os_error(), Some(errno::EIO));
         assert!(io.path.ends_with(OFFSETS_FILE), "{error}");
-        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(5), "it counts all the same");
+        assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(5), "it applies in memory");
         append_and_flush(&log, &batch(99, &[10]), Ack::Durable).await;
         sim.disk().lift(fault);
         sim.clock().sleep(Duration::from_secs(3)).await;
@@ -577,7 +577,7 @@ fn a_waiting_poll_returns_on_the_first_message_or_on_timeout() {
         log.close().await.unwrap();
         sim.clock().sleep(Duration::from_millis(1)).await;
         assert!(sim.clock().now_us() - before < 60_000_000);
-        let result = result.borrow_mut().take().expect("it was answered");
+        let result = result.borrow_mut().take().expect("the poll has returned");
         assert!(matches!(result, Ok(0) | Err(PollError::Closed)), "{result:?}");
     });
 }

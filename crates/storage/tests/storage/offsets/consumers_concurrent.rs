@@ -27,7 +27,7 @@ fn an_offset_stored_while_a_deletion_is_queued_protects_its_segments() {
         let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on("manifest"));
         let first = log.trim(segments[1]);
         sim.clock().sleep(Duration::from_millis(50)).await;
-        assert_eq!(sim.disk().hits(stall), 1, "the first one has the manifest");
+        assert_eq!(sim.disk().hits(stall), 1, "the trim is writing the manifest");
         let deleted = Rc::new(RefCell::new(None));
         let (deleter, slot) = (log.clone(), Rc::clone(&deleted));
         sim.platform().spawn().spawn(async move {

@@ -31,11 +31,11 @@ fn start_counting_opens(sim: &Sim) -> FaultId {
 }
 
 fn append_and_get_error(log: &Log) -> Option<AppendError> {
-    append(log, &batch(99, &[10]), Ack::Durable).get().expect("answered at once").err()
+    append(log, &batch(99, &[10]), Ack::Durable).get().expect("completed at once").err()
 }
 
 fn stored_offset(log: &Log, key: ConsumerKey) -> Option<u64> {
-    log.consumer_offset(key).expect("they are known")
+    log.consumer_offset(key).expect("the offsets are loaded")
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn unreadable_offsets_are_retried_and_the_partition_resumes() {
         let error = append_and_get_error(&log);
         assert!(matches!(error, Some(AppendError::Offsets(_))), "{error:?}");
         assert_eq!(log.stats().append_errors, 1);
-        assert_eq!(log.delete_segments(9).await.unwrap().segments, 0, "nobody knows what may go");
+        assert_eq!(log.delete_segments(9).await.unwrap().segments, 0, "the offsets are unknown");
         assert!(sim.disk().hits(fault) >= 5, "it was tried again");
 
         sim.disk().lift(fault);

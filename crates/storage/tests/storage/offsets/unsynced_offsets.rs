@@ -58,7 +58,7 @@ fn sims_killed_during_store() -> Vec<Sim> {
     let three_sims =
         |grows| (0..100).filter_map(move |seed| kill_during_store(seed, grows)).take(3);
     let killed: Vec<Sim> = three_sims(false).chain(three_sims(true)).collect();
-    assert_eq!(killed.len(), 6, "kills that left something on its way");
+    assert_eq!(killed.len(), 6, "kills that left an unsynced offset");
     killed
 }
 

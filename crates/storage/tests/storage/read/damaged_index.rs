@@ -135,7 +135,7 @@ fn an_unusable_sealed_index_is_rebuilt_in_memory_and_on_disk() {
             });
             let now = sim.disk().contents(index_file(0)).ok();
             match harmless.contains(what) {
-                true => assert_eq!(now, damaged, "{what}: nobody was misled"),
+                true => assert_eq!(now, damaged, "{what}: no rebuild is needed"),
                 false if writable => assert_eq!(now, Some(original), "{what}"),
                 false => assert_ne!(now, Some(original), "{what}: no space, no fault"),
             }

@@ -94,7 +94,7 @@ fn a_poisoned_partition_releases_the_buffers_of_unwritten_batches() {
         sim.clock().sleep(Duration::from_secs(2)).await;
         assert!(log.fault().is_some());
         let held = sim.disk().buffers().used();
-        assert!(held <= before, "{held} bytes of buffers for nobody, {before} before the fault");
+        assert!(held <= before, "{held} bytes of buffers are held, {before} before the fault");
         assert_eq!(poll(&log, From::First, 9, 1 << 20).await.unwrap().message_count, 1);
         sim.disk().lift(fault);
         let (log, _) = log.reopen().await.unwrap();
@@ -201,7 +201,7 @@ fn a_close_succeeds_while_readers_hold_all_buffers() {
         while sim.disk().buffers().alloc(4096).is_some() {
             let offset = append_and_flush(&log, &batch(1, &[3_000]), Ack::Durable).await.base_offset;
             views.push(log.poll(query(From::Offset(offset), 1, 1)).await.unwrap());
-            assert!(views.len() < 100, "the views hold what they show");
+            assert!(views.len() < 100, "poll results keep their buffers");
         }
         log.close().await.unwrap();
         drop(views);

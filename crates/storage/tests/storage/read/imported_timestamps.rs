@@ -388,7 +388,7 @@ fn a_segment_expires_only_when_its_newest_batch_does() {
         sim.clock().sleep(HOUR - MINUTE - MINUTE).await;
         assert_eq!(pass().await.0, 0);
         sim.clock().sleep(MINUTE).await;
-        assert_eq!(pass().await, (2, true), "it goes, and the one behind that was looked at");
+        assert_eq!(pass().await, (2, true), "it expires, and so does the next segment");
         assert_eq!(pass().await, (1, true));
         assert_eq!(pass().await, (1, true));
         assert_eq!(pass().await, (0, false), "the active one stays");

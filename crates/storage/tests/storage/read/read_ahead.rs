@@ -415,7 +415,7 @@ fn reading_a_batch_larger_than_the_cache_empties_the_cache() {
         let (log, shared) = open_log_and_shard_state(&sim, read_ahead_limits(1 << 20)).await;
         read_and_compare(&log, &model, 0, 40).await.unwrap();
         sim.clock().sleep(Duration::from_secs(1)).await;
-        assert!(shared.cached_bytes() > 1 << 20, "read ahead, for nobody yet");
+        assert!(shared.cached_bytes() > 1 << 20, "read-ahead data is cached");
         let got = poll(&log, From::Offset(60), 1, 1).await.unwrap();
         assert_same_batch(&got.batches()[0], &model.batches[60].0, model.batches[60].1);
         assert_eq!(shared.cached_bytes(), 0, "it may need all the memory that reads have");

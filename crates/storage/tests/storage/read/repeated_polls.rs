@@ -158,7 +158,7 @@ fn a_failed_first_append_does_not_affect_later_appends() {
                 drop(append(&log, &batch(2, &[50]), Ack::Durable));
                 let bytes = batch(3, &[60]);
                 let appended = append_and_flush(&log, &bytes, Ack::Durable).await;
-                assert_eq!(appended.base_offset, 1, "behind the one that nobody waited for");
+                assert_eq!(appended.base_offset, 1, "after the append whose reply was dropped");
                 model.push(bytes, appended);
                 if !killed {
                     log.close().await.unwrap();

@@ -22,7 +22,7 @@ async fn read_skipping_damage(log: &Log) -> (Vec<u64>, usize) {
             ) => {
                 damages += 1;
                 let Some(resume) = resume_offset else { return (offsets, damages) };
-                assert!(resume > next, "stepping over goes forward");
+                assert!(resume > next, "the resume offset advances");
                 next = resume;
             }
             Err(error) => panic!("{error}"),

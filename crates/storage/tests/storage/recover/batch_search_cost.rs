@@ -71,7 +71,7 @@ fn a_batch_whose_header_starts_with_zeros_is_found_after_any_number_of_zeros() {
             let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
             let (log, report) = Log::open(shared, place, LogConfig::default()).await.unwrap();
             assert_eq!(report.damage.len(), 1, "gap {gap}");
-            assert_eq!(log.watermarks().appended(), 1, "gap {gap}: behind what verifies");
+            assert_eq!(log.watermarks().appended(), 1, "gap {gap}: after the valid batch");
         });
     }
 }

@@ -83,7 +83,7 @@ fn check_recovered_log(sim: &Sim, mut model: LogModel, start: u64, context: &str
             let (log, report) = try_open(sim.platform(), config(false)).await.unwrap();
             assert_eq!((&report.damage[..], &report.altered), (&[][..], &None), "{context}");
             first = log.watermarks().start();
-            assert!(first >= start, "{context}: an answered trim is not taken back");
+            assert!(first >= start, "{context}: an acknowledged trim persists");
             model.batches.retain(|(_, appended)| appended.base_offset >= first);
             assert_eq!(model.batches[0].1.base_offset, first, "{context}");
             let end = log.watermarks().appended();
@@ -97,7 +97,7 @@ fn check_recovered_log(sim: &Sim, mut model: LogModel, start: u64, context: &str
         });
         let temporary =
             sim.disk().files().into_iter().filter(|path| file_name(path).ends_with("tmp"));
-        assert_eq!(temporary.count(), 0, "{context}: nothing half made is left");
+        assert_eq!(temporary.count(), 0, "{context}: no temporary file is left");
     }
     first
 }

@@ -164,7 +164,7 @@ fn run_crash_cycles(seed: u64, count: usize) {
         let mut inner = rng.fork();
         let body = async {
             let opened = open_with_limits(sim.platform(), config.clone(), limits.clone()).await;
-            let (log, _) = opened.unwrap_or_else(|e| panic!("seed {seed} life {cycle}: {e}"));
+            let (log, _) = opened.unwrap_or_else(|e| panic!("seed {seed} run {cycle}: {e}"));
             run_random_workload(sim.platform(), &log, &mut inner, &sent).await;
             if inner.chance(1, 3) {
                 log.close().await.unwrap();
@@ -188,8 +188,8 @@ fn run_crash_cycles(seed: u64, count: usize) {
         sim.clock().step(rng.below(3_000_000) as i64 - 2_000_000);
         sim.run(async {
             let opened = open_with_limits(sim.platform(), config.clone(), limits.clone()).await;
-            let (log, report) = opened.unwrap_or_else(|e| panic!("seed {seed} life {cycle}: {e}"));
-            assert_eq!(report.damage, [], "seed {seed} life {cycle}: no disk lied");
+            let (log, report) = opened.unwrap_or_else(|e| panic!("seed {seed} run {cycle}: {e}"));
+            assert_eq!(report.damage, [], "seed {seed} run {cycle}: no damage was injected");
             assert_no_altered_tail_files(&sim, &format!("seed {seed} life {cycle}"));
             oracle.check_recovered_log(&log, &sent, seed).await;
             let bytes = batch(seed, &[10]);

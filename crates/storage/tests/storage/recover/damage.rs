@@ -82,7 +82,7 @@ fn recovery_keeps_only_the_intact_prefix_of_in_flight_writes() {
         let lost_whole = states[present..].contains(&2);
         assert_eq!(
             quarantined, lost_whole,
-            "whole batches that are cut are kept aside: {states:?}"
+            "truncated whole batches are quarantined: {states:?}"
         );
     }
 }
@@ -129,7 +129,7 @@ async fn poll_all_skipping_damage(log: &Log) -> (Vec<u64>, Vec<(u64, u64)>) {
                 damages.push((segment, position));
                 match resume_offset {
                     Some(offset) => {
-                        assert!(offset > next, "stepping over goes forward");
+                        assert!(offset > next, "the resume offset advances");
                         next = offset;
                     }
                     None => break,
@@ -163,7 +163,7 @@ fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
             assert!(!offsets.contains(&victim));
             assert!(offsets.contains(&0) && offsets.contains(&40));
             if victim == 2 {
-                assert!(offsets.contains(&39), "what stands behind the damage is readable");
+                assert!(offsets.contains(&39), "batches after the damage are readable");
                 assert!(log.stats().corrupt_reads > 0);
             } else {
                 let [OpenDamage::Corrupt { segment: 0, position, .. }] = report.damage[..] else {
@@ -174,7 +174,7 @@ fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
             log.close().await.unwrap();
         });
         let after = sim.disk().contents(log_file(0)).unwrap();
-        assert_eq!(&after[..before.len()].len(), &before.len(), "nothing is cut");
+        assert_eq!(&after[..before.len()].len(), &before.len(), "nothing is truncated");
         let differing = before.iter().zip(&after).filter(|(a, b)| a != b).count();
         assert_eq!(differing, 1, "nothing is written over");
         // After a reopen, polls report the same damage.
@@ -201,7 +201,7 @@ fn a_sealed_segment_that_is_damaged_or_missing_leaves_the_rest_readable() {
         let (offsets, damages) = poll_all_skipping_damage(&log).await;
         assert_eq!(damages[0], (sealed[1], 0));
         assert!(offsets.contains(&0) && offsets.contains(&(model.end_offset() - 1)));
-        assert!(offsets.iter().any(|o| (sealed[1]..sealed[2]).contains(o)), "behind the damage");
+        assert!(offsets.iter().any(|o| (sealed[1]..sealed[2]).contains(o)), "after the damage");
         assert!(!offsets.iter().any(|o| (sealed[2]..sealed[3]).contains(o)), "the missing file");
         let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
         assert_eq!(appended.base_offset, model.end_offset());
@@ -271,7 +271,7 @@ fn another_servers_log_opens_and_only_its_last_batch_may_be_truncated() {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert!(matches!(report.damage[..], [OpenDamage::Corrupt { segment: 0, .. }]));
         let appended = append_and_flush(&log, &batch(9, &[5]), Ack::Durable).await;
-        assert_eq!(appended.base_offset, 5, "behind everything that verifies");
+        assert_eq!(appended.base_offset, 5, "after the last valid batch");
         log.close().await.unwrap();
     });
     assert_eq!(sim.disk().contents(log_file(0)).unwrap().len(), len);
@@ -473,7 +473,7 @@ fn recovery_bounds_its_search_through_a_tail_of_fake_headers() {
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
         assert!(report.bytes_read < 40 * tail_len + (128 << 20), "{} read", report.bytes_read);
-        assert_eq!(report.quarantined.len(), 1, "a search that gave up keeps what it cuts");
+        assert_eq!(report.quarantined.len(), 1, "an abandoned search quarantines the tail");
         assert_eq!(log.watermarks().appended(), 1);
     });
 }

@@ -119,7 +119,7 @@ fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
                     model.push(bytes.clone(), append_and_flush(&log, &bytes, Ack::Durable).await);
                 }
                 let start = log.trim(segment_offsets(&sim)[2]).await.unwrap().start;
-                assert!(start > 100, "what the old files speak of is gone");
+                assert!(start > 100, "the segment of the old files is trimmed");
                 model.batches.retain(|(_, appended)| appended.base_offset >= start);
                 if !killed {
                     log.close().await.unwrap();
@@ -276,7 +276,7 @@ fn zeros_in_an_index_do_not_change_a_segments_last_timestamp() {
             sim.run(async {
                 let log = open(sim.platform(), dense_index_config()).await;
                 let actual = log.sealed_segments().await;
-                assert_eq!(actual, original, "{entries} zeros behind {keep}");
+                assert_eq!(actual, original, "{entries} zeros after {keep}");
                 let last = model.batches[original[0].end_offset as usize - 1].1.base_timestamp;
                 assert_eq!(actual[0].last_timestamp, last);
                 let got = poll(&log, From::Timestamp(last), 1, 1).await.unwrap();

@@ -57,7 +57,7 @@ fn the_durable_mark_lags_by_at_most_64_mib() {
             // Allow for batches that are synced while the manifest write is in flight.
             assert!(lag < (64 << 20) + 2 * bytes.len() as u64, "{lag}");
         }
-        assert!(sim.clock().now_us() - began < 900_000, "it is not the time that moved it");
+        assert!(sim.clock().now_us() - began < 900_000, "the timer has not fired");
         assert!(durable_mark(&sim).position > 0);
     });
 }

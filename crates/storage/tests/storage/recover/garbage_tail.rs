@@ -146,9 +146,9 @@ async fn check_recovered_log(log: &Log, model: &LogModel, closed: bool, seed: u6
                 assert_eq!(got.next_offset, next, "seed {seed}");
             }
             Err(PollError::Corrupt { resume_offset, .. }) => {
-                assert!(closed, "seed {seed}: above the mark damage is cut");
+                assert!(closed, "seed {seed}: damage above the mark is truncated");
                 let Some(resume) = resume_offset else { break };
-                assert!(resume > next, "seed {seed}: stepping over goes forward");
+                assert!(resume > next, "seed {seed}: the resume offset advances");
                 next = resume;
             }
             Err(error) => panic!("seed {seed}: {error}"),

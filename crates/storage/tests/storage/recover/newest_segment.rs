@@ -38,7 +38,7 @@ async fn served_offsets(log: &Log) -> Vec<u64> {
                 next = got.next_offset;
             }
             Err(PollError::Corrupt { resume_offset: Some(resume), .. }) => {
-                assert!(resume > next, "stepping over goes forward");
+                assert!(resume > next, "the resume offset advances");
                 next = resume;
             }
             Err(error) => panic!("{error}"),

@@ -114,7 +114,7 @@ fn an_imported_log_with_a_damaged_batch_length_in_its_middle_is_not_truncated() 
         assert!(matches!(report.damage[..], [OpenDamage::Corrupt { segment: 0, .. }]));
         assert_eq!((report.cut_bytes, report.quarantined.len()), (0, 0));
         let appended = append_and_flush(&log, &batch(9, &[5]), Ack::Durable).await;
-        assert_eq!(appended.base_offset, 5, "behind everything that verifies");
+        assert_eq!(appended.base_offset, 5, "after the last valid batch");
     });
     assert_eq!(sim.disk().contents(log_file(0)).unwrap().len(), bytes.len());
 }
@@ -235,7 +235,7 @@ fn blank_segment_files_are_skipped_and_removed() {
             assert_eq!(log.watermarks().appended(), 5);
         });
         assert_eq!(segment_offsets(&sim), [0, 3]);
-        assert!(!sim.disk().exists(index_file(7)), "it would lie about a later file");
+        assert!(!sim.disk().exists(index_file(7)), "a stale index is removed");
     }
 }
 

@@ -168,7 +168,7 @@ fn without_space_for_the_quarantine_the_log_opens_read_only_and_loses_nothing() 
             sim.disk().files().into_iter().filter(|path| file_name(path).ends_with("tmp"));
         assert_eq!(partial_copies.count(), 0, "half a copy takes no space");
         let now = sim.disk().contents(log_file(1)).unwrap();
-        assert_eq!(now.len(), before.len(), "nothing is cut");
+        assert_eq!(now.len(), before.len(), "nothing is truncated");
         // While the disk is full, a reopen is read-only again. Once there is space, it completes
         // the recovery.
         let (log, report) = log.reopen().await.unwrap();

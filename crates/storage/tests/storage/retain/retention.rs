@@ -230,7 +230,7 @@ fn damaged_or_unreadable_segments_do_not_block_retention() {
             }
             assert_eq!(log.watermarks().start(), left[0]);
             let got = poll(&log, From::Offset(0), 1, 1).await.unwrap();
-            assert_eq!(got.batches()[0].first_offset(), left[0], "the odd ones are behind us");
+            assert_eq!(got.batches()[0].first_offset(), left[0], "the damaged segments are deleted");
             let appended = append_and_flush(&log, &batch(1, &[10]), Ack::Durable).await;
             assert_eq!(appended.base_offset, model.end_offset());
         });

@@ -312,7 +312,7 @@ fn a_close_waits_until_a_trim_has_deleted_its_files() {
             done.set(true);
         });
         sim.clock().sleep(Duration::from_secs(5)).await;
-        assert!(!closed.get(), "a file of the next life might be removed");
+        assert!(!closed.get(), "the trim could remove a reopened log's file");
         assert!(matches!(log.close().await, Err(CloseError::Closed)));
         sim.disk().lift(stall);
         assert_eq!(trim.await.unwrap().segments, 2);
@@ -468,7 +468,7 @@ fn a_pending_index_is_not_written_after_its_segment_is_trimmed() {
             append_batches(&log, &mut model, 10).await;
             let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on("manifest"));
             sim.clock().sleep(Duration::from_secs(2)).await;
-            assert_eq!(sim.disk().hits(stall), 1, "someone has the marker");
+            assert_eq!(sim.disk().hits(stall), 1, "a manifest write is in flight");
             append_batches(&log, &mut model, 20).await;
             assert_eq!(segment_offsets(&sim).len(), 2);
             let trim = log.trim(u64::MAX);

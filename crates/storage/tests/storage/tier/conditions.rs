@@ -89,8 +89,8 @@ impl TestWorld {
         };
         match condition {
             Condition::Reconciling | Condition::Starting | Condition::Closed => {}
-            Condition::Refilling => unreachable!("it needs a replica; `replica/holes.rs` has it"),
-            Condition::FilesRemoved => unreachable!("the engine's `removed_files.rs` has it"),
+            Condition::Refilling => unreachable!("needs a replica; tested in `replica/holes.rs`"),
+            Condition::FilesRemoved => unreachable!("tested in the engine's `removed_files.rs`"),
             Condition::Serving => node = self.start_node().await,
             Condition::NoStore => node.log = crate::common::open(self.sim.platform(), config).await,
             Condition::Stopping => {
@@ -186,7 +186,7 @@ impl TestWorld {
                 )
             }
             Operation::HandOver | Operation::Ready => {
-                unreachable!("no call of a partition; the broker's test has them")
+                unreachable!("not partition operations; tested in the broker")
             }
         }
     }

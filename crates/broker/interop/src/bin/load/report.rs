@@ -43,7 +43,7 @@ const METRICS: [(&str, Metric); 11] = [
 
 /// Returns the median of the metric `name`, or 0 if nothing was measured.
 fn median(outcomes: &[Measurement], name: &str) -> f64 {
-    let metric = METRICS.iter().find(|(known, _)| *known == name).expect("a figure's name").1;
+    let metric = METRICS.iter().find(|(known, _)| *known == name).expect("a known metric").1;
     let mut values: Vec<f64> = outcomes.iter().map(metric).collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(0.0)
